@@ -1,0 +1,128 @@
+"""A cluster of Quorate with a node on each machine of a `Lan`, handled by its commands, as a person would.
+
+A module of `programs.py` and `targets.py`; it is not run by itself. A cluster has one application, `NAME`.
+"""
+
+import json
+import random
+import socket
+import subprocess
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from machines import ADDRESS, Failure, Lan, ip_of, run, until
+
+NAME = "shop"
+# The program's port, and the node's own.
+PORT, HTTP = 8080, 4480
+WITH_ADDRESS = f'address = {{ ip = "{ADDRESS}/32", interface = "eth0" }}'
+
+
+def singleton(ttl: int = 3) -> list[str]:
+    """The lines of a definition for a program that listens at `PORT` and has a database."""
+    return [f'ready = "tcp:{PORT}"', f'ttl = "{ttl}s"', 'database.main = { path = "main.db", copies = 2 }']
+
+
+def wait_at_random() -> None:
+    """Otherwise each fault would come at the same moment between two renewals of a lease."""
+    time.sleep(random.uniform(0.5, 1.5))
+
+
+class Cluster:
+    """All machines vote, and run applications. `options` are for `quorate up`; `{data}` is the node's folder there."""
+
+    def __init__(self, lan: Lan, binary: Path, options: Sequence[str] = ()) -> None:
+        self.lan = lan
+        self._binary = binary
+        self._options = options
+        self._nodes: dict[int, subprocess.Popen[bytes]] = {}
+        for machine in lan.machines:
+            self.start(machine)
+        self.ids = {machine: self.ask(machine, "id").strip() for machine in lan.machines}
+        for machine in lan.machines[1:]:
+            self.ask(machine, "join", self.ask(1, "invite", self.ids[machine]).strip())
+        self.ask(1, "cluster", "init")
+        for machine in lan.machines[1:]:
+            self.ask(1, "cluster", "add", self.ids[machine])
+
+    def data(self, machine: int) -> Path:
+        return self.lan.home / f"n{machine}"
+
+    def database(self, machine: int) -> Path:
+        """Where the application's database is there. Its folder is made, so that a first one can be put there."""
+        folder = self.data(machine) / "apps" / NAME / "files"
+        folder.mkdir(parents=True, exist_ok=True)
+        return folder / "main.db"
+
+    def start(self, machine: int) -> None:
+        options = [option.format(data=self.data(machine)) for option in self._options]
+        up = ["up", "--apps", "--listen", f"{ip_of(machine)}:4470", *options]
+        self._nodes[machine] = self.lan.start(machine, "node", [self._binary, "--data", self.data(machine), *up])
+
+        def answers() -> bool:
+            # Not by a command: while no node runs, that would open the data itself.
+            with self.lan.inside(machine), socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", HTTP)) == 0
+
+        until(f"the node of machine {machine} runs", answers, within=120)
+
+    def ask(self, machine: int, *words: str | Path) -> str:
+        with self.lan.inside(machine):
+            return run(self._binary, "--data", self.data(machine), *words, within=120)
+
+    def _status(self, machine: int, *options: str) -> str:
+        """Whatever its exit code is."""
+        words = [str(self._binary), "--data", str(self.data(machine)), "app", "status", NAME, *options]
+        with self.lan.inside(machine):
+            return subprocess.run(words, capture_output=True, text=True, timeout=60, check=False).stdout
+
+    def status(self, machine: int) -> dict[str, Any]:
+        status: dict[str, Any] = json.loads(self._status(machine, "--json") or "{}")
+        return status
+
+    def status_text(self, machine: int) -> str:
+        return self._status(machine)
+
+    def machine_of(self, node: str) -> int:
+        return next(machine for machine, its in self.ids.items() if its == node)
+
+    def other_than(self, machine: int) -> int:
+        return machine % len(self.lan.machines) + 1
+
+    def leader(self) -> int:
+        """The machine that leads the cluster's log."""
+        return self.machine_of(
+            until("a leader", lambda: json.loads(self.ask(1, "--json", "cluster", "status"))["leader"])
+        )
+
+    def apply(self, program: Sequence[str | Path], lines: Sequence[str]) -> None:
+        file = self.lan.home / f"{NAME}.toml"
+        words = json.dumps(list(map(str, program)), ensure_ascii=False)
+        file.write_text("\n".join([f'name = "{NAME}"', f"run = {words}", *lines, ""]))
+        self.ask(1, "app", "apply", file)
+
+    def settled(self, asked: int = 1, standbys: int = 2, within: float = 60) -> int:
+        """Waits until the singleton is ready and the others stand by with every commit. Returns where it runs."""
+
+        def holder() -> int | None:
+            status = self.status(asked)
+            ready = [one["node"] for one in status.get("instances", []) if one["state"] == "ready"]
+            waiting = [one for one in status.get("instances", []) if one["state"] == "standing_by"]
+            copies = [copy for database in status.get("databases", []) for copy in database["copies"]]
+            whole = [copy for copy in copies if copy["state"] == "in_sync"]
+            return self.machine_of(ready[0]) if len(ready) == 1 and len(waiting) == len(whole) == standbys else None
+
+        try:
+            return until("the program is ready, and all copies have every commit", holder, within, every=0.1)
+        except Failure as failure:
+            raise Failure(f"{failure}\n{self.status_text(asked)}") from failure
+
+    def stop(self) -> None:
+        """Ends the program and then all nodes, in order, so that their files can be opened."""
+        self.ask(1, "app", "stop", NAME)
+        until("the program has stopped", lambda: self.status(1).get("state") == "stopped")
+        for node in self._nodes.values():
+            node.terminate()
+        until("the nodes have ended", lambda: all(node.poll() is not None for node in self._nodes.values()))

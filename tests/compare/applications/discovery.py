@@ -1,0 +1,117 @@
+"""How long it takes until every node shows that an instance of a service has come or gone, in each way of asking.
+
+A module of `targets.py`, which runs it as `--only services`. The time includes the request that makes the change.
+"""
+
+import http.client
+import json
+import socket
+import struct
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from functools import partial
+
+from client import request
+from cluster import HTTP, Cluster
+from machines import Failure, lan, until
+from measurement import Row, Rows, Settings, percentile, spread
+
+HERE, DNS, CONSUL = "127.0.0.1", 4453, 8500
+# One instance stays, and one comes and goes. Nobody connects to them.
+STAYING, CHANGING = "10.77.0.201", "10.77.0.202"
+CHANGES = 40
+# Between two looks, where there is no way to wait for a change.
+LOOK = 0.002
+
+# Says whether the machine shows the instance that changes. The thread is in that machine's network.
+Way = Callable[[Cluster, int], bool]
+
+
+def by_dns(_cluster: Cluster, _machine: int) -> bool:
+    question = b"\x03web\x07service\x07quorate\x00" + struct.pack("!HH", 1, 1)
+    with socket.socket(type=socket.SOCK_DGRAM) as server:
+        server.settimeout(3)
+        try:
+            server.sendto(struct.pack("!6H", 1, 0, 1, 0, 0, 0) + question, (HERE, DNS))
+            answer = server.recv(4096)
+        except OSError as error:
+            raise Failure(f"DNS: {error!r}") from error
+    return shows(answer, socket.inet_aton)
+
+
+def by_file(cluster: Cluster, machine: int) -> bool:
+    return shows((cluster.data(machine) / "services.json").read_bytes())
+
+
+def by_http(_cluster: Cluster, _machine: int) -> bool:
+    return shows(request("GET", "/v1/services/prometheus", host=HERE, port=HTTP).encode())
+
+
+def shows(answer: bytes, written: Callable[[str], bytes] = str.encode) -> bool:
+    """An answer that lacks the instance which stays is an error, not a sign that the other has gone."""
+    if written(STAYING) not in answer:
+        raise Failure(f"an answer lacks the instance that stays: {answer[:300]!r}")
+    return written(CHANGING) in answer
+
+
+def looking(way: Way, cluster: Cluster, machine: int, wanted: bool) -> float:
+    with cluster.lan.inside(machine):
+        until(f"machine {machine} shows the change", lambda: way(cluster, machine) == wanted, 10, LOOK)
+    return time.monotonic()
+
+
+def blocking(cluster: Cluster, machine: int, wanted: bool) -> float:
+    """As Prometheus asks Consul: each request names the last answer's index, and is held until there is a later one."""
+    index = "0"
+    with cluster.lan.inside(machine), closing(http.client.HTTPConnection(HERE, CONSUL, timeout=15)) as consul:
+        for _ in range(5):
+            consul.request("GET", f"/v1/health/service/web?index={index}&wait=10s")
+            response = consul.getresponse()
+            if shows(response.read()) == wanted:
+                return time.monotonic()
+            index = response.headers["X-Consul-Index"]
+    raise Failure(f"machine {machine} does not show the change by Consul's path, or does not hold requests")
+
+
+WAYS: dict[str, Callable[[Cluster, int, bool], float]] = {
+    "DNS": partial(looking, by_dns),
+    "Consul's blocking path": blocking,
+    "`file_sd`": partial(looking, by_file),
+    "`http_sd`, asked all the time": partial(looking, by_http),
+}
+
+
+def change(cluster: Cluster, machine: int, address: str, there: bool) -> None:
+    body = json.dumps({"address": address, "port": 8080, "ttl": "5m"}) if there else None
+    with cluster.lan.inside(machine):
+        path = f"/v1/services/web/instances/web-{address.rpartition('.')[2]}"
+        request("PUT" if there else "DELETE", path, body, host=HERE, port=HTTP)
+
+
+def everywhere(cluster: Cluster) -> bool:
+    """Whether all nodes know of the instance that stays."""
+    with suppress(Failure, FileNotFoundError):
+        return not any(by_file(cluster, machine) for machine in cluster.lan.machines)
+    return False
+
+
+def services(settings: Settings) -> Rows:
+    with lan("services") as machines, ThreadPoolExecutor(len(machines.machines)) as threads:
+        options = ["--dns", f"{HERE}:{DNS}", "--consul", f"{HERE}:{CONSUL}", "--file-sd", "{data}/services.json"]
+        cluster = Cluster(machines, settings.binary, options)
+        change(cluster, 1, STAYING, there=True)
+        until("all nodes know the service", lambda: everywhere(cluster))
+        for name, way in WAYS.items():
+            took = []
+            for turn in range(CHANGES):
+                there = turn % 2 == 0
+                seen = [threads.submit(way, cluster, machine, there) for machine in machines.machines]
+                # Until all of them look, or wait.
+                time.sleep(0.1)
+                began = time.monotonic()
+                change(cluster, machines.machines[turn // 2 % len(machines.machines)], CHANGING, there)
+                took.append(max(at.result() for at in seen) - began)
+            what = f"a service's change until all three nodes show it, by {name}"
+            yield Row(what, spread(took), "100 ms", percentile(took, 99) <= 0.1)

@@ -1,0 +1,265 @@
+"""Machines on a switch, each a network namespace of its own, and what can happen to them. Only root may make them.
+
+A module of `programs.py` and `targets.py`; it is not run by itself. The namespaces have no names and no way out: they
+are there as long as this process holds them, or another one runs in them. All machines have one disk and one clock.
+"""
+
+import ctypes
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from datetime import datetime
+from pathlib import Path
+from typing import TypeVar
+
+# Not the system's temporary folder: that may be in memory, where a sync costs nothing.
+FOLDER = Path(__file__).resolve().parents[3] / "target" / "compare-applications"
+# The address that moves.
+ADDRESS = "10.77.0.100"
+SWITCH, CLIENT = 0, 254
+NOBODY = "02:00:00:00:00:00"
+CLONE_NEWNET = 0x40000000
+OWN_NETWORK = "/proc/thread-self/ns/net"
+ENDINGS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+LIBC = ctypes.CDLL(None, use_errno=True)
+
+Found = TypeVar("Found")
+
+
+class Failure(Exception):
+    """A run cannot go on."""
+
+
+def until(what: str, look: Callable[[], Found | None], within: float = 60, every: float = 0.05) -> Found:
+    """Looks again and again, and returns the first thing that counts as true."""
+    end = time.monotonic() + within
+    while time.monotonic() < end:
+        if found := look():
+            return found
+        time.sleep(every)
+    raise Failure(f"not within {within:g} s: {what}")
+
+
+def run(*words: str | Path, env: Mapping[str, str] | None = None, within: float = 600) -> str:
+    """Runs a command to its end, in the network of this thread, and returns what it has printed."""
+    command = " ".join(map(str, words))
+    try:
+        done = subprocess.run(
+            words,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            env={**os.environ, **(env or {})},
+            timeout=within,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise Failure(f"`{command}`: {error}") from error
+    if done.returncode != 0:
+        raise Failure(f"`{command}` ended with {done.returncode}: {done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def say(text: str) -> None:
+    """Progress, apart from the results."""
+    print(text, file=sys.stderr, flush=True)
+
+
+def prepare() -> None:
+    """Refuses to go on without root, and has every wish to end this process leave as orderly as Ctrl-C."""
+    if os.geteuid() != 0:
+        sys.exit("only root may make network namespaces")
+    for ending in ENDINGS:
+        signal.signal(ending, lambda number, _: sys.exit(128 + number))
+    FOLDER.mkdir(parents=True, exist_ok=True)
+
+
+def ip_of(machine: int) -> str:
+    return f"10.77.0.{machine}"
+
+
+def _succeeded(result: int) -> None:
+    if result != 0:
+        raise Failure(f"no network namespace: {os.strerror(ctypes.get_errno())}")
+
+
+@contextmanager
+def _returning() -> Iterator[None]:
+    """Whatever network this thread enters, it is in its own again afterwards."""
+    before = os.open(OWN_NETWORK, os.O_RDONLY)
+    try:
+        yield
+    finally:
+        _succeeded(LIBC.setns(before, CLONE_NEWNET))
+        os.close(before)
+
+
+class Lan:
+    """Machines 1, 2, … and `CLIENT`, each with a cable to `SWITCH`. `lan` makes one."""
+
+    def __init__(self, count: int, home: Path) -> None:
+        self.machines = range(1, count + 1)
+        self.home = home
+        self._networks: dict[int, int] = {}
+        self._children: list[subprocess.Popen[bytes]] = []
+        self._monitors: set[int] = set()
+
+    def build(self) -> None:
+        for machine in (SWITCH, CLIENT, *self.machines):
+            with _returning():
+                _succeeded(LIBC.unshare(CLONE_NEWNET))
+                self._networks[machine] = os.open(OWN_NETWORK, os.O_RDONLY)
+        self.ip(SWITCH, "link add br0 type bridge", "link set br0 up")
+        for machine in (CLIENT, *self.machines):
+            network = f"/proc/{os.getpid()}/fd/{self._networks[machine]}"
+            self.ip(SWITCH, f"link add v{machine} type veth peer name eth0 netns {network}")
+            self.ip(SWITCH, f"link set v{machine} master br0 up")
+            self.ip(machine, f"address add {ip_of(machine)}/24 dev eth0", "link set lo up", "link set eth0 up")
+        for machine in self.machines:
+            self._monitors.add(self.start(machine, "addresses", ["ip", "-ts", "monitor", "address"]).pid)
+
+    @contextmanager
+    def inside(self, machine: int) -> Iterator[None]:
+        """Sockets, threads and processes that this thread makes meanwhile are the machine's."""
+        with _returning():
+            _succeeded(LIBC.setns(self._networks[machine], CLONE_NEWNET))
+            yield
+
+    def ip(self, machine: int, *commands: str) -> None:
+        with self.inside(machine):
+            for command in commands:
+                run("ip", *command.split())
+
+    def log(self, machine: int, name: str) -> Path:
+        return self.home / f"{name}-{machine}.log"
+
+    def start(self, machine: int, name: str, words: Sequence[str | Path]) -> subprocess.Popen[bytes]:
+        """Has something run there, with what it says in its `log`."""
+        with self.inside(machine), self.log(machine, name).open("ab") as log:
+            child = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+            self._children.append(child)
+        return child
+
+    def _processes(self, machine: int) -> set[int]:
+        """All that run there, also those that others have started, but for this one and the monitor."""
+        network, found = os.fstat(self._networks[machine]), set()
+        for name in filter(str.isdigit, os.listdir("/proc")):
+            with suppress(OSError):
+                if os.path.samestat(os.stat(f"/proc/{name}/ns/net"), network):
+                    found.add(int(name))
+        return found - self._monitors - {os.getpid()}
+
+    def _signal(self, machine: int, number: signal.Signals) -> None:
+        told: set[int] = set()
+        # Again, for those that were started meanwhile.
+        for _ in range(100):
+            new = self._processes(machine) - told
+            if not new:
+                return
+            for process in new:
+                with suppress(ProcessLookupError):
+                    os.kill(process, number)
+            told |= new
+
+    def pause(self, machine: int) -> None:
+        self._signal(machine, signal.SIGSTOP)
+
+    def resume(self, machine: int) -> None:
+        self._signal(machine, signal.SIGCONT)
+
+    def kill(self, machine: int) -> None:
+        # Halted first, so that none of them sees another one die.
+        self.pause(machine)
+        self._signal(machine, signal.SIGKILL)
+        until(f"the processes of machine {machine} end", lambda: not self._processes(machine), every=0.005)
+
+    def pull_cable(self, machine: int) -> None:
+        """The machine keeps its link, and so is not told."""
+        self.ip(SWITCH, f"link set v{machine} nomaster")
+
+    def plug_cable(self, machine: int) -> None:
+        self.ip(SWITCH, f"link set v{machine} master br0")
+
+    def _pairs(self, machine: int) -> list[tuple[int, int]]:
+        others = [other for other in self.machines if other != machine]
+        return [(machine, other) for other in others] + [(other, machine) for other in others]
+
+    def split(self, machine: int) -> None:
+        """It still reaches the client. What it and the other machines send to each other goes to nobody."""
+        for sender, receiver in self._pairs(machine):
+            self.ip(sender, f"neighbour replace {ip_of(receiver)} lladdr {NOBODY} nud permanent dev eth0")
+
+    def heal(self, machine: int) -> None:
+        for sender, receiver in self._pairs(machine):
+            self.ip(sender, f"neighbour del {ip_of(receiver)} dev eth0")
+
+    def bytes_over_cable(self, machine: int) -> int:
+        """Both ways, with all headers."""
+        with self.inside(machine):
+            lines = Path("/proc/thread-self/net/dev").read_text().splitlines()
+        counters = next(line for line in lines if "eth0:" in line).split(":")[1].split()
+        return int(counters[0]) + int(counters[8])
+
+    def _address_changes(self) -> list[tuple[float, int, bool]]:
+        """When which machine has got `ADDRESS` or lost it, as its monitor has heard from the system."""
+        return sorted(
+            (datetime.fromisoformat(line[1 : line.index("]")]).timestamp(), machine, "Deleted" not in line)
+            for machine in self.machines
+            for line in self.log(machine, "addresses").read_text().splitlines()
+            if f" {ADDRESS}/" in line
+        )
+
+    def last_with_address(self) -> int:
+        got = [machine for _, machine, has in self._address_changes() if has]
+        if not got:
+            raise Failure("no machine has had the address")
+        return got[-1]
+
+    def seconds_with_two_holders(self) -> float:
+        """How long more than one machine has had `ADDRESS`, in all."""
+        # Without any, the monitors would have proved nothing.
+        self.last_with_address()
+        holders: set[int] = set()
+        total = before = 0.0
+        for at, machine, has in [*self._address_changes(), (time.time(), SWITCH, False)]:
+            if len(holders) > 1:
+                total += at - before
+            holders = holders | {machine} if has else holders - {machine}
+            before = at
+        return total
+
+    def close(self) -> None:
+        self._monitors.clear()
+        for machine in self._networks:
+            self.kill(machine)
+        for child in self._children:
+            child.wait(10)
+        for network in self._networks.values():
+            os.close(network)
+
+
+@contextmanager
+def lan(name: str, count: int = 3) -> Iterator[Lan]:
+    """A `Lan` in which this thread is the client. Afterwards only its logs are left, in `FOLDER/logs/NAME`."""
+    made = Lan(count, Path(tempfile.mkdtemp(prefix="", dir=FOLDER)))
+    try:
+        made.build()
+        with made.inside(CLIENT):
+            yield made
+    finally:
+        handlers = {ending: signal.signal(ending, signal.SIG_IGN) for ending in ENDINGS}
+        made.close()
+        logs = FOLDER / "logs" / name
+        shutil.rmtree(logs, ignore_errors=True)
+        logs.mkdir(parents=True)
+        for log in made.home.glob("*.log"):
+            log.rename(logs / log.name)
+        shutil.rmtree(made.home)
+        for ending, handler in handlers.items():
+            signal.signal(ending, handler)

@@ -1,0 +1,98 @@
+"""What a measurement of `targets.py` is given and gives back, and the program that most of them run.
+
+A module of `targets.py`; it is not run by itself.
+"""
+
+import math
+import sqlite3
+import subprocess
+import sys
+from collections.abc import Generator, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import workload
+from client import request
+from cluster import Cluster, singleton
+from machines import Failure, Lan, ip_of, until
+
+WORKLOAD = [sys.executable, "-I", "-S", workload.__file__]
+
+
+@dataclass(frozen=True)
+class Settings:
+    binary: Path
+    # So often a fault or a move is repeated.
+    rounds: int
+    # The size of the database that rejoins.
+    megabytes: int
+
+
+@dataclass(frozen=True)
+class Row:
+    """One without an aim is there for comparison."""
+
+    what: str
+    measured: str
+    aim: str = ""
+    met: bool | None = None
+
+
+Rows = Generator[Row, None, None]
+
+
+def percentile(values: Sequence[float], percent: int) -> float:
+    """By nearest rank: of fewer than a hundred values the 99th is the largest."""
+    return sorted(values)[math.ceil(len(values) * percent / 100) - 1]
+
+
+def ms(seconds: float) -> str:
+    return f"{seconds * 1000:.2f} ms" if abs(seconds) < 0.01 else f"{seconds * 1000:,.0f} ms"
+
+
+def spread(seconds: Sequence[float]) -> str:
+    return f"p50 {ms(percentile(seconds, 50))}, p99 {ms(percentile(seconds, 99))} (of {len(seconds):,})"
+
+
+def make_database(path: Path, megabytes: int = 0) -> Path:
+    """The workload's, filled up to this size with what cannot be packed."""
+    with closing(sqlite3.connect(path, isolation_level=None)) as database:
+        database.executescript(workload.SCHEMA)
+        for _ in range(megabytes):
+            database.execute(
+                "WITH RECURSIVE rows(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM rows WHERE n < ?) "
+                "INSERT INTO ballast (value) SELECT randomblob(?) FROM rows",
+                (1_000_000 // workload.PAGE, workload.BALLAST),
+            )
+    return path
+
+
+def ask(machine: int, path: str, within: float = 3) -> str:
+    """The answer of the workload on this machine."""
+    return request("GET", path, host=ip_of(machine), within=within)
+
+
+def count_at(machine: int) -> str | None:
+    """The workload's counter, if it answers there."""
+    with suppress(Failure):
+        return ask(machine, "/read")
+    return None
+
+
+def serve_alone(lan: Lan, machine: int, database: Path, synchronous: str = "FULL") -> subprocess.Popen[bytes]:
+    """Starts the workload without Quorate, and waits until it answers."""
+    words = ["env", f"--chdir={lan.home}", *WORKLOAD, "serve", synchronous, str(database)]
+    server = lan.start(machine, "workload", words)
+    until("the workload answers", lambda: count_at(machine), every=0.002)
+    return server
+
+
+def serve_in_cluster(
+    lan: Lan, binary: Path, more: Sequence[str] = (), ttl: int = 3, synchronous: str = "FULL", megabytes: int = 0
+) -> Cluster:
+    """A cluster that is told to run the workload, with `more` lines in its definition."""
+    cluster = Cluster(lan, binary)
+    make_database(cluster.database(1), megabytes)
+    cluster.apply([*WORKLOAD, "serve", synchronous], [f'dir = "{lan.home}"', *singleton(ttl), *more])
+    return cluster

@@ -1,0 +1,49 @@
+"""Programs of others, installed into a folder below `target`. Nothing is added to the system, and no service starts.
+
+A module of `programs.py` and `targets.py`; it is not run by itself. Remove that folder to have them fetched anew.
+"""
+
+import shutil
+import sys
+from pathlib import Path
+
+from machines import FOLDER, run, say
+
+PACKAGES = FOLDER / "packages"
+
+
+def from_pypi(name: str, version: str) -> Path:
+    """The folder with its commands."""
+    folder = PACKAGES / f"{name}-{version}"
+    if not (folder / "complete").exists():
+        say(f"installing {name} {version}")
+        run(sys.executable, "-m", "venv", "--clear", folder)
+        run(folder / "bin" / "pip", "install", "--quiet", "--disable-pip-version-check", f"{name}=={version}")
+        (folder / "complete").touch()
+    return folder / "bin"
+
+
+def from_debian(*names: str) -> Path:
+    """The folder that stands for `/`, with these packages and those that they need and the system lacks."""
+    folder = PACKAGES / names[0]
+    if not (folder / "complete").exists():
+        say(f"installing {' '.join(names)}")
+        shutil.rmtree(folder, ignore_errors=True)
+        archives = folder / "archives"
+        (archives / "partial").mkdir(parents=True)
+        options = ["--yes", "--download-only", "--reinstall", "--no-install-recommends"]
+        run("apt-get", "install", *options, "-o", f"Dir::Cache::archives={archives}", *names)
+        for archive in archives.glob("*.deb"):
+            run("dpkg-deb", "--extract", archive, folder)
+        (folder / "complete").touch()
+    return folder
+
+
+def debian_version(root: Path) -> str:
+    """Of the first package that was named for this folder."""
+    return run("dpkg-deb", "--field", next((root / "archives").glob(f"{root.name}_*.deb")), "Version").strip()
+
+
+def library_path(root: Path) -> str:
+    """What `LD_LIBRARY_PATH` has to be for the programs of this folder."""
+    return ":".join(str(folder) for pattern in ("lib/*-linux-*", "usr/lib/*-linux-*") for folder in root.glob(pattern))

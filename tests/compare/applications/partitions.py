@@ -1,0 +1,115 @@
+"""How many partitions of a ring move when a node leaves, comes and dies, and how long they have no owner.
+
+A module of `targets.py`, which runs it as `--only ring`. All is taken from what the ring's programs were told.
+"""
+
+import time
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from cluster import Cluster
+from machines import lan, until
+from measurement import WORKLOAD, Row, Rows, Settings, ms, percentile, spread
+
+MACHINES, PARTITIONS, TTL = 4, 256, 3
+# A node that comes gets its share half a minute after things have been quiet.
+SETTLING = 120
+
+
+@dataclass(frozen=True, order=True)
+class Told:
+    at: float
+    machine: int
+    owns: bool
+    partition: int
+
+
+@dataclass
+class Story:
+    """What has come of all that the programs were told."""
+
+    owners: dict[int, int]
+    # When a partition got an owner after another, and how long it had none before.
+    moves: list[tuple[float, float]]
+    # How often one was given to a program while another had it.
+    twice: int
+
+
+class Ring:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._deaths: list[Told] = []
+
+    def _told(self) -> Iterator[Told]:
+        for machine, node in self._cluster.ids.items():
+            file = self._cluster.lan.home / f"ring-{node}.log"
+            for line in file.read_text().split("\n")[:-1] if file.exists() else []:
+                at, verb, partition = line.split()
+                yield Told(float(at), machine, verb == "own", int(partition))
+
+    def story(self) -> Story:
+        story, free_since = Story({}, [], 0), {}
+        for told in sorted([*self._told(), *self._deaths]):
+            owner = story.owners.get(told.partition)
+            if not told.owns and owner == told.machine:
+                del story.owners[told.partition]
+                free_since[told.partition] = told.at
+            elif told.owns and owner != told.machine:
+                story.twice += owner is not None
+                story.owners[told.partition] = told.machine
+                if told.partition in free_since:
+                    story.moves.append((told.at, told.at - free_since.pop(told.partition)))
+        return story
+
+    def kill(self, machine: int) -> None:
+        now = time.monotonic()
+        self._cluster.lan.pull_cable(machine)
+        self._cluster.lan.kill(machine)
+        self._deaths += [Told(now, machine, False, partition) for partition in range(PARTITIONS)]
+
+    def level(self, nodes: int) -> Counter[int]:
+        """Waits until so many nodes have all partitions, each as many as the others but for one, and it stays so."""
+
+        def shares() -> Counter[int] | None:
+            owners = self.story().owners
+            counts = Counter(owners.values())
+            if len(owners) < PARTITIONS or len(counts) != nodes or max(counts.values()) > min(counts.values()) + 1:
+                return None
+            time.sleep(2)
+            return counts if self.story().owners == owners else None
+
+        return until(f"{nodes} nodes share the partitions", shares, SETTLING, every=0.5)
+
+    def rows(self, change: str, since: float, least: int, aim: float) -> Rows:
+        moves = [move for move in self.story().moves if move[0] > since]
+        gaps, done = [gap for _, gap in moves], max(at for at, _ in moves) - since
+        measured = f"{len(moves)}, the last after {done:.1f} s"
+        yield Row(f"ring, {change}: partitions moved", measured, f"{least}, the minimum", len(moves) == least)
+        yield Row("each of them without an owner", spread(gaps), ms(aim), percentile(gaps, 100) <= aim)
+
+
+def ring(settings: Settings) -> Rows:
+    with lan("ring", MACHINES) as machines:
+        cluster = Cluster(machines, settings.binary)
+        definition = ['mode = "ring"', f"partitions = {PARTITIONS}", f'ttl = "{TTL}s"']
+        cluster.apply([*WORKLOAD, "ring", machines.home], definition)
+        watched, last = Ring(cluster), MACHINES
+        share = watched.level(MACHINES)[last]
+
+        began = time.monotonic()
+        cluster.ask(1, "node", "drain", cluster.ids[last])
+        watched.level(MACHINES - 1)
+        yield from watched.rows(f"one of {MACHINES} nodes is drained", began, share, 0.1)
+
+        began = time.monotonic()
+        cluster.ask(1, "node", "uncordon", cluster.ids[last])
+        share = watched.level(MACHINES)[last]
+        yield from watched.rows("it comes again", began, PARTITIONS // MACHINES, 0.1)
+
+        began = time.monotonic()
+        watched.kill(last)
+        watched.level(MACHINES - 1)
+        yield from watched.rows(f"it dies, `ttl` {TTL} s", began, share, TTL + 1)
+        twice = watched.story().twice
+        yield Row("partitions that had two owners", str(twice), "0", twice == 0)

@@ -1,0 +1,196 @@
+"""How long nobody answers when a program's machine dies, beside keepalived, and when the program is moved.
+
+A module of `targets.py`, which runs it as `--only death`, `--only keepalived`, `--only resume` and `--only move`.
+"""
+
+import shutil
+import statistics
+import time
+from collections.abc import Callable
+from itertools import pairwise
+
+from client import Writer, request, writing
+from cluster import NAME, WITH_ADDRESS, Cluster, wait_at_random
+from machines import ADDRESS, Failure, Lan, ip_of, lan, say
+from measurement import Row, Rows, Settings, make_database, ms, percentile, serve_alone, serve_in_cluster, spread
+
+KEEPALIVED = """\
+vrrp_instance shop {{
+    interface eth0
+    state BACKUP
+    nopreempt
+    virtual_router_id 7
+    priority {priority}
+    advert_int 1
+    virtual_ipaddress {{
+        {address}/32
+    }}
+}}
+"""
+
+
+def write_at_address(_: int) -> str:
+    return request("GET", "/write")
+
+
+def write_at_each_in_turn(number: int) -> str:
+    """Without an address a client has to try the machines."""
+    return request("GET", "/write", host=ip_of(number % 3 + 1), within=1)
+
+
+def lost(writer: Writer) -> int:
+    """Each commit counts one up. So one was lost if a later one has got the same count."""
+    counts = [it.answer.split()[1] for it in writer.acknowledged]
+    return len(counts) - len(set(counts))
+
+
+def die(machines: Lan, machine: int, writer: Writer) -> float:
+    """The seconds from the machine's death until a write is acknowledged."""
+    began = time.monotonic()
+    machines.pull_cable(machine)
+    machines.kill(machine)
+    return writer.first_after(time.monotonic()).answered - began
+
+
+def deaths(cluster: Cluster, write: Callable[[int], str], rounds: int) -> tuple[dict[bool, list[float]], int]:
+    """The outages, by whether the machine has led the log, which it does every other time; and the commits lost."""
+    outages: dict[bool, list[float]] = {False: [], True: []}
+    holder = cluster.settled()
+    with writing(write, pause=0.01) as writer:
+        for turn in range(rounds):
+            leader = cluster.leader()
+            if (holder == leader) != (turn % 2 == 1):
+                holder = move(cluster, cluster.other_than(leader) if holder == leader else leader)
+            writer.first_after(time.monotonic())
+            wait_at_random()
+            led = holder == cluster.leader()
+            outages[led].append(die(cluster.lan, holder, writer))
+            say(f"machine {holder}{', which led the log,' if led else ''} died: {ms(outages[led][-1])}")
+            cluster.lan.plug_cable(holder)
+            cluster.start(holder)
+            holder = cluster.settled(cluster.other_than(holder))
+    return outages, lost(writer)
+
+
+def move(cluster: Cluster, to: int) -> int:
+    cluster.ask(1, "app", "move", NAME, cluster.ids[to])
+    for _ in range(300):
+        if cluster.settled() == to:
+            return to
+        time.sleep(0.1)
+    raise Failure(f"the program does not move to machine {to}\n{cluster.status_text(1)}")
+
+
+def death(settings: Settings) -> Rows:
+    # An address needs a `ttl` of 3 s or more.
+    for ttl, has_address, aims in ((3, True, {False: 3.5, True: 4.0}), (2, False, {False: 2.5, True: 2.5})):
+        with lan(f"death-{ttl}s") as machines:
+            cluster = serve_in_cluster(machines, settings.binary, [WITH_ADDRESS] if has_address else [], ttl)
+            outages, gone = deaths(cluster, write_at_address if has_address else write_at_each_in_turn, settings.rounds)
+            how = f"`ttl` {ttl} s, {'at the address' if has_address else 'no address'}"
+            for led, took in outages.items():
+                if took:
+                    what = f"dead machine to the next commit, {how}{'; it led the log' if led else ''}"
+                    yield Row(what, spread(took), f"p99 {ms(aims[led])}", percentile(took, 99) <= aims[led])
+            yield Row("acknowledged commits lost by these deaths", str(gone), "0", gone == 0)
+            if has_address:
+                twice = machines.seconds_with_two_holders()
+                yield Row("two holders of the address", ms(twice), "0 ms", twice == 0)
+
+
+def resume(settings: Settings) -> Rows:
+    """A machine that was paused for longer than its lease goes on. Its successor's clients should not notice."""
+    with lan("resume") as machines:
+        cluster = serve_in_cluster(machines, settings.binary, [WITH_ADDRESS])
+        holder, silences = cluster.settled(), []
+        with writing(write_at_address, pause=0.005) as writer:
+            for _ in range(settings.rounds):
+                writer.first_after(time.monotonic())
+                machines.pause(holder)
+                writer.first_after(time.monotonic())
+                wait_at_random()
+                began = time.monotonic()
+                machines.resume(holder)
+                writer.first_after(began + 1)
+                times = [began, *sorted(it.answered for it in writer.acknowledged if it.answered > began)]
+                silences.append(max(later - earlier for earlier, later in pairwise(times)))
+                say(f"machine {holder} goes on: no answer for {ms(silences[-1])}")
+                holder = cluster.settled(cluster.other_than(holder))
+        yield Row("longest silence at the address when its former holder goes on after a pause", spread(silences))
+
+
+def start_keepalived(machines: Lan, machine: int) -> None:
+    settings = machines.home / f"keepalived-{machine}.conf"
+    settings.write_text(KEEPALIVED.format(priority=100 + machine, address=ADDRESS))
+    files = {option: machines.home / f"keepalived-{machine}{option}.pid" for option in ("-p", "-r", "-c")}
+    for file in files.values():
+        file.unlink(missing_ok=True)
+    options = [str(word) for pair in files.items() for word in pair]
+    machines.start(machine, "keepalived", ["keepalived", "-n", "-l", "-G", "-P", "-f", settings, *options])
+    serve_alone(machines, machine, machines.home / f"{machine}.db")
+
+
+def keepalived(settings: Settings) -> Rows:
+    what = (
+        "keepalived, `advert_int 1`: dead machine to an answer; the address alone moves, to a program that runs already"
+    )
+    if not shutil.which("keepalived"):
+        yield Row(what, "not installed")
+        return
+    with lan("keepalived") as machines:
+        for machine in machines.machines:
+            make_database(machines.home / f"{machine}.db")
+            start_keepalived(machines, machine)
+        took = []
+        with writing(write_at_address, pause=0.01) as writer:
+            for _ in range(settings.rounds):
+                writer.first_after(time.monotonic())
+                # Until the one that has come back has heard the holder.
+                time.sleep(1.5)
+                wait_at_random()
+                holder = machines.last_with_address()
+                took.append(die(machines, holder, writer))
+                say(f"machine {holder} died: {ms(took[-1])}")
+                # What it leaves behind would be there for good.
+                machines.ip(holder, f"address del {ADDRESS}/32 dev eth0")
+                machines.plug_cable(holder)
+                start_keepalived(machines, holder)
+        yield Row(what, spread(took))
+
+
+def own_stop_and_start(machines: Lan, rounds: int) -> float:
+    """The seconds from telling the workload to end until a new one answers, without Quorate."""
+    database, took = make_database(machines.home / "alone.db"), []
+    server = serve_alone(machines, 1, database)
+    for _ in range(rounds):
+        began = time.monotonic()
+        server.terminate()
+        server.wait()
+        server = serve_alone(machines, 1, database)
+        took.append(time.monotonic() - began)
+    machines.kill(1)
+    return statistics.median(took)
+
+
+def planned_move(settings: Settings) -> Rows:
+    with lan("move") as machines:
+        own = own_stop_and_start(machines, settings.rounds)
+        cluster = serve_in_cluster(machines, settings.binary, [WITH_ADDRESS])
+        holder, gaps, whole = cluster.settled(), [], []
+        with writing(write_at_address, pause=0.005) as writer:
+            for _ in range(settings.rounds):
+                writer.first_after(time.monotonic())
+                wait_at_random()
+                before, to, began = cluster.ids[holder], cluster.other_than(holder), time.monotonic()
+                cluster.ask(1, "app", "move", NAME, cluster.ids[to])
+                first = writer.first_after(began, by=cluster.ids[to]).answered
+                last = max(it.answered for it in writer.acknowledged if it.answer.startswith(before))
+                gaps.append(first - last - own)
+                whole.append(first - began)
+                say(f"from machine {holder} to {to}: no answer for {ms(first - last)}")
+                holder = cluster.settled()
+        what = "planned move: no answer at the address, less the program's own stop and start"
+        yield Row(what, spread(gaps), "300 ms", percentile(gaps, 99) <= 0.3)
+        yield Row("the program's own stop and start, p50", ms(own))
+        yield Row("from `app move` to the first commit on the other machine", spread(whole))
+        yield Row("acknowledged commits lost by these moves", str(lost(writer)), "0", lost(writer) == 0)
