@@ -43,6 +43,8 @@ pub(crate) struct Reference {
     releases: BTreeMap<ProposalId, Proposal>,
     /// The last word of each node on each of them, and when it came.
     reports: BTreeMap<ProposalId, BTreeMap<NodeId, (Time, Report)>>,
+    /// The report of this step, if its release has no quorum here: it may bring the signals that make one.
+    early: Option<SignedReport>,
     deeds: BTreeMap<ProposalId, Deed>,
     /// What ended last.
     last: Option<ProposalId>,
@@ -100,6 +102,7 @@ impl Reference {
             read: BTreeSet::new(),
             releases: BTreeMap::new(),
             reports: BTreeMap::new(),
+            early: None,
             deeds: BTreeMap::new(),
             last: None,
             published: None,
@@ -134,7 +137,7 @@ impl Reference {
 
     /// The node is about to be told this.
     pub(crate) fn hears(&mut self, cx: Cx, input: &Input<Quorum>) {
-        (self.now, self.wall_s) = (cx.now, cx.wall.0 / 1_000);
+        (self.now, self.wall_s, self.early) = (cx.now, cx.wall.0 / 1_000, None);
         match input {
             Input::Start => {
                 self.listen();
@@ -223,6 +226,7 @@ impl Reference {
             return true;
         }
         if !self.releases.contains_key(proposal) {
+            self.early = Some(signed.clone());
             return false;
         }
         self.count(&signed.report);

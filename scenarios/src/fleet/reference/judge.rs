@@ -216,6 +216,9 @@ impl Reference {
             // It has kept no reports of it, and is told them again.
             Event::Quorum(proposal, _) => {
                 self.reports.remove(&proposal.id());
+                if let Some(early) = self.early.take() {
+                    self.reported(&early);
+                }
                 self.own(proposal.id());
                 self.read.clear();
             }
