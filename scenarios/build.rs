@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 /// Where the sources that count lie.
-const SOURCES: [&str; 13] = [
+const SOURCES: [&str; 14] = [
     "core/machine/src",
     "core/store/src",
     "core/mesh/src",
@@ -19,6 +19,7 @@ const SOURCES: [&str; 13] = [
     "core/src",
     "sim/src",
     "scenarios/src",
+    "scenarios/apps/src",
 ];
 
 fn main() {

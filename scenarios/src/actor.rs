@@ -101,8 +101,13 @@ impl Machine for Actor {
                 if self.deaf && !heard {
                     return;
                 }
-                let is_new =
-                    matches!(message, Message::Overlay(_) | Message::Word(_) | Message::Content(_));
+                let is_new = matches!(
+                    message,
+                    Message::Overlay(_)
+                        | Message::Word(_)
+                        | Message::Content(_)
+                        | Message::Providers(_)
+                );
                 if self.is_older && is_new {
                     self.unknown = Some(message);
                     return;

@@ -4,12 +4,11 @@ use quorate_sim::Origin;
 
 use crate::scenario::Named;
 use crate::{
-    apps, burdens, contents, coordination, crowd, cuts, databases, events, fleet, lans, meshes,
-    mirrors, registry, streams, zones,
+    burdens, contents, coordination, crowd, cuts, fleet, lans, meshes, mirrors, registry, streams,
 };
 
 /// The scenarios of each system. A further one has its own file with a table like theirs.
-static SYSTEMS: [&[Named]; 26] = [
+static SYSTEMS: [&[Named]; 16] = [
     &meshes::SCENARIOS,
     &cuts::SCENARIOS,
     &burdens::SCENARIOS,
@@ -22,25 +21,15 @@ static SYSTEMS: [&[Named]; 26] = [
     &registry::SCENARIOS,
     &mirrors::EVERYTHING,
     &mirrors::SCENARIOS,
-    &apps::activation::SCENARIOS,
-    &apps::SCENARIOS,
-    &apps::places::SCENARIOS,
-    &apps::ring::SCENARIOS,
-    &apps::services::SCENARIOS,
-    &apps::ill::SCENARIOS,
-    &databases::SCENARIOS,
-    &databases::LOGS,
     &crowd::SCENARIOS,
     &contents::SCENARIOS,
     &streams::SCENARIOS,
     &lans::SCENARIOS,
-    &zones::SCENARIOS,
-    &events::SCENARIOS,
 ];
 
 /// Every scenario.
 pub fn catalogue() -> impl Iterator<Item = &'static Named> {
-    SYSTEMS.into_iter().flatten()
+    SYSTEMS.into_iter().chain(quorate_app_scenarios::SYSTEMS).flatten()
 }
 
 /// The scenario of this name.

@@ -252,6 +252,9 @@ impl System for Contents {
                     }
                 }
             }
+            Event::Seek { .. } => {
+                cx.fail("further peers are sought, and nobody has asked for that");
+            }
             Event::Wrong { peer, content } => {
                 cx.mark("found out");
                 let (me, liar) = (cx.view().id(node), cx.view().index(peer));

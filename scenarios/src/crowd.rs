@@ -6,19 +6,21 @@
 //! - where a scenario asks for it, an entry is with everybody who was there when it was written at a given time;
 //! - entries are sent hardly more often than they have to be;
 //! - neighbours do not come and go all the time;
+//! - who has what is known to all ([`providing`]);
 //! - no table grows beyond its limit, whoever lies ([`Machine::check`](quorate_core::machine::Machine::check)).
 
 mod figures;
 mod member;
 mod plans;
+mod providing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::contact::Contact;
 use quorate_core::detector::Status;
 use quorate_core::machine::NodeId;
-use quorate_core::overlay;
 use quorate_core::spread::{MAX_WORD, Word};
+use quorate_core::{overlay, providers};
 use quorate_sim::{HostCx, Loss, SimTime, System, View, ms};
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +29,7 @@ pub use member::Member;
 pub(crate) use member::{Ask, Gives, Talk, Told};
 pub(crate) use plans::SCENARIOS;
 pub use plans::thousands;
+use providing::{Offer, Offers};
 
 /// So many addresses a newcomer is given at most.
 const HOSTS_TOLD: usize = 3;
@@ -55,6 +58,9 @@ pub struct Crowd {
     pub dials_in_silence: bool,
     /// Who lies; nobody has to hold what they say that they wrote.
     pub liars: BTreeSet<usize>,
+    /// Whether nodes announce what they have.
+    pub announces: bool,
+    offers: Offers,
     /// Since when each node has run.
     since: Vec<SimTime>,
     written: BTreeMap<usize, (u64, SimTime)>,
@@ -82,6 +88,8 @@ pub enum Op {
     Left,
     /// By now it has enough neighbours.
     Linked,
+    /// Of who has what.
+    Offer(Offer),
 }
 
 impl Crowd {
@@ -97,6 +105,8 @@ impl Crowd {
             silent: None,
             dials_in_silence: false,
             liars: BTreeSet::new(),
+            announces: false,
+            offers: Offers::default(),
             since: vec![SimTime::ZERO; nodes],
             written: BTreeMap::new(),
             figures: Figures::default(),
@@ -167,8 +177,10 @@ impl System for Crowd {
         true
     }
 
-    fn boot(&self, _node: usize) -> Member {
-        if self.silent.is_some() { Member::watchful() } else { Member::default() }
+    fn boot(&self, node: usize) -> Member {
+        let mut member = if self.silent.is_some() { Member::watchful() } else { Member::default() };
+        member.providers = self.announces.then(|| Box::new(providing::light(self.id(node))));
+        member
     }
 
     fn op(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
@@ -207,6 +219,11 @@ impl System for Crowd {
                     cx.fail(format!("node {other} still counts on its link to node {node}"));
                 }
             }
+            Op::Offer(offer) => {
+                if let Err(reason) = self.offers.op(node, offer, cx) {
+                    cx.fail(reason);
+                }
+            }
             Op::Linked => {
                 let member = cx.view().machine(node);
                 let links = member.map_or(ENOUGH, |member| member.overlay.links().count());
@@ -226,6 +243,9 @@ impl System for Crowd {
                 }
             }
             Told::Release(peer) => cx.disconnect(peer),
+            Told::Sought(content) => {
+                cx.command(Ask::Providers(providers::Command::Has(content, self.nodes)));
+            }
             Told::Silent(peer, status) => {
                 let Some(other) = cx.view().index(peer) else { return };
                 if self.silent.as_ref().is_some_and(|silent| !silent.contains(&other)) {
@@ -249,13 +269,20 @@ impl System for Crowd {
         }
     }
 
-    fn crashed(&mut self, _node: usize, _loss: Loss, cx: &mut HostCx<'_, Self>) {
+    fn crashed(&mut self, node: usize, _loss: Loss, cx: &mut HostCx<'_, Self>) {
+        self.offers.died(node);
         cx.mark("died");
     }
 
     fn restarted(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {
         self.since[node] = cx.now();
         let me = Self::contact(node, cx.view().id(node)).address;
+        if self.announces {
+            cx.command(Ask::Providers(providers::Command::Place(
+                providing::NETWORK,
+                Some(me.clone()),
+            )));
+        }
         cx.command(Ask::Overlay(overlay::Command::Address(Some(me))));
         for n in 0..HOSTS_TOLD.min(self.hosts.len()) {
             let host = self.hosts[(node + n) % self.hosts.len()];
@@ -287,7 +314,7 @@ impl System for Crowd {
         if view.machines().any(|(_, member)| member.gaps.counters().unfilled > 0) {
             view.mark("nobody had it");
         }
-        Ok(())
+        self.offers.are_known(view)
     }
 
     fn finished(&mut self, view: &View<'_, Self>) -> Result<(), String> {

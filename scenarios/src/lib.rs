@@ -10,7 +10,6 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod actor;
-mod apps;
 mod burdens;
 mod catalogue;
 mod contents;
@@ -18,8 +17,6 @@ pub mod coordination;
 mod crashing;
 mod crowd;
 mod cuts;
-mod databases;
-mod events;
 mod fleet;
 mod kinds;
 mod lans;
@@ -41,14 +38,11 @@ pub mod small;
 mod streams;
 mod visitors;
 mod voters;
-mod zones;
 
 pub use actor::{Actor, Ask};
 pub use catalogue::{catalogue, find, origin};
 pub use contents::{Act as ContentAct, Contents};
 pub use crowd::{Crowd, Figures, Member, thousands};
-pub use databases::{Act as DatabaseAct, Databases, Logs, Move as LogMove};
-pub use events::{Act as EventAct, Events};
 pub use fleet::{
     Act as FleetAct, Carrier, Expect as FleetExpect, Fate, Fleet, Manners, Order, Release, Station,
     Word, Written,
@@ -58,7 +52,9 @@ pub use lies::Lie;
 pub use mesh::{Call, Deed, Expect, Keys, Mesh, Op};
 pub use mirrors::{Act as MirrorAct, Lie as MirrorLie, Mirrors, Order as PartyOrder, Party, Told};
 pub use planted::{Planted, planted};
+pub use quorate_app_scenarios::{
+    DatabaseAct, Databases, EventAct, Events, LogMove, Logs, Places, ZoneAct,
+};
 pub use scenario::Named;
 pub use streams::{Heard, Say, Speech, Streams, Wire};
 pub use voters::{Act, Voters};
-pub use zones::{Act as ZoneAct, Places};

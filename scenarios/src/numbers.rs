@@ -7,7 +7,7 @@ use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::node::Message;
 use quorate_core::spread::Word;
 use quorate_core::sync::{Body, Nonce, WireTip};
-use quorate_core::{checkpoint, detector, gap, hunt, sync, transfer};
+use quorate_core::{checkpoint, detector, gap, hunt, providers, sync, transfer};
 
 /// They, about the chain of `author`, which is a real one.
 pub(crate) fn extreme(author: NodeId) -> Vec<Message> {
@@ -34,6 +34,11 @@ fn with(number: u64, author: NodeId) -> Vec<Message> {
         Message::Hunt(hunt::Message::Story { author, seq: number, headers: vec![] }),
         Message::Content(content::Message::Get { content: hash, part }),
         Message::Content(content::Message::Part { content: hash, part, bytes: vec![].into() }),
+        Message::Providers(providers::Message::Sums(vec![number; 17])),
+        Message::Providers(providers::Message::Held {
+            bucket: number as u8,
+            serials: vec![(author, number)],
+        }),
         Message::Checkpoint(checkpoint::Message::Want { root: hash, after: Some((small, number)) }),
     ];
     // Each of these begins a session, and goes on with it as if the answer had come.

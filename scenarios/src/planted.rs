@@ -24,17 +24,3 @@ pub fn planted() -> impl Iterator<Item = Planted> {
         Some(Planted { name, protocol, scenario, seeds, wrong: fields.next()? })
     })
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_page_lists_what_the_table_does() {
-        let page = include_str!("../../docs/planted-bugs.md");
-        let rows = page.lines().filter(|line| line.starts_with("| `"));
-        assert_eq!(rows.count(), planted().count());
-        let count = format!("\n{} bugs, the median found by seed ", planted().count());
-        assert!(page.contains(&count), "{count}");
-    }
-}

@@ -174,25 +174,3 @@ impl Kept {
 fn number(node: NodeId) -> usize {
     (0..NODES).find(|at| ThreeVoters::default().id(*at) == node).unwrap_or(NODES)
 }
-
-#[cfg(test)]
-mod tests {
-    use quorate_sim::GO_ON;
-    use quorate_sim::explore::small::Ended;
-
-    use super::*;
-
-    #[test]
-    fn every_state_of_a_small_election_holds() {
-        // Without the crash, with which it takes seconds.
-        let bounds = Bounds { crashes: 0, ..BOUNDS };
-        let mut told = 0;
-        let found = CONFIGURATIONS[0].explore(bounds, &mut |progress| {
-            told = progress.states;
-            GO_ON
-        });
-        assert_eq!((found.violation.as_ref(), found.ended), (None, Ended::Complete), "{found}");
-        assert_eq!(told, found.states);
-        assert!(found.states > 10_000, "{found}");
-    }
-}

@@ -22,7 +22,7 @@ use crate::{
     Capsule, Cursor, Failure, FailureKind, Options, Origin, Outcome, Report, Scenario, Sim,
     SimTime, System, many, shrink,
 };
-pub use named::{Configuration, Named};
+pub use named::{Configuration, Drawn, Named};
 pub use replay::Replay;
 use replay::replay;
 pub use walk::Walk;

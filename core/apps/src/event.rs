@@ -6,7 +6,7 @@
 //! Nothing is kept but what was said last ([`Recent`]), in memory, on the node that it was said to and on those where somebody
 //! listens. Such a node follows all others ([`Following`]), each of which tells what was said to itself alone, and of that only
 //! what somebody listens to there ([`Interest`]). So an event comes once, and those of one publisher come in their order, as
-//! long as it speaks to one node.
+//! long as it speaks to one node. In a large mesh it follows only those that speak of its subjects ([`Speakers`]).
 //!
 //! A connection that broke goes on where it was. Where what was said meanwhile is not known any more, there is a
 //! [gap](Heard::Gap) in its place, and everybody who listens is told. So nothing is missed unnoticed:
@@ -33,9 +33,11 @@ use crate::words::{Wrong, as_text};
 
 pub use following::{Following, MAX_SUBJECTS, Question, Telling, Word};
 pub use interest::Interest;
+pub use speakers::{ANNOUNCED, Age, MAX_AGES, SPOKEN_MS, Saying, Speakers};
 
 mod following;
 mod interest;
+mod speakers;
 
 /// The longest subject, in bytes.
 pub const MAX_SUBJECT_BYTES: usize = 255;

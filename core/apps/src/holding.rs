@@ -157,9 +157,16 @@ impl Holding {
     }
 
     fn announce(&mut self, now: Time, fx: &mut dyn Effects<Holding>) {
-        fx.emit(Event::Announce);
-        fx.emit(Event::Announce);
+        self.tell(now, fx);
+        self.tell(now, fx);
         self.told = (now, PAUSE_MS.0);
+    }
+
+    /// Who wakes after its lease is over would draw the clients away from whoever has the address by now.
+    fn tell(&self, now: Time, fx: &mut dyn Effects<Holding>) {
+        if now < self.ends() || bug!(lapsed_holders_announce) {
+            fx.emit(Event::Announce);
+        }
     }
 
     /// Gives up if something has hindered it for too long.
@@ -269,7 +276,7 @@ impl Holding {
     /// Does what is due.
     fn go_on(&mut self, now: Time, fx: &mut dyn Effects<Holding>) {
         if self.telling().is_some_and(|at| at <= now) {
-            fx.emit(Event::Announce);
+            self.tell(now, fx);
             self.told = (now, (self.told.1 * 2).min(PAUSE_MS.1));
         }
         if self.next.is_none_or(|next| next > now) {

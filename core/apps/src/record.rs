@@ -72,10 +72,12 @@ impl App {
         !self.rests() && self.zone.as_ref().is_none_or(Zone::owns)
     }
 
-    /// Whether no node has to do with it: somebody has stopped it. To whom another zone gives it, and who follows one, needs nodes.
+    /// Whether no node has to do with it: somebody has stopped it, or this zone is only its witness. To whom another zone gives it,
+    /// and who follows one, needs nodes.
     #[must_use]
     pub fn rests(&self) -> bool {
-        self.stopped && self.zone.as_ref().is_none_or(Zone::runs)
+        let zone = self.zone.as_ref();
+        zone.is_some_and(Zone::is_witness) || (self.stopped && zone.is_none_or(Zone::runs))
     }
 }
 
@@ -438,6 +440,16 @@ impl View {
     pub fn followed(&self, name: &Name) -> impl Iterator<Item = (NodeId, &Followed)> {
         let all = self.followed.iter().filter(move |((of, _), _)| of == name);
         all.map(|((_, node), followed)| (*node, followed))
+    }
+
+    /// The node with the most of another zone's databases, of those that have all of them.
+    #[must_use]
+    pub fn furthest(&self, name: &Name) -> Option<(NodeId, &Followed)> {
+        let databases = self.app(name)?.definition.database.len();
+        let is_whole =
+            |followed: &Followed| followed.claim.is_some() && followed.stands.len() == databases;
+        let all = self.followed(name).filter(|(_, followed)| is_whole(followed));
+        all.max_by_key(|(node, followed)| (followed.reach(), *node))
     }
 
     /// Who takes part in a ring, and who owns what; nothing where nobody does.

@@ -2,7 +2,7 @@
 //!
 //! **The problem.** A whole place can be lost: power, a fibre, a data centre. Another cluster is to go on with the program and
 //! its database then. But from afar a place that is lost looks like one that is only cut off, and goes on. With two places
-//! nobody can tell, so a person does, and is told what may be lost.
+//! nobody can tell, so a person does, and is told what may be lost. With a third one, a [`witness`], no person is needed.
 //!
 //! **The idea.** Each cluster keeps what it knows in one entry of its registry, which never has two opinions: a [`Zone`]. It
 //! says whose the application is, by a [`Claim`]: an epoch that only rises, and the zone that began it. Zones tell each other
@@ -39,6 +39,9 @@ use quorate_machine::Time;
 use serde::{Deserialize, Serialize};
 
 use crate::words::{Id, Name, Wrong, as_text};
+use witness::Witness;
+
+pub mod witness;
 
 /// The most zones that know an application.
 pub const MAX_ZONES: usize = 8;
@@ -126,6 +129,12 @@ pub struct Zone {
     pub turn: u64,
     /// Where the other zones are reached.
     pub gates: BTreeMap<ZoneId, Vec<Gate>>,
+    /// Who elects another owner when this one is lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub witness: Option<Witness>,
+    /// The witness has elected this zone, which waits until the old owner's leases are over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub elected: Option<Claim>,
 }
 
 /// What a zone says to another.
@@ -158,6 +167,8 @@ impl Zone {
             gives: None,
             turn: 0,
             gates: BTreeMap::new(),
+            witness: None,
+            elected: None,
         }
     }
 
@@ -178,7 +189,8 @@ impl Zone {
     pub fn next_claim(&self) -> Claim {
         let gives = self.gives.filter(|_| !bug!(taken_back_with_the_same_epoch));
         let given = gives.map_or(0, |wish| wish.claim.epoch);
-        Claim { epoch: self.claim.epoch.max(given) + 1, zone: self.own }
+        let elected = self.elected.map_or(0, |claim| claim.epoch);
+        Claim { epoch: self.claim.epoch.max(given).max(elected) + 1, zone: self.own }
     }
 
     /// What this zone says to others, which is reached by these nodes.
@@ -198,8 +210,14 @@ impl Zone {
             true => said.claim.epoch > self.claim.epoch,
             false => said.claim > self.claim,
         };
-        if is_higher && !(self.owns() && bug!(fences_are_not_heard)) {
+        if is_higher && said.claim.zone == self.own && self.witness.is_some() {
+            self.elected = self.elected.max(Some(said.claim));
+        } else if said.claim == self.claim && said.zone == said.claim.zone {
+            // Who has heard of the owner from a witness has not heard this.
+            self.began.clone_from(&said.began);
+        } else if is_higher && !(self.owns() && bug!(fences_are_not_heard)) {
             (self.claim, self.gives) = (said.claim, None);
+            self.elected.take_if(|elected| *elected < said.claim);
             self.began.clone_from(&said.began);
             // What it wanted is another epoch's by now.
             if self.wants.take().is_some() {
@@ -209,12 +227,15 @@ impl Zone {
         if self.owns() {
             self.gives = self.gives_now(said);
         }
-        let room = self.gates.len() < MAX_ZONES || self.gates.contains_key(&said.zone);
-        if room && !said.gates.is_empty() {
-            let gates = said.gates.iter().take(MAX_GATES).cloned().collect();
-            self.gates.insert(said.zone, gates);
-        }
+        self.note_gates(said.zone, &said.gates);
         *self != before
+    }
+
+    fn note_gates(&mut self, zone: ZoneId, gates: &[Gate]) {
+        let room = self.gates.len() < MAX_ZONES || self.gates.contains_key(&zone);
+        if room && !gates.is_empty() && zone != self.own {
+            self.gates.insert(zone, gates.iter().take(MAX_GATES).cloned().collect());
+        }
     }
 
     /// To whom this zone, whose the application is, gives it after that was said.
@@ -280,14 +301,19 @@ impl Zone {
 
     /// A person says that the application is this zone's from now on, whose databases are these. The owner may have had more.
     pub fn take(&mut self, databases: BTreeMap<Name, u64>) {
-        self.began = databases.into_iter().map(|(name, sum)| (name, [sum].into())).collect();
+        self.begin_with(databases);
         self.take_back();
     }
 
-    /// A person says that the application stays this zone's, though another one was about to be given it.
+    fn begin_with(&mut self, databases: BTreeMap<Name, u64>) {
+        self.began = databases.into_iter().map(|(name, sum)| (name, [sum].into())).collect();
+    }
+
+    /// A person says that the application stays this zone's, though another one was about to be given it, or no lease comes.
     pub fn take_back(&mut self) {
-        self.claim = self.wants.unwrap_or_else(|| self.next_claim());
-        self.gives = None;
+        let wants = self.wants.filter(|wants| Some(*wants) > self.elected);
+        self.claim = wants.unwrap_or_else(|| self.next_claim());
+        (self.gives, self.elected) = (None, None);
         self.call_off();
     }
 }

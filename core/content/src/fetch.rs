@@ -7,7 +7,7 @@ use quorate_machine::{NodeId, Time};
 use quorate_store::hash::Hash;
 
 use super::shape::{Part, Shape};
-use super::{ASKED, FIND_MS, LINGER_MS, MAX_READERS, MAX_WANTED, PATIENCE_MS, RETURN_MS};
+use super::{ASKED, FIND_MS, LINGER_MS, MAX_READERS, MAX_WANTED, PATIENCE_MS, RETURN_MS, SEEK_MS};
 
 /// A fetch. It stays a little after the last reader was served, for who has the content is known then.
 #[derive(Clone, Debug)]
@@ -20,6 +20,8 @@ pub(super) struct Fetch {
     provider: Option<NodeId>,
     /// How long somebody is waited for who has it; or, once nothing is wanted, how long this stays.
     until: Time,
+    /// If it is worth further links: when these are sought next, and whether they were since a part came.
+    afar: Option<(Time, bool)>,
 }
 
 #[derive(Clone, Debug)]
@@ -46,7 +48,7 @@ enum Said {
 impl Fetch {
     pub(super) fn new(shape: Shape, now: Time) -> Fetch {
         let (wanted, peers) = (BTreeMap::new(), BTreeMap::new());
-        Fetch { shape, wanted, peers, provider: None, until: now.after_ms(PATIENCE_MS) }
+        Fetch { shape, wanted, peers, provider: None, until: now.after_ms(PATIENCE_MS), afar: None }
     }
 
     /// Adds a reader; `false` if there is no room.
@@ -163,11 +165,11 @@ impl Fetch {
         }
     }
 
-    /// Whom to ask now whether they have it, of those who are linked.
-    pub(super) fn seek<'a>(
+    /// Whom to ask now whether they have it, of those who are linked: each comes with how long it takes.
+    pub(super) fn seek(
         &mut self,
         now: Time,
-        linked: impl Iterator<Item = &'a NodeId>,
+        linked: impl Iterator<Item = (u64, NodeId)>,
     ) -> Vec<NodeId> {
         for said in self.peers.values_mut() {
             if matches!(said, Said::Nothing(until) if *until <= now) {
@@ -178,17 +180,42 @@ impl Fetch {
             return Vec::new();
         }
         let silent = self.peers.values().filter(|said| matches!(said, Said::Nothing(_))).count();
-        let unasked = linked.filter(|peer| !self.peers.contains_key(peer));
-        let ask: Vec<NodeId> = unasked.take(ASKED.saturating_sub(silent)).copied().collect();
+        let unasked: BTreeSet<(u64, NodeId)> =
+            linked.filter(|(_, peer)| !self.peers.contains_key(peer)).collect();
+        let ask: Vec<NodeId> =
+            unasked.into_iter().take(ASKED.saturating_sub(silent)).map(|(_, peer)| peer).collect();
         let until = now.after_ms(FIND_MS);
         self.peers.extend(ask.iter().map(|peer| (*peer, Said::Nothing(until))));
         ask
     }
 
-    /// Whether all who are linked were asked, and nobody is waited for any more.
-    pub(super) fn is_hopeless(&self, now: Time) -> bool {
+    pub(super) fn go_afar(&mut self, now: Time) {
+        self.afar.get_or_insert((now, false));
+    }
+
+    /// Whether all who are linked were asked in vain.
+    fn is_stuck(&self) -> bool {
         let waits = self.peers.values().any(|said| matches!(said, Said::Nothing(_)));
-        !self.is_idle() && self.provider.is_none() && !waits && self.until <= now
+        !self.is_idle() && self.provider.is_none() && !waits
+    }
+
+    pub(super) fn is_sought(&self) -> bool {
+        self.afar.is_some_and(|(_, was)| was) && self.provider.is_none() && !self.is_idle()
+    }
+
+    /// Whether further links are to be sought now; and if so, whether once more.
+    pub(super) fn seeks_afar(&mut self, now: Time) -> Option<bool> {
+        let (_, again) = self.afar.filter(|(at, _)| *at <= now && self.is_stuck())?;
+        self.afar = Some((now.after_ms(SEEK_MS), true));
+        if !again {
+            self.until = now.after_ms(RETURN_MS);
+        }
+        Some(again)
+    }
+
+    /// Whether nobody is waited for any more.
+    pub(super) fn is_hopeless(&self, now: Time) -> bool {
+        self.is_stuck() && self.until <= now
     }
 
     /// Nobody has it: nothing is wanted any more, nor is any of this worth remembering.
@@ -247,6 +274,7 @@ impl Fetch {
         let number = self.wanted.iter().find(|(_, wanted)| wanted.part == part);
         let Some(number) = number.map(|(number, _)| *number) else { return Vec::new() };
         let readers = self.wanted.remove(&number).map(|wanted| wanted.readers).unwrap_or_default();
+        self.afar = self.afar.map(|_| (now, false));
         self.linger(now);
         readers.into_iter().collect()
     }
@@ -263,7 +291,7 @@ impl Fetch {
             Said::Nothing(until) => Some(*until),
             Said::Yes | Said::No => None,
         });
-        silent.min().or(Some(self.until))
+        silent.min().or(Some(self.afar.map_or(self.until, |(at, _)| at.min(self.until))))
     }
 
     pub(super) fn check(&self) {

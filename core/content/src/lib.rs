@@ -4,9 +4,13 @@
 //! keeps them, and who reads a part fetches that part. Every part can be checked by itself, by hashes that lead up to the one
 //! in the entry ([`shape`]); so it does not matter who sends it, and nothing that was not checked is kept or handed on.
 //!
-//! **Who has it** is asked, not announced: the linked peers, [`ASKED`] at a time, until one says yes. Members keep what their
-//! store refers to, so the first answer is mostly the right one, and no table of providers has to be kept true. That peer is
-//! asked for parts, as many at once as it has answered swiftly; the others stay as they are, for when it fails.
+//! **Who has it** is asked: the linked peers, [`ASKED`] at a time, until one says yes. Members keep what their store refers to, so
+//! the first answer is mostly the right one. That peer is asked for parts, as many at once as it has answered swiftly; the others
+//! stay as they are, for when it fails. Where none has it and somebody waits, the parent is told to [seek](Event::Seek) further
+//! peers.
+//!
+//! **Who is asked first** is learnt: whoever's parts have come soonest, and last whoever has stalled or sent something else. That
+//! orders peers, and bans none.
 //!
 //! **One fetch for all who wait.** Readers want *parts*, and a part is asked for once, however many want it. It belongs to
 //! nobody: the one who wanted it first may give up, and the others get it all the same.
@@ -38,6 +42,8 @@ mod fetch;
 pub mod planted;
 pub mod reading;
 pub mod shape;
+#[cfg(test)]
+mod tests;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -62,6 +68,8 @@ pub const RETURN_MS: u64 = 15_000;
 pub const LINGER_MS: u64 = 5_000;
 /// A peer that owes parts, and has sent none for so long, is asked no more, in milliseconds.
 pub const STALL_MS: u64 = 10_000;
+/// Further peers are sought so often while none has it, in milliseconds.
+pub const SEEK_MS: u64 = 3_000;
 /// Parts that may be under way from a peer, at first and at most.
 pub const WINDOW: [usize; 2] = [4, 16];
 /// As long as parts come no later than the quickest and so much, more are asked for at once, in milliseconds.
@@ -135,6 +143,8 @@ pub enum Command {
         /// The hashes by which it is [checked](Shape::shows).
         expected: Vec<Hash>,
     },
+    /// Somebody waits for what is wanted of this content: it is worth further links.
+    Afar(Hash),
     /// The reader wants nothing any more.
     Leave(u64),
     /// Answers [`Event::Read`]: the part, if it is there.
@@ -178,6 +188,13 @@ pub enum Event {
         /// Why.
         why: Why,
     },
+    /// No peer has this content: link up with one that does.
+    Seek {
+        /// Which.
+        content: Hash,
+        /// Whether that was said before, and has not helped.
+        again: bool,
+    },
     /// A peer sent something else than it was asked for: its disk is damaged, or it lies.
     Wrong {
         /// Who.
@@ -217,6 +234,10 @@ struct Peer {
     heard: Time,
     /// Parts that are being read for it.
     served: usize,
+    /// How long its parts take, smoothed, in microseconds; nothing is held against a new one.
+    delay_us: u64,
+    /// Until when its link is in use, in either direction.
+    used_until: Time,
 }
 
 impl Content {
@@ -232,6 +253,18 @@ impl Content {
         self.fetches.len()
     }
 
+    /// Whether somebody waits for this content, and no peer has it.
+    #[must_use]
+    pub fn seeks(&self, content: &Hash) -> bool {
+        self.fetches.get(content).is_some_and(Fetch::is_sought)
+    }
+
+    /// Whether content goes over the link to this peer, or did a moment ago.
+    #[must_use]
+    pub fn uses(&self, peer: &NodeId, now: Time) -> bool {
+        self.peers.get(peer).is_some_and(|peer| now < peer.used_until)
+    }
+
     fn command(&mut self, cx: Cx, command: Command, fx: &mut dyn Effects<Content>) {
         match command {
             Command::Keeps { content, keeps: true } => drop(self.kept.insert(content)),
@@ -245,6 +278,10 @@ impl Content {
                 } else {
                     fx.emit_now(Event::Failed { readers: Vec::from([reader]), why: Why::Busy });
                 }
+            }
+            Command::Afar(content) => {
+                self.fetches.entry(content).and_modify(|fetch| fetch.go_afar(cx.now));
+                self.go_on(cx, fx);
             }
             Command::Leave(reader) => {
                 self.fetches.values_mut().for_each(|fetch| fetch.leave(reader, cx.now));
@@ -282,6 +319,16 @@ impl Content {
 
     fn message(&mut self, cx: Cx, from: NodeId, message: Message, fx: &mut dyn Effects<Content>) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
+        let is_of_use = match &message {
+            Message::Find(content) | Message::Get { content, .. } => self.kept.contains(content),
+            Message::Has { content, has } => *has && self.fetches.contains_key(content),
+            Message::Part { content, .. } | Message::Lacks { content, .. } => {
+                self.fetches.contains_key(content)
+            }
+        };
+        if is_of_use {
+            peer.used_until = cx.now.after_ms(LINGER_MS);
+        }
         match message {
             Message::Find(content) => {
                 let has = self.kept.contains(&content);
@@ -343,6 +390,7 @@ impl Content {
 
     /// A peer sends something else than it was asked for: another is asked.
     fn fails(&mut self, cx: Cx, content: &Hash, peer: NodeId, fx: &mut dyn Effects<Content>) {
+        self.peers.entry(peer).and_modify(Peer::failed);
         if let Some(fetch) = self.fetches.get_mut(content) {
             if bug!(liars_are_asked_again) {
                 fetch.forget(&peer, cx.now);
@@ -358,8 +406,12 @@ impl Content {
         let mut providers = BTreeSet::new();
         for (content, fetch) in &mut self.fetches {
             fetch.choose(cx.now);
-            for peer in fetch.seek(cx.now, self.peers.keys()) {
+            for peer in fetch.seek(cx.now, self.peers.iter().map(|(id, peer)| (peer.delay_us, *id)))
+            {
                 fx.send_now(peer, Message::Find(*content));
+            }
+            if let Some(again) = fetch.seeks_afar(cx.now) {
+                fx.emit_now(Event::Seek { content: *content, again });
             }
             if fetch.is_hopeless(cx.now) {
                 let why = Why::Nobody(fetch.asked());
@@ -405,6 +457,7 @@ impl Content {
         };
         let silent: Vec<NodeId> = self.peers.iter().filter(is_silent).map(|(id, _)| *id).collect();
         for peer in silent {
+            self.peers.entry(peer).and_modify(Peer::failed);
             for fetch in self.fetches.values_mut().filter(|fetch| fetch.owed(&peer) > 0) {
                 fetch.told(peer, false, cx.now);
             }
@@ -415,12 +468,25 @@ impl Content {
 
 impl Peer {
     fn new(now: Time) -> Peer {
-        Peer { window: WINDOW[0], quickest_us: u64::MAX, heard: now, served: 0 }
+        Peer {
+            window: WINDOW[0],
+            quickest_us: u64::MAX,
+            heard: now,
+            served: 0,
+            delay_us: 0,
+            used_until: now,
+        }
+    }
+
+    fn failed(&mut self) {
+        self.delay_us = STALL_MS * 1_000;
     }
 
     /// A part came after so long: on a thin link less is asked for at once, for other messages wait behind it.
     fn took(&mut self, now: Time, took_us: u64) {
         self.heard = now;
+        self.delay_us =
+            if self.delay_us == 0 { took_us } else { (7 * self.delay_us + took_us) / 8 };
         self.quickest_us = self.quickest_us.min(took_us);
         let is_slow = took_us > self.quickest_us.saturating_add(SLOWER_MS * 1_000);
         self.window =

@@ -3,7 +3,7 @@
 //! [`handshake`] opens a peer and [`detector`] closes it. [`sync`] finds what two differ in, with [`iblt`]; [`hunt`]
 //! finds where two accounts of one chain part; [`transfer`] sends entries, [`gap`] asks for those that are missing,
 //! and [`spread`] passes on what is new. A [`ticket`] is what a newcomer must know. Where there are more nodes than can all be
-//! linked, the [`overlay`] says who is whose neighbour. On a LAN they find each other without an address ([`lan`]).
+//! linked, the [`overlay`] says who is whose neighbour, and [`providers`] who has what. On a LAN they find each other without an address ([`lan`]).
 //! All that two nodes say to each other shares one connection ([`mux`]).
 #![no_std]
 #![deny(missing_docs, clippy::missing_errors_doc)]
@@ -26,6 +26,7 @@ pub mod lan;
 pub mod mux;
 pub mod overlay;
 pub mod planted;
+pub mod providers;
 pub mod spread;
 pub mod sync;
 pub mod ticket;

@@ -84,6 +84,8 @@ pub enum Command {
     Address(Option<String>),
     /// A member listens here.
     Met(Contact),
+    /// A member listens here that is needed now: it is dialled, however many neighbours there are.
+    Visit(Contact),
     /// It is no member.
     Forget(NodeId),
     /// It was dialled in vain.
@@ -362,8 +364,21 @@ impl Overlay {
     }
 
     fn dial(&mut self, scope: &mut Scope<'_>, peer: NodeId) {
-        let Some(contact) = self.spares.contact(&peer) else { return };
-        let until = scope.cx.now.after_ms(DIAL_MS);
+        if let Some(contact) = self.spares.contact(&peer) {
+            self.dial_at(scope, contact);
+        }
+    }
+
+    fn visit(&mut self, scope: &mut Scope<'_>, contact: Contact) {
+        let is_there =
+            self.links.contains_key(&contact.node) || self.dialled.contains_key(&contact.node);
+        if self.large && !is_there && self.dialled.len() < MAX_DIALLED {
+            self.dial_at(scope, contact);
+        }
+    }
+
+    fn dial_at(&mut self, scope: &mut Scope<'_>, contact: Contact) {
+        let (peer, until) = (contact.node, scope.cx.now.after_ms(DIAL_MS));
         self.spares.rest(&peer, until);
         self.dialled.insert(peer, until);
         scope.fx.emit(Event::Dial(contact));
@@ -432,6 +447,7 @@ impl Machine for Overlay {
             Input::Command(Command::Large(large)) => self.grow(scope, large),
             Input::Command(Command::Address(address)) => self.address = address,
             Input::Command(Command::Met(contact)) => self.heard_of(scope, contact),
+            Input::Command(Command::Visit(contact)) => self.visit(scope, contact),
             Input::Command(Command::Forget(peer)) => {
                 self.dialled.remove(&peer);
                 self.spares.take(&peer);

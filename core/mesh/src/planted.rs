@@ -43,4 +43,13 @@ quorate_machine::bugs! {
     features_are_ones_own in handshake: "a peer of an earlier version is taken to know what this one does"
     strangers_are_remembered in handshake: "who was turned away keeps its place when it has gone"
     everybody_answers in lan: "whoever hears a question on the LAN answers it, however many others have"
+    announcements_go_on_unchecked in providers: "what is announced in another's name is believed, and passed on"
+    any_other_announcement_is_news in providers: "an announcement that comes late takes the place of a newer one"
+    announcements_are_not_paced in providers: "a node that announces without a pause keeps all others busy"
+    announcements_are_not_refreshed in providers: "what a node provides is forgotten after ten minutes"
+    announcements_never_expire in providers: "a node that is dead provides for ever"
+    withdrawals_are_not_told in providers: "a node is known to provide what it has removed"
+    tables_are_not_compared in providers: "who was away does not hear what was announced meanwhile"
+    earlier_lives_have_the_last_word in providers: "a node that begins anew is known by what it announced before"
+    all_who_have_it_answer in providers: "all who have what somebody seeks say so to all"
 }

@@ -10,9 +10,10 @@ use quorate_mesh::detector::{self, Detector};
 use quorate_mesh::gap::{self, Gaps};
 use quorate_mesh::handshake::{self, Handshake};
 use quorate_mesh::overlay::{self, Overlay};
+use quorate_mesh::providers::{self, Providers};
 use quorate_mesh::sync::{self, Sync};
 
-use super::{Event, Message, Node, Record, Step};
+use super::{Config, Event, Message, Node, Record, Step};
 
 /// They themselves.
 #[derive(Clone, Debug)]
@@ -24,10 +25,11 @@ pub(super) struct Children {
     pub(super) cluster: Cluster,
     pub(super) overlay: Overlay,
     pub(super) content: Content,
+    pub(super) providers: Providers,
 }
 
 impl Children {
-    pub(super) fn new(introduction: handshake::Config) -> Children {
+    pub(super) fn new(introduction: handshake::Config, config: &Config) -> Children {
         Children {
             handshake: Handshake::new(introduction),
             detector: Detector::new(),
@@ -36,6 +38,7 @@ impl Children {
             cluster: Cluster::new(cluster::Config::default()),
             overlay: Overlay::default(),
             content: Content::default(),
+            providers: Providers::new(config.identity.clone(), config.verify),
         }
     }
 }
@@ -49,6 +52,7 @@ pub(super) enum Heard {
     Cluster(cluster::Event),
     Overlay(overlay::Event),
     Content(content::Event),
+    Providers(providers::Event),
 }
 
 impl Node {
@@ -97,6 +101,12 @@ impl Node {
         self.children.content.handle(step.cx, input, &mut lift);
     }
 
+    pub(super) fn feed_providers(&mut self, step: &mut Step<'_>, input: Input<Providers>) {
+        let (message, record, event) = (Message::Providers, never, Heard::Providers);
+        let mut lift = Lift { fx: step.fx, bus: &mut step.bus, message, record, event };
+        self.children.providers.handle(step.cx, input, &mut lift);
+    }
+
     pub(super) fn heard(&mut self, step: &mut Step<'_>, heard: Heard) {
         if let Heard::Cluster(cluster::Event::Joined(_) | cluster::Event::HealthChanged(_)) = heard
         {
@@ -116,8 +126,8 @@ impl Node {
             }
             Heard::Cluster(event) => step.fx.emit(Event::Cluster(event)),
             Heard::Overlay(event) => self.neighbours_change(step, event),
-            // It rests on nothing in the log, and so need not wait for that.
-            Heard::Content(event) => step.fx.emit_now(Event::Content(event)),
+            Heard::Content(event) => self.of_content(step, event),
+            Heard::Providers(event) => self.provided(step, event),
         }
     }
 }

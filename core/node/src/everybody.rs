@@ -57,14 +57,15 @@ impl Node {
     }
 
     /// The other members, and the mirrors.
-    fn others(&self) -> impl Iterator<Item = &NodeId> {
+    pub(super) fn others(&self) -> impl Iterator<Item = &NodeId> {
         let me = self.id();
         let members = self.store.iter().flat_map(|store| store.membership().iter());
         members.filter(move |(id, at)| **id != me && at.may_hold()).map(|(id, _)| id)
     }
 
-    /// Whether there are so many members that some speak for all.
-    pub(super) fn is_large(&self) -> bool {
+    /// Whether there are so many members that each is linked to a few, and some speak for all.
+    #[must_use]
+    pub fn is_large(&self) -> bool {
         self.others().nth(self.crowd.small).is_some()
     }
 

@@ -52,6 +52,7 @@ mod news;
 mod own_chain;
 mod parts;
 pub mod planted;
+mod providing;
 mod reads;
 mod restore;
 mod rests;
@@ -188,9 +189,9 @@ impl Node {
     pub fn new(config: Config) -> Node {
         let introduction = handshake::Config::new(Hash::ZERO, config.address.clone());
         Node {
+            children: Children::new(introduction, &config),
             config,
             store: None,
-            children: Children::new(introduction),
             peers: Peers::default(),
             own: OwnChain::default(),
             log: Log::default(),
@@ -266,6 +267,7 @@ impl Node {
             self.show_invitation(step);
             self.feed_handshake(step, Input::Command(handshake::Command::Network(network)));
         }
+        self.place_providers(step);
         self.begin_learning(now);
         if self.log.damaged == 0 {
             self.forget_removed(step);
@@ -334,7 +336,8 @@ impl Node {
             Command::TrustDisk => self.own_chain_is_whole(step),
             Command::Full(room) => self.fill(step, room),
             Command::Cluster(command) => self.feed_cluster(step, Input::Command(command)),
-            Command::Content(command) => self.feed_content(step, Input::Command(command)),
+            Command::Content(command) => self.ask_content(step, command),
+            Command::Providers(command) => self.provide(step, command),
             Command::Prune { ticket, older_than_ms, absent_after_ms, propose } => {
                 let until = older_than_ms.map(|age_ms| ago(step, age_ms));
                 self.prune(step, ticket, (until, absent_after_ms), propose);
@@ -392,6 +395,7 @@ impl Node {
             Message::Overlay(message) => self.shuffled(step, from, message),
             Message::Word(word) => self.told_of(step, from, word),
             Message::Content(message) => self.feed_content(step, Input::Message { from, message }),
+            Message::Providers(message) => self.announced(step, from, message),
         }
     }
 
@@ -418,6 +422,9 @@ impl Node {
         }
         if due(self.children.content.deadline()) {
             self.feed_content(step, Input::Tick);
+        }
+        if due(self.children.providers.deadline()) {
+            self.feed_providers(step, Input::Tick);
         }
         if due(self.exchange.transfer.deadline()) {
             for peer in self.exchange.transfer.give_up(now) {
@@ -535,6 +542,7 @@ impl Machine for Node {
             self.children.cluster.deadline(),
             self.children.overlay.deadline(),
             self.children.content.deadline(),
+            self.children.providers.deadline(),
             self.checkpoint_deadline(),
             self.history.deadline(),
             self.store.as_ref().and_then(|store| store.orphans().expires_at()),
@@ -559,6 +567,7 @@ impl Machine for Node {
         self.children.cluster.check();
         self.children.overlay.check();
         self.children.content.check();
+        self.children.providers.check();
         if let Some(store) = &self.store {
             // What counts of a store changes with its records alone.
             if self.log.moved {

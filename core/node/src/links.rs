@@ -158,6 +158,7 @@ impl Node {
             };
         let network = handshake::Command::Network(founding.store());
         self.feed_handshake(step, Input::Command(network));
+        self.place_providers(step);
         for contact in contacts {
             step.fx.emit(Event::Dial { contact, told_by: None });
         }
@@ -261,6 +262,7 @@ impl Node {
         if self.children.handshake.knows(peer, feature::CONTENT) {
             self.feed_content(step, Input::Link { peer, up: true });
         }
+        self.provider_opened(step, peer);
         self.neighbour_opened(step, peer);
         self.send_contacts(step, peer);
         self.ask_own_tip(step, peer);
@@ -343,6 +345,7 @@ impl Node {
         self.feed_cluster(step, Input::Link { peer, up: false });
         self.feed_overlay(step, Input::Link { peer, up: false });
         self.feed_content(step, Input::Link { peer, up: false });
+        self.feed_providers(step, Input::Link { peer, up: false });
         self.checkpoint_peer_closed(step, peer);
         self.parted(step, peer);
         if self.own.guard == Guard::Joining && self.peers.open.is_empty() {
@@ -371,6 +374,7 @@ impl Node {
         self.take_votes(step);
         self.part_from_removed(step);
         self.forget_removed(step);
+        self.sift_providers(step);
         self.size_up(step);
         step.notice(Notice::Members);
     }
@@ -441,6 +445,7 @@ impl Node {
         self.config.address.clone_from(&address);
         self.feed_handshake(step, Input::Command(handshake::Command::Address(address.clone())));
         self.feed_overlay(step, Input::Command(overlay::Command::Address(address.clone())));
+        self.place_providers(step);
         let Some(address) = address else { return };
         let contact = Contact { node: self.id(), address };
         for peer in self.peers.open.keys() {

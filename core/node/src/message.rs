@@ -11,7 +11,7 @@ use quorate_cluster::cluster;
 use quorate_content as content;
 use quorate_machine::{NodeId, WallTime};
 use quorate_mesh::spread::{News, Word};
-use quorate_mesh::{detector, gap, handshake, hunt, overlay, sync, transfer};
+use quorate_mesh::{detector, gap, handshake, hunt, overlay, providers, sync, transfer};
 use quorate_store::checkpoint::{self, Certificate, LoadError, Part, PruneError, SnapshotError};
 use quorate_store::entry::Link;
 use quorate_store::hash;
@@ -56,6 +56,8 @@ pub enum Message {
     Word(Word),
     /// What is too long for an entry. To peers that know of it.
     Content(content::Message),
+    /// Who has what. To peers that know of it.
+    Providers(providers::Message),
 }
 
 impl Message {
@@ -243,6 +245,8 @@ pub enum Command {
     Cluster(cluster::Command),
     /// For what is too long for an entry.
     Content(content::Command),
+    /// For what this node announces.
+    Providers(providers::Command),
     /// Settle what every member holds, and forget what led there. Answered with [`Event::Pruning`].
     Prune {
         /// Comes back with the answer.

@@ -77,6 +77,12 @@ impl Node {
         from: NodeId,
         mut message: overlay::Message,
     ) {
+        // Whoever reads a long value over this link cannot do without it.
+        if matches!(message, overlay::Message::Part { .. })
+            && self.children.content.uses(&from, step.cx.now)
+        {
+            return;
+        }
         if let overlay::Message::Shuffle { contacts } | overlay::Message::Shuffled { contacts } =
             &mut message
         {

@@ -127,6 +127,8 @@ impl Replication {
                 None => self.greet(step, peer),
             }
         }
+        // Who was waited for in vain just now is not waited for again by the program's first commit.
+        self.go_on_with(step, |acked| acked >= own.position.txid);
         self.advance(step);
     }
 

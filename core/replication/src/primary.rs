@@ -219,14 +219,18 @@ impl Replication {
 
     /// A commit has waited too long: goes on without those who do not have it, once the registry says so.
     fn leave_out(&mut self, step: &mut Step<'_>) {
-        let Role::Primary(Primary { members, writing: None, durable, .. }) = &self.role else {
-            return;
+        let Role::Primary(Primary { durable, .. }) = self.role else { return };
+        self.go_on_with(step, |acked| acked > durable);
+    }
+
+    /// Takes all out of the set whose last change is not one of those, if enough are left.
+    pub(crate) fn go_on_with(&mut self, step: &mut Step<'_>, will_do: impl Fn(u64) -> bool) {
+        let Role::Primary(Primary { members, writing: None, .. }) = &self.role else { return };
+        let stays = |id: &&NodeId| {
+            **id == step.cx.me
+                || self.peers.get(*id).and_then(|peer| peer.acked).is_some_and(&will_do)
         };
-        let has_more = |id: &&NodeId| {
-            let acked = self.peers.get(*id).and_then(|peer| peer.acked);
-            **id == step.cx.me || acked.is_some_and(|acked| acked > *durable)
-        };
-        let rest: BTreeSet<NodeId> = members.iter().filter(has_more).copied().collect();
+        let rest: BTreeSet<NodeId> = members.iter().filter(stays).copied().collect();
         if rest.len() == members.len() || !self.is_enough(rest.len()) {
             return;
         }

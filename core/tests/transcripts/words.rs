@@ -78,6 +78,7 @@ impl Words {
             }
             Message::Overlay(message) => format!("overlay: {message:?}"),
             Message::Content(message) => format!("content: {message:?}"),
+            Message::Providers(message) => format!("providers: {message:?}"),
         })
     }
 

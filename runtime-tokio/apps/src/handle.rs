@@ -1,6 +1,7 @@
 //! What can be asked about applications while the node runs: what it does itself, whatever the cluster says.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_core::apps::record::{Report, View};
 use quorate_core::apps::words::Name;
@@ -10,7 +11,7 @@ use quorate_runtime_tokio::streams::Streams;
 use tokio::sync::watch;
 
 use crate::databases::Database;
-use crate::zones::{self, Met, Pass};
+use crate::zones::{self, Met, Pass, Vigils};
 
 /// The applications of a node that runs. Clones are the same.
 #[derive(Clone, Debug)]
@@ -19,6 +20,7 @@ pub struct Apps {
     pub(crate) streams: Streams,
     pub(crate) here: watch::Receiver<BTreeMap<Name, Report>>,
     pub(crate) databases: watch::Receiver<BTreeMap<Name, Vec<Database>>>,
+    pub(crate) vigils: Vigils,
 }
 
 impl Apps {
@@ -38,6 +40,12 @@ impl Apps {
     pub async fn gates(&self, view: &View) -> Vec<Gate> {
         let up = view.nodes().into_iter().filter(|node| view.is_up(*node)).collect();
         zones::gates(&self.node, &up).await
+    }
+
+    /// How long an application with a witness may run here if nothing more is heard; nothing where it needs no lease.
+    #[must_use]
+    pub fn lease(&self, app: &Name) -> Option<Duration> {
+        self.vigils.left(app)
     }
 
     /// Asks another zone about an application.

@@ -108,7 +108,7 @@ impl Host<'_> {
         let house = House { node: node.clone(), identity, rooms, folder };
         let runner = Runner::new(house, guard);
         let (here, databases) = (runner.here(), runner.databases());
-        let apps = Apps { node, streams, here, databases };
+        let apps = Apps { node, streams, here, databases, vigils: runner.vigils() };
         let task = tokio::spawn(runner.serve(stop.clone()));
         Ok(RunningApps { stop, task, apps })
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_core::apps::agent::{Command, Office as News};
 use quorate_core::apps::record::{Key, PLACER};
 use quorate_core::apps::words::Name;
+use quorate_core::apps::zone::Zone;
 use quorate_core::hooks::PARTING_PERCENT;
 use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError};
 use quorate_runtime_tokio::node::leadership::{Campaign, FOREVER, Guard};
@@ -15,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::RETRY;
 use crate::databases::{Database, until_open};
@@ -30,6 +31,9 @@ const LOOKS: u32 = 30;
 const SAME_NS: u64 = 1_000_000;
 /// Giving a name back takes no longer: after that it ends with its lease.
 const PARTING: Duration = Duration::from_secs(1);
+
+/// A program is told to end when so much is left of what its zone's witness has granted, and begins with more.
+const ZONE_PARTING: Duration = Duration::from_millis(1_500);
 
 /// A candidacy, or a name that is held.
 #[derive(Debug)]
@@ -133,7 +137,12 @@ async fn hold(
         // A place in the queue is given up in the background.
         return leave.cancelled().await;
     };
-    note.send_replace(Some(until(&guard)));
+    let vigils = &before.zones.vigils;
+    let left = || {
+        let own = guard.valid_until().saturating_duration_since(Instant::now());
+        vigils.left(&voice.app).map_or(own, |zones| zones.min(own))
+    };
+    note.send_replace(Some(until(left)));
     let _ = voice.lease.set(guard.lease());
     voice.say(News::Won { token: guard.token() }).await;
     let parting = campaign.ttl * PARTING_PERCENT / 100;
@@ -143,8 +152,8 @@ async fn hold(
                 biased;
                 () = guard.ending(parting) => break,
                 // The guard of the program and its address know until when they may be here.
-                () = sleep(campaign.ttl / LOOKS) => drop(note.send_if_modified(|known| {
-                    let now = until(&guard);
+                () = sleep((campaign.ttl / LOOKS).min(ZONE_PARTING / 4)) => drop(note.send_if_modified(|known| {
+                    let now = until(left);
                     let is_news = known.is_none_or(|known| known.abs_diff(now) > SAME_NS);
                     if is_news {
                         *known = Some(now);
@@ -152,9 +161,12 @@ async fn hold(
                     is_news
                 })),
             }
+            if vigils.left(&voice.app).is_some_and(|left| left <= ZONE_PARTING) {
+                warn!(app = %voice.app, "neither its witness nor the other zones renew its lease: it ends here");
+                break;
+            }
         }
-        let left = guard.valid_until().saturating_duration_since(Instant::now());
-        let within_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+        let within_ms = u64::try_from(left().as_millis()).unwrap_or(u64::MAX);
         voice.say(News::Ending { within_ms }).await;
     };
     leave.run_until_cancelled(keep).await;
@@ -176,6 +188,13 @@ async fn may_run(cluster: &Cluster, name: &Name, guard: &Guard, zones: &Desk) ->
                 Ok((Some(app), ..)) if app.zone.is_some() && !is_sure => {
                     zones.until_sure(name).await;
                     is_sure = true;
+                }
+                Ok((Some(app), ..))
+                    if app.runs() && app.zone.as_ref().and_then(Zone::witnessed).is_some() =>
+                {
+                    if zones.vigils.lasts(name, 2 * ZONE_PARTING).await {
+                        return true;
+                    }
                 }
                 Ok((app, ..)) => return app.is_none_or(|app| app.runs()),
                 Err(_) => sleep(RETRY).await,
@@ -226,11 +245,10 @@ async fn stand(
     candidacy.wait_for_leadership(FOREVER).await
 }
 
-/// Until when a name is held. The clock is read first: what passes in between only shortens it.
-fn until(guard: &Guard) -> u64 {
+/// When what is `left` is over. The clock is read first: what passes in between only shortens it.
+fn until(left: impl Fn() -> Duration) -> u64 {
     let now = boot_ns();
-    let left = guard.valid_until().saturating_duration_since(Instant::now());
-    now.saturating_add(u64::try_from(left.as_nanos()).unwrap_or(u64::MAX))
+    now.saturating_add(u64::try_from(left().as_nanos()).unwrap_or(u64::MAX))
 }
 
 /// Campaigns for the name whose holder says what runs where, as long as the handle is kept. Notes the token.

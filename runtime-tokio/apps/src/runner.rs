@@ -27,7 +27,7 @@ use crate::registry::Registry;
 use crate::ring;
 use crate::services::offers::Offers;
 use crate::steps::Steps;
-use crate::zones::Zones;
+use crate::zones::{Vigils, Zones};
 
 /// News that may wait for the machine.
 const QUEUE: usize = 1_024;
@@ -95,6 +95,11 @@ impl Runner {
         self.databases.shown()
     }
 
+    /// What this node has timed where applications have witnesses.
+    pub(crate) fn vigils(&self) -> Vigils {
+        self.zones.desk.vigils.clone()
+    }
+
     /// Runs until told to stop, and then until all has ended in order.
     pub(crate) async fn serve(mut self, stop: CancellationToken) {
         self.steps.end_left_behind().await;
@@ -128,7 +133,9 @@ impl Runner {
         let mut asked = Events::<Agent>::default();
         self.agent.handle(cx, input, &mut asked);
         self.databases.align(self.agent.view(), |app| self.zones.holds(app));
-        self.zones.align(self.agent.view(), |app| self.databases.has(app));
+        let runs =
+            |app: &Name| self.names.get(app).is_some_and(|office| office.until.borrow().is_some());
+        self.zones.align(self.agent.view(), |app| self.databases.has(app), runs);
         asked.0.into_iter().for_each(|event| self.act(event));
         self.steps.offers.align(self.agent.view());
     }

@@ -87,6 +87,7 @@ impl Change {
                 Change::new("promote zone", name.as_str())
             }
             Request::Zone { ask: ZoneAsk::Follow { .. } } => Change::new("follow zone", ""),
+            Request::Zone { ask: ZoneAsk::Witness { .. } } => Change::new("witness zone", ""),
             _ => return None,
         })
     }

@@ -7,16 +7,20 @@ use quorate_app_host::zones::Pass;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{App, View};
 use quorate_core::apps::words::{Mode, Name};
-use quorate_core::apps::zone::{Followed, MAX_ZONES, Zone, ZoneId};
+use quorate_core::apps::zone::witness::Terms;
+use quorate_core::apps::zone::{Followed, Zone, ZoneId};
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::host::{secret, wall};
 use quorate_runtime_tokio::node::cluster::{ClusterError, Error};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::hosted::{Hosted, Replies, send};
-use super::protocol::zone::{FollowedDoc, OtherDoc, PromoteDoc, ZoneAnswer, ZoneAsk, ZoneDoc};
+use super::protocol::zone::{PromoteDoc, ZoneAnswer, ZoneAsk};
 use super::protocol::{Code, Failure, Reply};
 use super::refusals::failure;
+use standing::document;
+
+mod standing;
 
 /// Each question to the cluster is answered within so long.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,6 +30,8 @@ const TRIES: usize = 5;
 const GIVES_WITHIN: Duration = Duration::from_secs(60);
 /// A zone that has been silent for so long is not asked once more: it may answer, and be unable to give anything.
 const SURELY_SILENT_MS: u64 = 30_000;
+/// An owner has so long to take up a witness, beside two renewals of its lease.
+const WATCHES_WITHIN: Duration = Duration::from_secs(20);
 /// So often it is looked whether it has.
 const LOOK: Duration = Duration::from_millis(100);
 
@@ -39,6 +45,7 @@ pub(super) async fn answer(
     match ask {
         ZoneAsk::Invite { name } => asked.invite(&name).await,
         ZoneAsk::Follow { ticket, definition } => asked.follow(&ticket, definition).await,
+        ZoneAsk::Witness { ticket, terms } => asked.witness(&ticket, terms).await,
         ZoneAsk::Part { name } => asked.part(&name).await,
         ZoneAsk::Status { name } => asked.status(name.as_ref()).await,
         ZoneAsk::Promote { name, yes, lossless } => asked.promote(&name, yes, lossless).await,
@@ -101,6 +108,9 @@ impl Zones<'_> {
         let app = self
             .change(name, |app| {
                 is_followable(&app.definition)?;
+                if app.zone.as_ref().is_some_and(Zone::is_witness) {
+                    return Err(only_witness(name));
+                }
                 app.zone.get_or_insert_with(|| Zone::new(own, made.clone()));
                 Ok(())
             })
@@ -122,11 +132,47 @@ impl Zones<'_> {
         })
     }
 
+    /// What is left of the lease under which an application with a witness runs here.
+    fn lease(&self, name: &Name) -> Option<Duration> {
+        self.hosted.apps.as_ref()?.lease(name)
+    }
+
     async fn follow(
         &self,
         ticket: &str,
         definition: Option<Box<Definition>>,
     ) -> Result<(), Failure> {
+        let name = self.join(ticket, definition, None).await?;
+        self.done(&name, "follows").await
+    }
+
+    /// Answers once the owner runs under this zone's leases.
+    async fn witness(&self, ticket: &str, terms: Terms) -> Result<(), Failure> {
+        terms.check().map_err(|wrong| Failure::new(Code::Usage, wrong.to_string()))?;
+        let name = self.join(ticket, None, Some(terms)).await?;
+        let until = Instant::now() + WATCHES_WITHIN + Duration::from_millis(2 * terms.renewal_ms());
+        while Instant::now() < until {
+            let view = self.view(&name).await?;
+            if view.app(&name).and_then(|app| app.zone.as_ref()?.witnessed()).is_some() {
+                return self.done(&name, "witnesses").await;
+            }
+            sleep(LOOK).await;
+        }
+        self.registry.remove_app(&name).await.map_err(|error| self.failed(&name, &error))?;
+        let message = format!(
+            "nothing was done: the zone where `{name}` runs has another witness (`quorate zone status {name}` there), or is of an \
+             earlier version, or cannot reach this one at the addresses that its nodes tell (`--advertise`)"
+        );
+        Err(Failure::new(Code::TimedOut, message))
+    }
+
+    /// Writes down the application of a ticket: as one that is followed, or witnessed on these terms.
+    async fn join(
+        &self,
+        ticket: &str,
+        definition: Option<Box<Definition>>,
+        witnesses: Option<Terms>,
+    ) -> Result<Name, Failure> {
         let pass: Pass =
             ticket.parse().map_err(|wrong: String| Failure::new(Code::Usage, wrong))?;
         let name = pass.app.clone();
@@ -166,10 +212,13 @@ impl Zones<'_> {
         let mut zone = Zone::new(own, pass.secret);
         (zone.claim, zone.began) = (met.said.claim, met.said.began);
         zone.gates.insert(pass.zone, pass.gates);
+        if let Some(terms) = witnesses {
+            zone = zone.witnessing(terms);
+        }
         let app =
             App { definition, build: revision, stopped: false, moved: None, zone: Some(zone) };
         self.registry.put_app(&app, previous).await.map_err(failed)?;
-        self.done(&name, "follows").await
+        Ok(name)
     }
 
     async fn part(&self, name: &Name) -> Result<(), Failure> {
@@ -201,7 +250,7 @@ impl Zones<'_> {
         for (known, app) in wanted {
             match &app.zone {
                 Some(zone) => {
-                    let doc = document(&view, known, zone);
+                    let doc = document(&view, known, zone, self.lease(known));
                     self.send(ZoneAnswer::Zone(Box::new(doc))).await?;
                 }
                 None if name.is_some() => return Err(alone(known)),
@@ -218,17 +267,21 @@ impl Zones<'_> {
         let view = self.view(name).await?;
         let app = view.app(name).ok_or_else(|| missing(name))?;
         let zone = app.zone.as_ref().ok_or_else(|| alone(name))?;
-        if zone.runs() {
+        if zone.is_witness() {
+            return Err(only_witness(name));
+        }
+        if zone.runs() && self.lease(name).is_none_or(|left| !left.is_zero()) {
             return Err(refused(format!(
                 "`{name}` is this zone's already: `quorate app status {name}` says how it goes"
             )));
         }
-        let best = furthest(&view, name, app);
+        let best = view.furthest(name).map(|(node, followed)| (node, followed.clone()));
         let how = match &best {
+            _ if zone.runs() => "kept",
             _ if zone.owns() => "taken_back",
             None => {
                 let message = format!(
-                    "no node here has a whole copy of its databases yet: `quorate zone status {name}` says how far they are"
+                    "no node here has a whole copy of its databases yet: `quorate zone status {name}` says how far they are. To go on with the files that are here, `quorate app remove {name}` and apply it anew"
                 );
                 return Err(refused(message));
             }
@@ -256,6 +309,11 @@ impl Zones<'_> {
                 return Err(refused(message));
             }
             ("taken", Some((node, followed))) => self.take(name, node, &followed).await?,
+            ("kept", _) if lossless => {
+                return Err(refused(
+                    "nothing was done: another zone may have been elected, and what one of the two commits would be lost",
+                ));
+            }
             ("moved", _) => self.ask_for_it(name, app).await?,
             _ => {
                 let take_back = |app: &mut App| {
@@ -348,16 +406,6 @@ impl Zones<'_> {
     }
 }
 
-/// The node with the most of the owner's databases.
-fn furthest(view: &View, name: &Name, app: &App) -> Option<(NodeId, Followed)> {
-    let whole = |(_, followed): &(NodeId, &Followed)| {
-        followed.claim.is_some() && followed.stands.len() == app.definition.database.len()
-    };
-    let all = view.followed(name).filter(whole);
-    let best = all.max_by_key(|(node, followed)| (followed.reach(), *node));
-    best.map(|(node, followed)| (node, followed.clone()))
-}
-
 /// Refuses what cannot be followed.
 fn is_followable(definition: &Definition) -> Result<(), Failure> {
     if definition.mode == Mode::Singleton {
@@ -366,43 +414,6 @@ fn is_followable(definition: &Definition) -> Result<(), Failure> {
     let message =
         "only a singleton can be another zone's: each zone has pools and rings of its own";
     Err(refused(message))
-}
-
-fn document(view: &View, name: &Name, zone: &Zone) -> ZoneDoc {
-    let state = match () {
-        () if zone.runs() => "owns",
-        () if zone.owns() => "gives",
-        () if zone.wants.is_some() => "wants",
-        () => "follows",
-    };
-    let others = zone.gates.iter().filter(|(other, _)| **other != zone.own);
-    debug_assert!(zone.gates.len() <= MAX_ZONES);
-    ZoneDoc {
-        name: name.to_string(),
-        state: state.to_owned(),
-        zone: zone.own.to_string(),
-        owner: zone.claim.zone.to_string(),
-        epoch: zone.claim.epoch,
-        others: others
-            .map(|(other, gates)| OtherDoc {
-                zone: other.to_string(),
-                addresses: gates.iter().map(|gate| gate.address.clone()).collect(),
-            })
-            .collect(),
-        copies: view
-            .followed(name)
-            .map(|(node, followed)| FollowedDoc {
-                node: node.to_string(),
-                whole: followed.claim.is_some(),
-                changes: followed.reach().1,
-                at_ms: followed.at_ms,
-                silent_ms: followed.silent_ms,
-                left_ms: followed.left_ms,
-                why: followed.why.clone(),
-                aside: followed.aside.clone(),
-            })
-            .collect(),
-    }
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -414,6 +425,12 @@ fn missing(name: &Name) -> Failure {
         "there is no application `{name}`: `quorate app list` shows all, and `quorate zone follow TICKET` follows another cluster's"
     );
     Failure::new(Code::NotFound, message)
+}
+
+fn only_witness(name: &Name) -> Failure {
+    refused(format!(
+        "this zone is only the witness of `{name}`, and has no copy of it: give the command in another"
+    ))
 }
 
 fn alone(name: &Name) -> Failure {

@@ -69,6 +69,8 @@ impl Contents {
                     }
                 }
             }
+            // The node itself looks for further peers.
+            machine::Event::Seek { .. } => {}
             machine::Event::Wrong { peer, content } => {
                 let peer = peer.short();
                 warn!(%peer, %content, "a peer sends something else than this long value");

@@ -164,6 +164,33 @@ impl Node {
         Ok(self.handle.with_edge(move |_, actions| actions.dial(address, None)).await?)
     }
 
+    /// Has all members know that events of these subjects are said here, and of no others.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError::Stopped`] where the node has stopped.
+    pub async fn announce(&self, subjects: Vec<String>) -> Result<(), NodeError> {
+        let says = quorate_core::providers::Command::Says(subjects);
+        Ok(self.handle.command(Command::Providers(says)).await?)
+    }
+
+    /// The other members that announce subjects, with these; nothing in a mesh so small that all [were met](Self::contacts).
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError::Stopped`] where the node has stopped.
+    pub async fn speakers(
+        &self,
+    ) -> Result<Option<Vec<(quorate_core::node::Contact, Vec<String>)>>, NodeError> {
+        let speakers = |machine: &Machine| {
+            let others = machine.announcements().filter(|it| it.node != machine.id());
+            let all = others.filter(|it| it.subjects().next().is_some());
+            let all = all.map(|it| (it.contact(), it.subjects().map(ToOwned::to_owned).collect()));
+            machine.is_large().then(|| all.collect())
+        };
+        Ok(self.handle.peek(speakers).await?)
+    }
+
     /// How `node` stands in the mesh; `None` if it was never admitted.
     ///
     /// # Errors

@@ -3,13 +3,15 @@
 //! It has no store, no signatures and no other protocol, so that thousands of them run in one thread. What stands for
 //! sync is that each tells a neighbour now and then how much it holds of every author.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use quorate_core::cow::CowMap;
 use quorate_core::detector::{self, Detector};
 use quorate_core::gap::{self, Gaps};
+use quorate_core::hash::Hash;
 use quorate_core::machine::{Cx, Effects, Input, Lift, Machine, Never, NodeId, Time, earliest};
 use quorate_core::overlay::{self, Overlay};
+use quorate_core::providers::{self, Providers};
 use quorate_core::spread::{Spread, Word};
 
 /// So often a neighbour is told of all that is held, in milliseconds.
@@ -32,6 +34,11 @@ pub struct Member {
     pub payloads: u64,
     /// How often it was told that an entry is there.
     pub words: u64,
+    /// Who has what, where that is announced.
+    pub providers: Option<Box<Providers>>,
+    /// How often it was told an announcement by another than its node.
+    pub announced: u64,
+    kept: BTreeSet<Hash>,
     gives: Gives,
     sync_at: Option<Time>,
 }
@@ -63,6 +70,8 @@ pub enum Talk {
     Heights(Vec<(NodeId, u64)>),
     /// Are you there?
     Detector(detector::Message),
+    /// Who has what.
+    Providers(providers::Message),
 }
 
 /// What one is asked.
@@ -76,6 +85,10 @@ pub enum Ask {
     Say(Talk),
     /// From now on send this to who asks for entries.
     Give(Gives),
+    /// It has this content, or not any more.
+    Keep(Hash, bool),
+    /// For what it announces.
+    Providers(providers::Command),
 }
 
 /// What one tells.
@@ -89,12 +102,15 @@ pub enum Told {
     Held(NodeId, u64),
     /// This one has been silent for so long that it may be dead; or it is.
     Silent(NodeId, detector::Status),
+    /// Somebody seeks what it has.
+    Sought(Hash),
 }
 
 enum Heard {
     Overlay(overlay::Event),
     Gap(gap::Event),
     Detector(detector::Event),
+    Providers(providers::Event),
 }
 
 struct Step<'a> {
@@ -147,6 +163,14 @@ impl Member {
         }
     }
 
+    fn feed_providers(&mut self, step: &mut Step<'_>, input: Input<Providers>) {
+        let (message, record, event) = (Talk::Providers, never, Heard::Providers);
+        let mut lift = Lift { fx: step.fx, bus: &mut step.bus, message, record, event };
+        if let Some(providers) = &mut self.providers {
+            providers.handle(step.cx, input, &mut lift);
+        }
+    }
+
     /// An author's chain is longer than it was.
     fn holds(&mut self, step: &mut Step<'_>, author: NodeId, height: u64, from: NodeId) {
         self.held.insert(author, height);
@@ -190,6 +214,12 @@ impl Member {
             Talk::Detector(message) => self.feed_detector(step, Input::Message { from, message }),
             Talk::Overlay(message) => self.feed_overlay(step, Input::Message { from, message }),
             Talk::Gap(message) => self.feed_gap(step, Input::Message { from, message }),
+            Talk::Providers(message) => {
+                self.announced += u64::from(
+                    matches!(&message, providers::Message::Told { announcement, .. } if announcement.node != from),
+                );
+                self.feed_providers(step, Input::Message { from, message });
+            }
             Talk::Entries(author, first, last) => self.entries(step, from, author, first, last),
             Talk::Word(Word(heights)) => {
                 self.words += heights.len() as u64;
@@ -235,7 +265,13 @@ impl Member {
                 Heard::Detector(detector::Event::Dead { peer }) => {
                     step.fx.emit(Told::Silent(peer, detector::Status::Dead));
                 }
+                Heard::Providers(providers::Event::Sought(content))
+                    if self.kept.contains(&content) =>
+                {
+                    step.fx.emit(Told::Sought(content));
+                }
                 Heard::Detector(_)
+                | Heard::Providers(_)
                 | Heard::Gap(gap::Event::Wanted { .. })
                 | Heard::Overlay(overlay::Event::Undial(_)) => {}
                 Heard::Gap(gap::Event::InVain { author } | gap::Event::Unfilled { author, .. }) => {
@@ -273,6 +309,11 @@ impl Member {
         self.feed_overlay(step, Input::Link { peer, up });
         self.feed_gap(step, Input::Link { peer, up });
         self.feed_detector(step, Input::Link { peer, up });
+        self.feed_providers(step, Input::Link { peer, up });
+    }
+
+    fn announces_at(&self) -> Option<Time> {
+        self.providers.as_ref().and_then(|providers| providers.deadline())
     }
 
     fn watches_until(&self) -> Option<Time> {
@@ -309,6 +350,11 @@ impl Machine for Member {
                 self.overlay.links().for_each(|peer| step.fx.send(peer, talk.clone()));
             }
             Input::Command(Ask::Give(gives)) => self.gives = gives,
+            Input::Command(Ask::Keep(content, true)) => drop(self.kept.insert(content)),
+            Input::Command(Ask::Keep(content, false)) => drop(self.kept.remove(&content)),
+            Input::Command(Ask::Providers(command)) => {
+                self.feed_providers(step, Input::Command(command));
+            }
             Input::Link { peer, up } => self.link(step, peer, up),
             Input::Tick => {
                 let due = |deadline: Option<Time>| deadline.is_some_and(|at| at <= cx.now);
@@ -321,6 +367,9 @@ impl Machine for Member {
                 if due(self.watches_until()) {
                     self.feed_detector(step, Input::Tick);
                 }
+                if due(self.announces_at()) {
+                    self.feed_providers(step, Input::Tick);
+                }
                 if due(self.sync_at) {
                     self.sync(step);
                 }
@@ -332,13 +381,14 @@ impl Machine for Member {
     fn deadline(&self) -> Option<Time> {
         let asks = earliest(self.gaps.deadline(), self.spread.deadline());
         let others = earliest(self.overlay.deadline(), self.watches_until());
-        earliest(earliest(others, asks), self.sync_at)
+        earliest(earliest(others, asks), earliest(self.sync_at, self.announces_at()))
     }
 
     fn check(&self) {
         self.overlay.check();
         self.spread.check();
         self.gaps.check();
+        self.providers.iter().for_each(|providers| providers.check());
         self.detector.iter().for_each(Machine::check);
     }
 }

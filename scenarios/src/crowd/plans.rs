@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use quorate_sim::{Fault, Kind, Plan, Ratio, Regions, Rng, SimTime, Span, ms, secs};
 
-use super::{Crowd, Op};
+use super::{Crowd, Offer, Op};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 12] = scenarios! { "crowd", Crowd;
+pub(crate) static SCENARIOS: [Named; 16] = scenarios! { "crowd", Crowd;
     crowd "everything at once among nodes that are linked to few" ["died", "entry asked for"];
     crowd_deaths "a tenth dies unnoticed, and the next entry is with all others within 600 ms" ["died", "entry asked for"];
     crowd_host_leaves "the node by which all came is gone, and newcomers come by another" ["died"];
@@ -20,6 +20,10 @@ pub(crate) static SCENARIOS: [Named; 12] = scenarios! { "crowd", Crowd;
     crowd_gone "half of all are gone for good, and all remember them" ["died"];
     crowd_back "nodes die unnoticed and come back by one that all know, which has no need of them" ["died"];
     crowd_parts "some send the first entry of those that they are asked for, and no other" ["entry asked for"];
+    providers "nodes announce what they have and withdraw it, some in the names of others, under everything at once" ["died", "providers known"];
+    providers_expire "a provider dies, another lives on, and a third begins anew with its clock set back" ["providers known"];
+    providers_sought "somebody seeks what one node has, and what nearly all have" ["provider found"];
+    providers_babble "a node announces a hundred times a second" [];
 };
 
 /// How long those who are linked to a dead node take it to be alive.
@@ -236,6 +240,73 @@ fn crowd_parts(seed: u64) -> (Crowd, Plan<Op>) {
     (Crowd::new(NODES, 2), plan)
 }
 
+fn announcing(nodes: usize) -> Crowd {
+    Crowd { announces: true, ..Crowd::new(nodes, 2) }
+}
+
+fn providers(seed: u64) -> (Crowd, Plan<Op>) {
+    const NODES: usize = 20;
+    let mut rng = Rng::stream(seed, "providers", 0);
+    let mut plan = Plan { swarm: Plan::<Op>::new(at(1)).swarm, ..quiet(at(40)) };
+    // Sooner than anything is refreshed, or expires.
+    (plan.swarm, plan.settle_us) = (plan.swarm.without(Kind::FullDisk), secs(180));
+    for _ in 0..40 {
+        let (number, node) = (rng.below(3) as u8, rng.below(6) as usize);
+        let offer =
+            [Offer::Put, Offer::Put, Offer::Drop, Offer::Forge][rng.below(4) as usize](number);
+        plan = plan.op(SimTime::ms(rng.below(40_000)), node, Op::Offer(offer));
+    }
+    (announcing(NODES), plan)
+}
+
+fn providers_expire(seed: u64) -> (Crowd, Plan<Op>) {
+    let mut rng = Rng::stream(seed, "providers expire", 0);
+    let mut plan = quiet(at(700));
+    for node in 2..5 {
+        plan = plan.op(SimTime::ms(20_000 + rng.below(1_000)), node, Op::Offer(Offer::Put(1)));
+        plan = plan.op(at(22), node, Op::Offer(Offer::Known)).op(
+            at(690),
+            node,
+            Op::Offer(Offer::Known),
+        );
+    }
+    plan = plan.op(at(23), 5, Op::Offer(Offer::Replay(4))).op(at(25), 4, Op::Offer(Offer::Known));
+    plan = plan.fault(at(30), Fault::crash(2).lasting(secs(665)));
+    plan = plan.fault(at(30), Fault::crash(3).lasting(secs(2)));
+    plan = plan.fault(at(31), Fault::WallJump { node: 3, by_us: -3_600_000_000 });
+    plan = plan.op(at(32).after_us(1_000), 3, Op::Offer(Offer::Put(2)));
+    (announcing(12), plan.op(at(40), 3, Op::Offer(Offer::Known)))
+}
+
+fn providers_sought(seed: u64) -> (Crowd, Plan<Op>) {
+    const NODES: usize = 60;
+    let mut rng = Rng::stream(seed, "providers sought", 0);
+    let mut plan = quiet(at(30)).op(
+        at(1),
+        1 + rng.below(NODES as u64 - 1) as usize,
+        Op::Offer(Offer::Keep(1)),
+    );
+    plan = (1..NODES).fold(plan, |plan, node| plan.op(at(1), node, Op::Offer(Offer::Keep(2))));
+    for number in [1, 2] {
+        plan = plan.op(at(20), 0, Op::Offer(Offer::Seek(number)));
+        plan = plan.op(at(24), 0, Op::Offer(Offer::Found(number, NODES as u8 / 2)));
+    }
+    (announcing(NODES), plan)
+}
+
+fn providers_babble(seed: u64) -> (Crowd, Plan<Op>) {
+    const NODES: usize = 30;
+    let node = Rng::stream(seed, "providers babble", 0).below(NODES as u64) as usize;
+    let babble = |plan: Plan<Op>, n| {
+        plan.op(SimTime::ms(20_000 + 10 * u64::from(n)), node, Op::Offer(Offer::Babble(n)))
+    };
+    // Two a second, and those that new neighbours bring.
+    (
+        announcing(NODES),
+        (1..=200).fold(quiet(at(25)), babble).op(at(24), node, Op::Offer(Offer::Quiet(12))),
+    )
+}
+
 /// `nodes` in five regions, one way 3 ms apart inside and 40 to 140 ms between them: they find each other, many write,
 /// and then one in ten dies unnoticed.
 #[must_use]
@@ -269,6 +340,8 @@ pub fn thousands(nodes: usize, seed: u64) -> (Crowd, Plan<Op>) {
     let soon_ms = if nodes > 2_000 { 800 } else { 600 };
     plan = plan.op(SimTime::ms(170_010), 0, Op::Write);
     plan = plan.op(SimTime::ms(170_010 + soon_ms), 0, Op::Everywhere);
+    // A look-up asks nobody: all know within a second, though a tenth has just died.
+    plan = plan.op(at(171), 1, Op::Offer(Offer::Put(1))).op(at(172), 1, Op::Offer(Offer::Known));
     // Real nodes take a few hundred links each, and everybody comes at once.
-    (Crowd::new(nodes, 3.max(nodes / 80)), plan)
+    (Crowd { announces: true, ..Crowd::new(nodes, 3.max(nodes / 80)) }, plan)
 }

@@ -80,6 +80,7 @@ marks! {
         Command::TrustDisk => "disk trusted",
         Command::Cluster(_) => "cluster asked",
         Command::Content(_) => "content asked",
+        Command::Providers(_) => "announces",
         Command::Prune { propose: false, .. } => "pruning planned",
         Command::Prune { .. } => "pruning asked",
         Command::KeepHistory(_) => "history kept for a while",
@@ -155,7 +156,7 @@ mod tests {
     use super::*;
 
     /// What runs of a mesh have no room or no time for, or must never say, and what tests it instead.
-    const ELSEWHERE: [&str; 6] = [
+    const ELSEWHERE: [&str; 7] = [
         // Fails the run.
         "checkpoint differs",
         // 1,024 peers, and as many watches: tests of the detector and of watches.
@@ -163,8 +164,9 @@ mod tests {
         "watch refused",
         // 1,024 writes that wait: tests of the node.
         "write refused: busy",
-        // It has scenarios of its own.
+        // They have scenarios of their own.
         "content asked",
+        "announces",
         // 8,192 updates that wait: tests of watches.
         "watch lagged",
     ];
@@ -183,8 +185,11 @@ mod tests {
     /// `cargo test` runs every scenario until it has reached what its table says.
     #[test]
     fn some_scenario_reaches_each_mark() {
-        let reached: Vec<&str> =
-            crate::meshes::SCENARIOS.iter().flat_map(|scenario| scenario.marks).copied().collect();
+        let reached: Vec<&str> = crate::catalogue()
+            .filter(|scenario| scenario.system == "mesh")
+            .flat_map(|scenario| scenario.marks)
+            .copied()
+            .collect();
         let all = [CHANGED, REFUSED, ASKED, NOTICED, CLOSED, TOLD].concat();
         let missing: Vec<&&str> = all
             .iter()

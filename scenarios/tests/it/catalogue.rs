@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_core::machine::NodeId;
 use quorate_core::store::Change;
-use quorate_scenarios::{Keys, Lie, Mesh, Op, catalogue, find, origin};
-use quorate_sim::System;
+use quorate_scenarios::small::CONFIGURATIONS;
+use quorate_scenarios::{Keys, Lie, Mesh, Op, catalogue, find, origin, planted};
+use quorate_sim::explore::small::{Bounds, Ended};
 use quorate_sim::picture::kind_of;
 use quorate_sim::trace::What;
 use quorate_sim::trial::{Keep, Start};
+use quorate_sim::{GO_ON, System};
 
 #[test]
 fn no_two_are_called_alike() {
@@ -80,4 +82,27 @@ fn simpler_and_simpler_ends() {
         }
     }
     assert_eq!(mesh.simpler(&Op::Lie(Lie::Garbage)), []);
+}
+
+#[test]
+fn the_page_of_planted_bugs_lists_what_the_table_does() {
+    let page = include_str!("../../../docs/planted-bugs.md");
+    let rows = page.lines().filter(|line| line.starts_with("| `"));
+    assert_eq!(rows.count(), planted().count());
+    let count = format!("\n{} bugs, the median found by seed ", planted().count());
+    assert!(page.contains(&count), "{count}");
+}
+
+#[test]
+fn every_state_of_a_small_election_holds() {
+    // Without the crash, with which it takes seconds.
+    let [election, _] = &CONFIGURATIONS;
+    let mut told = 0;
+    let found = election.explore(Bounds { crashes: 0, ..election.bounds }, &mut |progress| {
+        told = progress.states;
+        GO_ON
+    });
+    assert_eq!((found.violation.as_ref(), found.ended), (None, Ended::Complete), "{found}");
+    assert_eq!(told, found.states);
+    assert!(found.states > 10_000, "{found}");
 }

@@ -7,3 +7,13 @@ mod golden;
 mod merge;
 mod seeds;
 mod thousands;
+
+/// The library's private parts that have tests of their own: only they are compiled once more.
+#[path = "../../src/mesh"]
+#[allow(dead_code, reason = "the library uses the rest")]
+mod mesh {
+    mod marks;
+    mod model;
+}
+
+use quorate_scenarios::catalogue;

@@ -99,6 +99,10 @@ fn what_failed_once_holds() {
         ("prune_sealed", 8),
         ("prune_sealed", 63),
         ("prune_absent", 5),
+        ("events_announced", 140),
+        ("events_announced", 243),
+        ("fleet", 87),
+        ("fleet", 102),
     ];
     for (name, seed) in seeds {
         let trial = find(name).expect("a scenario of this name").trial;
@@ -148,12 +152,14 @@ scenarios! {
     mirror_tokens mirror_clocks mirror_lets_go
 
     crowd crowd_deaths crowd_host_leaves crowd_parted crowd_liars crowd_calm crowd_churn
-    crowd_half_dead crowd_sick crowd_gone crowd_back crowd_parts many_slow ever_new_keys huge_numbers lan_storm
+    crowd_half_dead crowd_sick crowd_gone crowd_back crowd_parts providers providers_expire providers_sought providers_babble
+    many_slow ever_new_keys huge_numbers lan_storm
 
     activation apps app_places app_moves app_cut_off app_outage app_drain app_broken app_address app_returns app_window
     ring ring_heirs ring_moves services service_moves service_deaths app_ill
     databases database_flapping database_lagging database_returns database_damaged database_restarts
-    database_log database_log_emptied zone_moves zone_losses zone_returns events events_many
+    database_log database_log_emptied zone_moves zone_losses zone_returns events events_many events_announced
+    witness_swarm witness_owner_lost witness_one_away witness_last_moment
     content content_liars content_providers content_parts streams_thin streams_far streams_lost streams_upload;
 
     each with crashes too:

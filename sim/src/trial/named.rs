@@ -6,6 +6,24 @@ use core::ops::ControlFlow;
 use super::Trial;
 use crate::explore::small::{Bounds, Explored, Progress};
 
+/// What a scenario is: a function from a seed to the system and a plan.
+pub type Drawn<S> = fn(u64) -> (S, crate::Plan<<S as crate::System>::Op>);
+
+/// The table of a system's scenarios: `scenarios! { "name of the system", Type; function "what it tries" ["a mark"]; … }`. They are
+/// tried as pointers, so that the simulator is compiled once for each system, not once for each scenario.
+#[macro_export]
+macro_rules! scenarios {
+    ($system:literal, $of:ty; $($name:ident $about:literal [$($mark:literal),*];)*) => {
+        [$($crate::trial::Named {
+            name: stringify!($name),
+            system: $system,
+            about: $about,
+            marks: &[$($mark),*],
+            trial: &($name as $crate::trial::Drawn<$of>),
+        }),*]
+    };
+}
+
 /// A scenario and its name.
 #[derive(Clone, Copy)]
 pub struct Named {

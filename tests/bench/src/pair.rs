@@ -232,6 +232,7 @@ impl Traffic {
             | Message::Gap(_)
             | Message::Word(_)
             | Message::Content(_)
+            | Message::Providers(_)
             | Message::Hunt(_)
             | Message::Checkpoint(_)
             | Message::Proof(_) => self.metadata_bytes += bytes,

@@ -41,6 +41,10 @@ pub struct Telling {
     subjects: Vec<Pattern>,
     place: Place,
     begun: bool,
+    /// Where it was meant to begin, if the other node could not name that: it is told, so that it sees what is forgotten.
+    named: Option<Place>,
+    /// What fits one of these is of no use before the earliest of their numbers.
+    since: Vec<(Pattern, u64)>,
 }
 
 impl Telling {
@@ -49,7 +53,24 @@ impl Telling {
     pub fn begin(question: Question, recent: &Recent) -> Option<Telling> {
         let Question { from, subjects } = question;
         let place = from.unwrap_or_else(|| recent.end());
-        (subjects.len() <= MAX_SUBJECTS).then_some(Telling { subjects, place, begun: false })
+        (subjects.len() <= MAX_SUBJECTS).then_some(Telling {
+            subjects,
+            place,
+            begun: false,
+            named: None,
+            since: Vec::new(),
+        })
+    }
+
+    pub(super) fn since(self, named: Option<Place>, since: Vec<(Pattern, u64)>) -> Telling {
+        Telling { named, since, ..self }
+    }
+
+    /// Whether the event before `self.place` is wanted.
+    fn is_wanted(&self, event: &Event) -> bool {
+        let since = self.since.iter().filter(|(wanted, _)| wanted.matches(&event.subject));
+        since.map(|(_, since)| *since).min().is_none_or(|since| since < self.place.next)
+            && self.subjects.iter().any(|subject| subject.matches(&event.subject))
     }
 
     /// Whether all was told that `recent` has.
@@ -61,7 +82,7 @@ impl Telling {
     /// What is to be told next. Only how far that is, if there was nothing of interest.
     pub fn words(&mut self, me: NodeId, recent: &Recent) -> Vec<Word> {
         let (begin, heard) = recent.from(self.place);
-        let mut words = Vec::new();
+        let mut words: Vec<Word> = self.named.take().map(Word::From).into_iter().collect();
         if !core::mem::replace(&mut self.begun, true) || begin != self.place {
             words.push(Word::From(begin));
         }
@@ -71,7 +92,7 @@ impl Telling {
             self.place.next += 1;
             if let Heard::Event(event) = heard
                 && event.node == me
-                && self.subjects.iter().any(|subject| subject.matches(&event.subject))
+                && self.is_wanted(event)
             {
                 bytes += event.value.len();
                 words.push(Word::Said(self.place.next, (**event).clone()));

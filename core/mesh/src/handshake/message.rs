@@ -20,8 +20,10 @@ pub mod feature {
     pub const OVERLAY: u64 = 1 << 3;
     /// Keeps content beside its log, and serves it.
     pub const CONTENT: u64 = 1 << 4;
+    /// Passes on who provides what.
+    pub const PROVIDERS: u64 = 1 << 5;
     /// All that this code knows.
-    pub const ALL: u64 = SYNC_SKETCH | PUSH | LARGE_CHECKPOINTS | OVERLAY | CONTENT;
+    pub const ALL: u64 = SYNC_SKETCH | PUSH | LARGE_CHECKPOINTS | OVERLAY | CONTENT | PROVIDERS;
 }
 
 /// How a node introduces itself.

@@ -208,11 +208,10 @@ impl Keeping {
                 return lent;
             }
             Job::Sync(reply) => {
-                let before = match &self.has {
-                    Has::Program(capture) => capture.position().txid,
-                    Has::Nothing | Has::Copy(_) => 0,
-                };
-                let read = self.read_along(Reach::Written);
+                // A program that does not sync its commits syncs them afterwards, when it closes the database.
+                let before = self.read_unsynced();
+                let read = before.clone().and_then(|_| self.read_along(Reach::Written));
+                let before = before.unwrap_or_default();
                 if read.as_ref().is_ok_and(|after| *after > before) {
                     let escapes = |found: &mut Found| std::mem::replace(&mut found.escapes, false);
                     self.keeper.found.send_if_modified(escapes);
@@ -374,6 +373,24 @@ impl Keeping {
         Ok(capture.position().txid)
     }
 
+    /// Tells of commits that anybody can see though no sync was held for them, and notes that there are such. The last change.
+    fn read_unsynced(&mut self) -> Result<u64, String> {
+        let before = match &self.has {
+            Has::Program(capture) => capture.position().txid,
+            Has::Nothing | Has::Copy(_) => 0,
+        };
+        let after = self.read_along(Reach::Committed)?;
+        let escapes = |found: &mut Found| !std::mem::replace(&mut found.escapes, true);
+        if after > before && self.keeper.found.send_if_modified(escapes) {
+            mark::note_unsynced(&self.keeper.folder).map_err(said)?;
+            if !std::mem::replace(&mut self.warned, true) {
+                let file = self.keeper.path.display();
+                warn!(%file, "{ESCAPES}");
+            }
+        }
+        Ok(after)
+    }
+
     /// The program has ended, and this node does not lead any more.
     fn back(&mut self) -> Done {
         let was_lent = matches!(self.has, Has::Program(_));
@@ -411,18 +428,8 @@ impl Keeping {
     /// What there is to do now and then.
     fn look(&mut self) -> Done {
         match &self.has {
-            Has::Program(capture) => {
-                let before = capture.position().txid;
-                let after = self.read_along(Reach::Committed)?;
-                let found = &self.keeper.found;
-                let escapes = |found: &mut Found| !std::mem::replace(&mut found.escapes, true);
-                if after > before && found.send_if_modified(escapes) {
-                    mark::note_unsynced(&self.keeper.folder).map_err(said)?;
-                    if !std::mem::replace(&mut self.warned, true) {
-                        let file = self.keeper.path.display();
-                        warn!(%file, "{ESCAPES}");
-                    }
-                }
+            Has::Program(_) => {
+                self.read_unsynced()?;
                 if self.settled.elapsed() >= SETTLE {
                     self.settled = Instant::now();
                     // Its file is what counts.

@@ -1,28 +1,36 @@
 //! Events by subject on this node: what programs say here or elsewhere is heard by whoever listens.
 //!
 //! What the node remembers, and how it follows others, is [`quorate_core::apps::event`]. As long as somebody listens here, and
-//! a little longer for who was cut off, it has a connection to each other member: see `links`.
+//! a little longer for who was cut off, it has a connection to each other member, or in a large mesh to each that speaks of its
+//! subjects: see `following`, and `telling` for the other end.
 
+mod following;
 mod links;
+mod telling;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_core::apps::event::{
-    Event, Heard, Interest, MAX_VALUE_BYTES, Pattern, Place, Recent, Subject,
+    ANNOUNCED, Event, Heard, Interest, MAX_VALUE_BYTES, Pattern, Place, Recent, Saying, Speakers,
+    Subject,
 };
-use quorate_core::machine::Time;
+use quorate_core::providers;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::streams::Streams;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
+use links::{Clock, Links};
+
 /// So many may listen on a node at once.
 pub const MAX_LISTENERS: usize = 4_096;
-/// The largest mesh in which events go around: each node where somebody listens has a connection to each other one.
-pub const MAX_NODES: usize = 128;
+/// So many nodes are followed by one where somebody listens, and so many may follow one: each takes a connection.
+pub const MAX_NODES: usize = 1_024;
+const _: () =
+    assert!(ANNOUNCED.0 <= providers::MAX_SUBJECTS && ANNOUNCED.1 <= providers::MAX_SUBJECT_BYTES);
 /// Whoever listens waits so long at most for the other nodes to be there, too.
 const LIVE_WITHIN: Duration = Duration::from_secs(3);
 /// So many events are looked at in one go: who says something waits as long.
@@ -33,6 +41,7 @@ const BATCH: usize = 64;
 pub struct Events {
     node: Node,
     recent: watch::Sender<Recent>,
+    saying: watch::Sender<Saying>,
     /// How many listen here,
     ears: watch::Sender<usize>,
     /// and to what.
@@ -45,21 +54,6 @@ pub struct Events {
     _links: Arc<AbortOnDropHandle<()>>,
 }
 
-/// The time since this node began.
-#[derive(Clone, Copy, Debug)]
-struct Clock(Instant);
-
-impl Clock {
-    fn now(self) -> Time {
-        Time::ZERO.after_us(self.0.elapsed().as_micros() as u64)
-    }
-
-    /// So long ago, or the beginning.
-    fn before(self, time: Duration) -> Time {
-        Time(self.now().0.saturating_sub(time.as_micros() as u64))
-    }
-}
-
 /// Why nothing is said, or nobody listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -68,7 +62,7 @@ pub enum EventError {
     TooLong(usize),
     /// As many listen here as may.
     TooMany,
-    /// The mesh has so many nodes, which is too many.
+    /// So many nodes speak of these subjects, which is too many.
     TooLarge(usize),
     /// The node has stopped.
     Stopped,
@@ -87,7 +81,7 @@ impl std::fmt::Display for EventError {
             }
             EventError::TooLarge(nodes) => write!(
                 f,
-                "events go around among {MAX_NODES} nodes at most, and this mesh has {nodes}: watch a key of a store instead"
+                "{nodes} nodes speak of these subjects, and {MAX_NODES} are heard at most: listen to fewer, or watch keys of a store instead"
             ),
             EventError::Stopped => f.write_str("the node has stopped"),
         }
@@ -153,17 +147,21 @@ impl Events {
         let (ears, followers) = (watch::Sender::new(0), watch::Sender::new(0));
         let (tell, live) = watch::channel(0);
         let (interest, clock) = (watch::Sender::default(), Clock(Instant::now()));
-        let links = links::Links {
+        let saying = watch::Sender::default();
+        let links = Links {
             node: node.clone(),
             streams,
             recent: recent.clone(),
+            saying: saying.clone(),
             interest: interest.clone(),
             clock,
             followers: followers.clone(),
             live: tell,
         };
-        let links = Arc::new(AbortOnDropHandle::new(tokio::spawn(links.run())));
-        Events { node, recent, ears, interest, clock, followers, live, _links: links }
+        let links = Arc::new(AbortOnDropHandle::new(tokio::spawn(async move {
+            tokio::join!(links.announce(), links.tell_all(), links.follow_all());
+        })));
+        Events { node, recent, saying, ears, interest, clock, followers, live, _links: links }
     }
 
     /// Says something to whoever listens.
@@ -176,7 +174,14 @@ impl Events {
             return Err(EventError::TooLong(value.len()));
         }
         let event = Event { subject, value, node: self.node.id() };
-        self.recent.send_modify(|recent| recent.hear(Heard::Event(Arc::new(event))));
+        self.saying.send_if_modified(|saying| {
+            let mut is_new = false;
+            self.recent.send_modify(|recent| {
+                is_new = saying.said(&event.subject, recent, self.clock.now());
+                recent.hear(Heard::Event(Arc::new(event)));
+            });
+            is_new
+        });
         Ok(Told { listeners: *self.ears.borrow(), nodes: *self.followers.borrow() })
     }
 
@@ -184,13 +189,16 @@ impl Events {
     ///
     /// # Errors
     ///
-    /// Too many listen, or the mesh is too large.
+    /// Too many listen, or too many nodes speak of these subjects.
     pub async fn listen(
         &self,
         subjects: Vec<Pattern>,
         from: Option<Place>,
     ) -> Result<Listener, EventError> {
-        let nodes = self.node.contacts().await.map_err(|_| EventError::Stopped)?.len();
+        let mut speakers = Speakers::default();
+        speakers.want(&subjects, self.clock.now());
+        let nodes =
+            following::whom(&self.node, &speakers).await.ok_or(EventError::Stopped)?.0.len();
         if nodes > MAX_NODES {
             return Err(EventError::TooLarge(nodes));
         }

@@ -283,8 +283,12 @@ async fn look(
         Part::Follows { first: true } => desk.gates(&now.up).await,
         _ => Vec::new(),
     };
-    let Owner { gate, said, stands, given, leaves } =
-        owner(desk, name, zone, gates, copies).await?;
+    let asked = desk.vigils.now();
+    let Owner { gate, said, stands, given, leaves } = tokio::select! {
+        owner = owner(desk, name, zone, gates, copies) => owner?,
+        // Each node of an owner that is lost takes seconds not to answer.
+        () = until_anothers(known, zone.claim) => return Ok(()),
+    };
     let zone = desk.hear(name, zone, &said).await?;
     if zone.claim != said.claim || zone.owns() {
         return Ok(());
@@ -296,12 +300,9 @@ async fn look(
             continue;
         }
         let fetch = fetch(desk, name, &zone, &gate, database, file);
-        let changed =
-            known.wait_for(|now| now.app.zone.as_ref().is_none_or(|it| it.claim != claim));
         let to = tokio::select! {
             fetched = fetch => fetched.map_err(|error| format!("{database}: {error}"))?,
-            // Somebody else has the application now.
-            _ = changed => return Ok(()),
+            () = until_anothers(known, claim) => return Ok(()),
         };
         let file = copies.files.remove(database).expect("it was there");
         let (zone, database) = (zone.clone(), database.clone());
@@ -318,6 +319,7 @@ async fn look(
     let followed = &mut copies.followed;
     if followed.stands.len() == copies.files.len() {
         (followed.claim, followed.at_ms) = (Some(claim), wall().0);
+        desk.vigils.with(name, |vigil, _| vigil.copied(claim, asked));
         let has_all = followed.sums() == sums(&stands);
         followed.given = given.filter(|_| has_all);
         copies.left_ms = (leaves && has_all).then(|| wall().0);
@@ -328,6 +330,11 @@ async fn look(
     // So the line is free half of the time, and so is the owner's disk.
     sleep(begun.elapsed().max(REST)).await;
     Ok(())
+}
+
+/// Waits until somebody else has the application.
+async fn until_anothers(known: &mut watch::Receiver<Known>, claim: Claim) {
+    let _ = known.wait_for(|now| now.app.zone.as_ref().is_none_or(|it| it.claim != claim)).await;
 }
 
 fn sums(stands: &Stands) -> BTreeMap<Name, u64> {

@@ -7,6 +7,7 @@
 //! - `parting`: what a node that stops in order leaves to those who follow.
 //! - `server`: answers other zones.
 //! - `speech`: what they say to each other, on streams of their own.
+//! - `witness`: leases and elections, where a third place has a say.
 //!
 //! Two nodes of a zone follow, the first of the application's table that are there. Each has a copy of its own, so one may be lost.
 
@@ -16,6 +17,7 @@ mod inquiry;
 mod parting;
 mod server;
 mod speech;
+mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -36,6 +38,7 @@ use crate::presence::Notes;
 use crate::registry::Registry;
 use parting::Parting;
 pub use speech::{Met, Pass};
+pub(crate) use witness::Vigils;
 
 /// So many nodes of a zone copy the databases of another.
 const FOLLOWERS: usize = 2;
@@ -65,6 +68,8 @@ struct Known {
     part: Part,
     /// The nodes that run applications.
     up: BTreeSet<NodeId>,
+    /// It does what a witness asks of this zone: the program may run here, or other zones reach this node.
+    keeps_vigil: bool,
 }
 
 /// All that this node does about zones.
@@ -88,6 +93,7 @@ pub(crate) struct Desk {
     /// Applications of which this node knows whose they are by now.
     sure: watch::Sender<BTreeSet<Name>>,
     parting: Parting,
+    pub(crate) vigils: Vigils,
 }
 
 impl Zones {
@@ -100,7 +106,7 @@ impl Zones {
         let streams = Streams::new(house.identity.clone(), house.rooms.clone());
         let held = watch::Sender::new(left_behind(&house));
         let (sure, parting) = (watch::Sender::default(), Parting::default());
-        let desk = Desk { house, streams, notes, held, tell, sure, parting };
+        let desk = Desk { house, streams, notes, held, tell, sure, parting, vigils: Vigils::new() };
         let server = tokio::spawn(server::serve(desk.clone(), databases));
         Zones { desk, known: BTreeMap::new(), _server: AbortOnDropHandle::new(server) }
     }
@@ -110,10 +116,18 @@ impl Zones {
         self.desk.held.borrow().contains(app)
     }
 
-    /// Takes up what is to be done; `open` are applications whose databases this node has for itself.
-    pub(crate) fn align(&mut self, view: &View, open: impl Fn(&Name) -> bool) {
+    /// Takes up what is to be done; `open` are applications whose databases this node has for itself, and `runs` those whose
+    /// program it has.
+    pub(crate) fn align(
+        &mut self,
+        view: &View,
+        open: impl Fn(&Name) -> bool,
+        runs: impl Fn(&Name) -> bool,
+    ) {
         let gone = |name: &Name| !view.apps().any(|(known, _)| known == name);
         self.known.retain(|name, _| !gone(name));
+        self.desk.vigils.retain(|name| !gone(name));
+        let me = self.desk.house.node.id();
         for (name, app) in view.apps() {
             if app.zone.is_none() && !self.holds(name) && !self.known.contains_key(name) {
                 continue;
@@ -123,8 +137,13 @@ impl Zones {
                 let hold = |held: &mut BTreeSet<Name>| held.insert(name.clone());
                 self.desk.held.send_if_modified(hold);
             }
-            let up = view.nodes().into_iter().filter(|node| view.is_up(*node)).collect();
-            let now = Known { app: app.clone(), part, up };
+            let up: BTreeSet<NodeId> =
+                view.nodes().into_iter().filter(|node| view.is_up(*node)).collect();
+            let runs = runs(name);
+            self.desk.vigils.with(name, |vigil, now| vigil.align(app.zone.as_ref(), runs, now));
+            let is_gate = up.iter().take(MAX_GATES).any(|node| *node == me);
+            let keeps_vigil = runs || is_gate || view.table(name).contains(&Id(me));
+            let now = Known { app: app.clone(), part, up, keeps_vigil };
             match self.known.get(name) {
                 Some(known) => drop(known.send_if_modified(|known| {
                     let changed = *known != now;
@@ -134,6 +153,7 @@ impl Zones {
                 None => {
                     let (tell, known) = watch::channel(now);
                     self.known.insert(name.clone(), tell);
+                    tokio::spawn(witness::keep(self.desk.clone(), name.clone(), known.clone()));
                     tokio::spawn(follower::keep(self.desk.clone(), name.clone(), known));
                 }
             }
@@ -192,16 +212,24 @@ impl Desk {
         if !known.hear(said) {
             return Ok(known);
         }
+        self.change(name, |zone| zone.hear(said)).await.map(|(zone, _)| zone)
+    }
+
+    /// Reads what this zone knows from a majority, and writes down what `change` makes of it. What is known then.
+    async fn change<T>(
+        &self,
+        name: &Name,
+        change: impl Fn(&mut Zone) -> T,
+    ) -> Result<(Zone, T), String> {
         for _ in 0..TRIES {
             let read = self.registry().app(name).await.map_err(|error| error.to_string())?;
             let (Some(mut app), previous, _) = read else { break };
             let Some(zone) = &mut app.zone else { break };
-            if !zone.hear(said) {
-                return Ok(zone.clone());
-            }
+            let before = zone.clone();
+            let result = change(zone);
             let known = zone.clone();
-            if self.registry().put_app(&app, previous).await.is_ok() {
-                return Ok(known);
+            if known == before || self.registry().put_app(&app, previous).await.is_ok() {
+                return Ok((known, result));
             }
         }
         Err("what another zone says cannot be written down".to_owned())

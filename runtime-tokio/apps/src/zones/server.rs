@@ -54,12 +54,14 @@ async fn answer(
     mut stream: Stream,
 ) -> io::Result<()> {
     let question: Question = timeout(PATIENCE, hear(&mut stream, MAX_WORD_BYTES)).await??;
-    let found = found(desk, &question).await;
-    let (app, zone) = match found {
+    let name = &question.app;
+    let (app, zone) = match found(desk, &question).await {
         Ok(found) => found,
+        Err(_) if is_unknown(desk, &question).await => {
+            return say(&mut stream, &[Answer::Unknown]).await;
+        }
         Err(why) => return say(&mut stream, &[Answer::Refused(why)]).await,
     };
-    let name = &question.app;
     let answer = match question.what {
         What::Meet => Answer::Met(Met::new(zone.says(Vec::new()), &app.definition)),
         What::Said(said, has) => {
@@ -74,6 +76,9 @@ async fn answer(
                 desk.parting.follows(name, peer, *stands == has);
             }
             answered.unwrap_or_else(Answer::Refused)
+        }
+        What::Vote(said, ask, _) => {
+            desk.vote(name, &said, &ask).await.unwrap_or_else(Answer::Refused)
         }
         What::Pages(database) => {
             let here = databases.borrow().get(name).cloned().unwrap_or_default();
@@ -92,12 +97,29 @@ async fn found(desk: &Desk, question: &Question) -> Result<(App, Zone), String> 
     let read = desk.registry().heard_app(&question.app).await;
     let app = read.map_err(|error| error.to_string())?;
     let zone = app.as_ref().and_then(|app| app.zone.clone());
-    // Hashes are compared, so that the time it takes tells nothing.
-    let knows =
-        |zone: &Zone| Hash::of(zone.secret.as_bytes()) == Hash::of(question.secret.as_bytes());
-    match (app, zone.filter(knows)) {
+    match (app, zone.filter(|zone| knows(zone, question))) {
         (Some(app), Some(zone)) => Ok((app, zone)),
         _ => Err("the ticket is not good any more, or not for this cluster".to_owned()),
+    }
+}
+
+/// Hashes are compared, so that the time it takes tells nothing.
+fn knows(zone: &Zone, question: &Question) -> bool {
+    Hash::of(zone.secret.as_bytes()) == Hash::of(question.secret.as_bytes())
+}
+
+/// Whether this is the zone that is asked for its vote, and a majority of it says that it has no part in the application.
+async fn is_unknown(desk: &Desk, question: &Question) -> bool {
+    let What::Vote(.., asked) = &question.what else { return false };
+    let status = desk.house.node.cluster().status().await;
+    if !status.is_ok_and(|status| status.cluster.is_some_and(|own| own.0 == asked.0)) {
+        return false;
+    }
+    match desk.registry().app(&question.app).await {
+        Ok((Some(app), ..)) => app.zone.is_none_or(|zone| !knows(&zone, question)),
+        // What is there and cannot be read is a later version's.
+        Ok((None, written, _)) => written == 0,
+        Err(_) => false,
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::words::Name;
+use quorate_core::apps::zone::witness::Ask;
 use quorate_core::apps::zone::{Gate, Said, Wish, ZoneId};
 use quorate_core::ticket::{from_text, letters, to_text};
 use quorate_runtime_tokio::streams::{Stream, Streams};
@@ -43,6 +44,8 @@ pub(super) enum What {
     Said(Box<Said>, Option<Stands>),
     /// The pages of a database. They follow in both directions, as between copies.
     Pages(Name),
+    /// Hear what this zone says, and grant this or not, if you are that zone.
+    Vote(Box<Said>, Ask, ZoneId),
 }
 
 /// What is answered.
@@ -61,6 +64,12 @@ pub(super) enum Answer {
         rests: Option<Rests>,
     },
     Pages,
+    Voted {
+        said: Box<Said>,
+        granted: bool,
+    },
+    /// The zone that was asked for its vote does not know the application any more.
+    Unknown,
 }
 
 /// Why a program does not run where it is at home.

@@ -4,13 +4,16 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::words::{Name, Span};
+use quorate_core::apps::zone::witness::Terms;
 
 use super::app::definition;
 use super::output::{Output, Show};
 use super::text::{column, line, span, utc};
 use quorate_control::date::now_ms;
-use quorate_control::protocol::zone::{FollowedDoc, PromoteDoc, ZoneAnswer, ZoneAsk, ZoneDoc};
+use quorate_control::protocol::zone::{
+    FollowedDoc, PromoteDoc, WitnessDoc, ZoneAnswer, ZoneAsk, ZoneDoc,
+};
 use quorate_control::protocol::{Blob, Failure, Request};
 
 /// So many digits tell zones apart.
@@ -26,6 +29,17 @@ pub(super) enum ZoneCommand {
         ticket: String,
         /// How it is to run here, as for `quorate app apply` [default: as it does there]
         file: Option<PathBuf>,
+    },
+    /// Be the third place, by whose vote another zone takes an application over without a person
+    Witness {
+        /// What `quorate zone invite` prints where it runs
+        ticket: String,
+        /// So long the owner may be silent; another zone goes on after twice as long
+        #[arg(long, value_name = "TIME", default_value_t = Terms::default().ttl)]
+        ttl: Span,
+        /// Elect no zone whose copy was behind by more than this
+        #[arg(long, value_name = "TIME", default_value_t = Terms::default().lag)]
+        lag: Span,
     },
     /// Let nobody follow an application any more: no ticket for it is good from now on
     Part { name: Name },
@@ -50,6 +64,9 @@ pub(super) fn request(command: ZoneCommand) -> Result<Request, Failure> {
         ZoneCommand::Follow { ticket, file } => {
             let definition = file.map(|file| definition(&file)).transpose()?.map(Box::new);
             ZoneAsk::Follow { ticket, definition }
+        }
+        ZoneCommand::Witness { ticket, ttl, lag } => {
+            ZoneAsk::Witness { ticket, terms: Terms { ttl, lag } }
         }
         ZoneCommand::Part { name } => ZoneAsk::Part { name },
         ZoneCommand::Status { name } => ZoneAsk::Status { name },
@@ -77,6 +94,12 @@ impl Show for ZoneAnswer {
                     "{name} is followed; `quorate zone status {name}` says how far its copies are"
                 )
             }
+            ZoneAnswer::Done { name, done } if done == "witnesses" => {
+                writeln!(
+                    out,
+                    "{name} has a witness: when its place is lost, a zone that follows it goes on by itself"
+                )
+            }
             ZoneAnswer::Done { name, done } if done == "parted" => {
                 writeln!(out, "{name} is this zone's alone")
             }
@@ -92,7 +115,7 @@ impl Show for ZoneAnswer {
 
 /// Whether nothing that was committed is lost.
 pub(super) fn keeps_all(doc: &PromoteDoc) -> bool {
-    doc.how != "taken" || doc.left_ms.is_some()
+    !matches!(&doc.how[..], "taken" | "kept") || doc.left_ms.is_some()
 }
 
 /// What a promotion would mean, for who is asked.
@@ -105,6 +128,10 @@ pub(super) fn would_be(doc: &PromoteDoc) -> String {
         "taken_back" => format!(
             "{name} was about to be given to another zone. If that one has begun with it, what is committed there is set aside as a \
              file."
+        ),
+        "kept" => format!(
+            "Neither the witness of {name} nor the other zones answer. It goes on here without them. If they are only cut off, another \
+             zone may run it too, and what one of the two commits is set aside as a file once they hear each other."
         ),
         _ if left_ms.is_some() => {
             let left = left_ms.unwrap_or(0);
@@ -129,8 +156,11 @@ pub(super) fn would_be(doc: &PromoteDoc) -> String {
 
 impl Show for ZoneDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
-        let ZoneDoc { name, state, owner, epoch, others, copies, .. } = self;
+        let ZoneDoc { name, state, owner, epoch, others, copies, witness, .. } = self;
+        let has_lease = witness.as_ref().is_none_or(|witness| witness.lease_ms != Some(0));
         let said = match &state[..] {
+            "owns" if !has_lease => "is this zone's, and waits for a lease".to_owned(),
+            "elected" => format!("comes here once the lease of the zone {} is over", short(owner)),
             "owns" => "runs in this zone".to_owned(),
             "gives" => "has ended here, and waits for another zone to take it".to_owned(),
             "wants" => format!("is about to come from the zone {}", short(owner)),
@@ -145,6 +175,15 @@ impl Show for ZoneDoc {
                 line(&Blob::from(other.addresses.join(", ").as_bytes()))
             )?;
         }
+        if let Some(witness) = witness {
+            witness.show(out)?;
+        }
+        if !has_lease {
+            writeln!(
+                out,
+                "  neither the witness nor the other zones answer; `quorate zone promote {name}` goes on without them"
+            )?;
+        }
         if copies.is_empty() && matches!(&state[..], "follows" | "wants") {
             writeln!(
                 out,
@@ -152,6 +191,22 @@ impl Show for ZoneDoc {
             )?;
         }
         copies.iter().try_for_each(|copy| copy.show(out))
+    }
+}
+
+impl Show for WitnessDoc {
+    fn show(&self, out: &mut Output) -> io::Result<()> {
+        let (zone, after, lag) = (short(&self.zone), Span(2 * self.ttl_ms), Span(self.lag_ms));
+        match self.watches {
+            true => writeln!(
+                out,
+                "  witness {zone}  a silent owner is replaced after {after}, by a copy that lags {lag} at most"
+            ),
+            false => writeln!(
+                out,
+                "  witness {zone}  has not reached the owner: until it does, only a person promotes"
+            ),
+        }
     }
 }
 

@@ -318,3 +318,34 @@ async fn what_is_wrong_with_a_database_is_said_and_its_program_waits() {
     place.run(&["app", "apply", &definition(home.path(), 1)]).ok();
     until(&notes, &places, "one is enough", |notes| notes.told.len() > 3).await;
 }
+
+/// As Fossil does: no commit is synced, but the log is when the database is closed, which is at once.
+const HASTY: &str = r#"
+import os, sqlite3, time
+while True:
+    database = sqlite3.connect(os.environ["QUORATE_DATABASE_MAIN"], isolation_level=None, timeout=20)
+    database.execute("PRAGMA synchronous=NORMAL")
+    database.execute("INSERT INTO t VALUES (NULL, 'x')")
+    database.execute("PRAGMA wal_checkpoint")
+    database.close()
+    time.sleep(0.05)
+"#;
+
+#[tokio::test]
+async fn a_program_that_syncs_only_after_it_has_committed_is_said_not_to_wait() {
+    let (place, home) = (Place::up(), tempfile::tempdir().unwrap());
+    place.run(&["cluster", "init"]).ok();
+    let files = place.data.join("apps/shop/files");
+    fs::create_dir_all(&files).unwrap();
+    python(TABLE, &files.join("main.db"));
+    python(WAL, &files.join("main.db"));
+    let file = definition(home.path(), 1);
+    fs::write(home.path().join("shop.py"), HASTY).unwrap();
+    place.run(&["app", "apply", &file]).ok();
+    let says = |shop: &Json| shop["databases"].to_string().contains("synchronous");
+    place.until_shop("it is noticed", says).await;
+    for _ in 0..20 {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        assert!(says(&place.shop()), "and not forgotten at its next sync: {}", place.shop());
+    }
+}

@@ -8,6 +8,7 @@ use quorate_core::overlay::MAX_LINKS;
 use serde_json::Value as Json;
 
 use crate::process::Place;
+use crate::subjects::{heard, listen, say};
 
 pub(crate) fn links(status: &Json) -> usize {
     status["links"].as_u64().expect("a number") as usize
@@ -32,13 +33,58 @@ pub(crate) async fn everywhere(writer: &Place, others: &[Place]) -> u128 {
     written.elapsed().as_millis()
 }
 
+/// Long values and events reach nodes that are not linked to where they come from.
+async fn strangers_find_each_other(all: &mut [Place]) {
+    let (source, others) = all.split_first_mut().expect("there are some");
+    let film = "x".repeat(3_000_000);
+    source.run_with(&["put", "film", "-"], film.as_bytes()).ok();
+    everywhere(source, others).await;
+    let strangers = |source: &Place| -> Vec<&Place> {
+        let peers = source.run(&["peers", "--json"]).ok();
+        let peers: Vec<Json> =
+            peers.lines().map(|peer| serde_json::from_str(peer).unwrap()).collect();
+        let is_linked = |place: &Place| {
+            peers.iter().any(|peer| peer["node"] == place.id[..] && peer["state"] == "open")
+        };
+        assert!(others.iter().any(is_linked), "{peers:?}");
+        others.iter().filter(|place| !is_linked(place)).collect()
+    };
+    let far = strangers(source);
+    assert!(far[0].run(&["get", "film"]).ok() == film);
+
+    // It has never spoken when they begin to listen.
+    let mut ears: Vec<_> =
+        far[1..4].iter().map(|place| listen(place, "/v1/events?subject=orders.*")).collect();
+    (1..=3).for_each(|number| drop(say(source, "orders.created", &number.to_string())));
+    for ear in &mut ears {
+        assert_eq!(
+            [(); 3].map(|()| heard(ear)),
+            [1, 2, 3].map(|number| format!("orders.created {number}"))
+        );
+    }
+    let mut later = listen(far[4], "/v1/events?subject=orders.%3E");
+    say(source, "orders.ended", "4");
+    assert_eq!(heard(&mut later), "orders.ended 4");
+
+    // After a start it provides nothing until that is sought.
+    assert_eq!(source.terminate(), 0);
+    source.start_with(&["--long-values", "0"]);
+    source.until("links", |status| links(status) > 3).await;
+    assert!(strangers(source).last().expect("some").run(&["get", "film"]).ok() == film);
+}
+
 #[tokio::test]
 #[ignore = "takes half a minute of a processor; `.ci/run` does it"]
 async fn more_nodes_than_are_linked_to_all_hear_of_everything_though_a_tenth_is_killed() {
     let count = std::env::var("QUORATE_NODES").ok();
     let count = count.map_or(36, |count| count.parse().expect("QUORATE_NODES is a number"));
-    let ada = Place::up();
-    let mut others: Vec<Place> = (1..count).map(|_| Place::up()).collect();
+    let up = || {
+        let mut place = Place::new();
+        // Nobody keeps a long value but who has put it.
+        place.start_with(&["--long-values", "0", "--http", "127.0.0.1:0"]);
+        place
+    };
+    let (ada, mut others) = (up(), (1..count).map(|_| up()).collect::<Vec<Place>>());
     others.iter().for_each(|other| ada.admit(other));
     everywhere(&ada, &others).await;
     for place in others.iter().chain([&ada]) {
@@ -47,6 +93,8 @@ async fn more_nodes_than_are_linked_to_all_hear_of_everything_though_a_tenth_is_
     ada.run(&["put", "colour", "green"]).ok();
     let (all, needed) = (everywhere(&ada, &others).await, others.iter().map(needs));
     let (memory, files) = needed.fold((0, 0), |most, one| (most.0.max(one.0), most.1.max(one.1)));
+
+    strangers_find_each_other(&mut others).await;
 
     let killed = others.split_off(others.len() - count / 10);
     killed.into_iter().for_each(|mut place| place.kill());

@@ -8,14 +8,14 @@ use crate::events::{Stream, mesh};
 use crate::http::request;
 use crate::process::{Done, Place, quorate};
 
-fn say(at: &Place, subject: &str, value: &str) -> Json {
+pub(crate) fn say(at: &Place, subject: &str, value: &str) -> Json {
     let said = request(&at.http(), "POST", &format!("/v1/events/{subject}"), &[], value);
     assert_eq!(said.status, 200, "{said:?}");
     said.json()
 }
 
 /// Listens at a node, from now on.
-fn listen(at: &Place, path: &str) -> Stream {
+pub(crate) fn listen(at: &Place, path: &str) -> Stream {
     let mut stream = Stream::open(&at.http(), path, "").unwrap();
     // What was said just before may come here just after.
     while stream.next().expect("it becomes live") != json!({ "event": "live" }) {}
@@ -23,7 +23,7 @@ fn listen(at: &Place, path: &str) -> Stream {
 }
 
 /// The next event, as its subject and value.
-fn heard(stream: &mut Stream) -> String {
+pub(crate) fn heard(stream: &mut Stream) -> String {
     let event = stream.next().expect("an event");
     let text = |name: &str| event[name].as_str().unwrap_or_default().to_owned();
     match &text("event")[..] {

@@ -246,6 +246,58 @@ async fn what_is_stopped_in_order_is_not_lost_to_the_other_place() {
     until(&notes, &places, "it goes on", begun(&places[0])).await;
 }
 
+#[tokio::test]
+async fn with_a_witness_a_place_that_is_lost_is_replaced_without_a_person_and_never_runs_beside_it()
+{
+    let home = tempfile::tempdir().unwrap();
+    let (mut places, notes) = ([Place::up(), Place::up(), Place::up()], home.path().join("notes"));
+    places.iter().for_each(|place| drop(place.run(&["cluster", "init"]).ok()));
+    let files = places[0].data.join("apps/shop/files");
+    fs::create_dir_all(&files).unwrap();
+    python(TABLE, &files.join("main.db"));
+    python(WAL, &files.join("main.db"));
+    places[0].run(&["app", "apply", &definition(home.path(), 1)]).ok();
+    until(&notes, &places, "it commits", |notes| notes.told.len() > 20).await;
+    let ticket = places[0].run(&["zone", "invite", "shop"]).ok();
+    places[1].run(&["zone", "follow", ticket.trim()]).ok();
+    let witness =
+        |ttl| places[2].run(&["zone", "witness", ticket.trim(), "--ttl", ttl, "--lag", "5m"]);
+    assert!(witness("1s").refused(2).contains("5s to 1h"));
+    assert!(witness("8s").ok().contains("has a witness"));
+    assert!(places[2].run(&["zone", "promote", "shop"]).refused(4).contains("only the witness"));
+    assert!(!places[2].data.join("apps/shop/files").exists(), "a witness copies nothing");
+    let may_stand =
+        |zone: &Json| zone["copies"][0]["whole"] == true && zone["witness"]["watches"] == true;
+    until_zone(&places[1], &places, "it is copied, and watched over", may_stand).await;
+
+    // Nobody hears the owner, whose program ends by itself; a person could have it go on.
+    places[1..].iter().for_each(|place| signal("-STOP", place));
+    let has_none = |zone: &Json| zone["witness"]["lease_ms"] == 0;
+    until_zone(&places[0], &places, "its lease is over", has_none).await;
+    places[0].until_shop("it has ended", |shop| shop["ready"] == 0).await;
+    assert!(places[0].run(&["zone", "promote", "shop"]).refused(4).contains("without them"));
+    places[0].kill();
+    places[1..].iter().for_each(|place| signal("-CONT", place));
+
+    let first = begun(&notes).len();
+    let owns =
+        |zone: &Json| zone["state"] == "owns" && zone["witness"]["lease_ms"].as_u64() > Some(0);
+    assert_eq!(until_zone(&places[1], &places, "it has taken over", owns).await["epoch"], 2);
+    places[1].until_shop("it runs there", |shop| shop["ready"] == 1).await;
+
+    places[0].start();
+    let zone = until_zone(&places[0], &places, "the old place follows", may_stand).await;
+    assert_eq!(zone["state"], "follows", "{zone}");
+    assert!(begun(&notes)[first..].iter().all(|(node, _)| *node == places[1].id));
+
+    // A witness that is told to forget it is not waited for.
+    places[2].run(&["app", "remove", "shop"]).ok();
+    until_zone(&places[1], &places, "it needs no lease", |zone| {
+        zone["state"] == "owns" && zone["witness"].is_null()
+    })
+    .await;
+}
+
 fn signal(name: &str, place: &Place) {
     let pid = place.pid().to_string();
     assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());

@@ -6,6 +6,7 @@ use quorate_core::apps::definition::Database;
 use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::{App, CopyReport, Report, State, View};
 use quorate_core::apps::words::{Id, Mode, Name};
+use quorate_core::apps::zone::Zone;
 use quorate_core::machine::NodeId;
 
 use super::{after, ring};
@@ -50,7 +51,7 @@ pub(super) fn standing(view: &View, called: &Called, name: &Name, app: &App) -> 
         () if !app.runs() && reports.iter().any(|(_, report)| report.is_at_work()) => {
             ("stopping", None, None)
         }
-        () if app.rests() => {
+        () if app.rests() && !app.zone.as_ref().is_some_and(Zone::is_witness) => {
             let why = "somebody has stopped it".to_owned();
             ("stopped", Some(why), Some(format!("quorate app start {name}")))
         }
@@ -232,6 +233,10 @@ impl Told<'_> {
             None if partly.is_some() && self.is_cramped() => {
                 let why = "there are fewer nodes that may run it than it wants";
                 say("partly", why.to_owned(), format!("quorate app explain {name}"))
+            }
+            None if self.app.zone.as_ref().and_then(Zone::witnessed).is_some() => {
+                let why = "its nodes have not begun: they wait for a lease of its witness or the other zones, or of whoever ran it";
+                say("starting", why.to_owned(), format!("quorate zone status {name}"))
             }
             None => {
                 let why = "its nodes have not begun: they are starting, or wait for the lease of whoever ran it";

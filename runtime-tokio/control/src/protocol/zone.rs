@@ -2,6 +2,7 @@
 
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::words::Name;
+use quorate_core::apps::zone::witness::Terms;
 use serde::{Deserialize, Serialize};
 
 use super::tagged::tagged;
@@ -19,6 +20,8 @@ pub enum ZoneAsk {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         definition: Option<Box<Definition>>,
     },
+    /// Be the witness of another cluster's.
+    Witness { ticket: String, terms: Terms },
     /// Nobody follows it any more, and no ticket is good.
     Part { name: Name },
     /// Whose an application is and how far it is copied, or all of them.
@@ -44,7 +47,7 @@ tagged! { "answer"
         Promotes(PromoteDoc),
         Done {
             name: String,
-            /// `follows`, `parted` or `promoted`.
+            /// `follows`, `witnesses`, `parted` or `promoted`.
             done: String,
         },
     }
@@ -54,7 +57,8 @@ tagged! { "answer"
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ZoneDoc {
     pub name: String,
-    /// `owns` if it runs here; `gives` while it waits for another zone to take it; `follows`, or `wants` while another zone is to give it.
+    /// `owns` if it runs here; `gives` while it waits for another zone to take it; `follows`, or `wants` while another zone is to give it;
+    /// `elected` while the old owner's lease runs out; `witnesses`.
     pub state: String,
     /// This cluster's id, and that of the owner's.
     pub zone: String,
@@ -65,6 +69,22 @@ pub struct ZoneDoc {
     pub others: Vec<OtherDoc>,
     /// The copies here of what the owner has.
     pub copies: Vec<FollowedDoc>,
+    /// Who elects another zone when the owner is lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub witness: Option<WitnessDoc>,
+}
+
+/// The witness of an application.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WitnessDoc {
+    pub zone: String,
+    /// Whether the owner runs under its leases. Until then nobody is elected.
+    pub watches: bool,
+    pub ttl_ms: u64,
+    pub lag_ms: u64,
+    /// What is left of the owner's lease on the node that was asked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_ms: Option<u64>,
 }
 
 /// Another zone.
@@ -102,7 +122,8 @@ pub struct FollowedDoc {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PromoteDoc {
     pub name: String,
-    /// `moved` if the owner gives it, so that nothing is lost; `taken` if the owner is silent; `taken_back` if this zone was giving it.
+    /// `moved` if the owner gives it, so that nothing is lost; `taken` if the owner is silent; `taken_back` if this zone was giving it;
+    /// `kept` if it is this zone's, and gets no lease.
     pub how: String,
     /// When the copy that would go on was equal to the owner's.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::content::Command as Ask;
@@ -10,11 +11,15 @@ use quorate_core::content::shape::{Part, Shape};
 use quorate_core::hash::Hash;
 use quorate_core::node::Command;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::content::shelf::Growing;
 use crate::content::{Answer, Cache, ContentError};
 use crate::handle::Handle;
 use crate::node::NodeEdge;
+
+/// So often the machine is told that somebody waits: it forgets that with the fetch, when a reader pauses.
+const AFAR: Duration = Duration::from_secs(1);
 
 /// A way through content that comes from peers. May be dropped at any time.
 #[derive(Debug)]
@@ -27,8 +32,10 @@ pub(super) struct Fetching {
     reading: Reading,
     /// What has come before, and need not come again,
     before: Option<Arc<Growing>>,
-    /// nor what was read a moment ago.
+    /// nor what was read a moment ago. Only who reads has it: what a node keeps by itself comes from its neighbours, or
+    /// thousands would dial whoever has put it.
     cache: Option<Cache>,
+    afar_at: Instant,
 }
 
 impl Fetching {
@@ -43,7 +50,17 @@ impl Fetching {
         let (give, answers) = mpsc::unbounded_channel();
         let reader = handle.with_edge(|edge, _| edge.reads_content(give)).await?;
         let (reading, bytes) = (Reading::new(content, shape, range), shape.bytes());
-        Ok(Fetching { handle, reader, answers, content, bytes, reading, before, cache })
+        Ok(Fetching {
+            handle,
+            reader,
+            answers,
+            content,
+            bytes,
+            reading,
+            before,
+            cache,
+            afar_at: Instant::now(),
+        })
     }
 
     /// The next bytes, as they are kept by others, and where they are; `None` after the last.
@@ -57,6 +74,10 @@ impl Fetching {
                 let (reader, content, bytes) = (self.reader, self.content, self.bytes);
                 let want = Ask::Want { reader, content, bytes, part, expected };
                 self.handle.command(Command::Content(want)).await?;
+                if self.cache.is_some() && self.afar_at <= Instant::now() {
+                    self.afar_at = Instant::now() + AFAR;
+                    self.handle.command(Command::Content(Ask::Afar(content))).await?;
+                }
             }
             if let Some(next) = self.reading.take() {
                 return Ok(Some(next));

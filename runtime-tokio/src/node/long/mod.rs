@@ -25,6 +25,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use quorate_core::content::shape::{GROUP_BYTES, Part, RUN_GROUPS, Shape};
 use quorate_core::entry::{Link, MAX_BODY_BYTES};
+use quorate_core::node::Command;
+use quorate_core::providers;
 use quorate_core::store::Change;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
@@ -103,6 +105,8 @@ impl Upload {
         let (reference, pin) = blocking(move || deposit.finish()).await?;
         // Whoever hears of the entry asks at once.
         keep::tell(&node.handle, reference.content, true).await;
+        let provide = providers::Command::Provide(reference.content);
+        node.handle.command(Command::Providers(provide)).await?;
         Ok((reference, pin))
     }
 }

@@ -1,7 +1,9 @@
-//! How news spreads in a large mesh: Quorate's overlay beside iroh-gossip, each in its own simulator.
+//! How news spreads in a large mesh: Quorate's overlay beside iroh-gossip, each in its own simulator, and libp2p-gossipsub.
 //!
-//! Both have as many nodes, each link takes as long, and the same authors write one entry after the other. Half of them are
+//! All have as many nodes, each link takes as long, and the same authors write one entry after the other. Half of them are
 //! from a few busy authors, the others from anybody. `cargo run --release -- [NODES [SEEDS]]`.
+
+mod gossipsub;
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +31,7 @@ fn main() {
     println!("{nodes} nodes, {WAY_MS} ms a hop, {ENTRIES} entries, {seeds} seeds\n");
     println!("| | payloads for 1,000 that were needed | the slowest entry is everywhere | simulated in |");
     println!("|---|---|---|---|");
-    for (name, run) in [("Quorate", quorate as fn(u64, u64) -> Spread), ("iroh-gossip", iroh)] {
+    for (name, run) in [("Quorate", quorate as fn(u64, u64) -> Spread), ("iroh-gossip", iroh), ("libp2p-gossipsub", gossipsub::run)] {
         let runs: Vec<Spread> = (1..=seeds).map(|seed| run(nodes, seed)).collect();
         let payloads = runs.iter().map(|run| run.payloads).sum::<f64>() / seeds as f64;
         let slowest = runs.iter().map(|run| run.slowest_ms).fold(0.0, f64::max);

@@ -9,12 +9,14 @@ use std::collections::BTreeMap;
 use quorate_core::apps::definition::Place;
 use quorate_core::apps::record::{App, Card, View as Records};
 use quorate_core::apps::words::{Id, Label, Mode, Name};
-use quorate_sim::{Kind as Harm, Plan, Ratio, Rng, SimTime, Span, Swarm, System as _, View, ms};
+use quorate_sim::trial::Named;
+use quorate_sim::{
+    Kind as Harm, Plan, Ratio, Rng, SimTime, Span, Swarm, System as _, View, ms, scenarios,
+};
 
 use super::kind::{Kind, SINGLE, pool};
 use super::plans::begun;
 use super::{Act, Apps};
-use crate::scenario::{Named, scenarios};
 
 pub(crate) static SCENARIOS: [Named; 2] = scenarios! { "apps", Apps;
     app_places "programs want labels, room and company of their nodes, which are cordoned, drained and lost" ["runs where it wants"];

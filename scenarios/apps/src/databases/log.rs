@@ -9,10 +9,9 @@
 
 use quorate_core::machine::{Cx, Effects, Input, Machine, Never, Time};
 use quorate_core::replication::tail::{Look, Tail};
-use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, ms};
+use quorate_sim::trial::Named;
+use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, ms, scenarios};
 use serde::{Deserialize, Serialize};
-
-use crate::scenario::{Named, scenarios};
 
 pub(crate) static LOGS: [Named; 2] = scenarios! { "log", Logs;
     database_log "commits, checkpoints, restarts of the log and looks at it in any order" ["began anew"];

@@ -1,10 +1,10 @@
 //! What goes wrong with applications, by name.
 
-use quorate_sim::{Fault, Kind as Harm, Plan, Rng, SimTime, Span, Swarm, ms, secs};
+use quorate_sim::trial::Named;
+use quorate_sim::{Fault, Kind as Harm, Plan, Rng, SimTime, Span, Swarm, ms, scenarios, secs};
 
 use super::kind::{Kind, SINGLE, pool};
 use super::{Act, Apps};
-use crate::scenario::{Named, scenarios};
 
 pub(crate) static SCENARIOS: [Named; 8] = scenarios! { "apps", Apps;
     apps "nodes die, are paused and cut off while applications are moved, drained, restarted and stopped" ["lease ended", "ended by its guard", "halted"];

@@ -102,6 +102,12 @@ impl Apps {
                     Asked::Ask | Asked::Look => {}
                     // Such words get lost, and some clients are cut off.
                     Asked::Announce => {
+                        let who = self.who_has(app, &cx.view());
+                        if self.true_clocks && who.iter().any(|other| *other != node) {
+                            cx.fail(format!(
+                                "node {node} announces the address of {app}, which {who:?} have"
+                            ));
+                        }
                         if self.reaches(node) && cx.rng().below(2) == 0 {
                             self.announced.insert(app.clone(), node);
                         }

@@ -4,7 +4,7 @@
 //! Each node remembers what was said to it and hears what was said to the others, which it asks a few times a second for the
 //! subjects that somebody listens to there. Nodes die, are paused and cut off, also in the middle of an answer; clients that
 //! listen leave, come back to their node and go on where they were. Some read slowly, and some listen to more subjects than a
-//! node may ask for.
+//! node may ask for. As in a large mesh, nodes may also follow only those that announce their subjects, which takes a while.
 //!
 //! What must hold, by the words of `docs/guides/events.md`: whoever is told that it hears everything from now on hears each event
 //! once, those of one node in their order; or it is told that it may have missed something.
@@ -13,18 +13,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_core::apps::event::{
-    Event, Following, Heard, Interest, MAX_SUBJECTS, Pattern, Place, Question, Recent, Subject,
-    Telling, Word,
+    Age, Event, Following, Heard, Interest, MAX_SUBJECTS, Pattern, Place, Question, Recent, Saying,
+    Speakers, Subject, Telling, Word,
 };
 use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
-use quorate_sim::{HostCx, Loss, Plan, Rng, SimTime, System, View, ms};
+use quorate_sim::trial::Named;
+use quorate_sim::{HostCx, Kind, Loss, Plan, Rng, SimTime, Swarm, System, View, ms, scenarios};
 use serde::{Deserialize, Serialize};
 
-use crate::scenario::{Named, scenarios};
-
-pub(crate) static SCENARIOS: [Named; 2] = scenarios! { "events", Events;
+pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "events", Events;
     events "programs listen to what others say on nodes that die, sleep and are cut off" ["heard", "missed"];
     events_many "so much is said that nodes forget it before everybody has heard it" ["heard", "missed"];
+    events_announced "nodes follow only those that have announced their subjects, which they hear late" ["heard"];
 };
 
 /// So often a node asks the others.
@@ -37,6 +37,9 @@ const SLOW_MS: u64 = 3_000;
 const BREAKS_EVERY: u64 = 6;
 /// So long a node asks for what nobody listens to any more.
 const LINGER_MS: u64 = 1_500;
+
+/// So often a node says which subjects it has announced.
+const ANNOUNCES_MS: u64 = 900;
 
 const SUBJECTS: [&str; 5] = ["a", "a.b", "a.b.c", "b.b", "b.c.d"];
 /// What some listen to, and which of the subjects that is.
@@ -72,8 +75,11 @@ pub enum Order {
 /// What nodes tell each other. An answer to an earlier question is not listened to, as if the connection had broken.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Said {
-    Ask(u64, Question),
+    /// With for how long the asker has listened, where subjects are announced.
+    Ask(u64, Question, Vec<Age>),
     Tell(u64, Vec<Word>),
+    /// In which life, the how-manyth, and what.
+    Announce(u64, usize, Vec<Pattern>),
 }
 
 /// What a client is told, and where it goes on after that.
@@ -114,11 +120,76 @@ pub struct Ear {
     serial: u64,
     listeners: Vec<Listener>,
     next: Time,
+    crowded: Option<Crowded>,
+}
+
+/// What a node has besides where subjects are announced.
+#[derive(Clone, Debug, Default)]
+struct Crowded {
+    saying: Saying,
+    own: Vec<Pattern>,
+    announce_at: Time,
+    speakers: Speakers,
+    announced: BTreeMap<NodeId, (u64, usize, Vec<Pattern>)>,
+    /// The version of the interest for which it has looked whom to follow.
+    looked: u64,
 }
 
 impl Ear {
+    /// Asks those whom it follows, but for those whose answer it waits for.
+    fn ask(&mut self, now: Time, fx: &mut dyn Effects<Self>) {
+        self.interest.forget(Time(now.0.saturating_sub(LINGER_MS * 1_000)));
+        let (version, subjects) = (self.interest.version(), self.interest.subjects());
+        if let Some(crowded) = &mut self.crowded {
+            crowded.speakers.want(&subjects, now);
+            crowded.looked = version;
+        }
+        for (peer, following) in &self.others {
+            let mut ages = Vec::new();
+            if let Some(Crowded { speakers, announced, .. }) = &self.crowded {
+                if !announced.get(peer).is_some_and(|(.., subjects)| speakers.wants(subjects)) {
+                    self.asked.remove(peer);
+                    self.heard.remove(peer);
+                    continue;
+                }
+                ages = speakers.ages(now, SILENCE_MS, Some(now));
+                self.heard.entry(*peer).or_default();
+            }
+            let waits = |(_, asked, at): &(u64, u64, Time)| {
+                *asked == version && now < at.after_ms(SILENCE_MS)
+            };
+            if self.asked.get(peer).is_some_and(waits) {
+                continue;
+            }
+            self.serial += 1;
+            self.asked.insert(*peer, (self.serial, version, now));
+            let question = Question { from: following.place, subjects: subjects.clone() };
+            fx.send(*peer, Said::Ask(self.serial, question, ages));
+        }
+    }
+
+    fn answer(&self, cx: Cx, question: Question, ages: &[Age]) -> Option<Vec<Word>> {
+        let telling = match &self.crowded {
+            Some(crowded) => crowded.saying.answer(question, ages, &self.recent, cx.now),
+            None => Telling::begin(question, &self.recent),
+        };
+        Some(telling?.words(cx.me, &self.recent))
+    }
+
+    fn say(&mut self, event: Event, now: Time) {
+        if let Some(Crowded { saying, own, .. }) = &mut self.crowded
+            && saying.said(&event.subject, &self.recent, now)
+        {
+            *own = saying.subjects().cloned().collect();
+        }
+        self.recent.hear(Heard::Event(Arc::new(event)));
+    }
+
     /// The version of the interest that all others have heard of; zero while one has heard of none.
     fn live(&self) -> u64 {
+        if let Some(crowded) = &self.crowded {
+            return self.heard.values().fold(crowded.looked, |least, heard| least.min(*heard));
+        }
         if self.heard.len() + 1 < NODES {
             return 0;
         }
@@ -182,18 +253,30 @@ impl Machine for Ear {
     }
 
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
-        let live = self.live() > 0;
+        let live = self.live() > 0 && self.crowded.is_none();
         match input {
             Input::Start => self.recent = Recent::new(cx.entropy),
             Input::Tick | Input::Link { up: false, .. } => {}
             Input::Link { peer, up: true } => drop(self.others.entry(peer).or_default()),
-            Input::Message { from, message: Said::Ask(serial, question) } => {
-                if let Some(mut telling) = Telling::begin(question, &self.recent) {
-                    fx.send(from, Said::Tell(serial, telling.words(cx.me, &self.recent)));
+            Input::Message { from, message: Said::Ask(serial, question, ages) } => {
+                if let Some(words) = self.answer(cx, question, &ages) {
+                    fx.send(from, Said::Tell(serial, words));
+                }
+            }
+            Input::Message { from, message: Said::Announce(life, serial, subjects) } => {
+                if let Some(crowded) = &mut self.crowded
+                    && crowded
+                        .announced
+                        .get(&from)
+                        .is_none_or(|known| known.0 != life || known.1 < serial)
+                {
+                    crowded.announced.insert(from, (life, serial, subjects));
                 }
             }
             Input::Message { from, message: Said::Tell(serial, words) } => {
                 let asked = self.asked.get(&from).copied().filter(|(asked, ..)| *asked == serial);
+                let asked = asked
+                    .filter(|(.., at)| self.crowded.is_none() || cx.now <= at.after_ms(SILENCE_MS));
                 if let (Some(other), Some((_, version, _))) = (self.others.get_mut(&from), asked) {
                     self.asked.remove(&from);
                     // The connection may break anywhere in an answer, once it stands.
@@ -205,7 +288,7 @@ impl Machine for Ear {
                     self.heard.insert(from, version);
                 }
             }
-            Input::Command(Order::Say(event)) => self.recent.hear(Heard::Event(Arc::new(event))),
+            Input::Command(Order::Say(event)) => self.say(event, cx.now),
             Input::Command(Order::Leave { client }) => {
                 for gone in self.listeners.extract_if(.., |it| it.client == client) {
                     self.interest.leave(&gone.subjects, cx.now);
@@ -230,19 +313,12 @@ impl Machine for Ear {
         }
         if self.next <= cx.now {
             self.next = cx.now.after_ms(ASKS_MS);
-            self.interest.forget(Time(cx.now.0.saturating_sub(LINGER_MS * 1_000)));
-            let version = self.interest.version();
-            for (peer, following) in &self.others {
-                let waits = |(_, asked, at): &(u64, u64, Time)| {
-                    *asked == version && cx.now < at.after_ms(SILENCE_MS)
-                };
-                if self.asked.get(peer).is_some_and(waits) {
-                    continue;
-                }
-                self.serial += 1;
-                self.asked.insert(*peer, (self.serial, version, cx.now));
-                let (from, subjects) = (following.place, self.interest.subjects());
-                fx.send(*peer, Said::Ask(self.serial, Question { from, subjects }));
+            self.ask(cx.now, fx);
+            if let Some(crowded) = self.crowded.as_mut().filter(|it| it.announce_at <= cx.now) {
+                crowded.announce_at = cx.now.after_ms(ANNOUNCES_MS);
+                let said =
+                    Said::Announce(self.recent.end().life, crowded.own.len(), crowded.own.clone());
+                self.others.keys().for_each(|peer| fx.send(*peer, said.clone()));
             }
         }
         self.tell(cx.now, fx);
@@ -285,6 +361,7 @@ struct Client {
 #[derive(Clone, Debug, Default)]
 pub struct Events {
     many: bool,
+    announces: bool,
     said: Vec<Utterance>,
     clients: Vec<Client>,
 }
@@ -356,6 +433,7 @@ impl System for Events {
             serial: 0,
             listeners: Vec::new(),
             next: Time::ZERO,
+            crowded: self.announces.then(Crowded::default),
         }
     }
 
@@ -372,7 +450,7 @@ impl System for Events {
             1 if self.many => Act::Say(1, 70, 250 << 10),
             _ => Act::Say(rng.below(SUBJECTS.len() as u64) as u8, 1 + rng.below(3) as u16, 8),
         };
-        let count = if self.many { 40 } else { 160 };
+        let count = if self.many || self.announces { 40 } else { 160 };
         let one = |_| {
             let (at, node) = (SimTime(rng.below(active.0)), rng.below(NODES as u64) as usize);
             (at, node, act(rng))
@@ -475,6 +553,15 @@ fn events(_seed: u64) -> (Events, Plan<Act>) {
     let mut plan = Plan::new(SimTime::secs(15));
     plan.poll_us = ms(500);
     (Events::default(), plan)
+}
+
+/// Nobody dies: what was said to a node whose announcement has not got anywhere is lost with it, and nobody can know.
+fn events_announced(_seed: u64) -> (Events, Plan<Act>) {
+    let mut plan = Plan::new(SimTime::secs(15));
+    let deaths = [Kind::Crash, Kind::CrashLoop, Kind::FullDisk];
+    (plan.swarm, plan.poll_us) =
+        (deaths.into_iter().fold(plan.swarm.clone(), Swarm::without), ms(500));
+    (Events { announces: true, ..Events::default() }, plan)
 }
 
 fn events_many(_seed: u64) -> (Events, Plan<Act>) {

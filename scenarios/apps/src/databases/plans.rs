@@ -1,10 +1,10 @@
 //! What goes wrong around a database, by name.
 
 use quorate_core::replication::Config;
-use quorate_sim::{Fault, Plan, Rng, SimTime, ms, secs};
+use quorate_sim::trial::Named;
+use quorate_sim::{Fault, Plan, Rng, SimTime, ms, scenarios, secs};
 
 use super::{Act, Databases};
-use crate::scenario::{Named, scenarios};
 
 pub(crate) static SCENARIOS: [Named; 6] = scenarios! { "database", Databases;
     databases "everything at once around copies of a database" ["taken over", "left out", "pages compared"];

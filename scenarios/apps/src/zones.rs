@@ -14,13 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::{Inquiry, Said, Wish, Zone, ZoneId};
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
+use quorate_sim::trial::Named;
 use quorate_sim::{
     HostCx, Kind as Harm, NetworkConditions, Plan, Ratio, Rng, SimTime, Span, Swarm, System, View,
-    ms,
+    ms, scenarios,
 };
 use serde::{Deserialize, Serialize};
-
-use crate::scenario::{Named, scenarios};
 
 pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "zones", Places;
     zone_moves "a program is moved between clusters in several places, which are cut off and die meanwhile" ["given", "called off"];
@@ -57,7 +56,7 @@ pub struct Desk {
 /// What is written down: by the registry, and on the disks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Noted {
-    Zone(Zone),
+    Zone(Box<Zone>),
     Database(Vec<u32>, bool),
     Aside(Vec<u32>),
 }
@@ -121,7 +120,7 @@ impl Desk {
     }
 
     fn note_zone(&mut self, cx: Cx, fx: &mut dyn Effects<Self>) {
-        fx.persist(Noted::Zone(self.zone.clone()));
+        fx.persist(Noted::Zone(Box::new(self.zone.clone())));
         self.since = cx.now;
         self.align(cx, fx);
     }
@@ -211,7 +210,7 @@ impl Machine for Desk {
 
     fn restore(&mut self, noted: Noted) {
         match noted {
-            Noted::Zone(zone) => self.zone = zone,
+            Noted::Zone(zone) => self.zone = *zone,
             Noted::Database(database, is_own) => (self.database, self.is_own) = (database, is_own),
             Noted::Aside(database) => self.aside.push(database),
         }

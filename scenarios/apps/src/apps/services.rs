@@ -12,12 +12,14 @@ use std::collections::BTreeMap;
 use quorate_core::apps::service::call::{AGAIN_MS, Call, Caller, Came, Next, Target, Then, Whom};
 use quorate_core::apps::service::catalog::{Catalog, Filter};
 use quorate_core::apps::service::id_of;
-use quorate_sim::{Fault, HostCx, Kind as Harm, Plan, Ratio, Rng, SimTime, Span, Swarm, View, ms};
+use quorate_sim::trial::Named;
+use quorate_sim::{
+    Fault, HostCx, Kind as Harm, Plan, Ratio, Rng, SimTime, Span, Swarm, View, ms, scenarios,
+};
 
 use super::kind::{Kind, SINGLE};
 use super::plans::begun;
 use super::{Act, Apps, Name};
-use crate::scenario::{Named, scenarios};
 
 pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "apps", Apps;
     services "programs are called while nodes die, are paused and cut off, and programs are moved" ["called again", "broken off"];

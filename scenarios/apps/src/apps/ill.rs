@@ -5,12 +5,12 @@
 
 use quorate_core::apps::definition::Check;
 use quorate_core::apps::words::Span;
-use quorate_sim::{HostCx, Plan, Rng, SimTime, ms};
+use quorate_sim::trial::Named;
+use quorate_sim::{HostCx, Plan, Rng, SimTime, ms, scenarios};
 
 use super::kind::{Kind, Pulse, SINGLE};
 use super::plans::begun;
 use super::{Act, Apps, Command, Name};
-use crate::scenario::{Named, scenarios};
 
 pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "apps", Apps;
     app_ill "programs answer no more, or not always, and others wait for them" ["does not answer", "misses an answer"];

@@ -27,6 +27,7 @@ mod plans;
 mod registry;
 pub(crate) mod ring;
 pub(crate) mod services;
+mod still;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +42,6 @@ use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, ea
 use quorate_sim::{HostCx, Loss, SimTime, System, View, ms};
 use serde::{Deserialize, Serialize};
 
-use crate::quiet::Still;
 use address::{Held, Lent};
 use host::Host;
 use ill::Answers;
@@ -51,6 +51,7 @@ pub(crate) use plans::SCENARIOS;
 use registry::Records as Registry;
 use ring::Rings;
 use services::Services;
+use still::Still;
 
 /// How often a host looks at the registry.
 const BEAT_US: u64 = 20_000;

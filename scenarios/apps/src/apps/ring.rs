@@ -13,12 +13,14 @@ use quorate_core::apps::ring::registry::{Place, Write};
 use quorate_core::apps::ring::words::{Said, Tell};
 use quorate_core::apps::ring::{News, Order, Partition};
 use quorate_core::registry::Fence;
-use quorate_sim::{Fault, HostCx, Kind as Harm, Plan, Ratio, Rng, SimTime, Span, Swarm, View, ms};
+use quorate_sim::trial::Named;
+use quorate_sim::{
+    Fault, HostCx, Kind as Harm, Plan, Ratio, Rng, SimTime, Span, Swarm, View, ms, scenarios,
+};
 
 use super::kind::{Kind, SINGLE};
 use super::plans::begun;
 use super::{Act, Apps, Command, Name, TTL_MS};
-use crate::scenario::{Named, scenarios};
 
 pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "apps", Apps;
     ring "nodes of a ring die, are paused, cut off and drained, answers are lost, and programs do not let partitions go" ["not let go", "answer lost", "written late"];

@@ -4,10 +4,9 @@
 //! last first; what is not undone in time is ended by force, and nothing counts as gone before it is.
 
 use quorate_core::apps::activation::{Activation, Command, Event, Planned, Step};
-use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, ms};
+use quorate_sim::trial::Named;
+use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, ms, scenarios};
 use serde::{Deserialize, Serialize};
-
-use crate::scenario::{Named, scenarios};
 
 pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "apps", Way;
     activation "a program comes up and goes down, and steps take long, fail and hang" ["up", "down", "failed", "cancelled", "halted"];

@@ -1,0 +1,116 @@
+use alloc::string::String;
+
+use super::*;
+use crate::words::Id;
+
+const ADA: ZoneId = ZoneId([1; 16]);
+const BEN: ZoneId = ZoneId([2; 16]);
+const WIL: ZoneId = ZoneId([3; 16]);
+
+/// A zone of one node.
+struct Place(Zone, Vigil);
+
+impl Place {
+    fn new(own: ZoneId) -> Place {
+        let zone = Zone { own, ..Zone::new(ADA, String::new()) };
+        Place(zone, Vigil::new(Time::ZERO))
+    }
+
+    fn says(&self) -> Said {
+        let node = Id(quorate_machine::NodeId([self.0.own.0[0]; 32]));
+        self.0.says([Gate { node, address: "here:1".into() }].into())
+    }
+
+    fn asks(&mut self, other: &mut Place, ask: &Ask, now: Time) -> bool {
+        let granted = other.1.answer(&mut other.0, &self.says(), ask, now);
+        self.0.hear(&other.says());
+        granted
+    }
+
+    /// Does what is due at the one zone that can be asked; whether that was granted.
+    fn tries(&mut self, other: &mut Place, now: Time) -> bool {
+        let Some(Due::Ask(_, ask)) = self.1.due(&self.0, now) else { return false };
+        self.asks(other, &ask, now)
+    }
+
+    fn renews(&mut self, other: &mut Place, now: Time) -> bool {
+        let round = Round::begin(&self.0, now).expect("it has a witness");
+        self.asks(other, &round.ask(&self.0), now)
+    }
+}
+
+fn at(seconds: u64) -> Time {
+    Time::ZERO.after_ms(seconds * 1_000)
+}
+
+/// Ada's zone owns it, Ben's has just copied it, and both have given it a lease.
+fn three() -> [Place; 3] {
+    let [mut ada, mut ben, mut wil] = [ADA, BEN, WIL].map(Place::new);
+    wil.0 = wil.0.witnessing(Terms::default());
+    ada.0.hear(&ben.says());
+    assert!(wil.tries(&mut ada, at(0)) && wil.0.witnessed().is_none(), "not before it is asked");
+    assert!(ada.renews(&mut wil, at(0)) && ada.renews(&mut ben, at(0)));
+    ben.1.copied(ben.0.claim, at(0));
+    [ada, ben, wil]
+}
+
+#[test]
+fn a_silent_owner_is_replaced_after_twice_the_time_and_gets_no_lease_meanwhile() {
+    let [mut ada, mut ben, mut wil] = three();
+    assert!(!ben.tries(&mut wil, at(9)));
+    assert!(ben.tries(&mut wil, at(10)) && !ben.0.owns());
+    assert_eq!(ben.1.due(&ben.0, at(10)), None);
+    assert!(!ada.renews(&mut ben, at(11)) && !ada.renews(&mut wil, at(11)) && !ada.0.owns());
+    assert_eq!(ben.1.due(&ben.0, at(19)), None);
+    assert_eq!(ben.1.due(&ben.0, at(20)), Some(Due::Accede(wil.0.claim)));
+    ben.0.accede(BTreeMap::new());
+    assert!(ben.0.runs() && ben.renews(&mut wil, at(20)));
+}
+
+#[test]
+fn a_person_promotes_above_the_witness_which_then_watches_over_that() {
+    let [mut ada, mut ben, mut wil] = three();
+    ben.0.take(BTreeMap::new());
+    assert_eq!(Round::begin(&ben.0, at(1)), None, "it needs no lease");
+    ada.0.hear(&ben.says());
+    assert!(!wil.tries(&mut ada, at(1)) && wil.0.witnessed().is_none());
+    assert!(wil.tries(&mut ben, at(2)) && ben.renews(&mut wil, at(2)));
+    assert_eq!(wil.0.witnessed(), ben.0.witnessed());
+}
+
+#[test]
+fn there_is_one_witness_and_another_once_that_has_gone() {
+    let [mut ada, _, _] = three();
+    let mut next = Place::new(ZoneId([4; 16]));
+    next.0 = next.0.witnessing(Terms::default());
+    assert!(!next.tries(&mut ada, at(1)) && !ada.0.gates.contains_key(&next.0.own));
+    ada.0.is_unknown_to(WIL);
+    assert!(next.tries(&mut ada, at(2)));
+}
+
+#[test]
+fn nobody_is_elected_against_an_owner_that_has_parted() {
+    let [_, mut ben, mut wil] = three();
+    wil.0.is_unknown_to(ADA);
+    assert!(!ben.tries(&mut wil, at(15)) && wil.0.is_witness());
+}
+
+#[test]
+fn a_program_that_runs_when_a_witness_comes_has_a_lease_to_begin_with() {
+    let [ada, ..] = three();
+    for (runs, until) in [(true, at(10)), (false, at(1))] {
+        let mut vigil = Vigil::new(at(0));
+        vigil.align(Some(&ada.0), runs, at(1));
+        vigil.align(Some(&ada.0), true, at(5));
+        assert_eq!(vigil.lease(), Some(until));
+        vigil.align(None, true, at(6));
+        assert_eq!(vigil.lease(), None);
+    }
+}
+
+#[test]
+fn terms_that_cannot_be_kept_are_named() {
+    let wrong = |ttl, lag| Terms { ttl: Span(ttl), lag: Span(lag) }.check().unwrap_err().0;
+    assert_eq!(wrong(1_000, 30_000), "a witness's ttl is 5s to 1h, not 1s");
+    assert!(wrong(10_000, 0).contains("allow 5s or more"));
+}

@@ -1,0 +1,79 @@
+use quorate_machine::WallTime;
+
+use super::*;
+
+/// Who was asked whether it has it, and what the parent was told.
+#[derive(Default)]
+struct Out(Vec<u8>, Vec<Event>);
+
+impl Effects<Content> for Out {
+    fn persist(&mut self, record: Never) {
+        match record {}
+    }
+    fn send(&mut self, to: NodeId, message: Message) {
+        self.send_now(to, message);
+    }
+    fn send_now(&mut self, to: NodeId, message: Message) {
+        self.0.extend(matches!(message, Message::Find(_)).then_some(to.0[0]));
+    }
+    fn emit(&mut self, event: Event) {
+        self.emit_now(event);
+    }
+    fn emit_now(&mut self, event: Event) {
+        self.1.push(event);
+    }
+}
+
+fn step(machine: &mut Content, ms: u64, input: Input<Content>) -> Out {
+    let cx =
+        Cx { me: NodeId([0; 32]), now: Time::ZERO.after_ms(ms), wall: WallTime(0), entropy: 0 };
+    let mut out = Out::default();
+    machine.handle(cx, input, &mut out);
+    out
+}
+
+fn linked(peers: u8) -> Content {
+    let mut machine = Content::default();
+    (1..=peers)
+        .for_each(|n| drop(step(&mut machine, 0, Input::Link { peer: NodeId([n; 32]), up: true })));
+    machine
+}
+
+fn want(content: Hash) -> Input<Content> {
+    Input::Command(Command::Want {
+        reader: 1,
+        content,
+        bytes: 1,
+        part: Part::Blocks,
+        expected: [content].into(),
+    })
+}
+
+fn says(peer: u8, content: Hash, has: bool) -> Input<Content> {
+    Input::Message { from: NodeId([peer; 32]), message: Message::Has { content, has } }
+}
+
+#[test]
+fn who_has_stalled_is_asked_last_for_the_next_content() {
+    let (mut machine, first, next) = (linked(4), Hash([1; 32]), Hash([2; 32]));
+    assert_eq!(step(&mut machine, 0, want(first)).0, [1, 2, 3]);
+    step(&mut machine, 0, says(1, first, true));
+    step(&mut machine, STALL_MS, Input::Tick);
+    assert_eq!(step(&mut machine, STALL_MS, want(next)).0, [2, 3, 4]);
+    assert_eq!(step(&mut machine, STALL_MS, says(2, next, false)).0, [1]);
+}
+
+#[test]
+fn further_peers_are_sought_for_who_waits_and_not_for_ever() {
+    let (mut machine, content) = (linked(1), Hash([1; 32]));
+    step(&mut machine, 0, want(content));
+    assert_eq!(step(&mut machine, 0, says(1, content, false)).1, []);
+    let mut told = step(&mut machine, 0, Input::Command(Command::Afar(content))).1;
+    assert!(machine.seeks(&content));
+    while let Some(at) = machine.deadline() {
+        told.extend(step(&mut machine, at.0 / 1_000, Input::Tick).1);
+    }
+    assert_eq!(told[..2], [false, true].map(|again| Event::Seek { content, again }));
+    assert_eq!(told.len() as u64, RETURN_MS / SEEK_MS + 2);
+    assert!(matches!(told.last(), Some(Event::Failed { why: Why::Nobody(1), .. })));
+}

@@ -1,0 +1,156 @@
+//! What this node has to announce, and when.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use quorate_machine::{Cx, Time, earliest};
+use quorate_store::hash::Hash;
+use quorate_store::identity::{Identity, Signature};
+
+use super::message::{
+    Announcement, MAX_CONTENTS, MAX_SOUGHT, MAX_SUBJECT_BYTES, MAX_SUBJECTS, Topic,
+};
+use super::{ENOUGH, PACE_MS, PROVIDE_MS, REFRESH_MS};
+
+/// Answers that wait for their time, at most. Whoever seeks more asks again.
+const MAX_ANSWERS: usize = 256;
+
+#[derive(Clone, Debug)]
+pub(super) struct Own {
+    identity: Identity,
+    network: Option<Hash>,
+    address: Option<String>,
+    serial: u64,
+    /// Until when each is provided.
+    contents: BTreeMap<Hash, Time>,
+    subjects: Vec<String>,
+    seeks: BTreeSet<Hash>,
+    /// What is sought and here: when that is said, and how many others have said so meanwhile.
+    answers: BTreeMap<Hash, (Time, usize)>,
+    /// Others hold something else than would be announced now.
+    is_changed: bool,
+    /// The next announcement is made no earlier, and no later.
+    turn: Time,
+    refresh_at: Option<Time>,
+}
+
+impl Own {
+    pub(super) fn new(identity: Identity) -> Own {
+        Own {
+            identity,
+            network: None,
+            address: None,
+            serial: 0,
+            contents: BTreeMap::new(),
+            subjects: Vec::new(),
+            seeks: BTreeSet::new(),
+            answers: BTreeMap::new(),
+            is_changed: false,
+            turn: Time::ZERO,
+            refresh_at: None,
+        }
+    }
+
+    pub(super) fn network(&self) -> Option<Hash> {
+        self.network
+    }
+
+    pub(super) fn place(&mut self, network: Hash, address: Option<String>) {
+        let has_moved = (self.network, &self.address) != (Some(network), &address);
+        self.is_changed |= has_moved && self.refresh_at.is_some();
+        (self.network, self.address) = (Some(network), address);
+    }
+
+    pub(super) fn provide(&mut self, content: Hash, now: Time) {
+        self.contents.insert(content, now.after_ms(PROVIDE_MS));
+        self.is_changed = true;
+        if self.contents.len() > MAX_CONTENTS {
+            let others = self.contents.iter().filter(|(other, _)| **other != content);
+            let oldest = others.min_by_key(|(_, until)| **until).map(|(oldest, _)| *oldest);
+            self.contents.retain(|content, _| Some(*content) != oldest);
+        }
+    }
+
+    pub(super) fn withdraw(&mut self, content: &Hash) {
+        self.answers.remove(content);
+        self.is_changed |=
+            self.contents.remove(content).is_some() && !bug!(withdrawals_are_not_told);
+    }
+
+    pub(super) fn say(&mut self, mut subjects: Vec<String>) {
+        subjects.retain(|subject| subject.len() <= MAX_SUBJECT_BYTES);
+        subjects.truncate(MAX_SUBJECTS);
+        self.is_changed |= subjects != self.subjects;
+        self.subjects = subjects;
+    }
+
+    pub(super) fn seek(&mut self, content: Hash) {
+        if self.seeks.len() < MAX_SOUGHT {
+            self.is_changed |= self.seeks.insert(content);
+        }
+    }
+
+    /// It is to be provided then, unless enough others do before.
+    pub(super) fn answer(&mut self, content: Hash, at: Time) {
+        if self.answers.len() < MAX_ANSWERS {
+            self.answers.entry(content).or_insert((at, 0));
+        }
+    }
+
+    /// Another node has just said that it provides this.
+    pub(super) fn answered(&mut self, content: &Hash) {
+        let Some((_, others)) = self.answers.get_mut(content) else { return };
+        *others += 1;
+        if *others >= ENOUGH && !bug!(all_who_have_it_answer) {
+            self.answers.remove(content);
+        }
+    }
+
+    /// Others hold an announcement of this node's with this number, from an earlier life.
+    pub(super) fn overtake(&mut self, serial: u64) {
+        bug!(earlier_lives_have_the_last_word => return);
+        self.serial = self.serial.max(serial);
+        self.is_changed = true;
+    }
+
+    /// The next announcement, if one is due.
+    pub(super) fn announce(&mut self, cx: Cx) -> Option<Announcement> {
+        let due: Vec<_> = self.answers.extract_if(.., |_, (at, _)| *at <= cx.now).collect();
+        due.into_iter().for_each(|(content, _)| self.provide(content, cx.now));
+        let network = self.network?;
+        if self.due().is_none_or(|at| at > cx.now) {
+            return None;
+        }
+        self.contents.retain(|_, until| *until > cx.now);
+        let contents = self.contents.keys().copied().map(Topic::Content);
+        let provides: Vec<Topic> =
+            contents.chain(self.subjects.iter().cloned().map(Topic::Subject)).collect();
+        // The clock only saves a node that begins anew from being told its last number.
+        self.serial = self.serial.saturating_add(1).max(cx.wall.0);
+        (self.is_changed, self.turn) = (false, cx.now.after_ms(PACE_MS));
+        let refreshes = !provides.is_empty() && !bug!(announcements_are_not_refreshed);
+        self.refresh_at = refreshes.then(|| cx.now.after_ms(REFRESH_MS));
+        let announcement = Announcement {
+            node: cx.me,
+            serial: self.serial,
+            address: self.address.clone().unwrap_or_default(),
+            provides,
+            seeks: core::mem::take(&mut self.seeks).into_iter().collect(),
+            signature: Signature::from_bytes(&[0; Signature::BYTES]),
+        };
+        Some(announcement.signed_by(&self.identity, &network))
+    }
+
+    fn due(&self) -> Option<Time> {
+        self.network.and(if self.is_changed { Some(self.turn) } else { self.refresh_at })
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        earliest(self.due(), self.answers.values().map(|(at, _)| *at).min())
+    }
+
+    pub(super) fn check(&self) {
+        assert!(self.contents.len() <= MAX_CONTENTS && self.answers.len() <= MAX_ANSWERS);
+    }
+}

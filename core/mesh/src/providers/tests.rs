@@ -1,0 +1,105 @@
+use alloc::vec;
+
+use quorate_machine::WallTime;
+use quorate_store::identity::verify;
+
+use super::*;
+use crate::effects::Out;
+
+const NETWORK: Hash = Hash([9; 32]);
+const FILM: Hash = Hash([7; 32]);
+
+fn identity(n: u8) -> Identity {
+    Identity::from_seed([n; 32])
+}
+
+/// A node that is linked to nodes 1, 2 and 3.
+struct Node(NodeId, Providers);
+
+impl Node {
+    fn new(n: u8) -> Node {
+        let mut node = Node(identity(n).id(), Providers::new(identity(n), verify));
+        node.step(0, Input::Command(Command::Place(NETWORK, Some("here:1".into()))));
+        for peer in (1..=3).filter(|peer| *peer != n) {
+            node.step(0, Input::Link { peer: identity(peer).id(), up: true });
+        }
+        node
+    }
+
+    fn step(&mut self, ms: u64, input: Input<Providers>) -> Out<Providers> {
+        let cx = Cx { me: self.0, now: Time::ZERO.after_ms(ms), wall: WallTime(0), entropy: 0 };
+        let mut out = Out::default();
+        self.1.handle(cx, input, &mut out);
+        self.1.check();
+        out
+    }
+
+    fn hears(&mut self, ms: u64, message: Message) -> Out<Providers> {
+        self.step(ms, Input::Message { from: identity(1).id(), message })
+    }
+}
+
+fn announced(serial: u64, provides: Vec<Topic>) -> Announcement {
+    let (node, signature) = (identity(1).id(), identity(1).sign(b""));
+    Announcement { node, serial, address: "there:1".into(), provides, seeks: vec![], signature }
+}
+
+fn told(announcement: Announcement, network: &Hash) -> Message {
+    let announcement = Arc::new(announcement.signed_by(&identity(1), network));
+    Message::Told { announcement, left_ms: u64::MAX }
+}
+
+#[test]
+fn what_is_provided_goes_on_once_and_expires_whatever_its_sender_says() {
+    let mut ben = Node::new(2);
+    let message = told(announced(1, vec![Topic::Content(FILM)]), &NETWORK);
+    let Out(sent, events) = ben.hears(0, message.clone());
+    let there = Contact { node: identity(1).id(), address: "there:1".into() };
+    assert_eq!(events, [Event::Provided(FILM, there.clone())]);
+    assert!(
+        matches!(sent[..], [(to, Message::Told { left_ms, .. })] if to == identity(3).id() && left_ms < LIFE_MS)
+    );
+    assert!(ben.hears(1_000, message).0.is_empty());
+    assert_eq!(ben.1.of(FILM).collect::<Vec<_>>(), [there]);
+    ben.step(LIFE_MS, Input::Tick);
+    assert_eq!((ben.1.of(FILM).count(), ben.1.deadline()), (0, None));
+}
+
+#[test]
+fn what_is_of_another_mesh_or_too_long_goes_no_farther() {
+    let mut ben = Node::new(2);
+    let long = Topic::Subject("x".repeat(MAX_SUBJECT_BYTES + 1));
+    let many = vec![Topic::Content(FILM); MAX_CONTENTS + MAX_SUBJECTS + 1];
+    for (provides, network) in [(vec![], Hash::ZERO), (vec![long], NETWORK), (many, NETWORK)] {
+        assert!(ben.hears(0, told(announced(1, provides), &network)).0.is_empty());
+    }
+    assert_eq!((ben.1.refused(), ben.1.announcements().count()), (3, 0));
+}
+
+#[test]
+fn a_table_is_sent_only_to_who_was_asked_and_once() {
+    let mut ben = Node::new(2);
+    ben.step(0, Input::Command(Command::Provide(FILM)));
+    let lacks_all = |ben: &mut Node| -> usize {
+        (0..=u8::MAX)
+            .map(|bucket| ben.hears(1, Message::Held { bucket, serials: vec![] }).0.len())
+            .sum()
+    };
+    assert_eq!(lacks_all(&mut ben), 0);
+    ben.step(1, Input::Link { peer: identity(1).id(), up: true });
+    assert_eq!((lacks_all(&mut ben), lacks_all(&mut ben)), (1, 0));
+}
+
+#[test]
+fn the_latest_contents_are_provided_for_an_hour() {
+    let mut ben = Node::new(2);
+    for n in 0..=MAX_CONTENTS as u8 {
+        ben.step(u64::from(n) * PACE_MS, Input::Command(Command::Provide(Hash([n; 32]))));
+    }
+    assert_eq!([0, 1].map(|n| ben.1.of(Hash([n; 32])).count()), [0, 1]);
+    while let Some(at) = ben.1.deadline() {
+        assert!(at.0 / 1_000 < PROVIDE_MS + REFRESH_MS + 2 * LIFE_MS, "it comes to rest");
+        ben.step(at.0 / 1_000, Input::Tick);
+    }
+    assert_eq!(ben.1.announcements().count(), 0);
+}

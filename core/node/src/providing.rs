@@ -1,0 +1,131 @@
+//! Who has what in a large mesh: what the [providers](quorate_mesh::providers) are told of content, and whom this node visits for it.
+//!
+//! A reader whose neighbours lack a long value links up with a provider, which is then a neighbour like any other. Mirrors
+//! take no part: what is announced is not sealed.
+
+use alloc::vec::Vec;
+
+use quorate_content as content;
+use quorate_machine::{Input, NodeId};
+use quorate_mesh::handshake::feature;
+use quorate_mesh::{overlay, providers};
+use quorate_store::hash::Hash;
+use quorate_store::membership::State;
+
+use super::{Contact, Event, Node, Step};
+
+impl Node {
+    /// The newest announcement of each member that has made one lately.
+    pub fn announcements(&self) -> impl Iterator<Item = &providers::Announcement> {
+        self.children.providers.announcements()
+    }
+
+    /// This node has a store, or another address.
+    pub(super) fn place_providers(&mut self, step: &mut Step<'_>) {
+        let Some(store) = self.store.as_ref().filter(|_| !self.keeps) else { return };
+        let place = providers::Command::Place(store.id(), self.config.address.clone());
+        self.feed_providers(step, Input::Command(place));
+    }
+
+    pub(super) fn provider_opened(&mut self, step: &mut Step<'_>, peer: NodeId) {
+        if self.children.handshake.knows(peer, feature::PROVIDERS)
+            && !self.keeps
+            && !self.is_mirror(&peer)
+        {
+            self.feed_providers(step, Input::Link { peer, up: true });
+        }
+    }
+
+    /// The members have changed: who is none provides nothing, and who turns out to be a mirror is told no more.
+    pub(super) fn sift_providers(&mut self, step: &mut Step<'_>) {
+        let announced = self.announcements().map(|announcement| announcement.node);
+        for node in announced.filter(|node| !self.may_provide(node)).collect::<Vec<_>>() {
+            self.feed_providers(step, Input::Command(providers::Command::Forget(node)));
+        }
+        for peer in
+            self.peers.open.keys().copied().filter(|peer| self.is_mirror(peer)).collect::<Vec<_>>()
+        {
+            self.feed_providers(step, Input::Link { peer, up: false });
+        }
+    }
+
+    pub(super) fn provide(&mut self, step: &mut Step<'_>, command: providers::Command) {
+        // In a small mesh all who could have it are asked.
+        if self.children.overlay.is_large() || !matches!(command, providers::Command::Provide(_)) {
+            self.feed_providers(step, Input::Command(command));
+        }
+    }
+
+    pub(super) fn announced(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        message: providers::Message,
+    ) {
+        if let providers::Message::Told { announcement, .. } = &message
+            && !self.may_provide(&announcement.node)
+        {
+            return;
+        }
+        self.feed_providers(step, Input::Message { from, message });
+    }
+
+    pub(super) fn provided(&mut self, step: &mut Step<'_>, event: providers::Event) {
+        match event {
+            providers::Event::Provided(content, contact)
+                if self.children.content.seeks(&content) =>
+            {
+                self.visit(step, contact);
+            }
+            providers::Event::Sought(content) if self.children.content.keeps(&content) => {
+                let has = providers::Command::Has(content, self.others().count());
+                self.feed_providers(step, Input::Command(has));
+            }
+            providers::Event::Provided(..) | providers::Event::Sought(_) => {}
+        }
+    }
+
+    pub(super) fn ask_content(&mut self, step: &mut Step<'_>, command: content::Command) {
+        match command {
+            content::Command::Afar(_) if !self.children.overlay.is_large() => return,
+            content::Command::Keeps { content, keeps: false } => {
+                self.feed_providers(step, Input::Command(providers::Command::Withdraw(content)));
+            }
+            _ => {}
+        }
+        self.feed_content(step, Input::Command(command));
+    }
+
+    pub(super) fn of_content(&mut self, step: &mut Step<'_>, event: content::Event) {
+        match event {
+            content::Event::Seek { content, again } => self.seek(step, content, again),
+            // It rests on nothing in the log, and so need not wait for that.
+            event => step.fx.emit_now(Event::Content(event)),
+        }
+    }
+
+    /// No neighbour has this content. A provider that was visited in vain may be dead, so then others are to say if they have it.
+    fn seek(&mut self, step: &mut Step<'_>, content: Hash, again: bool) {
+        let is_away =
+            |it: &Contact| it.node != step.cx.me && !self.peers.open.contains_key(&it.node);
+        let mut known: Vec<Contact> = self.children.providers.of(content).filter(is_away).collect();
+        let drawn = step.cx.entropy.checked_rem(known.len() as u64);
+        if again || drawn.is_none() {
+            self.feed_providers(step, Input::Command(providers::Command::Seek(content)));
+        }
+        if let Some(drawn) = drawn {
+            self.visit(step, known.swap_remove(drawn as usize));
+        }
+    }
+
+    fn visit(&mut self, step: &mut Step<'_>, contact: Contact) {
+        if !contact.address.is_empty() {
+            self.feed_overlay(step, Input::Command(overlay::Command::Visit(contact)));
+        }
+    }
+
+    fn may_provide(&self, node: &NodeId) -> bool {
+        let member = self.store.as_ref().and_then(|store| store.membership().get(node));
+        member.is_some_and(|member| member.state == State::Active)
+    }
+}

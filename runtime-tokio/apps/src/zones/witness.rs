@@ -1,0 +1,192 @@
+//! What a node does where an application has a [witness](quorate_core::apps::zone::witness): it renews the owner's lease, stands for
+//! a silent owner's place, or is the witness.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_core::apps::words::Name;
+use quorate_core::apps::zone::witness::{Ask, Due, Round, Vigil};
+use quorate_core::apps::zone::{Claim, Gate, Said, Zone, ZoneId};
+use quorate_core::machine::Time;
+use quorate_runtime_tokio::clock::Clock;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tracing::{debug, warn};
+
+use super::speech::{Answer, Question, What, ask};
+use super::{Desk, Known, SPEAK};
+
+/// So many questions about an application are under way at most: those to places that are silent take their time.
+const MAX_ASKING: usize = 32;
+
+/// What this node has timed about each application. Clones are the same.
+#[derive(Clone, Debug)]
+pub(crate) struct Vigils {
+    clock: Clock,
+    all: watch::Sender<BTreeMap<Name, Vigil>>,
+}
+
+impl Vigils {
+    pub(crate) fn new() -> Vigils {
+        Vigils { clock: Clock::start(), all: watch::Sender::default() }
+    }
+
+    /// How long a program may still run here if nothing more is heard; nothing where it needs no lease.
+    pub(crate) fn left(&self, name: &Name) -> Option<Duration> {
+        let until = self.all.borrow().get(name)?.lease()?;
+        Some(Duration::from_micros(until.since_us(self.clock.now())))
+    }
+
+    /// Waits until it has a lease of which more than so much is left, but no longer than a moment.
+    pub(crate) async fn lasts(&self, name: &Name, margin: Duration) -> bool {
+        let lasts = |all: &BTreeMap<Name, Vigil>| {
+            let until = all.get(name).and_then(Vigil::lease);
+            until.is_some_and(|until| until > self.clock.now().after_us(margin.as_micros() as u64))
+        };
+        matches!(timeout(SPEAK, self.all.subscribe().wait_for(lasts)).await, Ok(Ok(_)))
+    }
+
+    pub(super) fn now(&self) -> Time {
+        self.clock.now()
+    }
+
+    pub(super) fn with<T>(&self, name: &Name, change: impl FnOnce(&mut Vigil, Time) -> T) -> T {
+        let (now, mut result) = (self.clock.now(), None);
+        self.all.send_modify(|all| {
+            let vigil = all.entry(name.clone()).or_insert_with(|| Vigil::new(now));
+            result = Some(change(vigil, now));
+        });
+        result.expect("it was called")
+    }
+
+    /// Keeps those of these applications.
+    pub(super) fn retain(&self, is_kept: impl Fn(&Name) -> bool) {
+        self.all.send_if_modified(|all| {
+            all.retain(|name, _| is_kept(name));
+            false
+        });
+    }
+}
+
+/// Goes on as long as the application is known.
+pub(super) async fn keep(desk: Desk, name: Name, mut known: watch::Receiver<Known>) {
+    let mut asking = JoinSet::new();
+    loop {
+        let now = known.borrow_and_update().clone();
+        let witness = now.app.zone.as_ref().and_then(|zone| zone.witness);
+        while asking.try_join_next().is_some() {}
+        if witness.is_some() && now.keeps_vigil && asking.len() < MAX_ASKING {
+            let (desk, name) = (desk.clone(), name.clone());
+            asking.spawn(async move {
+                if let Err(why) = desk.turn(&name, &now).await {
+                    debug!(app = %name, why, "of its witness");
+                }
+            });
+        }
+        let pause = witness.map(|witness| Duration::from_millis(witness.terms.renewal_ms()));
+        if let Ok(Err(_)) = timeout(pause.unwrap_or(Duration::MAX), known.changed()).await {
+            return;
+        }
+    }
+}
+
+impl Desk {
+    /// Answers what another zone asks, once what comes of it is written down.
+    pub(super) async fn vote(&self, name: &Name, said: &Said, ask: &Ask) -> Result<Answer, String> {
+        let answer =
+            |zone: &mut Zone| self.vigils.with(name, |it, now| it.answer(zone, said, ask, now));
+        let (zone, granted) = self.change(name, answer).await?;
+        if granted && matches!(ask, Ask::Stand(..)) {
+            warn!(app = %name, zone = %said.zone, "its owner is silent: this witness has elected another zone");
+        }
+        Ok(Answer::Voted { said: Box::new(zone.says(Vec::new())), granted })
+    }
+
+    /// Does what is due. A zone without a majority does nothing, and so is silent.
+    async fn turn(&self, name: &Name, known: &Known) -> Result<(), String> {
+        let begun = self.vigils.now();
+        let (zone, ()) = self.change(name, |_| ()).await?;
+        let said = zone.says(self.gates(&known.up).await);
+        if let Some(mut round) = Round::begin(&zone, begun) {
+            let others = zone.gates.keys().copied().filter(|other| *other != zone.own);
+            let mut answers = self.ask_all(name, &zone, others, (&said, &round.ask(&zone)));
+            loop {
+                self.vigils.with(name, |vigil, _| vigil.renewed(&round));
+                let Some(answer) = answers.join_next().await else { return Ok(()) };
+                if let Ok(Some(other)) = answer {
+                    round.agreed(other);
+                }
+            }
+        }
+        match self.vigils.with(name, |vigil, now| vigil.due(&zone, now)) {
+            Some(Due::Ask(other, ask)) => {
+                self.ask_all(name, &zone, [other].into_iter(), (&said, &ask)).join_all().await;
+                Ok(())
+            }
+            Some(Due::Accede(claim)) => self.accede(name, claim).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Asks each node of these zones, for each of them times the owner's silence by itself. Whoever agrees is named.
+    fn ask_all(
+        &self,
+        name: &Name,
+        zone: &Zone,
+        others: impl Iterator<Item = ZoneId>,
+        (said, asked): (&Said, &Ask),
+    ) -> JoinSet<Option<ZoneId>> {
+        let mut answers = JoinSet::new();
+        for other in others {
+            let what = What::Vote(Box::new(said.clone()), asked.clone(), other);
+            let question = Question { app: name.clone(), secret: zone.secret.clone(), what };
+            for gate in zone.gates.get(&other).into_iter().flatten() {
+                let gate = gate.clone();
+                let (desk, zone, question) = (self.clone(), zone.clone(), question.clone());
+                answers.spawn(async move {
+                    let agrees = desk.agrees(&zone, (other, &gate), &question).await;
+                    (agrees == Ok(true)).then_some(other)
+                });
+            }
+        }
+        answers
+    }
+
+    async fn agrees(
+        &self,
+        zone: &Zone,
+        (other, gate): (ZoneId, &Gate),
+        question: &Question,
+    ) -> Result<bool, String> {
+        let answer = ask(&self.streams, gate, question).await.map_err(|error| error.to_string())?;
+        match answer.0 {
+            Answer::Voted { said, granted } if said.zone == other => {
+                self.hear(&question.app, zone, &said).await?;
+                Ok(granted)
+            }
+            Answer::Unknown => {
+                self.change(&question.app, |zone| zone.is_unknown_to(other)).await?;
+                Ok(true)
+            }
+            _ => Ok(false),
+        }
+    }
+
+    /// This zone was elected, and the old owner's leases are over: it goes on with the best copy that it has.
+    async fn accede(&self, name: &Name, claim: Claim) -> Result<(), String> {
+        let registry = self.registry();
+        let view = registry.view().await.map_err(|error| error.to_string())?;
+        let (node, followed) = view.furthest(name).ok_or("no node here has a whole copy")?;
+        let (app, previous, _) = registry.app(name).await.map_err(|error| error.to_string())?;
+        let Some(mut app) = app else { return Ok(()) };
+        let Some(zone) = app.zone.as_mut().filter(|zone| zone.elected == Some(claim)) else {
+            return Ok(());
+        };
+        zone.accede(followed.sums());
+        app.stopped = false;
+        registry.take(&app, previous, node).await.map_err(|error| error.to_string())?;
+        warn!(app = %name, epoch = claim.epoch, "this zone goes on with it: its witness has elected it");
+        Ok(())
+    }
+}

@@ -1,0 +1,32 @@
+//! Applications in the simulator: where they run, the copies of their databases, their zones, and what they say to each other.
+//!
+//! They know nothing of stores and meshes, so they are a package of their own, which is compiled beside the other scenarios.
+//! `quorate-scenarios` has them in its catalogue.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
+mod apps;
+mod databases;
+mod events;
+mod witnesses;
+mod zones;
+
+use quorate_sim::trial::Named;
+
+pub use databases::{Act as DatabaseAct, Databases, Logs, Move as LogMove};
+pub use events::{Act as EventAct, Events};
+pub use zones::{Act as ZoneAct, Places};
+
+/// The scenarios of each system. A further one has its own file with a table like theirs.
+pub static SYSTEMS: [&[Named]; 11] = [
+    &apps::activation::SCENARIOS,
+    &apps::SCENARIOS,
+    &apps::places::SCENARIOS,
+    &apps::ring::SCENARIOS,
+    &apps::services::SCENARIOS,
+    &apps::ill::SCENARIOS,
+    &databases::SCENARIOS,
+    &databases::LOGS,
+    &zones::SCENARIOS,
+    &witnesses::SCENARIOS,
+    &events::SCENARIOS,
+];

@@ -1,0 +1,454 @@
+//! Zones with a witness ([`quorate_core::apps::zone::witness`]): nobody is there to promote one. A cluster is one node here, as in
+//! [`zones`](crate::zones), which has what people do, and what becomes of databases.
+//!
+//! A database is the time at which its last commit was made. Places die, sleep and are cut off in every way, their clocks run fast
+//! and slow, and copies fall behind.
+//!
+//! What must hold:
+//!
+//! - two programs never run at once;
+//! - who takes over lacks no more than the terms allow;
+//! - a program is not disturbed while only one of the other places is away from it;
+//! - when the owner is lost another zone goes on in time.
+
+use quorate_core::apps::words::{Id, Span as Lasts};
+use quorate_core::apps::zone::witness::{Ask, Due, Round, Terms, Vigil};
+use quorate_core::apps::zone::{Gate, Said, Zone, ZoneId};
+use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};
+use quorate_sim::trial::Named;
+use quorate_sim::{
+    Fault, HostCx, Kind as Harm, NetworkConditions, Plan, Ratio, Rng, SimTime, Span, Swarm, System,
+    View, ms, scenarios, secs,
+};
+use serde::{Deserialize, Serialize};
+
+pub(crate) static SCENARIOS: [Named; 4] = scenarios! { "zones", Witnessed;
+    witness_swarm "places with a witness die, sleep and are cut off in every way, and copies fall behind" ["took over", "lease ended"];
+    witness_owner_lost "the owner is lost, or cut off from both: another zone goes on in time, unless its copy is old" ["took over", "too old"];
+    witness_one_away "the witness is away, or the other zone, or one line: the program is not disturbed" [];
+    witness_last_moment "the owner, whose clock is slow, reaches one place again just when another is elected" ["took over"];
+};
+
+const TERMS: Terms = Terms { ttl: Lasts(5_000), lag: Lasts(5_000) };
+/// The first owner, and the witness. All others follow.
+const FIRST: usize = 0;
+const WITNESS: usize = 1;
+/// Nothing goes wrong before all know each other.
+const BEGUN_MS: u64 = 3_000;
+/// Twice the lease's time, and some turns of each who has to notice.
+const TAKES_OVER_MS: u64 = 2 * TERMS.ttl.0 + 2_500;
+/// The lag, a lease that was still good, and a question that was under way: by clocks that are slow.
+const LOSES_MS: u64 = (TERMS.lag.0 + TERMS.ttl.0 + PATIENCE_MS) * 11 / 10;
+/// What is asked is of no use after so long, as on a stream that times out.
+const PATIENCE_MS: u64 = 5_000;
+
+/// What a cluster knows and has.
+#[derive(Clone, Debug)]
+pub(crate) struct Desk {
+    zone: Zone,
+    vigil: Vigil,
+    places: usize,
+    /// When the last commit was made that is here.
+    database: u64,
+    /// The rounds that may still be answered, by their numbers.
+    rounds: Vec<(u64, Round)>,
+    /// It takes no copies.
+    stalls: bool,
+    life: u64,
+    next: Time,
+}
+
+/// What is written down.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Noted {
+    Zone(Box<Zone>),
+    Database(u64),
+}
+
+/// What zones tell each other, besides what they always say.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Word {
+    Asks(u64, Ask),
+    Answers(u64, bool),
+    /// For the database: in which life of the asker, and when.
+    Fetches(u64, Time),
+    Copy(u64, Time, u64),
+}
+
+/// What happens at a place.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum Act {
+    /// Its copy stands still, or goes on again.
+    Stall(bool),
+    /// The program runs at one of these places.
+    Expect(Vec<usize>),
+}
+
+/// What a place is told.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Order {
+    Stall(bool),
+    Commit(u64),
+}
+
+/// What it tells.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum News {
+    Turn,
+    /// With this database.
+    TookOver(u64),
+}
+
+impl Desk {
+    /// Whether its program runs. A guard ends it with its lease, whatever the node does.
+    fn runs(&self, now: Time) -> bool {
+        self.vigil.lease().map_or(self.zone.runs(), |until| now < until)
+    }
+
+    fn send(&self, to: usize, word: Word, fx: &mut dyn Effects<Self>) {
+        fx.send(node_id(to), (self.zone.says(gates(self.zone.own)), word));
+    }
+
+    fn turn(&mut self, cx: Cx, fx: &mut dyn Effects<Self>) -> Vec<(usize, Word)> {
+        self.next = cx.now.after_ms(TERMS.renewal_ms());
+        fx.emit_now(News::Turn);
+        let mut words = Vec::new();
+        match self.vigil.due(&self.zone, cx.now) {
+            Some(Due::Ask(zone, ask)) => words.push((place(zone), Word::Asks(cx.entropy, ask))),
+            Some(Due::Accede(_)) => {
+                self.zone.accede(Default::default());
+                fx.emit_now(News::TookOver(self.database));
+            }
+            None => {}
+        }
+        if let Some(round) = Round::begin(&self.zone, cx.now) {
+            let ask = Word::Asks(cx.entropy, round.ask(&self.zone));
+            let others = self.zone.gates.keys().filter(|zone| **zone != self.zone.own);
+            words.extend(others.map(|zone| (place(*zone), ask.clone())));
+            self.vigil.renewed(&round);
+            self.rounds.push((cx.entropy, round));
+            let kept = (PATIENCE_MS / TERMS.renewal_ms()) as usize;
+            self.rounds.drain(..self.rounds.len().saturating_sub(kept));
+        } else if !self.zone.is_witness() && !self.zone.owns() {
+            // Whoever has it by now.
+            let others = (0..self.places).filter(|other| zone_id(*other) != self.zone.own);
+            let others = others.filter(|other| *other != WITNESS);
+            words.extend(others.map(|other| (other, Word::Fetches(self.life, cx.now))));
+        }
+        words
+    }
+
+    fn hear(
+        &mut self,
+        cx: Cx,
+        said: &Said,
+        word: Word,
+        fx: &mut dyn Effects<Self>,
+    ) -> Option<Word> {
+        if let Word::Asks(number, ask) = &word {
+            return Some(Word::Answers(
+                *number,
+                self.vigil.answer(&mut self.zone, said, ask, cx.now),
+            ));
+        }
+        self.zone.hear(said);
+        match word {
+            Word::Answers(number, true) => {
+                let (_, round) = self.rounds.iter_mut().find(|(known, _)| *known == number)?;
+                round.agreed(said.zone);
+                self.vigil.renewed(round);
+            }
+            Word::Fetches(life, asked) => return Some(Word::Copy(life, asked, self.database)),
+            Word::Copy(life, asked, database) => {
+                let is_owners = said.claim == self.zone.claim && said.zone == said.claim.zone;
+                let is_late = asked.after_ms(PATIENCE_MS) < cx.now;
+                if life == self.life && is_owners && !is_late && !self.stalls {
+                    self.database = database;
+                    fx.persist(Noted::Database(database));
+                    self.vigil.copied(said.claim, asked);
+                }
+            }
+            Word::Asks(..) | Word::Answers(..) => {}
+        }
+        None
+    }
+}
+
+impl Machine for Desk {
+    type Message = (Said, Word);
+    type Record = Noted;
+    type Command = Order;
+    type Event = News;
+
+    fn restore(&mut self, noted: Noted) {
+        match noted {
+            Noted::Zone(zone) => self.zone = *zone,
+            Noted::Database(database) => self.database = database,
+        }
+    }
+
+    fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
+        let (before, ran) = (self.zone.clone(), self.runs(cx.now));
+        let mut words = Vec::new();
+        match input {
+            Input::Start => {
+                (self.vigil, self.life) = (Vigil::new(cx.now), cx.entropy);
+                self.vigil.align(Some(&self.zone), false, cx.now);
+            }
+            Input::Message { message: (said, word), .. } => {
+                words.extend(self.hear(cx, &said, word, fx).map(|word| (place(said.zone), word)));
+            }
+            Input::Command(Order::Stall(stalls)) => self.stalls = stalls,
+            Input::Command(Order::Commit(at)) if ran && self.zone.owns() => {
+                self.database = at;
+                fx.persist(Noted::Database(at));
+            }
+            Input::Command(Order::Commit(_)) | Input::Link { .. } | Input::Tick => {}
+        }
+        if self.next <= cx.now {
+            words.extend(self.turn(cx, fx));
+        }
+        if self.zone != before {
+            fx.persist(Noted::Zone(Box::new(self.zone.clone())));
+            self.vigil.align(Some(&self.zone), ran, cx.now);
+        }
+        words.into_iter().for_each(|(to, word)| self.send(to, word, fx));
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        Some(self.next)
+    }
+}
+
+fn node_id(node: usize) -> NodeId {
+    let mut id = [0; 32];
+    id[1..5].copy_from_slice(&(node as u32).to_be_bytes());
+    NodeId(id)
+}
+
+fn zone_id(node: usize) -> ZoneId {
+    ZoneId([node as u8; 16])
+}
+
+fn place(zone: ZoneId) -> usize {
+    usize::from(zone.0[0])
+}
+
+fn gates(zone: ZoneId) -> Vec<Gate> {
+    vec![Gate { node: Id(node_id(place(zone))), address: String::new() }]
+}
+
+/// Clusters in three or four places.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Witnessed {
+    places: usize,
+    /// The program is never to end.
+    is_undisturbed: bool,
+    /// Questions are not held up on their way, so that what they say of a copy's age is true.
+    is_timely: bool,
+    /// When the last commit was made, wherever that was.
+    committed: u64,
+}
+
+impl Witnessed {
+    fn running(view: &View<'_, Self>) -> Vec<usize> {
+        let runs = |(node, desk): &(usize, &Desk)| desk.runs(view.monotonic(*node));
+        view.machines().filter(runs).map(|(node, _)| node).collect()
+    }
+}
+
+impl System for Witnessed {
+    type Machine = Desk;
+    type Op = Act;
+
+    fn nodes(&self) -> usize {
+        self.places
+    }
+
+    fn boot(&self, node: usize) -> Desk {
+        let mut zone = Zone::new(zone_id(FIRST), String::new());
+        zone.own = zone_id(node);
+        Desk {
+            zone: if node == WITNESS { zone.witnessing(TERMS) } else { zone },
+            vigil: Vigil::new(Time::ZERO),
+            places: self.places,
+            database: 0,
+            rounds: Vec::new(),
+            stalls: false,
+            life: 0,
+            next: Time::ZERO,
+        }
+    }
+
+    fn op(&mut self, _: usize, act: Act, cx: &mut HostCx<'_, Self>) {
+        match act {
+            Act::Stall(stalls) => drop(cx.command(Order::Stall(stalls))),
+            Act::Expect(places) => {
+                let running = Witnessed::running(&cx.view());
+                if places.is_empty() && running.is_empty() {
+                    cx.mark("too old");
+                } else if !running.iter().any(|node| places.contains(node)) {
+                    cx.fail(format!(
+                        "the program runs at {running:?}, and is to run at one of {places:?}"
+                    ));
+                }
+            }
+        }
+    }
+
+    fn event(&mut self, node: usize, news: News, cx: &mut HostCx<'_, Self>) {
+        match news {
+            News::Turn => {
+                let view = cx.view();
+                let owns = view.machine(node).is_some_and(|desk| desk.zone.owns());
+                if owns && Witnessed::running(&view).contains(&node) {
+                    self.committed = cx.now().0 / 1_000;
+                    cx.command(Order::Commit(self.committed));
+                } else if owns {
+                    cx.mark("lease ended");
+                }
+            }
+            News::TookOver(database) => {
+                cx.mark("took over");
+                let lost_ms = self.committed.saturating_sub(database);
+                if self.is_timely && lost_ms > LOSES_MS {
+                    cx.fail(format!("zone {node} goes on without the commits of {lost_ms} ms"));
+                }
+            }
+        }
+    }
+
+    fn invariant(&mut self, _: usize, view: &View<'_, Self>) -> Result<(), String> {
+        match Witnessed::running(view)[..] {
+            [FIRST] => Ok(()),
+            _ if self.is_undisturbed && view.now() > SimTime::ms(BEGUN_MS) => {
+                Err("the program has ended, though only one place is away from it".to_owned())
+            }
+            [] | [_] => Ok(()),
+            ref running => Err(format!("the program runs at {running:?}")),
+        }
+    }
+
+    fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
+        let [owner] = Witnessed::running(view)[..] else {
+            return Err("the program runs nowhere".to_owned());
+        };
+        let witness = view.machine(owner).and_then(|desk| desk.zone.witnessed());
+        let agrees = |(_, desk): (usize, &Desk)| desk.zone.witnessed() == witness;
+        match witness.is_some() && view.machines().all(agrees) {
+            true => Ok(()),
+            false => {
+                Err("the witness does not watch over the owner, or somebody does not know"
+                    .to_owned())
+            }
+        }
+    }
+
+    fn mentions(&self, act: &Act) -> Vec<usize> {
+        match act {
+            Act::Expect(places) => places.clone(),
+            Act::Stall(_) => Vec::new(),
+        }
+    }
+
+    fn describe(&self, node: usize, view: &View<'_, Self>) -> Vec<(&'static str, String)> {
+        let Some(Desk { zone, vigil, database, .. }) = view.machine(node) else {
+            return Vec::new();
+        };
+        vec![
+            ("claim", format!("{} of zone {}", zone.claim.epoch, place(zone.claim.zone))),
+            ("elected", format!("{:?}", zone.elected.map(|claim| claim.epoch))),
+            ("lease", format!("{:?}", vigil.lease())),
+            ("database", format!("up to {database} ms")),
+        ]
+    }
+}
+
+/// A plan in which nothing goes wrong but what it is told.
+fn scripted(active_s: u64) -> Plan<Act> {
+    let swarm = Swarm { network: NetworkConditions::CALM, ..Swarm::calm() };
+    Plan { swarm, settle_us: secs(60), ..Plan::calm(SimTime::secs(active_s)) }
+}
+
+fn witness_swarm(seed: u64) -> (Witnessed, Plan<Act>) {
+    let mut rng = Rng::stream(seed, "witness", 0);
+    let places = 3 + rng.below(2) as usize;
+    let harms =
+        [Harm::Crash, Harm::Pause, Harm::Isolation, Harm::PartialCut, Harm::OneWayCut, Harm::Clog];
+    let (gap, lasts) = (Span::new(ms(4_000), ms(40_000)), Span::new(ms(100), ms(16_000)));
+    let swarm = harms.into_iter().fold(Swarm::calm(), |swarm, harm| swarm.with(harm, gap, lasts));
+    let mut plan = scripted(120);
+    plan.swarm = Swarm { on: Ratio::new(2, 3), drift_ppm: 50_000, ..swarm };
+    for _ in 0..rng.below(3) {
+        let (node, at) = (rng.below(places as u64) as usize, rng.below(80_000));
+        plan = plan.op(SimTime::ms(at), node, Act::Stall(true));
+        plan = plan.op(SimTime::ms(at + rng.below(39_000)), node, Act::Stall(false));
+    }
+    (Witnessed { places, ..Witnessed::default() }, plan)
+}
+
+fn witness_owner_lost(seed: u64) -> (Witnessed, Plan<Act>) {
+    let mut rng = Rng::stream(seed, "witness", 1);
+    let places = 3 + rng.below(2) as usize;
+    let (lost, mut heirs) = (25_000 + rng.below(5_000), Vec::new());
+    let mut plan = scripted(60);
+    for node in WITNESS + 1..places {
+        match rng.below(3) {
+            0 => plan = plan.op(SimTime::ms(BEGUN_MS), node, Act::Stall(true)),
+            _ => heirs.push(node),
+        }
+    }
+    let others: Vec<usize> = (WITNESS..places).collect();
+    let fault = match rng.below(3) {
+        0 => Fault::crash(FIRST),
+        1 => Fault::one_way(&[FIRST], &others),
+        _ => Fault::split(&[FIRST], &others),
+    };
+    plan = plan.fault(SimTime::ms(lost), fault.lasting(secs(25)));
+    plan = plan.op(SimTime::ms(lost + TAKES_OVER_MS), WITNESS, Act::Expect(heirs));
+    (Witnessed { places, is_timely: true, ..Witnessed::default() }, plan)
+}
+
+fn witness_one_away(seed: u64) -> (Witnessed, Plan<Act>) {
+    let mut rng = Rng::stream(seed, "witness", 2);
+    let (mut plan, mut at) = (scripted(100), BEGUN_MS);
+    while at < 75_000 {
+        let (node, lasts) = (1 + rng.below(2) as usize, 1_000 + rng.below(20_000));
+        let fault = match rng.below(4) {
+            0 => Fault::crash(node),
+            1 => Fault::Pause { node, lasts_us: 0 },
+            2 => Fault::cut_pairs(&[(FIRST, node)]),
+            _ => Fault::split(&[node], &[FIRST, 3 - node]),
+        };
+        plan = plan.fault(SimTime::ms(at), fault.lasting(ms(lasts)));
+        // Until its links are back.
+        at += lasts + 8_000;
+    }
+    (Witnessed { places: 3, is_undisturbed: true, is_timely: true, ..Witnessed::default() }, plan)
+}
+
+/// The zone that stands has asked the witness, and is answered late. Meanwhile the owner gets one more lease of it, or of a fourth
+/// zone, and no other.
+fn witness_last_moment(seed: u64) -> (Witnessed, Plan<Act>) {
+    let mut rng = Rng::stream(seed, "witness", 3);
+    let (places, heir) = (3 + rng.below(2) as usize, WITNESS + 1);
+    let (lost, lasts_us) = (10_000 + rng.below(500), secs(40));
+    let drift = |node, monotonic_ppm| Fault::Drift { node, wall_ppm: 0, monotonic_ppm, lasts_us };
+    let clog = |lanes: &[(usize, usize)], lasts_ms| Fault::Clog {
+        lanes: lanes.to_vec(),
+        lasts_us: ms(lasts_ms),
+    };
+    let back = TERMS.ttl.0 + 500 + rng.below(1_500);
+    let mut plan = scripted(45).fault(SimTime::ms(1), drift(FIRST, -50_000));
+    plan = plan.fault(SimTime::ms(1), drift(heir, 50_000));
+    plan = plan.fault(SimTime::ms(lost), clog(&[(FIRST, WITNESS), (WITNESS, FIRST)], 30_000));
+    plan = plan.fault(SimTime::ms(lost), clog(&[(FIRST, heir)], back));
+    plan = plan.fault(SimTime::ms(lost), clog(&[(WITNESS, heir)], back + rng.below(1_500)));
+    // What tells the owner of its successor comes late, or not.
+    let deaf = lost + back + TERMS.ttl.0 + rng.below(1_500);
+    plan = plan.fault(SimTime::ms(deaf), clog(&[(heir, FIRST)], 10_000));
+    if places > 3 {
+        plan = plan.fault(SimTime::ms(lost), clog(&[(heir, 3), (3, heir)], 30_000));
+    }
+    (Witnessed { places, ..Witnessed::default() }, plan)
+}
