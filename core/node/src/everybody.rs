@@ -33,7 +33,7 @@ pub const SPREAD_MS: u64 = 120_000;
 /// From when on some speak for all, and how many.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Crowd {
-    small: usize,
+    pub(super) small: usize,
     speakers: usize,
 }
 

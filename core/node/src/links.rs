@@ -31,6 +31,8 @@ pub(super) struct Peers {
     pub(super) parted: BTreeMap<NodeId, u64>,
     /// Whom to trust while nothing is known of the store's members.
     pub(super) bootstrap: BTreeSet<NodeId>,
+    /// How many this node has dialled on others' word before it knew the members, and whom it has not, with who told of them.
+    pub(super) early: (usize, BTreeMap<NodeId, (Contact, NodeId)>),
     /// What this node shows to those who have not heard of it.
     pub(super) invitation: Invitation,
     /// The record that says so.
@@ -376,6 +378,7 @@ impl Node {
         self.forget_removed(step);
         self.sift_providers(step);
         self.size_up(step);
+        self.dial_the_rest(step);
         step.notice(Notice::Members);
     }
 
@@ -477,6 +480,10 @@ impl Node {
         }
         let Some(store) = &self.store else { return };
         let (newcomer, large) = (!self.is_member(), self.is_large());
+        // Who knows no members cannot tell how many there are. If it dialled all of whom it hears, and all that those tell of, each
+        // newcomer to a mesh of a thousand would take a thousand connections.
+        let most =
+            if contacts.len() > self.crowd.small { overlay::LINKS / 2 } else { self.crowd.small };
         let mut others = Vec::new();
         for contact in contacts.into_iter().take(MAX_CONTACTS_SENT) {
             let Contact { node, address } = &contact;
@@ -489,12 +496,26 @@ impl Node {
             }
             if large && !self.stays(node) {
                 others.push(contact);
+            } else if newcomer && self.peers.early.0 >= most {
+                if self.peers.early.1.len() < overlay::SPARES {
+                    self.peers.early.1.insert(*node, (contact, from));
+                }
             } else {
+                self.peers.early.0 += usize::from(newcomer);
                 step.fx.emit(Event::Dial { contact, told_by: Some(from) });
             }
         }
         for contact in others {
             self.feed_overlay(step, Input::Command(overlay::Command::Met(contact)));
+        }
+    }
+
+    /// Those of whom this node was told as a newcomer are taken up, once it knows who belongs.
+    fn dial_the_rest(&mut self, step: &mut Step<'_>) {
+        if self.is_member() {
+            let (_, rest) = core::mem::take(&mut self.peers.early);
+            rest.into_values()
+                .for_each(|(contact, from)| self.told_contacts(step, from, Vec::from([contact])));
         }
     }
 

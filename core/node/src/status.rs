@@ -42,6 +42,8 @@ pub struct Status {
     pub lost: Option<WriteError>,
     /// Watches.
     pub watches: usize,
+    /// Announcements of who has what: those that are held, and those that were refused.
+    pub announcements: (usize, u64),
     /// Whether there are too many members to be linked to all.
     pub large: bool,
     /// When a checkpoint was made that passed this node over, because it was away for too long; until the
@@ -104,6 +106,7 @@ impl Node {
             damaged: self.log.damaged,
             lost,
             watches: self.watches.len(),
+            announcements: (self.announcements().count(), self.children.providers.refused()),
             large: self.children.overlay.is_large(),
             sealing: store.and_then(|store| store.sealing()),
             next_position: self.log.logged,

@@ -1,9 +1,12 @@
 //! How much a node takes from others and from its own users, up to the last that fits.
 
 use quorate_core::machine::NodeId;
-use quorate_core::node::{Disconnect, Event, MAX_WAITING_WRITES, Message};
+use quorate_core::node::{
+    Command, Contact, Disconnect, Event, MAX_WAITING_WRITES, Message, SMALL_MESH,
+};
+use quorate_core::overlay::LINKS;
 use quorate_core::spread::{MAX_NEWS, MAX_WORD, Word};
-use quorate_core::store::WriteError;
+use quorate_core::store::{Change, WriteError};
 use quorate_core::transfer::{self, PAGE_ENTRIES};
 
 use crate::net::Net;
@@ -55,4 +58,34 @@ fn after_a_start_so_many_writes_wait_and_the_next_is_refused() {
         assert_eq!(written(&mut net, A), None);
     }
     assert_eq!(written(&mut net, A), Some(Err(WriteError::Busy)));
+}
+
+#[test]
+fn a_newcomer_that_is_told_of_many_dials_few() {
+    let dialled = |told: &[u8]| {
+        let mut net = Net::new(1);
+        net.command(A, Command::Found);
+        net.newcomer();
+        let (guest, ticket) = (net.node(B).id(), net.ticket(A, B));
+        net.write(A, vec![Change::Invite { node: guest }]);
+        net.mute_stores(true);
+        net.join(B, ticket);
+        net.link(A, B);
+        net.run_ms(100);
+        net.told_by(B);
+        net.mute_stores(false);
+        for (list, count) in (0..).zip(told) {
+            let contact = |n| Contact {
+                node: NodeId([list * 64 + n; 32]),
+                address: format!("10.0.{list}.{n}:1"),
+            };
+            net.send(A, guest, Message::Contacts((0..*count).map(contact).collect()));
+        }
+        net.run_ms(20);
+        net.told_by(B).iter().filter(|event| matches!(event, Event::Dial { .. })).count()
+    };
+    assert_eq!(
+        [dialled(&[20]), dialled(&[20, 20, 20]), dialled(&[64, 64])],
+        [20, SMALL_MESH, LINKS / 2]
+    );
 }

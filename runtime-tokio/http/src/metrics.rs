@@ -131,10 +131,18 @@ const GAUGES: &[Counted] = &[
         store.members.len() as u64
     }),
     ("quorate_watches", "Watches of keys", |store| store.node.watches as u64),
+    ("quorate_announcements", "Members that have announced what they provide", |store| {
+        store.node.announcements.0 as u64
+    }),
     ("quorate_writable", "Whether the node may write", |store| u64::from(store.node.writable)),
 ];
 const COUNTERS: &[Counted] = &[
     ("quorate_gaps_filled_total", "Gaps that were filled", |store| store.node.gaps_filled),
+    (
+        "quorate_announcements_refused_total",
+        "Announcements that were forged, or too long",
+        |store| store.node.announcements.1,
+    ),
     ("quorate_transfers_stalled_total", "Transfers that a peer did not take", |store| {
         store.node.transfers_stalled
     }),
