@@ -12,8 +12,8 @@ use libp2p_core::transport::{MemoryTransport, Transport};
 use libp2p_core::upgrade::Version;
 use libp2p_core::{Multiaddr, multiaddr::Protocol};
 use libp2p_gossipsub::{
-    Behaviour, ConfigBuilder, DataTransform, Event, IdentTopic, Message, MessageAuthenticity, MessageId, RawMessage,
-    TopicHash, ValidationMode,
+    Behaviour, ConfigBuilder, DataTransform, Event, IdentTopic, Message, MessageAuthenticity,
+    MessageId, RawMessage, TopicHash, ValidationMode,
 };
 use libp2p_identity::Keypair;
 use libp2p_swarm::{Config, Swarm, SwarmEvent};
@@ -37,7 +37,12 @@ struct Counted;
 impl DataTransform for Counted {
     fn inbound_transform(&self, raw: RawMessage) -> io::Result<Message> {
         PAYLOADS.fetch_add(1, Ordering::Relaxed);
-        Ok(Message { source: raw.source, data: raw.data, sequence_number: raw.sequence_number, topic: raw.topic })
+        Ok(Message {
+            source: raw.source,
+            data: raw.data,
+            sequence_number: raw.sequence_number,
+            topic: raw.topic,
+        })
     }
 
     fn outbound_transform(&self, _: &TopicHash, data: Vec<u8>) -> io::Result<Vec<u8>> {
@@ -47,8 +52,10 @@ impl DataTransform for Counted {
 
 pub(crate) fn run(nodes: u64, seed: u64) -> Spread {
     let began = std::time::Instant::now();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    let spread = tokio::task::LocalSet::new().block_on(&runtime.expect("a runtime"), spread(nodes, seed));
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let spread =
+        tokio::task::LocalSet::new().block_on(&runtime.expect("a runtime"), spread(nodes, seed));
     Spread { took: began.elapsed(), ..spread }
 }
 
@@ -62,7 +69,9 @@ async fn spread(nodes: u64, seed: u64) -> Spread {
     let mut swarms: Vec<_> = (0..nodes).map(|node| swarm(address(node))).collect();
     for (node, swarm) in (0..).zip(&mut swarms) {
         let others = std::iter::repeat_with(&mut anybody).filter(|other| *other != node);
-        others.take(DIALS).for_each(|other| swarm.dial(address(other)).expect("an address in memory"));
+        others
+            .take(DIALS)
+            .for_each(|other| swarm.dial(address(other)).expect("an address in memory"));
     }
     // How many have had an entry, and when the last one did.
     let heard = Rc::new(Cell::new((0, Instant::now())));
@@ -103,17 +112,25 @@ fn swarm(address: Multiaddr) -> Swarm<Behaviour<Counted>> {
         .validation_mode(ValidationMode::Anonymous)
         .message_id_fn(|message| MessageId::new(&message.data))
         .build();
-    let behaviour = Behaviour::new_with_transform(MessageAuthenticity::Anonymous, config.expect("its defaults"), Counted);
+    let behaviour = Behaviour::new_with_transform(
+        MessageAuthenticity::Anonymous,
+        config.expect("its defaults"),
+        Counted,
+    );
     let mut behaviour = behaviour.expect("nothing is signed");
     behaviour.subscribe(&topic()).expect("any topic will do");
-    let config = Config::with_tokio_executor().with_idle_connection_timeout(Duration::from_secs(3_600));
+    let config =
+        Config::with_tokio_executor().with_idle_connection_timeout(Duration::from_secs(3_600));
     let mut swarm = Swarm::new(transport.boxed(), behaviour, key.public().to_peer_id(), config);
     swarm.listen_on(address).expect("an address of its own");
     swarm
 }
 
 /// Runs a node, which publishes what is sent to the answer.
-fn drive(mut swarm: Swarm<Behaviour<Counted>>, heard: Rc<Cell<(u64, Instant)>>) -> mpsc::UnboundedSender<Vec<u8>> {
+fn drive(
+    mut swarm: Swarm<Behaviour<Counted>>,
+    heard: Rc<Cell<(u64, Instant)>>,
+) -> mpsc::UnboundedSender<Vec<u8>> {
     let (write, mut written) = mpsc::unbounded_channel();
     tokio::task::spawn_local(async move {
         loop {
@@ -131,13 +148,15 @@ fn drive(mut swarm: Swarm<Behaviour<Counted>>, heard: Rc<Cell<(u64, Instant)>>) 
 /// The same connection, on which whatever comes takes a hop's time.
 fn delayed(connection: impl AsyncReadExt + AsyncWriteExt + Send + 'static) -> DuplexStream {
     let (near, far) = tokio::io::duplex(1 << 16);
-    let ((mut comes, mut goes), (mut said, mut arrives)) = (tokio::io::split(connection), tokio::io::split(far));
+    let ((mut comes, mut goes), (mut said, mut arrives)) =
+        (tokio::io::split(connection), tokio::io::split(far));
     let (send, mut under_way) = mpsc::unbounded_channel();
     tokio::spawn(async move { tokio::io::copy(&mut said, &mut goes).await });
     tokio::spawn(async move {
         let mut bytes = [0; 1_024];
         while let Ok(count @ 1..) = comes.read(&mut bytes).await {
-            let _ = send.send((Instant::now() + Duration::from_millis(WAY_MS), bytes[..count].to_vec()));
+            let _ = send
+                .send((Instant::now() + Duration::from_millis(WAY_MS), bytes[..count].to_vec()));
         }
     });
     tokio::spawn(async move {

@@ -8,7 +8,9 @@ mod gossipsub;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use iroh_gossip::proto::sim::{BootstrapMode, LatencyConfig, NetworkConfig, Simulator, SimulatorConfig};
+use iroh_gossip::proto::sim::{
+    BootstrapMode, LatencyConfig, NetworkConfig, Simulator, SimulatorConfig,
+};
 use quorate_scenarios::thousands;
 use quorate_sim::{Regions, Sim, SimTime, Span};
 
@@ -29,14 +31,23 @@ fn main() {
     let mut args = std::env::args().skip(1).map(|arg| arg.parse::<u64>().expect("a number"));
     let (nodes, seeds) = (args.next().unwrap_or(1_000), args.next().unwrap_or(3));
     println!("{nodes} nodes, {WAY_MS} ms a hop, {ENTRIES} entries, {seeds} seeds\n");
-    println!("| | payloads for 1,000 that were needed | the slowest entry is everywhere | simulated in |");
+    println!(
+        "| | payloads for 1,000 that were needed | the slowest entry is everywhere | simulated in |"
+    );
     println!("|---|---|---|---|");
-    for (name, run) in [("Quorate", quorate as fn(u64, u64) -> Spread), ("iroh-gossip", iroh), ("libp2p-gossipsub", gossipsub::run)] {
+    for (name, run) in [
+        ("Quorate", quorate as fn(u64, u64) -> Spread),
+        ("iroh-gossip", iroh),
+        ("libp2p-gossipsub", gossipsub::run),
+    ] {
         let runs: Vec<Spread> = (1..=seeds).map(|seed| run(nodes, seed)).collect();
         let payloads = runs.iter().map(|run| run.payloads).sum::<f64>() / seeds as f64;
         let slowest = runs.iter().map(|run| run.slowest_ms).fold(0.0, f64::max);
         let took: Duration = runs.iter().map(|run| run.took).sum();
-        println!("| {name} | {payloads:.0} | {slowest:.0} ms | {:.1} s |", took.as_secs_f64() / seeds as f64);
+        println!(
+            "| {name} | {payloads:.0} | {slowest:.0} ms | {:.1} s |",
+            took.as_secs_f64() / seeds as f64
+        );
     }
 }
 
@@ -69,7 +80,8 @@ fn iroh(nodes: u64, seed: u64) -> Spread {
         gossip_round_timeout: Duration::from_secs(60),
     };
     let latency = LatencyConfig::Static(Duration::from_millis(WAY_MS));
-    let mut simulator = Simulator::new(config, NetworkConfig { latency, ..NetworkConfig::default() });
+    let mut simulator =
+        Simulator::new(config, NetworkConfig { latency, ..NetworkConfig::default() });
     simulator.bootstrap(BootstrapMode::Set { count: 10 });
     let mut missed = 0;
     for n in 0..ENTRIES {
