@@ -134,6 +134,8 @@ struct Neighbour {
     /// When it was last asked whom it knows, and whether it has answered.
     asked: Option<Time>,
     answered: bool,
+    /// How often in a row it was dialled in vain before. That counts on until it has answered: it may only be there to refuse.
+    silent: u32,
     /// Whether it was asked to part, lately.
     parting: bool,
 }
@@ -214,8 +216,8 @@ impl Overlay {
     fn up(&mut self, scope: &mut Scope<'_>, peer: NodeId) {
         self.dialled.remove(&peer);
         self.parted.remove(&peer);
-        let address = self.spares.take(&peer);
-        self.links.insert(peer, Neighbour { address, ..Neighbour::default() });
+        let (silent, address) = (self.spares.silences(&peer), self.spares.take(&peer));
+        self.links.insert(peer, Neighbour { address, silent, ..Neighbour::default() });
         self.changes += 1;
         if self.large {
             self.shuffle(scope, peer);
@@ -228,6 +230,7 @@ impl Overlay {
     fn down(&mut self, scope: &mut Scope<'_>, peer: NodeId) {
         let Some(neighbour) = self.links.get(&peer) else { return };
         let parting = neighbour.parting;
+        let before = if neighbour.rtt_us.is_none() { neighbour.silent } else { 0 };
         self.leave(scope, peer);
         if !self.large {
             return;
@@ -240,6 +243,7 @@ impl Overlay {
             return;
         }
         // It may be dead, or cut off.
+        self.spares.was_silent(&peer, before);
         self.spares.silent(&peer, scope.cx.now);
         scope.fx.emit(Event::Undial(peer));
         self.stir(scope);

@@ -213,6 +213,10 @@ impl Node {
             }
             handshake::Event::RefusedBy { peer, reason } => {
                 self.disconnect(step, peer, Disconnect::RefusedBy(reason));
+                if reason == Reason::Removed {
+                    // That is for good, and a large mesh has a hundred more to say so.
+                    self.feed_overlay(step, Input::Command(overlay::Command::Forget(peer)));
+                }
             }
             handshake::Event::Failed { peer, .. } => {
                 self.disconnect(step, peer, Disconnect::Silent);

@@ -52,6 +52,8 @@ pub struct Replication {
     /// Pages are being fetched: the number of the request, and from whom.
     pub(crate) fetching: Option<(u64, NodeId)>,
     tickets: u64,
+    /// When a primary has last had something for this copy.
+    pub(crate) fed: Option<Time>,
 }
 
 /// One step of the machine.
@@ -73,6 +75,7 @@ impl Replication {
             registered: Registered::default(),
             role: Role::Copy,
             peers: BTreeMap::new(),
+            fed: None,
             fetching: None,
             tickets: 0,
         }
@@ -235,6 +238,7 @@ impl Replication {
             return self.tell(step, from);
         }
         self.promise(step, token);
+        self.fed = Some(step.cx.now);
         // Nobody else has this node's own token.
         if self.role != Role::Copy || self.fetching.is_some() {
             return;

@@ -10,6 +10,8 @@ use crate::{Change, Event, History, InSync, Message, Stand, Why};
 
 /// The registry is asked again after so long.
 pub(crate) const ASK_AGAIN_US: u64 = 1_000_000;
+/// A [silent](Leading::silent) primary is waited for this part of the time that others are.
+const SILENT_SHARE: u64 = 8;
 
 impl Replication {
     /// The host has won the name.
@@ -23,7 +25,8 @@ impl Replication {
         self.promise(step, token);
         // What it knew of others, if it led before, is old.
         self.peers.values_mut().for_each(|peer| *peer = Peer::default());
-        self.role = Role::Leading(Leading { token, stands: None, wants: None, until: None });
+        self.role =
+            Role::Leading(Leading { token, stands: None, silent: None, wants: None, until: None });
         self.claim(step);
     }
 
@@ -49,7 +52,12 @@ impl Replication {
             Some(entry) if !entry.members.contains(&me) && !bug!(leads_outside_the_set) => {
                 return self.give_up(step, token, Why::NotInSync);
             }
-            Some(entry) => entry.members.clone(),
+            Some(entry) => {
+                let is_silent =
+                    self.fed.is_some_and(|at| at.after_us(self.config.patience_us) <= step.cx.now);
+                leading.silent = (is_silent && !self.lost).then_some(entry.primary);
+                entry.members.clone()
+            }
             // The first who ever leads has the first copy.
             None => [me].into(),
         };
@@ -84,15 +92,22 @@ impl Replication {
     /// Goes on once every member has answered.
     fn consider(&mut self, step: &mut Step<'_>) {
         let Role::Leading(Leading { stands: Some(stands), .. }) = &self.role else { return };
-        if self.members().all(|member| *member == step.cx.me || stands.contains_key(member)) {
+        let lacks = |member: &&NodeId| **member != step.cx.me && !stands.contains_key(*member);
+        let lacking: alloc::vec::Vec<NodeId> = self.members().filter(lacks).copied().collect();
+        let Role::Leading(Leading { silent, until, .. }) = &mut self.role else { return };
+        if lacking.is_empty() {
             self.choose(step);
+        } else if lacking == silent.as_slice() {
+            let soon = step.cx.now.after_us(self.config.patience_us / SILENT_SHARE);
+            *until = until.map(|until| until.min(soon));
         }
     }
 
     /// Gets what the furthest member has beyond this copy, or lets the program start.
     fn choose(&mut self, step: &mut Step<'_>) {
         let own = self.stand();
-        let Role::Leading(Leading { token, stands: Some(stands), wants, until }) = &mut self.role
+        let Role::Leading(Leading { token, stands: Some(stands), wants, until, .. }) =
+            &mut self.role
         else {
             return;
         };

@@ -23,6 +23,8 @@ pub(crate) struct Leading {
     pub(crate) token: u64,
     /// Where the members stand that have answered; `None` before the registry has the token.
     pub(crate) stands: Option<BTreeMap<NodeId, Stand>>,
+    /// The last primary, if that has had nothing to say for a while: it is dead, or has nothing that others lack.
+    pub(crate) silent: Option<NodeId>,
     /// What it asks a member for.
     pub(crate) wants: Option<Stand>,
     /// When the registry is asked again, or no further answer is waited for.

@@ -43,7 +43,7 @@ pub(super) async fn examine(
     if let Some(LongValuesDoc { nowhere, .. }) = report::long_values(&hosted.node) {
         let finding = match nowhere {
             0 => "each is here, or with others".to_owned(),
-            n => format!("nobody who is there has {n} of them: `quorate get` says so of each"),
+            n => format!("nobody who was reached has {n} of them: `quorate get` looks once more"),
         };
         checks.push(check("long values", nowhere == 0, finding));
     }

@@ -17,7 +17,8 @@ pub(super) async fn answer(
             let told = events.publish(subject.clone(), value.0).map_err(event_failure)?;
             let (listeners, nodes) = (told.listeners as u64, told.nodes as u64);
             let subject = subject.to_string();
-            let published = EventAnswer::Published { subject, listeners, nodes };
+            let announced = hosted.node.is_large().await.unwrap_or(false);
+            let published = EventAnswer::Published { subject, listeners, nodes, announced };
             send(replies, Reply::Event(published)).await
         }
         EventAsk::Listen { subjects } => {

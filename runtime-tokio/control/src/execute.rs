@@ -240,9 +240,15 @@ async fn further(
     limit: Duration,
 ) -> Result<(), Failure> {
     let opened: Vec<Opened> = stores.opened().borrow().values().cloned().collect();
-    let all = join_all(opened.iter().map(|store| store.node.sync(peer, limit))).await;
-    for (store, there) in opened.iter().zip(all) {
-        let there = there.map_err(node_failure)?;
+    // In a large mesh each store has neighbours of its own, who stand for the others.
+    let sync = async |store: &Opened| {
+        let is_large = store.node.is_large().await?;
+        Ok((is_large, store.node.sync(peer.filter(|_| !is_large), limit).await?))
+    };
+    for (store, there) in opened.iter().zip(join_all(opened.iter().map(sync)).await) {
+        let (is_large, there) = there.map_err(node_failure)?;
+        let is_spoken_for =
+            is_large && !there.is_empty() && there.iter().all(|other| other.in_sync || other.full);
         for one in &mut *synced {
             match there.iter().find(|other| other.peer == one.peer) {
                 Some(other) => {
@@ -252,7 +258,7 @@ async fn further(
                 // It may be none of this store; or it has not opened it yet.
                 None => {
                     let standing = store.node.standing(one.peer).await.map_err(node_failure)?;
-                    one.in_sync &= standing != Some(State::Active);
+                    one.in_sync &= is_spoken_for || standing != Some(State::Active);
                 }
             }
         }

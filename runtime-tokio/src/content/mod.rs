@@ -64,7 +64,7 @@ fn nobody(asked: usize) -> String {
     let who = match asked {
         0 => "no other node is connected".to_owned(),
         1 => "the one node that is connected has not got it, or stopped sending".to_owned(),
-        _ => format!("of the {asked} nodes that are connected none has it, or goes on sending"),
+        _ => format!("none of the {asked} nodes that were reached has it, or goes on sending"),
     };
     format!(
         "this long value is not on this node, and {who}: try again when one is back that has it"

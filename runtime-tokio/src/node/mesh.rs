@@ -164,6 +164,15 @@ impl Node {
         Ok(self.handle.with_edge(move |_, actions| actions.dial(address, None)).await?)
     }
 
+    /// Whether the mesh has so many members that each is linked to a few.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError::Stopped`] where the node has stopped.
+    pub async fn is_large(&self) -> Result<bool, NodeError> {
+        Ok(self.handle.peek(Machine::is_large).await?)
+    }
+
     /// Has all members know that events of these subjects are said here, and of no others.
     ///
     /// # Errors

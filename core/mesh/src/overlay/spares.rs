@@ -96,6 +96,16 @@ impl Spares {
         }
     }
 
+    /// How often in a row `peer` did not answer.
+    pub(super) fn silences(&self, peer: &NodeId) -> u32 {
+        self.find(peer).map_or(0, |at| self.0[at].silent)
+    }
+
+    /// It was so often, before it was a neighbour for a moment.
+    pub(super) fn was_silent(&mut self, peer: &NodeId, times: u32) {
+        self.get_mut(peer).into_iter().for_each(|spare| spare.silent = times);
+    }
+
     /// `peer` did not answer.
     pub(super) fn silent(&mut self, peer: &NodeId, now: Time) {
         bug!(who_is_silent_is_forgotten => drop(self.take(peer)));

@@ -199,3 +199,18 @@ fn who_was_lost_rests_before_it_is_dialled_again_and_longer_each_time() {
         );
     }
 }
+
+#[test]
+fn who_takes_a_link_only_to_end_it_is_dialled_ever_more_rarely() {
+    let mut bench = Bench::new();
+    let (begun, mut out, mut dials) = (bench.now, bench.meet(2), 0);
+    while bench.now < begun.after_ms(120_000) {
+        if out.1.contains(&Event::Dial(contact(2))) {
+            dials += 1;
+            bench.link(2, true);
+            bench.link(2, false);
+        }
+        out = bench.wait();
+    }
+    assert!((6..=9).contains(&dials), "{dials} times in two minutes");
+}

@@ -33,6 +33,8 @@ const _: () =
     assert!(ANNOUNCED.0 <= providers::MAX_SUBJECTS && ANNOUNCED.1 <= providers::MAX_SUBJECT_BYTES);
 /// Whoever listens waits so long at most for the other nodes to be there, too.
 const LIVE_WITHIN: Duration = Duration::from_secs(3);
+/// An announcement has reached those who listen, and they this node, after so long.
+const SPREADS: Duration = Duration::from_secs(3);
 /// So many events are looked at in one go: who says something waits as long.
 const BATCH: usize = 64;
 
@@ -42,6 +44,8 @@ pub struct Events {
     node: Node,
     recent: watch::Sender<Recent>,
     saying: watch::Sender<Saying>,
+    /// Those who listen have come for the newest subject by then.
+    spread_at: watch::Sender<Instant>,
     /// How many listen here,
     ears: watch::Sender<usize>,
     /// and to what.
@@ -161,7 +165,19 @@ impl Events {
         let links = Arc::new(AbortOnDropHandle::new(tokio::spawn(async move {
             tokio::join!(links.announce(), links.tell_all(), links.follow_all());
         })));
-        Events { node, recent, saying, ears, interest, clock, followers, live, _links: links }
+        let spread_at = watch::Sender::new(Instant::now());
+        Events {
+            node,
+            recent,
+            saying,
+            spread_at,
+            ears,
+            interest,
+            clock,
+            followers,
+            live,
+            _links: links,
+        }
     }
 
     /// Says something to whoever listens.
@@ -174,7 +190,7 @@ impl Events {
             return Err(EventError::TooLong(value.len()));
         }
         let event = Event { subject, value, node: self.node.id() };
-        self.saying.send_if_modified(|saying| {
+        let is_new = self.saying.send_if_modified(|saying| {
             let mut is_new = false;
             self.recent.send_modify(|recent| {
                 is_new = saying.said(&event.subject, recent, self.clock.now());
@@ -182,7 +198,19 @@ impl Events {
             });
             is_new
         });
+        if is_new {
+            self.spread_at.send_replace(Instant::now() + SPREADS);
+        }
         Ok(Told { listeners: *self.ears.borrow(), nodes: *self.followers.borrow() })
+    }
+
+    /// The node is about to stop in order. Who has not heard of a subject could not even know that it has missed something, so that is
+    /// waited for.
+    pub async fn leave(&self) {
+        let spread_at = *self.spread_at.borrow();
+        if spread_at > Instant::now() && self.node.is_large().await.unwrap_or(false) {
+            tokio::time::sleep_until(spread_at).await;
+        }
     }
 
     /// Listens to these subjects: from now on, or for who was cut off, from where it was on this node.

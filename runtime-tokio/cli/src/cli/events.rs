@@ -58,10 +58,16 @@ pub(super) fn request(command: EventCommand) -> Result<Request, Failure> {
 impl Show for EventAnswer {
     fn show(&self, out: &mut Output) -> io::Result<()> {
         match self {
-            EventAnswer::Published { listeners: 0, nodes: 0, subject } => {
+            EventAnswer::Published { announced: true, nodes: 0, subject, .. } => {
+                writeln!(
+                    out,
+                    "{subject} is said, and announced: nodes where somebody listens come for it"
+                )
+            }
+            EventAnswer::Published { listeners: 0, nodes: 0, subject, .. } => {
                 writeln!(out, "{subject} is said, and nobody listens")
             }
-            EventAnswer::Published { listeners, nodes, subject } => {
+            EventAnswer::Published { listeners, nodes, subject, .. } => {
                 let listen = if *listeners == 1 { "listens" } else { "listen" };
                 let others = if *nodes == 1 { "node is" } else { "nodes are" };
                 writeln!(

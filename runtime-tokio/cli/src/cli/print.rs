@@ -250,7 +250,9 @@ impl Show for StatusDoc {
 fn long_values(LongValuesDoc { here, bytes, elsewhere, nowhere }: &LongValuesDoc) -> String {
     let elsewhere = match elsewhere {
         0 => String::new(),
-        n if *nowhere > 0 => format!("; {n} more, of which nobody has {nowhere} who is there"),
+        n if *nowhere > 0 => {
+            format!("; {n} more, and {nowhere} of them with nobody who was reached")
+        }
         n => format!("; {n} more on other nodes"),
     };
     format!("{here} here, {}{elsewhere}", size(*bytes))

@@ -231,7 +231,16 @@ impl Whole {
         (server, door, discovery): (Server, Option<Door>, Discovery),
     ) -> Result<(), Failure> {
         let Whole {
-            running, mut rollout, mut mirroring, storing, stores, node, apps, serving, ..
+            running,
+            mut rollout,
+            mut mirroring,
+            storing,
+            stores,
+            node,
+            apps,
+            serving,
+            events,
+            ..
         } = self;
         let further = tokio::spawn(serve_further(stores));
         let rolling = rollout.as_mut().map(|(_, running)| running);
@@ -241,6 +250,7 @@ impl Whole {
         if let Some(apps) = apps {
             apps.stop().await;
         }
+        events.leave().await;
         serving.stop().await;
         if let Ok(Some(_)) = &result {
             hand_over(&node).await;

@@ -66,11 +66,21 @@ async fn strangers_find_each_other(all: &mut [Place]) {
     say(source, "orders.ended", "4");
     assert_eq!(heard(&mut later), "orders.ended 4");
 
-    // After a start it provides nothing until that is sought.
+    // Its last word, of a new subject, is waited for. After a start it provides nothing until that is sought.
+    let mut last = listen(far[5], "/v1/events?subject=bye");
+    say(source, "hello", "");
+    say(source, "bye", "5");
     assert_eq!(source.terminate(), 0);
+    assert_eq!(heard(&mut last), "bye 5");
     source.start_with(&["--long-values", "0"]);
     source.until("links", |status| links(status) > 3).await;
     assert!(strangers(source).last().expect("some").run(&["get", "film"]).ok() == film);
+
+    // One that is to keep long values gets them, though none of its neighbours does.
+    let keeper = others.last_mut().expect("some");
+    assert_eq!(keeper.terminate(), 0);
+    keeper.start();
+    keeper.until("it keeps it", |status| status["long_values"]["here"] == 1).await;
 }
 
 #[tokio::test]
@@ -95,6 +105,10 @@ async fn more_nodes_than_are_linked_to_all_hear_of_everything_though_a_tenth_is_
     let (memory, files) = needed.fold((0, 0), |most, one| (most.0.max(one.0), most.1.max(one.1)));
 
     strangers_find_each_other(&mut others).await;
+
+    // Each store has neighbours of its own.
+    ada.run(&["store", "create", "orders"]).ok();
+    ada.synced().await;
 
     let killed = others.split_off(others.len() - count / 10);
     killed.into_iter().for_each(|mut place| place.kill());

@@ -4,8 +4,27 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use crate::process::Place;
+
+/// Passes frames between two interfaces of its own, each so many seconds late. Not every kernel has `netem`.
+const LINE: &str = r#"
+import collections, fcntl, os, select, struct, sys, time
+TUNSETIFF, TAP_WITHOUT_HEADER = 0x400454CA, 0x1002
+def tap(name):
+    file = os.open("/dev/net/tun", os.O_RDWR)
+    fcntl.ioctl(file, TUNSETIFF, struct.pack("16sH", name, TAP_WITHOUT_HEADER))
+    return file
+near, far, under_way = tap(b"near"), tap(b"far"), collections.deque()
+os.system("ip link set near master br0 up; ip link set far master br1 up")
+while True:
+    wait = max(0, under_way[0][0] - time.monotonic()) if under_way else None
+    for file in select.select([near, far], [], [], wait)[0]:
+        under_way.append((time.monotonic() + float(sys.argv[1]), near + far - file, os.read(file, 1 << 16)))
+    while under_way and under_way[0][0] <= time.monotonic():
+        os.write(*under_way.popleft()[1:])
+"#;
 
 /// Processes that end with the test.
 #[derive(Default)]
@@ -24,6 +43,8 @@ impl Drop for Running {
 pub(crate) struct Lan {
     pub(crate) machines: Vec<u32>,
     running: Running,
+    /// From this one on they are at a second switch.
+    far: usize,
     pub(crate) home: tempfile::TempDir,
 }
 
@@ -44,7 +65,8 @@ impl Lan {
             machines.push(machine.id());
             running.0.push(machine);
         }
-        let mut lan = Lan { machines, running, home: tempfile::tempdir().unwrap() };
+        let mut lan =
+            Lan { machines, running, far: usize::MAX, home: tempfile::tempdir().unwrap() };
         lan.does(0, "ip link set lo up; ip link add br0 type bridge; ip link set br0 up");
         lan.does(0, "ip addr add 10.77.0.254/24 dev br0; ip addr add fd77::254/64 dev br0 nodad");
         for at in 1..=count {
@@ -56,6 +78,14 @@ impl Lan {
             lan.starts(at, &format!("changes-{at}"), &["ip", "-ts", "monitor", "address"]);
         }
         lan
+    }
+
+    /// Puts the machines from `far` on at a second switch, to which frames take so long.
+    pub(crate) fn stretches(&mut self, far: usize, delay: Duration) {
+        self.far = far;
+        self.does(0, "ip link add br1 type bridge; ip link set br1 up");
+        self.starts(0, "line", &["python3", "-c", LINE, &delay.as_secs_f64().to_string()]);
+        (far..self.machines.len()).for_each(|machine| self.puts_it_back(machine));
     }
 
     pub(crate) fn file(&self, name: &str) -> PathBuf {
@@ -106,7 +136,8 @@ impl Lan {
     }
 
     pub(crate) fn puts_it_back(&self, machine: usize) {
-        self.does(0, &format!("ip link set v{machine} master br0"));
+        let switch = usize::from(machine >= self.far);
+        self.does(0, &format!("ip link set v{machine} master br{switch}"));
     }
 
     /// Ends all that was started there, at once, but what keeps the machine and looks at it.

@@ -1,6 +1,6 @@
-//! Hundreds of machines, each a network of its own: packets are lost, half are cut off from the others, a tenth is killed.
-//! `QUORATE_NODES=200 cargo test -p quorate --test processes -- networks:: --ignored --nocapture`, as root, tells how long an
-//! entry takes then, and what the nodes need.
+//! Hundreds of machines, each a network of its own: packets are lost, half are far from the others and then cut off, a tenth is killed.
+//! `QUORATE=$PWD/target/release/quorate cargo test -p quorate --test processes -- networks:: --ignored --nocapture`, as root, tells
+//! how long an entry takes then, and what the nodes need. `QUORATE_NODES` says how many, if not 200.
 
 use std::time::Duration;
 
@@ -13,6 +13,8 @@ use crate::process::Place;
 /// One packet of so many is lost.
 const LOST: &str =
     "iptables -A INPUT -i eth0 -m statistic --mode random --probability 0.01 -j DROP";
+/// From one half to the other, one way.
+const FAR: Duration = Duration::from_millis(25);
 /// So long half of them are cut off.
 const CUT: Duration = Duration::from_secs(20);
 
@@ -21,7 +23,8 @@ const CUT: Duration = Duration::from_secs(20);
 async fn an_entry_reaches_hundreds_of_machines_whatever_happens_to_their_networks() {
     let count = std::env::var("QUORATE_NODES").ok();
     let count = count.map_or(200, |count| count.parse().expect("QUORATE_NODES is a number"));
-    let lan = Lan::of(count);
+    let mut lan = Lan::of(count);
+    lan.stretches(count / 2 + 1, FAR);
     let mut all: Vec<Place> = (1..=count)
         .map(|machine| {
             lan.does(machine, LOST);
@@ -39,6 +42,13 @@ async fn an_entry_reaches_hundreds_of_machines_whatever_happens_to_their_network
     let (ada, others) = all.split_first().expect("there are some");
     ada.run(&["put", "colour", "green"]).ok();
     let whole = everywhere(ada, others).await;
+    let peers = others[others.len() - 1].run(&["peers", "--json"]).ok();
+    let rtt_us =
+        |peer: &str| serde_json::from_str::<serde_json::Value>(peer).ok()?["rtt_us"].as_u64();
+    assert!(
+        peers.lines().filter_map(rtt_us).any(|us| u128::from(us) >= 2 * FAR.as_micros()),
+        "some are far: {peers}"
+    );
 
     let away = count / 2 + 1..=count;
     away.clone().for_each(|machine| lan.pulls_the_cable(machine));

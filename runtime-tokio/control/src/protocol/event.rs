@@ -25,6 +25,9 @@ tagged! { "answer"
             listeners: u64,
             /// and on so many other nodes somebody does.
             nodes: u64,
+            /// In a large mesh others may come for it yet.
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            announced: bool,
         },
         News(EventNews),
     }

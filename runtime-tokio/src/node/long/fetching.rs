@@ -32,10 +32,10 @@ pub(super) struct Fetching {
     reading: Reading,
     /// What has come before, and need not come again,
     before: Option<Arc<Growing>>,
-    /// nor what was read a moment ago. Only who reads has it: what a node keeps by itself comes from its neighbours, or
-    /// thousands would dial whoever has put it.
+    /// nor what was read a moment ago.
     cache: Option<Cache>,
-    afar_at: Instant,
+    /// When the machine is told next that this is worth further links, if it is.
+    afar_at: Option<Instant>,
 }
 
 impl Fetching {
@@ -59,8 +59,13 @@ impl Fetching {
             reading,
             before,
             cache,
-            afar_at: Instant::now(),
+            afar_at: None,
         })
+    }
+
+    /// Where no neighbour has it, others are looked for.
+    pub(super) fn afar(self, afar: bool) -> Fetching {
+        Fetching { afar_at: afar.then(Instant::now), ..self }
     }
 
     /// The next bytes, as they are kept by others, and where they are; `None` after the last.
@@ -74,8 +79,8 @@ impl Fetching {
                 let (reader, content, bytes) = (self.reader, self.content, self.bytes);
                 let want = Ask::Want { reader, content, bytes, part, expected };
                 self.handle.command(Command::Content(want)).await?;
-                if self.cache.is_some() && self.afar_at <= Instant::now() {
-                    self.afar_at = Instant::now() + AFAR;
+                if self.afar_at.is_some_and(|at| at <= Instant::now()) {
+                    self.afar_at = Some(Instant::now() + AFAR);
                     self.handle.command(Command::Content(Ask::Afar(content))).await?;
                 }
             }

@@ -27,6 +27,7 @@ use crate::content::shelf::{Growing, Shelf};
 use crate::content::{ContentError, Keeping};
 use crate::handle::Handle;
 use crate::node::{Node, NodeEdge, NodeError};
+use crate::random::chance;
 
 /// Contents that are fetched at once.
 const AT_ONCE: usize = 3;
@@ -38,6 +39,11 @@ const LOOK_AGAIN: Duration = Duration::from_secs(5);
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 /// up to this.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// Of a large mesh about so many look beyond their neighbours at a time: the others get it from those, or thousands would dial whoever
+/// has put it.
+const SCOUTS: u64 = 32;
+/// They do so in the first tries after the very first, and then in one of so many: each makes all nodes look.
+const SCOUTING: (u32, u32) = (6, 60);
 
 /// Has the machine know what it may serve.
 pub(super) async fn tell(handle: &Handle<NodeEdge>, content: Hash, keeps: bool) {
@@ -53,8 +59,8 @@ struct Keeper {
     keeping: Keeping,
     fetches: JoinSet<(Hash, Result<(), ContentError>)>,
     under_way: BTreeMap<Hash, tokio::task::AbortHandle>,
-    /// What came to nothing: when it is tried again, and how long was waited for that.
-    later: BTreeMap<Hash, (Instant, Duration)>,
+    /// What came to nothing: when it is tried again, and how often it was.
+    later: BTreeMap<Hash, (Instant, u32)>,
     /// Since when nothing refers to it.
     idle: BTreeMap<Hash, Instant>,
     told_full: bool,
@@ -133,7 +139,11 @@ impl Keeper {
         if whole {
             self.collect(unpinned, &wanted).await;
         }
-        self.begin(wanted);
+        let members = |machine: &Machine| {
+            machine.store().map_or(0, |store| store.membership().iter().count())
+        };
+        let members = self.handle.peek(members).await?;
+        self.begin(wanted, members as u64);
         Ok(true)
     }
 
@@ -164,7 +174,7 @@ impl Keeper {
     }
 
     /// Begins to fetch what is lacking, the short ones first, for most of them fit.
-    fn begin(&mut self, wanted: BTreeMap<Hash, Reference>) {
+    fn begin(&mut self, wanted: BTreeMap<Hash, Reference>, members: u64) {
         let kept = self.shelf.kept();
         self.later.retain(|content, _| wanted.contains_key(content));
         let lacking = wanted.keys().filter(|content| !kept.contains_key(content)).count();
@@ -195,8 +205,12 @@ impl Keeper {
                 return;
             }
             let (handle, shelf) = (self.handle.clone(), Arc::clone(&self.shelf));
-            let fetch =
-                async move { (content, fetch(handle, shelf, content, Shape::new(bytes)).await) };
+            let tries = self.later.get(&content).map_or(0, |(_, tries)| *tries);
+            let is_due = tries > 0 && (tries <= SCOUTING.0 || tries.is_multiple_of(SCOUTING.1));
+            let afar = is_due && chance() % members.max(1) < SCOUTS;
+            let fetch = async move {
+                (content, fetch(handle, shelf, (content, Shape::new(bytes)), afar).await)
+            };
             self.under_way.insert(content, self.fetches.spawn(fetch));
         }
     }
@@ -212,12 +226,12 @@ impl Keeper {
                 debug!(%content, "fetched a long value");
             }
             Err(error) => {
-                let pause = self.later.get(&content).map_or(FIRST_PAUSE, |(_, pause)| 2 * *pause);
-                let pause = pause.min(LONGEST_PAUSE);
-                if pause == FIRST_PAUSE || matches!(error, ContentError::Disk(_)) {
+                let before = self.later.get(&content).map_or(0, |(_, tries)| *tries);
+                let pause = (FIRST_PAUSE * (1 << before.min(8))).min(LONGEST_PAUSE);
+                if before == 0 || matches!(error, ContentError::Disk(_)) {
                     info!(%content, %error, "a long value has not come yet");
                 }
-                self.later.insert(content, (Instant::now() + pause, pause));
+                self.later.insert(content, (Instant::now() + pause, before + 1));
             }
         }
     }
@@ -243,13 +257,13 @@ impl Drop for Held {
 async fn fetch(
     handle: Handle<NodeEdge>,
     shelf: Arc<Shelf>,
-    content: Hash,
-    shape: Shape,
+    (content, shape): (Hash, Shape),
+    afar: bool,
 ) -> Result<(), ContentError> {
     let growing = Held(blocking(move || Growing::begin(shelf, content, shape)).await?);
     let before = Some(Arc::clone(&growing.0));
     let mut fetching =
-        Fetching::begin(handle, (content, shape), 0..shape.bytes(), before, None).await?;
+        Fetching::begin(handle, (content, shape), 0..shape.bytes(), before, None).await?.afar(afar);
     while let Some((at, bytes)) = fetching.next().await? {
         let (growing, groups) = (Arc::clone(&growing.0), fetching.groups_at(at).to_vec());
         blocking(move || growing.write(at, &bytes, &groups)).await?;

@@ -211,7 +211,9 @@ impl Download {
         let before = self.node.shelf().and_then(|shelf| shelf.growing(&content));
         let (shape, cache) = (Shape::new(bytes), Some(self.node.read_lately()));
         let handle = self.node.handle.clone();
-        Fetching::begin(handle, (content, shape), self.left.clone(), before, cache).await
+        Ok(Fetching::begin(handle, (content, shape), self.left.clone(), before, cache)
+            .await?
+            .afar(true))
     }
 }
 
