@@ -136,7 +136,7 @@ const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), 
 
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let whole = |(_, ms): &&(&str, u64)| self.0.is_multiple_of(*ms);
+        let whole = |(_, ms): &&(&str, u64)| self.0.max(1).is_multiple_of(*ms);
         let (unit, ms) = UNITS.iter().find(whole).unwrap_or(&UNITS[3]);
         write!(f, "{}{unit}", self.0 / ms)
     }

@@ -135,6 +135,9 @@ pub struct Zone {
     /// The witness has elected this zone, which waits until the old owner's leases are over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub elected: Option<Claim>,
+    /// Somebody had stopped the program when the owner last asked for a lease. A zone that is elected leaves it so.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_stopped_there: bool,
 }
 
 /// What a zone says to another.
@@ -169,6 +172,7 @@ impl Zone {
             gates: BTreeMap::new(),
             witness: None,
             elected: None,
+            is_stopped_there: false,
         }
     }
 

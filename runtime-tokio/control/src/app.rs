@@ -213,6 +213,9 @@ impl Apps<'_> {
         let mut note = None;
         self.write(name, |known, revision| {
             let mut app = known.ok_or_else(|| missing(name))?;
+            if app.zone.as_ref().is_some_and(|zone| zone.is_witness()) {
+                return Err(super::zone::only_witness(name));
+            }
             note = change(&mut app, revision);
             Ok(app)
         })

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use quorate_app_host::registry::Registry;
-use quorate_app_host::zones::Pass;
+use quorate_app_host::zones::{Pass, VOID_TICKET};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{App, View};
 use quorate_core::apps::words::{Mode, Name};
 use quorate_core::apps::zone::witness::Terms;
-use quorate_core::apps::zone::{Followed, Zone, ZoneId};
+use quorate_core::apps::zone::{Followed, Wish, Zone, ZoneId};
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::host::{secret, wall};
 use quorate_runtime_tokio::node::cluster::{ClusterError, Error};
@@ -205,7 +205,7 @@ impl Zones<'_> {
         let (known, previous, revision) = self.registry.app(&name).await.map_err(failed)?;
         if known.is_some() || previous > 0 {
             let message = format!(
-                "this cluster has an application `{name}` of its own: `quorate app remove {name}` first"
+                "this cluster knows an application `{name}` already, as its own or by another ticket: `quorate app remove {name}` first"
             );
             return Err(refused(message));
         }
@@ -281,7 +281,13 @@ impl Zones<'_> {
             _ if zone.owns() => "taken_back",
             None => {
                 let message = format!(
-                    "no node here has a whole copy of its databases yet: `quorate zone status {name}` says how far they are. To go on with the files that are here, `quorate app remove {name}` and apply it anew"
+                    "no node here has a whole copy of its databases yet: `quorate zone status {name}` says how far they are. If the other zone is lost for good, `quorate app remove {name}` and applying it anew goes on with the files that are here"
+                );
+                return Err(refused(message));
+            }
+            Some((_, followed)) if followed.why == VOID_TICKET => {
+                let message = format!(
+                    "the other zone has parted from this one, and goes on with `{name}`. To follow it again, `quorate app remove {name}` and take a new ticket"
                 );
                 return Err(refused(message));
             }
@@ -380,8 +386,16 @@ impl Zones<'_> {
         let why = loop {
             let view = self.view(name).await?;
             match view.app(name).and_then(|app| app.zone.as_ref()) {
+                Some(zone) if zone.elected.is_some() => return self.is_elected(name, wish).await,
                 Some(zone) if zone.owns() => return Ok(()),
-                Some(zone) if zone.wish() == wish => {}
+                Some(zone) if zone.wish() == wish => {
+                    let copy = view.furthest(name).map(|(_, followed)| followed);
+                    if let Some(followed) = copy
+                        && !self.is_there(name, zone, followed).await
+                    {
+                        break "the other zone has fallen silent before it had given it";
+                    }
+                }
                 _ => break "somebody has called it off, or another zone has it",
             }
             if Instant::now() >= until {
@@ -389,20 +403,32 @@ impl Zones<'_> {
             }
             sleep(LOOK).await;
         };
-        let call_off = |app: &mut App| {
-            if let Some(zone) = app.zone.as_mut().filter(|zone| zone.wish() == wish) {
-                zone.call_off();
-            }
-            Ok(())
-        };
-        let left = self.change(name, call_off).await?;
-        if left.zone.is_some_and(|zone| zone.owns()) {
+        if self.call_off(name, wish).await?.zone.is_some_and(|zone| zone.owns()) {
             return Ok(());
         }
         let message = format!(
             "{why}: `quorate zone status {name}` says more; once that zone is silent, this one can be promoted without it"
         );
         Err(Failure::new(Code::TimedOut, message))
+    }
+
+    /// The owner was lost before it had given the application. That this zone will have it all the same is no move without a loss.
+    async fn is_elected(&self, name: &Name, wish: Option<Wish>) -> Result<(), Failure> {
+        self.call_off(name, wish).await?;
+        let message = format!(
+            "the other zone fell silent before it had given `{name}`. The witness has elected this one, which goes on without the last commits: `quorate zone status {name}` says how far its copy reaches"
+        );
+        Err(Failure::new(Code::TimedOut, message))
+    }
+
+    async fn call_off(&self, name: &Name, wish: Option<Wish>) -> Result<App, Failure> {
+        let call_off = |app: &mut App| {
+            if let Some(zone) = app.zone.as_mut().filter(|zone| zone.wish() == wish) {
+                zone.call_off();
+            }
+            Ok(())
+        };
+        self.change(name, call_off).await
     }
 }
 
@@ -427,7 +453,7 @@ fn missing(name: &Name) -> Failure {
     Failure::new(Code::NotFound, message)
 }
 
-fn only_witness(name: &Name) -> Failure {
+pub(super) fn only_witness(name: &Name) -> Failure {
     refused(format!(
         "this zone is only the witness of `{name}`, and has no copy of it: give the command in another"
     ))

@@ -74,6 +74,10 @@ impl Replica {
         let Some(file) = own(path)? else { return Ok(None) };
         let header = Header::read(&file, path)?;
         put_log_into(&file, path, header).doing("put the log into", path)?;
+        if Header::read(&file, path)?.is_cut_off(file.metadata().doing("read", path)?.len()) {
+            let what = "it is shorter than it says".to_owned();
+            return Err(Error::Damaged { path: path.to_owned(), what });
+        }
         Replica::read(path, file, header.page_size).map(Some)
     }
 

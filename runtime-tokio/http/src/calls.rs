@@ -1,4 +1,4 @@
-//! Calls between programs, through any node: to an instance of a service, or to the one that leads.
+//! Calls between programs, through any node: to an instance of a service, to the one that leads, or to the owner of a key.
 //!
 //! Whom a call goes to, until when, and whether to another one after that is decided by
 //! [`Caller`](quorate_core::apps::service::call). What was answered is passed on as it is, errors too. Idempotent methods
@@ -16,9 +16,10 @@ use hyper_util::rt::TokioIo;
 use quorate_app_host::registry::Registry;
 use quorate_app_host::services::Known;
 use quorate_app_host::services::prometheus::host_and_port;
+use quorate_core::apps::ring::{Partition, partition};
 use quorate_core::apps::service::call::{AGAIN_MS, Call as Open, Caller, Came, Next, Then, Whom};
 use quorate_core::apps::service::catalog::Catalog;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::words::{Mode, Name};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::clock::Clock;
 use quorate_runtime_tokio::node::cluster::Read;
@@ -105,6 +106,31 @@ impl Calls {
     ///
     /// Nobody has answered.
     pub async fn call(&self, call: Call) -> Result<Response<Body>, CallError> {
+        self.call_at(None, call).await
+    }
+
+    /// The same for the program that owns `key` in the ring that offers the service. [`Call::leader`] does not count.
+    ///
+    /// # Errors
+    ///
+    /// No ring offers the service, or nobody has answered.
+    pub async fn call_owner(&self, key: &[u8], call: Call) -> Result<Response<Body>, CallError> {
+        let view = Registry::new(self.node.cluster()).heard().await;
+        let place = view.ok().and_then(|view| {
+            let mut rings = view.apps().filter(|(_, app)| app.definition.mode == Mode::Ring);
+            let (ring, app) =
+                rings.find(|(_, app)| app.definition.service.contains_key(&call.service))?;
+            Some((ring.clone(), partition(key, app.definition.partitions())))
+        });
+        let place = place.ok_or_else(|| CallError::Unknown(call.service.clone()))?;
+        self.call_at(Some(place), call).await
+    }
+
+    async fn call_at(
+        &self,
+        place: Option<(Name, Partition)>,
+        call: Call,
+    ) -> Result<Response<Body>, CallError> {
         let Call { service, leader, within, request } = call;
         let until = Instant::now() + within;
         if !self.is_offered(&service).await {
@@ -114,10 +140,14 @@ impl Calls {
         let ends = self.clock.now().after_ms(within_ms);
         let mut open = Open::new(service.clone(), ends, is_idempotent(request.method()));
         loop {
-            let whom = match &leader {
-                Some(name) => timeout_at(until, self.holder(name)).await.unwrap_or(Whom::Nobody),
-                None => Whom::Anybody,
+            let whom = match (&place, &leader) {
+                (Some((ring, partition)), _) => {
+                    timeout_at(until, self.owner(ring, *partition)).await
+                }
+                (None, Some(name)) => timeout_at(until, self.holder(name)).await,
+                (None, None) => Ok(Whom::Anybody),
             };
+            let whom = whom.unwrap_or(Whom::Nobody);
             let target = match self.next(&mut open, whom) {
                 Next::Ask(target) => target,
                 Next::Wait => {
@@ -172,6 +202,14 @@ impl Calls {
             let mut apps = view.apps().filter(|(_, app)| !app.stopped);
             apps.any(|(_, app)| app.definition.service.contains_key(service))
         })
+    }
+
+    /// Whom a call is for that is for the owner of a partition. It is asked anew for each try, so a call follows its key.
+    async fn owner(&self, ring: &Name, partition: Partition) -> Whom {
+        match Registry::new(self.node.cluster()).owner(ring, partition).await {
+            Ok((Some((owner, _)), _)) => Whom::On(owner.node.0),
+            _ => Whom::Nobody,
+        }
     }
 
     /// Whom a call is for that is for the holder of a name.

@@ -19,6 +19,8 @@ use quorate_control::service::known;
 const PATH: &str = "/v1/call/";
 /// The name whose holder is meant.
 const LEADER: HeaderName = HeaderName::from_static("quorate-leader");
+/// The key whose owner is meant, in a ring.
+const KEY: HeaderName = HeaderName::from_static("quorate-key");
 /// How long an answer may take, as in `5s`.
 const WITHIN: HeaderName = HeaderName::from_static("quorate-timeout");
 /// Unless it is said otherwise, and never longer than the second.
@@ -43,6 +45,10 @@ pub(super) async fn call(
     };
     let no_text = |_| Problem::usage("`quorate-leader` and `quorate-timeout` are text");
     let leader = text(headers.remove(LEADER)).map_err(no_text)?;
+    let key = headers.remove(KEY);
+    if key.is_some() && leader.is_some() {
+        return Err(Problem::usage("a call has `quorate-leader` or `quorate-key`, not both"));
+    }
     let within = match text(headers.remove(WITHIN)).map_err(no_text)? {
         Some(within) => {
             let wrong = |wrong| Problem::usage(format!("`quorate-timeout`: {wrong}"));
@@ -56,12 +62,20 @@ pub(super) async fn call(
     (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, path, headers);
     let within = within.min(Duration::from_secs(WITHIN_S[1]));
     let Some(calls) = &front.calls else { return Err(Problem::usage("this node calls nobody")) };
-    let answer = calls.call(Call { service, leader, within, request }).await;
+    let call = Call { service, leader, within, request };
+    let answer = match &key {
+        Some(key) => calls.call_owner(key.as_bytes(), call).await,
+        None => calls.call(call).await,
+    };
     let answer = answer.map(|mut answer| {
         answer.headers_mut().insert(header::CONTENT_SECURITY_POLICY, NO_PAGE);
         answer
     });
     answer.map_err(|error| {
+        if let (CallError::Unknown(service), Some(_)) = (&error, &key) {
+            let message = format!("no ring offers `{service}`, so no key has an owner there: `quorate app list` shows the rings");
+            return Problem::new(StatusCode::NOT_FOUND, Code::NotFound, message);
+        }
         let (status, code) = match error {
             CallError::Unknown(_) => (StatusCode::NOT_FOUND, Code::NotFound),
             CallError::Late(..) => (StatusCode::GATEWAY_TIMEOUT, Code::TimedOut),

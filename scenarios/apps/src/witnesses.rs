@@ -122,7 +122,7 @@ impl Desk {
             None => {}
         }
         if let Some(round) = Round::begin(&self.zone, cx.now) {
-            let ask = Word::Asks(cx.entropy, round.ask(&self.zone));
+            let ask = Word::Asks(cx.entropy, round.ask(&self.zone, false));
             let others = self.zone.gates.keys().filter(|zone| **zone != self.zone.own);
             words.extend(others.map(|zone| (place(*zone), ask.clone())));
             self.vigil.renewed(&round);

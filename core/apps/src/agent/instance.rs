@@ -405,7 +405,7 @@ impl Instance {
             State::Stopping
         } else if !self.activation.is_down() {
             State::Starting
-        } else if self.health.is_given_up() && known.is_some() {
+        } else if self.health.is_given_up() && known.is_some() && !here.stopping {
             State::Failed
         } else if !runs {
             return None;

@@ -120,8 +120,8 @@ pub struct Witness {
 pub enum Ask {
     /// The witness asks the owner to run under leases.
     Offer(Terms),
-    /// The owner asks for a lease, and tells who the witness is, and where.
-    Renew(Witness, Vec<Gate>),
+    /// The owner asks for a lease, and tells who the witness is, and where, and whether somebody has stopped the program.
+    Renew(Witness, Vec<Gate>, bool),
     /// A zone asks the witness to be elected. Its copy had everything so many milliseconds ago.
     Stand(Witness, u64),
 }
@@ -242,10 +242,10 @@ impl Vigil {
         match ask {
             _ if said.zone == zone.own => false,
             Ask::Offer(terms) => zone.takes_offer(said, *terms),
-            Ask::Renew(witness, gates) => {
+            Ask::Renew(witness, gates, is_stopped) => {
                 let renews = zone.renews(said, *witness, gates);
                 if renews {
-                    self.asked = now;
+                    (self.asked, zone.is_stopped_there) = (now, *is_stopped);
                 }
                 renews
             }
@@ -335,8 +335,9 @@ impl Round {
 
     /// What each is asked.
     #[must_use]
-    pub fn ask(&self, zone: &Zone) -> Ask {
-        Ask::Renew(self.witness, zone.gates.get(&self.witness.zone).cloned().unwrap_or_default())
+    pub fn ask(&self, zone: &Zone, is_stopped: bool) -> Ask {
+        let gates = zone.gates.get(&self.witness.zone).cloned().unwrap_or_default();
+        Ask::Renew(self.witness, gates, is_stopped)
     }
 
     /// A zone has granted it, or does not know the application, and so will never take it over.

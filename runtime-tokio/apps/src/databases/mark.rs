@@ -21,7 +21,7 @@ const ANEW: &str = "anew";
 /// What there is to say where commits are made without a sync, or by who is not held back.
 pub(super) const ESCAPES: &str = "the last commits were copied, but whoever made them did not wait for that, and may lose them if this \
      machine dies. That is so after a change by hand, and for programs that set `PRAGMA synchronous` to NORMAL or OFF, or \
-     were built so: let them set it to FULL";
+     were built so: let them set it to FULL. Where the system cannot hold a sync back (`quorate app logs` says so), it is so for all";
 
 /// What the file `applied` says.
 #[derive(Clone, Copy, Debug)]

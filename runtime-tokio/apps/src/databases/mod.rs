@@ -405,6 +405,9 @@ async fn keep(
             warn!(app = %which.app, database = %which.name, why, "a copy of a database has failed");
             last.clone_from(&why);
         }
+        let why = format!(
+            "{why}. This copy takes no commit until that is mended, as by making room on a full disk; it is tried again by itself"
+        );
         let report = CopyReport { why, ..CopyReport::default() };
         notes.set(which.report(house.node.id()), Some(encode(&report)));
         sleep(AGAIN).await;

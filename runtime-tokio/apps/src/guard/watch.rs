@@ -70,11 +70,8 @@ async fn guard() -> io::Result<()> {
     let mut children = signal(SignalKind::child())?;
     set_child_subreaper(true)?;
     let Some(_lock) = lock(&mut orders).await? else { return Ok(()) };
-    let mut syncs = match hold_syncs(&spec) {
-        Ok(syncs) => syncs,
-        Err(why) => return say(&mut node, &Word::Ended(why)).await,
-    };
-    let mut program = match start(&spec) {
+    let (mut syncs, warning) = hold_syncs(&spec);
+    let mut program = match start(&spec, &warning) {
         Ok(program) => program,
         Err(error) => {
             let place = spec.dir.as_deref().unwrap_or("/");
@@ -209,8 +206,10 @@ async fn lock(orders: &mut Orders) -> io::Result<Option<File>> {
     }
 }
 
-fn start(spec: &Spec) -> io::Result<Program> {
-    let ((said, say), (begins, begun)) = (io::pipe()?, io::pipe()?);
+/// Its output begins with `warning`.
+fn start(spec: &Spec, warning: &str) -> io::Result<Program> {
+    let ((said, mut say), (begins, begun)) = (io::pipe()?, io::pipe()?);
+    io::Write::write_all(&mut say, warning.as_bytes())?;
     let mut command = Command::new(OWN);
     command
         .arg0("quorate")
@@ -262,12 +261,17 @@ async fn passed(deadline: Option<u64>) {
     }
 }
 
-/// Holds back the syncs of its databases' logs, if it has any.
-fn hold_syncs(spec: &Spec) -> Result<Option<Syncs>, String> {
-    let syncs = (!spec.logs.is_empty()).then(|| Syncs::hold(spec.logs.clone())).transpose();
-    syncs.map_err(|error| {
-        format!("the system does not let its commits wait for other nodes: {error}")
-    })
+/// Holds back the syncs of its databases' logs, if it has any. Where the system cannot, the program runs all the same: the node
+/// finds commits that have not waited, copies them, and says so.
+fn hold_syncs(spec: &Spec) -> (Option<Syncs>, String) {
+    match (!spec.logs.is_empty()).then(|| Syncs::hold(spec.logs.clone())).transpose() {
+        Ok(syncs) => (syncs, String::new()),
+        Err(error) => {
+            let text =
+                "quorate: commits are copied asynchronously, for the system cannot hold them back";
+            (None, format!("{text}: {error}\n"))
+        }
+    }
 }
 
 /// The next sync that waits; never one where none is held back.

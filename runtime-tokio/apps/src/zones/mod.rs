@@ -37,7 +37,7 @@ use crate::databases::{Database, House};
 use crate::presence::Notes;
 use crate::registry::Registry;
 use parting::Parting;
-pub use speech::{Met, Pass};
+pub use speech::{Met, Pass, VOID_TICKET};
 pub(crate) use witness::Vigils;
 
 /// So many nodes of a zone copy the databases of another.

@@ -16,7 +16,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
 use super::Desk;
-use super::speech::{Answer, MAX_WORD_BYTES, Met, PATIENCE, Question, ROOM, Rests, Stands, What};
+use super::speech::{
+    Answer, MAX_WORD_BYTES, Met, PATIENCE, Question, ROOM, Rests, Stands, VOID_TICKET, What,
+};
 use crate::databases::Database;
 use crate::spoken::{hear, say};
 
@@ -99,7 +101,7 @@ async fn found(desk: &Desk, question: &Question) -> Result<(App, Zone), String> 
     let zone = app.as_ref().and_then(|app| app.zone.clone());
     match (app, zone.filter(|zone| knows(zone, question))) {
         (Some(app), Some(zone)) => Ok((app, zone)),
-        _ => Err("the ticket is not good any more, or not for this cluster".to_owned()),
+        _ => Err(VOID_TICKET.to_owned()),
     }
 }
 

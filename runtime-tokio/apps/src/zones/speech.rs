@@ -16,6 +16,8 @@ use tokio::time::timeout;
 
 use crate::spoken::{hear, say};
 
+/// What a zone is told by one that has parted from it.
+pub const VOID_TICKET: &str = "the ticket is not good any more, or not for this cluster";
 /// Where zones speak.
 pub(super) const ROOM: &str = "zones";
 /// The longest word: a definition with all that it may hold.

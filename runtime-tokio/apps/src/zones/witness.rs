@@ -110,7 +110,8 @@ impl Desk {
         let said = zone.says(self.gates(&known.up).await);
         if let Some(mut round) = Round::begin(&zone, begun) {
             let others = zone.gates.keys().copied().filter(|other| *other != zone.own);
-            let mut answers = self.ask_all(name, &zone, others, (&said, &round.ask(&zone)));
+            let ask = round.ask(&zone, known.app.stopped);
+            let mut answers = self.ask_all(name, &zone, others, (&said, &ask));
             loop {
                 self.vigils.with(name, |vigil, _| vigil.renewed(&round));
                 let Some(answer) = answers.join_next().await else { return Ok(()) };
@@ -184,7 +185,7 @@ impl Desk {
             return Ok(());
         };
         zone.accede(followed.sums());
-        app.stopped = false;
+        app.stopped = std::mem::take(&mut zone.is_stopped_there);
         registry.take(&app, previous, node).await.map_err(|error| error.to_string())?;
         warn!(app = %name, epoch = claim.epoch, "this zone goes on with it: its witness has elected it");
         Ok(())

@@ -168,20 +168,31 @@ impl Show for ZoneDoc {
         };
         writeln!(out, "{name:<20} {said}, epoch {epoch}")?;
         for other in others {
+            let is_witness = witness.as_ref().is_some_and(|witness| witness.zone == other.zone);
             writeln!(
                 out,
-                "  zone {}  {}",
+                "  {} {}  {}",
+                if is_witness { "witness" } else { "zone" },
                 short(&other.zone),
                 line(&Blob::from(other.addresses.join(", ").as_bytes()))
             )?;
         }
         if let Some(witness) = witness {
-            witness.show(out)?;
+            let silent_ms = copies.iter().map(|copy| copy.silent_ms).min().flatten();
+            let is_overdue = |since_ms| now_ms().saturating_sub(since_ms) > 3 * witness.ttl_ms;
+            match state == "follows" && witness.watches && silent_ms.is_some_and(is_overdue) {
+                true => writeln!(
+                    out,
+                    "  this zone was not elected: the witness hears the owner or is away, or the copy is too old. \
+                     `quorate zone promote {name}` says what would be lost"
+                )?,
+                false => witness.show(out)?,
+            }
         }
         if !has_lease {
             writeln!(
                 out,
-                "  neither the witness nor the other zones answer; `quorate zone promote {name}` goes on without them"
+                "  neither the witness nor the other zones answer. If they are lost for good, `quorate zone promote {name}` goes on without them"
             )?;
         }
         if copies.is_empty() && matches!(&state[..], "follows" | "wants") {
@@ -196,15 +207,15 @@ impl Show for ZoneDoc {
 
 impl Show for WitnessDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
-        let (zone, after, lag) = (short(&self.zone), Span(2 * self.ttl_ms), Span(self.lag_ms));
+        let (after, lag) = (Span(2 * self.ttl_ms), Span(self.lag_ms));
         match self.watches {
             true => writeln!(
                 out,
-                "  witness {zone}  a silent owner is replaced after {after}, by a copy that lags {lag} at most"
+                "  while its witness is there, a silent owner is replaced after {after}, by a copy that lags {lag} at most"
             ),
             false => writeln!(
                 out,
-                "  witness {zone}  has not reached the owner: until it does, only a person promotes"
+                "  its witness has not reached the owner: until it does, only a person promotes"
             ),
         }
     }

@@ -228,6 +228,15 @@ fn needs_ssd(shop: &Shop) -> String {
 }
 
 #[tokio::test]
+async fn a_node_that_has_given_up_a_program_stops_when_it_is_told() {
+    let (mut place, shop) = (Place::up(), Shop::new());
+    place.run(&["cluster", "init"]).ok();
+    place.run(&["app", "apply", &shop.file("exit 7", "")]).ok();
+    place.until_shop("given up", |shop| shop["state"] == "failed").await;
+    assert_eq!(place.terminate(), 0);
+}
+
+#[tokio::test]
 async fn what_does_not_run_says_why_and_what_helps() {
     let (place, shop) = (Place::up(), Shop::new());
     let file = shop.file("echo no such luck >&2; exit 7", "");

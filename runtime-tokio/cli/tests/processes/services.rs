@@ -255,6 +255,22 @@ async fn a_call_reaches_a_program_and_is_made_again_only_where_that_is_safe() {
     assert_eq!(call("POST", &["Quorate-Timeout: 60s"]).status, 418);
     // Nobody holds this name, so nobody is meant.
     assert_eq!(call("GET", &["Quorate-Leader: jobs", "Quorate-Timeout: 100ms"]).status, 504);
+    assert!(call("GET", &["Quorate-Key: user-1"]).body.contains("no ring offers"));
+    assert_eq!(call("GET", &["Quorate-Key: user-1", "Quorate-Leader: jobs"]).status, 400);
+
+    // In a ring a key has an owner, as long as its program runs.
+    let ring = "import os, socket; s = socket.socket(socket.AF_UNIX); s.connect(os.environ['QUORATE_RING'])\n\
+        for line in s.makefile():\n  if line.startswith('release'): s.sendall(f'released {line.split()[1]}\\n'.encode())";
+    let run = json!(["python3", "-c", ring]);
+    let text = format!(
+        "name = \"pots\"\nmode = \"ring\"\nrun = {run}\nservice.pots = {{ port = {port} }}\n"
+    );
+    fs::write(&file, text).unwrap();
+    place.run(&["app", "apply", file.to_str().unwrap()]).ok();
+    let keyed = |within| {
+        request(&place.http(), "GET", "/v1/call/pots/", &["Quorate-Key: user-1", within], "")
+    };
+    assert_eq!(keyed("Quorate-Timeout: 60s").status, 418);
 }
 
 #[test]

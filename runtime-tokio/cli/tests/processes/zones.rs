@@ -265,6 +265,7 @@ async fn with_a_witness_a_place_that_is_lost_is_replaced_without_a_person_and_ne
     assert!(witness("1s").refused(2).contains("5s to 1h"));
     assert!(witness("8s").ok().contains("has a witness"));
     assert!(places[2].run(&["zone", "promote", "shop"]).refused(4).contains("only the witness"));
+    assert!(places[2].run(&["app", "restart", "shop"]).refused(4).contains("only the witness"));
     assert!(!places[2].data.join("apps/shop/files").exists(), "a witness copies nothing");
     let may_stand =
         |zone: &Json| zone["copies"][0]["whole"] == true && zone["witness"]["watches"] == true;

@@ -69,3 +69,13 @@ fn a_copy_that_somebody_else_has_written_to_is_noticed_and_goes_to_no_program() 
     assert!(copy.complete(&mut gathered, 1).is_err(), "nobody gets what is damaged");
     assert!(matches!(Capture::follow(copy, 1), Err(Error::Changed(_))));
 }
+
+#[test]
+fn a_database_that_was_cut_off_is_not_taken() {
+    let (place, mut program) = Place::with_program();
+    program.write(1, 200);
+    drop(program);
+    drop(Replica::take(&place.database).unwrap().unwrap());
+    File::options().write(true).open(&place.database).unwrap().set_len(4_096).unwrap();
+    assert!(matches!(Replica::take(&place.database), Err(Error::Damaged { .. })));
+}

@@ -35,7 +35,7 @@ impl Place {
 
     fn renews(&mut self, other: &mut Place, now: Time) -> bool {
         let round = Round::begin(&self.0, now).expect("it has a witness");
-        self.asks(other, &round.ask(&self.0), now)
+        self.asks(other, &round.ask(&self.0, false), now)
     }
 }
 
@@ -113,4 +113,12 @@ fn terms_that_cannot_be_kept_are_named() {
     let wrong = |ttl, lag| Terms { ttl: Span(ttl), lag: Span(lag) }.check().unwrap_err().0;
     assert_eq!(wrong(1_000, 30_000), "a witness's ttl is 5s to 1h, not 1s");
     assert!(wrong(10_000, 0).contains("allow 5s or more"));
+}
+
+#[test]
+fn a_zone_knows_whether_the_program_was_stopped_when_it_last_gave_a_lease() {
+    let [mut ada, mut ben, _] = three();
+    let stopped = Round::begin(&ada.0, at(1)).unwrap().ask(&ada.0, true);
+    assert!(ada.asks(&mut ben, &stopped, at(1)) && ben.0.is_stopped_there);
+    assert!(ada.renews(&mut ben, at(2)) && !ben.0.is_stopped_there);
 }
