@@ -282,6 +282,8 @@ fn content<'a>(log: impl Iterator<Item = &'a Record>) -> Vec<u64> {
             Record::Change(change) => commits.extend(decode(&change.body)),
             Record::Replaced { change, .. } => commits = decode(&change.body).collect(),
             Record::Lost => commits.clear(),
+            // The first of the two records that say so; the power may have failed before the second.
+            Record::Kept(kept) if kept.history.stand() == Stand::default() => commits.clear(),
             Record::Promised(_) | Record::Kept(_) => {}
         }
     }

@@ -83,6 +83,7 @@ fn what_failed_once_holds() {
         ("cluster_old_copy+crashes", 18),
         ("cluster_old_copy+crashes", 50),
         ("cluster_last_append", 37),
+        ("database_damaged", 18_817),
         ("witness+crashes", 70_136),
         ("chained+crashes", 70_056),
         ("mirrors", 175),
