@@ -253,8 +253,11 @@ async fn strangers_and_garbage_are_counted_and_others_served() {
         reasons.keys().any(|reason| reason.starts_with("it refused us"))
     };
     ben.until("it hears of that", hears).await;
-    let said = ben.run(&["sync", "--wait", "0"]).refused(5);
-    assert!(said.contains("one refused this node"), "{said}");
+    // It dials again and again, and is connected for a moment each time.
+    let says_why = |_: &serde_json::Value| {
+        ben.run(&["sync", "--wait", "0"]).refused(5).contains("one refused this node")
+    };
+    ben.until("`sync` says why", says_why).await;
     ada.run(&["put", "k", "v"]).ok();
     assert_eq!(ben.status()["entries"], 0);
 }
