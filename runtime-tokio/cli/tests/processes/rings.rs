@@ -97,7 +97,8 @@ async fn a_partition_has_one_owner_and_soon_another() {
         shares(shop).is_some_and(|shares| !shares.iter().any(|(id, owns)| id == cai && *owns > 0))
     };
     places[1].until_shop("it has left", left).await;
-    let status = places[1].run(&["app", "status", "shop"]).ok();
+    // The node that was started again may not have its program yet, of which the exit code tells.
+    let status = places[1].run(&["app", "status", "shop"]).out;
     assert!(status.contains("24 partitions"), "{status}");
 
     let notes = fs::read_to_string(home.path().join("notes")).unwrap();
