@@ -1,3 +1,5 @@
+//! Tests of fetching content.
+
 use quorate_machine::WallTime;
 
 use super::*;

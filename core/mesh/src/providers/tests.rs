@@ -1,3 +1,5 @@
+//! Tests of announcing and finding providers.
+
 use alloc::vec;
 
 use quorate_machine::WallTime;

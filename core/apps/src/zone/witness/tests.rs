@@ -1,3 +1,5 @@
+//! Leases and elections among an owner, a zone that follows it, and their witness.
+
 use alloc::string::String;
 
 use super::*;
