@@ -43,6 +43,9 @@ const BACKOFF_MIN_MS: u64 = 200;
 /// The longest pause ever. A link that lived longer than this starts the backoff anew.
 const BACKOFF_MAX_MS: u64 = 30_000;
 
+/// So often a room is tried before that is worth a word: others open a new store a moment later than this node.
+const ROOM_TRIES: u32 = 3;
+
 /// How long an address that was given is left alone once neither end needs the link: long enough that nobody is
 /// bothered, and a node that has lost all others finds back.
 pub const RELEASED_MS: u64 = 600_000;
@@ -230,15 +233,15 @@ impl Dials {
     pub(crate) fn failed(&mut self, target: &Target, error: &str, now: Time, chance: u64) -> bool {
         let Some(entry) = self.entries.get_mut(target) else { return false };
         entry.pause(now, chance);
-        entry.blame(error)
+        entry.blame(target, error)
     }
 
     /// The link to `peer`, which is lost, was ended for this `reason`: the addresses that were given and led
     /// there, if that is news.
     pub(crate) fn blame(&mut self, peer: NodeId, reason: &str) -> Vec<String> {
         let there = self.entries.iter_mut().filter(|(_, entry)| entry.known == Some(peer));
-        let news =
-            there.filter_map(|(target, entry)| entry.blame(reason).then(|| target.addr.clone()));
+        let news = there
+            .filter_map(|(target, entry)| entry.blame(target, reason).then(|| target.addr.clone()));
         news.collect()
     }
 
@@ -301,7 +304,10 @@ impl Entry {
     }
 
     /// Notes why there is no link; whether it is to be told.
-    fn blame(&mut self, error: &str) -> bool {
+    fn blame(&mut self, target: &Target, error: &str) -> bool {
+        if target.addr.contains('/') && self.failures < ROOM_TRIES {
+            return false;
+        }
         let before = self.error.replace(error.to_owned());
         before.is_none() && self.origin == Origin::Given
     }

@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::edge::{Actions, Edge};
 use crate::frame::WireError;
-pub use crate::metrics::{ConnectionMetrics, LinkMetrics, Metrics, Traffic, Unreached};
+pub use crate::metrics::{ConnectionMetrics, LinkMetrics, Metrics, Offence, Traffic, Unreached};
 use crate::storage::StorageError;
 
 /// Requests that may wait for the host; further callers wait for room.

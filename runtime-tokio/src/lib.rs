@@ -34,6 +34,7 @@ pub mod net;
 pub mod node;
 pub mod open_files;
 mod outbox;
+mod planted;
 mod random;
 mod reach;
 mod relay;

@@ -23,6 +23,7 @@ pub use crate::closing::CloseReason;
 use crate::closing::Closings;
 use crate::dial::Target;
 use crate::frame::{Codec, FrameError, FrameReader, HEADER_BYTES};
+use crate::metrics::Offence;
 use crate::mux::{Stream, Urgency};
 use crate::net::Pulse;
 use crate::tally::Tally;
@@ -295,6 +296,13 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> LinkTask<S> {
             let _ = reader.await;
         }
         closings.count(reason);
+        match reason {
+            CloseReason::SlowReceiver => state.tally.offended(peer, Offence::ReadsTooLittle, 1),
+            CloseReason::Oversized | CloseReason::Undecodable => {
+                state.tally.offended(peer, Offence::BreaksRules, 1);
+            }
+            _ => {}
+        }
         info!(peer = %peer.short(), link = id, %reason, "link closed");
         inbox.put(Arrival::Closed { link: id, peer, reason }).await;
     }

@@ -106,6 +106,35 @@ pub struct ConnectionMetrics {
     pub streams: u64,
     /// and those of them for which there was a connection already.
     pub reused: u64,
+    /// How often the peer did what it should not, in the order of [`Offence::ALL`].
+    pub offences: [u64; 3],
+}
+
+/// What a peer does that costs it its streams or its connection, and nobody else anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Offence {
+    /// It has opened a stream while it had as many as it may.
+    TooManyStreams,
+    /// More has waited for it than may.
+    ReadsTooLittle,
+    /// It has sent what no honest node sends.
+    BreaksRules,
+}
+
+impl Offence {
+    /// All of them.
+    pub const ALL: [Offence; 3] =
+        [Offence::TooManyStreams, Offence::ReadsTooLittle, Offence::BreaksRules];
+
+    /// What the peer does, for people and as a label.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Offence::TooManyStreams => "opens too many streams",
+            Offence::ReadsTooLittle => "reads less than it is sent",
+            Offence::BreaksRules => "breaks the rules of a connection",
+        }
+    }
 }
 
 impl ConnectionMetrics {
@@ -115,6 +144,7 @@ impl ConnectionMetrics {
             (&mut self.sent, &other.sent),
             (&mut self.received, &other.received),
             (&mut self.dropped, &other.dropped),
+            (&mut self.offences, &other.offences),
         ] {
             sums.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
         }

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use quorate_core::machine::NodeId;
 use quorate_core::mux::upload::Turn;
-use quorate_core::mux::{Change, Mux, StreamId};
+use quorate_core::mux::{Change, Mux, StreamId, Violation};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout};
@@ -28,6 +28,7 @@ use tokio_rustls::TlsStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{Instrument, debug};
 
+use crate::metrics::Offence;
 use crate::net::Pulse;
 use crate::tally::{Tallies, Tally};
 use crate::upload::{Place, Upload};
@@ -294,7 +295,7 @@ impl Line {
         mut from: impl AsyncRead + Unpin,
         idle: Duration,
     ) -> io::Result<()> {
-        let mut bytes = vec![0; READ_BYTES];
+        let (mut bytes, peer) = (vec![0; READ_BYTES], self.0.ends.peer);
         loop {
             let count = match timeout(idle, from.read(&mut bytes)).await {
                 Ok(read) => read?,
@@ -306,8 +307,14 @@ impl Line {
             let mut state = self.state();
             state.heard = Instant::now();
             let is_first = !std::mem::replace(&mut state.is_answered, true);
-            state.mux.receive(&bytes[..count]).map_err(io::Error::other)?;
-            state.count();
+            let received = state.mux.receive(&bytes[..count]);
+            state.count(peer);
+            if let Err(violation) = received {
+                let is_deaf = violation == Violation::Deaf;
+                let offence = if is_deaf { Offence::ReadsTooLittle } else { Offence::BreaksRules };
+                state.tally.iter().for_each(|tally| tally.offended(peer, offence, 1));
+                return Err(io::Error::other(violation));
+            }
             state.tell();
             let has_more = !state.mux.is_silent();
             drop(state);
@@ -349,7 +356,7 @@ impl Line {
                     None => state.mux.gather(&mut batch),
                 }
                 state.gathered += 1;
-                state.count();
+                state.count(self.0.ends.peer);
                 state.tell();
             }
             if let (Some(place), Some(_)) = (&place, turn) {
@@ -399,7 +406,7 @@ impl Line {
     fn end(&self) {
         let mut state = self.state();
         state.over = true;
-        state.count();
+        state.count(self.0.ends.peer);
         let (readers, writers) =
             (std::mem::take(&mut state.readers), std::mem::take(&mut state.writers));
         let waiting = readers.into_values().chain(writers.into_values());
@@ -449,9 +456,9 @@ impl State {
         self.tally.is_some()
     }
 
-    fn count(&mut self) {
+    fn count(&mut self, peer: NodeId) {
         if let Some(tally) = &self.tally {
-            tally.carried(self.mux.carried());
+            tally.carried(peer, self.mux.carried());
         }
     }
 

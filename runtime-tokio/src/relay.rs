@@ -23,7 +23,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_core::machine::NodeId;
+use quorate_core::machine::{NodeId, bug};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy_bidirectional};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -75,7 +75,10 @@ pub(crate) async fn around<N: Net>(dialler: &Dialler<N>, peer: NodeId) -> Option
     let Dialler { identity, rooms, pulse, .. } = dialler;
     for (relay, stream) in rooms.lines.beside(peer, *pulse).take(MAX_ASKED) {
         let mut stream = Stream::<N::Stream>::shared(stream);
-        let Ok(Ok(())) = timeout(ANSWER, ask(&mut stream, peer)).await else { continue };
+        let Ok(Ok(())) = timeout(ANSWER, ask(&mut stream, peer)).await else {
+            bug!(lost_relay_is_counted_on => return None);
+            continue;
+        };
         let shaken = identity.dial_shared(stream, Some(peer)).await;
         let Some((_, stream)) = shaken.ok().filter(|(_, stream)| tls::is_shared(stream)) else {
             continue;

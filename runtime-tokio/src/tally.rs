@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_core::machine::NodeId;
 use quorate_core::mux::{Carried, Class};
+use tracing::warn;
 
-use crate::metrics::{ConnectionMetrics, MAX_PAST_PEERS};
+use crate::metrics::{ConnectionMetrics, MAX_PAST_PEERS, Offence};
 
 /// What is counted of each peer. Clones are the same.
 #[derive(Clone, Default)]
@@ -47,8 +48,23 @@ impl Tallies {
 }
 
 impl Tally {
-    pub(crate) fn carried(&self, Carried { sent, received }: Carried) {
+    pub(crate) fn carried(&self, peer: NodeId, Carried { sent, received, refused }: Carried) {
         lock(&self.0).add(&ConnectionMetrics { sent, received, ..ConnectionMetrics::default() });
+        if refused > 0 {
+            self.offended(peer, Offence::TooManyStreams, refused);
+        }
+    }
+
+    /// `peer` has done this so many more times. It is named ever more rarely: it can do so as often as it likes.
+    pub(crate) fn offended(&self, peer: NodeId, offence: Offence, more: u64) {
+        let mut counted = lock(&self.0);
+        let before = counted.offences[offence as usize];
+        let times = before + more;
+        counted.offences[offence as usize] = times;
+        drop(counted);
+        if times.leading_zeros() < before.leading_zeros() {
+            warn!(peer = %peer.short(), times, "a peer {}", offence.as_str());
+        }
     }
 
     /// So many frames of this class have not left, and never will.
@@ -88,7 +104,7 @@ mod tests {
         let there = tallies.of(peer(0));
         for n in 0..2_000 {
             let tally = tallies.of(peer(n));
-            tally.carried(Carried { sent: [1, 2, 3], received: [4, 5, 6] });
+            tally.carried(peer(n), Carried { sent: [1, 2, 3], received: [4, 5, 6], refused: 0 });
             tally.dropped(Class::Updates, 7);
             tally.opened(n % 2 == 0);
         }

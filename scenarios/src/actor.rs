@@ -105,6 +105,7 @@ impl Machine for Actor {
                     message,
                     Message::Overlay(_)
                         | Message::Word(_)
+                        | Message::Tree(_)
                         | Message::Content(_)
                         | Message::Providers(_)
                 );

@@ -4,7 +4,7 @@
 //!
 //! - in the end everybody who runs holds the same, all are in one piece, and nobody has many neighbours;
 //! - where a scenario asks for it, an entry is with everybody who was there when it was written at a given time;
-//! - entries are sent hardly more often than they have to be;
+//! - entries are sent hardly more often than they have to be, and those of busy authors come about as soon as they can;
 //! - neighbours do not come and go all the time;
 //! - who has what is known to all ([`providing`]);
 //! - no table grows beyond its limit, whoever lies ([`Machine::check`](quorate_core::machine::Machine::check)).
@@ -13,6 +13,7 @@ mod figures;
 mod member;
 mod plans;
 mod providing;
+mod targets;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,8 +29,8 @@ pub use figures::Figures;
 pub use member::Member;
 pub(crate) use member::{Ask, Gives, Talk, Told};
 pub(crate) use plans::SCENARIOS;
-pub use plans::thousands;
 use providing::{Offer, Offers};
+pub use targets::{Phase, thousands};
 
 /// So many addresses a newcomer is given at most.
 const HOSTS_TOLD: usize = 3;
@@ -64,6 +65,8 @@ pub struct Crowd {
     /// Since when each node has run.
     since: Vec<SimTime>,
     written: BTreeMap<usize, (u64, SimTime)>,
+    /// Within so many milliseconds nine of ten arrivals are, from the last `Op::Count` on.
+    pub mostly_ms: Option<u64>,
     figures: Figures,
 }
 
@@ -74,6 +77,14 @@ pub enum Op {
     Write,
     /// By now its last one is with everybody who was there when it was written.
     Everywhere,
+    /// It begins a flood, to compare with.
+    Flood,
+    /// From now on it loses so many of a thousand messages that spread entries, and does not sync unless they are none.
+    Lose(u16),
+    /// It tells its neighbours of the next entry of this author, before that is written.
+    Foretell(u16),
+    /// It tells of entries sooner than others, and pushes none.
+    Tease,
     /// Counts anew from here on.
     Count,
     /// It tells its neighbours of so many entries that nobody wrote.
@@ -109,6 +120,7 @@ impl Crowd {
             offers: Offers::default(),
             since: vec![SimTime::ZERO; nodes],
             written: BTreeMap::new(),
+            mostly_ms: None,
             figures: Figures::default(),
         }
     }
@@ -191,6 +203,17 @@ impl System for Crowd {
                     cx.fail(reason);
                 }
             }
+            Op::Flood => {
+                self.figures.flood_begins(cx.now());
+                cx.command(Ask::Flood);
+            }
+            Op::Lose(per_mille) => drop(cx.command(Ask::Lose(per_mille))),
+            Op::Foretell(author) => {
+                let author = usize::from(author) % self.nodes;
+                let next = self.written.get(&author).map_or(0, |(height, _)| *height) + 1;
+                cx.command(Ask::Say(Talk::Word(Word(vec![(cx.view().id(author), next)]))));
+            }
+            Op::Tease => drop(cx.command(Ask::Give(Gives::Unpushed))),
             Op::Count => self.figures = Figures::begin(&cx.view()),
             Op::Invent(count) => {
                 self.liars.insert(node);
@@ -256,16 +279,18 @@ impl System for Crowd {
                     cx.disconnect(peer);
                 }
             }
-            Told::Held(author, height) => {
+            Told::Held(author, places, from) => {
                 let Some(author) = cx.view().index(author) else { return };
                 if author == node {
-                    self.written.insert(node, (height, cx.now()));
-                } else if let Some((last, at)) = self.written.get(&author)
-                    && *last == height
+                    self.written.insert(node, (places.1, cx.now()));
+                    self.figures.written(node, places.1, cx.now());
+                } else if let Some(from) = cx.view().index(from)
+                    && cx.view().deaths(node) == 0
                 {
-                    self.figures.arrived(cx.now().0 - at.0);
+                    self.figures.arrived(author, places, (from, node), cx.now());
                 }
             }
+            Told::Flooded => self.figures.flooded(cx.now()),
         }
     }
 
@@ -314,6 +339,12 @@ impl System for Crowd {
         if view.machines().any(|(_, member)| member.gaps.counters().unfilled > 0) {
             view.mark("nobody had it");
         }
+        let has_parent = |(_, member): (usize, &Member)| {
+            member.overlay.links().any(|peer| member.spread.standing(&peer).parent_of > 0)
+        };
+        if view.machines().any(has_parent) {
+            view.mark("tree grown");
+        }
         self.offers.are_known(view)
     }
 
@@ -326,6 +357,10 @@ impl System for Crowd {
         let words = figures.words_per_mille();
         if self.words_per_mille.is_some_and(|most| words > most) {
             return Err(format!("somebody was told {words} times of a thousand that were new"));
+        }
+        let mostly_ms = figures.arrived_ms(900);
+        if self.mostly_ms.is_some_and(|most| mostly_ms > most) {
+            return Err(format!("a tenth of all entries has come after {mostly_ms} ms or later"));
         }
         let changes = figures.changes_a_minute();
         if self.changes_a_minute.is_some_and(|most| changes > most) {

@@ -42,7 +42,7 @@ mod voters;
 pub use actor::{Actor, Ask};
 pub use catalogue::{catalogue, find, origin};
 pub use contents::{Act as ContentAct, Contents};
-pub use crowd::{Crowd, Figures, Member, thousands};
+pub use crowd::{Crowd, Figures, Member, Phase, thousands};
 pub use fleet::{
     Act as FleetAct, Carrier, Expect as FleetExpect, Fate, Fleet, Manners, Order, Release, Station,
     Word, Written,

@@ -5,7 +5,7 @@ use quorate_core::content::{self, shape::Part};
 use quorate_core::hash::Hash;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::node::Message;
-use quorate_core::spread::Word;
+use quorate_core::spread::{Word, tree};
 use quorate_core::sync::{Body, Nonce, WireTip};
 use quorate_core::{checkpoint, detector, gap, hunt, providers, sync, transfer};
 
@@ -18,6 +18,7 @@ pub(crate) fn extreme(author: NodeId) -> Vec<Message> {
 fn with(number: u64, author: NodeId) -> Vec<Message> {
     let small = u32::try_from(number).unwrap_or(u32::MAX);
     let (hash, prefix) = (Hash([0xee; 32]), [0xee; 16]);
+    let short = author.0.first_chunk().copied().unwrap_or_default();
     let tips = vec![WireTip { author, height: number, prefix, closed: false }];
     let part = Part::Bytes { first: small, count: small };
     let mut all = vec![
@@ -28,6 +29,9 @@ fn with(number: u64, author: NodeId) -> Vec<Message> {
         Message::Transfer(transfer::Message::Page { serial: number, entries: vec![], last: true }),
         Message::Transfer(transfer::Message::Ack { serial: number }),
         Message::Word(Word(vec![(author, number), (NodeId(hash.0), number)])),
+        Message::Tree(tree::Message::Brief(vec![(short, number), ([0xff; 8], number)])),
+        Message::Tree(tree::Message::Graft(author)),
+        Message::Tree(tree::Message::Prune(NodeId(hash.0))),
         Message::Detector(detector::Message::Ping { nonce: number }),
         Message::Detector(detector::Message::Pong { nonce: number, wall: WallTime(number) }),
         Message::Hunt(hunt::Message::Points { author, points: vec![(number, prefix)] }),

@@ -156,6 +156,8 @@ pub struct Carried {
     pub sent: [u64; 3],
     /// What has come.
     pub received: [u64; 3],
+    /// Streams that the other end has opened beyond [`MAX_STREAMS`].
+    pub refused: u64,
 }
 
 /// The streams of a class that have something to write, and may.
@@ -432,6 +434,7 @@ impl Mux {
         }
         self.heard = id;
         if self.theirs >= MAX_STREAMS {
+            self.carried.refused += 1;
             self.note(RESET, id);
             return Ok(());
         }

@@ -7,20 +7,19 @@
 //! [`overlay`](crate::overlay)). If all pushed, everybody would get each entry as often as it has neighbours. So whoever
 //! writes an entry pushes it to its neighbours, none of whom can have it; and whoever gets one that is new to it tells its
 //! own neighbours that it is there ([`Word`]). Who lacks it asks the first one who says so, and nobody else
-//! ([`gap`](crate::gap)). So an entry is sent once to each node, over a tree that its own news makes: there is none that
-//! could break when a node dies, and none to be mended. The price is that each hop but the first takes three ways instead
-//! of one.
+//! ([`gap`](crate::gap)). So an entry is sent once to each node, whoever dies. That is lazy push, as between the peers of Bitcoin,
+//! and each hop but the first takes three ways instead of one.
 //!
-//! That is lazy push, as in the second phase of Plumtree (Leitão, Pereira and Rodrigues, "Epidemic Broadcast Trees", 2007)
-//! and between the peers of Bitcoin. Plumtree keeps a tree and pushes along it, which saves those two ways; but where it is
-//! cut, by a death or by two that mend it at once, all below ask at once for what then comes from both sides.
+//! **Who writes more than once has a [`tree`]**, which those questions have drawn, and along which its entries are pushed.
+//! Word still goes over all other links, and mends the tree where it is cut.
 //!
 //! Entries have places in chains, and chains have no gaps. So word of one stands for all before it, and what is asked for
 //! is answered from the store, however old it is: nothing is cached here, and nothing expires. Nor is anything acknowledged:
 //! what is lost on the way is found by anti-entropy ([`crate::sync`]).
 //!
 //! **Liars.** Word of what does not exist costs a question, and its place in the table until that was in vain: each peer
-//! has [`MAX_AHEAD`] places, and takes none of anybody else's.
+//! has [`MAX_AHEAD`] places, and takes none of anybody else's. Who is asked in vain again and again is not listened to for a
+//! while ([`MAX_UNKEPT`]), so that it holds up no question to others.
 //!
 //! News is small. More than [`MAX_NEWS`] entries at once (a bulk import, what a transfer brought) are
 //! not pushed: a nudge to sync finds the difference for less.
@@ -29,8 +28,12 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use quorate_machine::{NodeId, Time};
+use quorate_machine::{Cx, NodeId, Time, earliest};
 use serde::{Deserialize, Serialize};
+
+use tree::{Came, Prefix, Trees};
+
+pub mod tree;
 
 /// The most entries that one step pushes.
 pub const MAX_NEWS: usize = 64;
@@ -42,6 +45,13 @@ pub const MAX_WORD: usize = 1024;
 pub const MAX_AHEAD: usize = 128;
 /// Word of the first new entry leaves at once, and that of others is gathered for so many milliseconds.
 pub const GATHER_MS: u64 = 10;
+/// Word of an entry that has come down its tree waits up to so long, by chance: of two that are near, one then hears in time
+/// that the other has it.
+pub const LINGER_MS: u64 = 40;
+/// A peer that was asked in vain so often more than it has brought something is not listened to,
+pub const MAX_UNKEPT: u32 = 8;
+/// for so many milliseconds.
+pub const DOUBT_MS: u64 = 60_000;
 
 /// New entries, encoded.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -71,10 +81,52 @@ pub enum Push {
     ToOlder,
 }
 
+/// What a peer knows of spreading.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Knows {
+    /// It has to be sent everything.
+    #[default]
+    Push,
+    /// It takes a [`Word`], and asks.
+    Word,
+    /// And it takes part in [trees](tree).
+    Trees,
+}
+
+/// What is to be done now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Due {
+    /// Send this to that peer,
+    Word(NodeId, Word),
+    /// or this.
+    Tree(NodeId, tree::Message),
+    /// Ask for `author`'s entries up to `to`, which `by` has.
+    Ask {
+        /// Whose chain.
+        author: NodeId,
+        /// The last.
+        to: u64,
+        /// Who has said so.
+        by: NodeId,
+    },
+}
+
+/// How a peer takes part.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Standing {
+    /// Of so many busy authors it pushes the entries to this node,
+    pub parent_of: usize,
+    /// and of so many this node pushes them to it.
+    pub child_of: usize,
+    /// How often it has told of entries, was asked, and sent none.
+    pub unkept: u64,
+}
+
 /// Whom news is spread to.
 #[derive(Clone, Debug, Default)]
 pub struct Spread {
     peers: BTreeMap<NodeId, Peer>,
+    trees: Trees,
     /// When word leaves that is gathered.
     tell_at: Option<Time>,
     /// Until when it is gathered.
@@ -83,96 +135,171 @@ pub struct Spread {
 
 #[derive(Clone, Debug, Default)]
 struct Peer {
-    /// Whether it knows what a [`Word`] is.
-    asks: bool,
-    /// What it is to be told.
-    untold: BTreeMap<NodeId, u64>,
+    knows: Knows,
+    /// What it is to be told, and whether the author is busy.
+    untold: BTreeMap<NodeId, (u64, bool)>,
     /// Up to where it holds chains of which there is less here.
     ahead: BTreeMap<NodeId, u64>,
+    /// How often it was asked in vain: in all, and more than it has brought something since.
+    unkept: u64,
+    owes: u32,
+    doubted_until: Time,
 }
 
 impl Spread {
-    /// A peer takes news from now on; whether it also takes word of it, and asks.
-    pub fn open(&mut self, peer: NodeId, asks: bool) {
-        self.peers.insert(peer, Peer { asks, ..Peer::default() });
+    /// A peer takes news from now on.
+    pub fn open(&mut self, peer: NodeId, knows: Knows) {
+        self.close(&peer);
+        self.peers.insert(peer, Peer { knows, ..Peer::default() });
     }
 
     /// It takes none any more.
     pub fn close(&mut self, peer: &NodeId) {
         self.peers.remove(peer);
+        self.trees.close(peer);
     }
 
     /// What to do about entries that are new here and that `from` brought.
     #[must_use]
     pub fn plan(&self, entries: Vec<Bytes>, from: NodeId, push: Push) -> Plan {
-        let takes =
-            |(peer, it): &(&NodeId, &Peer)| **peer != from && (push == Push::ToAll || !it.asks);
+        let takes = |(peer, it): &(&NodeId, &Peer)| {
+            **peer != from && (push == Push::ToAll || it.knows == Knows::Push)
+        };
         let to: Vec<NodeId> = self.peers.iter().filter(takes).map(|(peer, _)| *peer).collect();
-        let bytes: usize = entries.iter().map(Bytes::len).sum();
         if entries.is_empty() || to.is_empty() {
             Plan::Nothing
-        } else if entries.len() > MAX_NEWS || bytes > MAX_NEWS_BYTES && entries.len() > 1 {
-            Plan::Sync
-        } else {
+        } else if is_few(&entries) {
             Plan::Push(to, News(entries))
+        } else {
+            Plan::Sync
         }
     }
 
-    /// `author`'s chain has come to be held up to `height`, and `from` has brought that: has the others told who do not say
-    /// themselves that they have it.
-    pub fn tell(&mut self, author: NodeId, height: u64, from: &NodeId, now: Time) {
-        bug!(word_is_not_passed_on => return);
-        for (peer, it) in self.peers.iter_mut().filter(|(_, it)| it.asks) {
+    /// `author`'s chain has come to be held up to `height`, and `from` has brought that. Who does not say that it has it
+    /// is told, or is among those to whom it is to be pushed now. They are none unless it is one of a [few](is_few).
+    #[must_use]
+    pub fn pass_on(
+        &mut self,
+        (author, height): (NodeId, u64),
+        from: NodeId,
+        few: bool,
+        cx: Cx,
+    ) -> Vec<NodeId> {
+        let (mut children, now) = (Vec::new(), cx.now);
+        bug!(word_is_not_passed_on => return children);
+        // What has waited for another entry may come from one that has gone.
+        let came = match self.peers.get_mut(&from) {
+            Some(it) => {
+                it.owes = it.owes.saturating_sub(1);
+                self.trees.came(author, height, from, now)
+            }
+            None => Came::Alone,
+        };
+        let at = match came {
+            Came::Down => self.tell_at.unwrap_or(now.after_us(cx.entropy % (1_000 * LINGER_MS))),
+            Came::Alone | Came::Across => self.gather_until.max(now),
+        };
+        let (is_child, mut ahead) = (self.trees.pushes(&author), None);
+        for (peer, it) in self.peers.iter_mut().filter(|(_, it)| it.knows > Knows::Push) {
             let has = it.ahead.get(&author).copied().unwrap_or(0);
-            if has <= height {
+            if has > height {
+                ahead = ahead.max(Some((has, *peer)));
+            } else if has > 0 {
                 it.ahead.remove(&author);
             }
-            if has < height && peer != from || bug!(who_has_it_is_told) {
-                it.untold.insert(author, height);
-                self.tell_at.get_or_insert(self.gather_until.max(now));
+            if (has >= height || *peer == from) && !bug!(who_has_it_is_told) {
+                continue;
+            }
+            if few && is_child(peer) && *peer != author {
+                children.push(*peer);
+            } else {
+                it.untold.insert(author, (height, came != Came::Alone));
+                self.tell_at = earliest(self.tell_at, Some(at));
+            }
+        }
+        drop(is_child);
+        // The parent may die between two entries of which others have told.
+        if let Some((has, by)) = ahead {
+            self.trees.awaits(author, has, by, now);
+        }
+        children
+    }
+
+    /// `peer` says that it holds `author`'s chain up to `height`, of which `held` are here: whether to ask it now.
+    pub fn told(
+        &mut self,
+        peer: NodeId,
+        (author, height): (NodeId, u64),
+        held: u64,
+        now: Time,
+    ) -> bool {
+        let Some(it) = self.peers.get_mut(&peer) else { return false };
+        if it.untold.get(&author).is_some_and(|(untold, _)| *untold <= height) {
+            it.untold.remove(&author);
+        }
+        if height <= held {
+            return false;
+        }
+        let full = it.ahead.len() >= MAX_AHEAD && !it.ahead.contains_key(&author);
+        if full && !bug!(any_word_is_believed) || now < it.doubted_until {
+            return false;
+        }
+        let is_new = it.ahead.insert(author, height).is_none_or(|before| before < height);
+        is_new && !self.trees.awaits(author, height, peer, now)
+    }
+
+    /// `peer` wants `author`'s entries pushed to it, or not any more.
+    pub fn branch(&mut self, peer: NodeId, author: &NodeId, grafted: bool) {
+        if self.peers.contains_key(&peer) {
+            self.trees.branch(author, peer, grafted);
+        }
+    }
+
+    /// Nobody has sent what was said to be there of `author`'s chain.
+    pub fn in_vain(&mut self, author: &NodeId, now: Time) {
+        self.trees.in_vain(author);
+        for it in self.peers.values_mut() {
+            if it.ahead.remove(author).is_some() {
+                (it.unkept, it.owes) = (it.unkept + 1, MAX_UNKEPT.min(it.owes + 1));
+                if it.owes == MAX_UNKEPT && !bug!(liars_are_asked_on) {
+                    it.doubted_until = now.after_ms(DOUBT_MS);
+                }
             }
         }
     }
 
-    /// `peer` says that it holds `author`'s chain up to `height`, of which `held` are here: whether to ask it.
-    pub fn told(&mut self, peer: &NodeId, author: NodeId, height: u64, held: u64) -> bool {
-        let Some(it) = self.peers.get_mut(peer) else { return false };
-        if it.untold.get(&author).is_some_and(|untold| *untold <= height) {
-            it.untold.remove(&author);
+    /// What is to be done now.
+    pub fn due(&mut self, now: Time) -> Vec<Due> {
+        let mut due = Vec::new();
+        self.trees.sweep(now);
+        let knows = |peer: &NodeId| self.peers.get(peer).is_some_and(|it| it.knows == Knows::Trees);
+        let branches = self.trees.outbox.drain(..).filter(|(peer, _)| knows(peer));
+        due.extend(branches.map(|(peer, message)| Due::Tree(peer, message)));
+        while let Some((author, first)) = self.trees.overdue(now) {
+            let others = self.peers.keys().filter(|peer| **peer != first);
+            for by in [&first].into_iter().chain(others) {
+                let to = self.peers.get(by).and_then(|it| it.ahead.get(&author));
+                due.extend(to.map(|to| Due::Ask { author, to: *to, by: *by }));
+            }
         }
-        let full = it.ahead.len() >= MAX_AHEAD && !it.ahead.contains_key(&author);
-        if height <= held || full && !bug!(any_word_is_believed) {
-            return false;
+        if self.tell_at.take_if(|at| *at <= now).is_some() {
+            self.gather_until = now.after_ms(GATHER_MS);
+            self.peers.iter_mut().for_each(|(peer, it)| it.tell(*peer, &mut due));
         }
-        let before = it.ahead.insert(author, height);
-        before.is_none_or(|before| before < height)
+        due
     }
 
-    /// Nobody has what was said to be there of `author`'s chain.
-    pub fn in_vain(&mut self, author: &NodeId) {
-        for peer in self.peers.values_mut() {
-            peer.ahead.remove(author);
-        }
-    }
-
-    /// The word that leaves now, and for whom.
-    pub fn due(&mut self, now: Time) -> Vec<(NodeId, Word)> {
-        if self.tell_at.is_none_or(|at| at > now) {
-            return Vec::new();
-        }
-        (self.tell_at, self.gather_until) = (None, now.after_ms(GATHER_MS));
-        let mut words = Vec::new();
-        for (peer, it) in &mut self.peers {
-            let untold: Vec<_> = core::mem::take(&mut it.untold).into_iter().collect();
-            words.extend(untold.chunks(MAX_WORD).map(|chunk| (*peer, Word(chunk.to_vec()))));
-        }
-        words
-    }
-
-    /// When word leaves.
+    /// When something is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Time> {
-        self.tell_at
+        earliest(self.tell_at, self.trees.deadline())
+    }
+
+    /// How `peer` takes part.
+    #[must_use]
+    pub fn standing(&self, peer: &NodeId) -> Standing {
+        let (parent_of, child_of) = self.trees.branches(peer);
+        Standing { parent_of, child_of, unkept: self.peers.get(peer).map_or(0, |it| it.unkept) }
     }
 
     /// Asserts that the books agree.
@@ -183,6 +310,37 @@ impl Spread {
             self.peers.values().all(|peer| peer.ahead.len() <= MAX_AHEAD),
             "too much is believed"
         );
+        self.trees.check();
+    }
+}
+
+/// Whether these entries are few and short enough to be pushed. One alone always is: it costs as much by sync.
+#[must_use]
+pub fn is_few(entries: &[Bytes]) -> bool {
+    let bytes: usize = entries.iter().map(Bytes::len).sum();
+    entries.len() <= 1 || entries.len() <= MAX_NEWS && bytes <= MAX_NEWS_BYTES
+}
+
+/// The lowest key that begins so.
+#[must_use]
+pub fn lowest(prefix: &Prefix) -> NodeId {
+    let mut key = [0; 32];
+    key[..prefix.len()].copy_from_slice(prefix);
+    NodeId(key)
+}
+
+impl Peer {
+    fn tell(&mut self, peer: NodeId, due: &mut Vec<Due>) {
+        let (mut words, mut briefs) = (Vec::new(), Vec::new());
+        while let Some((author, (height, is_busy))) = self.untold.pop_first() {
+            match author.0.first_chunk().filter(|_| is_busy && self.knows == Knows::Trees) {
+                Some(prefix) => briefs.push((*prefix, height)),
+                None => words.push((author, height)),
+            }
+        }
+        due.extend(words.chunks(MAX_WORD).map(|some| Due::Word(peer, Word(some.to_vec()))));
+        let brief = |some: &[_]| Due::Tree(peer, tree::Message::Brief(some.to_vec()));
+        due.extend(briefs.chunks(MAX_WORD).map(brief));
     }
 }
 

@@ -433,9 +433,9 @@ impl Node {
                     store.chains(),
                 );
             }
-            gap::Event::InVain { author } => self.exchange.spread.in_vain(&author),
+            gap::Event::InVain { author } => self.exchange.spread.in_vain(&author, step.cx.now),
             gap::Event::Unfilled { author, from, to } => {
-                self.exchange.spread.in_vain(&author);
+                self.exchange.spread.in_vain(&author, step.cx.now);
                 step.notice(Notice::Unfilled { author, from, to });
                 self.sync_soon(step);
             }

@@ -394,6 +394,7 @@ impl Node {
             }
             Message::Overlay(message) => self.shuffled(step, from, message),
             Message::Word(word) => self.told_of(step, from, word),
+            Message::Tree(message) => self.told_of_trees(step, from, message),
             Message::Content(message) => self.feed_content(step, Input::Message { from, message }),
             Message::Providers(message) => self.announced(step, from, message),
         }
@@ -465,11 +466,11 @@ impl Node {
                 self.heard(step, heard);
             }
             self.advance_tips(step);
+            self.tell(step);
             if step.bus.is_empty() && !self.confirm(step) {
                 break;
             }
         }
-        self.tell(step);
         self.turn_pages(step);
         self.open_sealed(step);
         self.watch_keys(step);

@@ -1,11 +1,11 @@
 //! Who is there: links become open peers, and open peers go.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use quorate_machine::cow::CowMap;
-use quorate_machine::{Input, NodeId, Time};
+use quorate_machine::{Input, NodeId, Time, WallTime};
 use quorate_mesh::handshake::{self, Reason, feature};
 use quorate_mesh::spread::News;
 use quorate_mesh::{detector, overlay, sync};
@@ -19,6 +19,9 @@ use super::{
     Body, Contact, Disconnect, Event, Guard, JoinError, MAX_CONTACTS, MAX_CONTACTS_SENT,
     MAX_FORGERIES, Message, Node, Notice, STRIKES_MS, Step,
 };
+
+/// Of so many peers it is remembered why their links were closed.
+const MAX_LET_GO: usize = 32;
 
 /// Who is there, and where others listen.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +44,8 @@ pub(super) struct Peers {
     pub(super) forgeries: BTreeMap<NodeId, Strikes>,
     /// How many links were closed for what.
     pub(super) disconnected: BTreeMap<Disconnect, u64>,
+    /// The last peers whose links were closed here, why and when, the latest last.
+    pub(super) let_go: VecDeque<(NodeId, Disconnect, WallTime)>,
     /// Until when removed members stay whose votes the cluster takes away.
     pub(super) parting: Option<Time>,
 }
@@ -258,8 +263,8 @@ impl Node {
         }
         let entries = invitation.entries().to_vec();
         self.peers.open.insert(peer, Peer { invitation, ..Peer::default() });
-        let asks = self.children.handshake.knows(peer, feature::OVERLAY);
-        self.exchange.spread.open(peer, asks);
+        self.peers.let_go.retain(|(other, ..)| *other != peer);
+        self.spread_to(peer);
         self.exchange.transfer.open(peer);
         self.feed_detector(step, Input::Link { peer, up: true });
         self.feed_sync(step, Input::Link { peer, up: true });
@@ -363,6 +368,11 @@ impl Node {
     pub(super) fn disconnect(&mut self, step: &mut Step<'_>, peer: NodeId, reason: Disconnect) {
         self.close(step, peer);
         *self.peers.disconnected.entry(reason).or_default() += 1;
+        self.peers.let_go.retain(|(other, ..)| *other != peer);
+        if self.peers.let_go.len() == MAX_LET_GO {
+            self.peers.let_go.pop_front();
+        }
+        self.peers.let_go.push_back((peer, reason, step.cx.wall));
         step.fx.emit(Event::Disconnect { peer, reason });
     }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_cluster::cluster;
 use quorate_content as content;
 use quorate_machine::{NodeId, WallTime};
-use quorate_mesh::spread::{News, Word};
+use quorate_mesh::spread::{News, Word, tree};
 use quorate_mesh::{detector, gap, handshake, hunt, overlay, providers, sync, transfer};
 use quorate_store::checkpoint::{self, Certificate, LoadError, Part, PruneError, SnapshotError};
 use quorate_store::entry::Link;
@@ -58,6 +58,8 @@ pub enum Message {
     Content(content::Message),
     /// Who has what. To peers that know of it.
     Providers(providers::Message),
+    /// Who pushes whose entries. To peers that know of it.
+    Tree(tree::Message),
 }
 
 impl Message {

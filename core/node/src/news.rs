@@ -1,17 +1,34 @@
-//! What is new is passed on: pushed to all in a small mesh, and told of in a large one. See
+//! What is new is passed on: pushed to all in a small mesh; in a large one told of, or pushed along a tree. See
 //! [`spread`](quorate_mesh::spread).
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use bytes::Bytes;
 use quorate_machine::{Input, NodeId};
 use quorate_mesh::gap;
-use quorate_mesh::spread::{MAX_NEWS, MAX_NEWS_BYTES, MAX_WORD, News, Plan, Push, Word};
+use quorate_mesh::handshake::feature;
+use quorate_mesh::spread::{
+    self, Due, Knows, MAX_NEWS, MAX_NEWS_BYTES, MAX_WORD, News, Plan, Push, Word, tree,
+};
 use quorate_mesh::transfer::Range;
+use quorate_store::entry::Link;
 
 use super::data::Summary;
 use super::{Disconnect, Message, Node, Reading, Step};
 
 impl Node {
+    /// A peer is there, and takes news in the ways that it knows.
+    pub(super) fn spread_to(&mut self, peer: NodeId) {
+        let knows = |feature| self.children.handshake.knows(peer, feature);
+        let knows = match (knows(feature::OVERLAY), knows(feature::TREES)) {
+            (false, _) => Knows::Push,
+            (true, false) => Knows::Word,
+            (true, true) => Knows::Trees,
+        };
+        self.exchange.spread.open(peer, knows);
+    }
+
     /// A peer sent entries that are new, unasked or not.
     pub(super) fn news(&mut self, step: &mut Step<'_>, from: NodeId, News(entries): News) {
         if entries.len() > MAX_NEWS {
@@ -32,13 +49,10 @@ impl Node {
         bug!(own_entries_give_way => {
             if from == self.id() && self.exchange.transfer.deadline().is_some() { return }
         });
-        let spread = &mut self.exchange.spread;
         if tells {
-            for link in &summary.advanced {
-                spread.tell(link.author, link.seq, &from, step.cx.now);
-            }
+            self.push_to_children(step, &summary.advanced, &news, from);
         }
-        match spread.plan(news, from, push) {
+        match self.exchange.spread.plan(news, from, push) {
             Plan::Nothing => {}
             Plan::Sync => self.sync_soon(step),
             Plan::Push(to, news) => {
@@ -51,10 +65,56 @@ impl Node {
         }
     }
 
-    /// Tells of what is new.
+    /// Pushes each entry down its author's tree, and has the other neighbours told.
+    fn push_to_children(
+        &mut self,
+        step: &mut Step<'_>,
+        links: &[Link],
+        news: &[Bytes],
+        from: NodeId,
+    ) {
+        let (few, mut pushed) = (spread::is_few(news), BTreeMap::<NodeId, Vec<Bytes>>::new());
+        for (link, entry) in links.iter().zip(news) {
+            for child in self.exchange.spread.pass_on((link.author, link.seq), from, few, step.cx) {
+                pushed.entry(child).or_default().push(entry.clone());
+            }
+        }
+        pushed.into_iter().for_each(|(child, news)| step.fx.send(child, Message::News(News(news))));
+    }
+
+    /// Tells of what is new, and asks for what was not pushed in time.
     pub(super) fn tell(&mut self, step: &mut Step<'_>) {
-        for (peer, word) in self.exchange.spread.due(step.cx.now) {
-            step.fx.send(peer, Message::Word(word));
+        for due in self.exchange.spread.due(step.cx.now) {
+            match due {
+                Due::Word(peer, word) => step.fx.send(peer, Message::Word(word)),
+                Due::Tree(peer, message) => step.fx.send(peer, Message::Tree(message)),
+                Due::Ask { author, to, by } => self.ask_for_news(step, author, to, by),
+            }
+        }
+    }
+
+    /// A peer says which entries it wants pushed, or what it holds of busy authors.
+    pub(super) fn told_of_trees(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        message: tree::Message,
+    ) {
+        match message {
+            tree::Message::Graft(author) => self.exchange.spread.branch(from, &author, true),
+            tree::Message::Prune(author) => self.exchange.spread.branch(from, &author, false),
+            tree::Message::Brief(heights) if heights.len() > MAX_WORD => {
+                self.disconnect(step, from, Disconnect::Malformed);
+            }
+            tree::Message::Brief(heights) => {
+                let Some(store) = &self.store else { return };
+                // Who does not know a member yet is behind, and syncs.
+                let named = heights.into_iter().filter_map(|(prefix, height)| {
+                    let author = store.membership().first_from(&spread::lowest(&prefix))?;
+                    author.0.starts_with(&prefix).then_some((author, height))
+                });
+                self.told_of(step, from, Word(named.collect()));
+            }
         }
     }
 
@@ -68,13 +128,16 @@ impl Node {
         }
         for (author, to) in heights {
             let tip = self.tip(&author);
-            let (first, few) = (tip.height + 1, tip.height.saturating_add(MAX_NEWS as u64));
-            if !tip.closed && to <= few && self.exchange.spread.told(&from, author, to, tip.height)
-            {
-                let told = gap::Command::Told { author, from: first, to, by: from };
-                self.feed_gap(step, Input::Command(told));
+            let is_near = !tip.closed && to <= tip.height.saturating_add(MAX_NEWS as u64);
+            if is_near && self.exchange.spread.told(from, (author, to), tip.height, step.cx.now) {
+                self.ask_for_news(step, author, to, from);
             }
         }
+    }
+
+    fn ask_for_news(&mut self, step: &mut Step<'_>, author: NodeId, to: u64, by: NodeId) {
+        let from = self.tip(&author).height + 1;
+        self.feed_gap(step, Input::Command(gap::Command::Told { author, from, to, by }));
     }
 
     /// Sends a few entries to a peer that has heard of them, so that it passes them on; `false` if they are not few.

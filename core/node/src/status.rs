@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use quorate_machine::{NodeId, WallTime};
-use quorate_mesh::{detector, sync};
+use quorate_mesh::{detector, spread, sync};
 use quorate_store::store::{Refusal, Sealing, WriteError};
 
 use super::{Contact, Disconnect, Guard, Node};
@@ -80,6 +80,8 @@ pub struct PeerStatus {
     pub abreast: bool,
     /// How syncing with it goes.
     pub sync: Option<sync::Status>,
+    /// How it takes part in spreading news.
+    pub news: spread::Standing,
 }
 
 impl Node {
@@ -147,8 +149,15 @@ impl Node {
                     .get(&node)
                     .is_some_and(|peer| peer.abreast || peer.told_all),
                 sync: syncs.remove(&node),
+                news: self.exchange.spread.standing(&node),
             })
             .collect()
+    }
+
+    /// Whose links were closed here since that time and have not come back, and why; of the last few.
+    pub fn let_go(&self, since: WallTime) -> impl Iterator<Item = (NodeId, Disconnect)> {
+        let lately = self.peers.let_go.iter().filter(move |(.., at)| *at >= since);
+        lately.map(|(peer, reason, _)| (*peer, *reason))
     }
 
     /// Where members were met.

@@ -407,6 +407,12 @@ impl Membership {
         self.members.iter()
     }
 
+    /// The first whose id is this one, or follows it.
+    #[must_use]
+    pub fn first_from(&self, node: &NodeId) -> Option<NodeId> {
+        self.members.range(node..).next().map(|(node, _)| *node)
+    }
+
     /// Whether `author` may remove `node`.
     #[must_use]
     pub fn may_remove(&self, author: &NodeId, node: &NodeId) -> bool {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_core::identity::{Identity, verify};
 use quorate_core::machine::{NodeId, Time, WallTime};
-use quorate_core::spread::{MAX_NEWS, MAX_NEWS_BYTES, News, Plan, Push, Spread};
+use quorate_core::spread::{Knows, MAX_NEWS, MAX_NEWS_BYTES, News, Plan, Push, Spread};
 use quorate_core::store::{Change, Founding, Store};
 use quorate_core::transfer::{
     FIRST_PAGE_BYTES, LEAST_BYTES_PER_MS, Message, Range, STALL_MS, Transfer, WINDOW,
@@ -15,7 +15,7 @@ const PEER: NodeId = NodeId([9; 32]);
 fn a_little_news_is_pushed_and_much_is_left_to_a_sync() {
     let [a, b, c] = [1, 2, 3].map(|n| NodeId([n; 32]));
     let mut spread = Spread::default();
-    [a, b, c].into_iter().for_each(|peer| spread.open(peer, true));
+    [a, b, c].into_iter().for_each(|peer| spread.open(peer, Knows::Word));
     spread.close(&c);
     let entries = |count: usize, bytes: usize| vec![Bytes::from(vec![0; bytes]); count];
     for (count, bytes, is_pushed) in [

@@ -76,6 +76,7 @@ impl Words {
                 let one = |(author, height): &(_, u64)| format!("{}#{height}", self.name(author));
                 format!("word: I hold {}", list(heights.iter().map(one)))
             }
+            Message::Tree(message) => format!("tree: {message:?}"),
             Message::Overlay(message) => format!("overlay: {message:?}"),
             Message::Content(message) => format!("content: {message:?}"),
             Message::Providers(message) => format!("providers: {message:?}"),

@@ -129,7 +129,8 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
 
 async fn peers(node: &Node, replies: &Replies) -> Result<(), Failure> {
     let (peers, metrics) = node.peers().await.map_err(node_failure)?;
-    for peer in report::peers(peers, &metrics) {
+    let let_go = node.let_go().await.map_err(node_failure)?.into_iter().collect();
+    for peer in report::peers(peers, &let_go, &metrics) {
         send(replies, Reply::Peer(Box::new(peer))).await?;
     }
     Ok(())
@@ -211,7 +212,17 @@ async fn sync(
             None => "no other node is connected".to_owned(),
             Some(peer) => format!("{} is not connected", peer.short()),
         };
-        let why = node.status().await.map_err(node_failure)?.node.disconnected.into_keys();
+        let status = node.status().await.map_err(node_failure)?.node;
+        if status.large
+            && peer.is_some()
+            && node.peers().await.is_ok_and(|(peers, _)| peers.iter().any(|it| it.open))
+        {
+            let message = format!(
+                "{whom}: in so large a mesh each node is linked to a few. `quorate sync` syncs with those"
+            );
+            return Err(Failure::new(Code::Unreachable, message));
+        }
+        let why = status.disconnected.into_keys();
         let refused = why.filter_map(|why| match why {
             Disconnect::RefusedBy(reason) => Some(format!("; one refused this node: {reason}")),
             _ => None,

@@ -1,13 +1,16 @@
 //! A node's state as documents.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use quorate_core::detector;
 use quorate_core::handshake::Reason;
+use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_core::mux::Class;
 use quorate_core::node::{Disconnect, PeerStatus};
 use quorate_core::sync::Outcome;
 use quorate_runtime_tokio::Node;
-use quorate_runtime_tokio::handle::{ConnectionMetrics, Metrics, Unreached};
+use quorate_runtime_tokio::handle::{ConnectionMetrics, Metrics, Offence, Unreached};
 use quorate_runtime_tokio::node::prune::Replaced;
 use quorate_runtime_tokio::node::status::Status;
 
@@ -19,6 +22,9 @@ use super::protocol::{
 
 /// What a node hears that was away when it was removed.
 pub(super) const REMOVED: Disconnect = Disconnect::RefusedBy(Reason::Removed);
+
+/// What a peer does whose word of entries comes to nothing.
+pub const UNKEPT: &str = "tells of entries and does not send them";
 
 pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
     let (node, host) = (status.node, status.host);
@@ -64,6 +70,7 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
             })
             .collect(),
         links: host.links.len() as u64,
+        large: node.large,
         forks: status.forks.iter().map(fork).collect(),
         gaps: node.gaps as u64,
         orphans: OrphansDoc {
@@ -107,12 +114,29 @@ fn state(state: State) -> &'static str {
     }
 }
 
-/// What is known of every peer; and which addresses were given and lead to none of them.
-pub(super) fn peers(peers: Vec<PeerStatus>, metrics: &Metrics) -> Vec<PeerDoc> {
-    let known: Vec<_> = peers.iter().map(|peer| peer.node).collect();
+/// What is known of every peer; who else was refused or has misbehaved; and which addresses were given and lead to none of
+/// them.
+pub(super) fn peers(
+    peers: Vec<PeerStatus>,
+    let_go: &BTreeMap<NodeId, Disconnect>,
+    metrics: &Metrics,
+) -> Vec<PeerDoc> {
+    let mut known: BTreeSet<NodeId> = peers.iter().map(|peer| peer.node).collect();
     let nobody = |one: &&Unreached| one.node.is_none_or(|node| !known.contains(&node));
-    let nobody: Vec<PeerDoc> = metrics.unreached.iter().filter(nobody).map(unreached).collect();
-    peers.into_iter().map(|one| peer(one, metrics)).chain(nobody).collect()
+    let nobody: Vec<&Unreached> = metrics.unreached.iter().filter(nobody).collect();
+    known.extend(nobody.iter().filter_map(|one| one.node));
+    let is_refusal = |why: &Disconnect| {
+        matches!(why, Disconnect::Refused(_) | Disconnect::Malformed | Disconnect::Refusals(_))
+    };
+    let refused = let_go.iter().filter(|(_, why)| is_refusal(why)).map(|(node, _)| *node);
+    let offenders = metrics.connections.iter().filter(|(_, it)| it.offences != [0; 3]);
+    let others: BTreeSet<NodeId> = refused.chain(offenders.map(|(node, _)| *node)).collect();
+    let others = others.difference(&known).map(|node| gone(*node, let_go.get(node), metrics));
+    let peers = peers.into_iter().map(|one| {
+        let why = let_go.get(&one.node);
+        peer(one, why, metrics)
+    });
+    peers.chain(others).chain(nobody.into_iter().map(unreached)).collect()
 }
 
 /// An address at which nobody who is known has answered.
@@ -126,7 +150,26 @@ fn unreached(one: &Unreached) -> PeerDoc {
     }
 }
 
-fn peer(peer: PeerStatus, metrics: &Metrics) -> PeerDoc {
+/// One that is no peer now, of which there is something to say.
+fn gone(node: NodeId, why: Option<&Disconnect>, metrics: &Metrics) -> PeerDoc {
+    let connection = metrics.connections.get(&node).copied().unwrap_or_default();
+    PeerDoc {
+        node: node.to_string(),
+        state: "away".into(),
+        carried: carried(&connection),
+        error: why.map(ToString::to_string),
+        offences: offences(&connection, 0),
+        ..PeerDoc::default()
+    }
+}
+
+fn offences(connection: &ConnectionMetrics, unkept: u64) -> BTreeMap<String, u64> {
+    let counted = Offence::ALL.map(Offence::as_str).into_iter().zip(connection.offences);
+    let all = counted.chain([(UNKEPT, unkept)]).filter(|(_, times)| *times > 0);
+    all.map(|(what, times)| (what.to_owned(), times)).collect()
+}
+
+fn peer(peer: PeerStatus, let_go: Option<&Disconnect>, metrics: &Metrics) -> PeerDoc {
     let state = match (peer.open, peer.health) {
         (true, Some(detector::Status::Suspect)) => "silent",
         (true, _) => "open",
@@ -142,6 +185,8 @@ fn peer(peer: PeerStatus, metrics: &Metrics) -> PeerDoc {
     let count = |of: fn(&quorate_core::sync::Status) -> u64| peer.sync.as_ref().map_or(0, of);
     let failed = metrics.unreached.iter().find(|one| one.node == Some(peer.node) && !peer.open);
     let traffic = metrics.peers.get(&peer.node).copied().unwrap_or_default();
+    let connection = metrics.connections.get(&peer.node).copied().unwrap_or_default();
+    let failed = failed.map(|one| format!("{}: {}", one.addr, one.error));
     PeerDoc {
         node: peer.node.to_string(),
         state: state.into(),
@@ -156,14 +201,17 @@ fn peer(peer: PeerStatus, metrics: &Metrics) -> PeerDoc {
         syncs_failed: count(|sync| sync.failed),
         bytes_in: traffic.bytes_in,
         bytes_out: traffic.bytes_out,
-        carried: carried(&metrics.connections.get(&peer.node).copied().unwrap_or_default()),
-        error: failed.map(|one| format!("{}: {}", one.addr, one.error)),
+        carried: carried(&connection),
+        error: failed.or(let_go.map(ToString::to_string)),
+        trees_in: peer.news.parent_of as u64,
+        trees_out: peer.news.child_of as u64,
+        offences: offences(&connection, peer.news.unkept),
         relay: metrics.links.get(&peer.node).and_then(|link| Some(link.relay?.to_string())),
     }
 }
 
 fn carried(connection: &ConnectionMetrics) -> CarriedDoc {
-    let ConnectionMetrics { sent, received, dropped, streams, reused } = connection;
+    let ConnectionMetrics { sent, received, dropped, streams, reused, .. } = connection;
     let class = |class: Class| {
         let n = class as usize;
         ClassDoc { bytes_in: received[n], bytes_out: sent[n], dropped: dropped[n] }

@@ -8,11 +8,12 @@ use axum::extract::State;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use nix::sys::statvfs::statvfs;
+use quorate_control::report::UNKEPT;
 use quorate_core::cluster;
 use quorate_core::cluster::{Role, Seat};
 use quorate_core::mirror::Mirror as Machine;
 use quorate_core::node::PeerStatus;
-use quorate_runtime_tokio::handle::Metrics;
+use quorate_runtime_tokio::handle::{Metrics, Offence};
 use quorate_runtime_tokio::node::status::Status;
 use quorate_runtime_tokio::storage::FILE_NAME;
 use quorate_runtime_tokio::stores::FIRST;
@@ -210,6 +211,22 @@ fn each_peer(out: &mut Exposition, status: &Status, peers: &[PeerStatus]) {
     out.gauge("quorate_peer_backlog", "Authors whose entries wait to be sent to a peer");
     for (id, peer) in &named {
         out.sample(&[("peer", id)], peer.backlog);
+    }
+    out.gauge("quorate_peer_trees", "Busy authors whose entries a peer pushes here, or is pushed");
+    for (id, peer) in &named {
+        out.sample(&[("peer", id), ("direction", "in")], peer.news.parent_of)
+            .sample(&[("peer", id), ("direction", "out")], peer.news.child_of);
+    }
+    out.counter("quorate_peer_offences_total", "What a peer has done that it should not");
+    for (id, peer) in named.iter().filter(|(_, peer)| peer.news.unkept > 0) {
+        out.sample(&[("peer", id), ("reason", UNKEPT)], peer.news.unkept);
+    }
+    for (peer, connection) in &status.host.connections {
+        for (offence, times) in
+            Offence::ALL.iter().zip(connection.offences).filter(|(_, times)| *times > 0)
+        {
+            out.sample(&[("peer", &peer.to_string()), ("reason", offence.as_str())], times);
+        }
     }
     out.counter("quorate_syncs_total", "Comparisons with a peer, by what they found");
     for (id, sync) in named.iter().filter_map(|(id, peer)| Some((id, peer.sync.as_ref()?))) {

@@ -228,6 +228,19 @@ async fn flood(mut stream: Stream<DuplexStream>, time: Duration) {
 
 #[tokio::test(start_paused = true)]
 async fn of_two_connections_that_cross_one_is_left_and_nothing_is_lost() {
+    cross().await;
+}
+
+#[cfg(all(planted, debug_assertions))]
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "ConnectionAborted")]
+async fn it_is_found_if_both_hang_up() {
+    quorate_core::machine::planted::plant(Some(&crate::planted::both_hang_up));
+    cross().await;
+}
+
+/// Two dial each other, at once or one a little later.
+async fn cross() {
     let way_ms = 20;
     for after_ms in [0, 1, 10, 19, 20, 21, 39, 40, 41, 59, 60, 61, 79, 80, 81, 99, 100, 101, 120] {
         for (first, second) in [(0, after_ms), (after_ms, 0)] {
@@ -305,4 +318,52 @@ async fn an_upload_limit_is_shared_by_all_also_by_those_of_before() {
     let all: u64 = heard.iter().sum();
     assert!((9_500_000..=10_200_000).contains(&all), "{heard:?}");
     assert!(heard.iter().max().unwrap() - heard.iter().min().unwrap() < all / 3 / 20, "{heard:?}");
+}
+
+/// While one peer opens a million streams and another sends nonsense, a third notices nothing.
+#[tokio::test(start_paused = true)]
+async fn who_is_greedy_or_breaks_the_rules_is_named_and_costs_others_nothing() {
+    let net = Pipes::new(5, 100_000);
+    let [one, honest, greedy, rude] = [1, 2, 3, 4].map(|seed| Process::start(&net, seed, false));
+    let mut pings = honest.open(&one, "echo").await;
+    ping(&mut pings).await;
+    let alone = ping(&mut pings).await;
+    // They speak the frames of a connection by hand: one stream as it should be, and then a million more.
+    let open = |stream: u32| [&[0][..], &stream.to_le_bytes()].concat();
+    let misbehave = async |who: &Process, is_rude: bool| {
+        let stream = net.connect(&one.at.to_string()).await.unwrap();
+        let (_, stream) = who.dialler.identity.dial_shared(stream, None).await.unwrap();
+        let (mut from, mut to) = split(stream);
+        let said = [&greeting("/echo")[..], b"hello"].concat();
+        let head = [&[2, 1, 0, 0, 0][..], &(said.len() as u16).to_le_bytes()].concat();
+        to.write_all(&[open(1), head, said].concat()).await.unwrap();
+        to.flush().await.unwrap();
+        sleep(Duration::from_millis(100)).await;
+        tokio::spawn(async move { tokio::io::copy(&mut from, &mut tokio::io::sink()).await });
+        if is_rude {
+            to.write_all(&[99]).await.unwrap();
+        }
+        for thousand in 0..1_000 {
+            let opens: Vec<u8> =
+                (1..=1_000).flat_map(|n| open(2 * (1_000 * thousand + n) + 1)).collect();
+            if to.write_all(&opens).await.is_err() {
+                break;
+            }
+        }
+        sleep(Duration::from_millis(100)).await;
+    };
+    let watch = async {
+        let mut longest = Duration::ZERO;
+        for _ in 0..30 {
+            longest = longest.max(ping(&mut pings).await);
+        }
+        longest
+    };
+    let ((), (), longest) = tokio::join!(misbehave(&greedy, false), misbehave(&rude, true), watch);
+    assert!(longest <= alone + Duration::from_millis(2), "{longest:?}, and {alone:?} alone");
+    let (counted, _) = one.dialler.rooms.lines.tallies().read();
+    let [of_honest, of_greedy, of_rude] =
+        [&honest, &greedy, &rude].map(|it| counted[&it.id()].offences);
+    assert_eq!((of_honest, of_rude), ([0; 3], [0, 0, 1]));
+    assert!(of_greedy[0] > 980_000, "{of_greedy:?}");
 }

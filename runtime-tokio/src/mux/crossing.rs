@@ -13,6 +13,7 @@
 
 use std::time::Duration;
 
+use quorate_core::machine::bug;
 use tokio::time::timeout;
 
 use super::{Ends, Line, Lines, MuxStream, lock};
@@ -33,7 +34,7 @@ impl Lines {
         pulse: Pulse,
     ) -> Option<(MuxStream, String)> {
         let Ends { me, peer, .. } = line.0.ends;
-        let may_use = me < peer || {
+        let may_use = me < peer || bug!(both_hang_up) || {
             self.until(|| line.state().is_answered || line.state().over).await;
             line.state().is_answered
         };
@@ -73,7 +74,7 @@ impl Lines {
     /// Whether a connection may be used that was just accepted. If so, its other end is told where it waits for that.
     pub(crate) fn welcome(&self, line: &Line) -> bool {
         let Ends { me, peer, .. } = line.0.ends;
-        if me > peer {
+        if me > peer && !bug!(both_hang_up) {
             return true;
         }
         // One after the other: what is dialled meanwhile sees the promise, or is seen here.

@@ -15,6 +15,9 @@ use super::{Node, NodeError};
 use crate::handle::Metrics;
 use crate::host::wall;
 
+/// For so long it is told why a peer was let go.
+const LATELY_MS: u64 = 600_000;
+
 /// A node's state.
 #[derive(Clone, Debug)]
 pub struct Status {
@@ -175,6 +178,16 @@ impl Node {
     pub async fn peers(&self) -> Result<(Vec<core::PeerStatus>, Metrics), NodeError> {
         let peers = self.handle.query(|machine, _| machine.peers()).await?;
         Ok((peers, self.handle.metrics().await?))
+    }
+
+    /// Whose links this node has closed in the last ten minutes that have not come back, and why.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError::Stopped`] where the node has stopped.
+    pub async fn let_go(&self) -> Result<Vec<(NodeId, core::Disconnect)>, NodeError> {
+        let since = WallTime(wall().0.saturating_sub(LATELY_MS));
+        Ok(self.handle.query(move |machine, _| machine.let_go(since).collect()).await?)
     }
 }
 

@@ -34,7 +34,7 @@ struct House {
     book: Book,
     processes: Vec<Process>,
     /// Streams between neighbours: they keep the connections.
-    _links: Vec<Stream<DuplexStream>>,
+    links: Vec<Stream<DuplexStream>>,
 }
 
 impl House {
@@ -64,7 +64,7 @@ impl House {
                 links.push(link);
             }
         }
-        House { book, processes, _links: links }
+        House { book, processes, links }
     }
 
     fn ends(&self) -> [&Process; 2] {
@@ -99,11 +99,33 @@ async fn a_relay_that_is_gone_is_replaced() {
     house.processes[at].dialler.rooms.lines.stop();
     let mut rest = Vec::new();
     assert!(stream.read_to_end(&mut rest).await.is_err(), "it ends with the relay");
-    house._links.clear();
+    house.links.clear();
     let [one, other] = house.ends();
     let mut stream = one.open_at(WALL, other, "echo").await.unwrap();
     assert_ne!(stream.relay(), Some(relay));
     ping(&mut stream).await;
+}
+
+/// Of two relays one, and then the other, has no connection to the last process any more: how often that is reached.
+async fn reached_though_a_relay_has_lost_it() -> usize {
+    let mut reached = 0;
+    for lost in [1, 3] {
+        let mut house = House::of(2).await;
+        drop(house.links.remove(lost));
+        sleep(MAX_DIRECT).await;
+        let [one, other] = house.ends();
+        reached += usize::from(one.open_at(WALL, other, "echo").await.is_ok());
+    }
+    reached
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_relay_that_leads_there_no_more_is_not_counted_on() {
+    assert_eq!(reached_though_a_relay_has_lost_it().await, 2);
+    if cfg!(all(planted, debug_assertions)) {
+        quorate_core::machine::planted::plant(Some(&crate::planted::lost_relay_is_counted_on));
+        assert_eq!(reached_though_a_relay_has_lost_it().await, 1, "the planted bug is found");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -314,6 +314,8 @@ async fn a_slow_receiver_loses_its_link() {
     let connections = a.handle.metrics().await.unwrap().connections;
     assert!(connections[&slow_id].dropped[1] > 0, "{connections:?}");
     assert_eq!(connections[&b.id].dropped, [0; 3]);
+    let offences = [slow_id, b.id].map(|peer| connections[&peer].offences);
+    assert_eq!(offences, [[0, 1, 0], [0; 3]], "it is named for that");
     b.hears(&a, "still here").await;
     drop(slow);
 }

@@ -3,8 +3,9 @@
 //! It has no store, no signatures and no other protocol, so that thousands of them run in one thread. What stands for
 //! sync is that each tells a neighbour now and then how much it holds of every author.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use postcard::experimental::serialized_size;
 use quorate_core::cow::CowMap;
 use quorate_core::detector::{self, Detector};
 use quorate_core::gap::{self, Gaps};
@@ -12,10 +13,14 @@ use quorate_core::hash::Hash;
 use quorate_core::machine::{Cx, Effects, Input, Lift, Machine, Never, NodeId, Time, earliest};
 use quorate_core::overlay::{self, Overlay};
 use quorate_core::providers::{self, Providers};
-use quorate_core::spread::{Spread, Word};
+use quorate_core::spread::{self, Due, Knows, Spread, Word, tree};
 
 /// So often a neighbour is told of all that is held, in milliseconds.
 const SYNC_MS: u64 = 30_000;
+/// An entry is taken to be so long, as with a key of 16 bytes and a value of 100.
+pub(super) const ENTRY_BYTES: u64 = 328;
+/// Around a message: the record of TLS, the frame of its stream, its own length and kind.
+const WRAPPING_BYTES: u64 = 22 + 7 + 4 + 1;
 
 /// One of a crowd.
 #[derive(Clone, Debug, Default)]
@@ -23,17 +28,25 @@ pub struct Member {
     /// Whom it is linked to.
     pub overlay: Overlay,
     /// Whom it tells what.
-    spread: Spread,
+    pub spread: Spread,
     /// What it asks for.
     pub gaps: Gaps,
     /// Up to where it holds each author's chain.
     held: CowMap<NodeId, u64>,
+    /// Entries that have come before others of their chains: by author and first place, the last.
+    early: BTreeMap<(NodeId, u64), u64>,
     /// Who of them is there; where nothing is watched, the transport says so.
     detector: Option<Detector>,
     /// Entries that were sent to it, those that it had already included.
     pub payloads: u64,
     /// How often it was told that an entry is there.
     pub words: u64,
+    /// What it was sent to spread entries, as long as it would be on the line.
+    pub bytes: u64,
+    /// Of a thousand messages that spread entries so many are lost, and nothing is synced then.
+    loses: u16,
+    /// The last flood that has come.
+    flooded: u32,
     /// Who has what, where that is announced.
     pub providers: Option<Box<Providers>>,
     /// How often it was told an announcement by another than its node.
@@ -53,6 +66,8 @@ pub enum Gives {
     One,
     /// None.
     Nothing,
+    /// All, but it pushes none: it tells of them at once, and to some not at all.
+    Unpushed,
 }
 
 /// What travels.
@@ -62,6 +77,10 @@ pub enum Talk {
     Overlay(overlay::Message),
     /// What is there.
     Word(Word),
+    /// Who pushes whose entries.
+    Tree(tree::Message),
+    /// What everybody passes on to all at once, by its number: nothing is quicker.
+    Flood(u32),
     /// What is wanted.
     Gap(gap::Message),
     /// An author's entries, from one place to another.
@@ -74,11 +93,29 @@ pub enum Talk {
     Providers(providers::Message),
 }
 
+impl Talk {
+    /// How long it is on the line, if it is there to spread entries.
+    fn spreading_bytes(&self) -> Option<u64> {
+        let bytes = match self {
+            Talk::Entries(_, first, last) => 1 + (last + 1 - first) * (2 + ENTRY_BYTES),
+            Talk::Word(word) => serialized_size(word).ok()? as u64,
+            Talk::Tree(message) => serialized_size(message).ok()? as u64,
+            Talk::Gap(message) => serialized_size(message).ok()? as u64,
+            _ => return None,
+        };
+        Some(WRAPPING_BYTES + bytes)
+    }
+}
+
 /// What one is asked.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Ask {
     /// Write an entry.
     Write,
+    /// Begin a flood.
+    Flood,
+    /// From now on lose so many of a thousand messages that spread entries.
+    Lose(u16),
     /// For the overlay.
     Overlay(overlay::Command),
     /// Say this to all neighbours, true or not.
@@ -98,8 +135,10 @@ pub enum Told {
     Dial(NodeId),
     /// End the link to this one.
     Release(NodeId),
-    /// An author's chain is here up to this place.
-    Held(NodeId, u64),
+    /// An author's entries are here from one place to another, and this one has brought them.
+    Held(NodeId, (u64, u64), NodeId),
+    /// The last flood has come.
+    Flooded,
     /// This one has been silent for so long that it may be dead; or it is.
     Silent(NodeId, detector::Status),
     /// Somebody seeks what it has.
@@ -173,10 +212,20 @@ impl Member {
 
     /// An author's chain is longer than it was.
     fn holds(&mut self, step: &mut Step<'_>, author: NodeId, height: u64, from: NodeId) {
-        self.held.insert(author, height);
-        self.spread.tell(author, height, &from, step.cx.now);
+        let first = self.held.insert(author, height).unwrap_or(0) + 1;
+        let children = self.spread.pass_on((author, height), from, true, step.cx);
+        if self.gives == Gives::All {
+            let entries = Talk::Entries(author, first, height);
+            children.into_iter().for_each(|peer| step.fx.send(peer, entries.clone()));
+        }
+        if self.gives == Gives::Unpushed {
+            let children = |peer: &NodeId| self.spread.standing(peer).child_of > 0;
+            for peer in self.overlay.links().filter(|peer| !children(peer)) {
+                step.fx.send(peer, Talk::Word(Word(vec![(author, height)])));
+            }
+        }
         self.feed_gap(step, Input::Command(gap::Command::Filled { author, through: height }));
-        step.fx.emit(Told::Held(author, height));
+        step.fx.emit(Told::Held(author, (first, height), from));
     }
 
     fn write(&mut self, step: &mut Step<'_>) {
@@ -185,17 +234,46 @@ impl Member {
         step.fx.persist((me, height));
         self.held.insert(me, height);
         self.overlay.links().for_each(|peer| step.fx.send(peer, Talk::Entries(me, height, height)));
-        step.fx.emit(Told::Held(me, height));
+        step.fx.emit(Told::Held(me, (height, height), me));
+    }
+
+    fn flood(&mut self, step: &mut Step<'_>, number: u32) {
+        if number > self.flooded {
+            self.flooded = number;
+            self.overlay.links().for_each(|peer| step.fx.send(peer, Talk::Flood(number)));
+            step.fx.emit(Told::Flooded);
+        }
     }
 
     fn entries(&mut self, step: &mut Step<'_>, peer: NodeId, author: NodeId, from: u64, to: u64) {
         self.payloads += to + 1 - from;
         let height = self.height(&author);
         if to > height && from <= height + 1 {
+            let mut to = to;
+            while let Some((_, last)) =
+                self.early.extract_if((author, 0)..=(author, to + 1), |_, _| true).next()
+            {
+                to = to.max(last);
+            }
             self.holds(step, author, to, peer);
         } else if to > height {
-            self.lacks(step, author, to, peer);
+            // As with orphans, only what lies before the first that waits is missing.
+            self.early.insert((author, from), to);
+            let waits = self.early.range((author, 0)..).next().map_or(from, |((_, at), _)| *at);
+            self.lacks(step, author, waits - 1, peer);
         }
+    }
+
+    fn told(&mut self, step: &mut Step<'_>, by: NodeId, author: NodeId, height: u64) {
+        self.words += 1;
+        if self.spread.told(by, (author, height), self.height(&author), step.cx.now) {
+            self.ask(step, author, height, by);
+        }
+    }
+
+    fn ask(&mut self, step: &mut Step<'_>, author: NodeId, to: u64, by: NodeId) {
+        let from = self.height(&author) + 1;
+        self.feed_gap(step, Input::Command(gap::Command::Told { author, from, to, by }));
     }
 
     fn lacks(&mut self, step: &mut Step<'_>, author: NodeId, to: u64, shown_by: NodeId) {
@@ -207,6 +285,12 @@ impl Member {
     }
 
     fn message(&mut self, step: &mut Step<'_>, from: NodeId, message: Talk) {
+        if let Some(bytes) = message.spreading_bytes() {
+            if step.cx.entropy % 1_000 < u64::from(self.loses) {
+                return;
+            }
+            self.bytes += bytes;
+        }
         if !matches!(message, Talk::Detector(_)) {
             self.feed_detector(step, Input::Command(detector::Command::Heard(from)));
         }
@@ -222,16 +306,18 @@ impl Member {
             }
             Talk::Entries(author, first, last) => self.entries(step, from, author, first, last),
             Talk::Word(Word(heights)) => {
-                self.words += heights.len() as u64;
-                for (author, height) in heights {
-                    let held = self.height(&author);
-                    if self.spread.told(&from, author, height, held) {
-                        let (first, to) = (held + 1, height);
-                        let told = gap::Command::Told { author, from: first, to, by: from };
-                        self.feed_gap(step, Input::Command(told));
-                    }
+                heights.into_iter().for_each(|(author, to)| self.told(step, from, author, to));
+            }
+            Talk::Tree(tree::Message::Brief(heights)) => {
+                for (prefix, to) in heights {
+                    let next = self.held.range(spread::lowest(&prefix)..).next().map(|(id, _)| *id);
+                    let author = next.filter(|author| author.0.starts_with(&prefix));
+                    author.into_iter().for_each(|author| self.told(step, from, author, to));
                 }
             }
+            Talk::Tree(tree::Message::Graft(author)) => self.spread.branch(from, &author, true),
+            Talk::Tree(tree::Message::Prune(author)) => self.spread.branch(from, &author, false),
+            Talk::Flood(number) => self.flood(step, number),
             Talk::Heights(heights) => {
                 heights.into_iter().for_each(|(author, to)| self.lacks(step, author, to, from));
             }
@@ -239,6 +325,18 @@ impl Member {
     }
 
     fn settle(&mut self, step: &mut Step<'_>) {
+        self.hear(step);
+        for due in self.spread.due(step.cx.now) {
+            match due {
+                Due::Word(peer, word) => step.fx.send(peer, Talk::Word(word)),
+                Due::Tree(peer, message) => step.fx.send(peer, Talk::Tree(message)),
+                Due::Ask { author, to, by } => self.ask(step, author, to, by),
+            }
+        }
+        self.hear(step);
+    }
+
+    fn hear(&mut self, step: &mut Step<'_>) {
         while let Some(heard) = step.bus.pop_front() {
             match heard {
                 Heard::Overlay(overlay::Event::Dial(contact)) => {
@@ -275,12 +373,9 @@ impl Member {
                 | Heard::Gap(gap::Event::Wanted { .. })
                 | Heard::Overlay(overlay::Event::Undial(_)) => {}
                 Heard::Gap(gap::Event::InVain { author } | gap::Event::Unfilled { author, .. }) => {
-                    self.spread.in_vain(&author);
+                    self.spread.in_vain(&author, step.cx.now);
                 }
             }
-        }
-        for (peer, word) in self.spread.due(step.cx.now) {
-            step.fx.send(peer, Talk::Word(word));
         }
     }
 
@@ -293,7 +388,7 @@ impl Member {
     }
 
     fn tell_all(&self, step: &mut Step<'_>, peer: NodeId) {
-        if !self.held.is_empty() {
+        if !self.held.is_empty() && self.loses == 0 {
             let all = self.held.iter().map(|(author, height)| (*author, *height)).collect();
             step.fx.send(peer, Talk::Heights(all));
         }
@@ -301,7 +396,7 @@ impl Member {
 
     fn link(&mut self, step: &mut Step<'_>, peer: NodeId, up: bool) {
         if up {
-            self.spread.open(peer, true);
+            self.spread.open(peer, Knows::Trees);
             self.tell_all(step, peer);
         } else {
             self.spread.close(&peer);
@@ -343,6 +438,8 @@ impl Machine for Member {
             }
             Input::Message { from, message } => self.message(step, from, message),
             Input::Command(Ask::Write) => self.write(step),
+            Input::Command(Ask::Flood) => self.flood(step, self.flooded + 1),
+            Input::Command(Ask::Lose(per_mille)) => self.loses = per_mille,
             Input::Command(Ask::Overlay(command)) => {
                 self.feed_overlay(step, Input::Command(command));
             }

@@ -7,7 +7,7 @@ use quorate_sim::{Fault, Kind, Plan, Ratio, Regions, Rng, SimTime, Span, ms, sec
 use super::{Crowd, Offer, Op};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 16] = scenarios! { "crowd", Crowd;
+pub(crate) static SCENARIOS: [Named; 20] = scenarios! { "crowd", Crowd;
     crowd "everything at once among nodes that are linked to few" ["died", "entry asked for"];
     crowd_deaths "a tenth dies unnoticed, and the next entry is with all others within 600 ms" ["died", "entry asked for"];
     crowd_host_leaves "the node by which all came is gone, and newcomers come by another" ["died"];
@@ -20,6 +20,10 @@ pub(crate) static SCENARIOS: [Named; 16] = scenarios! { "crowd", Crowd;
     crowd_gone "half of all are gone for good, and all remember them" ["died"];
     crowd_back "nodes die unnoticed and come back by one that all know, which has no need of them" ["died"];
     crowd_parts "some send the first entry of those that they are asked for, and no other" ["entry asked for"];
+    tree_grows "busy authors write over links of all lengths: entries come once, and about as soon as they can" ["tree grown"];
+    tree_is_cut "a fifth dies unnoticed, and only the next entries are late" ["tree grown", "died"];
+    tree_is_teased "some tell of entries sooner than all others, and push none" ["tree grown"];
+    crowd_foretold "some tell of entries before they are written, again and again, and send nothing" ["nobody had it"];
     providers "nodes announce what they have and withdraw it, some in the names of others, under everything at once" ["died", "providers known"];
     providers_expire "a provider dies, another lives on, and a third begins anew with its clock set back" ["providers known"];
     providers_sought "somebody seeks what one node has, and what nearly all have" ["provider found"];
@@ -27,14 +31,14 @@ pub(crate) static SCENARIOS: [Named; 16] = scenarios! { "crowd", Crowd;
 };
 
 /// How long those who are linked to a dead node take it to be alive.
-const UNNOTICED_US: Span = Span::new(3_000_000, 10_000_000);
+pub(super) const UNNOTICED_US: Span = Span::new(3_000_000, 10_000_000);
 
-fn at(seconds: u64) -> SimTime {
+pub(super) fn at(seconds: u64) -> SimTime {
     SimTime::secs(seconds)
 }
 
 /// Some write now and then: `count` entries between two times, in seconds.
-fn writes(
+pub(super) fn writes(
     mut plan: Plan<Op>,
     rng: &mut Rng,
     nodes: usize,
@@ -48,7 +52,7 @@ fn writes(
     plan
 }
 
-fn quiet(active: SimTime) -> Plan<Op> {
+pub(super) fn quiet(active: SimTime) -> Plan<Op> {
     let mut plan = Plan::calm(active);
     (plan.settle_us, plan.poll_us) = (secs(900), secs(1));
     plan
@@ -240,6 +244,73 @@ fn crowd_parts(seed: u64) -> (Crowd, Plan<Op>) {
     (Crowd::new(NODES, 2), plan)
 }
 
+/// Some are 2 ms apart, and some 60.
+fn scattered(nodes: usize, active: SimTime, rng: &mut Rng) -> Plan<Op> {
+    let places: Vec<(u64, u64)> = (0..nodes).map(|_| (rng.below(30), rng.below(30))).collect();
+    let far = |a: &(u64, u64), b: &(u64, u64)| {
+        let way_us = ms(2 + a.0.abs_diff(b.0) + a.1.abs_diff(b.1));
+        Span::new(way_us, way_us + ms(2))
+    };
+    let regions = Regions {
+        names: (0..nodes).map(|node| format!("place {node}")).collect(),
+        nodes: (0..nodes).collect(),
+        latency_us: places.iter().map(|a| places.iter().map(|b| far(a, b)).collect()).collect(),
+    };
+    Plan { regions: Some(regions), ..quiet(active) }
+}
+
+/// The first three write, each so often between two times in seconds.
+fn busily(plan: Plan<Op>, (from, to): (u64, u64), every_ms: usize) -> Plan<Op> {
+    let times = (1_000 * from..1_000 * to).step_by(every_ms);
+    let writes = times.flat_map(|when| (0..3).map(move |author| (when + 300 * author, author)));
+    writes.fold(plan, |plan, (when, author)| plan.op(SimTime::ms(when), author as usize, Op::Write))
+}
+
+fn tree_grows(seed: u64) -> (Crowd, Plan<Op>) {
+    const NODES: usize = 40;
+    let plan = scattered(NODES, at(70), &mut Rng::stream(seed, "tree grows", 0));
+    let (payloads_per_mille, mostly_ms) = (Some(1_020), Some(85));
+    let crowd = Crowd { payloads_per_mille, mostly_ms, ..Crowd::new(NODES, 2) };
+    (crowd, busily(plan, (46, 68), 1_100).op(at(52), 0, Op::Count))
+}
+
+fn tree_is_cut(seed: u64) -> (Crowd, Plan<Op>) {
+    const NODES: usize = 40;
+    let mut rng = Rng::stream(seed, "tree is cut", 0);
+    let mut plan = busily(scattered(NODES, at(62), &mut rng), (46, 52), 1_100);
+    plan.swarm.network.notice_after_us = Span::only(secs(10));
+    for node in (3 + rng.below(5) as usize..NODES).step_by(5) {
+        plan = plan.fault(at(53), Fault::crash(node).lasting(secs(20)));
+    }
+    // The second comes while the first is still waited for.
+    plan = plan.op(SimTime::ms(53_010), 0, Op::Write).op(SimTime::ms(53_060), 0, Op::Write);
+    plan = plan.op(SimTime::ms(53_900), 0, Op::Everywhere);
+    let plan = busily(plan, (54, 61), 1_100).op(SimTime::ms(56_100), 0, Op::Count);
+    let (payloads_per_mille, mostly_ms) = (Some(1_050), Some(100));
+    (Crowd { payloads_per_mille, mostly_ms, ..Crowd::new(NODES, 2) }, plan)
+}
+
+fn tree_is_teased(seed: u64) -> (Crowd, Plan<Op>) {
+    const NODES: usize = 40;
+    let plan = scattered(NODES, at(76), &mut Rng::stream(seed, "tree is teased", 0));
+    let plan = (5..NODES).step_by(7).fold(plan, |plan, node| plan.op(at(45), node, Op::Tease));
+    let crowd = Crowd { mostly_ms: Some(110), ..Crowd::new(NODES, 2) };
+    (crowd, busily(plan, (46, 74), 1_100).op(at(60), 0, Op::Count))
+}
+
+/// Whoever is asked has a second to answer, in which nobody else is.
+fn crowd_foretold(seed: u64) -> (Crowd, Plan<Op>) {
+    const NODES: usize = 30;
+    let liar = 2 + Rng::stream(seed, "foretold", 0).below(10) as usize;
+    let mut plan = quiet(at(65)).op(at(45), liar, Op::Withhold).op(at(46), liar, Op::Invent(20));
+    for (n, author) in (15..NODES).enumerate() {
+        let when = 50_000 + 1_000 * n as u64;
+        plan = plan.op(SimTime::ms(when - 50), liar, Op::Foretell(author as u16));
+        plan = plan.op(SimTime::ms(when), author, Op::Write);
+    }
+    (Crowd { mostly_ms: Some(400), ..Crowd::new(NODES, 2) }, plan)
+}
+
 fn announcing(nodes: usize) -> Crowd {
     Crowd { announces: true, ..Crowd::new(nodes, 2) }
 }
@@ -305,43 +376,4 @@ fn providers_babble(seed: u64) -> (Crowd, Plan<Op>) {
         announcing(NODES),
         (1..=200).fold(quiet(at(25)), babble).op(at(24), node, Op::Offer(Offer::Quiet(12))),
     )
-}
-
-/// `nodes` in five regions, one way 3 ms apart inside and 40 to 140 ms between them: they find each other, many write,
-/// and then one in ten dies unnoticed.
-#[must_use]
-pub fn thousands(nodes: usize, seed: u64) -> (Crowd, Plan<Op>) {
-    const REGIONS: usize = 5;
-    let far = |a: usize, b: usize| match a.abs_diff(b) {
-        0 => Span::new(2_500, 3_500),
-        apart => Span::only(ms(40 + 25 * (apart as u64 - 1) + 5 * (a.min(b) as u64))),
-    };
-    let regions = Regions {
-        names: (0..REGIONS).map(|region| format!("region {region}")).collect(),
-        nodes: (0..nodes).map(|node| node % REGIONS).collect(),
-        latency_us: (0..REGIONS).map(|a| (0..REGIONS).map(|b| far(a, b)).collect()).collect(),
-    };
-    let mut rng = Rng::stream(seed, "thousands", 0);
-    let mut plan = quiet(at(200));
-    (plan.regions, plan.steps_max) = (Some(regions), u64::MAX);
-    plan.swarm.network.notice_after_us = UNNOTICED_US;
-    plan = writes(plan, &mut rng, nodes, (90, 120), 30).op(at(122), 0, Op::Count);
-    for n in 0..30 {
-        // Some write often, some once.
-        let author = if n % 2 == 0 { n % 6 } else { rng.below(nodes as u64) as usize };
-        let when = 123_000 + 1_500 * n as u64;
-        plan = plan.op(SimTime::ms(when), author, Op::Write);
-        plan = plan.op(SimTime::ms(when + 1_400), author, Op::Everywhere);
-    }
-    for node in (7..nodes).step_by(10) {
-        plan = plan.fault(at(170), Fault::crash(node).lasting(secs(100)));
-    }
-    // It takes a hop or two more where there are thousands.
-    let soon_ms = if nodes > 2_000 { 800 } else { 600 };
-    plan = plan.op(SimTime::ms(170_010), 0, Op::Write);
-    plan = plan.op(SimTime::ms(170_010 + soon_ms), 0, Op::Everywhere);
-    // A look-up asks nobody: all know within a second, though a tenth has just died.
-    plan = plan.op(at(171), 1, Op::Offer(Offer::Put(1))).op(at(172), 1, Op::Offer(Offer::Known));
-    // Real nodes take a few hundred links each, and everybody comes at once.
-    (Crowd { announces: true, ..Crowd::new(nodes, 3.max(nodes / 80)) }, plan)
 }

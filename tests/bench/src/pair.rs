@@ -231,6 +231,7 @@ impl Traffic {
             | Message::Sync(_)
             | Message::Gap(_)
             | Message::Word(_)
+            | Message::Tree(_)
             | Message::Content(_)
             | Message::Providers(_)
             | Message::Hunt(_)

@@ -22,8 +22,11 @@ pub mod feature {
     pub const CONTENT: u64 = 1 << 4;
     /// Passes on who provides what.
     pub const PROVIDERS: u64 = 1 << 5;
+    /// In a large mesh pushes the entries of busy authors to those who ask for that.
+    pub const TREES: u64 = 1 << 6;
     /// All that this code knows.
-    pub const ALL: u64 = SYNC_SKETCH | PUSH | LARGE_CHECKPOINTS | OVERLAY | CONTENT | PROVIDERS;
+    pub const ALL: u64 =
+        SYNC_SKETCH | PUSH | LARGE_CHECKPOINTS | OVERLAY | CONTENT | PROVIDERS | TREES;
 }
 
 /// How a node introduces itself.

@@ -1,5 +1,9 @@
 use alloc::vec;
 
+use quorate_machine::WallTime;
+
+use super::tree::Message::{Brief, Graft, Prune};
+use super::tree::{FAILED_MS, IDLE_MS, MAX_PATIENCE_MS, MAX_TREES, MIN_PATIENCE_MS, SETTLE_MS};
 use super::*;
 
 const ME: NodeId = NodeId([1; 32]);
@@ -16,7 +20,7 @@ fn peer(n: u8) -> NodeId {
 
 fn among(peers: &[u8]) -> Spread {
     let mut spread = Spread::default();
-    peers.iter().for_each(|n| spread.open(peer(*n), false));
+    peers.iter().for_each(|n| spread.open(peer(*n), Knows::Push));
     spread
 }
 
@@ -52,8 +56,8 @@ fn much_at_once_is_no_news() {
 
 fn spread() -> Spread {
     let mut spread = Spread::default();
-    for (peer, asks) in [(BEN, true), (CLEO, true), (OLD, false)] {
-        spread.open(peer, asks);
+    for (peer, knows) in [(BEN, Knows::Trees), (CLEO, Knows::Trees), (OLD, Knows::Push)] {
+        spread.open(peer, knows);
     }
     spread
 }
@@ -69,31 +73,167 @@ fn an_entry_is_pushed_to_all_or_to_those_who_would_not_ask() {
     assert_eq!(spread.plan(vec![entries[0].clone(); 65], ME, Push::ToAll), Plan::Sync);
 }
 
-#[test]
-fn word_leaves_at_once_and_then_gathered_and_to_none_who_has_it() {
+/// `from` brings an entry; to whom it is pushed.
+fn brings(spread: &mut Spread, from: NodeId, height: u64, now: Time) -> Vec<NodeId> {
+    let cx = Cx { me: ME, now, wall: WallTime(0), entropy: 5_000 };
+    spread.pass_on((AUTHOR, height), from, true, cx)
+}
+
+fn word(to: NodeId, height: u64) -> Due {
+    Due::Word(to, Word(vec![(AUTHOR, height)]))
+}
+
+fn brief(to: NodeId, height: u64) -> Due {
+    Due::Tree(to, Brief(vec![([9; 8], height)]))
+}
+
+/// Ben has brought two entries and is the parent, long enough to be replaced; and the time by then.
+fn below_ben() -> (Spread, Time) {
     let mut spread = spread();
-    spread.tell(AUTHOR, 1, &CLEO, NOW);
-    assert_eq!(spread.due(NOW), [(BEN, Word(vec![(AUTHOR, 1)]))]);
-    spread.tell(AUTHOR, 2, &ME, NOW);
-    assert_eq!(spread.due(NOW), []);
-    assert!(!spread.told(&CLEO, AUTHOR, 2, 2), "it has it by another way");
-    let next = spread.deadline().unwrap();
-    assert_eq!(
-        (next, spread.due(next)),
-        (NOW.after_ms(GATHER_MS), vec![(BEN, Word(vec![(AUTHOR, 2)]))])
-    );
-    assert!(spread.told(&BEN, AUTHOR, 5, 2) && !spread.told(&BEN, AUTHOR, 5, 2), "asked once");
-    spread.tell(AUTHOR, 5, &CLEO, NOW);
-    assert_eq!((spread.deadline(), spread.due(next)), (None, vec![]), "both have it");
+    brings(&mut spread, BEN, 1, NOW);
+    brings(&mut spread, BEN, 2, NOW);
+    assert_eq!(spread.due(NOW), [Due::Tree(BEN, Graft(AUTHOR)), brief(CLEO, 2)]);
+    (spread, NOW.after_ms(SETTLE_MS))
 }
 
 #[test]
-fn who_invents_entries_takes_nobodys_place() {
+fn word_leaves_at_once_and_then_gathered_and_to_none_who_has_it() {
+    let mut spread = spread();
+    spread.open(BEN, Knows::Word);
+    spread.open(CLEO, Knows::Word);
+    brings(&mut spread, CLEO, 1, NOW);
+    assert_eq!(spread.due(NOW), [word(BEN, 1)]);
+    brings(&mut spread, OLD, 2, NOW);
+    assert_eq!(spread.due(NOW), [], "who knows of no trees hears of none");
+    assert!(!spread.told(CLEO, (AUTHOR, 2), 2, NOW), "it has it by another way");
+    let next = spread.deadline().unwrap();
+    assert_eq!((next, spread.due(next)), (NOW.after_ms(GATHER_MS), vec![word(BEN, 2)]));
+    spread.close(&OLD);
+    assert!(spread.told(BEN, (AUTHOR, 5), 2, next) && !spread.told(BEN, (AUTHOR, 5), 2, next));
+    brings(&mut spread, CLEO, 5, next);
+    assert_eq!(spread.due(next.after_ms(GATHER_MS)), [], "both have it");
+}
+
+#[test]
+fn who_invents_entries_takes_nobodys_place_and_is_not_heard_for_a_while() {
     let mut spread = spread();
     let author = |n: u8| NodeId([n; 32]);
-    let believed = (0..=255).filter(|n| spread.told(&BEN, author(*n), u64::MAX, 0)).count();
+    let believed = (0..=255).filter(|n| spread.told(BEN, (author(*n), u64::MAX), 0, NOW)).count();
     assert_eq!(believed, MAX_AHEAD);
-    assert!(spread.told(&CLEO, AUTHOR, 1, 0));
-    (0..=255).for_each(|n| spread.in_vain(&author(n)));
-    assert!(spread.told(&BEN, AUTHOR, 1, 0), "it is heard again");
+    assert!(spread.told(CLEO, (AUTHOR, 1), 0, NOW));
+    (0..=255).for_each(|n| spread.in_vain(&author(n), NOW));
+    assert_eq!([BEN, CLEO].map(|peer| spread.standing(&peer).unkept), [MAX_AHEAD as u64, 1]);
+    assert!(spread.told(CLEO, (AUTHOR, 1), 0, NOW), "once may happen to anybody");
+    assert!(!spread.told(BEN, (AUTHOR, 1), 0, NOW.after_ms(DOUBT_MS - 1)));
+    assert!(spread.told(BEN, (AUTHOR, 1), 0, NOW.after_ms(DOUBT_MS)), "it is heard again");
+}
+
+#[test]
+fn who_is_slow_and_brings_them_after_all_is_not_doubted() {
+    let mut spread = spread();
+    for height in 1..=u64::from(2 * MAX_UNKEPT) {
+        assert!(spread.told(BEN, (AUTHOR, height), height - 1, NOW));
+        spread.in_vain(&AUTHOR, NOW);
+        brings(&mut spread, BEN, height, NOW);
+    }
+}
+
+#[test]
+fn a_child_is_pushed_to_until_it_prunes_unless_it_has_it_or_it_is_much() {
+    let (mut spread, now) = below_ben();
+    spread.branch(CLEO, &AUTHOR, true);
+    assert_eq!(brings(&mut spread, BEN, 3, now), [CLEO]);
+    assert_eq!(spread.standing(&BEN), Standing { parent_of: 1, child_of: 0, unkept: 0 });
+    assert_eq!(spread.standing(&CLEO), Standing { parent_of: 0, child_of: 1, unkept: 0 });
+    let cx = Cx { me: ME, now, wall: WallTime(0), entropy: 0 };
+    assert_eq!(spread.pass_on((AUTHOR, 4), BEN, false, cx), []);
+    assert_eq!(spread.due(now), [brief(CLEO, 4)]);
+    spread.branch(CLEO, &AUTHOR, false);
+    assert_eq!((brings(&mut spread, BEN, 5, now), spread.due(now)), (vec![], vec![]));
+    assert_eq!(spread.due(now.after_ms(5)), [brief(CLEO, 5)], "it has lingered");
+    spread.branch(CLEO, &AUTHOR, true);
+    spread.told(CLEO, (AUTHOR, 6), 5, now);
+    assert_eq!(brings(&mut spread, BEN, 6, now), []);
+}
+
+#[test]
+fn whose_word_comes_before_the_push_is_the_next_parent() {
+    let (mut spread, now) = below_ben();
+    assert!(!spread.told(CLEO, (AUTHOR, 3), 2, now));
+    brings(&mut spread, BEN, 3, now.after_ms(1));
+    let swapped = [Due::Tree(BEN, Prune(AUTHOR)), Due::Tree(CLEO, Graft(AUTHOR))];
+    assert_eq!(spread.due(now.after_ms(MAX_PATIENCE_MS)), swapped);
+    brings(&mut spread, BEN, 4, now.after_ms(SETTLE_MS));
+    assert_eq!(spread.standing(&CLEO).parent_of, 1, "that was on its way");
+}
+
+#[test]
+fn what_the_parent_does_not_push_is_asked_for_and_it_does_not_win_its_place_back() {
+    let (mut spread, now) = below_ben();
+    spread.told(CLEO, (AUTHOR, 3), 2, now);
+    let due = now.after_ms(MIN_PATIENCE_MS);
+    assert_eq!(spread.deadline(), Some(due));
+    assert_eq!(spread.due(due), [Due::Ask { author: AUTHOR, to: 3, by: CLEO }]);
+    brings(&mut spread, CLEO, 3, due);
+    for (height, after_ms, parent) in [(4, FAILED_MS - 1, CLEO), (5, FAILED_MS, BEN)] {
+        spread.told(BEN, (AUTHOR, height), height - 1, due.after_ms(after_ms));
+        brings(&mut spread, CLEO, height, due.after_ms(after_ms));
+        assert_eq!(spread.standing(&parent).parent_of, 1, "after {after_ms} ms");
+    }
+}
+
+#[test]
+fn a_parent_may_die_between_two_entries_of_which_another_has_told() {
+    let (mut spread, _) = below_ben();
+    spread.told(CLEO, (AUTHOR, 3), 2, NOW);
+    spread.told(CLEO, (AUTHOR, 4), 2, NOW);
+    brings(&mut spread, BEN, 3, NOW);
+    let asked = spread.due(NOW.after_ms(MIN_PATIENCE_MS));
+    assert_eq!(asked, [Due::Ask { author: AUTHOR, to: 4, by: CLEO }]);
+}
+
+#[test]
+fn a_parent_that_is_only_late_is_waited_for_longer_and_less_again() {
+    let (mut spread, mut now) = below_ben();
+    let mut height = 2;
+    let mut next = |is_late: bool| {
+        (height, now) = (height + 1, now.after_ms(SETTLE_MS));
+        if !is_late {
+            brings(&mut spread, BEN, height, now);
+            spread.due(now.after_ms(LINGER_MS));
+            return 0;
+        }
+        spread.told(CLEO, (AUTHOR, height), height - 1, now);
+        let due = spread.deadline().unwrap();
+        spread.due(due);
+        brings(&mut spread, BEN, height, due);
+        due.since_us(now) / 1_000
+    };
+    assert_eq!([true; 6].map(&mut next), [60, 120, 240, 480, 600, 600]);
+    assert_eq!([false; 100].map(&mut next), [0; 100]);
+    assert_eq!(next(true), MIN_PATIENCE_MS);
+}
+
+#[test]
+fn a_parent_that_tells_is_asked_at_once_and_so_is_anybody_once_it_is_gone() {
+    let (mut spread, now) = below_ben();
+    assert!(spread.told(BEN, (AUTHOR, 3), 2, now));
+    assert_eq!(spread.due(now), [Due::Tree(BEN, Graft(AUTHOR))]);
+    spread.close(&BEN);
+    assert!(spread.told(CLEO, (AUTHOR, 3), 2, now));
+}
+
+#[test]
+fn trees_are_bounded_and_forgotten_with_their_authors_silence() {
+    let (mut spread, _) = below_ben();
+    let cx = Cx { me: ME, now: NOW, wall: WallTime(0), entropy: 0 };
+    for (n, height) in (0..2 * MAX_TREES as u64).flat_map(|n| [(n, 1), (n, 2)]) {
+        let _ = spread.pass_on((lowest(&n.to_be_bytes()), height), BEN, true, cx);
+    }
+    assert_eq!(spread.standing(&BEN).parent_of, MAX_TREES);
+    spread.check();
+    let idle = NOW.after_ms(IDLE_MS);
+    assert!(spread.told(CLEO, (AUTHOR, 3), 2, idle), "nobody is waited for");
+    spread.due(idle);
+    assert_eq!((spread.standing(&BEN).parent_of, spread.deadline()), (0, None));
 }

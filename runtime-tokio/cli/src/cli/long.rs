@@ -86,10 +86,11 @@ async fn print(
     let Some(Reply::Item(mut item)) = found else { return output.end() };
     let (from, to) = part.map_or((0, None), |part| (part.first, part.end()));
     let reference = match &item.value {
-        ValueDoc::Register(value) => Reference::read(&value.0).map(|_| value.clone()),
+        ValueDoc::Register(value) => Reference::read(&value.0).map(|it| (value.clone(), it.bytes)),
         _ => None,
     };
-    if let Some(reference) = reference.filter(|_| !output.is_json()) {
+    if let Some((reference, bytes)) = reference.filter(|_| !output.is_json()) {
+        begins_within(from, bytes)?;
         return show(session, Request::GetLong { reference, from, to }, None, output).await;
     }
     if part.is_some() {
@@ -107,10 +108,21 @@ fn cut(item: &mut ItemDoc, from: u64, to: Option<u64>) -> Result<(), Failure> {
             "a counter or a set has no bytes of which to print some",
         ));
     };
+    begins_within(from, value.len() as u64)?;
     let place = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(value.len());
     let (from, to) = (place(from), to.map_or(value.len(), place));
     *value = value[from..to].to_vec();
     Ok(())
+}
+
+/// A part may end after the value, and has to begin in it.
+fn begins_within(from: u64, bytes: u64) -> Result<(), Failure> {
+    if from == 0 || from < bytes {
+        return Ok(());
+    }
+    let message =
+        format!("the range begins at byte {from}, and the value has {bytes}, counted from 0");
+    Err(Failure::new(Code::Usage, message))
 }
 
 #[cfg(test)]

@@ -285,7 +285,8 @@ impl Show for PeerDoc {
             "{}  {:<9}{:<22}{rtt:>8} {clock:>9}  {:<9}{:>10} {:>10}{:>6}",
             column(&self.node),
             self.state,
-            self.address.as_deref().unwrap_or("-"),
+            // A further store has an address that goes on after the port.
+            self.address.as_deref().and_then(|address| address.split('/').next()).unwrap_or("-"),
             self.last_sync.as_deref().unwrap_or("-"),
             // A node of before tells only of its link.
             size(all.bytes_in.max(self.bytes_in)),
@@ -299,8 +300,7 @@ impl Show for PeerDoc {
         if let Some(relay) = &self.relay {
             writeln!(output, "{}  by way of {}", column(""), short(relay))?;
         }
-        let error = self.error.iter();
-        error.into_iter().try_for_each(|error| writeln!(output, "{}  {error}", column("")))
+        self.remarks().iter().try_for_each(|remark| writeln!(output, "{}  {remark}", column("")))
     }
 }
 

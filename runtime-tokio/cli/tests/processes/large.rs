@@ -104,6 +104,16 @@ async fn more_nodes_than_are_linked_to_all_hear_of_everything_though_a_tenth_is_
     let (all, needed) = (everywhere(&ada, &others).await, others.iter().map(needs));
     let (memory, files) = needed.fold((0, 0), |most, one| (most.0.max(one.0), most.1.max(one.1)));
 
+    // Ada has written again and again, so there is a tree.
+    let grown = |place: &Place| {
+        ada.run(&["put", "colour", "green"]).ok();
+        place.run(&["peers"]).ok().contains("brings the news of")
+    };
+    for place in &others[..5] {
+        place.until("a parent", |_| grown(place)).await;
+    }
+    everywhere(&ada, &others).await;
+
     strangers_find_each_other(&mut others).await;
 
     // Each store has neighbours of its own.

@@ -43,6 +43,10 @@ async fn a_long_value_is_read_everywhere_and_a_part_of_it_too() {
         value(&ben, &["film", "--range", "16777000-16778000"]) == film[16_777_000..=16_778_000]
     );
     assert_eq!(value(&ben, &["short", "--range", "3-"]), b"ever");
+    for (key, range) in [("short", "7-9"), ("film", "999000000-")] {
+        let said = ben.run(&["get", key, "--range", range]).refused(2);
+        assert!(said.contains("the range begins at"), "{said}");
+    }
     let list = ben.run(&["list"]).ok();
     assert!(list.contains("21.0 MB"), "{list}");
     ben.until("Ben keeps it", |_| kept(&ben).len() == 1).await;

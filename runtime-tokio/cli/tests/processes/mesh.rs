@@ -248,6 +248,8 @@ async fn strangers_and_garbage_are_counted_and_others_served() {
         reasons.keys().any(|reason| reason.starts_with("refused"))
     };
     ada.until("the stranger is refused", refused).await;
+    let peers = ada.run(&["peers"]).ok();
+    assert!(peers.contains(&ben.id[..10]) && peers.contains("refused: "), "{peers}");
     let hears = |status: &serde_json::Value| {
         let reasons = status["disconnected"].as_object().unwrap();
         reasons.keys().any(|reason| reason.starts_with("it refused us"))

@@ -37,6 +37,9 @@ pub struct StatusDoc {
     pub long_values: Option<LongValuesDoc>,
     pub members: Vec<MemberDoc>,
     pub links: u64,
+    /// Whether there are so many members that each is linked to a few.
+    #[serde(default)]
+    pub large: bool,
     pub forks: Vec<ForkDoc>,
     pub gaps: u64,
     pub orphans: OrphansDoc,
@@ -128,6 +131,33 @@ pub struct PeerDoc {
     /// Who passes on what is said, where the two cannot reach each other.
     #[serde(default)]
     pub relay: Option<String>,
+    /// In a large mesh: of so many busy authors it pushes the entries to this node,
+    #[serde(default)]
+    pub trees_in: u64,
+    /// and of so many this node pushes them to it.
+    #[serde(default)]
+    pub trees_out: u64,
+    /// What it has done that it should not, and how often.
+    #[serde(default)]
+    pub offences: BTreeMap<String, u64>,
+}
+
+impl PeerDoc {
+    /// What there is to say of it besides the figures that all have.
+    #[must_use]
+    pub fn remarks(&self) -> Vec<String> {
+        let authors =
+            |count: u64| if count == 1 { "1 author".into() } else { format!("{count} authors") };
+        let brings =
+            (self.trees_in > 0).then(|| format!("brings the news of {}", authors(self.trees_in)));
+        let gets =
+            (self.trees_out > 0).then(|| format!("gets the news of {}", authors(self.trees_out)));
+        let offences = self.offences.iter().map(|(what, times)| match times {
+            1 => format!("{what} (once)"),
+            _ => format!("{what} ({times} times)"),
+        });
+        brings.into_iter().chain(gets).chain(offences).chain(self.error.clone()).collect()
+    }
 }
 
 /// What connections have carried, the most urgent first.

@@ -42,7 +42,10 @@ pub(super) fn nodes(html: &mut Html, view: &View) {
         .raw("<th scope=\"col\" class=\"number wide\">Sent</th>")
         .raw("<th scope=\"col\" class=\"wide\">Address</th></tr></thead><tbody>");
     row(html, view, me, &mine);
-    for (node, known) in all.iter().take(MAX_NODES) {
+    // Among thousands the neighbours would hardly be among the first.
+    let mut rows: Vec<_> = all.iter().collect();
+    rows.sort_by_key(|(_, known)| view.status.large && known.peer.is_none());
+    for (node, known) in rows.into_iter().take(MAX_NODES) {
         row(html, view, node, known);
     }
     html.raw("</tbody></table></div>");
@@ -99,14 +102,17 @@ fn row(html: &mut Html, view: &View, node: &str, known: &Known<'_>) {
         Some("open") => ("<span class=\"good\">", "connected"),
         Some("greeting") => ("<span class=\"away\">", "connecting"),
         Some("silent") => ("<span class=\"bad\">", "silent"),
+        // Whether it is there is not known here.
+        None if view.status.large => ("<span class=\"quiet\">", "no neighbour"),
         _ => ("<span class=\"away\">", "away"),
     };
     html.raw(mark).text(how).raw("</span>");
     if let Some(relay) = known.peer.and_then(|peer| peer.relay.as_ref()) {
         html.raw(" <small>by way of ").text(short(relay)).raw("</small>");
     }
-    if let Some(error) = known.peer.and_then(|peer| peer.error.as_ref()) {
-        html.raw(" <small>").text(error).raw("</small>");
+    let remarks = known.peer.map(PeerDoc::remarks).unwrap_or_default();
+    if !remarks.is_empty() {
+        html.raw(" <small>").text(remarks.join("; ")).raw("</small>");
     }
     html.raw("</td><td class=\"number\">");
     if let Some(rtt_us) = known.peer.and_then(|peer| peer.rtt_us) {
