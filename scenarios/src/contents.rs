@@ -14,19 +14,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_core::content::reading::Reading;
 use quorate_core::content::shape::{GROUP_BYTES, Part, RUN_GROUPS, Shape};
-use quorate_core::content::{Command, Content, Event};
+use quorate_core::content::{Command, Content, Event, Message};
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
-use quorate_sim::{Fault, HostCx, Loss, Plan, Ratio, Rng, SimTime, System, View, ms, secs};
+use quorate_sim::{Fault, HostCx, Loss, Plan, Ratio, Rng, SimTime, Span, System, View, ms, secs};
 use serde::{Deserialize, Serialize};
 
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 4] = scenarios! { "content", Contents;
+pub(crate) static SCENARIOS: [Named; 5] = scenarios! { "content", Contents;
     content "everything at once around content that some have and others read" ["read", "tried again"];
     content_liars "one of those who have it sends something else" ["read", "found out"];
     content_providers "those who have it die, are cut off or fall silent, one at a time" ["read", "given up"];
     content_parts "both who have it have lost parts, each others" ["read", "lost a part"];
+    content_thin "the only one who has it is behind a thin line, or a long one, that readers keep busy" ["read"];
 };
 
 /// After nobody was found, a reader asks again so much later.
@@ -103,6 +104,8 @@ pub struct Contents {
     damaged: bool,
     /// Within which time a reader must be done.
     within_us: Option<u64>,
+    /// Whether somebody has it and answers all the time, so that nobody is told otherwise.
+    steady: bool,
     contents: Arc<Vec<Material>>,
     readers: BTreeMap<u64, Reader>,
     next: u64,
@@ -121,6 +124,7 @@ impl Contents {
             liar: None,
             damaged: false,
             within_us: None,
+            steady: false,
             contents: Arc::new(lengths.into_iter().map(Material::new).collect()),
             readers: BTreeMap::new(),
             next: 0,
@@ -181,6 +185,10 @@ impl System for Contents {
         Content::default()
     }
 
+    fn size(&self, message: &Message) -> usize {
+        if let Message::Part { bytes, .. } = message { bytes.len() } else { 50 }
+    }
+
     fn ops(&self, rng: &mut Rng, active: SimTime) -> Vec<(SimTime, usize, Act)> {
         let mut ops = Vec::new();
         let mut at = ms(500);
@@ -219,7 +227,7 @@ impl System for Contents {
             Event::Read { peer, content, part } => {
                 // Where links break, the same may be asked for anew before the first answer is lost.
                 let is_new = self.sent.insert((node, peer, content, part));
-                if !is_new && self.liar.is_some() {
+                if !is_new && (self.liar.is_some() || self.steady) {
                     return cx.fail(format!("{part:?} is on its way to {peer:?} twice"));
                 }
                 let found = self.contents.iter().find(|material| material.hash == content);
@@ -242,6 +250,7 @@ impl System for Contents {
                 self.sent.retain(|(_, to, _, sent)| (*to, *sent) != (me, part));
                 readers.into_iter().for_each(|reader| self.take(reader, part, bytes.clone(), cx));
             }
+            Event::Failed { .. } if self.steady => cx.fail("nobody is said to have what is coming"),
             Event::Failed { readers, .. } => {
                 cx.mark("tried again");
                 for reader in readers {
@@ -315,6 +324,22 @@ fn content_parts(_: u64) -> (Contents, Plan<Act>) {
     let mut system = Contents::new(4, 2);
     (system.damaged, system.within_us) = (true, Some(secs(5)));
     (system, Plan::calm(SimTime::secs(60)))
+}
+
+/// Slow is not silent.
+fn content_thin(seed: u64) -> (Contents, Plan<Act>) {
+    let mut system = Contents::new(2, 1);
+    system.steady = true;
+    let mut plan = Plan::calm(SimTime::secs(20));
+    let (network, chance) =
+        (&mut plan.swarm.network, Rng::stream(seed, "content thin", 0).below(400));
+    if seed.is_multiple_of(2) {
+        network.latency_us = Span::new(ms(500 + chance), ms(600 + chance));
+    } else {
+        network.bytes_per_ms = 30 + chance;
+    }
+    plan.settle_us = secs(120);
+    (system, plan.op(SimTime::ms(400), 1, Act::Read { content: 3, from: 0, patience: 0 }))
 }
 
 /// One after the other is gone for a while, or for good as far as readers can tell; never both.

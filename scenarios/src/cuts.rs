@@ -9,7 +9,7 @@ use quorate_sim::{
 use crate::scenario::{Named, scenarios};
 use crate::voters::{Act, Voters};
 
-pub(crate) static SCENARIOS: [Named; 60] = scenarios! { "voters", Voters, and crashes;
+pub(crate) static SCENARIOS: [Named; 62] = scenarios! { "voters", Voters, and crashes;
     voters_requests "voters are asked for everything in any order, and everything at once" ["not the leader", "cannot lead", "bad change", "transferred", "members changed"];
     voters "everything at once among three or five voters" ["stopped", "write acknowledged", "read", "snapshot taken"];
     leader_cut "whoever leads is cut off, again and again" ["leading", "stopped", "write acknowledged"];
@@ -18,6 +18,7 @@ pub(crate) static SCENARIOS: [Named; 60] = scenarios! { "voters", Voters, and cr
     chained "three in a line" ["write acknowledged"];
     deaf_leader "whoever leads hears nobody" ["leading", "stopped"];
     mute_leader "nobody hears whoever leads" ["leading", "stopped"];
+    late_answers "answers to whoever leads are held up, and come when nobody hears it any more" ["leading", "stopped"];
     flapping_link "one link comes and goes" ["write acknowledged"];
     a_fifth_lost "a fifth of all messages is lost, and the ballot stays" ["write acknowledged", "read"];
     crashes "voters die with writes pending, and the leader is cut off" ["leading", "write acknowledged", "torn tail cut"];
@@ -186,6 +187,21 @@ fn mute_leader(seed: u64) -> (Voters, Plan<Act>) {
     let mut voters = Voters::new(3);
     voters.must_lead_at = Some(SimTime::secs(9));
     (voters, calm(12).fault(SimTime::secs(2), cut))
+}
+
+/// An answer says that its node was bound when it was asked, and nothing of now.
+fn late_answers(seed: u64) -> (Voters, Plan<Act>) {
+    let mut plan = calm(14);
+    for round in 0..8 {
+        let (mut rng, victim) = drawn(nth(seed, round), 3);
+        let (at, others) = (1_500 + 1_500 * round, others(3, victim));
+        let lanes = others.iter().map(|other| (*other, victim)).collect();
+        let mute = Fault::one_way(&[victim], &others).lasting(ms(800));
+        plan = plan
+            .fault(SimTime::ms(at), Fault::Clog { lanes, lasts_us: ms(100 + rng.below(120)) })
+            .fault(SimTime::ms(at + rng.below(60)), mute);
+    }
+    (Voters::new(3), plan)
 }
 
 fn flapping_link(seed: u64) -> (Voters, Plan<Act>) {

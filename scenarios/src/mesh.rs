@@ -95,6 +95,8 @@ pub struct Mesh {
     pub older: BTreeSet<usize>,
     /// Whether nodes are linked only where their hosts dial, and not every two of them.
     pub dials: bool,
+    /// Whether tickets say where members listen. Nobody may go, then.
+    pub addressed: bool,
     /// Who lies; liars need not end equal.
     pub liars: BTreeSet<usize>,
     /// What must hold in the end.
@@ -111,6 +113,8 @@ pub struct Mesh {
     last: Vec<Option<Link>>,
     acknowledged: CowVec<Link>,
     durable: Vec<u64>,
+    /// How long each node's own chain was after its last step in this life.
+    own_heights: Vec<Option<u64>>,
     /// Nodes that have lost what was durable.
     lossy: BTreeSet<usize>,
     /// Who was removed elsewhere, and where its chain ends, as whoever heard it first has said.
@@ -157,6 +161,7 @@ impl Mesh {
             few: None,
             older: BTreeSet::new(),
             dials: false,
+            addressed: false,
             liars: BTreeSet::new(),
             expect: Expect::default(),
             absent: BTreeSet::new(),
@@ -167,6 +172,7 @@ impl Mesh {
             last: vec![None; nodes],
             acknowledged: CowVec::new(),
             durable: vec![0; nodes],
+            own_heights: vec![None; nodes],
             lossy: BTreeSet::new(),
             expelled: BTreeMap::new(),
             tickets: 0,

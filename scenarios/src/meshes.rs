@@ -24,17 +24,22 @@ use disks::{
     speakers, torn_writes, wiped,
 };
 pub use general::unattended;
-use general::{at_rest, continents, fallen_silent, operated, soon, swarm};
+use general::{
+    at_rest, continents, fallen_silent, mirror_comes_and_goes, one_wrong_clock, operated, soon,
+    swarm,
+};
 use large::{few_links, two_versions};
 use pruning::{
     false_snapshot, prune, prune_absent, prune_forked, prune_large, prune_moved, prune_old,
     prune_parted, prune_removed, prune_sealed, prune_sealed_mirror, prune_then_join,
+    prune_then_restart,
 };
 use sealed::{
-    mirror_first, sealed, sealed_mirror, sealed_newcomer, sealed_parted, sealed_text_moved,
+    mirror_first, sealed, sealed_anything, sealed_mirror, sealed_newcomer, sealed_parted,
+    sealed_suspect, sealed_text_moved,
 };
 
-pub(crate) static SCENARIOS: [Named; 72] = scenarios! { "mesh", Mesh;
+pub(crate) static SCENARIOS: [Named; 77] = scenarios! { "mesh", Mesh;
     swarm "everything at once, whatever the seed draws" ["acknowledged", "sync failed", "peer suspected", "torn tail cut", "put", "invited", "write refused: not found", "write refused: removed for good", "founds", "joins", "writes", "told to sync", "watches", "disk suspected", "peer trusted", "peer heard", "address changed", "room changed", "peer opened"];
     offline_write "a write while another node is away" ["acknowledged", "in sync"];
     chain "A, B, C in a line: A and C never meet" ["acknowledged", "in sync"];
@@ -52,6 +57,7 @@ pub(crate) static SCENARIOS: [Named; 72] = scenarios! { "mesh", Mesh;
     delete_in_partition "one side deletes what the other writes" ["peer closed", "in sync"];
     counter_set "one sets a counter to which others add, who are cut off" ["peer closed", "in sync"];
     skewed_clocks "clocks far apart, drifting and jumping" ["entry parked", "entry released", "write refused: clock ahead"];
+    one_wrong_clock "one clock is wrong by more than anybody bears, and all others write on" ["acknowledged", "entry parked"];
     equivocation "an author tells two stories" ["fork proven", "chain cut", "lied"];
     old_copy "a node is restored from an old copy of its disk" ["disk rewound", "write refused: catching up"];
     few_links "whole nodes of which each is linked to a few: some die at once, and others come" ["link not needed", "gap filled", "in sync", "member heard of"];
@@ -77,6 +83,7 @@ pub(crate) static SCENARIOS: [Named; 72] = scenarios! { "mesh", Mesh;
     many_chains "more authors than are told one by one, on both sides of a partition" ["acknowledged", "in sync"];
     two_histories "long stories of one author on two sides of a partition" ["lied", "fork proven", "chain cut"];
     two_removals "two remove a member at once, at two places of its chain" ["chain cut", "members changed", "removed", "entry refused: closed"];
+    mirror_comes_and_goes "a mirror is admitted and removed again and again, mostly by one member" ["mirror admitted"];
     continents "nodes on three continents, which are cut off one by one, and all the rest" ["acknowledged", "in sync"];
     lying_sync "a disk says that a sync is done, and the next crash shows that it was not" ["disk rewound", "write refused: catching up"];
     misdirected "records are written over others, and both are damaged" ["damage found", "in sync"];
@@ -88,6 +95,7 @@ pub(crate) static SCENARIOS: [Named; 72] = scenarios! { "mesh", Mesh;
     slander "a member says of another that it told two stories" ["lied", "acknowledged"];
     prune "everything at once, and everybody prunes now and then" ["pruned", "acknowledged", "in sync", "deleted", "added", "put into a set", "watch acknowledged", "disk trusted", "pruning planned", "pruning asked", "snapshot loaded", "peer near", "peer unreachable", "parted from a peer", "watch live", "watch tells"];
     prune_then_join "newcomers join from a snapshot while everybody writes, and die on the way" ["pruned", "snapshot taken", "in sync", "write refused: invited already"];
+    prune_then_restart "nodes start anew after each pruning, and know where their tickets led" ["pruned"];
     prune_parted "two halves that each believe the other absent prune at once" ["pruned", "snapshot taken", "in sync", "peer silent"];
     prune_moved "a member signs one side's checkpoint, wakes on the other side, and signs theirs; then a newcomer comes" ["pruned", "two checkpoints", "snapshot taken", "in sync", "write refused: not sealed"];
     prune_absent "a member comes back to a pruned mesh with entries that nobody else has" ["pruned while absent", "snapshot taken", "in sync"];
@@ -106,6 +114,8 @@ pub(crate) static SCENARIOS: [Named; 72] = scenarios! { "mesh", Mesh;
     sealed_newcomer "who is invited to a sealed store has the entries before the key, and dies while it reads them" ["late entries read", "in sync", "taken out of a set", "written first", "written as expected", "write refused: no member", "write refused: wrong type", "write refused: not in the set", "write refused: key", "write refused: overflow"];
     sealed_text_moved "a member says what others have sealed again as its own" ["lied", "in sync", "sealed anew"];
     sealed_mirror "a mirror holds a sealed store, and a newcomer gets it from there" ["late entries read", "in sync", "mirror admitted", "write refused: mirror", "reads go on"];
+    sealed_suspect "disks are suspect just when a key has to be handed out" ["disk suspected", "write refused: catching up"];
+    sealed_anything "one of the scenarios of disks, newcomers and pruning, in a sealed store whose key changes" ["sealed", "disk rewound", "pruned"];
     mirror_first "members come back at once, and are not read before they have what the mirror alone holds" ["reads wait", "mirror heard first", "in sync"];
 };
 

@@ -50,4 +50,6 @@ quorate_machine::bugs! {
     first_events_are_not_asked_for in events: "what a node was told before its announcement has spread is heard by nobody"
     new_subjects_begin_all_anew in events: "a node that is followed for a new subject is not asked what it has just said of an old one"
     further_subjects_are_not_announced in events: "a node is known by the first subject that was said to it"
+    restarted_programs_are_not_told in ring: "a ring's program that is started again is not told of the partitions that its node has kept"
+    new_builds_inherit_the_rest in applications: "a new build keeps the record of the one before, so that what was given up stays so after it was mended and restarted"
 }

@@ -227,7 +227,7 @@ impl Ring {
         self.program = Program::Away;
         self.address.clear();
         for held in self.held.values_mut() {
-            held.told = false;
+            held.told &= bug!(restarted_programs_are_not_told);
             if let Stage::Releasing { .. } = held.stage {
                 held.stage = Stage::Free;
             }

@@ -71,4 +71,8 @@ quorate_machine::bugs! {
     key_keeps_its_old_lease in registry: "a key that is put without a lease goes with the one that it had before"
     watch_waits_for_the_next_change in cluster: "a reader that has room again is told more only when something changes"
     once_to_vote_always_to_vote in cluster: "who was once to vote and is added again to learn only becomes a voter"
+    answers_count_from_their_arrival in election: "a leader counts a follower's answer from when it came, not from when what it answers was sent"
+    snapshot_begun_is_never_replaced in log_replication: "a follower that has a part of one snapshot takes the pieces of its leader's next one for pieces of that"
+    refusals_end_the_entry_early in registry: "what ran out at an entry whose command is refused is told to no watch, and its names go to nobody who waits"
+    who_withdrew_cannot_campaign_again in lock: "a lease that has left a name's queue still counts as waiting for it, and its next campaign is refused"
 }

@@ -484,7 +484,9 @@ impl Peer {
 
     /// A part came after so long: on a thin link less is asked for at once, for other messages wait behind it.
     fn took(&mut self, now: Time, took_us: u64) {
-        self.heard = now;
+        if !bug!(busy_providers_count_as_silent) {
+            self.heard = now;
+        }
         self.delay_us =
             if self.delay_us == 0 { took_us } else { (7 * self.delay_us + took_us) / 8 };
         self.quickest_us = self.quickest_us.min(took_us);

@@ -238,6 +238,7 @@ impl Mux {
     /// Reads into `out`.
     pub fn read(&mut self, id: StreamId, out: &mut [u8]) -> Read {
         let Some(stream) = self.streams.get_mut(&id) else { return Read::Reset };
+        bug!(reset_overtakes_what_has_come => if stream.reset { return Read::Reset });
         if stream.to_read.is_empty() {
             return match stream {
                 Stream { ended: true, .. } => Read::End,

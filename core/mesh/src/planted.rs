@@ -58,4 +58,6 @@ quorate_machine::bugs! {
     tables_are_not_compared in providers: "who was away does not hear what was announced meanwhile"
     earlier_lives_have_the_last_word in providers: "a node that begins anew is known by what it announced before"
     all_who_have_it_answer in providers: "all who have what somebody seeks say so to all"
+    reset_overtakes_what_has_come in streams: "what has come of a stream and was not read yet is lost once the other end has left it"
+    long_entries_fit_no_page in transfer: "an entry that is longer than a page is left for the next page, and so is never sent, nor anything after it"
 }

@@ -329,6 +329,10 @@ impl Outgoing {
             // What was cut off meanwhile is not sent.
             let chain = chains.of(&author).filter(|chain| next <= chain.height());
             if let Some(meta) = chain.and_then(|chain| chain.get(next)) {
+                bug!(long_entries_fit_no_page => if u64::from(meta.bytes) > self.pace.page_bytes {
+                    self.queue(author, next, to, chains);
+                    break;
+                });
                 bytes += meta.bytes as usize;
                 positions.push(meta.position);
                 self.sent.insert(author, next);

@@ -355,7 +355,7 @@ impl Books {
     ) -> Result<(), Refusal> {
         let held = self.stores.get(store);
         let leases = |held: &Held| held.leases.get(owner).is_some_and(|lease| !lease.ended);
-        if held.is_some_and(leases) {
+        if held.is_some_and(leases) && !bug!(renewals_are_charged_again) {
             return Ok(());
         }
         let account = self.accounts.get(owner);

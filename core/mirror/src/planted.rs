@@ -19,4 +19,5 @@ quorate_machine::bugs! {
     members_for_ever in mirrors: "who has left the mirror's mesh still gets in"
     spared_until_the_restart in mirrors: "a store that was leased again in time goes after all once the mirror restarts"
     priority_waits_for_the_renewal in mirrors: "another priority counts only once the lease is renewed"
+    renewals_are_charged_again in mirrors: "a renewal has to find room like a new lease, so that its store counts twice and is refused"
 }

@@ -95,7 +95,8 @@ impl Node {
     fn clock_ahead_ms(&self) -> u64 {
         let offsets =
             self.peers.open.keys().filter_map(|peer| self.children.detector.clock_offset_ms(*peer));
-        offsets.max().map_or(0, |nearest| u64::try_from(-nearest).unwrap_or(0))
+        let nearest = if bug!(one_slow_clock_stops_writes) { offsets.min() } else { offsets.max() };
+        nearest.map_or(0, |nearest| u64::try_from(-nearest).unwrap_or(0))
     }
 
     /// A peer sent a page, or acknowledged one.

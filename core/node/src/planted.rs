@@ -38,4 +38,7 @@ quorate_machine::bugs! {
     own_entries_give_way in node: "while a node sends pages to somebody, nobody is told what is written at it"
     removed_voters_are_let_in in membership: "a removed member is let in as long as its cluster counts it"
     dropped_snapshots_take_what_was_held in checkpoint: "a snapshot that is given up takes along what was held before and is in it"
+    keys_handed_out_from_an_old_disk in sealing: "a node hands out keys before it knows that its own chain is whole, and forks it"
+    one_slow_clock_stops_writes in node: "a node takes its clock to be ahead, and refuses writes, as soon as one of its peers is far behind"
+    pruning_forgets_the_ticket in checkpoint: "the record of a checkpoint leaves out the members that the ticket named, and after a restart they are not dialled"
 }

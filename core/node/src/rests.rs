@@ -166,6 +166,7 @@ impl Node {
             store.retained(None).map(|(position, _, ops)| (position, ops.to_vec())).collect();
         lasting.sort_unstable();
         let named = self.peers.contacts.values().filter(|(_, position)| position.is_none());
+        let named = named.filter(|_| !bug!(pruning_forgets_the_ticket));
         let record = RestRecord {
             founding: store.founding(),
             contacts: named.map(|(contact, _)| contact.clone()).collect(),

@@ -82,7 +82,9 @@ impl Node {
         let identity = self.config.identity.clone();
         let mut outcomes = alloc::vec::Vec::new();
         let done = match &mut self.store {
-            Some(store) if self.own.guard == Guard::Whole => {
+            Some(store)
+                if self.own.guard == Guard::Whole || bug!(keys_handed_out_from_an_old_disk) =>
+            {
                 store.hand_out(&identity, step.cx.wall, &mut outcomes).is_ok()
             }
             _ => false,

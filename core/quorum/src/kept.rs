@@ -314,6 +314,7 @@ impl Kept {
             Record::IsBack(id) => {
                 if let Some(run) = self.runs.get_mut(id) {
                     run.is_back = true;
+                    bug!(what_failed_before_is_put_back => self.installed = Some(run.proposal.artifact));
                 }
             }
             Record::Halted { proposal, failures } => {

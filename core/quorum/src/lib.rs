@@ -311,7 +311,10 @@ impl Quorum {
             return Err(Refusal::FarFuture);
         }
         // One that its author lets expire sooner still replaces what its author said before.
-        if signal.is_outlived(now, self.config.lifetime_s) {
+        if signal.is_outlived(now, self.config.lifetime_s)
+            || bug!(expired_signals_replace_nothing)
+                && signal.is_expired(now, self.config.lifetime_s)
+        {
             return Err(Refusal::Expired);
         }
         self.kept.tally.stands(&signal)?;

@@ -43,4 +43,6 @@ quorate_machine::bugs! {
     nobody_knows_what_ran_before in rollouts: "after a failure the host is not told which artifact to put back"
     one_goes_a_wave_early in rollouts: "the first node of each wave goes with the wave before"
     who_is_away_makes_room in rollouts: "a node that is away and has reported makes room for another in its cluster"
+    what_failed_before_is_put_back in rollouts: "an artifact that failed counts as installed once its run is through, and is put back after the next failure"
+    expired_signals_replace_nothing in rollouts: "a signal that comes after its own expiration is dropped, and its maintainer's older one goes on counting"
 }

@@ -250,6 +250,7 @@ impl Replication {
                 let mut before = after;
                 for change in changes {
                     let next = change.stand;
+                    bug!(changes_are_taken_across_a_gap => before = self.stand());
                     if before == self.stand() && next.position.txid > before.position.txid {
                         self.apply(step, change);
                     }

@@ -19,4 +19,5 @@ quorate_machine::bugs! {
     silent_member_is_not_waited_for in replication: "a commit does not wait for a member of the set that has not said yet where it stands"
     every_thousandth_change_is_left_out in replication: "where all is written down anew the change itself is not"
     late_news_shrinks_the_set in replication: "a primary believes what the registry said before, and waits for fewer copies"
+    changes_are_taken_across_a_gap in replication: "a copy takes any change with a higher number than its last, though one before it was lost"
 }

@@ -245,6 +245,7 @@ impl Membership {
             }
             Act::Remove { node, height } => {
                 let again = self.readmissions.get(&(node, author)).and_then(|said| said.last());
+                let again = again.filter(|_| !bug!(readmitted_mirrors_stay_for_good));
                 let said = self.removals.entry((node, author)).or_default();
                 let news = |(at, lowest): &(u64, u64)| {
                     height < *lowest || again.is_some_and(|again| at < again && *again < seq)

@@ -57,4 +57,8 @@ quorate_machine::bugs! {
     merged_checkpoints_bring_back in checkpoint: "where two checkpoints are merged, what was replaced by the other comes back"
     pruning_forgets_references in checkpoint: "nobody knows any more after a pruning which long values the store refers to"
     nearer_invitations_are_ignored in membership: "who is invited again by somebody nearer the founder stays as far away as before"
+    later_keys_open_the_past in sealing: "where newcomers read from now on, a key that comes without an invitation opens all earlier ones"
+    readmitted_mirrors_stay_for_good in membership: "a mirror that was removed and admitted again is not removed by the same member a second time"
+    delete_uncovers_a_hidden_set in values: "deleting a register or counter leaves the members of a set that it hid, and the key reads as that set"
+    snapshots_leave_orphans_waiting in checkpoint: "entries that wait for a place which a snapshot brings are not let go when it is taken up"
 }

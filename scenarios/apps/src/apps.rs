@@ -59,6 +59,8 @@ const BEAT_US: u64 = 20_000;
 const TTL_MS: u64 = 3_000;
 /// How long programs may take to end.
 const STOP_MS: u64 = 800;
+/// So soon a program runs that was mended and started anew.
+const MENDED_US: u64 = 8_000_000;
 
 /// What a person does, at any node that reaches the registry; or what goes wrong with it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -71,6 +73,8 @@ pub(crate) enum Act {
     Stop(u8, bool),
     /// Has it started anew.
     Restart(u8),
+    /// Mends its program, which then dies no more; and starts it anew next.
+    Mend(u8),
     /// Has it moved to this node.
     Move(u8, usize),
     /// Drains a node, or has it take part again.
@@ -213,6 +217,8 @@ pub(crate) struct Apps {
     had: BTreeSet<Name>,
     /// When each application had a program last that was ready.
     served: BTreeMap<Name, SimTime>,
+    /// Since when programs are mended of which not all have been ready since.
+    mended: BTreeMap<Name, SimTime>,
     /// When each node last came back, and what has begun there since.
     back: BTreeMap<usize, (SimTime, usize)>,
     rings: Rings,
@@ -251,6 +257,7 @@ impl Apps {
             starts: 0,
             had: BTreeSet::new(),
             served: BTreeMap::new(),
+            mended: BTreeMap::new(),
             back: BTreeMap::new(),
             rings: Rings::default(),
             services: Services::default(),
@@ -365,6 +372,7 @@ impl Apps {
             Act::Remove(app) => self.registry.delete(&Key::App(Apps::name(app)).text()),
             Act::Stop(app, stopped) => self.change(app, |app, _| app.stopped = stopped),
             Act::Restart(app) => self.change(app, |app, revision| app.build = revision),
+            Act::Mend(app) => self.kinds[usize::from(app)].dies = false,
             Act::Move(app, to) => {
                 let to = Id(self.id(to));
                 self.change(app, |app, at| app.moved = Some(Moved { to, at }));
@@ -393,6 +401,10 @@ impl System for Apps {
         }
         if let Err(reason) = self.moved_as_told(cx.now()) {
             return cx.fail(reason);
+        }
+        if let Act::Mend(app) = act {
+            self.mended.insert(Apps::name(app), cx.now());
+            cx.mark("mended");
         }
         if let Act::Move(app, to) = act {
             self.is_to_move(app, to, cx.now());
@@ -483,6 +495,12 @@ impl System for Apps {
             let count = self.alive(&name, now).filter(|program| ready(program)).count();
             let serves = count > 0;
             self.one_at_a_time(app, count)?;
+            if let Some(since) = self.mended.get(&name).filter(|it| now.0 - it.0 > MENDED_US) {
+                return Err(format!("{name} was mended at {since}, and does not run"));
+            }
+            if count >= self.kinds[app].pool.map_or(1, |wanted| wanted as usize) {
+                self.mended.remove(&name);
+            }
             if serves {
                 self.served.insert(name.clone(), now);
                 self.had.insert(name);

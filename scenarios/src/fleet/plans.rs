@@ -7,7 +7,7 @@ use super::station::{BAD_MANNERS, Manners};
 use super::{Act, Expect, Fate, Fleet, MAINTAINERS, Release};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 29] = scenarios! { "fleet", Fleet;
+pub(crate) static SCENARIOS: [Named; 30] = scenarios! { "fleet", Fleet;
     three_of_five "three of five sign, and it runs" ["quorum", "run", "succeeded"];
     two_then_three "two for one version, then three for a higher one" ["succeeded"];
     overtaken "a second release has its quorum while the first still runs on some" ["run", "succeeded"];
@@ -16,6 +16,7 @@ pub(crate) static SCENARIOS: [Named; 29] = scenarios! { "fleet", Fleet;
     bad_hash "other bytes come than were signed" ["wrong hash", "succeeded"];
     restarts "nodes die with records pending, again and again" ["unknown", "run"];
     split_hashes "two and two for one version with different hashes" ["quorum"];
+    short_lived "a signal comes when its own time is over, and still takes back the one before" [];
     replays "old signals come back after new ones, and maintainers propose what is old" ["succeeded"];
     bad_carriers "carriers that withhold, repeat, forge, lose, and replace wrongly" ["succeeded"];
     parted "partitions while the maintainers change their minds" ["run"];
@@ -205,6 +206,20 @@ fn split_hashes(seed: u64) -> (Fleet, Plan<Act>) {
     let plan = all_sign(&fleet, plan, &mut rng, 12_000, [4], &other);
     fleet.never = vec![one];
     fleet.expect = Expect::Runs(other);
+    (fleet, plan)
+}
+
+fn short_lived(seed: u64) -> (Fleet, Plan<Act>) {
+    let (mut fleet, mut rng) = some(seed, "short lived");
+    let (one, other) = (Release::new(V1, 1), Release::new(V2, 2));
+    let mut plan = all_sign(&fleet, calm(30), &mut rng, 1_000, [0, 1], &one);
+    let lasts_s = Some(1 + rng.below(12) as u32);
+    let act = Act::Sign { maintainer: 0, what: other, at_s: 5, lasts_s };
+    for carrier in fleet.carriers() {
+        plan = plan.op(SimTime::secs(12), carrier, act.clone());
+    }
+    let plan = all_sign(&fleet, plan, &mut rng, 24_000, [2], &one);
+    fleet.expect = Expect::Nothing;
     (fleet, plan)
 }
 

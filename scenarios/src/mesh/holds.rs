@@ -22,6 +22,7 @@ impl Mesh {
             return Err(format!("node {node}, of the first version, is told {unknown:?}"));
         }
         self.check_revealed(node, view)?;
+        self.check_own_chain(node, view)?;
         self.check_deadlines(node, view)?;
         self.check_cluster(node, view)?;
         self.check_silence(node, view)?;

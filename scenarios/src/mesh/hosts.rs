@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_core::entry::Link;
 use quorate_core::invitation::Invitation;
 use quorate_core::node::{Command, Contact, Disconnect, Event, Notice, Record};
+use quorate_core::store::WriteError;
 use quorate_sim::{HostCx, Loss, Tail, View};
 
 use super::{Mesh, marks};
@@ -19,7 +20,13 @@ impl Mesh {
                 self.owe_peers(node, &link, &cx.view());
                 cx.mark("acknowledged");
             }
-            Event::Written { result: Err(error), .. } => cx.mark(marks::refused(&error)),
+            Event::Written { result: Err(error), .. } => {
+                let is_right = self.expect.wrong_clock.is_some_and(|wrong| wrong != node);
+                if is_right && matches!(error, WriteError::ClockAhead { .. }) {
+                    cx.fail(format!("node {node}, whose clock is right, says: {error}"));
+                }
+                cx.mark(marks::refused(&error));
+            }
             Event::Read { ticket, positions } => {
                 if self.expect.quiet_from.is_some_and(|from| from <= cx.view().now()) {
                     cx.fail("a log was read for nothing");
@@ -87,6 +94,7 @@ impl Mesh {
         // A disk that had lied keeps less than it said.
         self.durable[node] = loss.survived.max(loss.durable);
         self.dialled[node].clear();
+        self.own_heights[node] = None;
         if let Some(beside) = &mut self.beside {
             beside.crashed(node);
         }
@@ -111,11 +119,16 @@ impl Mesh {
             cx.fail(error);
         }
         let belongs = cx.view().machine(node).is_some_and(|actor| actor.node.store().is_some());
+        let known = cx.view().machine(node).map_or(0, |actor| actor.node.contacts().count());
+        if belongs && self.addressed && node > 0 && known < self.nodes - 1 {
+            cx.fail(format!("node {node} knows where {known} listen, and its ticket named all"));
+        }
         if !belongs {
             // The founder asks nobody: there is nothing yet.
             let others = if node == 0 { 0..0 } else { 0..self.nodes };
-            let contacts = others.map(|n| self.identities[n].id());
-            let contacts = contacts.map(|node| Contact { node, address: String::new() }).collect();
+            let address = |n| if self.addressed { format!("node-{n}") } else { String::new() };
+            let contact = |n: usize| Contact { node: self.identities[n].id(), address: address(n) };
+            let contacts = others.map(contact).collect();
             let (ticket, founding) = (0, self.founding);
             let invitation = Invitation::default();
             Self::ask(Command::Join { ticket, founding, contacts, invitation }, cx);

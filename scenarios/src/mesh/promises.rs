@@ -1,6 +1,7 @@
 //! What people count on without thinking of it, and what no comparison of stores shows:
 //!
 //! - what is written at a node is done in the order in which it was asked for, and every write is answered;
+//! - a node that may not write does not do so by itself either;
 //! - nobody talks to whoever was removed, and that one reads nothing that was sealed by whoever knew of it;
 //! - who falls silent is taken for dead as soon as the documentation says, and no sooner, and is met again soon.
 
@@ -34,6 +35,24 @@ impl Mesh {
             Some(ticket) => Err(format!("node {node} did write {ticket} before an earlier one")),
             None => Ok(()),
         }
+    }
+
+    /// Its chain does not grow while it refuses to write, unless it is given back what it had lost.
+    pub(super) fn check_own_chain(
+        &mut self,
+        node: usize,
+        view: &View<'_, Self>,
+    ) -> Result<(), String> {
+        let Some(actor) = view.machine(node) else { return Ok(()) };
+        let chain = actor.node.store().and_then(|store| store.chains().of(&view.id(node)));
+        let held = chain.map_or(0, |chain| chain.held());
+        let grew = self.own_heights[node].replace(held).is_some_and(|before| before < held);
+        let is_given =
+            self.lossy.contains(&node) || self.liars.contains(&node) || self.torn_is_damage;
+        if grew && !is_given && !actor.node.status().writable {
+            return Err(format!("node {node} has written entry {held}, and may not write"));
+        }
+        Ok(())
     }
 
     /// Nobody waits for an answer, and nobody who was removed is let in.

@@ -117,6 +117,8 @@ pub struct Expect {
     pub heard_from: Option<SimTime>,
     /// Nothing is wrong with the network but what a scenario cuts, so that all has its deadline.
     pub sound: bool,
+    /// Only this node's clock is wrong, so no other is refused a write for its own.
+    pub wrong_clock: Option<usize>,
     /// Nobody owes anything to these, for they are slow.
     pub slow: BTreeSet<usize>,
     /// This node is cut off from all others between these times, and nothing else is wrong.

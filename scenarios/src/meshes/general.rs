@@ -1,6 +1,6 @@
 //! Everything at once, and nothing at all.
 
-use quorate_sim::{Fault, Plan, Regions, Rng, SimTime, System as _, ms};
+use quorate_sim::{Fault, Plan, Regions, Rng, SimTime, System as _, ms, secs};
 
 use super::{at, mesh};
 use crate::lies::Lie;
@@ -119,4 +119,33 @@ pub(super) fn at_rest(seed: u64) -> (Mesh, Plan<Op>) {
     }
     let away = rng.below(nodes as u64) as usize;
     (mesh, plan.fault(at(5), Fault::crash(away).lasting(ms(rng.below(6_000)))))
+}
+
+/// A clock that is set back, or ahead, is its own node's trouble.
+pub(super) fn one_wrong_clock(seed: u64) -> (Mesh, Plan<Op>) {
+    let nodes = 3 + (seed % 2) as usize;
+    let (mut mesh, mut plan) = mesh(nodes, Plan::calm(at(30)));
+    let mut rng = Rng::stream(seed, "one wrong clock", 0);
+    let (node, by_us) =
+        (rng.below(nodes as u64) as usize, 310_000_000 + rng.below(100_000_000) as i64);
+    let by_us = if rng.below(3) == 0 { by_us } else { -by_us };
+    (plan.heal_clocks, plan.settle_us, plan.poll_us) = (true, secs(1_500), secs(1));
+    (mesh.ops, mesh.expect.wrong_clock) = (30, Some(node));
+    (mesh, plan.fault(at(5), Fault::WallJump { node, by_us }))
+}
+
+/// What an operator does once, it may do again.
+pub(super) fn mirror_comes_and_goes(seed: u64) -> (Mesh, Plan<Op>) {
+    let (mut mesh, mut plan) = mesh(3, Plan::calm(at(16)));
+    let mut rng = Rng::stream(seed, "mirror comes and goes", 0);
+    mesh.ops = 10;
+    let (guest, mostly) = (mesh.one_more(), rng.below(3) as usize);
+    mesh.expect.guests.insert(guest);
+    mesh.expect.cut.insert(guest);
+    for n in 0..3 + rng.below(5) {
+        let by = if rng.below(4) == 0 { rng.below(3) as usize } else { mostly };
+        let op = if n % 2 == 0 { Op::Operate(Deed::Mirror(guest)) } else { Op::Remove(guest) };
+        plan = plan.op(SimTime::ms(4_000 + 1_500 * n + rng.below(1_500)), by, op);
+    }
+    (mesh, plan)
 }

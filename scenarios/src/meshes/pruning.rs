@@ -60,6 +60,20 @@ pub(super) fn prune(seed: u64) -> (Mesh, Plan<Op>) {
     operated(seed, (mesh, watched(4, plan)))
 }
 
+/// Of a log that was pruned no less is known after a start than of a whole one.
+pub(super) fn prune_then_restart(seed: u64) -> (Mesh, Plan<Op>) {
+    let mut rng = Rng::stream(seed, "prune then restart", 0);
+    let (mut mesh, plan) = invited(3, 3, at(20));
+    mesh.addressed = true;
+    let mut plan = writes(plan, &mut rng, &[0, 1, 2], (3, 19), 30);
+    for pruned in [6_000, 13_000] {
+        plan = plan.op(SimTime::ms(pruned), rng.below(3) as usize, Op::Prune(None));
+        let crash = Fault::crash(1 + rng.below(2) as usize).lasting(ms(100 + rng.below(1_000)));
+        plan = plan.fault(SimTime::ms(pruned + rng.below(3_000)), crash);
+    }
+    (mesh, plan)
+}
+
 pub(super) fn prune_then_join(seed: u64) -> (Mesh, Plan<Op>) {
     let mut rng = Rng::stream(seed, "prune then join", 0);
     let (mesh, mut plan) = invited(5, 3, at(35));

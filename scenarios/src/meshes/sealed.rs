@@ -5,9 +5,9 @@ use quorate_core::entry::Newcomers;
 use quorate_core::store::Change;
 use quorate_sim::{Fault, Plan, Rng, SimTime, ms, secs};
 
-use super::{at, mesh, operated, put, watched};
+use super::{at, conduct, disks, mesh, operated, pruning, put, watched};
 use crate::lies::Lie;
-use crate::mesh::{Mesh, Op};
+use crate::mesh::{Deed, Mesh, Op};
 
 /// Before anybody writes.
 const SEALED: SimTime = SimTime::ms(1_500);
@@ -75,6 +75,45 @@ pub(super) fn sealed_parted(seed: u64) -> (Mesh, Plan<Op>) {
     }
     // What is written last, when all is known, nobody reads who was removed.
     (mesh, plan.op(SimTime::ms(39_900), others[1], put("k0", "last")))
+}
+
+/// The sides meet again while one member is away, so that nobody who suspects its disk is vouched for.
+pub(super) fn sealed_suspect(seed: u64) -> (Mesh, Plan<Op>) {
+    let (mesh, mut plan) = sealed_parted(seed);
+    let mut rng = Rng::stream(seed, "sealed suspect", 0);
+    let members: Vec<usize> = (1..5).filter(|node| !mesh.expect.cut.contains(node)).collect();
+    let away = members[1 + rng.below(2) as usize];
+    plan = plan.fault(at(21), Fault::crash(away).lasting(secs(10)));
+    for node in (0..6).filter(|_| rng.below(4) > 0) {
+        plan = plan.op(SimTime::ms(21_500), node, Op::Operate(Deed::Suspect));
+    }
+    (mesh, plan)
+}
+
+/// What was written with no thought of keys.
+pub(super) fn sealed_anything(seed: u64) -> (Mesh, Plan<Op>) {
+    let all = [
+        disks::old_copy,
+        disks::rolled_back,
+        disks::lying_sync,
+        disks::misdirected,
+        disks::torn_writes,
+        disks::bit_rot,
+        conduct::introduced,
+        pruning::prune_parted,
+        pruning::prune_moved,
+        pruning::prune_absent,
+        pruning::prune_then_restart,
+        pruning::prune_removed,
+    ];
+    let (mut mesh, mut plan) = all[(seed % all.len() as u64) as usize](seed);
+    let mut rng = Rng::stream(seed, "sealed anything", 0);
+    mesh.expect.sealed = true;
+    for _ in 0..3 {
+        let when = SimTime(at(4).0 + rng.below(plan.active.0 - at(4).0));
+        plan = plan.op(when, rng.below(3) as usize, Op::Write(vec![Change::RotateKey]));
+    }
+    (mesh, plan.op(SEALED, 0, seal(Newcomers::ReadAll)))
 }
 
 /// Somebody is invited to a store in which much was written again and again: it has the entries before

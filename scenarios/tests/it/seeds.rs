@@ -134,17 +134,17 @@ macro_rules! scenarios {
 
 scenarios! {
     swarm fallen_silent offline_write chain halves crash_in_sync lost_pushes lost_pages thin_links soon at_rest
-    split_brain everybody long_absence delete_in_partition counter_set skewed_clocks equivocation old_copy older_than_a_member speakers few_links two_versions
+    split_brain everybody long_absence delete_in_partition counter_set skewed_clocks one_wrong_clock equivocation old_copy older_than_a_member speakers few_links two_versions
     bit_rot flood
     removed_author expelled_founder broken_signature invitations joining purge deep_rot cite_nothing wiped strangers
-    forgery told_twice unresponsive many_chains two_histories two_removals
+    forgery told_twice unresponsive many_chains two_histories two_removals mirror_comes_and_goes
     continents lying_sync misdirected torn_writes rolled_back introduced busy_newcomer forgeries
     slander mesh_cluster mesh_cluster_parted mesh_cluster_removed mesh_cluster_rolled_back
-    sealed sealed_parted sealed_newcomer sealed_text_moved sealed_mirror mirror_first
-    prune prune_then_join prune_parted prune_moved prune_absent prune_large prune_old prune_removed prune_forked false_snapshot
+    sealed sealed_parted sealed_newcomer sealed_text_moved sealed_mirror sealed_suspect sealed_anything mirror_first
+    prune prune_then_join prune_then_restart prune_parted prune_moved prune_absent prune_large prune_old prune_removed prune_forked false_snapshot
     prune_sealed prune_sealed_mirror cluster_lost registry_entries lifecycle
 
-    fleet three_of_five two_then_three overtaken wrong_network bad_hash restarts split_hashes replays
+    fleet three_of_five two_then_three overtaken wrong_network bad_hash restarts split_hashes short_lived replays
     bad_carriers parted two_faced forged_reports lost_reports broken_release broken_again
     taken_back taken_back_twice latecomers stopped stops_itself once_more stands_still heirs deadline
     clocks replaced resumed many_releases same_bytes
@@ -157,16 +157,16 @@ scenarios! {
     tree_grows tree_is_cut tree_is_teased crowd_foretold
     many_slow ever_new_keys huge_numbers lan_storm
 
-    activation apps app_places app_moves app_cut_off app_outage app_drain app_broken app_address app_returns app_window
+    activation apps app_places app_moves app_cut_off app_outage app_drain app_broken app_mended app_address app_returns app_window
     ring ring_heirs ring_moves services service_moves service_deaths app_ill
     databases database_flapping database_lagging database_returns database_damaged database_restarts
     database_log database_log_emptied zone_moves zone_losses zone_returns events events_many events_announced
     witness_swarm witness_owner_lost witness_one_away witness_last_moment
-    content content_liars content_providers content_parts streams_thin streams_far streams_lost streams_upload;
+    content content_liars content_providers content_parts content_thin streams_thin streams_far streams_lost streams_upload;
 
     each with crashes too:
 
-    voters voters_requests leader_cut quorum_loss constrained chained deaf_leader mute_leader flapping_link
+    voters voters_requests leader_cut quorum_loss constrained chained deaf_leader mute_leader late_answers flapping_link
     a_fifth_lost crashes all_restart slow_disk stalled_disk hung_leader transfers witness one_keeps_data far_behind
     drift_within drift_beyond voters_change_cut voters_change untrue_clocks bound_voter slow_leader
     old_entries voters_continents voters_at_rest two_changes

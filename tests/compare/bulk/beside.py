@@ -135,12 +135,13 @@ def measure(nodes: list[Node]) -> dict[str, float]:
     until = time.monotonic() + 3
     idle = commits_while(first, lambda: time.monotonic() < until)
     epoch = first.json("cluster", "status")["epoch"]
-    first.imports("one")
-    begun, digest = time.monotonic(), first.json("status")["digest"]
+    begun = time.monotonic()
 
     def until_all_have_it() -> None:
+        first.imports("one")
+        digest = first.json("status")["digest"]
         while any(other.json("status")["digest"] != digest for other in others):
-            time.sleep(0.25)
+            time.sleep(0.1)
 
     transfer = threading.Thread(target=until_all_have_it)
     transfer.start()
@@ -159,7 +160,7 @@ def measure(nodes: list[Node]) -> dict[str, float]:
         "beside the transfer, p50, ms": busy[0],
         "beside the transfer, longest, ms": busy[1],
         "elections that it caused": after["epoch"] - epoch,
-        "the transfer, s": took,
+        "import and transfer, s": took,
         "from the leader's death beside a transfer to a commit, ms": writer.commits(),
     }
 

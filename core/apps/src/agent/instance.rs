@@ -211,7 +211,10 @@ impl Instance {
             return self.leave(here);
         };
         if self.build != app.build {
-            (self.build, self.health) = (app.build, Health::default());
+            self.build = app.build;
+            if !bug!(new_builds_inherit_the_rest) {
+                self.health = Health::default();
+            }
             self.why.clear();
         }
         if self.health.is_given_up() && self.health.until().is_some() {

@@ -122,6 +122,9 @@ impl Log {
             return;
         }
         let incoming = match &mut self.incoming {
+            Some(incoming) if incoming.from == from && bug!(snapshot_begun_is_never_replaced) => {
+                incoming
+            }
             Some(incoming) if (incoming.from, incoming.at) == (from, at) => incoming,
             slot => {
                 let (data, asked) = (Vec::new(), Time::ZERO);

@@ -321,6 +321,7 @@ impl Log {
         }
         let silent = |since: Time| step.cx.now.since_us(since) > self.timing.election_us;
         let back = follower.answered.is_none_or(silent);
+        let sent = if bug!(answers_count_from_their_arrival) { step.cx.now } else { sent };
         follower.answered = follower.answered.max(Some(sent));
         let before = follower.matched;
         match matched {

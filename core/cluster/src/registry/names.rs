@@ -113,6 +113,7 @@ impl Registry {
             return Err(Refusal::NotACandidate);
         }
         self.leave_queue(name, id);
+        bug!(who_withdrew_cannot_campaign_again => return Ok(Reply::Done { revision: self.revision }));
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.names.remove(name);
         }

@@ -356,6 +356,7 @@ impl Store {
             let orphan = self.orphans.remove(author, seq);
             out.extend(orphan.map(|orphan| Outcome::Forgotten(orphan.position)));
         }
+        bug!(snapshots_leave_orphans_waiting => return);
         while let Some(orphan) = self.orphans.released_up_to(author, held) {
             queue.push_back(Incoming::again(orphan));
         }

@@ -347,8 +347,10 @@ impl Store {
         } else {
             let staying =
                 self.readers().filter(|node| !gone.contains(node) && *node != place.author);
+            let opens_earlier = newcomers == Newcomers::ReadAll
+                || guests.is_empty() && bug!(later_keys_open_the_past);
             let readers = [place.author].into_iter().chain(guests).chain(staying);
-            alloc::vec![self.begun(identity, &key, newcomers, readers, room)]
+            alloc::vec![self.begun(identity, &key, (newcomers, opens_earlier), readers, room)]
         };
         Ok(Some(Cover { keys, text }))
     }
@@ -392,12 +394,12 @@ impl Store {
         &self,
         identity: &Identity,
         key: &Key,
-        newcomers: Newcomers,
+        (newcomers, opens_earlier): (Newcomers, bool),
         readers: impl Iterator<Item = NodeId>,
         room: usize,
     ) -> Keys {
         let mut earlier = Vec::new();
-        if newcomers == Newcomers::ReadAll {
+        if opens_earlier {
             let ends = self.keyring.ends(&self.membership);
             ends.into_iter().take(room / 2).for_each(|end| earlier.extend(key.link(end)));
         }

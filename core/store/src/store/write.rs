@@ -152,6 +152,8 @@ impl Store {
                 Change::Delete { key } => match read(&self.dag, key).found {
                     Found::Nothing => return Err(WriteError::NotFound { key: key.clone() }),
                     Found::Set(members) => remove(key, members),
+                    Found::Register(_) | Found::Counter(_)
+                        if bug!(delete_uncovers_a_hidden_set) => {}
                     Found::Register(_) | Found::Counter(_) => {
                         remove(key, self.hidden(key, *holds, 0));
                     }

@@ -6,12 +6,13 @@ use quorate_sim::{Fault, Kind as Harm, Plan, Rng, SimTime, Span, Swarm, ms, scen
 use super::kind::{Kind, SINGLE, pool};
 use super::{Act, Apps};
 
-pub(crate) static SCENARIOS: [Named; 8] = scenarios! { "apps", Apps;
+pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "apps", Apps;
     apps "nodes die, are paused and cut off while applications are moved, drained, restarted and stopped" ["lease ended", "ended by its guard", "halted"];
     app_cut_off "a node is cut off, and comes back while the program that replaces its own starts" [];
     app_outage "the majority is away, and back: singletons stop in time, pools run on" ["lease ended"];
     app_drain "the node with the only program of a pool is drained" [];
     app_broken "a program dies as soon as it is started, wherever that is" [];
+    app_mended "a program that was given up is mended and started anew, and runs at once" ["mended"];
     app_address "an address moves with a program while nodes die, are paused and cut off" ["lease ended"];
     app_returns "a node comes back empty, and takes its share of the programs" [];
     app_window "a node comes back empty, and takes its share once the programs' window opens" ["moved in its window"];
@@ -126,6 +127,19 @@ fn app_broken(seed: u64) -> (Apps, Plan<Act>) {
     // Five times on each node, and once more after each rest.
     (apps.starts_min, apps.starts_max) = (Some(2 * 3 * 5), Some(2 * 3 * 6 + 3));
     (apps, begun(&kinds, 90))
+}
+
+/// What was held against a build is not held against the next.
+fn app_mended(seed: u64) -> (Apps, Plan<Act>) {
+    let mut rng = Rng::stream(seed, "app mended", 0);
+    let kinds = [Kind { dies: true, ..SINGLE }, Kind { dies: true, ..pool(3) }];
+    let mut plan = begun(&kinds, 65);
+    for app in 0..2 {
+        let at = 5_000 + rng.below(50_000);
+        let anew = if rng.below(2) == 0 { Act::Restart(app) } else { Act::Apply(app) };
+        plan = plan.op(SimTime::ms(at), 0, Act::Mend(app)).op(SimTime::ms(at + 1), 0, anew);
+    }
+    (Apps::new(3, &kinds), plan)
 }
 
 fn app_address(seed: u64) -> (Apps, Plan<Act>) {
