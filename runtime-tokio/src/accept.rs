@@ -81,7 +81,10 @@ where
                 };
                 match result {
                     Ok(()) => {}
-                    Err(CloseReason::Duplicate) => closings.unlinked(&from, CloseReason::Duplicate),
+                    // Others may open a new store a moment sooner than this node.
+                    Err(reason @ (CloseReason::Duplicate | CloseReason::NoSuchRoom)) => {
+                        closings.unlinked(&from, reason)
+                    }
                     Err(reason) => closings.refused(&from, reason),
                 }
             });

@@ -7,7 +7,7 @@
 //! was given or has worked, nor its turn. An address under which another node is expected is another
 //! entry, for the same reason.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use quorate_core::machine::{NodeId, Time};
@@ -61,6 +61,8 @@ pub(crate) struct Target {
 #[derive(Debug, Default)]
 pub(crate) struct Dials {
     entries: BTreeMap<Target, Entry>,
+    /// Of whom it was said that they are not reached. A large mesh dials them anew, long after their entries have gone.
+    told_of: BTreeSet<NodeId>,
 }
 
 #[derive(Debug)]
@@ -233,7 +235,13 @@ impl Dials {
     pub(crate) fn failed(&mut self, target: &Target, error: &str, now: Time, chance: u64) -> bool {
         let Some(entry) = self.entries.get_mut(target) else { return false };
         entry.pause(now, chance);
-        entry.blame(target, error)
+        if !entry.blame(target, error) {
+            return false;
+        }
+        if self.told_of.len() == MAX_DIALS {
+            self.told_of.clear();
+        }
+        target.expected.is_none_or(|peer| self.told_of.insert(peer))
     }
 
     /// The link to `peer`, which is lost, was ended for this `reason`: the addresses that were given and led
@@ -267,6 +275,9 @@ impl Dials {
     /// The link to `peer`, up since `since`, is lost.
     pub(crate) fn lost(&mut self, peer: NodeId, since: Time, now: Time, chance: u64) {
         let stable = now.since_us(since) > BACKOFF_MAX_MS * 1_000;
+        if stable {
+            self.told_of.remove(&peer);
+        }
         for entry in self.entries.values_mut() {
             if entry.state == State::Linked(peer) {
                 if stable {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_core::content::reading::Reading;
 use quorate_core::content::shape::{GROUP_BYTES, Part, RUN_GROUPS, Shape};
-use quorate_core::content::{Command, Content, Event, Message};
+use quorate_core::content::{Command, Content, Event};
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
 use quorate_sim::{Fault, HostCx, Loss, Plan, Ratio, Rng, SimTime, Span, System, View, ms, secs};
@@ -22,12 +22,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 5] = scenarios! { "content", Contents;
+pub(crate) static SCENARIOS: [Named; 6] = scenarios! { "content", Contents;
     content "everything at once around content that some have and others read" ["read", "tried again"];
     content_liars "one of those who have it sends something else" ["read", "found out"];
     content_providers "those who have it die, are cut off or fall silent, one at a time" ["read", "given up"];
     content_parts "both who have it have lost parts, each others" ["read", "lost a part"];
-    content_thin "the only one who has it is behind a thin line, or a long one, that readers keep busy" ["read"];
+    content_far "the only one who has it is behind a long line that readers keep busy" ["read"];
+    content_interrupted "the same, and the only one who has it is away for a moment" ["read"];
 };
 
 /// After nobody was found, a reader asks again so much later.
@@ -106,6 +107,8 @@ pub struct Contents {
     within_us: Option<u64>,
     /// Whether somebody has it and answers all the time, so that nobody is told otherwise.
     steady: bool,
+    /// Whether that one starts anew now and then.
+    links_break: bool,
     contents: Arc<Vec<Material>>,
     readers: BTreeMap<u64, Reader>,
     next: u64,
@@ -125,6 +128,7 @@ impl Contents {
             damaged: false,
             within_us: None,
             steady: false,
+            links_break: false,
             contents: Arc::new(lengths.into_iter().map(Material::new).collect()),
             readers: BTreeMap::new(),
             next: 0,
@@ -185,14 +189,11 @@ impl System for Contents {
         Content::default()
     }
 
-    fn size(&self, message: &Message) -> usize {
-        if let Message::Part { bytes, .. } = message { bytes.len() } else { 50 }
-    }
-
     fn ops(&self, rng: &mut Rng, active: SimTime) -> Vec<(SimTime, usize, Act)> {
         let mut ops = Vec::new();
         let mut at = ms(500);
-        while at < active.0 {
+        // Who begins to read while nobody is there is told so.
+        while at < active.0 && !self.links_break {
             let node = self.keepers + rng.below((self.nodes - self.keepers) as u64) as usize;
             let content = rng.below(self.contents.len() as u64) as usize;
             let patience = if rng.chance(Ratio::new(1, 3)) { 1 + rng.below(1 << 20) } else { 0 };
@@ -227,7 +228,7 @@ impl System for Contents {
             Event::Read { peer, content, part } => {
                 // Where links break, the same may be asked for anew before the first answer is lost.
                 let is_new = self.sent.insert((node, peer, content, part));
-                if !is_new && (self.liar.is_some() || self.steady) {
+                if !is_new && (self.liar.is_some() || self.steady && !self.links_break) {
                     return cx.fail(format!("{part:?} is on its way to {peer:?} twice"));
                 }
                 let found = self.contents.iter().find(|material| material.hash == content);
@@ -327,19 +328,20 @@ fn content_parts(_: u64) -> (Contents, Plan<Act>) {
 }
 
 /// Slow is not silent.
-fn content_thin(seed: u64) -> (Contents, Plan<Act>) {
+fn content_far(_: u64) -> (Contents, Plan<Act>) {
     let mut system = Contents::new(2, 1);
     system.steady = true;
     let mut plan = Plan::calm(SimTime::secs(20));
-    let (network, chance) =
-        (&mut plan.swarm.network, Rng::stream(seed, "content thin", 0).below(400));
-    if seed.is_multiple_of(2) {
-        network.latency_us = Span::new(ms(500 + chance), ms(600 + chance));
-    } else {
-        network.bytes_per_ms = 30 + chance;
-    }
-    plan.settle_us = secs(120);
+    (plan.swarm.network.latency_us, plan.settle_us) = (Span::new(ms(700), ms(900)), secs(120));
     (system, plan.op(SimTime::ms(400), 1, Act::Read { content: 3, from: 0, patience: 0 }))
+}
+
+fn content_interrupted(seed: u64) -> (Contents, Plan<Act>) {
+    let (mut system, plan) = content_far(seed);
+    let mut rng = Rng::stream(seed, "content interrupted", 0);
+    system.links_break = true;
+    let crash = Fault::crash(0).lasting(ms(200 + rng.below(5_000)));
+    (system, plan.fault(SimTime::ms(6_000 + rng.below(3_000)), crash))
 }
 
 /// One after the other is gone for a while, or for good as far as readers can tell; never both.

@@ -233,7 +233,10 @@ impl System for Crowd {
                 cx.command(Ask::Say(Talk::Overlay(part)));
                 cx.mark("neighbours rebuffed");
             }
-            Op::Withhold => drop(cx.command(Ask::Give(Gives::Nothing))),
+            Op::Withhold => {
+                self.liars.insert(node);
+                cx.command(Ask::Give(Gives::Nothing));
+            }
             Op::Stint => drop(cx.command(Ask::Give(Gives::One))),
             Op::Left => {
                 let (view, id) = (cx.view(), cx.view().id(node));
@@ -326,7 +329,8 @@ impl System for Crowd {
         if links.is_some_and(|links| links > overlay::MAX_LINKS) {
             return Err(format!("a node has {links:?} neighbours"));
         }
-        for (author, (height, _)) in &self.written {
+        for (author, (height, _)) in self.written.iter().filter(|(by, _)| !self.liars.contains(by))
+        {
             let id = view.id(*author);
             let lacks = view.machines().find(|(_, member)| member.height(&id) < *height);
             if let Some((node, _)) = lacks {

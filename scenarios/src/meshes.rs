@@ -18,7 +18,7 @@ use crate::lies::{Lie, voice as voice_of};
 use crate::mesh::{Expect, Keys, Mesh, Op, drawn_write};
 use crate::scenario::{Named, scenarios};
 use clusters::{mesh_cluster, mesh_cluster_parted, mesh_cluster_removed, mesh_cluster_rolled_back};
-use conduct::{busy_newcomer, forgeries, introduced, slander};
+use conduct::{busy_newcomer, forgeries, introduced, removal_overtakes, removal_undone, slander};
 use disks::{
     bit_rot, deep_rot, lying_sync, misdirected, old_copy, older_than_a_member, rolled_back,
     speakers, torn_writes, wiped,
@@ -32,14 +32,14 @@ use large::{few_links, two_versions};
 use pruning::{
     false_snapshot, prune, prune_absent, prune_forked, prune_large, prune_moved, prune_old,
     prune_parted, prune_removed, prune_sealed, prune_sealed_mirror, prune_then_join,
-    prune_then_restart,
+    prune_then_restart, prune_then_rot,
 };
 use sealed::{
     mirror_first, sealed, sealed_anything, sealed_mirror, sealed_newcomer, sealed_parted,
     sealed_suspect, sealed_text_moved,
 };
 
-pub(crate) static SCENARIOS: [Named; 77] = scenarios! { "mesh", Mesh;
+pub(crate) static SCENARIOS: [Named; 80] = scenarios! { "mesh", Mesh;
     swarm "everything at once, whatever the seed draws" ["acknowledged", "sync failed", "peer suspected", "torn tail cut", "put", "invited", "write refused: not found", "write refused: removed for good", "founds", "joins", "writes", "told to sync", "watches", "disk suspected", "peer trusted", "peer heard", "address changed", "room changed", "peer opened"];
     offline_write "a write while another node is away" ["acknowledged", "in sync"];
     chain "A, B, C in a line: A and C never meet" ["acknowledged", "in sync"];
@@ -73,6 +73,8 @@ pub(crate) static SCENARIOS: [Named; 77] = scenarios! { "mesh", Mesh;
     invitations "a tree of guests of guests, one of them invited on both sides of a partition; one who invited others is lost" ["acknowledged", "members changed", "in sync"];
     joining "newcomers join while everybody writes, and die on the way" ["acknowledged", "in sync"];
     purge "removals of removers, in every order, and many changes at once" ["chain cut", "cut lifted", "members changed", "write refused: removed", "write refused: may not remove"];
+    removal_overtakes "a member hears of a removal before it hears of the invitation" ["in sync"];
+    removal_undone "a removal is undone by that of its author, and what it had cut off counts again" ["chain cut"];
     deep_rot "a record is damaged below thousands that stand on it" ["damage found", "in sync"];
     cite_nothing "an entry cites what was never written, by one who is not known everywhere" ["lied", "citation waived", "gap unfilled"];
     wiped "a member loses its disk, not its key, joins again, and dies on the way" ["disk rewound", "acknowledged", "in sync"];
@@ -96,6 +98,7 @@ pub(crate) static SCENARIOS: [Named; 77] = scenarios! { "mesh", Mesh;
     prune "everything at once, and everybody prunes now and then" ["pruned", "acknowledged", "in sync", "deleted", "added", "put into a set", "watch acknowledged", "disk trusted", "pruning planned", "pruning asked", "snapshot loaded", "peer near", "peer unreachable", "parted from a peer", "watch live", "watch tells"];
     prune_then_join "newcomers join from a snapshot while everybody writes, and die on the way" ["pruned", "snapshot taken", "in sync", "write refused: invited already"];
     prune_then_restart "nodes start anew after each pruning, and know where their tickets led" ["pruned"];
+    prune_then_rot "what has lasted through a pruning is damaged" ["pruned", "damage found"];
     prune_parted "two halves that each believe the other absent prune at once" ["pruned", "snapshot taken", "in sync", "peer silent"];
     prune_moved "a member signs one side's checkpoint, wakes on the other side, and signs theirs; then a newcomer comes" ["pruned", "two checkpoints", "snapshot taken", "in sync", "write refused: not sealed"];
     prune_absent "a member comes back to a pruned mesh with entries that nobody else has" ["pruned while absent", "snapshot taken", "in sync"];
@@ -114,7 +117,7 @@ pub(crate) static SCENARIOS: [Named; 77] = scenarios! { "mesh", Mesh;
     sealed_newcomer "who is invited to a sealed store has the entries before the key, and dies while it reads them" ["late entries read", "in sync", "taken out of a set", "written first", "written as expected", "write refused: no member", "write refused: wrong type", "write refused: not in the set", "write refused: key", "write refused: overflow"];
     sealed_text_moved "a member says what others have sealed again as its own" ["lied", "in sync", "sealed anew"];
     sealed_mirror "a mirror holds a sealed store, and a newcomer gets it from there" ["late entries read", "in sync", "mirror admitted", "write refused: mirror", "reads go on"];
-    sealed_suspect "disks are suspect just when a key has to be handed out" ["disk suspected", "write refused: catching up"];
+    sealed_suspect "disks are suspect just when a key has to be handed out" ["disk suspected"];
     sealed_anything "one of the scenarios of disks, newcomers and pruning, in a sealed store whose key changes" ["sealed", "disk rewound", "pruned"];
     mirror_first "members come back at once, and are not read before they have what the mirror alone holds" ["reads wait", "mirror heard first", "in sync"];
 };

@@ -53,7 +53,10 @@ impl Health {
     pub fn failed(&mut self, now: Time) {
         let steady = |since: &Time| now.since_us(*since) >= STEADY_MS * 1_000;
         if self.ready.take().as_ref().is_some_and(steady) {
-            (self.failures, self.rests) = (0, 0);
+            self.failures = 0;
+            if !bug!(steady_runs_do_not_clear_the_rests) {
+                self.rests = 0;
+            }
         }
         self.failures = self.failures.saturating_add(1);
         let pause_ms = if self.failures < TRIES && self.rests == 0 {

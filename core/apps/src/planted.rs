@@ -52,4 +52,6 @@ quorate_machine::bugs! {
     further_subjects_are_not_announced in events: "a node is known by the first subject that was said to it"
     restarted_programs_are_not_told in ring: "a ring's program that is started again is not told of the partitions that its node has kept"
     new_builds_inherit_the_rest in applications: "a new build keeps the record of the one before, so that what was given up stays so after it was mended and restarted"
+    steady_runs_do_not_clear_the_rests in applications: "a program that was once given up on a node is given up at its next failure, however long it has run well since"
+    last_words_are_not_handed_over in ring: "what a program says of a partition as it lets it go is not written with the release, and the next owner is told something older"
 }

@@ -75,4 +75,8 @@ quorate_machine::bugs! {
     snapshot_begun_is_never_replaced in log_replication: "a follower that has a part of one snapshot takes the pieces of its leader's next one for pieces of that"
     refusals_end_the_entry_early in registry: "what ran out at an entry whose command is refused is told to no watch, and its names go to nobody who waits"
     who_withdrew_cannot_campaign_again in lock: "a lease that has left a name's queue still counts as waiting for it, and its next campaign is refused"
+    witnesses_ask_the_next_leader_again in cluster: "a witness, which cannot see what the entries were, asks the next leader for what the last one may have done"
+    dropped_revision_counts_as_known in registry: "the revision that was last dropped from the history still counts as known, and a watch from there misses it without a word"
+    dropped_changes_of_members_stay in log_replication: "a change of members stays in force when its entry is cut from the log"
+    learners_count_for_a_quorum in log_replication: "a leader counts the answers of learners like those of voters"
 }

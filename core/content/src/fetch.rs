@@ -159,7 +159,7 @@ impl Fetch {
         if self.provider.take_if(|provider| provider == peer).is_some() {
             let mut others = self.peers.iter().filter(|(_, said)| **said == Said::Yes);
             self.provider = others.next().map(|(peer, _)| *peer);
-            if !self.is_idle() {
+            if !self.is_idle() && !bug!(lost_providers_are_not_waited_for) {
                 self.until = now.after_ms(RETURN_MS);
             }
         }

@@ -11,4 +11,5 @@ quorate_machine::bugs! {
     what_is_lacking_is_still_served in content: "a part that a node finds it lacks stays among those that it is serving, until it serves no more"
     what_is_lacking_is_waited_for in content: "who has some of it is waited for with a part that it has said it lacks"
     busy_providers_count_as_silent in content: "a part that comes is no sign of life, so a provider that owes something for ten seconds on end is given up"
+    lost_providers_are_not_waited_for in content: "when the only provider is cut off in the middle of a long fetch, the readers are told at once that nobody has it"
 }

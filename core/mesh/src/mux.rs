@@ -290,6 +290,15 @@ impl Mux {
         self.streams.len()
     }
 
+    /// Asserts that the books agree.
+    pub fn check(&self) {
+        let all = |of: fn(&Stream) -> u64| self.streams.values().map(of).sum::<u64>();
+        assert_eq!(self.granted_bytes, all(|it| it.window - FIRST_BYTES), "credit is left over");
+        assert_eq!(self.unread_bytes, all(|it| it.to_read.len() as u64), "bytes are miscounted");
+        let theirs = self.streams.keys().filter(|id| *id % 2 != self.next % 2);
+        assert_eq!(self.theirs, theirs.count(), "streams are miscounted");
+    }
+
     /// What was carried since this was last asked.
     pub fn carried(&mut self) -> Carried {
         core::mem::take(&mut self.carried)
@@ -502,7 +511,9 @@ impl Mux {
     /// Takes a stream out, and tells the other end unless it knows.
     fn forget(&mut self, id: StreamId) {
         let Some(stream) = self.streams.remove(&id) else { return };
-        self.granted_bytes -= stream.window - FIRST_BYTES;
+        if !bug!(gone_streams_keep_their_credit) {
+            self.granted_bytes -= stream.window - FIRST_BYTES;
+        }
         self.credits.remove(&id);
         self.lanes[stream.class as usize].ready.remove(&id);
         self.theirs -= usize::from(id % 2 != self.next % 2);

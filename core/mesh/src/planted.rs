@@ -60,4 +60,7 @@ quorate_machine::bugs! {
     all_who_have_it_answer in providers: "all who have what somebody seeks say so to all"
     reset_overtakes_what_has_come in streams: "what has come of a stream and was not read yet is lost once the other end has left it"
     long_entries_fit_no_page in transfer: "an entry that is longer than a page is left for the next page, and so is never sent, nor anything after it"
+    last_page_comes_early in transfer: "a page says that it is the last while further ones are still being read from the log"
+    gone_streams_keep_their_credit in streams: "the credit that a stream had earned is not given back to its connection when it is gone"
+    what_was_sought_stays_sought in providers: "what a node has sought stays in its announcements, so that it cannot seek that again, and after a few nothing else"
 }

@@ -118,7 +118,7 @@ pub struct Standing {
     pub parent_of: usize,
     /// and of so many this node pushes them to it.
     pub child_of: usize,
-    /// How often it has told of entries, was asked, and sent none.
+    /// How often it has told of entries and none came; 0 until it was doubted for that, since now and then it happens to anybody.
     pub unkept: u64,
 }
 
@@ -299,7 +299,9 @@ impl Spread {
     #[must_use]
     pub fn standing(&self, peer: &NodeId) -> Standing {
         let (parent_of, child_of) = self.trees.branches(peer);
-        Standing { parent_of, child_of, unkept: self.peers.get(peer).map_or(0, |it| it.unkept) }
+        let doubted = self.peers.get(peer).filter(|it| it.doubted_until > Time::ZERO);
+        let unkept = doubted.map_or(0, |it| it.unkept);
+        Standing { parent_of, child_of, unkept }
     }
 
     /// Asserts that the books agree.

@@ -233,7 +233,8 @@ impl Transfer {
             return None;
         }
         outgoing.sends(serial, entries.iter().map(|entry| entry.len() as u64).sum(), now);
-        let last = outgoing.ranges.is_empty() && outgoing.reading.is_empty();
+        let is_read = outgoing.reading.is_empty() || bug!(last_page_comes_early);
+        let last = outgoing.ranges.is_empty() && is_read;
         Some(Message::Page { serial, entries, last })
     }
 

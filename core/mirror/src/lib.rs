@@ -199,7 +199,9 @@ impl Machine for Mirror {
     type Event = Event;
 
     fn restore(&mut self, record: Record) {
-        self.clock.restore(record.at_ms);
+        if !bug!(time_begins_anew_with_each_start) {
+            self.clock.restore(record.at_ms);
+        }
         self.ledger.note(&record);
         if let Some(desk) = &mut self.desk {
             desk.apply(&record.body, record.at_ms);

@@ -20,4 +20,5 @@ quorate_machine::bugs! {
     spared_until_the_restart in mirrors: "a store that was leased again in time goes after all once the mirror restarts"
     priority_waits_for_the_renewal in mirrors: "another priority counts only once the lease is renewed"
     renewals_are_charged_again in mirrors: "a renewal has to find room like a new lease, so that its store counts twice and is refused"
+    time_begins_anew_with_each_start in mirrors: "a mirror's time begins at zero after a restart, so that leases and grace periods last longer by all its earlier lives"
 }

@@ -263,7 +263,8 @@ impl Node {
         if let Some(store) = &mut self.store {
             store.restored(now);
             let network = store.id();
-            self.exchange.unpark_at = (store.orphans().parked() > 0).then_some(now);
+            let parked = store.orphans().parked() > 0 && !bug!(parked_entries_sleep_after_a_start);
+            self.exchange.unpark_at = parked.then_some(now);
             self.show_invitation(step);
             self.feed_handshake(step, Input::Command(handshake::Command::Network(network)));
         }

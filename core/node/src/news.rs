@@ -129,7 +129,11 @@ impl Node {
         for (author, to) in heights {
             let tip = self.tip(&author);
             let is_near = !tip.closed && to <= tip.height.saturating_add(MAX_NEWS as u64);
-            if is_near && self.exchange.spread.told(from, (author, to), tip.height, step.cx.now) {
+            if !is_near && !tip.closed && tip.height > 0 {
+                self.sync_soon(step);
+            } else if is_near
+                && self.exchange.spread.told(from, (author, to), tip.height, step.cx.now)
+            {
                 self.ask_for_news(step, author, to, from);
             }
         }

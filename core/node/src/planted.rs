@@ -41,4 +41,7 @@ quorate_machine::bugs! {
     keys_handed_out_from_an_old_disk in sealing: "a node hands out keys before it knows that its own chain is whole, and forks it"
     one_slow_clock_stops_writes in node: "a node takes its clock to be ahead, and refuses writes, as soon as one of its peers is far behind"
     pruning_forgets_the_ticket in checkpoint: "the record of a checkpoint leaves out the members that the ticket named, and after a restart they are not dialled"
+    keys_are_handed_out_at_one_try in sealing: "a node that may not write just when it is to hand out a key does not try again"
+    lost_lasting_entries_are_not_missed in checkpoint: "a start that finds a record of what lasts of a checkpoint damaged does not ask for the snapshot"
+    parked_entries_sleep_after_a_start in orphans: "after a restart nobody looks again at the entries that wait for the clock"
 }

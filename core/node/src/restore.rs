@@ -144,7 +144,7 @@ impl Node {
         let Some(reading) = self.checkpoints.reading.take_if(read) else { return };
         let RestRead { certificates, left, mut retained, wall, after, .. } = reading;
         retained.sort_unstable_by_key(|one| (one.author, one.seq));
-        self.checkpoints.lacking |= !left.is_empty();
+        self.checkpoints.lacking |= !left.is_empty() && !bug!(lost_lasting_entries_are_not_missed);
         let (logged, mut outcomes) = (self.log.logged, Vec::new());
         if let Some(store) = &mut self.store {
             store.restore_rest(certificates, retained, wall, &mut outcomes);

@@ -89,7 +89,7 @@ impl Node {
             }
             _ => false,
         };
-        if !done && self.is_member() {
+        if !done && self.is_member() && !bug!(keys_are_handed_out_at_one_try) {
             self.late_keys.hand_out_at = Some(step.cx.now.after_ms(HAND_OUT_MAX_MS));
         }
         self.written(step, outcomes, me);

@@ -275,7 +275,7 @@ impl Quorum {
                 self.end(step, id, Outcome::Unknown);
             }
         }
-        if self.stage == Stage::Waiting {
+        if self.stage == Stage::Waiting && !bug!(reports_end_with_a_restart) {
             self.report(step);
         }
         self.listen(step.cx.now);

@@ -45,4 +45,5 @@ quorate_machine::bugs! {
     who_is_away_makes_room in rollouts: "a node that is away and has reported makes room for another in its cluster"
     what_failed_before_is_put_back in rollouts: "an artifact that failed counts as installed once its run is through, and is put back after the next failure"
     expired_signals_replace_nothing in rollouts: "a signal that comes after its own expiration is dropped, and its maintainer's older one goes on counting"
+    reports_end_with_a_restart in rollouts: "a node that starts does not publish again how its last action ended"
 }

@@ -309,7 +309,9 @@ impl Replication {
         let aside = !history.has(from) && !bug!(nothing_is_set_aside);
         self.kept.history = history.clone();
         self.lost = false;
-        self.window.begin(to);
+        if !bug!(replaced_copies_keep_their_window) {
+            self.window.begin(to);
+        }
         self.keep(step, Record::Replaced { change, history, aside });
         step.fx.emit(Event::Replaced { from, to, aside });
     }

@@ -20,4 +20,5 @@ quorate_machine::bugs! {
     every_thousandth_change_is_left_out in replication: "where all is written down anew the change itself is not"
     late_news_shrinks_the_set in replication: "a primary believes what the registry said before, and waits for fewer copies"
     changes_are_taken_across_a_gap in replication: "a copy takes any change with a higher number than its last, though one before it was lost"
+    replaced_copies_keep_their_window in replication: "a copy that was brought a whole state keeps the changes of before in memory, and judges others by them when it leads"
 }

@@ -33,6 +33,7 @@ mod slots;
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::ops::Bound;
 
 use quorate_machine::NodeId;
 use quorate_machine::cow::CowMap;
@@ -264,6 +265,13 @@ impl Dag {
     #[must_use]
     pub fn undecided_count(&self) -> usize {
         self.undecided.len()
+    }
+
+    /// How many of them are of keys that begin so.
+    #[must_use]
+    pub fn undecided_under(&self, prefix: &[u8]) -> usize {
+        let from = self.undecided.range::<[u8]>((Bound::Included(prefix), Bound::Unbounded));
+        from.take_while(|(name, ())| name.as_bytes().starts_with(prefix)).count()
     }
 
     /// Computes anew the heads of every slot that `author` wrote to at a place in `places`, after a cut

@@ -203,6 +203,11 @@ impl Membership {
     /// same however many members there are. The others are rare, and computed anew by
     /// [`Membership::evaluate`].
     pub fn note(&mut self, author: NodeId, seq: u64, op: u16, act: Act) -> Noted {
+        bug!(removals_of_strangers_are_dropped => {
+            if matches!(act, Act::Remove { node, .. } if !self.members.contains_key(&node)) {
+                return Noted::Nothing;
+            }
+        });
         if !self.adds(author, seq, act) {
             return Noted::Nothing;
         }

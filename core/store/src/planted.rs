@@ -61,4 +61,8 @@ quorate_machine::bugs! {
     readmitted_mirrors_stay_for_good in membership: "a mirror that was removed and admitted again is not removed by the same member a second time"
     delete_uncovers_a_hidden_set in values: "deleting a register or counter leaves the members of a set that it hid, and the key reads as that set"
     snapshots_leave_orphans_waiting in checkpoint: "entries that wait for a place which a snapshot brings are not let go when it is taken up"
+    removals_of_strangers_are_dropped in membership: "a removal that arrives before the invitation of whom it removes is not remembered"
+    earlier_keys_open_no_further in sealing: "a key that was opened by a later one is not used to open those before it"
+    snapshots_are_not_watched in watch: "a watcher is not told what a snapshot changes"
+    lifted_cuts_give_nothing_back in merge: "when a removal stops counting, what it had cut off stays without effect"
 }

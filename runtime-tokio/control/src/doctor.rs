@@ -356,7 +356,11 @@ fn checks(
         let is_open = |node: &NodeId| peers.iter().any(|peer| peer.open && peer.node == *node);
         let (open, away): (Vec<NodeId>, Vec<NodeId>) = others.iter().copied().partition(is_open);
         let (open, others) = (open.len(), others.len());
-        let rest = if node.large { ENOUGH.to_owned() } else { but(&away, called) };
+        let rest = match node.large {
+            true if open > 0 => ENOUGH.to_owned(),
+            true => String::new(),
+            false => but(&away, called),
+        };
         let finding = format!("{open} of {others} other members are connected{rest}");
         check("peers", open > 0 || others == 0, finding);
     }

@@ -213,10 +213,12 @@ async fn sync(
             Some(peer) => format!("{} is not connected", peer.short()),
         };
         let status = node.status().await.map_err(node_failure)?.node;
-        if status.large
-            && peer.is_some()
-            && node.peers().await.is_ok_and(|(peers, _)| peers.iter().any(|it| it.open))
-        {
+        let is_member = match peer.filter(|peer| *peer != node.id()) {
+            Some(peer) => node.standing(peer).await.map_err(node_failure)? == Some(State::Active),
+            None => false,
+        };
+        let (peers, _) = node.peers().await.map_err(node_failure)?;
+        if status.large && is_member && peers.iter().any(|peer| peer.open) {
             let message = format!(
                 "{whom}: in so large a mesh each node is linked to a few. `quorate sync` syncs with those"
             );

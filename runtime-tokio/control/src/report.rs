@@ -126,7 +126,13 @@ pub(super) fn peers(
     let nobody: Vec<&Unreached> = metrics.unreached.iter().filter(nobody).collect();
     known.extend(nobody.iter().filter_map(|one| one.node));
     let is_refusal = |why: &Disconnect| {
-        matches!(why, Disconnect::Refused(_) | Disconnect::Malformed | Disconnect::Refusals(_))
+        matches!(
+            why,
+            Disconnect::Refused(_)
+                | Disconnect::RefusedBy(Reason::Removed)
+                | Disconnect::Malformed
+                | Disconnect::Refusals(_)
+        )
     };
     let refused = let_go.iter().filter(|(_, why)| is_refusal(why)).map(|(node, _)| *node);
     let offenders = metrics.connections.iter().filter(|(_, it)| it.offences != [0; 3]);

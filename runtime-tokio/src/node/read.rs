@@ -23,6 +23,10 @@ use tokio::sync::oneshot;
 use super::edge::entry_of;
 use super::{Node, NodeError};
 
+/// Where the chains of removed members end in further stores. Several write such a key at once, and the lowest value counts:
+/// that is no conflict for anybody to settle.
+pub(crate) const ENDS: &str = ".quorate/ends/";
+
 /// The most keys, or entries, whose bodies are read from the log at once.
 const PAGE: usize = 256;
 
@@ -312,7 +316,8 @@ impl Snapshot {
             let reading = read(&self.dag, &key);
             (key, reading)
         };
-        self.items(self.dag.undecided().take(limit).map(read).collect()).await
+        let all = self.dag.undecided().filter(|name| !name.as_bytes().starts_with(ENDS.as_bytes()));
+        self.items(all.take(limit).map(read).collect()).await
     }
 
     /// Every write to `key`, the latest last; at most `limit` of the latest.

@@ -11,6 +11,7 @@ use quorate_core::store::{Founding, Sealing, Store};
 
 use super::cluster::cut_off_voters;
 use super::prune::Replaced;
+use super::read::ENDS;
 use super::{Node, NodeError};
 use crate::handle::Metrics;
 use crate::host::wall;
@@ -132,7 +133,10 @@ impl Node {
             members: store.as_ref().map(members).unwrap_or_default(),
             forks: store.as_ref().map(forks).unwrap_or_default(),
             slots: store.as_ref().map_or(0, |store| store.dag().len()),
-            conflicts: store.as_ref().map_or(0, |store| store.dag().undecided_count()),
+            conflicts: store
+                .as_ref()
+                .map(Store::dag)
+                .map_or(0, |dag| dag.undecided_count() - dag.undecided_under(ENDS.as_bytes())),
             digest: None,
             node,
             host,

@@ -16,6 +16,7 @@ use quorate_core::machine::NodeId;
 use quorate_core::store::{Founding, Store};
 use tracing::warn;
 
+use crate::node::read::ENDS;
 use crate::node::read::{Keys, Value, VersionChange};
 use crate::node::{Node, NodeError};
 
@@ -25,7 +26,6 @@ pub const MAX_STORES: usize = 1_000;
 pub const MAX_NAME_BYTES: usize = 48;
 
 const STORES: &str = ".quorate/stores/";
-const ENDS: &str = ".quorate/ends/";
 /// The form of a declaration. One of a later form is passed over.
 const FORM: u8 = 1;
 

@@ -73,8 +73,10 @@ pub(crate) enum Act {
     Stop(u8, bool),
     /// Has it started anew.
     Restart(u8),
-    /// Mends its program, which then dies no more; and starts it anew next.
+    /// Mends its program, which then dies no more, and is to run soon.
     Mend(u8),
+    /// Its program dies at the node where the act is done, and is to run again soon.
+    Die(u8),
     /// Has it moved to this node.
     Move(u8, usize),
     /// Drains a node, or has it take part again.
@@ -372,7 +374,7 @@ impl Apps {
             Act::Remove(app) => self.registry.delete(&Key::App(Apps::name(app)).text()),
             Act::Stop(app, stopped) => self.change(app, |app, _| app.stopped = stopped),
             Act::Restart(app) => self.change(app, |app, revision| app.build = revision),
-            Act::Mend(app) => self.kinds[usize::from(app)].dies = false,
+            Act::Mend(app) | Act::Die(app) => self.kinds[usize::from(app)].dies = false,
             Act::Move(app, to) => {
                 let to = Id(self.id(to));
                 self.change(app, |app, at| app.moved = Some(Moved { to, at }));
@@ -405,6 +407,15 @@ impl System for Apps {
         if let Act::Mend(app) = act {
             self.mended.insert(Apps::name(app), cx.now());
             cx.mark("mended");
+        }
+        if let Act::Die(app) = act {
+            let app = Apps::name(app);
+            if let Some(at) = self.programs.iter().position(|it| it.node == node && it.app == app) {
+                let (run, why) = (self.programs.remove(at).run, "it died".to_owned());
+                self.mended.insert(app.clone(), cx.now());
+                cx.command(Command::Broke { app, run, why });
+                cx.mark("died once");
+            }
         }
         if let Act::Move(app, to) = act {
             self.is_to_move(app, to, cx.now());
@@ -496,7 +507,7 @@ impl System for Apps {
             let serves = count > 0;
             self.one_at_a_time(app, count)?;
             if let Some(since) = self.mended.get(&name).filter(|it| now.0 - it.0 > MENDED_US) {
-                return Err(format!("{name} was mended at {since}, and does not run"));
+                return Err(format!("{name} is well since {since}, and does not run"));
             }
             if count >= self.kinds[app].pool.map_or(1, |wanted| wanted as usize) {
                 self.mended.remove(&name);

@@ -12,7 +12,7 @@ use super::watcher::FILLED;
 use super::{Coordination, Errand, Wish};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 62] = scenarios! { "cluster", Coordination, and crashes;
+pub(crate) static SCENARIOS: [Named; 64] = scenarios! { "cluster", Coordination, and crashes;
     cluster "everything at once around a cluster of three or five" ["held", "stopped", "unknown", "unavailable", "watched", "covered", "torn tail cut"];
     cluster_continents "a cluster on three continents, which are cut off one by one, and all the rest" ["held", "stopped", "watched"];
     cluster_leader_cut "whoever leads the log is cut off, again and again" ["held", "stopped", "unknown"];
@@ -27,6 +27,7 @@ pub(crate) static SCENARIOS: [Named; 62] = scenarios! { "cluster", Coordination,
     cluster_restarts "every node dies at once, again and again" ["held", "leading"];
     cluster_members "nodes join, are promoted and leave, and leaders are cut off" ["joined", "left", "held"];
     cluster_learner "who was to vote is removed before it does, and comes back to learn only" ["joined", "left"];
+    cluster_learners_side "a voter is cut off together with one that only learns" [];
     cluster_far_behind "a node is away until only a snapshot helps" ["covered", "held"];
     cluster_witness "two keep data and one only votes; one of the two is lost" ["held", "watch ended"];
     cluster_old_copy "a voter's disk is an old copy: it stands aside until it is added again, or trusted" ["stands aside", "takes part again", "held"];
@@ -364,6 +365,21 @@ fn cluster_learner(seed: u64) -> (Coordination, Plan<Errand>) {
     plan = plan.op(at(when + 100 + rng.below(1_000)), asked, Errand::Remove(3));
     // What was asked before is over by then.
     plan = plan.op(at(when + 6_000), asked, Errand::Add { node: 3, seat: Seat::Learner });
+    (cluster, plan)
+}
+
+/// Who only learns makes nobody a majority.
+fn cluster_learners_side(seed: u64) -> (Coordination, Plan<Errand>) {
+    let mut rng = Rng::stream(seed, "learners side", 0);
+    let mut cluster = Coordination::new(4);
+    cluster.seats.truncate(2);
+    (cluster.learns, _) = (Some(3), cluster.leaves.insert(3));
+    let mut plan = contended(seed, 3, calm(12));
+    plan = plan.op(at(BEGIN_MS), 0, Errand::Add { node: 3, seat: Seat::Learner });
+    for voter in 0..3 {
+        let cut = Fault::split(&[voter, 3], &others(3, voter)).lasting(ms(1_000 + rng.below(800)));
+        plan = plan.fault(at(BEGIN_MS + 1_500 + 2_500 * voter as u64), cut);
+    }
     (cluster, plan)
 }
 

@@ -33,6 +33,8 @@ pub struct Member {
     pub gaps: Gaps,
     /// Up to where it holds each author's chain.
     held: CowMap<NodeId, u64>,
+    /// Authors that it has heard of by their whole names: a whole node knows all members.
+    named: CowMap<NodeId, ()>,
     /// Entries that have come before others of their chains: by author and first place, the last.
     early: BTreeMap<(NodeId, u64), u64>,
     /// Who of them is there; where nothing is watched, the transport says so.
@@ -213,6 +215,7 @@ impl Member {
     /// An author's chain is longer than it was.
     fn holds(&mut self, step: &mut Step<'_>, author: NodeId, height: u64, from: NodeId) {
         let first = self.held.insert(author, height).unwrap_or(0) + 1;
+        self.learn(author);
         let children = self.spread.pass_on((author, height), from, true, step.cx);
         if self.gives == Gives::All {
             let entries = Talk::Entries(author, first, height);
@@ -226,6 +229,12 @@ impl Member {
         }
         self.feed_gap(step, Input::Command(gap::Command::Filled { author, through: height }));
         step.fx.emit(Told::Held(author, (first, height), from));
+    }
+
+    fn learn(&mut self, author: NodeId) {
+        if !self.named.contains_key(&author) {
+            self.named.insert(author, ());
+        }
     }
 
     fn write(&mut self, step: &mut Step<'_>) {
@@ -266,6 +275,7 @@ impl Member {
 
     fn told(&mut self, step: &mut Step<'_>, by: NodeId, author: NodeId, height: u64) {
         self.words += 1;
+        self.learn(author);
         if self.spread.told(by, (author, height), self.height(&author), step.cx.now) {
             self.ask(step, author, height, by);
         }
@@ -277,6 +287,7 @@ impl Member {
     }
 
     fn lacks(&mut self, step: &mut Step<'_>, author: NodeId, to: u64, shown_by: NodeId) {
+        self.learn(author);
         let from = self.height(&author) + 1;
         if from <= to {
             let missing = gap::Command::Missing { author, from, to, shown_by };
@@ -310,7 +321,8 @@ impl Member {
             }
             Talk::Tree(tree::Message::Brief(heights)) => {
                 for (prefix, to) in heights {
-                    let next = self.held.range(spread::lowest(&prefix)..).next().map(|(id, _)| *id);
+                    let next =
+                        self.named.range(spread::lowest(&prefix)..).next().map(|(id, ())| *id);
                     let author = next.filter(|author| author.0.starts_with(&prefix));
                     author.into_iter().for_each(|author| self.told(step, from, author, to));
                 }

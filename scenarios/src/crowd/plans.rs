@@ -7,7 +7,7 @@ use quorate_sim::{Fault, Kind, Plan, Ratio, Regions, Rng, SimTime, Span, ms, sec
 use super::{Crowd, Offer, Op};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 20] = scenarios! { "crowd", Crowd;
+pub(crate) static SCENARIOS: [Named; 21] = scenarios! { "crowd", Crowd;
     crowd "everything at once among nodes that are linked to few" ["died", "entry asked for"];
     crowd_deaths "a tenth dies unnoticed, and the next entry is with all others within 600 ms" ["died", "entry asked for"];
     crowd_host_leaves "the node by which all came is gone, and newcomers come by another" ["died"];
@@ -27,6 +27,7 @@ pub(crate) static SCENARIOS: [Named; 20] = scenarios! { "crowd", Crowd;
     providers "nodes announce what they have and withdraw it, some in the names of others, under everything at once" ["died", "providers known"];
     providers_expire "a provider dies, another lives on, and a third begins anew with its clock set back" ["providers known"];
     providers_sought "somebody seeks what one node has, and what nearly all have" ["provider found"];
+    providers_sought_again "somebody seeks one thing after the other, more than an announcement holds" ["provider found"];
     providers_babble "a node announces a hundred times a second" [];
 };
 
@@ -234,12 +235,13 @@ fn crowd_parts(seed: u64) -> (Crowd, Plan<Op>) {
     for node in (2..NODES).step_by(5) {
         plan = plan.op(at(45), node, Op::Stint);
     }
-    for n in 0..6 {
-        let (author, when) = (rng.below(NODES as u64) as usize, 50_000 + 5_000 * n);
-        for entry in 0..8 {
+    // Each of the six may cost a second, once.
+    for n in 0..3 {
+        let (author, when) = (rng.below(NODES as u64) as usize, 50_000 + 9_000 * n);
+        for entry in 0..16 {
             plan = plan.op(SimTime::ms(when + entry), author, Op::Write);
         }
-        plan = plan.op(SimTime::ms(when + 4_500), author, Op::Everywhere);
+        plan = plan.op(SimTime::ms(when + 8_500), author, Op::Everywhere);
     }
     (Crowd::new(NODES, 2), plan)
 }
@@ -361,6 +363,19 @@ fn providers_sought(seed: u64) -> (Crowd, Plan<Op>) {
     for number in [1, 2] {
         plan = plan.op(at(20), 0, Op::Offer(Offer::Seek(number)));
         plan = plan.op(at(24), 0, Op::Offer(Offer::Found(number, NODES as u8 / 2)));
+    }
+    (announcing(NODES), plan)
+}
+
+fn providers_sought_again(seed: u64) -> (Crowd, Plan<Op>) {
+    const NODES: usize = 12;
+    let mut rng = Rng::stream(seed, "providers sought again", 0);
+    let mut plan = quiet(at(60));
+    for number in 0..12 {
+        let (keeper, when) = (1 + rng.below(NODES as u64 - 1) as usize, 10 + 4 * u64::from(number));
+        plan = plan.op(at(1), keeper, Op::Offer(Offer::Keep(number)));
+        plan = plan.op(at(when), 0, Op::Offer(Offer::Seek(number)));
+        plan = plan.op(at(when + 3), 0, Op::Offer(Offer::Found(number, 1)));
     }
     (announcing(NODES), plan)
 }

@@ -193,7 +193,8 @@ impl Mesh {
             |id: &NodeId| self.liars.iter().any(|liar| self.identities[*liar].id() == *id);
         let stranger = |id: &&NodeId| !store.membership().is_active(id) && !excused(id);
         // Who leaves keeps the key until somebody writes after that.
-        let stranger = readers.iter().find(stranger).filter(|_| self.deeds == 0);
+        let stranger =
+            readers.iter().find(stranger).filter(|_| self.deeds == 0 && !self.expect.key_stays);
         if let Some(stranger) = stranger {
             return Err(format!("{stranger:?} has the key and is no member"));
         }

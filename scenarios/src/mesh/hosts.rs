@@ -102,7 +102,11 @@ impl Mesh {
 
     /// It runs again, and has read its log.
     pub(super) fn runs_again(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {
-        let damaged = |actor: &Actor| actor.node.status().damaged > 0;
+        // A node that lacks some of what it rests on counts its damage only once it has started.
+        let is_rotten = |(_, record): (_, &Record)| record.entry().is_some_and(|it| it.is_empty());
+        let damaged = |actor: &Actor| {
+            actor.node.status().damaged > 0 || cx.view().log(node).iter().any(is_rotten)
+        };
         if cx.view().log(node).len() < self.durable[node] {
             self.rewound(node, &cx.view());
             cx.mark("disk rewound");

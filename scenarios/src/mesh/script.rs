@@ -127,6 +127,8 @@ pub struct Expect {
     pub writes_by: Option<(usize, SimTime)>,
     /// The store is sealed before anything is written.
     pub sealed: bool,
+    /// Nobody writes after a removal, so whoever was removed may have the newest key.
+    pub key_stays: bool,
     /// Who was invited to read only what is written from then on.
     pub reads_a_part: Option<usize>,
     /// Who holds the store and is no member.

@@ -90,3 +90,38 @@ pub(super) fn slander(seed: u64) -> (Mesh, Plan<Op>) {
     }
     (mesh, plan)
 }
+
+/// The push of the invitation is lost on its way to one member, and that of the removal is not.
+pub(super) fn removal_overtakes(seed: u64) -> (Mesh, Plan<Op>) {
+    let (mut mesh, plan) = mesh(3, Plan::calm(at(12)));
+    let mut rng = Rng::stream(seed, "removal overtakes", 0);
+    mesh.ops = 0;
+    let (guest, invited) = (mesh.one_more(), 5_000 + rng.below(3_000));
+    mesh.expect.guests.insert(guest);
+    mesh.expect.cut.insert(guest);
+    let lost = Fault::one_way(&[0, 1, guest], &[2]).lasting(ms(200));
+    let plan =
+        plan.fault(SimTime::ms(invited), lost).op(SimTime::ms(invited + 10), 1, Op::Invite(guest));
+    (mesh, plan.op(SimTime::ms(invited + 210 + rng.below(100)), 0, Op::Remove(guest)))
+}
+
+/// The founder and one that it has invited are each cut off: that one removes another's guest, who writes on, and the founder
+/// removes it. The others hear of the first removal first.
+pub(super) fn removal_undone(seed: u64) -> (Mesh, Plan<Op>) {
+    let (mut mesh, plan) = mesh(3, Plan::calm(at(30)));
+    let mut rng = Rng::stream(seed, "removal undone", 0);
+    mesh.ops = 0;
+    let guest = mesh.one_more();
+    mesh.expect.cut.extend([1, guest]);
+    let mut plan = plan
+        .op(at(3), 2, Op::Invite(guest))
+        .fault(at(8), Fault::split(&[1], &[2, guest]).lasting(secs(4)))
+        .fault(at(8), Fault::split(&[0], &[1, 2, guest]).lasting(secs(16)))
+        .op(at(9), 1, Op::Remove(guest))
+        .op(at(9), 0, Op::Remove(1));
+    for n in 0..4 {
+        plan =
+            plan.op(SimTime::ms(7_000 + rng.below(4_000)), guest, put(&format!("k{n}"), "counts"));
+    }
+    (mesh, plan)
+}

@@ -74,6 +74,19 @@ pub(super) fn prune_then_restart(seed: u64) -> (Mesh, Plan<Op>) {
     (mesh, plan)
 }
 
+/// Nothing is written afterwards that would cover the loss.
+pub(super) fn prune_then_rot(seed: u64) -> (Mesh, Plan<Op>) {
+    let mut rng = Rng::stream(seed, "prune then rot", 0);
+    let (mesh, plan) = invited(3, 3, at(20));
+    let mut plan = writes(plan, &mut rng, &[0, 1, 2], (3, 8), 30);
+    let node = rng.below(3) as usize;
+    plan = plan.op(at(9), rng.below(3) as usize, Op::Prune(None));
+    for _ in 0..3 {
+        plan = plan.fault(at(14), Fault::BitRot { node, pick: rng.below(u64::MAX) });
+    }
+    (mesh, plan.fault(at(15), Fault::crash(node).lasting(ms(100 + rng.below(1_000)))))
+}
+
 pub(super) fn prune_then_join(seed: u64) -> (Mesh, Plan<Op>) {
     let mut rng = Rng::stream(seed, "prune then join", 0);
     let (mesh, mut plan) = invited(5, 3, at(35));

@@ -38,6 +38,13 @@ pub(super) fn sealed(seed: u64) -> (Mesh, Plan<Op>) {
 /// member and others change it too, and somebody is invited. Each side writes on with a key that the
 /// other does not have.
 pub(super) fn sealed_parted(seed: u64) -> (Mesh, Plan<Op>) {
+    let (mesh, plan, member) = parted(seed);
+    // What is written last, when all is known, nobody reads who was removed.
+    (mesh, plan.op(SimTime::ms(39_900), member, put("k0", "last")))
+}
+
+/// That until the sides meet again, and one who stays a member.
+fn parted(seed: u64) -> (Mesh, Plan<Op>, usize) {
     let mut rng = Rng::stream(seed, "sealed parted", 0);
     let mut mesh = Mesh::new(6);
     mesh.ops_from = at(5);
@@ -73,18 +80,20 @@ pub(super) fn sealed_parted(seed: u64) -> (Mesh, Plan<Op>) {
         let by = [0, out, others[0], others[1], others[2]][n % 5];
         plan = plan.op(during(&mut rng), by, put(&format!("k{}", n % 4), &n.to_string()));
     }
-    // What is written last, when all is known, nobody reads who was removed.
-    (mesh, plan.op(SimTime::ms(39_900), others[1], put("k0", "last")))
+    (mesh, plan, others[1])
 }
 
 /// The sides meet again while one member is away, so that nobody who suspects its disk is vouched for.
 pub(super) fn sealed_suspect(seed: u64) -> (Mesh, Plan<Op>) {
-    let (mesh, mut plan) = sealed_parted(seed);
+    let (mut mesh, mut plan, _) = parted(seed);
+    // No write comes that would hand out keys on its way.
+    (mesh.ops, mesh.expect.key_stays) = (0, true);
     let mut rng = Rng::stream(seed, "sealed suspect", 0);
     let members: Vec<usize> = (1..5).filter(|node| !mesh.expect.cut.contains(node)).collect();
-    let away = members[1 + rng.below(2) as usize];
+    // One of the members, or the newcomer who lacks the key.
+    let away = [members[1], members[2], 5, 5][rng.below(4) as usize];
     plan = plan.fault(at(21), Fault::crash(away).lasting(secs(10)));
-    for node in (0..6).filter(|_| rng.below(4) > 0) {
+    for node in (0..6).filter(|_| rng.below(8) > 0) {
         plan = plan.op(SimTime::ms(21_500), node, Op::Operate(Deed::Suspect));
     }
     (mesh, plan)

@@ -315,6 +315,7 @@ impl Machine for Wire {
 
     fn check(&self) {
         for line in self.lines.values() {
+            line.mux.check();
             for (id, head) in &line.reading {
                 let unread = line.mux.unread_bytes(*id);
                 let is_unread = head.first() == Some(&(Speech::Unread as u8));

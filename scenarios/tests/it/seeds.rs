@@ -104,6 +104,7 @@ fn what_failed_once_holds() {
         ("events_announced", 243),
         ("fleet", 87),
         ("fleet", 102),
+        ("crowd_liars", 81),
     ];
     for (name, seed) in seeds {
         let trial = find(name).expect("a scenario of this name").trial;
@@ -136,12 +137,12 @@ scenarios! {
     swarm fallen_silent offline_write chain halves crash_in_sync lost_pushes lost_pages thin_links soon at_rest
     split_brain everybody long_absence delete_in_partition counter_set skewed_clocks one_wrong_clock equivocation old_copy older_than_a_member speakers few_links two_versions
     bit_rot flood
-    removed_author expelled_founder broken_signature invitations joining purge deep_rot cite_nothing wiped strangers
+    removed_author expelled_founder broken_signature invitations joining purge removal_overtakes removal_undone deep_rot cite_nothing wiped strangers
     forgery told_twice unresponsive many_chains two_histories two_removals mirror_comes_and_goes
     continents lying_sync misdirected torn_writes rolled_back introduced busy_newcomer forgeries
     slander mesh_cluster mesh_cluster_parted mesh_cluster_removed mesh_cluster_rolled_back
     sealed sealed_parted sealed_newcomer sealed_text_moved sealed_mirror sealed_suspect sealed_anything mirror_first
-    prune prune_then_join prune_then_restart prune_parted prune_moved prune_absent prune_large prune_old prune_removed prune_forked false_snapshot
+    prune prune_then_join prune_then_restart prune_then_rot prune_parted prune_moved prune_absent prune_large prune_old prune_removed prune_forked false_snapshot
     prune_sealed prune_sealed_mirror cluster_lost registry_entries lifecycle
 
     fleet three_of_five two_then_three overtaken wrong_network bad_hash restarts split_hashes short_lived replays
@@ -153,16 +154,16 @@ scenarios! {
     mirror_tokens mirror_clocks mirror_lets_go
 
     crowd crowd_deaths crowd_host_leaves crowd_parted crowd_liars crowd_calm crowd_churn
-    crowd_half_dead crowd_sick crowd_gone crowd_back crowd_parts providers providers_expire providers_sought providers_babble
+    crowd_half_dead crowd_sick crowd_gone crowd_back crowd_parts providers providers_expire providers_sought providers_sought_again providers_babble
     tree_grows tree_is_cut tree_is_teased crowd_foretold
     many_slow ever_new_keys huge_numbers lan_storm
 
-    activation apps app_places app_moves app_cut_off app_outage app_drain app_broken app_mended app_address app_returns app_window
+    activation apps app_places app_moves app_cut_off app_outage app_drain app_broken app_mended app_recovers app_address app_returns app_window
     ring ring_heirs ring_moves services service_moves service_deaths app_ill
     databases database_flapping database_lagging database_returns database_damaged database_restarts
     database_log database_log_emptied zone_moves zone_losses zone_returns events events_many events_announced
     witness_swarm witness_owner_lost witness_one_away witness_last_moment
-    content content_liars content_providers content_parts content_thin streams_thin streams_far streams_lost streams_upload;
+    content content_liars content_providers content_parts content_far content_interrupted streams_thin streams_far streams_lost streams_upload;
 
     each with crashes too:
 
@@ -174,7 +175,7 @@ scenarios! {
     cluster cluster_continents cluster_leader_cut cluster_quorum_loss cluster_constrained
     cluster_chained
     cluster_deaf_leader cluster_mute_leader cluster_flapping_link cluster_a_fifth_lost
-    cluster_last_append cluster_restarts cluster_members cluster_learner cluster_far_behind
+    cluster_last_append cluster_restarts cluster_members cluster_learner cluster_learners_side cluster_far_behind
     cluster_witness
     cluster_old_copy cluster_full_disks cluster_slow_disks cluster_slow_clocks
     cluster_quick_lives cluster_removal hand_overs step_downs many_candidates

@@ -65,7 +65,11 @@ impl Ring {
                 write.then = all
                     .iter()
                     .map(|it| Step::Delete(own(it)))
-                    .chain(all.iter().filter_map(keep))
+                    .chain(
+                        all.iter()
+                            .filter(|_| !bug!(last_words_are_not_handed_over))
+                            .filter_map(keep),
+                    )
                     .collect();
             }
             Wish::Keep(it, _) => {

@@ -334,7 +334,8 @@ impl Cluster {
                     self.resolve(step, serial, Some(Ok(Reply::Done { revision })));
                 }
                 // Who keeps no data cannot see what the entries were.
-                Some(Request::Change(_)) if blank => {}
+                Some(Request::Change(_)) if blank && !bug!(witnesses_ask_the_next_leader_again) => {
+                }
                 _ => {
                     self.counters.retried += 1;
                     self.requests.put_back(serial, None);

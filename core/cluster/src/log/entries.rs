@@ -199,7 +199,9 @@ impl Entries {
             *stored = Stored::new(stored.first, stored.page.slice(0, keep));
         }
         self.last = self.pages.back().map_or(self.base, Stored::last);
-        self.members.retain(|(since, _)| *since <= index.max(self.base.index));
+        if !bug!(dropped_changes_of_members_stay) {
+            self.members.retain(|(since, _)| *since <= index.max(self.base.index));
+        }
         self.blank = self.blank.map(|last| last.min(index));
         self.version += 1;
     }

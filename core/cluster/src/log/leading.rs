@@ -160,7 +160,8 @@ impl Leading {
             &mut many[..]
         };
         let mut count = usize::from(self.votes);
-        for follower in self.followers.iter().filter(|follower| follower.votes) {
+        let counts = |follower: &&Follower| follower.votes || bug!(learners_count_for_a_quorum);
+        for follower in self.followers.iter().filter(counts) {
             // Sorted as they come, the greatest first: there are few.
             let value = value(follower);
             let mut at = count;

@@ -131,12 +131,16 @@ impl Own {
         (self.is_changed, self.turn) = (false, cx.now.after_ms(PACE_MS));
         let refreshes = !provides.is_empty() && !bug!(announcements_are_not_refreshed);
         self.refresh_at = refreshes.then(|| cx.now.after_ms(REFRESH_MS));
+        let seeks = self.seeks.iter().copied().collect();
+        if !bug!(what_was_sought_stays_sought) {
+            self.seeks.clear();
+        }
         let announcement = Announcement {
             node: cx.me,
             serial: self.serial,
             address: self.address.clone().unwrap_or_default(),
             provides,
-            seeks: core::mem::take(&mut self.seeks).into_iter().collect(),
+            seeks,
             signature: Signature::from_bytes(&[0; Signature::BYTES]),
         };
         Some(announcement.signed_by(&self.identity, &network))

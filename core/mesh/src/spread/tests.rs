@@ -122,7 +122,7 @@ fn who_invents_entries_takes_nobodys_place_and_is_not_heard_for_a_while() {
     assert_eq!(believed, MAX_AHEAD);
     assert!(spread.told(CLEO, (AUTHOR, 1), 0, NOW));
     (0..=255).for_each(|n| spread.in_vain(&author(n), NOW));
-    assert_eq!([BEN, CLEO].map(|peer| spread.standing(&peer).unkept), [MAX_AHEAD as u64, 1]);
+    assert_eq!([BEN, CLEO].map(|peer| spread.standing(&peer).unkept), [MAX_AHEAD as u64, 0]);
     assert!(spread.told(CLEO, (AUTHOR, 1), 0, NOW), "once may happen to anybody");
     assert!(!spread.told(BEN, (AUTHOR, 1), 0, NOW.after_ms(DOUBT_MS - 1)));
     assert!(spread.told(BEN, (AUTHOR, 1), 0, NOW.after_ms(DOUBT_MS)), "it is heard again");

@@ -238,6 +238,7 @@ impl Keyring {
             if self.key(no).is_none() {
                 self.epoch_mut(no).key = Some(key);
                 learnt.push(no);
+                bug!(earlier_keys_open_no_further => if self.name(no) != statement.epoch { continue });
                 found.extend(self.follow(no));
             }
         }

@@ -328,7 +328,8 @@ impl Store {
         }
         let chains = &self.chains;
         let settled = |place: crate::sigchain::Place| !above(chains.chain(place.author), place.seq);
-        let changed = self.dag.rest_on(settled, standing, chains);
+        let mut changed = self.dag.rest_on(settled, standing, chains);
+        bug!(snapshots_are_not_watched => changed.clear());
         out.extend((!changed.is_empty()).then_some(Outcome::Changed(changed)));
         out.push(Outcome::Members);
         let mut queue: VecDeque<Incoming> = core::mem::take(&mut self.strays).into();

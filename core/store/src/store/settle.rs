@@ -308,7 +308,8 @@ impl Store {
         let (before, after) = (before.unwrap_or(u64::MAX), cut.unwrap_or(u64::MAX));
         let places = before.min(after).saturating_add(1)..=before.max(after);
         bug!(cut_leaves_heads => return);
-        if self.chains.chain(number).held() >= *places.start() {
+        let is_passed_over = after > before && bug!(lifted_cuts_give_nothing_back);
+        if self.chains.chain(number).held() >= *places.start() && !is_passed_over {
             let changed = self.dag.recount(number, places, &self.chains);
             bug!(cuts_not_watched => return);
             out.extend((!changed.is_empty()).then_some(Outcome::Changed(changed)));

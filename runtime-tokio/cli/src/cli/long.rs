@@ -35,7 +35,11 @@ pub(super) fn part(text: &str) -> Result<Part, String> {
         "" => None,
         last => Some(last.parse().map_err(|_| wrong())?),
     };
-    if last.is_some_and(|last| last < first) { Err(wrong()) } else { Ok(Part { first, last }) }
+    if last.is_some_and(|last| last < first) {
+        Err("it ends before it begins".to_owned())
+    } else {
+        Ok(Part { first, last })
+    }
 }
 
 /// Puts what standard input has.

@@ -85,7 +85,8 @@ fn rows(count: usize) -> String {
 
 #[tokio::test]
 async fn who_made_a_store_and_is_removed_writes_nothing_there_any_more() {
-    let (ada, ben, cai) = (Place::up(), Place::up(), Place::up());
+    let (mut ada, ben, cai) = (Place::new(), Place::up(), Place::up());
+    ada.start_with(&["--http", "127.0.0.1:0"]);
     ada.admit(&ben);
     ada.admit(&cai);
     until(&ben, &["store", "create", "plans"], "").await;
@@ -105,6 +106,8 @@ async fn who_made_a_store_and_is_removed_writes_nothing_there_any_more() {
         .await;
         other.run(&["--store", "plans", "put", "k", "after"]).ok();
     }
+    // Both may have written where its chain ends, which is nothing to choose from.
+    assert!(!request(&ada.http(), "GET", "/", &[], "").body.contains("several values"));
     // What it wrote there would reach nobody.
     until_done(&ben, &["--store", "plans", "put", "k", "mine alone"], |done| done.code == 4).await;
 }

@@ -6,13 +6,14 @@ use quorate_sim::{Fault, Kind as Harm, Plan, Rng, SimTime, Span, Swarm, ms, scen
 use super::kind::{Kind, SINGLE, pool};
 use super::{Act, Apps};
 
-pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "apps", Apps;
+pub(crate) static SCENARIOS: [Named; 10] = scenarios! { "apps", Apps;
     apps "nodes die, are paused and cut off while applications are moved, drained, restarted and stopped" ["lease ended", "ended by its guard", "halted"];
     app_cut_off "a node is cut off, and comes back while the program that replaces its own starts" [];
     app_outage "the majority is away, and back: singletons stop in time, pools run on" ["lease ended"];
     app_drain "the node with the only program of a pool is drained" [];
     app_broken "a program dies as soon as it is started, wherever that is" [];
     app_mended "a program that was given up is mended and started anew, and runs at once" ["mended"];
+    app_recovers "a program that was given up runs well after its rest, dies once, and is started again at once" ["died once"];
     app_address "an address moves with a program while nodes die, are paused and cut off" ["lease ended"];
     app_returns "a node comes back empty, and takes its share of the programs" [];
     app_window "a node comes back empty, and takes its share once the programs' window opens" ["moved in its window"];
@@ -140,6 +141,14 @@ fn app_mended(seed: u64) -> (Apps, Plan<Act>) {
         plan = plan.op(SimTime::ms(at), 0, Act::Mend(app)).op(SimTime::ms(at + 1), 0, anew);
     }
     (Apps::new(3, &kinds), plan)
+}
+
+/// What is long ago is not held against a program.
+fn app_recovers(seed: u64) -> (Apps, Plan<Act>) {
+    let kinds = [Kind { dies: true, ..pool(1) }];
+    let dies_ms = 97_000 + Rng::stream(seed, "app recovers", 0).below(3_000);
+    let plan = begun(&kinds, 110).op(SimTime::secs(58), 0, Act::Mend(0));
+    (Apps::new(1, &kinds), plan.op(SimTime::ms(dies_ms), 0, Act::Die(0)))
 }
 
 fn app_address(seed: u64) -> (Apps, Plan<Act>) {
