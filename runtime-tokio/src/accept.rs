@@ -83,7 +83,7 @@ where
                     Ok(()) => {}
                     // Others may open a new store a moment sooner than this node.
                     Err(reason @ (CloseReason::Duplicate | CloseReason::NoSuchRoom)) => {
-                        closings.unlinked(&from, reason)
+                        closings.unlinked(&from, reason);
                     }
                     Err(reason) => closings.refused(&from, reason),
                 }

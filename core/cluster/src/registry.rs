@@ -147,7 +147,9 @@ impl Registry {
             }
             Act::Command(command) => self.command(&mut turn, command),
         };
-        bug!(refusals_end_the_entry_early => if result.is_err() { return result });
+        if bug!(refusals_end_the_entry_early) && result.is_err() {
+            return result;
+        }
         self.fill_vacancies(&mut turn);
         self.history.push(index, turn.changes);
         // Whether a campaign was granted is known now.

@@ -350,21 +350,26 @@ fn checks(
         },
     );
     if hosted.running {
-        let me = hosted.node.id();
-        let others = status.members.iter().filter(|m| m.node != me && m.state == State::Active);
-        let others: Vec<_> = others.map(|member| member.node).collect();
-        let is_open = |node: &NodeId| peers.iter().any(|peer| peer.open && peer.node == *node);
-        let (open, away): (Vec<NodeId>, Vec<NodeId>) = others.iter().copied().partition(is_open);
-        let (open, others) = (open.len(), others.len());
-        let rest = match node.large {
-            true if open > 0 => ENOUGH.to_owned(),
-            true => String::new(),
-            false => but(&away, called),
-        };
-        let finding = format!("{open} of {others} other members are connected{rest}");
-        check("peers", open > 0 || others == 0, finding);
+        let (ok, finding) = connected(hosted.node.id(), status, peers, called);
+        check("peers", ok, finding);
     }
     checks
+}
+
+fn connected(
+    me: NodeId,
+    status: &Status,
+    peers: &[PeerStatus],
+    called: &BTreeMap<String, String>,
+) -> (bool, String) {
+    let others = status.members.iter().filter(|m| m.node != me && m.state == State::Active);
+    let others: Vec<_> = others.map(|member| member.node).collect();
+    let is_open = |node: &NodeId| peers.iter().any(|peer| peer.open && peer.node == *node);
+    let (open, away): (Vec<NodeId>, Vec<NodeId>) = others.iter().copied().partition(is_open);
+    let (open, others) = (open.len(), others.len());
+    let enough = if open > 0 { ENOUGH } else { "" };
+    let rest = if status.node.large { enough.to_owned() } else { but(&away, called) };
+    (open > 0 || others == 0, format!("{open} of {others} other members are connected{rest}"))
 }
 
 fn quorum(status: &Status, called: &BTreeMap<String, String>) -> (bool, String) {
