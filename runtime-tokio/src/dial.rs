@@ -62,7 +62,7 @@ pub(crate) struct Target {
 pub(crate) struct Dials {
     entries: BTreeMap<Target, Entry>,
     /// Of whom it was said that they are not reached. A large mesh dials them anew, long after their entries have gone.
-    told_of: BTreeSet<NodeId>,
+    warned_of: BTreeSet<NodeId>,
 }
 
 #[derive(Debug)]
@@ -238,10 +238,10 @@ impl Dials {
         if !entry.blame(target, error) {
             return false;
         }
-        if self.told_of.len() == MAX_DIALS {
-            self.told_of.clear();
+        if self.warned_of.len() == MAX_DIALS {
+            self.warned_of.clear();
         }
-        target.expected.is_none_or(|peer| self.told_of.insert(peer))
+        target.expected.is_none_or(|peer| self.warned_of.insert(peer))
     }
 
     /// The link to `peer`, which is lost, was ended for this `reason`: the addresses that were given and led
@@ -276,7 +276,7 @@ impl Dials {
     pub(crate) fn lost(&mut self, peer: NodeId, since: Time, now: Time, chance: u64) {
         let stable = now.since_us(since) > BACKOFF_MAX_MS * 1_000;
         if stable {
-            self.told_of.remove(&peer);
+            self.warned_of.remove(&peer);
         }
         for entry in self.entries.values_mut() {
             if entry.state == State::Linked(peer) {

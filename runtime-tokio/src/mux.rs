@@ -458,7 +458,11 @@ impl State {
 
     fn count(&mut self, peer: NodeId) {
         if let Some(tally) = &self.tally {
-            tally.carried(peer, self.mux.carried());
+            let carried = self.mux.carried();
+            tally.carried(carried);
+            if carried.refused > 0 {
+                tally.offended(peer, Offence::TooManyStreams, carried.refused);
+            }
         }
     }
 

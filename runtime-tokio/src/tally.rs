@@ -48,11 +48,8 @@ impl Tallies {
 }
 
 impl Tally {
-    pub(crate) fn carried(&self, peer: NodeId, Carried { sent, received, refused }: Carried) {
+    pub(crate) fn carried(&self, Carried { sent, received, .. }: Carried) {
         lock(&self.0).add(&ConnectionMetrics { sent, received, ..ConnectionMetrics::default() });
-        if refused > 0 {
-            self.offended(peer, Offence::TooManyStreams, refused);
-        }
     }
 
     /// `peer` has done this so many more times. It is named ever more rarely: it can do so as often as it likes.
@@ -104,7 +101,7 @@ mod tests {
         let there = tallies.of(peer(0));
         for n in 0..2_000 {
             let tally = tallies.of(peer(n));
-            tally.carried(peer(n), Carried { sent: [1, 2, 3], received: [4, 5, 6], refused: 0 });
+            tally.carried(Carried { sent: [1, 2, 3], received: [4, 5, 6], refused: 0 });
             tally.dropped(Class::Updates, 7);
             tally.opened(n % 2 == 0);
         }

@@ -8,13 +8,14 @@ use crate::{
 };
 
 /// The scenarios of each system. A further one has its own file with a table like theirs.
-static SYSTEMS: [&[Named]; 16] = [
+static SYSTEMS: [&[Named]; 17] = [
     &meshes::SCENARIOS,
     &cuts::SCENARIOS,
     &burdens::SCENARIOS,
     &fleet::everything::SCENARIOS,
     &fleet::plans::SCENARIOS,
     &coordination::plans::SCENARIOS,
+    &coordination::holders::SCENARIOS,
     &coordination::requests::SCENARIOS,
     &coordination::lifecycle::SCENARIOS,
     &coordination::lost::SCENARIOS,

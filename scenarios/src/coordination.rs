@@ -23,6 +23,7 @@ mod checks;
 mod client;
 mod contender;
 mod errands;
+pub(crate) mod holders;
 mod hosts;
 mod keys;
 pub(crate) mod lifecycle;

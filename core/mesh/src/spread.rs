@@ -77,7 +77,7 @@ pub enum Plan {
 pub enum Push {
     /// All peers.
     ToAll,
-    /// Only those who do not know what a [`Word`] is. The others are [told](Spread::tell).
+    /// Only those who do not know what a [`Word`] is. The others are [told](Spread::pass_on).
     ToOlder,
 }
 
@@ -323,12 +323,14 @@ pub fn is_few(entries: &[Bytes]) -> bool {
     entries.len() <= 1 || entries.len() <= MAX_NEWS && bytes <= MAX_NEWS_BYTES
 }
 
-/// The lowest key that begins so.
-#[must_use]
-pub fn lowest(prefix: &Prefix) -> NodeId {
-    let mut key = [0; 32];
-    key[..prefix.len()].copy_from_slice(prefix);
-    NodeId(key)
+/// The author whose key begins so. `first_from` answers with the first that is known from a key on.
+pub fn author_of(
+    prefix: &Prefix,
+    first_from: impl FnOnce(&NodeId) -> Option<NodeId>,
+) -> Option<NodeId> {
+    let mut lowest = NodeId([0; 32]);
+    lowest.0[..prefix.len()].copy_from_slice(prefix);
+    first_from(&lowest).filter(|author| author.0.starts_with(prefix))
 }
 
 impl Peer {

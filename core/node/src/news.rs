@@ -110,8 +110,9 @@ impl Node {
                 let Some(store) = &self.store else { return };
                 // Who does not know a member yet is behind, and syncs.
                 let named = heights.into_iter().filter_map(|(prefix, height)| {
-                    let author = store.membership().first_from(&spread::lowest(&prefix))?;
-                    author.0.starts_with(&prefix).then_some((author, height))
+                    let author =
+                        spread::author_of(&prefix, |key| store.membership().first_from(key));
+                    Some((author?, height))
                 });
                 self.told_of(step, from, Word(named.collect()));
             }

@@ -140,7 +140,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Own<S> {
         if let Some(tally) = &self.tally {
             let mut carried = Carried::default();
             carried.received[self.class as usize] = (out.filled().len() - before) as u64;
-            tally.carried(self.peer, carried);
+            tally.carried(carried);
         }
         read
     }
@@ -165,7 +165,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Own<S> {
             let mut carried = Carried::default();
             carried.sent[self.class as usize] = *count as u64;
             let Own { tally, lines, peer, .. } = &mut *self;
-            tally.get_or_insert_with(|| lines.tallies().of(*peer)).carried(*peer, carried);
+            tally.get_or_insert_with(|| lines.tallies().of(*peer)).carried(carried);
         }
         written
     }

@@ -4,15 +4,14 @@
 use quorate_core::cluster::{Read, Seat};
 use quorate_core::log::Timing;
 use quorate_sim::{
-    Action, Fault, Loses, NetworkConditions, Plan, Ratio, Regions, Rng, SimTime, Span, When, ms,
-    secs,
+    Fault, Loses, NetworkConditions, Plan, Ratio, Regions, Rng, SimTime, Span, When, ms, secs,
 };
 
 use super::watcher::FILLED;
 use super::{Coordination, Errand, Wish};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 64] = scenarios! { "cluster", Coordination, and crashes;
+pub(crate) static SCENARIOS: [Named; 48] = scenarios! { "cluster", Coordination, and crashes;
     cluster "everything at once around a cluster of three or five" ["held", "stopped", "unknown", "unavailable", "watched", "covered", "torn tail cut"];
     cluster_continents "a cluster on three continents, which are cut off one by one, and all the rest" ["held", "stopped", "watched"];
     cluster_leader_cut "whoever leads the log is cut off, again and again" ["held", "stopped", "unknown"];
@@ -36,19 +35,11 @@ pub(crate) static SCENARIOS: [Named; 64] = scenarios! { "cluster", Coordination,
     cluster_slow_clocks "whoever leads is cut off, and its clock hardly moves: reads that ask still see the newest" ["two lead", "held"];
     cluster_removal "a member is to be removed while two of three are down, and comes back first" ["held"];
     cluster_quick_lives "nodes die and are back at once, while what they asked is still being done" ["held", "watched"];
-    hand_overs "the log's lead is handed on all the time, and no lease is lost by it" ["held", "stopped"];
-    step_downs "holders are asked to give back what they hold all the time" ["held", "stepped down"];
-    many_candidates "many want one name, with priorities, and each has its turn" ["held", "released"];
-    leases_at_the_bound "clocks drift as far as they may" ["held", "released"];
-    leases_beyond_the_bound "clocks drift farther than they may: tokens still protect" ["held", "old token refused"];
-    paused_holders "whoever holds is paused, and wakes when it holds no longer" ["held", "lease expired", "old token refused"];
-    late_releases "what expired is given back, when another has it" ["held", "lease expired"];
-    hung_holders "the applications of a node hang, while its network side goes on" ["held", "zombie"];
     cluster_watchers "watchers across failovers, restarts and compaction" ["watched", "compacted", "listed anew"];
 };
 
 /// When faults begin: the cluster stands by then.
-const BEGIN_MS: u64 = 2_000;
+pub(super) const BEGIN_MS: u64 = 2_000;
 
 pub(super) fn calm(active: u64) -> Plan<Errand> {
     let mut plan = Plan::calm(SimTime::secs(active));
@@ -60,7 +51,7 @@ pub(super) fn at(millis: u64) -> SimTime {
     SimTime::ms(millis)
 }
 
-fn others(nodes: usize, but: usize) -> Vec<usize> {
+pub(super) fn others(nodes: usize, but: usize) -> Vec<usize> {
     (0..nodes).filter(|node| *node != but).collect()
 }
 
@@ -78,7 +69,7 @@ fn victim(rng: &mut Rng, nodes: u64, round: u64) -> usize {
     }
 }
 
-fn wish(rng: &mut Rng, name: &str) -> Wish {
+pub(super) fn wish(rng: &mut Rng, name: &str) -> Wish {
     Wish {
         name: name.to_owned(),
         priority: rng.below(3) as u8,
@@ -109,7 +100,7 @@ pub(super) fn contended(seed: u64, nodes: usize, mut plan: Plan<Errand>) -> Plan
 }
 
 /// What a seed does besides: crashes, changes of members, drifting clocks.
-fn besides(
+pub(super) fn besides(
     seed: u64,
     mut cluster: Coordination,
     mut plan: Plan<Errand>,
@@ -174,7 +165,7 @@ fn changes(
 }
 
 /// A cluster of `nodes` with everything that is usual.
-fn usual(seed: u64, nodes: usize, plan: Plan<Errand>) -> (Coordination, Plan<Errand>) {
+pub(super) fn usual(seed: u64, nodes: usize, plan: Plan<Errand>) -> (Coordination, Plan<Errand>) {
     let mut cluster = Coordination::new(nodes);
     cluster.compact_entries = 40 + seed % 3 * 100;
     besides(seed, cluster, contended(seed, nodes, plan))
@@ -516,32 +507,6 @@ fn cluster_slow_clocks(seed: u64) -> (Coordination, Plan<Errand>) {
     (cluster, contended(seed, 3, plan))
 }
 
-fn hand_overs(seed: u64) -> (Coordination, Plan<Errand>) {
-    let nodes = 3 + 2 * (seed % 2) as usize;
-    let mut rng = Rng::stream(seed, "hand over", 0);
-    let (mut plan, mut when) = (contended(seed, nodes, calm(12)), BEGIN_MS);
-    while when < 11_000 {
-        let to = rng.chance(Ratio::new(2, 3)).then(|| rng.below(nodes as u64) as usize);
-        let hand_over = Errand::HandOver(to);
-        plan = plan.op(at(when), rng.below(nodes as u64) as usize, hand_over);
-        when += 300 + rng.below(700);
-    }
-    plan.swarm.network.latency_us = Span::new(200, 10_000);
-    let mut cluster = Coordination::new(nodes);
-    (cluster.steadfast, cluster.prompt) = (true, true);
-    for (_, action) in &mut plan.script {
-        if let Action::Op { op: Errand::Campaign(wish), .. } = action {
-            wish.ttl_ms += 1_500;
-        }
-    }
-    // Somebody's application hangs for long: its leases end, whoever leads.
-    let hung = rng.below(nodes as u64) as usize;
-    let mut wish = wish(&mut rng, "c");
-    (wish.ttl_ms, wish.heartbeat_ms) = (700, Some(400));
-    let plan = plan.op(at(1_300), hung, Errand::Campaign(wish));
-    (cluster, plan.op(at(BEGIN_MS + 1_000), hung, Errand::Hang(7_000)))
-}
-
 /// The one that stays does not know yet that the others are down. Without a majority of those that are left the
 /// removal would bring everything to a stand until the last one is back, though two of three are there before.
 fn cluster_removal(seed: u64) -> (Coordination, Plan<Errand>) {
@@ -588,111 +553,6 @@ fn cluster_quick_lives(seed: u64) -> (Coordination, Plan<Errand>) {
     let mut cluster = Coordination::new(3);
     cluster.ops = 0;
     (cluster, contended(seed, 3, plan))
-}
-
-fn step_downs(seed: u64) -> (Coordination, Plan<Errand>) {
-    let mut rng = Rng::stream(seed, "step down", 0);
-    let (mut plan, mut when) = (calm(12), BEGIN_MS);
-    while when < 11_000 {
-        let to = rng.chance(Ratio::new(2, 3)).then(|| rng.below(3) as usize);
-        let name = if rng.chance(Ratio::new(2, 3)) { "a" } else { "b" };
-        let down = Errand::StepDown { name: name.to_owned(), to };
-        plan = plan.op(at(when), rng.below(3) as usize, down);
-        when += 50 + rng.below(500);
-    }
-    usual(seed, 3, plan)
-}
-
-fn many_candidates(seed: u64) -> (Coordination, Plan<Errand>) {
-    let mut rng = Rng::stream(seed, "many", 0);
-    let mut plan = calm(12);
-    for n in 0..15 {
-        let mut wish = wish(&mut rng, "a");
-        (wish.hold_ms, wish.ttl_ms) = (100 + rng.below(400), 2_000);
-        let when = at(1_200 + rng.below(6_000));
-        plan = plan.op(when, n % 5, Errand::Campaign(wish));
-    }
-    let mut cluster = Coordination::new(5);
-    cluster.steadfast = !(seed % 3 == 1 || seed % 4 == 2);
-    besides(seed, cluster, plan)
-}
-
-fn leases_at_the_bound(seed: u64) -> (Coordination, Plan<Errand>) {
-    let mut plan = contended(seed, 3, calm(15));
-    plan.swarm.on = Ratio::ALWAYS;
-    plan.swarm.drift_ppm = 50_000;
-    plan.swarm.network = NetworkConditions::CALM;
-    let mut rng = Rng::stream(seed, "bound", 0);
-    let wholly = rng.below(8);
-    for node in 0..3 {
-        let sign = if wholly >> node & 1 == 0 { 50_000 } else { -50_000 };
-        let drift = Fault::Drift { node, wall_ppm: 0, monotonic_ppm: sign, lasts_us: secs(20) };
-        plan = plan.fault(at(1_000), drift);
-    }
-    for round in 0..4 {
-        let victim = rng.below(3) as usize;
-        let when = at(BEGIN_MS + round * 3_000 + rng.below(500));
-        let cut = Fault::split(&[victim], &others(3, victim)).lasting(ms(rng.below(2_900)));
-        plan = plan.fault(when, cut);
-    }
-    (Coordination::new(3), plan)
-}
-
-fn leases_beyond_the_bound(seed: u64) -> (Coordination, Plan<Errand>) {
-    let (mut cluster, mut plan) = leases_at_the_bound(seed);
-    cluster.true_clocks = false;
-    plan.swarm.drift_ppm = 400_000;
-    let mut rng = Rng::stream(seed, "beyond", 0);
-    for node in 0..3 {
-        let monotonic_ppm = rng.around_zero(700_000) as i32;
-        let drift = Fault::Drift { node, wall_ppm: 0, monotonic_ppm, lasts_us: secs(20) };
-        plan = plan.fault(at(1_100), drift);
-    }
-    (cluster, plan)
-}
-
-fn paused_holders(seed: u64) -> (Coordination, Plan<Errand>) {
-    let mut rng = Rng::stream(seed, "paused", 0);
-    let mut plan = calm(14);
-    for round in 0..8 {
-        let pause =
-            Fault::Pause { node: rng.below(3) as usize, lasts_us: ms(500 + rng.below(3_000)) };
-        plan = plan.fault(at(BEGIN_MS + round * 1_400 + rng.below(500)), pause);
-    }
-    usual(seed, 3, plan)
-}
-
-fn late_releases(seed: u64) -> (Coordination, Plan<Errand>) {
-    let mut rng = Rng::stream(seed, "late", 0);
-    let mut plan = calm(14);
-    for round in 0..5 {
-        let victim = rng.below(3) as usize;
-        let cut = Fault::split(&[victim], &others(3, victim)).lasting(ms(800 + rng.below(1_800)));
-        plan = plan.fault(at(BEGIN_MS + round * 2_300), cut);
-    }
-    let mut cluster = Coordination::new(3);
-    cluster.prompt = true;
-    for node in 0..3 {
-        let mut wish = wish(&mut rng, "a");
-        (wish.hold_ms, wish.late_ms) = (5_000, 200 + rng.below(2_500));
-        plan = plan.op(at(1_200), node, Errand::Campaign(wish));
-    }
-    besides(seed, cluster, contended(seed, 3, plan))
-}
-
-fn hung_holders(seed: u64) -> (Coordination, Plan<Errand>) {
-    let mut rng = Rng::stream(seed, "hung", 0);
-    let mut plan = calm(12);
-    for node in 0..3 {
-        let mut wish = wish(&mut rng, "a");
-        wish.heartbeat_ms = Some(300 + rng.below(500));
-        plan = plan.op(at(1_200), node, Errand::Campaign(wish));
-    }
-    for round in 0..6 {
-        let when = at(BEGIN_MS + round * 1_500);
-        plan = plan.op(when, rng.below(3) as usize, Errand::Hang(200 + rng.below(2_000)));
-    }
-    besides(seed, Coordination::new(3), plan)
 }
 
 fn cluster_watchers(seed: u64) -> (Coordination, Plan<Errand>) {

@@ -321,9 +321,8 @@ impl Member {
             }
             Talk::Tree(tree::Message::Brief(heights)) => {
                 for (prefix, to) in heights {
-                    let next =
-                        self.named.range(spread::lowest(&prefix)..).next().map(|(id, ())| *id);
-                    let author = next.filter(|author| author.0.starts_with(&prefix));
+                    let first = |key: &NodeId| self.named.range(*key..).next().map(|(id, ())| *id);
+                    let author = spread::author_of(&prefix, first);
                     author.into_iter().for_each(|author| self.told(step, from, author, to));
                 }
             }

@@ -16,7 +16,7 @@ fn thousands_get_every_entry_once_and_soon() {
     // Among ten thousand the quickest ways have more hops, and somebody is unluckier: these aims are missed there.
     let (busy_hops, after_deaths_ms, links) =
         if nodes > 2_000 { (35, 900, 3) } else { (15, 600, 4) };
-    // Payloads for a thousand that are needed, and hops.
+    // Payloads for a thousand that are needed, and hops. A burst's aim of 1,020 is missed.
     let [_, busy, flood, _, burst, _, _, deaths] = [
         (Phase::Mixed, 1_020, 35),
         (Phase::Busy, 1_020, busy_hops),
@@ -40,6 +40,7 @@ fn thousands_get_every_entry_once_and_soon() {
         4 * busy.arrived_ms(990) <= 5 * flood.arrived_ms(990),
         "a tree is about as quick as a flood"
     );
+    // For an entry alone the aim of 1,700 is missed.
     assert!(busy.bytes_per_mille() <= 2_000 && burst.bytes_per_mille() <= 1_350);
     assert!(deaths.arrived_ms(1_000) <= after_deaths_ms && deaths.links_least >= links);
     assert_eq!(sim.finish().result, Ok(()));

@@ -228,7 +228,8 @@ fn trees_are_bounded_and_forgotten_with_their_authors_silence() {
     let (mut spread, _) = below_ben();
     let cx = Cx { me: ME, now: NOW, wall: WallTime(0), entropy: 0 };
     for (n, height) in (0..2 * MAX_TREES as u64).flat_map(|n| [(n, 1), (n, 2)]) {
-        let _ = spread.pass_on((lowest(&n.to_be_bytes()), height), BEN, true, cx);
+        let author = author_of(&n.to_be_bytes(), |lowest| Some(*lowest)).unwrap();
+        let _ = spread.pass_on((author, height), BEN, true, cx);
     }
     assert_eq!(spread.standing(&BEN).parent_of, MAX_TREES);
     spread.check();
