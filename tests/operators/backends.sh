@@ -16,8 +16,9 @@ until_() {
         sleep 0.05
     done
 }
-says() { quorate app status shop | grep --quiet --fixed-strings -- "$1"; }
-is_ready() { says "1 of 1"; }
+# `app status` ends with 1 where a program was given up, and still says why.
+says() { [[ $(quorate app status shop) == *"$1"* ]]; }
+is_ready() { says "1 of 1" && quorate app status shop; }
 has_said() { quorate app logs shop | grep --quiet -- "$1"; }
 run_node() {
     systemctl reset-failed node 2>/dev/null || true
