@@ -253,7 +253,7 @@ impl Wall {
     /// Opens the log in `path` behind this wall.
     pub(super) fn open(self: &Arc<Wall>, path: &Path) -> Result<Storage, StorageError> {
         let wall = Arc::clone(self);
-        Storage::open_on(path, CACHE_BYTES, |file| {
+        let mut storage = Storage::open_on(path, CACHE_BYTES, |file| {
             wall.seen(size_of(path)?);
             if wall.is_near() {
                 wall.set_full(true);
@@ -266,7 +266,12 @@ impl Wall {
             let (file, folder, wall) =
                 (FileBackend::new(file)?, path.to_owned(), Arc::clone(&wall));
             Ok(Walled { file, folder, wall, unseen, told })
-        })
+        })?;
+        if self.is_full() {
+            // It may be full of what ran into the wall, and hold little.
+            storage.reclaim(&path.join(FILE_NAME))?;
+        }
+        Ok(storage)
     }
 
     /// Looks at what the log in `path` takes: it may have been made smaller, and do without the margin again. A damaged
@@ -404,6 +409,25 @@ pub(super) fn has_log(folder: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_ran_into_the_wall_takes_no_room_afterwards() {
+        let folder = tempfile::tempdir().unwrap();
+        let wall = Wall::new(Hash::ZERO, &Disk::new(1 << 30, folder.path().to_owned()), 14_000_000);
+        let record = bytes::Bytes::from(vec![7; 90_000]);
+        let records = |from, to| (from..to).map(|at| (at, record.clone())).collect::<Vec<_>>();
+        let storage = wall.open(folder.path()).unwrap();
+        storage.append(&records(0, 20)).unwrap();
+        storage.append(&records(20, 200)).unwrap_err();
+        drop(storage);
+        wall.look(folder.path());
+        assert!(wall.is_near());
+        let storage = wall.open(folder.path()).unwrap();
+        wall.look(folder.path());
+        assert!(!wall.is_near(), "{} bytes", size_of(folder.path()).unwrap());
+        wall.set_full(false);
+        storage.append(&records(20, 40)).unwrap();
+    }
 
     #[test]
     fn no_more_is_written_than_fits_and_all_that_was_is_there() {

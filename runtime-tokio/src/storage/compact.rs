@@ -37,6 +37,9 @@ const LAST_CHANGES: usize = 20_000;
 /// A copy that still lacks more after so many rounds is given up, too.
 const ROUNDS: usize = 16;
 
+/// To find what is unused of a file, all of it is read. Of a larger one, no single commit is much.
+const MAX_RECLAIMED_BYTES: u64 = 256 << 20;
+
 /// What `stat` counts in.
 const BLOCK_BYTES: u64 = 512;
 
@@ -128,7 +131,21 @@ impl Storage {
 
     pub(super) fn is_worth_compacting(&self, file: &Path) -> Result<bool, StorageError> {
         let freed = self.number(FREED_KEY)?.unwrap_or(0);
-        Ok(freed >= FREED_BYTES && freed >= size_of(file).map_err(io_error)? / FREED_PART)
+        Ok(is_much(freed, size_of(file).map_err(io_error)?))
+    }
+
+    /// Gives back what a commit has written that was never completed, if that is much of the file: nothing was forgotten
+    /// there, so nothing else counts it. Nobody may use the log yet.
+    pub(crate) fn reclaim(&mut self, file: &Path) -> Result<(), StorageError> {
+        let size = size_of(file).map_err(io_error)?;
+        if size > MAX_RECLAIMED_BYTES {
+            return Ok(());
+        }
+        on_suspicion(|| {
+            let stats = self.begin_write()?.stats().map_err(redb_error)?;
+            let unused = size.saturating_sub(stats.allocated_pages() * stats.page_size() as u64);
+            if is_much(unused, size) { self.compact_in_place() } else { Ok(()) }
+        })
     }
 
     /// Moves what is left to the beginning of the file, and cuts off the rest. That needs no other room, and leaves
@@ -260,6 +277,10 @@ fn create_like(file: &Path, new: &Path) -> io::Result<(File, Metadata)> {
     made.set_permissions(fs::metadata(file)?.permissions())?;
     let metadata = made.metadata()?;
     Ok((made, metadata))
+}
+
+fn is_much(unused_bytes: u64, file_bytes: u64) -> bool {
+    unused_bytes >= FREED_BYTES && unused_bytes >= file_bytes / FREED_PART
 }
 
 fn size_of(file: &Path) -> io::Result<u64> {

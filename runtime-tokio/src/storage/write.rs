@@ -233,7 +233,7 @@ impl Storage {
 
     /// A commit of the database. One of a large log leaves behind which of its pages are free, so that a start after a crash
     /// need not look at all of them.
-    fn begin_write(&self) -> Result<WriteTransaction, StorageError> {
+    pub(super) fn begin_write(&self) -> Result<WriteTransaction, StorageError> {
         let mut write = self.database().begin_write().map_err(redb_error)?;
         let length = |file: &PathBuf| fs::metadata(file).map_or(0, |file| file.len());
         write.set_quick_repair(self.file.as_ref().map_or(0, length) >= LARGE_BYTES);
