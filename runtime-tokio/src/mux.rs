@@ -6,7 +6,7 @@
 //! connection has not said yet that it wants it: until it has written something, the connection ends with its last
 //! stream, so that strangers hold no more of them than they could before.
 //!
-//! Where both ends dial at once, [one connection](crossing) is left.
+//! Where both ends dial at once, [one connection](crossing) is left. What is unread of all together has a [`budget`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -36,6 +36,7 @@ use crate::upload::{Place, Upload};
 pub(crate) use either::Stream;
 pub(crate) use stream::{MuxStream, Urgency};
 
+mod budget;
 mod crossing;
 mod either;
 mod stream;
@@ -57,6 +58,8 @@ struct Table {
     tallies: Tallies,
     /// What limits all that is sent, if anything does.
     upload: OnceLock<Upload>,
+    /// What may be unread of all, if not as much as the [`budget`] says.
+    unread_bytes: OnceLock<u64>,
     stop: CancellationToken,
     /// Ends the tasks with the table.
     _guard: DropGuard,
@@ -95,6 +98,8 @@ struct State {
     flushing: Vec<Waker>,
     gathered: u64,
     written: u64,
+    /// The least that was unread since all connections were last looked at for this one's sake.
+    weighed_bytes: u64,
     /// Where it is counted, once this end wants it: strangers are not remembered.
     tally: Option<Tally>,
     heard: Instant,
@@ -107,6 +112,8 @@ struct State {
     in_use: bool,
     empty_since: Instant,
     over: bool,
+    /// It was ended for the sake of the [`budget`].
+    is_abandoned: bool,
     arrivals: mpsc::UnboundedSender<StreamId>,
 }
 
@@ -121,8 +128,8 @@ impl Default for Lines {
         let stop = CancellationToken::new();
         let _guard = stop.clone().drop_guard();
         let (lines, tallies) = (Mutex::default(), Tallies::default());
-        let (news, upload) = (Notify::new(), OnceLock::new());
-        Lines(Arc::new(Table { lines, news, tallies, upload, stop, _guard }))
+        let (news, upload, unread_bytes) = (Notify::new(), OnceLock::new(), OnceLock::new());
+        Lines(Arc::new(Table { lines, news, tallies, upload, unread_bytes, stop, _guard }))
     }
 }
 
@@ -188,6 +195,12 @@ impl Lines {
         self.0.stop.cancel();
     }
 
+    /// Has so much be unread of all connections at most.
+    #[cfg(all(test, not(madsim)))]
+    pub(crate) fn limit_unread(&self, bytes: u64) {
+        let _ = self.0.unread_bytes.set(bytes);
+    }
+
     /// How many connections to `peer` there are.
     #[cfg(test)]
     pub(crate) fn count(&self, peer: NodeId) -> usize {
@@ -214,6 +227,7 @@ impl Lines {
             flushing: Vec::new(),
             gathered: 0,
             written: 0,
+            weighed_bytes: 0,
             tally: None,
             heard: now,
             began: now,
@@ -222,6 +236,7 @@ impl Lines {
             in_use: false,
             empty_since: now,
             over: false,
+            is_abandoned: false,
             arrivals,
         };
         let shared = Shared {
@@ -305,8 +320,12 @@ impl Line {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             let mut state = self.state();
+            if state.is_abandoned {
+                return Err(io::ErrorKind::OutOfMemory.into());
+            }
             state.heard = Instant::now();
             let is_first = !std::mem::replace(&mut state.is_answered, true);
+            let unread_bytes = state.mux.all_unread_bytes();
             let received = state.mux.receive(&bytes[..count]);
             state.count(peer);
             if let Err(violation) = received {
@@ -316,8 +335,11 @@ impl Line {
                 return Err(io::Error::other(violation));
             }
             state.tell();
-            let has_more = !state.mux.is_silent();
+            let (has_more, has_grown) = (!state.mux.is_silent(), state.has_grown(unread_bytes));
             drop(state);
+            if has_grown {
+                self.keep_budget();
+            }
             if has_more {
                 self.0.bell.notify_one();
             }

@@ -284,6 +284,12 @@ impl Mux {
         self.streams.get(&id).map_or(0, |stream| stream.to_read.len() as u64)
     }
 
+    /// The same of all streams.
+    #[must_use]
+    pub fn all_unread_bytes(&self) -> u64 {
+        self.unread_bytes
+    }
+
     /// Streams that are there.
     #[must_use]
     pub fn streams(&self) -> usize {

@@ -367,3 +367,35 @@ async fn who_is_greedy_or_breaks_the_rules_is_named_and_costs_others_nothing() {
     assert_eq!((of_honest, of_rude), ([0; 3], [0, 0, 1]));
     assert!(of_greedy[0] > 980_000, "{of_greedy:?}");
 }
+
+/// Each keeps within its credit, and together they would fill the memory.
+#[tokio::test(start_paused = true)]
+async fn of_many_who_send_what_nobody_reads_the_one_with_most_loses_its_connection() {
+    const SOME_BYTES: usize = 60 << 10;
+    let net = Pipes::new(5, 100_000);
+    let [one, honest, little, much] = [1, 2, 3, 4].map(|seed| Process::start(&net, seed, false));
+    one.dialler.rooms.lines.limit_unread(10 * SOME_BYTES as u64);
+    let mut unread = one.dialler.rooms.doors.open("unread");
+    tokio::spawn(async move {
+        let mut kept = Vec::new();
+        while let Some(Connected { mut stream, .. }) = unread.recv().await {
+            stream.write_all(b"?").await.unwrap();
+            kept.push(stream);
+        }
+    });
+    let (mut pings, mut streams) = (honest.open(&one, "echo").await, Vec::new());
+    for (who, count, is_linked) in [(&much, 8, 1), (&little, 1, 1), (&little, 4, 0)] {
+        for _ in 0..count {
+            let mut stream = who.open(&one, "unread").await;
+            stream.write_all(&vec![0; SOME_BYTES]).await.unwrap();
+            stream.flush().await.unwrap();
+            streams.push(stream);
+            ping(&mut pings).await;
+        }
+        sleep(Duration::from_millis(100)).await;
+        assert_eq!(one.connections(&much), is_linked);
+    }
+    assert_eq!([&honest, &little].map(|it| one.connections(it)), [1, 1]);
+    assert_eq!(much.connections(&one), 0, "it knows, and may dial again");
+    assert_eq!(one.dialler.rooms.lines.tallies().read().0[&much.id()].offences, [0; 3]);
+}
