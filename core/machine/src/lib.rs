@@ -308,12 +308,18 @@ impl Ord for NodeId {
     /// nearly all are, of a loop.
     #[inline]
     fn cmp(&self, other: &NodeId) -> Ordering {
-        let order = |at: usize| word(&self.0, at).cmp(&word(&other.0, at));
-        match order(0) {
-            Ordering::Equal => order(8).then(order(16)).then(order(24)),
-            different => different,
+        match (word(&self.0, 0), word(&other.0, 0)) {
+            (mine, theirs) if mine != theirs => mine.cmp(&theirs),
+            _ => order_of_rest(self, other),
         }
     }
+}
+
+/// How two ids lie whose first eight bytes are the same.
+#[inline]
+fn order_of_rest(one: &NodeId, other: &NodeId) -> Ordering {
+    let order = |at: usize| word(&one.0, at).cmp(&word(&other.0, at));
+    if one == other { Ordering::Equal } else { order(8).then(order(16)).then(order(24)) }
 }
 
 /// The eight bytes from `at` on, as a number of the same order.
@@ -335,6 +341,15 @@ impl PartialOrd for NodeId {
     #[inline]
     fn partial_cmp(&self, other: &NodeId) -> Option<Ordering> {
         Some(self.cmp(other))
+    }
+
+    /// What a binary search asks: without an [`Ordering`] between, it takes no branch that could be mispredicted.
+    #[inline]
+    fn le(&self, other: &NodeId) -> bool {
+        match (word(&self.0, 0), word(&other.0, 0)) {
+            (mine, theirs) if mine != theirs => mine < theirs,
+            _ => order_of_rest(self, other).is_le(),
+        }
     }
 }
 

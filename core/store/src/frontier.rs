@@ -133,8 +133,17 @@ impl Frontier {
     /// The sum of the tips' hashes: equal for equal frontiers, in whatever order they came about.
     /// Two hashes for each author whose tip changed since the last call.
     pub fn digest(&mut self) -> Hash {
-        for (author, folded) in core::mem::take(&mut self.unfolded).iter() {
-            let now = self.tips.get(author);
+        let unfolded = core::mem::take(&mut self.unfolded);
+        // After a start all have changed: to walk along them is quicker than to search for each.
+        let mut all = (unfolded.len() > self.tips.len() / 8).then(|| self.tips.iter().peekable());
+        for (author, folded) in unfolded.iter() {
+            let now = match &mut all {
+                Some(all) => {
+                    while all.next_if(|(other, _)| *other < author).is_some() {}
+                    all.next_if(|(other, _)| *other == author).map(|(_, tip)| tip)
+                }
+                None => self.tips.get(author),
+            };
             if folded.as_ref() != now {
                 folded.iter().for_each(|tip| self.sum.subtract(tip));
                 now.iter().for_each(|tip| self.sum.add(tip));

@@ -42,11 +42,11 @@ impl Store {
     /// Whether another entry is held at its place.
     pub(super) fn contradicts(&self, entry: &Entry) -> bool {
         let Link { author, seq, hash } = entry.link();
-        let member = self.membership.get(&author).is_some();
         let held = self.chains.of(&author).and_then(|chain| chain.get(seq));
         let held = held.is_some_and(|meta| meta.hash != hash);
         let waiting = self.orphans.get(&author, seq);
-        member && (held || waiting.is_some_and(|orphan| orphan.entry.hash() != hash))
+        (held || waiting.is_some_and(|orphan| orphan.entry.hash() != hash))
+            && self.membership.get(&author).is_some()
     }
 
     /// The run of signed headers that starts with `first`, as far as the entries after it and the
@@ -113,11 +113,13 @@ impl Store {
         if member.limit.is_some_and(|limit| header.seq > limit) {
             return Verdict::Refuse(Refusal::Closed);
         }
-        let known = self.has(&incoming.entry) || self.contradicts(&incoming.entry);
+        // Its place is taken: by itself, or by one that it contradicts.
+        let chain = self.chains.of(&author);
+        let known = chain.is_some_and(|chain| chain.get(header.seq).is_some())
+            || self.orphans.get(&author, header.seq).is_some();
         if known && !bug!(duplicate_applied_twice) {
             return Verdict::Drop;
         }
-        let chain = self.chains.of(&author);
         if self.is_settled(&author, header.seq) {
             return Verdict::Drop;
         }
