@@ -44,6 +44,8 @@ const ENOUGH: usize = overlay::LINKS / 2;
 #[derive(Clone, Debug)]
 pub struct Crowd {
     nodes: usize,
+    /// So many members there are; not all of them need be in the crowd.
+    pub members: usize,
     /// Of some of whom newcomers know.
     hosts: Vec<usize>,
     /// So many payloads may be sent for a thousand that are new to whoever gets them, from the last `Op::Count` on.
@@ -109,6 +111,7 @@ impl Crowd {
     pub fn new(nodes: usize, hosts: usize) -> Crowd {
         Crowd {
             nodes,
+            members: nodes,
             hosts: (0..hosts).collect(),
             payloads_per_mille: None,
             changes_a_minute: None,
@@ -191,6 +194,7 @@ impl System for Crowd {
 
     fn boot(&self, node: usize) -> Member {
         let mut member = if self.silent.is_some() { Member::watchful() } else { Member::default() };
+        member.spread.counted(self.members);
         member.providers = self.announces.then(|| Box::new(providing::light(self.id(node))));
         member
     }

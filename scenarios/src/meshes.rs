@@ -597,11 +597,12 @@ fn unresponsive(seed: u64) -> (Mesh, Plan<Op>) {
 /// Frontiers of more chains than are told whole are coded in cells; more that differ than one batch of
 /// cells tells.
 fn many_chains(seed: u64) -> (Mesh, Plan<Op>) {
-    const VOICES: u8 = 60;
+    // Of so many the first cells tell none, however often they are sent.
+    let all: u8 = if seed.is_multiple_of(6) { 140 } else { 60 };
     let (mut mesh, mut plan) = mesh(4, Plan::calm(at(20)));
     mesh.ops = 20;
     let mut rng = Rng::stream(seed, "many chains", 0);
-    for voices in (0..VOICES).collect::<Vec<u8>>().chunks(20) {
+    for voices in (0..all).collect::<Vec<u8>>().chunks(20) {
         let invite = |voice: &u8| Change::Invite { node: voice_of(*voice).id() };
         plan = plan.op(at(2), 0, Op::Write(voices.iter().map(invite).collect()));
     }
@@ -609,15 +610,14 @@ fn many_chains(seed: u64) -> (Mesh, Plan<Op>) {
     let sides: [Vec<usize>; 2] = [left.collect(), right.collect()];
     plan = plan.fault(at(7), Fault::split(&sides[0], &sides[1]).lasting(secs(6)));
     let sung = |voices: u64, seq| Op::Lie(Lie::Chorus { voices: voices as u8, seq });
-    plan =
-        plan.op(at(4), 0, sung(VOICES.into(), 1)).op(SimTime::ms(4_500), 1, sung(VOICES.into(), 1));
-    let mut voices = u64::from(VOICES);
+    plan = plan.op(at(4), 0, sung(all.into(), 1)).op(SimTime::ms(4_500), 1, sung(all.into(), 1));
+    let mut voices = u64::from(all);
     for seq in 2..5 {
         // Somebody hears it at once, or nobody ever does: who tells it does not keep it.
         let node = if sides[0].len() == 1 { 1 + rng.below(3) } else { rng.below(4) } as usize;
         let when = 8_000 + 1_000 * seq + rng.below(500);
         // Nobody sings a place whose predecessor nobody has.
-        voices = voices.min(20 + rng.below(VOICES.into()));
+        voices = voices.min(u64::from(all) - 40 + rng.below(60));
         plan = plan.op(SimTime::ms(when), node, sung(voices, seq));
     }
     (mesh, plan)

@@ -19,8 +19,8 @@
 //! * *Everybody was asked* (a *round*, at most [`MAX_PEERS_A_ROUND`] of them, at random after those
 //!   who showed the gap): a pause, then another round. Times double with each round, ± 25 %.
 //! * *More is missing of the same author:* the gap grows, and is still asked for once at a time.
-//! * *Nothing shows that the entries exist but the word of some peers* ([`Command::Told`]): only those are asked, and once.
-//!   Who else has them will say so; and what a liar invents costs one question.
+//! * *Nothing shows that the entries exist but the word of some peers* ([`Command::Told`]): only those are asked, once,
+//!   and each for what it has told of. Who else has them will say so; and what a liar invents costs one question.
 //!
 //! This is the usual retransmission discipline (one request in flight, timeouts that back off
 //! exponentially, and jitter: Floyd and others, "A Reliable Multicast Framework for Light-weight
@@ -181,6 +181,8 @@ struct Gap {
     told: bool,
     /// Asked before others, the latest last, and after it those that have not sent all.
     shown_by: Vec<NodeId>,
+    /// Of those who have only told of it, up to where they have.
+    heights: BTreeMap<NodeId, u64>,
     /// The request in flight.
     asked: Option<Asked>,
     /// Those asked in this round.
@@ -227,7 +229,7 @@ impl Gaps {
             gap.from = gap.from.min(from);
             gap.to = gap.to.max(to);
             gap.told &= told;
-            gap.shown(by);
+            gap.shown(by, told.then_some(to));
             return;
         }
         if self.gaps.len() == MAX_GAPS {
@@ -238,6 +240,7 @@ impl Gaps {
             to,
             told,
             shown_by: [by].into(),
+            heights: told.then_some((by, to)).into_iter().collect(),
             asked: None,
             tried: BTreeSet::new(),
             round: 0,
@@ -259,7 +262,13 @@ impl Gaps {
         gap.from = through + 1;
         gap.round = 0;
         gap.tried.clear();
+        gap.shown_by.retain(|peer| gap.heights.get(peer).is_none_or(|height| *height > through));
+        let told_of = gap.asked.and_then(|asked| gap.heights.get(&asked.peer));
+        let is_spent = told_of.is_some_and(|height| *height <= through);
+        gap.heights.retain(|_, height| *height > through);
         match gap.asked {
+            // It has sent all that it told of, and others have told of more.
+            Some(_) if is_spent => self.ask_next(scope, author),
             // All that was asked for is here: on with the same peer.
             Some(asked) if through >= asked.to => self.ask(scope, author, asked.peer),
             // It is still sending, or somebody else did.
@@ -317,7 +326,8 @@ impl Gaps {
 
     fn ask(&mut self, scope: &mut Scope<'_>, author: NodeId, peer: NodeId) {
         let Some(gap) = self.gaps.get_mut(&author) else { return };
-        let (from, to) = (gap.from, gap.to.min(gap.from.saturating_add(MAX_RANGE - 1)));
+        let held = gap.heights.get(&peer).copied().unwrap_or(gap.to);
+        let (from, to) = (gap.from, held.min(gap.from.saturating_add(MAX_RANGE - 1)));
         gap.asked = Some(Asked { peer, from, to });
         gap.tried.insert(peer);
         gap.due = scope.after_about(ANSWER_MS << gap.round);
@@ -367,17 +377,21 @@ impl Gaps {
 }
 
 impl Gap {
-    fn shown(&mut self, by: NodeId) {
-        if self.shown_by.contains(&by) {
-            return;
+    /// `by` has shown the gap; or told of entries up to a height, and is asked for no more.
+    fn shown(&mut self, by: NodeId, height: Option<u64>) {
+        if !self.shown_by.contains(&by) {
+            if self.shown_by.len() == MAX_SHOWN_BY {
+                // Of one that was asked already the least is to be hoped for. If none was, there are enough to ask.
+                let asked = self.shown_by.iter().rposition(|peer| self.tried.contains(peer));
+                let Some(asked) = asked else { return };
+                self.heights.remove(&self.shown_by.remove(asked));
+            }
+            self.shown_by.push(by);
         }
-        if self.shown_by.len() == MAX_SHOWN_BY {
-            // Of one that was asked already the least is to be hoped for. If none was, there are enough to ask.
-            let asked = self.shown_by.iter().rposition(|peer| self.tried.contains(peer));
-            let Some(asked) = asked else { return };
-            self.shown_by.remove(asked);
-        }
-        self.shown_by.push(by);
+        match height.filter(|height| *height >= self.from) {
+            Some(height) => self.heights.insert(by, height),
+            None => self.heights.remove(&by),
+        };
     }
 
     /// `peer` has not sent all that it was asked for.
@@ -483,6 +497,7 @@ impl Machine for Gaps {
         for (author, gap) in &self.gaps {
             assert!(0 < gap.from && gap.from <= gap.to, "the gap of {author:?} is empty");
             assert!(gap.tried.len() <= MAX_PEERS_A_ROUND && gap.round < MAX_ROUNDS);
+            assert!(gap.heights.keys().all(|peer| gap.shown_by.contains(peer)));
             let asked = gap.asked.is_none_or(|asked| self.linked.contains(&asked.peer));
             assert!(asked, "{author:?}'s gap is asked for from someone without a link");
         }

@@ -16,7 +16,8 @@
 //! - **Every node visits another now and then**, drawn by chance, and then parts with one: not with one of its [`NEAREST`],
 //!   and otherwise by chance. So some neighbours are near (as in GoCast: Tang, Chang and Ward, 2005), for entries that
 //!   stay in a region, and the others come from all over the mesh, however it began: with near ones alone, regions
-//!   would part. Visits become rarer while nobody is lost ([`ROUND_MS`], [`MAX_ROUND_MS`]).
+//!   would part. Visits are frequent at first where too few neighbours are near ([`QUICK_ROUND_MS`]), and who has few such
+//!   does not let one go. They become rarer while nobody is lost ([`ROUND_MS`], [`MAX_ROUND_MS`]).
 //! - **Who is silent is remembered**, and visited again. A mesh that was cut in two has two whole overlays afterwards: such
 //!   visits make them one.
 //! - **No random walks.** Who is known comes by [`Message::Shuffle`] from all over the mesh; a newcomer dials some of those
@@ -38,6 +39,7 @@ use rand_core::Rng;
 
 use crate::contact::Contact;
 use crate::handshake::MAX_ADDRESS;
+use crate::spread::distance::FAR_MS;
 
 pub use message::Message;
 
@@ -62,6 +64,10 @@ pub const MAX_CONTACTS: usize = 16;
 pub const ROUND_MS: u64 = 10_000;
 /// up to this.
 pub const MAX_ROUND_MS: u64 = 480_000;
+/// Until [`NEAREST`] neighbours are near, a node that has begun visits another after so long,
+pub const QUICK_ROUND_MS: u64 = 1_000;
+/// so many times in all: perhaps nobody is.
+pub const QUICK_ROUNDS: u32 = 32;
 /// How often a node with too many links asks to part, ± 25 %.
 pub const PART_MS: u64 = 1_000;
 /// A node that is dialled has to be there after so long.
@@ -103,6 +109,8 @@ pub enum Event {
     Undial(NodeId),
     /// The same, and both can do without a link: end it, if it is up.
     Release(NodeId),
+    /// This neighbour has answered after so many microseconds.
+    Measured(NodeId, u64),
 }
 
 /// The overlay as one node sees it. See the [module documentation](self).
@@ -117,6 +125,8 @@ pub struct Overlay {
     /// Whose links are gone that were asked to part, and when they are released.
     parted: BTreeMap<NodeId, Time>,
     round_ms: u64,
+    /// How many of [`QUICK_ROUNDS`] there were; all, once enough neighbours were near.
+    quick_rounds: u32,
     round_at: Option<Time>,
     /// When to ask again whether others can do without, while there are far too many links.
     part_at: Option<Time>,
@@ -138,6 +148,12 @@ struct Neighbour {
     silent: u32,
     /// Whether it was asked to part, lately.
     parting: bool,
+}
+
+impl Neighbour {
+    fn is_near(&self) -> bool {
+        self.rtt_us.is_some_and(|rtt_us| rtt_us < 1_000 * FAR_MS)
+    }
 }
 
 /// What a step works with.
@@ -307,6 +323,9 @@ impl Overlay {
                 let first = neighbour.rtt_us.is_none();
                 if !core::mem::replace(&mut neighbour.answered, true) {
                     neighbour.rtt_us = neighbour.asked.map(|at| scope.cx.now.since_us(at));
+                    if let Some(rtt_us) = neighbour.rtt_us {
+                        scope.fx.emit(Event::Measured(from, rtt_us));
+                    }
                 }
                 // Of far too many some are asked now and then, not some for each that comes.
                 if first && self.large && self.links.len() <= MAX_LINKS {
@@ -315,7 +334,8 @@ impl Overlay {
             }
             Message::Part { full } => {
                 let enough = if full { LINKS / 2 } else { LINKS };
-                if self.large && self.links.len() > enough {
+                let is_dear = !full && self.links[&from].is_near() && self.near() <= NEAREST;
+                if self.large && self.links.len() > enough && !is_dear {
                     self.leave(scope, from);
                     scope.fx.emit(Event::Release(from));
                 }
@@ -395,10 +415,24 @@ impl Overlay {
         }
     }
 
+    /// How many neighbours are near.
+    fn near(&self) -> usize {
+        self.links.values().filter(|it| it.is_near()).count()
+    }
+
     /// Asks the neighbour that was asked longest ago whom it knows, and visits somebody.
     fn round(&mut self, scope: &mut Scope<'_>) {
-        self.round_ms = (self.round_ms * 3 / 2).min(MAX_ROUND_MS);
-        self.round_at = Some(scope.after_about(self.round_ms));
+        if self.near() < NEAREST
+            && self.quick_rounds < QUICK_ROUNDS
+            && !bug!(near_ones_are_not_sought)
+        {
+            self.quick_rounds += 1;
+            self.round_at = Some(scope.after_about(QUICK_ROUND_MS));
+        } else {
+            self.quick_rounds = QUICK_ROUNDS;
+            self.round_ms = (self.round_ms * 3 / 2).min(MAX_ROUND_MS);
+            self.round_at = Some(scope.after_about(self.round_ms));
+        }
         self.links.values_mut().for_each(|it| it.parting = false);
         let next = self.links.iter().min_by_key(|(_, it)| it.asked).map(|(peer, _)| *peer);
         next.into_iter().for_each(|peer| self.shuffle(scope, peer));

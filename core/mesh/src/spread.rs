@@ -11,7 +11,8 @@
 //! and each hop but the first takes three ways instead of one.
 //!
 //! **Who writes more than once has a [`tree`]**, which those questions have drawn, and along which its entries are pushed.
-//! Word still goes over all other links, and mends the tree where it is cut.
+//! Word still goes over all other links, and mends the tree where it is cut. Over long links three ways take too long, and
+//! words cross: see [`distance`].
 //!
 //! Entries have places in chains, and chains have no gaps. So word of one stands for all before it, and what is asked for
 //! is answered from the store, however old it is: nothing is cached here, and nothing expires. Nor is anything acknowledged:
@@ -31,8 +32,10 @@ use bytes::Bytes;
 use quorate_machine::{Cx, NodeId, Time, earliest};
 use serde::{Deserialize, Serialize};
 
+use distance::{Deferred, FAR_MS, MANY, MAX_RTT_MS, lateness_us};
 use tree::{Came, Prefix, Trees};
 
+pub mod distance;
 pub mod tree;
 
 /// The most entries that one step pushes.
@@ -48,6 +51,8 @@ pub const GATHER_MS: u64 = 10;
 /// Word of an entry that has come down its tree waits up to so long, by chance: of two that are near, one then hears in time
 /// that the other has it.
 pub const LINGER_MS: u64 = 40;
+/// Who has more peers gives up links that trees run over, too: of many trees some run over each.
+pub const MAX_RELIED: usize = 12;
 /// A peer that was asked in vain so often more than it has brought something is not listened to,
 pub const MAX_UNKEPT: u32 = 8;
 /// for so many milliseconds.
@@ -127,9 +132,14 @@ pub struct Standing {
 pub struct Spread {
     peers: BTreeMap<NodeId, Peer>,
     trees: Trees,
-    /// When word leaves that is gathered.
+    deferred: Deferred,
+    /// The shortest round trip to any peer.
+    nearest_us: u64,
+    /// Whether there are [`MANY`] members.
+    among_many: bool,
+    /// No later than any peer is to be told.
     tell_at: Option<Time>,
-    /// Until when it is gathered.
+    /// Until when word is gathered.
     gather_until: Time,
 }
 
@@ -138,6 +148,10 @@ struct Peer {
     knows: Knows,
     /// What it is to be told, and whether the author is busy.
     untold: BTreeMap<NodeId, (u64, bool)>,
+    /// When that leaves.
+    tell_at: Option<Time>,
+    /// How long it takes to answer, once that is known.
+    rtt_us: Option<u64>,
     /// Up to where it holds chains of which there is less here.
     ahead: BTreeMap<NodeId, u64>,
     /// How often it was asked in vain: in all, and more than it has brought something since.
@@ -157,6 +171,20 @@ impl Spread {
     pub fn close(&mut self, peer: &NodeId) {
         self.peers.remove(peer);
         self.trees.close(peer);
+        self.find_nearest();
+    }
+
+    /// `peer` takes so long to answer.
+    pub fn measured(&mut self, peer: &NodeId, rtt_us: u64) {
+        if let Some(it) = self.peers.get_mut(peer) {
+            it.rtt_us = Some(rtt_us.min(1_000 * MAX_RTT_MS));
+            self.find_nearest();
+        }
+    }
+
+    /// There are so many members. Nobody has to count further than [`MANY`].
+    pub fn counted(&mut self, members: usize) {
+        self.among_many = members >= MANY;
     }
 
     /// What to do about entries that are new here and that `from` brought.
@@ -188,17 +216,16 @@ impl Spread {
         let (mut children, now) = (Vec::new(), cx.now);
         bug!(word_is_not_passed_on => return children);
         // What has waited for another entry may come from one that has gone.
-        let came = match self.peers.get_mut(&from) {
+        let (came, is_near) = match self.peers.get_mut(&from) {
             Some(it) => {
                 it.owes = it.owes.saturating_sub(1);
-                self.trees.came(author, height, from, now)
+                (self.trees.came(author, height, from, now), it.detour_us(self.nearest_us) == 0)
             }
-            None => Came::Alone,
+            None => (Came::Alone, false),
         };
-        let at = match came {
-            Came::Down => self.tell_at.unwrap_or(now.after_us(cx.entropy % (1_000 * LINGER_MS))),
-            Came::Alone | Came::Across => self.gather_until.max(now),
-        };
+        let soon = self.tells_at(came, cx);
+        let crosses = self.among_many && from == author && is_near && came != Came::Down;
+        let crosses = crosses && !bug!(entries_cross_by_word);
         let (is_child, mut ahead) = (self.trees.pushes(&author), None);
         for (peer, it) in self.peers.iter_mut().filter(|(_, it)| it.knows > Knows::Push) {
             let has = it.ahead.get(&author).copied().unwrap_or(0);
@@ -210,17 +237,24 @@ impl Spread {
             if (has >= height || *peer == from) && !bug!(who_has_it_is_told) {
                 continue;
             }
-            if few && is_child(peer) && *peer != author {
+            let is_far = it.detour_us(self.nearest_us) > 0;
+            if few && (is_child(peer) || crosses && is_far) && *peer != author {
                 children.push(*peer);
-            } else {
-                it.untold.insert(author, (height, came != Came::Alone));
-                self.tell_at = earliest(self.tell_at, Some(at));
+                continue;
             }
+            // Below a tree word is only for what goes wrong. Elsewhere it is the way, and near neighbours have to hear it.
+            let may_wait = from != author && (is_far || came == Came::Down);
+            let late = it.rtt_us.filter(|_| may_wait).and_then(|us| lateness_us(&cx.me, peer, us));
+            let at = late.map_or(soon, |us| now.after_us(us).after_ms(LINGER_MS));
+            it.untold.insert(author, (height, came != Came::Alone));
+            it.tell_at = earliest(it.tell_at, Some(at));
+            self.tell_at = earliest(self.tell_at, it.tell_at);
         }
         drop(is_child);
-        // The parent may die between two entries of which others have told.
-        if let Some((has, by)) = ahead {
-            self.trees.awaits(author, has, by, now);
+        match ahead {
+            // The parent may die between two entries of which others have told.
+            Some((has, by)) => drop(self.trees.awaits(author, has, by, now)),
+            None => drop(self.deferred.remove(&author)),
         }
         children
     }
@@ -236,6 +270,7 @@ impl Spread {
         let Some(it) = self.peers.get_mut(&peer) else { return false };
         if it.untold.get(&author).is_some_and(|(untold, _)| *untold <= height) {
             it.untold.remove(&author);
+            it.tell_at.take_if(|_| it.untold.is_empty());
         }
         if height <= held {
             return false;
@@ -245,7 +280,17 @@ impl Spread {
             return false;
         }
         let is_new = it.ahead.insert(author, height).is_none_or(|before| before < height);
-        is_new && !self.trees.awaits(author, height, peer, now)
+        let detour_us = it.detour_us(self.nearest_us);
+        if !is_new || self.trees.awaits(author, height, peer, now) {
+            return false;
+        }
+        // Where another was asked already, this one is the next to turn to.
+        let is_first = || self.tellers(&author).all(|(teller, _)| *teller == peer);
+        let defers = self.deferred.contains(&author) || detour_us > 0 && is_first();
+        if defers {
+            self.deferred.defer(author, now.after_us(detour_us / 2));
+        }
+        !defers
     }
 
     /// `peer` wants `author`'s entries pushed to it, or not any more.
@@ -275,16 +320,28 @@ impl Spread {
         let knows = |peer: &NodeId| self.peers.get(peer).is_some_and(|it| it.knows == Knows::Trees);
         let branches = self.trees.outbox.drain(..).filter(|(peer, _)| knows(peer));
         due.extend(branches.map(|(peer, message)| Due::Tree(peer, message)));
-        while let Some((author, first)) = self.trees.overdue(now) {
-            let others = self.peers.keys().filter(|peer| **peer != first);
-            for by in [&first].into_iter().chain(others) {
-                let to = self.peers.get(by).and_then(|it| it.ahead.get(&author));
-                due.extend(to.map(|to| Due::Ask { author, to: *to, by: *by }));
-            }
+        while let Some(author) = self.trees.overdue(now) {
+            let nearest_us =
+                self.tellers(&author).map(|(_, it)| it.detour_us(self.nearest_us)).min();
+            self.deferred.defer(author, now.after_us(nearest_us.unwrap_or(0) / 2));
+        }
+        while let Some(author) = self.deferred.overdue(now) {
+            let mut tellers: Vec<(&NodeId, &Peer)> = self.tellers(&author).collect();
+            tellers.sort_by_key(|(_, it)| it.rtt_us.unwrap_or(u64::MAX));
+            due.extend(tellers.iter().map(|(by, it)| Due::Ask {
+                author,
+                to: it.ahead[&author],
+                by: **by,
+            }));
         }
         if self.tell_at.take_if(|at| *at <= now).is_some() {
-            self.gather_until = now.after_ms(GATHER_MS);
-            self.peers.iter_mut().for_each(|(peer, it)| it.tell(*peer, &mut due));
+            for (peer, it) in &mut self.peers {
+                if it.tell_at.take_if(|at| *at <= now).is_some() && !it.untold.is_empty() {
+                    self.gather_until = now.after_ms(GATHER_MS);
+                    it.tell(*peer, &mut due);
+                }
+                self.tell_at = earliest(self.tell_at, it.tell_at);
+            }
         }
         due
     }
@@ -292,7 +349,14 @@ impl Spread {
     /// When something is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Time> {
-        earliest(self.tell_at, self.trees.deadline())
+        earliest(self.tell_at, earliest(self.trees.deadline(), self.deferred.deadline()))
+    }
+
+    /// Whether the link to `peer` is better kept, though both ends have others enough: a tree would be cut there, and all
+    /// below would have the next entry late.
+    #[must_use]
+    pub fn relies_on(&self, peer: &NodeId) -> bool {
+        self.peers.len() <= MAX_RELIED && self.trees.branches(peer) != (0, 0)
     }
 
     /// How `peer` takes part.
@@ -306,13 +370,35 @@ impl Spread {
 
     /// Asserts that the books agree.
     pub fn check(&self) {
-        let waits = self.peers.values().any(|peer| !peer.untold.is_empty());
-        assert!(self.tell_at.is_some() || !waits, "somebody is never told");
+        for peer in self.peers.values().filter(|peer| !peer.untold.is_empty()) {
+            let is_told = self.tell_at.is_some() && self.tell_at <= peer.tell_at;
+            assert!(is_told, "somebody is not told in time");
+        }
         assert!(
             self.peers.values().all(|peer| peer.ahead.len() <= MAX_AHEAD),
             "too much is believed"
         );
         self.trees.check();
+    }
+
+    /// When word leaves of an entry that has come so.
+    fn tells_at(&self, came: Came, cx: Cx) -> Time {
+        match came {
+            Came::Down => {
+                let with_others = self.tell_at.filter(|at| *at < cx.now.after_ms(LINGER_MS));
+                with_others.unwrap_or(cx.now.after_us(cx.entropy % (1_000 * LINGER_MS)))
+            }
+            Came::Alone | Came::Across => self.gather_until.max(cx.now),
+        }
+    }
+
+    /// Who has said that it holds more of `author` than there is here.
+    fn tellers(&self, author: &NodeId) -> impl Iterator<Item = (&NodeId, &Peer)> {
+        self.peers.iter().filter(move |(_, it)| it.ahead.contains_key(author))
+    }
+
+    fn find_nearest(&mut self) {
+        self.nearest_us = self.peers.values().filter_map(|it| it.rtt_us).min().unwrap_or(0);
     }
 }
 
@@ -334,6 +420,12 @@ pub fn author_of(
 }
 
 impl Peer {
+    /// By how much its round trip is longer than the nearest's, if it is far; otherwise 0.
+    fn detour_us(&self, nearest_us: u64) -> u64 {
+        let longer_us = self.rtt_us.map(|rtt_us| rtt_us - nearest_us);
+        longer_us.filter(|us| *us >= 1_000 * FAR_MS).unwrap_or(0)
+    }
+
     fn tell(&mut self, peer: NodeId, due: &mut Vec<Due>) {
         let (mut words, mut briefs) = (Vec::new(), Vec::new());
         while let Some((author, (height, is_busy))) = self.untold.pop_first() {

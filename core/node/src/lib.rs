@@ -372,6 +372,7 @@ impl Node {
         match message {
             Message::Detector(message) => {
                 self.feed_detector(step, Input::Message { from, message });
+                self.measure_anew(from);
             }
             Message::Sync(message) => self.feed_sync(step, Input::Message { from, message }),
             Message::Gap(message) => {

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use quorate_machine::{Input, NodeId};
 use quorate_mesh::handshake::feature;
 use quorate_mesh::overlay;
+use quorate_mesh::spread::distance::MANY;
 
 use super::{Contact, Event, Node, Step};
 
@@ -25,6 +26,7 @@ impl Node {
 
     /// The members are known, or have changed: perhaps they are too many now to be linked to all, or not any more.
     pub(super) fn size_up(&mut self, step: &mut Step<'_>) {
+        self.exchange.spread.counted(1 + self.others().take(MANY).count());
         let large = self.is_large();
         if large == self.children.overlay.is_large() {
             return;
@@ -77,9 +79,10 @@ impl Node {
         from: NodeId,
         mut message: overlay::Message,
     ) {
-        // Whoever reads a long value over this link cannot do without it.
-        if matches!(message, overlay::Message::Part { .. })
-            && self.children.content.uses(&from, step.cx.now)
+        // Whoever reads a long value over this link cannot do without it; nor, mostly, can a tree.
+        if let overlay::Message::Part { full } = message
+            && (self.children.content.uses(&from, step.cx.now)
+                || !full && self.exchange.spread.relies_on(&from))
         {
             return;
         }
@@ -111,6 +114,7 @@ impl Node {
                 self.close(step, peer);
                 step.fx.emit(Event::Release(peer));
             }
+            overlay::Event::Measured(peer, rtt_us) => self.exchange.spread.measured(&peer, rtt_us),
             overlay::Event::Undial(_) | overlay::Event::Release(_) => {}
         }
     }

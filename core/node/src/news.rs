@@ -29,6 +29,13 @@ impl Node {
         self.exchange.spread.open(peer, knows);
     }
 
+    /// The overlay measures how far a neighbour is when the link is new, and both are busy with that. The detector goes on.
+    pub(super) fn measure_anew(&mut self, peer: NodeId) {
+        if let Some(rtt_us) = self.children.detector.rtt_us(peer) {
+            self.exchange.spread.measured(&peer, rtt_us);
+        }
+    }
+
     /// A peer sent entries that are new, unasked or not.
     pub(super) fn news(&mut self, step: &mut Step<'_>, from: NodeId, News(entries): News) {
         if entries.len() > MAX_NEWS {

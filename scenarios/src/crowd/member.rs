@@ -307,6 +307,8 @@ impl Member {
         }
         match message {
             Talk::Detector(message) => self.feed_detector(step, Input::Message { from, message }),
+            Talk::Overlay(overlay::Message::Part { full: false })
+                if self.spread.relies_on(&from) => {}
             Talk::Overlay(message) => self.feed_overlay(step, Input::Message { from, message }),
             Talk::Gap(message) => self.feed_gap(step, Input::Message { from, message }),
             Talk::Providers(message) => {
@@ -355,6 +357,9 @@ impl Member {
                 }
                 Heard::Overlay(overlay::Event::Release(peer)) => {
                     step.fx.emit(Told::Release(peer));
+                }
+                Heard::Overlay(overlay::Event::Measured(peer, rtt_us)) => {
+                    self.spread.measured(&peer, rtt_us);
                 }
                 Heard::Gap(gap::Event::Wanted { peer, author, from, to })
                     if self.gives != Gives::Nothing =>

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use quorate_core::spread::distance::MANY;
 use quorate_sim::{Fault, Kind, Plan, Ratio, Regions, Rng, SimTime, Span, ms, secs};
 
+use super::targets::regions;
 use super::{Crowd, Offer, Op};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 21] = scenarios! { "crowd", Crowd;
+pub(crate) static SCENARIOS: [Named; 22] = scenarios! { "crowd", Crowd;
     crowd "everything at once among nodes that are linked to few" ["died", "entry asked for"];
     crowd_deaths "a tenth dies unnoticed, and the next entry is with all others within 600 ms" ["died", "entry asked for"];
     crowd_host_leaves "the node by which all came is gone, and newcomers come by another" ["died"];
@@ -23,6 +25,7 @@ pub(crate) static SCENARIOS: [Named; 21] = scenarios! { "crowd", Crowd;
     tree_grows "busy authors write over links of all lengths: entries come once, and about as soon as they can" ["tree grown"];
     tree_is_cut "a fifth dies unnoticed, and only the next entries are late" ["tree grown", "died"];
     tree_is_teased "some tell of entries sooner than all others, and push none" ["tree grown"];
+    crowd_far "in five regions, a rare author's entry crosses each ocean once, and unasked" ["entry asked for"];
     crowd_foretold "some tell of entries before they are written, again and again, and send nothing" ["nobody had it"];
     providers "nodes announce what they have and withdraw it, some in the names of others, under everything at once" ["died", "providers known"];
     providers_expire "a provider dies, another lives on, and a third begins anew with its clock set back" ["providers known"];
@@ -296,8 +299,20 @@ fn tree_is_teased(seed: u64) -> (Crowd, Plan<Op>) {
     const NODES: usize = 40;
     let plan = scattered(NODES, at(76), &mut Rng::stream(seed, "tree is teased", 0));
     let plan = (5..NODES).step_by(7).fold(plan, |plan, node| plan.op(at(45), node, Op::Tease));
-    let crowd = Crowd { mostly_ms: Some(110), ..Crowd::new(NODES, 2) };
+    let crowd = Crowd { mostly_ms: Some(75), ..Crowd::new(NODES, 2) };
     (crowd, busily(plan, (46, 74), 1_100).op(at(60), 0, Op::Count))
+}
+
+/// The longest way between two regions takes 115 ms.
+fn crowd_far(seed: u64) -> (Crowd, Plan<Op>) {
+    const NODES: usize = 80;
+    let mut plan = Plan { regions: Some(regions(NODES)), ..quiet(at(58)) }.op(at(49), 0, Op::Count);
+    for n in 0..40 {
+        let author = (seed as usize + 3 * n) % NODES;
+        plan = plan.op(SimTime::ms(50_000 + 200 * n as u64), author, Op::Write);
+    }
+    let (mostly_ms, words_per_mille) = (Some(145), Some(5_800));
+    (Crowd { members: MANY, mostly_ms, words_per_mille, ..Crowd::new(NODES, 2) }, plan)
 }
 
 /// Whoever is asked has a second to answer, in which nobody else is.

@@ -22,7 +22,7 @@ pub enum Phase {
     Lossy,
     /// The same with one of twenty.
     VeryLossy,
-    /// A tenth dies unnoticed, and one of the three writes.
+    /// A tenth dies, all in one region, which is noticed after up to 10 s, and one of the three writes. It ends 2 s after that.
     Deaths,
 }
 
@@ -30,7 +30,7 @@ impl Phase {
     /// When its figures are whole, just before the next begins.
     #[must_use]
     pub fn ends(self) -> SimTime {
-        let seconds = [169, 179, 183, 193, 197, 217, 239, 251];
+        let seconds = [169, 179, 183, 193, 197, 217, 239, 253];
         at(seconds[self as usize])
     }
 
@@ -93,7 +93,7 @@ pub fn thousands(nodes: usize, seed: u64) -> (Crowd, Plan<Op>) {
     (Crowd { announces: true, ..Crowd::new(nodes, 3.max(nodes / 80)) }, plan)
 }
 
-fn regions(nodes: usize) -> Regions {
+pub(super) fn regions(nodes: usize) -> Regions {
     const REGIONS: usize = 5;
     let far = |a: usize, b: usize| match a.abs_diff(b) {
         0 => Span::new(2_500, 3_500),

@@ -155,7 +155,7 @@ scenarios! {
 
     crowd crowd_deaths crowd_host_leaves crowd_parted crowd_liars crowd_calm crowd_churn
     crowd_half_dead crowd_sick crowd_gone crowd_back crowd_parts providers providers_expire providers_sought providers_sought_again providers_babble
-    tree_grows tree_is_cut tree_is_teased crowd_foretold
+    tree_grows tree_is_cut tree_is_teased crowd_far crowd_foretold
     many_slow ever_new_keys huge_numbers lan_storm
 
     activation apps app_places app_moves app_cut_off app_outage app_drain app_broken app_mended app_recovers app_address app_returns app_window

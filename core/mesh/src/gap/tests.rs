@@ -314,6 +314,18 @@ fn what_peers_only_say_that_they_have_is_asked_of_them_alone_and_once() {
 }
 
 #[test]
+fn each_is_asked_for_what_it_has_told_of_and_the_next_at_once_for_the_rest() {
+    let mut bench = Bench::new(&[BEN, CLEO, DAN]);
+    for (by, to) in [(BEN, 4), (CLEO, 6), (DAN, 9)] {
+        bench.command(Command::Told { author: AUTHOR, from: 3, to, by });
+    }
+    [4, 6, 9].into_iter().for_each(|through| bench.filled(through));
+    let want = |from, to| Message::Want { author: AUTHOR, from, to };
+    assert_eq!(bench.sent, [(BEN, want(3, 4)), (CLEO, want(5, 6)), (DAN, want(7, 9))]);
+    assert_eq!(bench.gaps.deadline(), None);
+}
+
+#[test]
 fn the_table_is_bounded() {
     let mut bench = Bench::new(&[BEN]);
     let author = |n: usize| {

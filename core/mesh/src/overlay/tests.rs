@@ -214,3 +214,30 @@ fn who_takes_a_link_only_to_end_it_is_dialled_ever_more_rarely() {
     }
     assert!((6..=9).contains(&dials), "{dials} times in two minutes");
 }
+
+/// Nine neighbours, of whom so many answer at once.
+fn with_near_ones(near: u8) -> Bench {
+    let mut bench = Bench::new();
+    for n in 2..11 {
+        bench.link(n, true);
+        let rtt_ms = if n < 2 + near { 1 } else { FAR_MS };
+        assert_eq!(bench.answer(n, rtt_ms).1, [Event::Measured(node(n), 1_000 * rtt_ms)]);
+    }
+    bench
+}
+
+#[test]
+fn who_has_few_near_ones_keeps_them_and_looks_for_more_for_a_while() {
+    for (near, kept) in [(NEAREST as u8, true), (NEAREST as u8 + 1, false)] {
+        let parted = with_near_ones(near).hear(2, Message::Part { full: false });
+        assert_eq!(parted.1.is_empty(), kept, "of {near} near ones");
+    }
+    for (near, quick) in [(NEAREST as u8 - 1, QUICK_ROUNDS), (NEAREST as u8, 0)] {
+        let mut bench = with_near_ones(near);
+        let mut is_quick = || {
+            bench.wait();
+            bench.overlay.deadline() < Some(bench.now.after_ms(2 * QUICK_ROUND_MS))
+        };
+        assert_eq!((0..2 * QUICK_ROUNDS).filter(|_| is_quick()).count(), quick as usize);
+    }
+}

@@ -238,3 +238,76 @@ fn trees_are_bounded_and_forgotten_with_their_authors_silence() {
     spread.due(idle);
     assert_eq!((spread.standing(&BEN).parent_of, spread.deadline()), (0, None));
 }
+
+/// Ben answers after 2 ms, and Cleo after 202.
+fn ben_near_cleo_far() -> Spread {
+    let mut spread = spread();
+    spread.measured(&BEN, 2_000);
+    spread.measured(&CLEO, 202_000);
+    spread
+}
+
+fn ask(by: NodeId) -> Due {
+    Due::Ask { author: AUTHOR, to: 1, by }
+}
+
+#[test]
+fn a_far_one_is_asked_once_no_near_one_has_told_and_otherwise_after_that() {
+    let mut spread = ben_near_cleo_far();
+    assert!(!spread.told(CLEO, (AUTHOR, 1), 0, NOW));
+    let mut alone = spread.clone();
+    assert_eq!(alone.deadline(), Some(NOW.after_ms(100)));
+    assert_eq!(alone.due(NOW.after_ms(100)), [ask(CLEO)]);
+    let mut brought = spread.clone();
+    brings(&mut brought, BEN, 1, NOW);
+    assert_eq!(brought.due(NOW.after_ms(100)), []);
+    assert!(!spread.told(BEN, (AUTHOR, 1), 0, NOW.after_ms(1)));
+    assert_eq!(spread.due(NOW.after_ms(1)), [ask(BEN), ask(CLEO)]);
+}
+
+#[test]
+fn nobody_waits_where_all_are_far_or_another_was_asked_already() {
+    let mut spread = ben_near_cleo_far();
+    assert!(spread.told(BEN, (AUTHOR, 1), 0, NOW) && spread.told(CLEO, (AUTHOR, 1), 0, NOW));
+    let mut spread = ben_near_cleo_far();
+    spread.close(&BEN);
+    assert!(spread.told(CLEO, (AUTHOR, 1), 0, NOW));
+    let mut spread = ben_near_cleo_far();
+    spread.measured(&CLEO, u64::MAX);
+    spread.told(CLEO, (AUTHOR, 1), 0, NOW);
+    assert_eq!(spread.deadline(), Some(NOW.after_ms(MAX_RTT_MS / 2 - 1)));
+}
+
+#[test]
+fn among_many_a_near_authors_entry_is_pushed_to_the_far() {
+    for (members, author_rtt_us, pushed) in
+        [(MANY, 2_000, vec![CLEO]), (MANY - 1, 2_000, vec![]), (MANY, 100_000, vec![])]
+    {
+        let mut spread = ben_near_cleo_far();
+        spread.open(AUTHOR, Knows::Trees);
+        spread.measured(&AUTHOR, author_rtt_us);
+        spread.counted(members);
+        assert_eq!(brings(&mut spread.clone(), BEN, 1, NOW), [], "only what the author brings");
+        assert_eq!(brings(&mut spread, AUTHOR, 1, NOW), pushed);
+    }
+}
+
+#[test]
+fn of_a_long_link_one_end_tells_late_and_each_node_is_that_of_about_half() {
+    let id = |n: u8| NodeId(core::array::from_fn(|at| if at == 5 { n } else { 0 }));
+    let is_late = |me: u8, peer: u8| lateness_us(&id(me), &id(peer), 1_000 * FAR_MS).is_some();
+    for me in [0, 100, 255] {
+        let others = || (0..=255).filter(move |peer| *peer != me);
+        assert!(others().all(|peer| is_late(me, peer) != is_late(peer, me)));
+        assert!((110..146).contains(&others().filter(|peer| is_late(me, *peer)).count()));
+        assert!(others().all(|peer| lateness_us(&id(me), &id(peer), 1_000 * FAR_MS - 1).is_none()));
+    }
+}
+
+#[test]
+fn a_link_that_a_tree_runs_over_is_kept_unless_there_are_many() {
+    let (mut spread, _) = below_ben();
+    assert!(spread.relies_on(&BEN) && !spread.relies_on(&CLEO));
+    (0..MAX_RELIED as u8).for_each(|n| spread.open(peer(100 + n), Knows::Trees));
+    assert!(!spread.relies_on(&BEN));
+}

@@ -175,13 +175,13 @@ impl Trees {
         }
     }
 
-    /// An author whose entry the parent has not brought in time, and who has told of it first.
-    pub(super) fn overdue(&mut self, now: Time) -> Option<(NodeId, NodeId)> {
+    /// An author whose entry the parent has not brought in time.
+    pub(super) fn overdue(&mut self, now: Time) -> Option<NodeId> {
         self.waits.first().filter(|(until, _)| *until <= now)?;
         let (_, author) = self.waits.pop_first()?;
         let awaited = self.trees.get_mut(&author)?.awaited.as_mut()?;
         awaited.until = None;
-        Some((author, awaited.by))
+        Some(author)
     }
 
     /// What was told of `author` is not there.
