@@ -53,6 +53,8 @@ pub(crate) struct Lines(Arc<Table>);
 struct Table {
     /// All that stand, the oldest first.
     lines: Mutex<BTreeMap<NodeId, Vec<Line>>>,
+    /// Those that have ended with something unread: it is there for as long as somebody has one of their streams.
+    ended: Mutex<Vec<Weak<Shared>>>,
     /// One of them has ended, or may be used.
     news: Notify,
     tallies: Tallies,
@@ -127,9 +129,9 @@ impl Default for Lines {
     fn default() -> Self {
         let stop = CancellationToken::new();
         let _guard = stop.clone().drop_guard();
-        let (lines, tallies) = (Mutex::default(), Tallies::default());
+        let (lines, ended, tallies) = (Mutex::default(), Mutex::default(), Tallies::default());
         let (news, upload, unread_bytes) = (Notify::new(), OnceLock::new(), OnceLock::new());
-        Lines(Arc::new(Table { lines, news, tallies, upload, unread_bytes, stop, _guard }))
+        Lines(Arc::new(Table { lines, ended, news, tallies, upload, unread_bytes, stop, _guard }))
     }
 }
 
@@ -446,6 +448,7 @@ impl Line {
                 }
             }
             drop(lines);
+            self.count_on(&table);
             table.news.notify_waiters();
         }
     }

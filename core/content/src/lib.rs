@@ -17,7 +17,8 @@
 //!
 //! **When a provider fails.** It may be cut off, send what does not fit, or say nothing for [`STALL_MS`]. Each time
 //! it is asked no more for this content, and what it still owes is asked of the next. If there is none, the readers
-//! are told, and how many were asked. A peer whose link comes back is as good as a new one.
+//! are told, and how many were asked. A peer whose link comes back is as good as a new one. One that is only slow has not failed:
+//! were a part given up while it [still comes](Command::Hears), a thin line would be full of parts, and none be kept.
 //!
 //! **When it lacks a part**, for its disk is damaged there, it says so, and is asked for others still. So content can
 //! be read as long as each of its parts is somewhere.
@@ -68,6 +69,8 @@ pub const RETURN_MS: u64 = 15_000;
 pub const LINGER_MS: u64 = 5_000;
 /// A peer that owes parts, and has sent none for so long, is asked no more, in milliseconds.
 pub const STALL_MS: u64 = 10_000;
+/// While bytes keep coming from it, a part is waited for so long, in milliseconds: on a thin line one takes a while.
+pub const TRICKLE_MS: u64 = 180_000;
 /// Further peers are sought so often while none has it, in milliseconds.
 pub const SEEK_MS: u64 = 3_000;
 /// Parts that may be under way from a peer, at first and at most.
@@ -147,6 +150,8 @@ pub enum Command {
     Afar(Hash),
     /// The reader wants nothing any more.
     Leave(u64),
+    /// More has come of a long message from this peer, which is not whole yet.
+    Hears(NodeId),
     /// Answers [`Event::Read`]: the part, if it is there.
     Read {
         /// The peer that wants it.
@@ -232,6 +237,8 @@ struct Peer {
     quickest_us: u64,
     /// When it sent a part last, or was first asked for one after that.
     heard: Time,
+    /// When more came of a long message of its own.
+    trickled: Time,
     /// Parts that are being read for it.
     served: usize,
     /// How long its parts take, smoothed, in microseconds; nothing is held against a new one.
@@ -262,7 +269,9 @@ impl Content {
     /// Whether content goes over the link to this peer, or did a moment ago.
     #[must_use]
     pub fn uses(&self, peer: &NodeId, now: Time) -> bool {
-        self.peers.get(peer).is_some_and(|peer| now < peer.used_until)
+        self.peers
+            .get(peer)
+            .is_some_and(|it| now < it.used_until || self.stalls(peer, it).is_some())
     }
 
     fn command(&mut self, cx: Cx, command: Command, fx: &mut dyn Effects<Content>) {
@@ -286,6 +295,11 @@ impl Content {
             Command::Leave(reader) => {
                 self.fetches.values_mut().for_each(|fetch| fetch.leave(reader, cx.now));
                 self.go_on(cx, fx);
+            }
+            Command::Hears(peer) => {
+                if let Some(peer) = self.peers.get_mut(&peer) {
+                    peer.trickled = cx.now;
+                }
             }
             Command::Read { peer, content, part, bytes } => {
                 // Whose link has been new since then has had its count begun anew, too.
@@ -448,7 +462,8 @@ impl Content {
     /// When a peer that owes something has been silent for too long.
     fn stalls(&self, id: &NodeId, peer: &Peer) -> Option<Time> {
         let owes = self.fetches.values().any(|fetch| fetch.owed(id) > 0);
-        (owes && !bug!(silence_is_waited_out)).then(|| peer.heard.after_ms(STALL_MS))
+        let silent = peer.heard.max(peer.trickled).after_ms(STALL_MS);
+        (owes && !bug!(silence_is_waited_out)).then(|| silent.min(peer.heard.after_ms(TRICKLE_MS)))
     }
 
     fn tick(&mut self, cx: Cx, fx: &mut dyn Effects<Content>) {
@@ -472,6 +487,7 @@ impl Peer {
             window: WINDOW[0],
             quickest_us: u64::MAX,
             heard: now,
+            trickled: now,
             served: 0,
             delay_us: 0,
             used_until: now,

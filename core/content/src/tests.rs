@@ -79,3 +79,21 @@ fn further_peers_are_sought_for_who_waits_and_not_for_ever() {
     assert_eq!(told.len() as u64, RETURN_MS / SEEK_MS + 2);
     assert!(matches!(told.last(), Some(Event::Failed { why: Why::Nobody(1), .. })));
 }
+
+#[test]
+fn a_part_that_still_comes_is_waited_for_and_one_that_never_ends_is_not() {
+    let (content, bytes) = (Hash([1; 32]), Bytes::from_static(b"?"));
+    for (takes_ms, is_taken) in [(TRICKLE_MS - 1_000, true), (TRICKLE_MS + 1_000, false)] {
+        let (mut machine, from) = (linked(1), NodeId([1; 32]));
+        step(&mut machine, 0, want(content));
+        step(&mut machine, 0, says(1, content, true));
+        for ms in (1_000..=takes_ms).step_by(1_000) {
+            step(&mut machine, ms, Input::Command(Command::Hears(from)));
+            step(&mut machine, ms, Input::Tick);
+        }
+        assert_eq!(machine.uses(&from, Time::ZERO.after_ms(takes_ms)), is_taken);
+        let message = Message::Part { content, part: Part::Blocks, bytes: bytes.clone() };
+        let told = step(&mut machine, takes_ms, Input::Message { from, message }).1;
+        assert_eq!(!told.is_empty(), is_taken, "whether it is looked at after {takes_ms} ms");
+    }
+}

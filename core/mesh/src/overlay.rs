@@ -430,10 +430,11 @@ impl Overlay {
             self.round_at = Some(scope.after_about(QUICK_ROUND_MS));
         } else {
             self.quick_rounds = QUICK_ROUNDS;
+            // Between quick ones there is no time for an answer.
+            self.links.values_mut().for_each(|it| it.parting = false);
             self.round_ms = (self.round_ms * 3 / 2).min(MAX_ROUND_MS);
             self.round_at = Some(scope.after_about(self.round_ms));
         }
-        self.links.values_mut().for_each(|it| it.parting = false);
         let next = self.links.iter().min_by_key(|(_, it)| it.asked).map(|(peer, _)| *peer);
         next.into_iter().for_each(|peer| self.shuffle(scope, peer));
         let visited = self.spares.to_visit(scope.cx.now, |end| scope.below(end));

@@ -293,6 +293,15 @@ impl Spread {
         !defers
     }
 
+    /// `author`'s chain is held up to `height`, however that came: sync may have been quicker than who told of it.
+    pub fn holds(&mut self, author: &NodeId, height: u64) {
+        for it in self.peers.values_mut() {
+            if it.ahead.get(author).is_some_and(|has| *has <= height) {
+                it.ahead.remove(author);
+            }
+        }
+    }
+
     /// `peer` wants `author`'s entries pushed to it, or not any more.
     pub fn branch(&mut self, peer: NodeId, author: &NodeId, grafted: bool) {
         if self.peers.contains_key(&peer) {

@@ -292,6 +292,7 @@ impl Node {
             Command::Trust(peer) => self.trust(peer),
             Command::Hears(peer) => {
                 self.feed_detector(step, Input::Command(detector::Command::Heard(peer)));
+                self.feed_content(step, Input::Command(quorate_content::Command::Hears(peer)));
             }
             Command::Near(peer) => {
                 self.feed_handshake(step, Input::Command(handshake::Command::Near(peer)));
@@ -488,6 +489,7 @@ impl Node {
             self.stir_checkpoint();
         }
         for tip in tips {
+            self.exchange.spread.holds(&tip.author, tip.height);
             bug!(tips_not_told_to_sync => continue);
             self.feed_sync(step, Input::Command(sync::Command::Advance(tip)));
         }

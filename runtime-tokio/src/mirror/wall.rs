@@ -19,6 +19,7 @@ use quorate_core::hash::Hash;
 use redb::StorageBackend;
 use redb::backends::FileBackend;
 use tokio::sync::Notify;
+use tracing::warn;
 
 use crate::files;
 use crate::storage::{FILE_NAME, Storage, StorageError, pass_on_locks};
@@ -252,8 +253,21 @@ impl Wall {
 
     /// Opens the log in `path` behind this wall.
     pub(super) fn open(self: &Arc<Wall>, path: &Path) -> Result<Storage, StorageError> {
+        let mut storage = self.open_as_it_is(path)?;
+        // It may be full of what ran into the wall, and hold little.
+        if self.is_full()
+            && let Err(error) = storage.reclaim(&path.join(FILE_NAME))
+        {
+            warn!(store = %self.store, %error, "a full store's log could not be made smaller");
+            drop(storage);
+            return self.open_as_it_is(path);
+        }
+        Ok(storage)
+    }
+
+    fn open_as_it_is(self: &Arc<Wall>, path: &Path) -> Result<Storage, StorageError> {
         let wall = Arc::clone(self);
-        let mut storage = Storage::open_on(path, CACHE_BYTES, |file| {
+        Storage::open_on(path, CACHE_BYTES, |file| {
             wall.seen(size_of(path)?);
             if wall.is_near() {
                 wall.set_full(true);
@@ -266,12 +280,7 @@ impl Wall {
             let (file, folder, wall) =
                 (FileBackend::new(file)?, path.to_owned(), Arc::clone(&wall));
             Ok(Walled { file, folder, wall, unseen, told })
-        })?;
-        if self.is_full() {
-            // It may be full of what ran into the wall, and hold little.
-            storage.reclaim(&path.join(FILE_NAME))?;
-        }
-        Ok(storage)
+        })
     }
 
     /// Looks at what the log in `path` takes: it may have been made smaller, and do without the margin again. A damaged

@@ -4,10 +4,12 @@
 //! socket would stop the credit for our own writing, too. So past the budget the connection that holds the most ends: who
 //! sends what is read holds next to nothing, and who was only unlucky dials again.
 
+use std::sync::{Arc, Weak};
+
 use quorate_core::mux::{FIRST_BYTES, Mux};
 use tracing::warn;
 
-use super::{Line, State, lock};
+use super::{Line, State, Table, lock};
 
 /// What may be unread of all connections, beside [`STEP_BYTES`] of each.
 const UNREAD_BYTES: u64 = 128 << 20;
@@ -31,7 +33,8 @@ impl Line {
     /// Ends the connection that holds the most, if all together hold too much.
     pub(super) fn keep_budget(&self) {
         let Some(table) = self.0.table.upgrade() else { return };
-        let lines: Vec<Line> = lock(&table.lines).values().flatten().cloned().collect();
+        let mut lines: Vec<Line> = lock(&table.lines).values().flatten().cloned().collect();
+        lines.extend(lock(&table.ended).iter().filter_map(Weak::upgrade).map(Line));
         let held: Vec<u64> = lines.iter().map(|line| line.state().mux.all_unread_bytes()).collect();
         if held.iter().sum::<u64>() <= *table.unread_bytes.get().unwrap_or(&UNREAD_BYTES) {
             return;
@@ -41,6 +44,15 @@ impl Line {
             let peer = line.0.ends.peer.short();
             warn!(%peer, bytes, "too much has come that is not read, most of it from this peer: its connection ends");
             line.abandon();
+        }
+    }
+
+    /// It has ended. What is unread of it still counts, or a peer could leave that much behind again and again.
+    pub(super) fn count_on(&self, table: &Table) {
+        if self.state().mux.all_unread_bytes() > 0 {
+            let mut ended = lock(&table.ended);
+            ended.retain(|line| line.strong_count() > 0);
+            ended.push(Arc::downgrade(&self.0));
         }
     }
 

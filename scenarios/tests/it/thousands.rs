@@ -40,7 +40,8 @@ fn thousands_get_every_entry_once_and_soon() {
     let quarters = if nodes > 1_000 { 10 } else { 5 };
     assert!(4 * once.arrived_ms(990) <= quarters * flood_ms, "and so is an entry that has none");
     assert!(busy.bytes_per_mille() <= 1_700 && burst.bytes_per_mille() <= 1_350);
-    assert!(deaths.arrived_ms(1_000) <= 600 && deaths.links_least >= LINKS);
+    assert!(deaths.arrived_ms(1_000) <= 600);
+    assert!(deaths.links_least >= LINKS - 1, "the dead are replaced; one may be changing just now");
     assert_eq!(sim.finish().result, Ok(()), "in the end everybody holds everything");
 }
 

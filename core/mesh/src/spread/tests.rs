@@ -311,3 +311,12 @@ fn a_link_that_a_tree_runs_over_is_kept_unless_there_are_many() {
     (0..MAX_RELIED as u8).for_each(|n| spread.open(peer(100 + n), Knows::Trees));
     assert!(!spread.relies_on(&BEN));
 }
+
+#[test]
+fn what_was_told_of_and_has_come_by_sync_takes_no_place() {
+    let mut spread = spread();
+    for author in (0..=255).map(peer) {
+        assert!(spread.told(BEN, (author, 1), 0, NOW));
+        spread.holds(&author, 1);
+    }
+}
