@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use quorate_core::spread::distance::MANY;
 use quorate_sim::{Fault, Kind, Plan, Ratio, Regions, Rng, SimTime, Span, ms, secs};
 
-use super::targets::regions;
 use super::{Crowd, Offer, Op};
 use crate::scenario::{Named, scenarios};
 
@@ -60,6 +59,20 @@ pub(super) fn quiet(active: SimTime) -> Plan<Op> {
     let mut plan = Plan::calm(active);
     (plan.settle_us, plan.poll_us) = (secs(900), secs(1));
     plan
+}
+
+/// Five regions, one way 3 ms apart inside and 40 to 140 ms between them.
+pub(super) fn regions(nodes: usize) -> Regions {
+    const REGIONS: usize = 5;
+    let far = |a: usize, b: usize| match a.abs_diff(b) {
+        0 => Span::new(2_500, 3_500),
+        apart => Span::only(ms(40 + 25 * (apart as u64 - 1) + 5 * (a.min(b) as u64))),
+    };
+    Regions {
+        names: (0..REGIONS).map(|region| format!("region {region}")).collect(),
+        nodes: (0..nodes).map(|node| node % REGIONS).collect(),
+        latency_us: (0..REGIONS).map(|a| (0..REGIONS).map(|b| far(a, b)).collect()).collect(),
+    }
 }
 
 fn crowd(seed: u64) -> (Crowd, Plan<Op>) {

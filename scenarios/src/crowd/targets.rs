@@ -1,8 +1,8 @@
 //! Thousands of nodes in five regions, and the [phases](Phase) in which their figures are taken.
 
-use quorate_sim::{Fault, Plan, Regions, Rng, SimTime, Span, ms, secs};
+use quorate_sim::{Fault, Plan, Rng, SimTime, secs};
 
-use super::plans::{UNNOTICED_US, at, quiet, writes};
+use super::plans::{UNNOTICED_US, at, quiet, regions, writes};
 use super::{Crowd, Offer, Op};
 
 /// What the thousands go through, in this order. Figures are counted anew for each.
@@ -43,8 +43,7 @@ impl Phase {
 /// Who write often, each in another region.
 const BUSY: [usize; 3] = [0, 2, 4];
 
-/// `nodes` in five regions, one way 3 ms apart inside and 40 to 140 ms between them: they find each other, and go through
-/// all phases.
+/// `nodes` in five regions: they find each other, and go through all phases.
 #[must_use]
 pub fn thousands(nodes: usize, seed: u64) -> (Crowd, Plan<Op>) {
     let mut rng = Rng::stream(seed, "thousands", 0);
@@ -91,17 +90,4 @@ pub fn thousands(nodes: usize, seed: u64) -> (Crowd, Plan<Op>) {
         ops.into_iter().fold(plan, |plan, (when, node, op)| plan.op(SimTime::ms(when), node, op));
     // Real nodes take a few hundred links each, and everybody comes at once.
     (Crowd { announces: true, ..Crowd::new(nodes, 3.max(nodes / 80)) }, plan)
-}
-
-pub(super) fn regions(nodes: usize) -> Regions {
-    const REGIONS: usize = 5;
-    let far = |a: usize, b: usize| match a.abs_diff(b) {
-        0 => Span::new(2_500, 3_500),
-        apart => Span::only(ms(40 + 25 * (apart as u64 - 1) + 5 * (a.min(b) as u64))),
-    };
-    Regions {
-        names: (0..REGIONS).map(|region| format!("region {region}")).collect(),
-        nodes: (0..nodes).map(|node| node % REGIONS).collect(),
-        latency_us: (0..REGIONS).map(|a| (0..REGIONS).map(|b| far(a, b)).collect()).collect(),
-    }
 }

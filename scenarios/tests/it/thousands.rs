@@ -37,7 +37,7 @@ fn thousands_get_every_entry_once_and_soon() {
     let flood_ms = flood.arrived_ms(990);
     assert!(4 * busy.arrived_ms(990) <= 5 * flood_ms, "a tree is about as quick as a flood");
     // Inside a region a rare author's entry takes three ways a hop: among more nodes that is more than the aim allows.
-    let quarters = if nodes > 1_000 { 10 } else { 5 };
+    let quarters = if nodes > 1_000 { 6 } else { 5 };
     assert!(4 * once.arrived_ms(990) <= quarters * flood_ms, "and so is an entry that has none");
     assert!(busy.bytes_per_mille() <= 1_700 && burst.bytes_per_mille() <= 1_350);
     assert!(deaths.arrived_ms(1_000) <= 600);
