@@ -6,10 +6,11 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value as Json;
+use tokio::net::TcpSocket;
 
 /// How long a condition may take to come true.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -108,6 +109,20 @@ struct Up {
     listens: String,
     /// What it said when it was there.
     banner: Json,
+    /// Once it has ended: what keeps the system from giving its port to another test.
+    reserved: Option<TcpSocket>,
+}
+
+impl Up {
+    /// Waits for its end. A socket that is only bound refuses who dials, and lets the node listen there again.
+    fn wait(&mut self) -> ExitStatus {
+        let status = self.child.wait().unwrap();
+        self.reserved = self.listens.parse().ok().and_then(|address| {
+            let socket = TcpSocket::new_v4().ok()?;
+            socket.set_reuseaddr(true).and_then(|()| socket.bind(address)).ok().map(|()| socket)
+        });
+        status
+    }
 }
 
 impl Drop for Up {
@@ -159,6 +174,7 @@ impl Place {
 
     /// Runs the node by what `made` makes of the command.
     pub(crate) fn start_as(&mut self, made: impl FnOnce(Command) -> Command) {
+        let _reserved = self.up.as_mut().and_then(|up| up.reserved.take());
         let listen = self.up.take().map_or("127.0.0.1:0".to_owned(), |up| up.listens.clone());
         let mut child =
             made(asked(heeding(binary()), &self.data, &["up", "--json", "--listen", &listen]))
@@ -171,7 +187,7 @@ impl Place {
         assert!(!line.is_empty(), "the node did not start: {}", self.log());
         let banner: Json = serde_json::from_str(&line).unwrap();
         let listens = banner["listens"].as_str().unwrap().to_owned();
-        self.up = Some(Up { child, listens, banner });
+        self.up = Some(Up { child, listens, banner, reserved: None });
     }
 
     /// What the node has logged since its last start.
@@ -187,13 +203,13 @@ impl Place {
     pub(crate) fn kill(&mut self) {
         let up = self.up.as_mut().expect("a node that runs");
         up.child.kill().unwrap();
-        up.child.wait().unwrap();
+        up.wait();
     }
 
     /// Waits for the node's own end; returns its exit code.
     pub(crate) fn ended(&mut self) -> i32 {
         let up = self.up.as_mut().expect("a node that runs");
-        up.child.wait().unwrap().code().unwrap_or(-1)
+        up.wait().code().unwrap_or(-1)
     }
 
     /// Where the node listens.
