@@ -137,7 +137,8 @@ until_ "it is ready again" is_ready
 
 step "what outlives all of them ends when the node is there again"
 systemctl kill --signal=KILL node
-until_ "the node is gone" test "$(systemctl is-active node)" != active
+has_gone() { [ "$(systemctl is-active node)" != active ]; }
+until_ "the node is gone" has_gone
 container=$(podman ps --quiet)
 node
 until_ "it is ready again" is_ready
