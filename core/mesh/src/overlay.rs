@@ -39,7 +39,6 @@ use rand_core::Rng;
 
 use crate::contact::Contact;
 use crate::handshake::MAX_ADDRESS;
-use crate::spread::distance::FAR_MS;
 
 pub use message::Message;
 
@@ -56,6 +55,8 @@ pub const LINKS: usize = 8;
 pub const MAX_LINKS: usize = 16;
 /// So many of the nearest neighbours are kept.
 pub const NEAREST: usize = 4;
+/// A neighbour is near if it answers sooner than this.
+pub const NEAR_MS: u64 = 20;
 /// Others that are remembered, at most.
 pub const SPARES: usize = 128;
 /// Contacts in one message, at most.
@@ -152,7 +153,7 @@ struct Neighbour {
 
 impl Neighbour {
     fn is_near(&self) -> bool {
-        self.rtt_us.is_some_and(|rtt_us| rtt_us < 1_000 * FAR_MS)
+        self.rtt_us.is_some_and(|rtt_us| rtt_us < 1_000 * NEAR_MS)
     }
 }
 

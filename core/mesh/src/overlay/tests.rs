@@ -220,7 +220,7 @@ fn with_near_ones(near: u8) -> Bench {
     let mut bench = Bench::new();
     for n in 2..11 {
         bench.link(n, true);
-        let rtt_ms = if n < 2 + near { 1 } else { FAR_MS };
+        let rtt_ms = if n < 2 + near { 1 } else { NEAR_MS };
         assert_eq!(bench.answer(n, rtt_ms).1, [Event::Measured(node(n), 1_000 * rtt_ms)]);
     }
     bench
