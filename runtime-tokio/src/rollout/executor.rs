@@ -131,11 +131,15 @@ impl Executor {
         }
         let limit = self.settings.artifact.timeout;
         let until = Instant::now() + limit;
-        let (mut failures, mut before) = (0, String::new());
+        let late = |before: &str| {
+            Err(ArtifactError::Source(format!("it did not come within {limit:?}{before}")))
+        };
+        // A try that the time cuts short says nothing: what the one before has found stands.
+        let (mut failures, mut standing) = (0, late(""));
         loop {
-            let late =
-                |_| Err(ArtifactError::Source(format!("it did not come within {limit:?}{before}")));
-            let fetched = timeout_at(until, self.fetch_once(proposal)).await.unwrap_or_else(late);
+            let Ok(fetched) = timeout_at(until, self.fetch_once(proposal)).await else {
+                return standing;
+            };
             let pause = Duration::from_millis(pause_ms(PAUSES_MS, failures, chance()));
             let given_up = matches!(fetched, Err(ArtifactError::TooLarge { .. }))
                 || Instant::now() + pause >= until;
@@ -145,11 +149,11 @@ impl Executor {
                 // A proxy, a mirror that is late, or a file half copied.
                 Ok(found) => {
                     warn!(%found, %wanted, ?pause, "other bytes came than were signed: once more");
-                    before = format!("; before that it had the hash {found}");
+                    standing = Ok(found);
                 }
                 Err(error) => {
                     warn!(%error, ?pause, "the artifact did not come yet");
-                    before = format!("; before that: {error}");
+                    standing = late(&format!("; before that: {error}"));
                 }
             }
             failures += 1;

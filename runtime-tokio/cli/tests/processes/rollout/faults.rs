@@ -174,6 +174,19 @@ async fn a_server_that_is_unwell_for_a_moment_decides_nothing() {
 }
 
 #[tokio::test]
+async fn other_bytes_are_reported_though_the_last_try_is_cut_short() {
+    let site = Site::new(NOTES);
+    let server = Server::http(site.file("releases"));
+    site.source(&format!("{}/{{version}}", server.url), "timeout = \"4s\"");
+    let site = site.started();
+    server.answers.store(1, Ordering::SeqCst);
+    site.release("1.0.0", b"evil");
+    site.all_sign(&[1, 2, 3], "1.0.0", b"one");
+    let outcome = site.outcome("1.0.0").await;
+    assert_eq!(outcome["outcome"], "wrong_hash", "{outcome:#}");
+}
+
+#[tokio::test]
 async fn what_never_comes_is_given_up_when_its_time_is_up_and_that_is_reported() {
     let (near, far) = (Site::new(NOTES), Site::new(NOTES));
     let server = Server::http(far.file("releases"));

@@ -21,6 +21,8 @@ pub(crate) struct Server {
     pub(crate) asked: Arc<AtomicUsize>,
     /// So many of its next answers are that it cannot just now.
     pub(crate) unwell: Arc<AtomicUsize>,
+    /// Once it was asked so often, it says nothing any more.
+    pub(crate) answers: Arc<AtomicUsize>,
 }
 
 impl Server {
@@ -48,15 +50,21 @@ impl Server {
         let port = listener.local_addr().unwrap().port();
         let scheme = if tls.is_some() { "https" } else { "http" };
         let (asked, unwell) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+        let answers = Arc::new(AtomicUsize::new(usize::MAX));
         let server = Server {
             url: format!("{scheme}://localhost:{port}"),
             asked: Arc::clone(&asked),
             unwell: Arc::clone(&unwell),
+            answers: Arc::clone(&answers),
         };
         std::thread::spawn(move || {
+            let mut waiting = Vec::new();
             for stream in listener.incoming() {
                 let Ok(stream) = stream else { return };
-                asked.fetch_add(1, Ordering::SeqCst);
+                if asked.fetch_add(1, Ordering::SeqCst) >= answers.load(Ordering::SeqCst) {
+                    waiting.push(stream);
+                    continue;
+                }
                 let once = |left: usize| left.checked_sub(1);
                 let fails = unwell.fetch_update(Ordering::SeqCst, Ordering::SeqCst, once).is_ok();
                 // Whoever has enough, or does not believe it, hangs up.
