@@ -33,6 +33,9 @@ impl<S: System> Sim<S> {
             Action::Op { node, op } => {
                 self.world.acting = Some(*node);
                 self.note(What::Op, Who::node(*node), 0, || format!("{op:?}"));
+                if self.world.running(*node) {
+                    self.has_struck(Some(index));
+                }
                 let cx = &mut HostCx { world: &mut self.world, node: *node };
                 self.system.op(*node, op.clone(), cx);
             }
@@ -48,6 +51,10 @@ impl<S: System> Sim<S> {
                     return;
                 }
                 *self.world.faults.entry(fault.name()).or_default() += 1;
+                // A copy does no harm by itself.
+                if !matches!(fault, Fault::KeepCopy { .. }) {
+                    self.has_struck(Some(index));
+                }
                 if let Some(lasts) = fault.undone_after() {
                     self.holding.insert(index);
                     if lasts != FOREVER_US {
@@ -55,6 +62,13 @@ impl<S: System> Sim<S> {
                     }
                 }
             }
+        }
+    }
+
+    /// That entry of the schedule has had an effect; or, with none, a node has started again.
+    fn has_struck(&mut self, index: Option<u32>) {
+        if let Some(struck) = &mut self.struck {
+            struck.push((SimTime(self.world.now), index));
         }
     }
 
@@ -441,6 +455,9 @@ impl<S: System> Sim<S> {
         state.machine = Some(Shared::Alone(machine));
         let restored = state.disk.written();
         self.note(What::Start, Who::node(node), restored, || format!("{restored} records"));
+        if life > 0 {
+            self.has_struck(None);
+        }
         self.system.restarted(node, &mut HostCx { world: &mut self.world, node });
         self.step(node, Input::Start);
         self.world.connect_all(node);

@@ -44,6 +44,11 @@ impl Kind {
         self.takes_the_end() || matches!(self, Kind::BitRot | Kind::MisdirectedWrite)
     }
 
+    /// Whether it can strike so many nodes, which stand in regions or not.
+    pub(crate) fn fits(self, nodes: usize, has_regions: bool) -> bool {
+        nodes >= self.nodes_min() && (has_regions || self != Kind::RegionCut)
+    }
+
     /// How many nodes it takes at least.
     pub(crate) fn nodes_min(self) -> usize {
         match self {

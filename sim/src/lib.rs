@@ -96,6 +96,7 @@ mod latency;
 pub mod many;
 pub mod network;
 mod outcome;
+pub mod pairs;
 mod panics;
 pub mod picture;
 mod prng;

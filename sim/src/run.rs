@@ -53,6 +53,8 @@ pub struct Sim<S: System> {
     pub(crate) holding: Holding,
     pub(crate) last_action: u64,
     pub(crate) done: bool,
+    /// What has struck, by its place in the schedule, if somebody asks which pairs were reached.
+    pub(crate) struck: Option<Vec<(SimTime, Option<u32>)>>,
     /// How many of the run's forks were taken, and at which step the next one is.
     forks_taken: usize,
     next_fork: u64,
@@ -93,8 +95,8 @@ impl<S: System> Sim<S> {
         let last_action = run.schedule.iter().map(|(at, _)| at.0).max().unwrap_or(0);
         let next_fork = run.forks.first().map_or(u64::MAX, |fork| fork.step);
         let (run, holding) = (Arc::new(run), Holding::default());
-        let (done, forks_taken) = (false, 0);
-        Sim { system, world, run, holding, last_action, done, forks_taken, next_fork }
+        let (done, struck, forks_taken) = (false, None, 0);
+        Sim { system, world, run, holding, last_action, done, struck, forks_taken, next_fork }
     }
 
     /// A clone that shares the machines with this run: whichever goes on first copies the one that makes

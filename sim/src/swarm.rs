@@ -207,8 +207,7 @@ impl Swarm {
         let (mut faults, atlas) = (Vec::new(), self.atlas(nodes, seed));
         for timed in &self.timed {
             let mut rng = Rng::stream(seed, "fault", timed.kind as u64);
-            let bare = timed.kind == Kind::RegionCut && regions.is_none();
-            if bare || nodes < timed.kind.nodes_min() || !rng.chance(self.on) {
+            if !timed.kind.fits(nodes, regions.is_some()) || !rng.chance(self.on) {
                 continue;
             }
             let gap = rng.within(timed.gap_us).max(1);

@@ -16,10 +16,12 @@ use serde::de::IgnoredAny;
 
 use crate::capsule::{NO_FAILURE, ParseError, Unfit};
 use crate::explore::guided;
+use crate::pairs::Table;
+use crate::picture::kind_of;
 use crate::scenario::prepare;
 use crate::shrink::{Effort, Progress, Stale};
 use crate::{
-    Capsule, Cursor, Failure, FailureKind, Options, Origin, Outcome, Report, Scenario, Sim,
+    Action, Capsule, Cursor, Failure, FailureKind, Options, Origin, Outcome, Report, Scenario, Sim,
     SimTime, System, many, shrink,
 };
 pub use named::{Configuration, Drawn, Named};
@@ -131,6 +133,9 @@ pub trait Trial: Sync {
     /// If it cannot begin.
     fn replay(&self, origin: &Origin, start: &Start, keep: Keep) -> Result<Replay, Refused>;
 
+    /// Runs a seed, and tells which faults and operations have followed which.
+    fn pairs(&self, seed: u64) -> (Outcome, Table);
+
     /// A run before its first event, to go back and forth in.
     ///
     /// # Errors
@@ -184,6 +189,22 @@ impl<C: Scenario<System: System<Op: Send + Sync> + 'static>> Trial for C {
         let replay = replay(sim);
         let judgement = capsule.map(|capsule| capsule.judge(origin, &replay.outcome));
         Ok(Replay { judgement, ..replay })
+    }
+
+    fn pairs(&self, seed: u64) -> (Outcome, Table) {
+        let mut sim = prepare(self, seed, false);
+        sim.struck = Some(Vec::new());
+        sim.advance_to_step(u64::MAX);
+        let mut named = Vec::new();
+        for (at, index) in sim.struck.take().unwrap_or_default() {
+            let name = index.map(|index| match &sim.plan().schedule[index as usize].1 {
+                Action::Fault(fault) => fault.name().to_owned(),
+                // A list of things goes by the first of them.
+                Action::Op { op, .. } => kind_of(&format!("{op:?}").replacen("([", "(", 1)),
+            });
+            named.push((at, name));
+        }
+        (sim.finish(), Table::of(&named))
     }
 
     fn walk(&self, start: &Start) -> Result<Box<dyn Walk>, Refused> {

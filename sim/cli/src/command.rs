@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 
 use crate::failure::{Code, Failure};
 use crate::program::Program;
-use crate::{explore, list, mutate, replay, run, shrink};
+use crate::{explore, list, mutate, pairs, replay, run, shrink};
 
 /// What can be done with scenarios.
 #[derive(Clone, Debug, Subcommand)]
@@ -22,6 +22,8 @@ pub enum Command {
     /// Search by forking runs where they first reached a mark, beside plain seeds; or look at every
     /// state of a small configuration
     Explore(explore::ExploreArgs),
+    /// Tell which faults and operations have followed which in the runs of a scenario
+    Pairs(pairs::PairsArgs),
     /// Change the machines' source in thousands of small ways, and tell which changes no scenario sees
     Mutate(mutate::MutateArgs),
 }
@@ -65,6 +67,7 @@ impl Program {
             Command::Replay(args) => replay::run(self, args, json),
             Command::Shrink(args) => shrink::run(self, args, json),
             Command::Explore(args) => explore::run(self, args, json),
+            Command::Pairs(args) => pairs::run(self, args, json),
             Command::Mutate(args) => mutate::run(self, args, json),
         }
     }

@@ -40,6 +40,7 @@ mod explore;
 mod failure;
 mod list;
 mod mutate;
+mod pairs;
 mod program;
 mod replay;
 mod run;

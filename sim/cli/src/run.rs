@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use indicatif::ProgressBar;
 use quorate_sim::trial::Named;
-use quorate_sim::{Options, Report};
+use quorate_sim::{Options, Outcome, Report};
 use serde_json::{Value, json};
 
 use crate::failure::{Code, Failure};
@@ -207,11 +207,7 @@ fn tell(program: &Program, course: &Course) -> Result<(), Failure> {
         print(&format!("  {seeds} seeds did not converge and are excused: {reason}"))?;
     }
     for outcome in &report.failures {
-        if let Err(failure) = &outcome.result {
-            print(&format!("  seed {}: {failure}", outcome.seed))?;
-            print(&format!("    {}", program.replay_command(name, outcome.seed)))?;
-            print(&format!("    {}", program.shrink_command(name, outcome.seed)))?;
-        }
+        tell_failure(program, name, outcome)?;
     }
     if course.failed_enough() {
         print(&format!(
@@ -225,21 +221,32 @@ fn tell(program: &Program, course: &Course) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Says how a seed of the scenario `name` failed, if it did, and what to type next.
+pub(crate) fn tell_failure(
+    program: &Program,
+    name: &str,
+    outcome: &Outcome,
+) -> Result<(), Failure> {
+    let Err(failure) = &outcome.result else { return Ok(()) };
+    print(&format!("  seed {}: {failure}", outcome.seed))?;
+    print(&format!("    {}", program.replay_command(name, outcome.seed)))?;
+    print(&format!("    {}", program.shrink_command(name, outcome.seed)))
+}
+
+/// The same for programs.
+pub(crate) fn failure_as_value(program: &Program, name: &str, outcome: &Outcome) -> Option<Value> {
+    let failure = outcome.result.as_ref().err()?;
+    Some(json!({
+        "seed": outcome.seed, "failure": failure.to_string(),
+        "replay": program.replay_command(name, outcome.seed),
+        "shrink": program.shrink_command(name, outcome.seed),
+    }))
+}
+
 fn as_value(program: &Program, course: &Course) -> Value {
     let Course { scenario, report, .. } = course;
-    let failures: Vec<Value> = report
-        .failures
-        .iter()
-        .filter_map(|outcome| {
-            let failure = outcome.result.as_ref().err()?;
-            let replay = program.replay_command(scenario.name, outcome.seed);
-            let shrink = program.shrink_command(scenario.name, outcome.seed);
-            Some(json!({
-                "seed": outcome.seed, "failure": failure.to_string(), "replay": replay,
-                "shrink": shrink,
-            }))
-        })
-        .collect();
+    let failure = |outcome| failure_as_value(program, scenario.name, outcome);
+    let failures: Vec<Value> = report.failures.iter().filter_map(failure).collect();
     let marks: Value = report
         .marks
         .iter()
