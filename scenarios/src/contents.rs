@@ -22,12 +22,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 6] = scenarios! { "content", Contents;
+pub(crate) static SCENARIOS: [Named; 7] = scenarios! { "content", Contents;
     content "everything at once around content that some have and others read" ["read", "tried again"];
     content_liars "one of those who have it sends something else" ["read", "found out"];
     content_providers "those who have it die, are cut off or fall silent, one at a time" ["read", "given up"];
     content_parts "both who have it have lost parts, each others" ["read", "lost a part"];
     content_far "the only one who has it is behind a long line that readers keep busy" ["read"];
+    content_trickles "a part takes half a minute, and the host says that it is still coming" ["read"];
     content_interrupted "the same, and the only one who has it is away for a moment" ["read"];
 };
 
@@ -46,6 +47,8 @@ pub enum Act {
         /// How many bytes the first takes.
         patience: u64,
     },
+    /// More has come of a long message from this node.
+    Hears(usize),
 }
 
 /// Some bytes, and what is known of their parts.
@@ -207,7 +210,13 @@ impl System for Contents {
         if let Some(late) = self.late(cx.now()) {
             return cx.fail(late);
         }
-        let Act::Read { content, from, patience } = act;
+        let (content, from, patience) = match act {
+            Act::Read { content, from, patience } => (content, from, patience),
+            Act::Hears(peer) => {
+                cx.command(Command::Hears(cx.view().id(peer)));
+                return;
+            }
+        };
         if !cx.view().running(node) {
             return;
         }
@@ -221,6 +230,10 @@ impl System for Contents {
             self.readers.insert(self.next, reader);
             self.ask(self.next, 0, cx);
         }
+    }
+
+    fn mentions(&self, act: &Act) -> Vec<usize> {
+        if let Act::Hears(peer) = act { vec![*peer] } else { Vec::new() }
     }
 
     fn event(&mut self, node: usize, event: Event, cx: &mut HostCx<'_, Self>) {
@@ -310,7 +323,9 @@ impl System for Contents {
 fn content(seed: u64) -> (Contents, Plan<Act>) {
     let mut rng = Rng::stream(seed, "content", 0);
     let keepers = 1 + rng.below(3) as usize;
-    (Contents::new(keepers + 2, keepers), Plan::new(SimTime::secs(15)))
+    let mut system = Contents::new(keepers + 2, keepers);
+    system.damaged = keepers > 1 && rng.below(2) == 0;
+    (system, Plan::new(SimTime::secs(15)))
 }
 
 fn content_liars(seed: u64) -> (Contents, Plan<Act>) {
@@ -334,6 +349,20 @@ fn content_far(_: u64) -> (Contents, Plan<Act>) {
     let mut plan = Plan::calm(SimTime::secs(20));
     (plan.swarm.network.latency_us, plan.settle_us) = (Span::new(ms(700), ms(900)), secs(120));
     (system, plan.op(SimTime::ms(400), 1, Act::Read { content: 3, from: 0, patience: 0 }))
+}
+
+/// Nor is what comes byte by byte.
+fn content_trickles(seed: u64) -> (Contents, Plan<Act>) {
+    let (mut system, mut plan) = content_far(seed);
+    // No other reader begins.
+    (system.links_break, plan.active) = (true, SimTime::secs(45));
+    let from_ms = 4_000 + Rng::stream(seed, "content trickles", 0).below(2_000);
+    plan =
+        plan.fault(SimTime::ms(from_ms), Fault::Clog { lanes: vec![(0, 1)], lasts_us: secs(30) });
+    for second in 0..30 {
+        plan = plan.op(SimTime::ms(from_ms + 1_000 * second), 1, Act::Hears(0));
+    }
+    (system, plan)
 }
 
 fn content_interrupted(seed: u64) -> (Contents, Plan<Act>) {

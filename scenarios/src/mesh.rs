@@ -119,6 +119,8 @@ pub struct Mesh {
     lossy: BTreeSet<usize>,
     /// Who was removed elsewhere, and where its chain ends, as whoever heard it first has said.
     expelled: BTreeMap<usize, u64>,
+    /// Whether anybody was asked to remove somebody.
+    removes: bool,
     tickets: u64,
     imported: u32,
     /// How many strangers have come, and how much a node knew before, as text.
@@ -175,6 +177,7 @@ impl Mesh {
             own_heights: vec![None; nodes],
             lossy: BTreeSet::new(),
             expelled: BTreeMap::new(),
+            removes: false,
             tickets: 0,
             imported: 0,
             visitors: 0,
@@ -230,6 +233,11 @@ impl Mesh {
         let role = if self.liars.contains(&node) { " (liar)" } else { "" };
         Some(format!("node {node}{role}"))
     }
+}
+
+/// Whether it is what [`System::rot`] leaves of a record.
+fn is_rotten(record: &Record) -> bool {
+    record.entry().is_some_and(|entry| entry.is_empty())
 }
 
 fn identity(node: usize) -> Identity {

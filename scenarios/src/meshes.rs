@@ -5,6 +5,7 @@ mod conduct;
 mod disks;
 mod general;
 mod large;
+mod pairs;
 mod pruning;
 mod sealed;
 
@@ -15,7 +16,7 @@ use quorate_sim::{
 };
 
 use crate::lies::{Lie, voice as voice_of};
-use crate::mesh::{Expect, Keys, Mesh, Op, drawn_write};
+use crate::mesh::{Deed, Expect, Keys, Mesh, Op, drawn_write};
 use crate::scenario::{Named, scenarios};
 use clusters::{mesh_cluster, mesh_cluster_parted, mesh_cluster_removed, mesh_cluster_rolled_back};
 use conduct::{busy_newcomer, forgeries, introduced, removal_overtakes, removal_undone, slander};
@@ -29,6 +30,7 @@ use general::{
     swarm,
 };
 use large::{few_links, two_versions};
+use pairs::mesh_pairs;
 use pruning::{
     false_snapshot, prune, prune_absent, prune_forked, prune_large, prune_moved, prune_old,
     prune_parted, prune_removed, prune_sealed, prune_sealed_mirror, prune_then_join,
@@ -39,8 +41,9 @@ use sealed::{
     sealed_suspect, sealed_text_moved,
 };
 
-pub(crate) static SCENARIOS: [Named; 80] = scenarios! { "mesh", Mesh;
+pub(crate) static SCENARIOS: [Named; 82] = scenarios! { "mesh", Mesh;
     swarm "everything at once, whatever the seed draws" ["acknowledged", "sync failed", "peer suspected", "torn tail cut", "put", "invited", "write refused: not found", "write refused: removed for good", "founds", "joins", "writes", "told to sync", "watches", "disk suspected", "peer trusted", "peer heard", "address changed", "room changed", "peer opened"];
+    mesh_pairs "every lie, everything that operators do and every fault after every other, with a restart between or none" ["acknowledged", "lied", "in sync"];
     offline_write "a write while another node is away" ["acknowledged", "in sync"];
     chain "A, B, C in a line: A and C never meet" ["acknowledged", "in sync"];
     halves "two halves are parted, both write, and are healed" ["peer closed", "peer declared dead", "in sync"];
@@ -48,6 +51,7 @@ pub(crate) static SCENARIOS: [Named; 80] = scenarios! { "mesh", Mesh;
     lost_pushes "most messages are lost; anti-entropy makes up for it" ["sync failed", "gap filled", "in sync"];
     lost_pages "pages of long transfers are lost, and what acknowledges them" ["transfer given up", "in sync"];
     thin_links "links as thin as 32 kbit/s, over which a node gets all that it missed" ["acknowledged", "in sync"];
+    trickle "a long message takes so long that nothing else comes, and the host says that it is still coming" ["peer heard", "in sync"];
     soon "a value of any length, or thousands, are everywhere within seconds, and clocks are told right" ["long value put", "in sync", "write refused: too long", "write refused: too many"];
     fallen_silent "a node is cut off: it is taken for dead when it should be, no sooner and no later, and met again" ["peer suspected", "peer declared dead", "in sync"];
     at_rest "nothing is left to do after a pruning, and nobody does anything" ["acknowledged", "in sync"];
@@ -225,6 +229,18 @@ fn thin_links(seed: u64) -> (Mesh, Plan<Op>) {
     plan.swarm.network = NetworkConditions { bytes_per_ms: 4, ..NetworkConditions::CALM };
     let count = 100 + Rng::stream(seed, "thin links", 0).below(500) as u32;
     (mesh, plan.fault(BEGIN, Fault::crash(1).lasting(secs(4))).op(at(4), 0, Op::Import(count)))
+}
+
+/// Who sends is not silent, however little of it is whole.
+fn trickle(seed: u64) -> (Mesh, Plan<Op>) {
+    let (mut mesh, mut plan) = mesh(2, Plan::calm(at(30)));
+    (mesh.ops, mesh.expect.heard_from) = (10, Some(BEGIN));
+    let (from, to, seconds) = ((seed % 2) as usize, 1 - (seed % 2) as usize, 12 + seed % 8);
+    plan = plan.fault(at(5), Fault::Clog { lanes: vec![(from, to)], lasts_us: secs(seconds) });
+    for second in 5..5 + seconds {
+        plan = plan.op(at(second), to, Op::Operate(Deed::Hears(from)));
+    }
+    (mesh, plan)
 }
 
 fn split_brain(seed: u64) -> (Mesh, Plan<Op>) {
@@ -406,6 +422,10 @@ fn expelled_founder(seed: u64) -> (Mesh, Plan<Op>) {
         plan = plan.op(SimTime::ms(7_000 + rng.below(15_000)), node, Op::Expel(out));
         // Whoever was down then hears it now.
         plan.script.push((at(31), Action::Op { node, op: Op::Expel(out) }));
+    }
+    // The founder's invitations must go on counting.
+    if out > 0 {
+        plan = plan.op(at(23), rng.below(5) as usize, Op::ExpelLower(out));
     }
     (mesh, watched(5, plan))
 }

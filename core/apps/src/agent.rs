@@ -276,6 +276,7 @@ impl Agent {
             Command::Placed(done) => {
                 let Some(placing) = &mut self.placing else { return };
                 placing.news = true;
+                let done = done || bug!(unwritten_tables_count_as_written);
                 let tables = placing.asked.take().filter(|_| done).unwrap_or_default();
                 for (name, table) in tables {
                     match table {

@@ -71,7 +71,10 @@ pub fn duty(view: &View, name: &Name, me: NodeId, now: Now) -> Duty {
         Mode::Singleton => {
             let stands_by = |first: &Id| {
                 let report = view.report(name, first.0);
-                report.is_some_and(|it| it.state == State::StandingBy && it.priority == Some(FIRST))
+                report.is_some_and(|it| {
+                    it.state == State::StandingBy
+                        && (it.priority == Some(FIRST) || bug!(gives_way_to_who_cannot_begin))
+                })
             };
             let told = at_work && place != Some(0) && view.gives_way(name, me);
             let gives_way = told && table.first().is_some_and(stands_by);
@@ -117,8 +120,8 @@ fn may_renew(view: &View, name: &Name, table: &[Id], place: usize) -> bool {
     let Some(mine) = report(&table[place]).filter(|it| it.state == State::Ready) else {
         return true;
     };
-    let has_newer =
-        |id| report(id).is_some_and(|it| it.state == State::Ready && it.build > mine.build);
+    let is_up = |state: State| state == State::Ready || bug!(renews_before_the_last_is_ready);
+    let has_newer = |id| report(id).is_some_and(|it| is_up(it.state) && it.build > mine.build);
     let is_not_due = |id| match report(id) {
         _ if bug!(next_build_overtakes) => true,
         Some(it) if it.state == State::Ready => it.build >= mine.build,
@@ -139,6 +142,7 @@ fn are_enough(view: &View, name: &Name, table: &[Id]) -> bool {
 #[must_use]
 pub fn waits_for<'a>(view: &View, app: &'a App) -> Option<&'a Name> {
     let ready = |name: &&Name| !view.reports(name).any(|(_, report)| report.state == State::Ready);
+    bug!(one_of_those_before_is_enough => if !app.definition.after.iter().all(|name| ready(&name)) { return None });
     app.definition.after.iter().find(ready)
 }
 

@@ -45,7 +45,8 @@ impl Health {
 
     /// It was asked; whether it counts as ill now, after `most` answers that were lacking.
     pub fn asked(&mut self, answered: bool, most: u32) -> bool {
-        self.missed = if answered { 0 } else { self.missed.saturating_add(1) };
+        let cleared = if bug!(missed_answers_add_up) { self.missed } else { 0 };
+        self.missed = if answered { cleared } else { self.missed.saturating_add(1) };
         self.missed >= most
     }
 

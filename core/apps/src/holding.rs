@@ -238,7 +238,9 @@ impl Holding {
     fn claimed(&mut self, now: Time, by: &str, fx: &mut dyn Effects<Holding>) {
         match self.stage {
             Stage::Asking(_) => {
-                self.stage = Stage::Asking(ASKED);
+                if !bug!(claimed_addresses_are_taken) {
+                    self.stage = Stage::Asking(ASKED);
+                }
                 let why = format!(
                     "another machine has it, whose hardware address is {by}: take it off there, or choose one that is free"
                 );

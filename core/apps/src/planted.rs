@@ -54,4 +54,10 @@ quorate_machine::bugs! {
     new_builds_inherit_the_rest in applications: "a new build keeps the record of the one before, so that what was given up stays so after it was mended and restarted"
     steady_runs_do_not_clear_the_rests in applications: "a program that was once given up on a node is given up at its next failure, however long it has run well since"
     last_words_are_not_handed_over in ring: "what a program says of a partition as it lets it go is not written with the release, and the next owner is told something older"
+    renews_before_the_last_is_ready in applications: "a node of a pool takes up a build once those before it have begun with it, ready or not"
+    missed_answers_add_up in applications: "an answer does not clear the count of those that were lacking"
+    claimed_addresses_are_taken in applications: "a node that hears that another machine has the address does not begin to ask anew, and takes it"
+    one_of_those_before_is_enough in applications: "an application that is to start after several others starts once one of them is ready"
+    gives_way_to_who_cannot_begin in applications: "a singleton gives way to a node that stands by without waiting for the name"
+    unwritten_tables_count_as_written in placement: "a placer takes tables for written although the write has failed, and does not ask for them again"
 }

@@ -79,4 +79,11 @@ quorate_machine::bugs! {
     dropped_revision_counts_as_known in registry: "the revision that was last dropped from the history still counts as known, and a watch from there misses it without a word"
     dropped_changes_of_members_stay in log_replication: "a change of members stays in force when its entry is cut from the log"
     learners_count_for_a_quorum in log_replication: "a leader counts the answers of learners like those of voters"
+    snapshots_renew_leases in lease: "a lease that is read from a snapshot has its whole time again"
+    longest_log_is_taken_over in election: "a candidate takes the longest log among the promises, not the one with the latest ballot"
+    lives_share_their_numbers in cluster: "a leader takes the requests of a restarted node for repetitions of those of its earlier life"
+    watches_from_ahead_go_back in cluster: "a watch that begins beyond what its node has applied is moved back to there"
+    refused_transactions_are_watched in registry: "the steps of a refused transaction are undone, and watches are told of them all the same"
+    passed_proposals_are_made_again in cluster: "what a former leader had proposed, and a snapshot has passed, is taken never to have happened"
+    renewals_name_the_lease_to_give_back in lock: "a renewal's answer names the lease instead of the token that is to be given back"
 }

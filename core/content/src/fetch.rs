@@ -154,7 +154,9 @@ impl Fetch {
     /// Nothing comes from this peer any more. If nobody else has the content, it may yet come back.
     fn lose(&mut self, peer: &NodeId, now: Time) {
         for wanted in self.wanted.values_mut() {
-            wanted.asked.take_if(|(asked, _)| asked == peer);
+            if self.provider == Some(*peer) || !bug!(former_providers_owe_for_ever) {
+                wanted.asked.take_if(|(asked, _)| asked == peer);
+            }
         }
         if self.provider.take_if(|provider| provider == peer).is_some() {
             let mut others = self.peers.iter().filter(|(_, said)| **said == Said::Yes);

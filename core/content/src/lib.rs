@@ -462,7 +462,12 @@ impl Content {
     /// When a peer that owes something has been silent for too long.
     fn stalls(&self, id: &NodeId, peer: &Peer) -> Option<Time> {
         let owes = self.fetches.values().any(|fetch| fetch.owed(id) > 0);
-        let silent = peer.heard.max(peer.trickled).after_ms(STALL_MS);
+        let last = if bug!(trickling_counts_as_silence) {
+            peer.heard
+        } else {
+            peer.heard.max(peer.trickled)
+        };
+        let silent = last.after_ms(STALL_MS);
         (owes && !bug!(silence_is_waited_out)).then(|| silent.min(peer.heard.after_ms(TRICKLE_MS)))
     }
 

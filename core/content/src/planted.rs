@@ -12,4 +12,6 @@ quorate_machine::bugs! {
     what_is_lacking_is_waited_for in content: "who has some of it is waited for with a part that it has said it lacks"
     busy_providers_count_as_silent in content: "a part that comes is no sign of life, so a provider that owes something for ten seconds on end is given up"
     lost_providers_are_not_waited_for in content: "when the only provider is cut off in the middle of a long fetch, the readers are told at once that nobody has it"
+    former_providers_owe_for_ever in content: "parts that were asked of a peer stay so when it is gone, unless it is the one that is asked now"
+    trickling_counts_as_silence in content: "a provider whose part is still coming over a thin line is given up after ten seconds"
 }

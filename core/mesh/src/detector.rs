@@ -337,6 +337,7 @@ impl Machine for Detector {
                 }
                 self.heard(cx, from, fx);
             }
+            Input::Command(Command::Heard(_)) if bug!(only_answers_are_signs_of_life) => {}
             Input::Command(Command::Heard(peer)) => self.heard(cx, peer, fx),
             Input::Link { peer, up: true } => self.link_up(cx, peer, fx),
             Input::Link { peer, up: false } => {
@@ -396,7 +397,8 @@ impl Peer {
                 self.heard.after_ms(SUSPECT_INTERVALS * self.interval_ms).after_us(timeout_us)
             }
             Status::Suspect => {
-                self.since.after_us((DEATH_TIMEOUTS * timeout_us).max(MIN_DEATH_MS * 1_000))
+                let bound = if bug!(suspects_have_no_least_time) { u64::min } else { u64::max };
+                self.since.after_us(bound(DEATH_TIMEOUTS * timeout_us, MIN_DEATH_MS * 1_000))
             }
             Status::Dead => return None,
         };

@@ -265,7 +265,8 @@ impl Mux {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.left = true;
         self.unread_bytes -= core::mem::take(&mut stream.to_read).len() as u64;
-        if stream.reset || stream.out == Out::Open {
+        let is_unsent = bug!(who_leaves_takes_back_the_rest) && stream.out == Out::Ending;
+        if stream.reset || stream.out == Out::Open || is_unsent {
             self.forget(id);
         } else {
             self.finish(id);

@@ -66,4 +66,9 @@ quorate_machine::bugs! {
     last_page_comes_early in transfer: "a page says that it is the last while further ones are still being read from the log"
     gone_streams_keep_their_credit in streams: "the credit that a stream had earned is not given back to its connection when it is gone"
     what_was_sought_stays_sought in providers: "what a node has sought stays in its announcements, so that it cannot seek that again, and after a few nothing else"
+    who_leaves_takes_back_the_rest in streams: "a stream that was ended and then left is reset, though not all that was written has gone"
+    announcements_are_told_as_new in providers: "an announcement is passed on with its whole life, not with what is left of it"
+    suspects_have_no_least_time in failure_detection: "the least time that a suspect has to say something is taken for the most"
+    only_answers_are_signs_of_life in failure_detection: "what other protocols hear of a peer does not count as a sign of life"
+    only_unknown_nodes_are_lacked in providers: "when tables are compared, who holds an older announcement of a node is not sent the newer one"
 }

@@ -243,7 +243,7 @@ impl Desk {
         let same = before.is_some_and(|lease| {
             let late = lease.until_ms + lease_ms / RENEWS_BY >= until_ms;
             let same = lease.priority == priority || bug!(priority_waits_for_the_renewal);
-            !lease.ended && same && late
+            (!lease.ended || bug!(ended_leases_count_as_fresh)) && same && late
         });
         // Written down with each lease, whatever becomes of who was trusted and of the terms.
         let allowance = self.books.allowance(&owner, granted);

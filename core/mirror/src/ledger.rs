@@ -50,6 +50,9 @@ impl Ledger {
         let (about, stays) = match body {
             Body::Clock => (About::Clock, true),
             Body::Store { founding, .. } => (About::Store(founding.store()), true),
+            Body::Lease { store, .. } if bug!(one_lease_is_kept_of_a_store) => {
+                (About::Lease(*store, NodeId([0; 32])), true)
+            }
             Body::Lease { store, owner, .. } => (About::Lease(*store, *owner), true),
             Body::Leaving { store, .. } => (About::Leaving(*store), true),
             Body::Spared(store) => (About::Leaving(*store), false),

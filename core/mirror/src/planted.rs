@@ -21,4 +21,6 @@ quorate_machine::bugs! {
     priority_waits_for_the_renewal in mirrors: "another priority counts only once the lease is renewed"
     renewals_are_charged_again in mirrors: "a renewal has to find room like a new lease, so that its store counts twice and is refused"
     time_begins_anew_with_each_start in mirrors: "a mirror's time begins at zero after a restart, so that leases and grace periods last longer by all its earlier lives"
+    one_lease_is_kept_of_a_store in mirrors: "the record of a lease takes the place of those of the store's other owners"
+    ended_leases_count_as_fresh in mirrors: "a store that is asked for again soon after its owner deleted it gets no new lease"
 }

@@ -152,7 +152,8 @@ impl Node {
     /// Somebody is no member elsewhere any more.
     pub(super) fn expel(&mut self, step: &mut Step<'_>, node: NodeId, height: u64) {
         let Some(store) = &self.store else { return };
-        if store.membership().expelled_at(&node).is_some_and(|known| known <= height) {
+        let stands = |known: u64| known <= height || bug!(first_expulsion_stays);
+        if store.membership().expelled_at(&node).is_some_and(stands) {
             return;
         }
         let position = self.next_position();

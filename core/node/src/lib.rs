@@ -262,6 +262,9 @@ impl Node {
         self.feed_overlay(step, Input::Command(address));
         if let Some(store) = &mut self.store {
             store.restored(now);
+            if self.log.damaged == 0 && !self.checkpoints.lacking {
+                self.log.forgotten.extend(store.end_shelter());
+            }
             let network = store.id();
             let parked = store.orphans().parked() > 0 && !bug!(parked_entries_sleep_after_a_start);
             self.exchange.unpark_at = parked.then_some(now);
@@ -577,6 +580,8 @@ impl Machine for Node {
             // What counts of a store changes with its records alone.
             if self.log.moved {
                 store.check();
+                let knows = store.knows_settled_authors();
+                assert!(knows || self.checkpoints.lacking, "a settled invitation lasts");
             }
             store.orphans().check();
             assert_eq!(store.next_position(), self.log.logged, "the store and the log count alike");

@@ -407,9 +407,17 @@ impl Node {
         let stays =
             |peer: &NodeId| self.peers.parting.is_some() && self.children.cluster.counts(peer);
         let gone = |peer: &NodeId| gone(peer) && !stays(peer);
-        let gone: Vec<NodeId> = self.peers.open.keys().copied().filter(|peer| gone(peer)).collect();
-        for peer in gone {
-            let refuse = handshake::Command::Refuse { peer, reason: Reason::Removed };
+        // A newcomer may not have heard yet of a member that its ticket named, which would believe that it was removed.
+        let was_member = |peer: &NodeId| {
+            membership.get(peer).is_some()
+                || store.chains().of(peer).is_some()
+                || bug!(unknown_peers_are_called_removed)
+        };
+        let why = |peer| if was_member(peer) { Reason::Removed } else { Reason::NotAMember };
+        let gone = self.peers.open.keys().filter(|peer| gone(peer));
+        let gone: Vec<(NodeId, Reason)> = gone.map(|peer| (*peer, why(peer))).collect();
+        for (peer, reason) in gone {
+            let refuse = handshake::Command::Refuse { peer, reason };
             self.feed_handshake(step, Input::Command(refuse));
             self.forget_contact(step, peer);
         }

@@ -79,7 +79,8 @@ impl Node {
             && self.knows_nobody();
         let suspect = self.config.suspect && !bug!(restored_disk_trusted);
         self.own.spread_at = Some(now.after_ms(SPREAD_MS));
-        self.own.guard = match (suspect || self.log.damaged > 0, alone) {
+        let damaged = self.log.damaged > 0 && !bug!(damaged_logs_are_trusted);
+        self.own.guard = match (suspect || damaged, alone) {
             (true, _) => Guard::Suspect,
             (false, true) => Guard::Whole,
             (false, false) if !self.is_known() => Guard::Joining,

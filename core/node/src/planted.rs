@@ -36,6 +36,8 @@ quorate_machine::bugs! {
     waived_waits_again in orphans: "what an entry need not wait for any more it waits for again after a restart"
     waiting_writes_reversed in node: "writes that waited while the node started are made in the opposite order"
     own_entries_give_way in node: "while a node sends pages to somebody, nobody is told what is written at it"
+    mended_logs_are_taken_in_order in node: "a start drops the entries that stand on one which was damaged, and was fetched again after them"
+    unknown_peers_are_called_removed in membership: "a newcomer tells a member of whom it has not heard yet that it was removed"
     removed_voters_are_let_in in membership: "a removed member is let in as long as its cluster counts it"
     dropped_snapshots_take_what_was_held in checkpoint: "a snapshot that is given up takes along what was held before and is in it"
     keys_handed_out_from_an_old_disk in sealing: "a node hands out keys before it knows that its own chain is whole, and forks it"
@@ -44,4 +46,8 @@ quorate_machine::bugs! {
     keys_are_handed_out_at_one_try in sealing: "a node that may not write just when it is to hand out a key does not try again"
     lost_lasting_entries_are_not_missed in checkpoint: "a start that finds a record of what lasts of a checkpoint damaged does not ask for the snapshot"
     parked_entries_sleep_after_a_start in orphans: "after a restart nobody looks again at the entries that wait for the clock"
+    damaged_logs_are_trusted in node: "a node that finds a damaged record at its start writes on as after any other start"
+    late_openings_are_not_watched in sealing: "a watcher is not told what entries change whose key came later than they did"
+    first_expulsion_stays in membership: "who is expelled already is not expelled at a lower place"
+    restarts_forget_the_invitation in membership: "after a restart a newcomer does not show the invitation of its ticket any more"
 }

@@ -52,7 +52,11 @@ impl Node {
                 }
             }
             (Body::Entry(bytes), Some(store)) => match Entry::decode(bytes) {
-                Ok(entry) => outcomes = store.restore(entry, position, wall, self.log.damaged > 0),
+                Ok(entry) => {
+                    // A log that was mended shows no damage, and has what stood there after all that stands on it.
+                    let sheltered = self.log.damaged > 0 || !bug!(mended_logs_are_taken_in_order);
+                    outcomes = store.restore(entry, position, wall, sheltered);
+                }
                 Err(_) => {
                     store.restore_position(position);
                     self.found_damaged(position);
@@ -85,7 +89,10 @@ impl Node {
             }
             (Body::Invitation(invitation), Some(store)) => {
                 store.restore_position(position);
-                (self.peers.invitation, self.peers.invited_at) = (invitation, Some(position));
+                self.peers.invited_at = Some(position);
+                if !bug!(restarts_forget_the_invitation) {
+                    self.peers.invitation = invitation;
+                }
             }
             (Body::Expelled(node, height), Some(store)) => {
                 store.expel(node, height, wall, &mut outcomes);

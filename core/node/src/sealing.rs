@@ -50,6 +50,7 @@ impl Node {
         let mut outcomes = alloc::vec::Vec::new();
         if let Some(store) = &mut self.store {
             store.open(entries, &mut outcomes);
+            bug!(late_openings_are_not_watched => outcomes.clear());
         }
         let me = self.id();
         self.outcomes(step, outcomes, me);

@@ -198,7 +198,8 @@ impl Kept {
     /// # Errors
     /// Why not.
     pub fn admits(&self, proposal: &Proposal) -> Result<(), Below> {
-        let again = self.floor.version() == Some(&proposal.version)
+        let is_newest = self.floor.version() == Some(&proposal.version);
+        let again = (is_newest || bug!(what_may_run_again_passes_the_floor))
             && self.runs.get(&proposal.id()).is_some_and(Run::may_run_again);
         if again { Ok(()) } else { self.floor.admits(proposal) }
     }
@@ -374,7 +375,9 @@ impl Kept {
         };
         self.floor.raise(&proposal.version);
         // Whoever comes late begins below what was taken back, and must not run it later.
-        proposal.rollback_of.iter().for_each(|of| self.floor.raise(of));
+        if !bug!(taken_back_stays_above_the_floor) {
+            proposal.rollback_of.iter().for_each(|of| self.floor.raise(of));
+        }
         let run = Run { proposal, begun: true, outcome: None, at: 0, is_back: false };
         self.remember(id, run);
     }

@@ -46,4 +46,7 @@ quorate_machine::bugs! {
     what_failed_before_is_put_back in rollouts: "an artifact that failed counts as installed once its run is through, and is put back after the next failure"
     expired_signals_replace_nothing in rollouts: "a signal that comes after its own expiration is dropped, and its maintainer's older one goes on counting"
     reports_end_with_a_restart in rollouts: "a node that starts does not publish again how its last action ended"
+    taken_back_stays_above_the_floor in rollouts: "a node that follows a rollback of a version which it never ran may run that version later"
+    one_of_two_hashes_runs in rollouts: "of two proposals for one version that both have a quorum, one runs"
+    what_may_run_again_passes_the_floor in rollouts: "what was interrupted or retried may run once more although something newer has run since"
 }

@@ -63,6 +63,7 @@ impl Standing {
         quorate.sort_by_key(|proposal| (&proposal.version, proposal.action));
         match &quorate[..] {
             [] => Standing::Open,
+            [.., a, b] if a != b && bug!(one_of_two_hashes_runs) => Standing::Quorum((*b).clone()),
             [.., a, b] if (a.action, &a.version) == (b.action, &b.version) => {
                 Standing::Conflict(b.action, b.version.clone())
             }

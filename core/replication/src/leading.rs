@@ -127,7 +127,7 @@ impl Replication {
         if self.lost {
             // Any other member that has something has every acknowledged commit, and this copy has what that one has.
             let is_compared = stands.values().any(|stand| *stand != Stand::default());
-            if members.len() > 1 && !is_compared {
+            if members.len() > 1 && !is_compared && !bug!(lost_copies_lead_uncompared) {
                 return self.give_up(step, token, Why::NotInSync);
             }
             self.lost = false;

@@ -21,4 +21,6 @@ quorate_machine::bugs! {
     late_news_shrinks_the_set in replication: "a primary believes what the registry said before, and waits for fewer copies"
     changes_are_taken_across_a_gap in replication: "a copy takes any change with a higher number than its last, though one before it was lost"
     replaced_copies_keep_their_window in replication: "a copy that was brought a whole state keeps the changes of before in memory, and judges others by them when it leads"
+    lost_copies_lead_uncompared in replication: "a copy that has lost its data goes on as the primary when no other member has said what it has"
+    set_shrinks_below_its_copies in replication: "silent copies are taken out of the set although too few are left to go on"
 }

@@ -231,7 +231,8 @@ impl Replication {
                 || self.peers.get(*id).and_then(|peer| peer.acked).is_some_and(&will_do)
         };
         let rest: BTreeSet<NodeId> = members.iter().filter(stays).copied().collect();
-        if rest.len() == members.len() || !self.is_enough(rest.len()) {
+        let is_enough = self.is_enough(rest.len()) || bug!(set_shrinks_below_its_copies);
+        if rest.len() == members.len() || !is_enough {
             return;
         }
         self.write(step, rest.clone());

@@ -300,7 +300,7 @@ impl Membership {
 
     /// Works out how `node` stands at `depth`. If it has stated nothing, nobody else is touched.
     fn stand(&mut self, node: NodeId, depth: u32, invited_by: NodeId, mirror: bool) -> Noted {
-        if self.acts_of(&node).next().is_some() {
+        if self.acts_of(&node).next().is_some() && !bug!(guests_outlast_their_inviter) {
             return Noted::Recount;
         }
         let member = if mirror {
@@ -520,7 +520,9 @@ impl Membership {
     /// What `author` stated up to `limit`.
     fn effective(&self, author: &NodeId, limit: Option<u64>) -> Vec<Act> {
         let limit = limit.unwrap_or(u64::MAX);
-        self.acts_of(author).filter(|(seq, _)| *seq <= limit).map(|(_, act)| act).collect()
+        let counts =
+            |seq: u64| if bug!(last_place_states_nothing) { seq < limit } else { seq <= limit };
+        self.acts_of(author).filter(|(seq, _)| counts(*seq)).map(|(_, act)| act).collect()
     }
 
     fn acts_of(&self, author: &NodeId) -> impl Iterator<Item = (u64, Act)> {

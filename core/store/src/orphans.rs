@@ -9,8 +9,9 @@
 //! here; there are quotas for the whole, for each author and for each peer; an entry too far above its
 //! author's height is refused; and what is farthest from being applied goes first. Orphans are in the
 //! log as well, so a restart loses none, and the position of each that is dropped is handed back, to be
-//! forgotten there. Entries that stood in the log above a damaged record are *sheltered*: they were
-//! applied once, so neither quota nor time takes them away.
+//! forgotten there. Entries that are read from the log are *sheltered*: they may have been applied once, upon
+//! a record that was damaged since, so neither quota nor time takes them away. The shelter ends with a log that
+//! has no damage.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -55,7 +56,7 @@ pub struct Orphan {
     pub since: Time,
     /// What it waits for.
     pub wait: Wait,
-    /// Whether it stood in the log above a damaged record: it was applied once, so neither quotas nor
+    /// Whether it is from a log that is still being read, or is damaged: then neither quotas nor
     /// time may take it away. Its citations are waived in time like anybody's.
     pub sheltered: bool,
 }
@@ -168,6 +169,21 @@ impl Orphans {
             }
         }
         Kept::Yes(dropped)
+    }
+
+    /// The sheltered ones count as any other from now on; returns the log positions of those that had no room then.
+    pub fn end_shelter(&mut self, height: impl Fn(&NodeId) -> u64) -> Vec<u64> {
+        let sheltered = self.orphans.iter().filter(|(_, orphan)| orphan.sheltered);
+        let mut dropped = Vec::new();
+        for key in sheltered.map(|(key, _)| *key).collect::<Vec<_>>() {
+            let orphan = self.take(key).expect("quotas take none that is sheltered");
+            let position = orphan.position;
+            match self.keep(Orphan { sheltered: false, ..orphan }, height(&key.0)) {
+                Kept::Yes(others) => dropped.extend(others),
+                Kept::No => dropped.push(position),
+            }
+        }
+        dropped
     }
 
     /// Hands back an orphan that waits for `author`'s place `seq`, which has been filled, or for any

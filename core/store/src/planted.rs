@@ -65,4 +65,12 @@ quorate_machine::bugs! {
     earlier_keys_open_no_further in sealing: "a key that was opened by a later one is not used to open those before it"
     snapshots_are_not_watched in watch: "a watcher is not told what a snapshot changes"
     lifted_cuts_give_nothing_back in merge: "when a removal stops counting, what it had cut off stays without effect"
+    only_the_winner_is_cited in merge: "a write cites only the head that is read, so that what lost a conflict outlives it"
+    newest_key_outlasts_a_leaving in sealing: "the epoch to write under is not worked out anew when only the members have changed"
+    last_place_states_nothing in membership: "an invitation or removal at the very last place of a chain that counts has no effect"
+    snapshot_skips_longer_keys in watch: "the beginning of a watch leaves out the keys that start with a key which it has told"
+    guests_outlast_their_inviter in membership: "a removal moves only who is removed, and what that one stated above its cut stays in force"
+    images_make_mirrors_members in log: "a mirror's admission is read from an image as an invitation"
+    counter_is_set_beside_its_own in values: "a number that is put onto a counter leaves out what its author had added, which then counts on top"
+    invitations_begin_no_epoch in sealing: "where newcomers read from now on, an invitation hands out the key in use instead of beginning a new one"
 }

@@ -208,7 +208,7 @@ pub struct Store {
     next_position: u64,
     applied: u64,
     moved_tips: BTreeSet<NodeId>,
-    /// Entries from the log whose author is not known, because the log is damaged where it was invited.
+    /// Entries from the log that do not count, perhaps only because the log is or was damaged where it said who belongs.
     strays: Vec<Incoming>,
     /// The keys of a sealed store; nobody's, and empty, for who only holds it.
     keyring: Arc<Keyring>,
@@ -461,8 +461,8 @@ impl Store {
     }
 
     /// Takes back an entry from the log, where it stands at `position`; `wall` is the reading that it
-    /// was stored with. `sheltered` says that a record before it was damaged: then it may lack what it
-    /// was once applied upon, and is kept until that is here again, however long it takes.
+    /// was stored with. If it is `sheltered` and lacks what it was once applied upon, it is kept until that is here
+    /// again, or [the shelter ends](Store::end_shelter). What stood in a damaged record comes again at the end of the log.
     pub fn restore(
         &mut self,
         entry: Entry,
@@ -510,6 +510,15 @@ impl Store {
     pub fn restored(&mut self, now: Time) {
         self.orphans.restart_clock(now);
         self.strays.iter_mut().for_each(|stray| stray.since = now);
+    }
+
+    /// The log has ended, and lacks nothing: what still waits is an orphan like any other. Returns the log positions of
+    /// what is not kept then.
+    pub fn end_shelter(&mut self) -> Vec<u64> {
+        let height = |author: &NodeId| self.chains.of(author).map_or(0, |chain| chain.height());
+        let mut dropped = self.orphans.end_shelter(height);
+        dropped.extend(self.strays.drain(..).filter_map(|stray| stray.position));
+        dropped
     }
 
     /// Lets go what was parked and is no longer from the future.
@@ -642,7 +651,17 @@ impl Store {
             let member = members.peek().filter(|(node, _)| **node == author);
             let cut = member.map_or(Some(0), |(_, member)| member.limit);
             assert_eq!(chain.cut(), cut, "a chain is cut where membership says");
-            assert!(cut.is_none_or(|cut| cut >= chain.mark()), "what is settled is never cut off");
+            let is_whole = cut.is_none_or(|cut| cut >= chain.mark());
+            assert!(is_whole || member.is_none(), "what is settled is never cut off");
         }
+    }
+
+    /// Whether it knows why each author of what is settled belongs: it does unless something that lasts was damaged.
+    #[must_use]
+    pub fn knows_settled_authors(&self) -> bool {
+        self.rest
+            .marks
+            .iter()
+            .all(|mark| mark.height == 0 || self.membership.get(&mark.author).is_some())
     }
 }

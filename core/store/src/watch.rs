@@ -229,7 +229,7 @@ impl Watch {
         debug_assert_ne!(reading.found, Found::Nothing);
         // Slots of a key end in 00 01 or 00 02 …; the next key's begin above 00 03.
         let mut next = SlotName::prefix(&key).into_vec();
-        next.extend_from_slice(&[0, 3]);
+        next.extend_from_slice(if bug!(snapshot_skips_longer_keys) { &[0xff] } else { &[0, 3] });
         self.snapshot = Some((dag, next.into()));
         Update::Now { key, reading }
     }

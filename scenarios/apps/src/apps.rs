@@ -7,7 +7,7 @@
 //! What must hold after every step:
 //!
 //! - of a singleton there are never two programs, whatever is cut off, dies or is paused, while clocks keep to the bound;
-//!   nor are there two nodes with its address;
+//!   nor are there two nodes with its address, nor does one take an address that another machine says it has;
 //! - programs are found and called while they do their work, and only then ([`services`]);
 //! - a pool whose nodes live always has a program that is ready, once it had one: while one is moved, drained or replaced,
 //!   too;
@@ -87,6 +87,8 @@ pub(crate) enum Act {
     Cut(bool),
     /// Nobody does: there is no majority.
     Outage(bool),
+    /// A machine beside the cluster is given the application's address by hand, or it is taken off there.
+    Squat(u8, bool),
 }
 
 /// A node's machine, and the moments at which its host looks about.
@@ -207,11 +209,15 @@ pub(crate) struct Apps {
     arrivals_max: Option<usize>,
     registry: Registry,
     outage: bool,
+    /// Whether now and then a table is not written, as when the cluster has no leader for a moment.
+    loses_tables: bool,
     cut: BTreeSet<usize>,
     hosts: Vec<Host>,
     programs: Vec<Program>,
     /// The addresses that nodes have, and what each does about those of its programs.
     lent: Vec<Lent>,
+    /// Applications whose address a machine beside the cluster has.
+    squatted: BTreeSet<Name>,
     held: Vec<BTreeMap<Name, Held>>,
     /// Where clients believe that each address is.
     announced: BTreeMap<Name, usize>,
@@ -250,10 +256,12 @@ impl Apps {
             arrivals_max: None,
             registry: Registry::default(),
             outage: false,
+            loses_tables: false,
             cut: BTreeSet::new(),
             hosts: (0..nodes).map(|_| Host::default()).collect(),
             programs: Vec::new(),
             lent: Vec::new(),
+            squatted: BTreeSet::new(),
             held: vec![BTreeMap::new(); nodes],
             announced: BTreeMap::new(),
             starts: 0,
@@ -296,7 +304,7 @@ impl Apps {
             let ip = format!("10.0.0.{app}").parse().expect("an address");
             definition.address = vec![Address { ip, interface: "eth0".to_owned() }];
         }
-        definition.after = after.into_iter().map(Apps::name).collect();
+        definition.after = after.iter().copied().map(Apps::name).collect();
         if pulse != Pulse::None {
             definition.check = ill::CHECK;
         }
@@ -361,6 +369,8 @@ impl Apps {
                 }
             }
             Act::Outage(outage) => self.outage = outage,
+            Act::Squat(app, true) => drop(self.squatted.insert(Self::name(app))),
+            Act::Squat(app, false) => drop(self.squatted.remove(&Self::name(app))),
             // A person tries until it works; here the registry is always there for that.
             Act::Apply(app) => {
                 let (definition, build) = (self.definition(app), self.registry.revision());

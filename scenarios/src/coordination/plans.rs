@@ -11,7 +11,7 @@ use super::watcher::FILLED;
 use super::{Coordination, Errand, Wish};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 48] = scenarios! { "cluster", Coordination, and crashes;
+pub(crate) static SCENARIOS: [Named; 50] = scenarios! { "cluster", Coordination, and crashes;
     cluster "everything at once around a cluster of three or five" ["held", "stopped", "unknown", "unavailable", "watched", "covered", "torn tail cut"];
     cluster_continents "a cluster on three continents, which are cut off one by one, and all the rest" ["held", "stopped", "watched"];
     cluster_leader_cut "whoever leads the log is cut off, again and again" ["held", "stopped", "unknown"];
@@ -19,6 +19,7 @@ pub(crate) static SCENARIOS: [Named; 48] = scenarios! { "cluster", Coordination,
     cluster_constrained "the only node that reaches a quorum is behind in its log" ["held", "stopped"];
     cluster_chained "three in a line" ["held"];
     cluster_deaf_leader "whoever leads hears nobody" ["held", "stopped"];
+    cluster_overtaken "whoever leads hears nobody, until only a snapshot tells it what came of its proposals" ["covered"];
     cluster_mute_leader "nobody hears whoever leads" ["held", "stopped"];
     cluster_flapping_link "one link comes and goes" ["held"];
     cluster_a_fifth_lost "a fifth of all messages is lost" ["held", "released"];
@@ -261,6 +262,22 @@ fn one_way(seed: u64, deaf: bool) -> (Coordination, Plan<Errand>) {
 
 fn cluster_deaf_leader(seed: u64) -> (Coordination, Plan<Errand>) {
     one_way(seed, true)
+}
+
+fn cluster_overtaken(seed: u64) -> (Coordination, Plan<Errand>) {
+    let mut rng = Rng::stream(seed, "overtaken", 0);
+    let mut plan = calm(13);
+    for round in 0..3 {
+        let (victim, when) = (victim(&mut rng, 3, round), BEGIN_MS + round * 3_000);
+        let rest = others(3, victim);
+        let deaf = Fault::one_way(&rest, &[victim]).lasting(ms(900 + rng.below(900)));
+        let put = Errand::Put { key: rng.below(4) as u8, checked: false };
+        plan = plan.fault(at(when), deaf).op(at(when + 10), victim, put);
+        plan = plan.op(at(when + 600), rest[0], Errand::Fill { count: 30, bytes: 20 });
+    }
+    let (mut cluster, plan) = usual(seed, 3, plan);
+    cluster.compact_entries = 12;
+    (cluster, plan)
 }
 
 fn cluster_mute_leader(seed: u64) -> (Coordination, Plan<Errand>) {

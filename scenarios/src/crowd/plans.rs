@@ -376,6 +376,9 @@ fn providers_expire(seed: u64) -> (Crowd, Plan<Op>) {
     plan = plan.fault(at(30), Fault::crash(3).lasting(secs(2)));
     plan = plan.fault(at(31), Fault::WallJump { node: 3, by_us: -3_600_000_000 });
     plan = plan.op(at(32).after_us(1_000), 3, Op::Offer(Offer::Put(2)));
+    // Who starts meanwhile is told of the dead one, and must forget it when all others do.
+    let restart = Fault::crash(6 + rng.below(6) as usize).lasting(secs(2));
+    plan = plan.fault(at(100 + rng.below(500)), restart);
     (announcing(12), plan.op(at(40), 3, Op::Offer(Offer::Known)))
 }
 

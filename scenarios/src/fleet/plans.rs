@@ -7,7 +7,7 @@ use super::station::{BAD_MANNERS, Manners};
 use super::{Act, Expect, Fate, Fleet, MAINTAINERS, Release};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 30] = scenarios! { "fleet", Fleet;
+pub(crate) static SCENARIOS: [Named; 31] = scenarios! { "fleet", Fleet;
     three_of_five "three of five sign, and it runs" ["quorum", "run", "succeeded"];
     two_then_three "two for one version, then three for a higher one" ["succeeded"];
     overtaken "a second release has its quorum while the first still runs on some" ["run", "succeeded"];
@@ -35,6 +35,7 @@ pub(crate) static SCENARIOS: [Named; 30] = scenarios! { "fleet", Fleet;
     stopped "nodes are told to stop in the middle of the action" ["interrupted", "succeeded"];
     stops_itself "an action that has its own node stopped" ["interrupted", "run"];
     once_more "what failed is repaired, and runs once more" ["failed", "stands still", "succeeded"];
+    too_late_again "what failed is to run once more when a newer release has run, and maintainers sign it anew" ["failed", "succeeded"];
     stands_still "the first wave fails, and the others say that they wait in vain" ["failed", "stands still"];
     clocks "signals from far ahead and from long ago, and clocks that jump" ["succeeded"];
     many_releases "more releases than a node keeps certificates of, and one that failed long ago comes back" ["failed", "quarantined", "succeeded"];
@@ -501,6 +502,19 @@ fn once_more(seed: u64) -> (Fleet, Plan<Act>) {
         }
     }
     fleet.expect = Expect::Runs(release);
+    (fleet, plan)
+}
+
+fn too_late_again(seed: u64) -> (Fleet, Plan<Act>) {
+    let (mut fleet, mut rng) = some(seed, "too late again");
+    fleet.fates.insert(1, Fate::Fails);
+    let (old, new) = (Release::new(V1, 1), Release::new(V2, 2));
+    let mut plan = all_sign(&fleet, calm(60), &mut rng, 1_000, [0, 1, 2], &old);
+    plan = all_sign(&fleet, plan, &mut rng, 15_000, [0, 1, 2], &new);
+    for node in 0..fleet.nodes {
+        plan = plan.op(SimTime::ms(40_000 + rng.below(10_000)), node, Act::Retry(old.clone()));
+    }
+    plan = all_sign(&fleet, plan, &mut rng, 45_000, [0, 1, 2], &old);
     (fleet, plan)
 }
 

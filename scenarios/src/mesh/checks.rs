@@ -168,7 +168,10 @@ impl Mesh {
                 return Err(format!("node {node} cut an honest chain below {link:?}"));
             }
             let settled = link.seq <= chain.mark();
-            if !cut && !settled && chain.hash_at(link.seq) != Some(link.hash) {
+            // Who has forgotten that it left writes at the place of its leaving, and nobody listens.
+            let is_lossy = self.lossy.iter().any(|node| self.id(*node) == link.author);
+            let is_unheard = is_lossy && chain.cut().is_some();
+            if !cut && !settled && !is_unheard && chain.hash_at(link.seq) != Some(link.hash) {
                 return Err(format!("node {node} lacks the acknowledged {link:?}"));
             }
         }

@@ -71,6 +71,10 @@ impl Mesh {
                     Self::ask(Command::Expel { node: id, height }, cx);
                 }
             }
+            Op::ExpelLower(member) => {
+                self.expelled.entry(member).and_modify(|height| *height /= 2);
+                self.act(node, Op::Expel(member), cx);
+            }
             Op::Lie(lie) => self.lie(node, lie, cx),
             Op::Deaf(deaf) => {
                 cx.command(Ask::Deaf(deaf));
@@ -96,6 +100,7 @@ impl Mesh {
     pub(super) fn write(&mut self, cx: &mut HostCx<'_, Self>, changes: Vec<Change>) {
         self.tickets += 1;
         let ticket = self.tickets;
+        self.removes |= changes.iter().any(|change| matches!(change, Change::Remove { .. }));
         if Self::ask(Command::Write { ticket, changes: changes.clone() }, cx) {
             self.ledger.ask(ticket, changes);
         }

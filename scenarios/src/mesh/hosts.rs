@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_core::entry::Link;
+use quorate_core::handshake::Reason;
 use quorate_core::invitation::Invitation;
 use quorate_core::node::{Command, Contact, Disconnect, Event, Notice, Record};
 use quorate_core::store::WriteError;
@@ -58,6 +59,9 @@ impl Mesh {
                 if reason == Disconnect::Dead && (alive || !self.may_be_dead(cx.now())) {
                     cx.fail("a peer that lives was taken for dead");
                 }
+                if reason == Disconnect::Refused(Reason::Removed) && !self.may_be_removed() {
+                    cx.fail(format!("{peer:?} is told that it was removed, and nobody was"));
+                }
                 cx.mark(marks::closed(&reason));
                 cx.disconnect(peer);
             }
@@ -79,6 +83,12 @@ impl Mesh {
             Event::Release(gone) => self.release(node, gone, cx),
             Event::Loaded { .. } | Event::Joined { .. } | Event::Content(_) => {}
         }
+    }
+
+    /// Whether anybody may have been removed, or have gone with an inviter that forked.
+    fn may_be_removed(&self) -> bool {
+        let forks = !self.liars.is_empty() || !self.lossy.is_empty();
+        self.removes || forks || !self.expelled.is_empty()
     }
 
     /// A process has died.
@@ -103,9 +113,9 @@ impl Mesh {
     /// It runs again, and has read its log.
     pub(super) fn runs_again(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {
         // A node that lacks some of what it rests on counts its damage only once it has started.
-        let is_rotten = |(_, record): (_, &Record)| record.entry().is_some_and(|it| it.is_empty());
         let damaged = |actor: &Actor| {
-            actor.node.status().damaged > 0 || cx.view().log(node).iter().any(is_rotten)
+            actor.node.status().damaged > 0
+                || cx.view().log(node).iter().any(|(_, record)| super::is_rotten(record))
         };
         if cx.view().log(node).len() < self.durable[node] {
             self.rewound(node, &cx.view());

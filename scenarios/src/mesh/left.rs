@@ -38,17 +38,18 @@ impl Sizes {
 }
 
 impl Mesh {
-    /// Looks at one node of those that must end equal.
+    /// Looks at one node of those that must end equal: at one that has lost something, if there is one.
     pub(super) fn check_left(&self, view: &View<'_, Self>) -> Result<(), String> {
         let nodes = self.honest(view);
-        let Some(node) = nodes.get(self.tickets as usize % nodes.len().max(1)).copied() else {
-            return Ok(());
-        };
+        let drawn = nodes.get(self.tickets as usize % nodes.len().max(1));
+        let mended = nodes.iter().find(|node| self.lossy.contains(node));
+        let Some(node) = mended.or(drawn).copied() else { return Ok(()) };
         let Some(actor) = view.machine(node) else { return Ok(()) };
         let Some(store) = actor.node.store() else { return Ok(()) };
         let status = actor.node.status();
         // What is damaged, or read late, takes more than the log.
-        if status.damaged > 0 || status.sealing.is_some() || store.rest().certificates.len() > 1 {
+        let is_damaged = view.log(node).iter().any(|(_, record)| super::is_rotten(record));
+        if is_damaged || status.sealing.is_some() || store.rest().certificates.len() > 1 {
             return Ok(());
         }
         let count = |is: &dyn Fn(&Body) -> bool| {

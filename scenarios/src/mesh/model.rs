@@ -195,6 +195,9 @@ impl Model {
             // Whether a mirror comes back depends on who else has removed it: who belongs is compared in the end.
             let admits = changes.iter().any(|change| matches!(change, Change::Mirror { .. }));
             draft.doubtful.extend(admits.then_some(Why::RemovedForGood));
+        } else if changes.iter().any(|change| statement(change).is_some()) {
+            // What a liar has said of members nobody knows.
+            draft.doubtful.extend([Why::AlreadyInvited, Why::MayNotRemove, Why::RemovedForGood]);
         }
         draft
     }

@@ -48,6 +48,8 @@ pub enum Op {
     Remove(usize),
     /// Hears that a node was removed where this store has its members from.
     Expel(usize),
+    /// Hears the same of another removal, which lets less of its chain count.
+    ExpelLower(usize),
     /// Lies.
     Lie(Lie),
     /// Watches these keys.
@@ -86,6 +88,7 @@ impl Op {
             | Op::Redeem(node)
             | Op::Remove(node)
             | Op::Expel(node)
+            | Op::ExpelLower(node)
             | Op::Call(Call::LookAfter(node)) => vec![*node],
             Op::Operate(deed) => deed.mentions().into_iter().collect(),
             _ => Vec::new(),

@@ -28,6 +28,7 @@ pub(crate) fn simpler(op: &Op) -> Vec<Op> {
         | Op::Redeem(_)
         | Op::Remove(_)
         | Op::Expel(_)
+        | Op::ExpelLower(_)
         | Op::Lie(_)
         | Op::Watch(_)
         | Op::Unwatch

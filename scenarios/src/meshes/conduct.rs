@@ -34,6 +34,9 @@ pub(super) fn introduced(seed: u64) -> (Mesh, Plan<Op>) {
         let node = [founder, member, guest][rng.below(3) as usize];
         plan = plan.op(when, node, put(&format!("k{}", n % 4), &n.to_string()));
     }
+    if seed % 4 >= 2 {
+        plan = plan.fault(at(13), Fault::crash(guest).lasting(ms(500)));
+    }
     // What it alone has when it goes is lost, and whatever stands on that.
     let when = SimTime::ms(7_000 + rng.below(3_000));
     (mesh, if meets { plan.op(when, host, put("k0", "farewell")) } else { plan })

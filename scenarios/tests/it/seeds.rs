@@ -68,7 +68,7 @@ fn run(name: &str) {
 /// that died just when somebody had to lead, an owner whose host did not say what others had written to its store, a copy that was
 /// lost just when a new primary asked it for what it had, a gap that came right after another, a build that came while
 /// the one before was still on its way, a member that gave a new key to whom it did not know to be removed, a slow reader of
-/// what was pruned meanwhile.
+/// what was pruned meanwhile, a settled invitation that was damaged, a second start after damage was mended.
 #[test]
 fn what_failed_once_holds() {
     let seeds = [
@@ -105,6 +105,9 @@ fn what_failed_once_holds() {
         ("fleet", 87),
         ("fleet", 102),
         ("crowd_liars", 81),
+        ("mesh_pairs", 1_476),
+        ("mesh_pairs", 2_098),
+        ("mesh_pairs", 7_301),
     ];
     for (name, seed) in seeds {
         let trial = find(name).expect("a scenario of this name").trial;
@@ -134,7 +137,7 @@ macro_rules! scenarios {
 }
 
 scenarios! {
-    swarm fallen_silent offline_write chain halves crash_in_sync lost_pushes lost_pages thin_links soon at_rest
+    swarm mesh_pairs fallen_silent offline_write chain halves crash_in_sync lost_pushes lost_pages thin_links trickle soon at_rest
     split_brain everybody long_absence delete_in_partition counter_set skewed_clocks one_wrong_clock equivocation old_copy older_than_a_member speakers few_links two_versions
     bit_rot flood
     removed_author expelled_founder broken_signature invitations joining purge removal_overtakes removal_undone deep_rot cite_nothing wiped strangers
@@ -147,7 +150,7 @@ scenarios! {
 
     fleet three_of_five two_then_three overtaken wrong_network bad_hash restarts split_hashes short_lived replays
     bad_carriers parted two_faced forged_reports lost_reports broken_release broken_again
-    taken_back taken_back_twice latecomers stopped stops_itself once_more stands_still heirs deadline
+    taken_back taken_back_twice latecomers stopped stops_itself once_more too_late_again stands_still heirs deadline
     clocks replaced resumed many_releases same_bytes
 
     mirrors mirror_crowded mirror_over_quota mirror_shared mirror_unleased mirror_crashes mirror_lost
@@ -163,7 +166,7 @@ scenarios! {
     databases database_flapping database_lagging database_returns database_damaged database_restarts
     database_log database_log_emptied zone_moves zone_losses zone_returns events events_many events_announced
     witness_swarm witness_owner_lost witness_one_away witness_last_moment
-    content content_liars content_providers content_parts content_far content_interrupted streams_thin streams_far streams_lost streams_upload;
+    content content_liars content_providers content_parts content_far content_trickles content_interrupted streams_thin streams_far streams_lost streams_upload;
 
     each with crashes too:
 
@@ -174,7 +177,7 @@ scenarios! {
 
     cluster cluster_continents cluster_leader_cut cluster_quorum_loss cluster_constrained
     cluster_chained
-    cluster_deaf_leader cluster_mute_leader cluster_flapping_link cluster_a_fifth_lost
+    cluster_deaf_leader cluster_overtaken cluster_mute_leader cluster_flapping_link cluster_a_fifth_lost
     cluster_last_append cluster_restarts cluster_members cluster_learner cluster_learners_side cluster_far_behind
     cluster_witness
     cluster_old_copy cluster_full_disks cluster_slow_disks cluster_slow_clocks

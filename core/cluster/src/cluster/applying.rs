@@ -129,7 +129,9 @@ impl Cluster {
         let passed = self.due.extract_if(.., |index, _| *index <= at.index);
         let passed: Vec<What> = passed.map(|(_, due)| due.what).collect();
         for what in passed {
-            if let What::Command(asker) = what {
+            if let What::Command(asker) = what
+                && !bug!(passed_proposals_are_made_again)
+            {
                 self.answer(step, asker, Some(Err(Error::Unknown(self.reach()))));
             } else {
                 self.came_to_be(step, what, None);

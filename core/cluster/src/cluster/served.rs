@@ -59,6 +59,8 @@ impl Served {
     /// Takes a request up, unless it came before.
     pub(super) fn take_up(&mut self, node: NodeId, life: u64, serial: u64) -> Before {
         let lives = self.nodes.entry(node).or_default();
+        let known = lives.front().filter(|_| bug!(lives_share_their_numbers));
+        let life = known.map_or(life, |(known, _)| *known);
         if !lives.iter().any(|(known, _)| *known == life) {
             lives.truncate(MAX_LIVES - 1);
             lives.push_front((life, Window::default()));

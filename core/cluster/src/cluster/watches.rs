@@ -106,6 +106,7 @@ impl Cluster {
                     step.tell(Event::Watched { watch: id, update });
                 }
             }
+            bug!(watches_from_ahead_go_back => watch.from = revision + 1);
             watch.from = watch.from.max(revision + 1);
             true
         });

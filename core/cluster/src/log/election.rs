@@ -292,7 +292,12 @@ impl Log {
             return;
         }
         // "the log of the most updated server among the majority": here by its last position.
-        let most = promises.values().map(|promise| promise.last).max().unwrap_or(Position::ZERO);
+        let lasts = promises.values().map(|promise| promise.last);
+        let most = match bug!(longest_log_is_taken_over) {
+            true => lasts.max_by_key(|last| (last.index, *last)),
+            false => lasts.max(),
+        };
+        let most = most.unwrap_or(Position::ZERO);
         let with_data = |node: &NodeId| !members.witnesses.contains(node);
         let best = promises.iter().find(|(node, promise)| promise.last == most && with_data(node));
         // Only a witness has heard of the last entries: their data must come from another voter.

@@ -143,7 +143,9 @@ impl Registry {
             Err(refusal) => {
                 bug!(refused_transaction_leaves_its_first_steps => return Err(refusal));
                 *self = before;
-                turn.changes.truncate(changes);
+                if !bug!(refused_transactions_are_watched) {
+                    turn.changes.truncate(changes);
+                }
                 Err(refusal)
             }
         }

@@ -141,6 +141,8 @@ impl Registry {
 
     fn take_lease(&mut self, lease: LeaseEntry) -> Result<(), SnapshotError> {
         let LeaseEntry { id, node, ttl_ms, deadline_ms } = lease;
+        let anew = self.clock_ms.saturating_add(ttl_ms);
+        let deadline_ms = if bug!(snapshots_renew_leases) { anew } else { deadline_ms };
         self.timers.insert((deadline_ms, Timer::Lease(id)), ());
         once(self.leases.insert(id, Lease::new(node, ttl_ms, deadline_ms)))
     }

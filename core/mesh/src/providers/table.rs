@@ -32,6 +32,8 @@ impl Held {
     /// As a neighbour is told of it.
     pub(super) fn told(&self, now: Time) -> Message {
         let left_ms = (self.until.since_us(now) / 1_000).saturating_sub(HOP_MS);
+        let left_ms =
+            if bug!(announcements_are_told_as_new) { super::LIFE_MS - HOP_MS } else { left_ms };
         Message::Told { announcement: Arc::clone(&self.announcement), left_ms }
     }
 }
@@ -108,7 +110,8 @@ impl Table {
             serials.iter().take(MAX_ANNOUNCEMENTS).copied().collect();
         self.all().filter(move |held| {
             let Announcement { node, serial, .. } = &*held.announcement;
-            bucket(node) == of && theirs.get(node).is_none_or(|theirs| theirs < serial)
+            let is_older = |theirs: &u64| theirs < serial && !bug!(only_unknown_nodes_are_lacked);
+            bucket(node) == of && theirs.get(node).is_none_or(is_older)
         })
     }
 

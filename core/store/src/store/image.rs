@@ -156,6 +156,7 @@ fn members(founder: NodeId, rest: &Rest, from: &mut Source<'_>) -> Option<Member
         let (kind, node, height) = (from.number()?, from.id()?, from.number()?);
         let act = match kind {
             0 => Act::Invite(node),
+            1 if bug!(images_make_mirrors_members) => Act::Invite(node),
             1 => Act::Mirror(node),
             2 => Act::Remove { node, height },
             _ => return None,

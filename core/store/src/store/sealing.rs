@@ -325,7 +325,9 @@ impl Store {
         let (guests, gone) = self.comings(&public, &place.author);
         let begins = asked.is_some()
             || !gone.is_empty()
-            || (newcomers == Newcomers::ReadFromNow && !guests.is_empty());
+            || (newcomers == Newcomers::ReadFromNow
+                && !guests.is_empty()
+                && !bug!(invitations_begin_no_epoch));
         if !begins && hidden.is_empty() && guests.is_empty() {
             return Ok(None);
         }

@@ -78,7 +78,7 @@ impl Store {
             let link = incoming.entry.link();
             let waived = incoming.waived;
             match self.judge(&incoming, wall, out) {
-                Verdict::Refuse(Refusal::NotAMember) if incoming.sheltered => {
+                Verdict::Refuse(Refusal::NotAMember | Refusal::Closed) if incoming.sheltered => {
                     self.strays.push(incoming);
                 }
                 Verdict::Refuse(reason) => {
@@ -287,7 +287,9 @@ impl Store {
         out: &mut Vec<Outcome>,
     ) {
         if !moved.is_empty() {
+            let standing = self.standing;
             self.keys_may_have_moved();
+            bug!(newest_key_outlasts_a_leaving => self.standing = standing);
             out.push(Outcome::Members);
             queue.extend(core::mem::take(&mut self.strays));
         }

@@ -326,7 +326,8 @@ impl Store {
         earlier: &[Op<'_>],
     ) -> Result<Op<'a>, WriteError> {
         let total = i128::from(self.own_total(author, key, earlier));
-        let delta = i128::from(number) - (self.others_total(author, key) + total);
+        let own = if bug!(counter_is_set_beside_its_own) { 0 } else { total };
+        let delta = i128::from(number) - (self.others_total(author, key) + own);
         let fits = i64::try_from(delta).ok().zip(i64::try_from(total + delta).ok());
         let (delta, total) = fits.ok_or_else(|| WriteError::Overflow { key: key.clone() })?;
         Ok(Op::Add { key, delta, total })
@@ -369,7 +370,8 @@ impl Store {
             let mut slots: Vec<SlotName> = some.filter_map(slot_of).collect();
             slots.sort_unstable();
             self.dag.heads_of(&slots, |heads| {
-                let others = heads.iter().filter(|head| !self.is_by(head, author));
+                let seen = if bug!(only_the_winner_is_cited) { 1 } else { heads.len() };
+                let others = heads.iter().take(seen).filter(|head| !self.is_by(head, author));
                 let replaced = others.filter(|head| !adds || head.kind != Kind::Add);
                 parents.extend(replaced.map(|head| self.link(head)));
             });

@@ -25,6 +25,8 @@ pub(super) struct Held {
     /// The run that takes it.
     run: u64,
     taken: bool,
+    /// Whether another machine answered when all were asked last.
+    claimed: bool,
     /// The run that gives it up.
     leaves: Option<u64>,
 }
@@ -38,7 +40,8 @@ impl Apps {
         run: u64,
         cx: &mut HostCx<'_, Self>,
     ) {
-        let mut held = Held { holding: Holding::default(), run, taken: false, leaves: None };
+        let (taken, claimed) = (false, false);
+        let mut held = Held { holding: Holding::default(), run, taken, claimed, leaves: None };
         if let Some(until) = self.hosts[node].lease_until(&app) {
             self.tell_address(node, &app, &mut held, Input::Command(Order::Until(until)), cx);
         }
@@ -113,6 +116,10 @@ impl Apps {
                         }
                         continue;
                     }
+                    Asked::Taken if held.claimed => {
+                        return cx
+                            .fail(format!("node {node} takes the address of {app} from another"));
+                    }
                     Asked::Taken => {
                         held.taken = true;
                         cx.command(Command::Ended {
@@ -141,8 +148,10 @@ impl Apps {
                 inputs.push_back(Input::Command(Order::Done(Ok(seen))));
                 let hears =
                     |other: &usize| *other != node && self.reaches(node) && self.reaches(*other);
-                if event == Asked::Ask && who.iter().any(hears) {
-                    inputs.push_back(Input::Command(Order::Claimed("another".to_owned())));
+                if event == Asked::Ask {
+                    held.claimed = who.iter().any(hears) || self.squatted.contains(app);
+                    let claimed = held.claimed.then(|| Order::Claimed("another".to_owned()));
+                    inputs.extend(claimed.map(Input::Command));
                 }
             }
         }

@@ -247,7 +247,8 @@ impl Apps {
                     (Key::Table(name).text(), table.map(|table| encode(&table)))
                 };
                 let all = tables.into_iter().map(record).collect();
-                let done = self.reaches(node) && self.registry.write(fence, all);
+                let is_lost = self.loses_tables && cx.rng().below(2) == 0;
+                let done = !is_lost && self.reaches(node) && self.registry.write(fence, all);
                 let after_us = if done { ms(1) } else { ms(500) };
                 cx.command_after(after_us, Command::Placed(done));
             }

@@ -70,13 +70,13 @@ impl Apps {
         }
     }
 
-    /// Whether an application may start now, as far as it waits for another.
+    /// Whether an application may start now, as far as it waits for others.
     pub(super) fn may_start(&self, app: &Name, now: SimTime) -> Result<(), String> {
-        let Some(other) = self.kind(app).after.map(Apps::name) else { return Ok(()) };
-        match self.served.get(&other) {
+        let mut others = self.kind(app).after.iter().copied().map(Apps::name);
+        others.try_for_each(|other| match self.served.get(&other) {
             Some(last) if now.0 - last.0 < KNOWN_US => Ok(()),
             last => Err(format!("{app} starts, and {other} was ready last at {last:?}")),
-        }
+        })
     }
 }
 
@@ -86,7 +86,7 @@ fn app_ill(seed: u64) -> (Apps, Plan<Act>) {
         Kind { pulse: Pulse::Stops, ..SINGLE },
         // On all nodes, so it moves nowhere.
         Kind { pool: Some(3), pulse: Pulse::Misses, ..SINGLE },
-        Kind { after: Some(0), ..SINGLE },
+        Kind { after: &[0, 1], ..SINGLE },
     ];
     let mut plan = begun(&kinds, 45);
     for _ in 0..3 {

@@ -13,8 +13,8 @@ pub(crate) struct Kind {
     pub(crate) address: bool,
     /// Others find it by its name, and call it.
     pub(crate) service: bool,
-    /// It starts once this one is ready somewhere.
-    pub(crate) after: Option<u8>,
+    /// It starts once each of these is ready somewhere.
+    pub(crate) after: &'static [u8],
     /// How it answers when it is asked how it is.
     pub(super) pulse: Pulse,
 }
@@ -44,7 +44,7 @@ pub(super) const SINGLE: Kind = Kind {
     dies: false,
     address: false,
     service: false,
-    after: None,
+    after: &[],
     pulse: Pulse::None,
 };
 

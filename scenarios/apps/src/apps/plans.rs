@@ -66,7 +66,7 @@ fn apps(seed: u64) -> (Apps, Plan<Act>) {
     if rng.below(2) == 0 {
         plan = plan.op(SimTime::ms(39_950), 0, Act::Remove(rng.below(kinds.len() as u64) as u8));
     }
-    (Apps::new(nodes, &kinds), plan)
+    (Apps { loses_tables: rng.below(2) == 0, ..Apps::new(nodes, &kinds) }, plan)
 }
 
 fn app_cut_off(seed: u64) -> (Apps, Plan<Act>) {
@@ -172,6 +172,9 @@ fn app_address(seed: u64) -> (Apps, Plan<Act>) {
         }
         at += 500 + rng.below(6_000);
     }
+    let (from, app) = (rng.below(20_000), rng.below(2) as u8);
+    plan = plan.op(SimTime::ms(from), 0, Act::Squat(app, true));
+    plan = plan.op(SimTime::ms(from + rng.below(10_000)), 0, Act::Squat(app, false));
     (Apps::new(3, &kinds), plan)
 }
 

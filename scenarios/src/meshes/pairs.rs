@@ -1,0 +1,164 @@
+//! What [`quorate_sim::pairs`] pairs in a mesh, besides the faults: every lie, all that operators do, and the loss of
+//! durable data.
+
+use quorate_core::entry::Newcomers;
+use quorate_core::store::Change;
+use quorate_sim::pairs::{Move, paired};
+use quorate_sim::{Fault, Plan, Ratio, Rng, SimTime, ms, secs};
+
+use super::{at, mesh, watched};
+use crate::lies::Lie;
+use crate::mesh::{Deed, Mesh, Op};
+
+type Turn<'a> = quorate_sim::pairs::Turn<'a, Op>;
+
+/// The members; one more node waits to be invited.
+const MEMBERS: usize = 4;
+const GUEST: usize = MEMBERS;
+/// The only node that loses durable data: what two have lost is gone.
+const VICTIM: usize = 2;
+
+static MOVES: &[Move<Mesh>] = &[
+    |mesh, turn| lie(mesh, turn, Lie::Equivocate),
+    |mesh, turn| lie(mesh, turn, Lie::Stories(6)),
+    |mesh, turn| lie(mesh, turn, Lie::Retell),
+    |mesh, turn| lie(mesh, turn, Lie::BrokenSignature),
+    |mesh, turn| lie(mesh, turn, Lie::Garbage),
+    |mesh, turn| lie(mesh, turn, Lie::Strangers(20)),
+    |mesh, turn| lie(mesh, turn, Lie::OtherStore),
+    |mesh, turn| lie(mesh, turn, Lie::Substitute),
+    |mesh, turn| lie(mesh, turn, Lie::Forge),
+    |mesh, turn| lie(mesh, turn, Lie::Forgeries(20)),
+    |mesh, turn| lie(mesh, turn, Lie::Slander),
+    |mesh, turn| lie(mesh, turn, Lie::SayAgain),
+    |mesh, turn| lie_that_waits(mesh, turn, Lie::Orphans(20)),
+    |mesh, turn| lie_that_waits(mesh, turn, Lie::Future(5)),
+    |mesh, turn| lie_that_waits(mesh, turn, Lie::CiteNothing),
+    |mesh, turn| as_liar(mesh, turn, Op::Falsify),
+    |mesh, turn| as_liar(mesh, turn, Op::Exaggerate),
+    |_, turn| deed(turn, |_| Deed::Found),
+    |_, turn| deed(turn, |peer| Deed::Sync(Some(peer))),
+    |_, turn| deed(turn, Deed::Trust),
+    |_, turn| deed(turn, Deed::Hears),
+    |_, turn| deed(turn, Deed::Near),
+    |_, turn| deed(turn, |peer| Deed::Move(peer as u8)),
+    |_, turn| deed(turn, Deed::Unreachable),
+    |_, turn| deed(turn, Deed::Meet),
+    |_, turn| deed(turn, Deed::Part),
+    |_, turn| deed(turn, |_| Deed::Suspect),
+    |_, turn| deed(turn, |_| Deed::Trusts),
+    |_, turn| deed(turn, |peer| Deed::Full { for_ms: 3_000, room: 1 << (5 * peer) }),
+    |_, turn| deed(turn, |_| Deed::Plan),
+    |_, turn| deed(turn, Deed::Load),
+    |_, turn| deed(turn, |_| Deed::Mirror(GUEST)),
+    |_, turn| here(turn, Op::Invite(GUEST)),
+    |_, turn| here(turn, Op::Remove(GUEST)),
+    |mesh, turn| remove(mesh, turn, |_| 0),
+    |mesh, turn| remove(mesh, turn, |member| member),
+    |_, turn| here(turn, Op::Write(vec![Change::RotateKey])),
+    |_, turn| here(turn, Op::Prune(None)),
+    |_, turn| here(turn, Op::Prune(Some(1))),
+    |_, turn| here(turn, Op::Import(140)),
+    |_, turn| {
+        here(turn, Op::Deaf(true));
+        turn.op(secs(3), turn.node % MEMBERS, Op::Deaf(false));
+    },
+    old_copy,
+    lying_sync,
+    |mesh, turn| damage(mesh, turn, |node, pick| Fault::BitRot { node, pick }),
+    |mesh, turn| damage(mesh, turn, |node, pick| Fault::MisdirectedWrite { node, pick }),
+];
+
+/// In a store that is sealed or not, and was pruned or not, while everybody writes and watches.
+pub(super) fn mesh_pairs(seed: u64) -> (Mesh, Plan<Op>) {
+    let mut rng = Rng::stream(seed, "mesh pairs", 0);
+    let (mut mesh, mut plan) = mesh(MEMBERS, Plan::new(at(20)));
+    (plan.swarm.on, plan.settle_us) = (Ratio::NEVER, secs(1_500));
+    (mesh.ops, mesh.keys, mesh.fills) = (50, 4, 0);
+    assert_eq!(mesh.one_more(), GUEST);
+    mesh.expect.guests.insert(GUEST);
+    mesh.expect.cut.insert(GUEST);
+    // Who leaves keeps the key until somebody writes.
+    (mesh.expect.sealed, mesh.expect.key_stays) = (rng.below(2) == 0, true);
+    if mesh.expect.sealed {
+        let seal = Change::Seal { newcomers: Newcomers::ReadAll };
+        plan = plan.op(SimTime::ms(1_500), 0, Op::Write(vec![seal]));
+    }
+    if rng.below(4) == 0 {
+        plan = plan.op(at(6), 0, Op::Prune(None));
+    }
+    let plan = paired(seed, &mut mesh, watched(MEMBERS, plan), MOVES, at(8));
+    (mesh, plan)
+}
+
+fn here(turn: &mut Turn<'_>, op: Op) {
+    turn.op(0, turn.node % MEMBERS, op);
+}
+
+/// A deed, which may be about a peer.
+fn deed(turn: &mut Turn<'_>, deed: fn(usize) -> Deed) {
+    let peer = turn.rng.below(MEMBERS as u64) as usize;
+    here(turn, Op::Operate(deed(peer)));
+}
+
+/// The turn's node, if it is a member that can be done without: the founder says who counts.
+fn member(turn: &Turn<'_>) -> usize {
+    if (1..MEMBERS).contains(&turn.node) { turn.node } else { VICTIM }
+}
+
+fn as_liar(mesh: &mut Mesh, turn: &mut Turn<'_>, op: Op) {
+    let liar = member(turn);
+    mesh.liars.insert(liar);
+    mesh.expect.cut.insert(liar);
+    turn.op(0, liar, op);
+}
+
+fn lie(mesh: &mut Mesh, turn: &mut Turn<'_>, lie: Lie) {
+    as_liar(mesh, turn, Op::Lie(lie));
+}
+
+/// One whose entries are kept for what may still come.
+fn lie_that_waits(mesh: &mut Mesh, turn: &mut Turn<'_>, what: Lie) {
+    mesh.expect.parked = true;
+    lie(mesh, turn, what);
+}
+
+/// A member is removed by the one that `by` names for it.
+fn remove(mesh: &mut Mesh, turn: &mut Turn<'_>, by: fn(usize) -> usize) {
+    let member = member(turn);
+    mesh.expect.cut.insert(member);
+    turn.op(0, by(member), Op::Remove(member));
+}
+
+/// The victim will have lost something. A host that cannot tell may have its node fork its own chain.
+fn forgetful(mesh: &mut Mesh, turn: &mut Turn<'_>) {
+    mesh.suspicious = turn.rng.below(2) == 0;
+    mesh.expect.cut.insert(VICTIM);
+}
+
+fn old_copy(mesh: &mut Mesh, turn: &mut Turn<'_>) {
+    forgetful(mesh, turn);
+    let (now, older_us) = (turn.at, ms(turn.rng.below(4_000)));
+    turn.at = SimTime(now.0 - older_us);
+    turn.fault(0, Fault::KeepCopy { node: VICTIM });
+    let down_us = ms(1 + turn.rng.below(1_000));
+    turn.fault(older_us, Fault::RestoreOldCopy { node: VICTIM, down_us });
+}
+
+fn lying_sync(mesh: &mut Mesh, turn: &mut Turn<'_>) {
+    forgetful(mesh, turn);
+    let lasts_us = ms(500 + turn.rng.below(3_000));
+    turn.fault(0, Fault::LyingSync { node: VICTIM, lasts_us });
+    turn.fault(lasts_us - ms(100), Fault::crash(VICTIM).lasting(ms(300)));
+}
+
+/// Damage shows at the next start.
+fn damage(mesh: &mut Mesh, turn: &mut Turn<'_>, fault: fn(usize, u64) -> Fault) {
+    mesh.expect.cut.insert(VICTIM);
+    for _ in 0..3 {
+        let pick = turn.rng.next_u64();
+        turn.fault(0, fault(VICTIM, pick));
+    }
+    let found_us = ms(turn.rng.below(3_000));
+    turn.fault(found_us, Fault::crash(VICTIM).lasting(ms(300)));
+}
