@@ -7,23 +7,20 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 lacks() { for tool in "$@"; do command -v "$tool" >/dev/null || return 0; done; return 1; }
-if lacks prometheus chromium lintian systemctl nginx podman crun && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-    tools=(prometheus chromium lintian systemd nginx-light podman crun)
-    apt-get install --yes --quiet --no-install-recommends "${tools[@]}" >/dev/null 2>&1 || true
-fi
+tests/operators/install.sh
 if lacks prometheus chromium; then
     echo "NOT RUN: prometheus and chromium are missing, and cannot be installed here (Debian has both)"
     exit 0
 fi
 cargo build --quiet -p quorate
 target=${CARGO_TARGET_DIR:-target}
-python3 tests/operators/check.py "$target"
 if lacks nginx; then
     echo "NOT RUN: watchers behind a proxy, which need nginx"
 else
     ulimit -n "$(ulimit -Hn)"
     QUORATE_READERS=1000 cargo test --quiet -p quorate --test processes -- --ignored events::
 fi
+python3 tests/operators/check.py "$target"
 mounts='mount -t tmpfs none /mnt && mkdir /mnt/upper /mnt/work /mnt/root /mnt/groups && mount -t cgroup2 none /mnt/groups &&
     mount -t overlay overlay -o lowerdir=/,upperdir=/mnt/upper,workdir=/mnt/work /mnt/root'
 if [ -x /lib/systemd/systemd ] && unshare --mount --pid --fork --net --cgroup sh -c "$mounts" 2>/dev/null; then

@@ -1,7 +1,6 @@
 //! `quorate sim bugs`: the planted bugs, and the seeds that each took.
 //!
-//! No build of this program contains one: they are hunted in a build of their own, by
-//! `cargo run -p quorate-planted --example hunt`, which keeps what it found in the table that is printed here.
+//! They are hunted by `cargo run -p quorate-planted --example hunt`, which keeps what it found in the table that is printed here.
 
 use quorate_scenarios::planted;
 use quorate_sim_cli::{Failure, print};

@@ -12,7 +12,7 @@ use quorate_sim_cli::{Code, Command, Failure, Program};
 #[derive(Clone, Debug, Parser)]
 #[command(max_term_width = 100)]
 struct Cli {
-    /// The bug, by its name in docs/planted-bugs.md
+    /// The bug, by its name in `quorate sim bugs`
     bug: String,
     /// Print JSON
     #[arg(long, global = true)]
@@ -27,7 +27,7 @@ fn main() -> ExitCode {
     let program = Program::new(catalogue().copied()).called(&called).built_from(origin());
     program.start(|Cli { bug, json, command }: Cli| {
         let Some(planted) = all().find(|planted| planted.name == bug) else {
-            let text = format!("there is no planted bug `{bug}`: docs/planted-bugs.md names them");
+            let text = format!("there is no planted bug `{bug}`: `quorate sim bugs` names them");
             return Err(Failure::new(Code::NotFound, text));
         };
         plant_everywhere(planted);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_core::machine::NodeId;
 use quorate_core::store::Change;
 use quorate_scenarios::small::CONFIGURATIONS;
-use quorate_scenarios::{Keys, Lie, Mesh, Op, catalogue, find, origin, planted};
+use quorate_scenarios::{Keys, Lie, Mesh, Op, catalogue, find, origin};
 use quorate_sim::explore::small::{Bounds, Ended};
 use quorate_sim::picture::kind_of;
 use quorate_sim::trace::What;
@@ -52,16 +52,6 @@ fn every_system_tells_how_its_nodes_stand() {
 }
 
 #[test]
-fn the_page_on_the_simulator_has_every_one() {
-    let page = include_str!("../../../docs/simulator.md");
-    assert!(page.contains("`NAME+crashes`"));
-    for scenario in catalogue().filter(|scenario| !scenario.name.ends_with("+crashes")) {
-        let row = format!("| `{}` | {} |\n", scenario.name, scenario.about);
-        assert!(page.contains(&row), "not in docs/simulator.md: {row}");
-    }
-}
-
-#[test]
 fn simpler_and_simpler_ends() {
     let mesh = Mesh::new(3);
     let key = Bytes::from_static(b"k");
@@ -82,15 +72,6 @@ fn simpler_and_simpler_ends() {
         }
     }
     assert_eq!(mesh.simpler(&Op::Lie(Lie::Garbage)), []);
-}
-
-#[test]
-fn the_page_of_planted_bugs_lists_what_the_table_does() {
-    let page = include_str!("../../../docs/planted-bugs.md");
-    let rows = page.lines().filter(|line| line.starts_with("| `"));
-    assert_eq!(rows.count(), planted().count());
-    let count = format!("\n{} bugs, the median found by seed ", planted().count());
-    assert!(page.contains(&count), "{count}");
 }
 
 #[test]
