@@ -9,8 +9,9 @@ together, and says less than wall time about what else the machine was doing.
 
 import argparse
 import os
-import resource
+import shutil
 import subprocess
+import sys
 import tempfile
 import time
 from dataclasses import dataclass
@@ -18,6 +19,8 @@ from pathlib import Path
 
 OLD_LAYOUT_FIRST = "cargo run --release -- --version"
 FIRST = "cargo run -- --version"
+# What would have cargo build otherwise than for a newcomer, or say less of it.
+SETTINGS = ["CARGO_TARGET_DIR", "CARGO_TERM_COLOR", "CARGO_TERM_QUIET", "RUSTFLAGS", "RUSTC_WRAPPER"]
 
 
 @dataclass
@@ -26,30 +29,32 @@ class Cost:
 
     processor_s: float
     wall_s: float
+    largest_mib: float
     compiled: int
-    status: int
 
     def __str__(self) -> str:
-        failed = "" if self.status == 0 else f", FAILED with {self.status}"
-        return f"{self.processor_s:.0f} s of processor time, {self.wall_s:.0f} s{failed}"
+        return f"{self.processor_s:.0f} s of processor time, {self.wall_s:.0f} s"
 
 
 def run(command: str, clone: Path) -> Cost:
-    """Runs a command in the clone, and what it says into a log beside it."""
-    before, begun = resource.getrusage(resource.RUSAGE_CHILDREN), time.monotonic()
-    done = subprocess.run(command, shell=True, cwd=clone, capture_output=True, text=True, check=False)
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    said = done.stdout + done.stderr
-    with (clone.parent / f"{clone.name}.log").open("a") as log:
-        log.write(f"$ {command}\n{said}\n")
-    spent = after.ru_utime - before.ru_utime + after.ru_stime - before.ru_stime
-    compiled = sum(line.lstrip().startswith("Compiling ") for line in said.splitlines())
-    return Cost(spent, time.monotonic() - begun, compiled, done.returncode)
+    """Runs a command in the clone, and what it says into a log beside it. Ends the program if it fails."""
+    log, begun = clone.with_suffix(".log"), time.monotonic()
+    with log.open("a+") as said:
+        print(f"$ {command}", file=said, flush=True)
+        start = said.tell()
+        child = subprocess.Popen(command.split(), cwd=clone, stdout=said, stderr=said)
+        _, status, usage = os.wait4(child.pid, 0)
+        child.returncode = os.waitstatus_to_exitcode(status)
+        said.seek(start)
+        compiled = sum(line.lstrip().startswith("Compiling ") for line in said)
+    if child.returncode != 0:
+        sys.exit(f"`{command}` failed with {child.returncode}: see {log}")
+    return Cost(usage.ru_utime + usage.ru_stime, time.monotonic() - begun, usage.ru_maxrss / 1024, compiled)
 
 
 def measure(commit: str, folder: Path, quick: bool) -> None:
     """Clones the commit, builds and tests it, and prints a line for each step."""
-    clone = folder / commit
+    clone = Path(tempfile.mkdtemp(prefix="clone-", dir=folder))
     here = Path(__file__).resolve().parent
     subprocess.run(["git", "clone", "--quiet", "--no-checkout", here / "../..", clone], check=True)
     subprocess.run(["git", "checkout", "--quiet", commit], cwd=clone, check=True)
@@ -59,19 +64,24 @@ def measure(commit: str, folder: Path, quick: bool) -> None:
     its_tests = "cargo test -p quorate-quorum" if split else "cargo test -p quorate-core --lib quorum::"
 
     print(f"\n{commit}", flush=True)
-    print(f"  the first command      {run(FIRST if split else OLD_LAYOUT_FIRST, clone)}", flush=True)
-    print(f"  the tests after it     {run('cargo test', clone)}", flush=True)
+    first = run(FIRST if split else OLD_LAYOUT_FIRST, clone)
+    print(f"  the first command      {first}", flush=True)
+    # In two steps, so that no test counts as a compiler.
+    built = run("cargo test --no-run", clone)
+    print(f"  the tests, built       {built}", flush=True)
+    print(f"  and run                {run('cargo test', clone)}", flush=True)
+    largest_mib = max(first.largest_mib, built.largest_mib)
+    print(f"  the largest compiler   {largest_mib:.0f} MiB", flush=True)
     if quick:
         return
+    release = run("cargo build --release", clone)
+    print(f"  a release              {release}, {release.largest_mib:.0f} MiB", flush=True)
+    again = run("cargo build --release -p quorate", clone)
+    print(f"  its binary after that  {again.compiled} packages compiled", flush=True)
     run(its_tests, clone)
     with protocol.open("a") as source:
         source.write("\n// Changed.\n")
     print(f"  a changed protocol     {run(its_tests, clone)}", flush=True)
-    print(f"  a release              {run('cargo build --release', clone)}", flush=True)
-    again = run("cargo build --release -p quorate", clone)
-    print(f"  its binary after that  {again.compiled} packages compiled", flush=True)
-    largest_mb = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss / 1024
-    print(f"  the largest process    {largest_mb:.0f} MB, of all so far", flush=True)
 
 
 def main() -> None:
@@ -81,12 +91,15 @@ def main() -> None:
     parser.add_argument("--folder", type=Path, help="where to clone and build, and to leave the logs")
     parser.add_argument("--quick", action="store_true", help="only the README's two commands")
     options = parser.parse_args()
-    os.environ.pop("CARGO_TARGET_DIR", None)
-    with tempfile.TemporaryDirectory(prefix="quorate-build-") as scratch:
-        folder = options.folder or Path(scratch)
-        folder.mkdir(parents=True, exist_ok=True)
-        for commit in options.commits:
-            measure(commit, folder, options.quick)
+    for setting in SETTINGS:
+        os.environ.pop(setting, None)
+    folder = options.folder or Path(tempfile.mkdtemp(prefix="quorate-build-"))
+    folder.mkdir(parents=True, exist_ok=True)
+    for commit in options.commits:
+        measure(commit, folder, options.quick)
+    # After a failure the logs stay.
+    if not options.folder:
+        shutil.rmtree(folder)
 
 
 if __name__ == "__main__":

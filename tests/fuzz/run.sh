@@ -15,11 +15,11 @@ for flag in level=4 inline-8bit-counters pc-table trace-compares; do
 done
 # Named by its target, so that build scripts and macros, which run here, are not instrumented.
 RUSTFLAGS="-Cpasses=sancov-module $flags" \
-    cargo build --quiet --release --target "$host" --target-dir ../../target-fuzz || exit
+    cargo build --quiet --release --target "$host" --target-dir ../../target/fuzz || exit
 for target; do
     mkdir -p "corpus/$target" "seeds/$target" "artifacts/$target"
     echo "== $target"
-    "../../target-fuzz/$host/release/$target" -max_total_time="$seconds" -timeout=10 -rss_limit_mb=2048 \
+    "../../target/fuzz/$host/release/$target" -max_total_time="$seconds" -timeout=10 -rss_limit_mb=2048 \
         -max_len=65536 -print_final_stats=1 -artifact_prefix="artifacts/$target/" \
         "corpus/$target" "seeds/$target" 2> "artifacts/$target.log" ||
         { tail -n 40 "artifacts/$target.log"; echo "$target: found something"; exit 1; }

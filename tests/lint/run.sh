@@ -5,6 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 tools=target/lint
+export RUFF_CACHE_DIR=$tools/cache/ruff MYPY_CACHE_DIR=$tools/cache/mypy
 [ -x "$tools/bin/mypy" ] || {
     python3 -m venv "$tools"
     "$tools/bin/pip" install --quiet --disable-pip-version-check ruff==0.17.8 mypy

@@ -3,4 +3,4 @@
 # MADSIM_TEST_SEED=7 begins with another.
 cd "$(dirname "$0")" || exit
 export MADSIM_TEST_SEED="${MADSIM_TEST_SEED:-1}"
-RUSTFLAGS="--cfg madsim" exec cargo test --target-dir ../../target-madsim "$@"
+RUSTFLAGS="--cfg madsim" exec cargo test --target-dir ../../target/madsim "$@"

@@ -121,7 +121,7 @@ fn drawn(Reached { seeds, table, .. }: &Reached) -> String {
     let directly = all(table).filter(|(.., ways)| ways.directly).count();
     let across = all(table).filter(|(.., ways)| ways.across_restart).count();
     lines.push(
-        "\nthe column followed the row: d directly, r across a restart, # both, . never".into(),
+        "\nthe column followed the row: d directly, r across any restart, # both, . never".into(),
     );
     lines.push(format!(
         "{seeds} seeds reached {directly} of {} pairs directly, and {across} across a restart",

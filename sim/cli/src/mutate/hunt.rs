@@ -71,6 +71,18 @@ pub(super) struct Listened {
     pub(super) failed: usize,
 }
 
+impl Listened {
+    /// How many runs held.
+    pub(super) fn runs(&self) -> usize {
+        self.runs.len()
+    }
+
+    /// Whether one of them came by a mutant.
+    pub(super) fn reaches(&self, mutant: u32) -> bool {
+        self.by.contains_key(&mutant)
+    }
+}
+
 /// What all who hunt share.
 struct Shared<'a> {
     tries: Tries<'a>,

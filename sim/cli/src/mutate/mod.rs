@@ -10,6 +10,7 @@ mod hunt;
 mod reasons;
 mod report;
 mod units;
+mod unreached;
 mod worker;
 mod workspace;
 
@@ -59,6 +60,9 @@ pub struct MutateArgs {
     /// How many seeds of each scenario first run unchanged, to learn which changes they come by
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..))]
     listen: u64,
+    /// Try no change: only list, by file and line, the code that none of the --listen seeds enters
+    #[arg(long, conflicts_with_all = ["sample", "again", "tests", "html"])]
+    unreached: bool,
     /// Also run the changed packages' own tests
     #[arg(long)]
     tests: bool,
@@ -94,6 +98,10 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
     bar.tick();
     let lost = |error: std::io::Error| Failure::new(Code::Failed, format!("a process: {error}"));
     let listened = hunt::listen(&built.program, &scenarios, effort, &stop).map_err(lost)?;
+    if args.unreached {
+        bar.finish_and_clear();
+        return unreached::tell(&built.sources, &listened, as_json);
+    }
     let mut unseen = Unseen::of(&workspace.folder());
     let all = candidates(args, &built.sources, &unseen)?;
     let verdicts = Mutex::new(vec![None; all.len()]);

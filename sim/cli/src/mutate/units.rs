@@ -23,8 +23,9 @@ const SLOWER: u32 = 20;
 const GRACE: Duration = Duration::from_secs(3);
 /// With nothing awake all tests of a program end.
 const LISTEN_MAX: Duration = Duration::from_secs(600);
-/// Tests that take no longer together are run before the others, which are often not needed then.
-const QUICK: Duration = Duration::from_millis(100);
+/// Tests that take no longer together are run together. So the first that fails is the last, and one that hangs is not
+/// given the time of all.
+const BATCH: Duration = Duration::from_millis(100);
 
 /// What each test begins with. The code calls `switch`, a path to `quorate_machine::mutant`.
 pub(super) fn beginning(switch: &str) -> String {
@@ -122,13 +123,7 @@ impl Tests {
     pub(super) fn notice(&self, mutant: u32) -> io::Result<Option<String>> {
         let mut tests: Vec<&Test> = self.of(mutant).collect();
         tests.sort_by_key(|test| test.took);
-        let mut sum = Duration::ZERO;
-        let quick = tests.partition_point(|test| {
-            sum += test.took;
-            sum <= QUICK
-        });
-        let (quick, slow) = tests.split_at(quick);
-        for tests in [quick, slow] {
+        for tests in batches(&tests) {
             for (at, program) in self.programs.iter().enumerate() {
                 let here = || tests.iter().filter(|test| test.program == at);
                 let names: Vec<&str> = here().map(|test| &*test.name).collect();
@@ -192,6 +187,20 @@ impl Program {
     }
 }
 
+/// These tests in their order, in runs that take no longer than [`BATCH`] or are of one test.
+fn batches<'a>(mut tests: &'a [&'a Test]) -> impl Iterator<Item = &'a [&'a Test]> {
+    std::iter::from_fn(move || {
+        let mut sum = Duration::ZERO;
+        let fit = tests.iter().take_while(|test| {
+            sum += test.took;
+            sum <= BATCH
+        });
+        let (batch, rest) = tests.split_at_checked(fit.count().max(1))?;
+        tests = rest;
+        Some(batch)
+    })
+}
+
 /// What a test program says has failed.
 fn failures(said: &str) -> Vec<String> {
     match said.rsplit_once("\nfailures:\n") {
@@ -205,7 +214,16 @@ fn failures(said: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::failures;
+    use super::*;
+
+    #[test]
+    fn quick_tests_are_run_together_and_slow_ones_alone() {
+        let test = |ms| Test { program: 0, name: String::new(), took: Duration::from_millis(ms) };
+        let tests = [1, 40, 50, 60, 200, 9_000].map(test);
+        let tests: Vec<&Test> = tests.iter().collect();
+        assert_eq!(batches(&tests).map(<[_]>::len).collect::<Vec<_>>(), [3, 1, 1, 1]);
+        assert_eq!(batches(&[]).count(), 0);
+    }
 
     #[test]
     fn the_tests_that_failed_are_named() {
