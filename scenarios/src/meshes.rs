@@ -43,7 +43,7 @@ use sealed::{
 
 pub(crate) static SCENARIOS: [Named; 82] = scenarios! { "mesh", Mesh;
     swarm "everything at once, whatever the seed draws" ["acknowledged", "sync failed", "peer suspected", "torn tail cut", "put", "invited", "write refused: not found", "write refused: removed for good", "founds", "joins", "writes", "told to sync", "watches", "disk suspected", "peer trusted", "peer heard", "address changed", "room changed", "peer opened"];
-    mesh_pairs "every lie, everything that operators do and every fault after every other, with a restart between or none" ["acknowledged", "lied", "in sync"];
+    mesh_pairs "lies, what operators do and faults, each after each, with a restart between or none" ["acknowledged", "lied", "in sync"];
     offline_write "a write while another node is away" ["acknowledged", "in sync"];
     chain "A, B, C in a line: A and C never meet" ["acknowledged", "in sync"];
     halves "two halves are parted, both write, and are healed" ["peer closed", "peer declared dead", "in sync"];

@@ -29,7 +29,8 @@ pub type Move<S> = fn(&mut S, &mut Turn<'_, <S as System>::Op>);
 pub struct Turn<'a, O> {
     /// When it begins.
     pub at: SimTime,
-    /// The node that it is about. In half of all seeds both turns have the same.
+    /// The node that it is about. In half of all seeds both turns have the same. A move that is about another one says so
+    /// here, for that is the node to restart.
     pub node: usize,
     /// For whatever else it draws.
     pub rng: &'a mut Rng,
@@ -88,6 +89,7 @@ pub fn paired<S: System>(
             Some(index) => moves[index](system, turn),
             None => strike(kinds[thing], &plan, nodes, turn),
         }
+        node = turn.node;
         at = at.after_us(gap_us(rng));
         if is_first && restarts {
             let down_us = gap_us(rng);

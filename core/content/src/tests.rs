@@ -97,3 +97,15 @@ fn a_part_that_still_comes_is_waited_for_and_one_that_never_ends_is_not() {
         assert_eq!(!told.is_empty(), is_taken, "whether it is looked at after {takes_ms} ms");
     }
 }
+
+#[test]
+fn more_is_asked_at_once_while_parts_come_quickly_and_less_once_they_queue() {
+    let mut peer = Peer::new(Time::ZERO);
+    (0..20).for_each(|_| peer.took(Time::ZERO, 1_000));
+    assert_eq!(peer.window, WINDOW[1]);
+    let windows = [0; 5].map(|_| {
+        peer.took(Time::ZERO, 1_001 + SLOWER_MS * 1_000);
+        peer.window
+    });
+    assert_eq!(windows, [8, 4, 2, 1, 1]);
+}

@@ -410,7 +410,7 @@ impl Node {
         // A newcomer may not have heard yet of a member that its ticket named, which would believe that it was removed.
         let was_member = |peer: &NodeId| {
             membership.get(peer).is_some()
-                || store.chains().of(peer).is_some()
+                || store.chains().of(peer).is_some_and(|chain| chain.held() > 0)
                 || bug!(unknown_peers_are_called_removed)
         };
         let why = |peer| if was_member(peer) { Reason::Removed } else { Reason::NotAMember };

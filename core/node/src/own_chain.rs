@@ -234,11 +234,11 @@ impl Node {
         }
     }
 
-    /// The own chain is whole, as far as can be known: write what waited. If nobody has what was lost of it, the
+    /// The own chain is whole, as far as can be known: write what waited. If nobody has what own entries stand on, the
     /// log goes on saying so: else the next start would take what stands above for a peer's, and drop it in time.
     pub(super) fn own_chain_is_whole(&mut self, step: &mut Step<'_>) {
         self.own.guard = Guard::Whole;
-        if self.store.as_ref().is_none_or(|store| store.lost().is_none()) {
+        if self.store.as_ref().is_none_or(|store| !store.shelters_own()) {
             self.log.forgotten.append(&mut self.log.holes);
         }
         bug!(waiting_writes_reversed => self.own.waiting.make_contiguous().reverse());

@@ -174,11 +174,13 @@ impl Orphans {
     /// The sheltered ones count as any other from now on; returns the log positions of those that had no room then.
     pub fn end_shelter(&mut self, height: impl Fn(&NodeId) -> u64) -> Vec<u64> {
         let sheltered = self.orphans.iter().filter(|(_, orphan)| orphan.sheltered);
+        let keys: Vec<(NodeId, u64)> = sheltered.map(|(key, _)| *key).collect();
+        // All go out first: whoever looks for one to drop would else pass them each time.
+        let all: Vec<Orphan> = keys.into_iter().filter_map(|key| self.take(key)).collect();
         let mut dropped = Vec::new();
-        for key in sheltered.map(|(key, _)| *key).collect::<Vec<_>>() {
-            let orphan = self.take(key).expect("quotas take none that is sheltered");
-            let position = orphan.position;
-            match self.keep(Orphan { sheltered: false, ..orphan }, height(&key.0)) {
+        for orphan in all {
+            let (position, height) = (orphan.position, height(&orphan.entry.header().author));
+            match self.keep(Orphan { sheltered: false, ..orphan }, height) {
                 Kept::Yes(others) => dropped.extend(others),
                 Kept::No => dropped.push(position),
             }

@@ -521,6 +521,13 @@ impl Store {
         dropped
     }
 
+    /// Whether entries of this node's own are kept by the shelter alone.
+    #[must_use]
+    pub fn shelters_own(&self) -> bool {
+        self.orphans.of(self.me, 0).any(|orphan| orphan.sheltered)
+            || self.strays.iter().any(|stray| stray.entry.header().author == self.me)
+    }
+
     /// Lets go what was parked and is no longer from the future.
     pub fn unpark(&mut self, wall: WallTime, out: &mut Vec<Outcome>) {
         let due = |entry: &Entry| !entry.header().hlc.is_future(wall);

@@ -1,4 +1,4 @@
-//! What [`quorate_sim::pairs`] pairs in a mesh, besides the faults: every lie, all that operators do, and the loss of
+//! What [`quorate_sim::pairs`] pairs in a mesh, besides the faults: lies, what operators do, and the loss of
 //! durable data.
 
 use quorate_core::entry::Newcomers;
@@ -61,7 +61,7 @@ static MOVES: &[Move<Mesh>] = &[
     |_, turn| here(turn, Op::Import(140)),
     |_, turn| {
         here(turn, Op::Deaf(true));
-        turn.op(secs(3), turn.node % MEMBERS, Op::Deaf(false));
+        turn.op(secs(3), turn.node, Op::Deaf(false));
     },
     old_copy,
     lying_sync,
@@ -92,7 +92,8 @@ pub(super) fn mesh_pairs(seed: u64) -> (Mesh, Plan<Op>) {
 }
 
 fn here(turn: &mut Turn<'_>, op: Op) {
-    turn.op(0, turn.node % MEMBERS, op);
+    turn.node %= MEMBERS;
+    turn.op(0, turn.node, op);
 }
 
 /// A deed, which may be about a peer.
@@ -102,8 +103,11 @@ fn deed(turn: &mut Turn<'_>, deed: fn(usize) -> Deed) {
 }
 
 /// The turn's node, if it is a member that can be done without: the founder says who counts.
-fn member(turn: &Turn<'_>) -> usize {
-    if (1..MEMBERS).contains(&turn.node) { turn.node } else { VICTIM }
+fn member(turn: &mut Turn<'_>) -> usize {
+    if !(1..MEMBERS).contains(&turn.node) {
+        turn.node = VICTIM;
+    }
+    turn.node
 }
 
 fn as_liar(mesh: &mut Mesh, turn: &mut Turn<'_>, op: Op) {
@@ -132,7 +136,7 @@ fn remove(mesh: &mut Mesh, turn: &mut Turn<'_>, by: fn(usize) -> usize) {
 
 /// The victim will have lost something. A host that cannot tell may have its node fork its own chain.
 fn forgetful(mesh: &mut Mesh, turn: &mut Turn<'_>) {
-    mesh.suspicious = turn.rng.below(2) == 0;
+    (mesh.suspicious, turn.node) = (turn.rng.below(2) == 0, VICTIM);
     mesh.expect.cut.insert(VICTIM);
 }
 
@@ -155,6 +159,7 @@ fn lying_sync(mesh: &mut Mesh, turn: &mut Turn<'_>) {
 /// Damage shows at the next start.
 fn damage(mesh: &mut Mesh, turn: &mut Turn<'_>, fault: fn(usize, u64) -> Fault) {
     mesh.expect.cut.insert(VICTIM);
+    turn.node = VICTIM;
     for _ in 0..3 {
         let pick = turn.rng.next_u64();
         turn.fault(0, fault(VICTIM, pick));

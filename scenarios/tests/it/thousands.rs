@@ -1,4 +1,4 @@
-//! A thousand nodes, of which each is linked to a few, held against the figures of `docs/protocols/overlay.md`.
+//! A thousand nodes, of which each is linked to a few, held against the figures of `docs/BENCHMARKS.md`.
 //! `QUORATE_NODES=10000 cargo test --release -p quorate-scenarios --test it thousands -- --nocapture` takes as many as you
 //! like, and tells the figures. `QUORATE_SEED` takes another seed than 1.
 

@@ -267,3 +267,20 @@ impl Tree {
         outbox.extend([prune, graft].into_iter().flatten().filter(|(peer, _)| *peer != author));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_comes_back_over_a_new_link_is_pushed_nothing_until_it_asks() {
+        let [author, parent, child] = [1, 2, 3].map(|n| NodeId([n; 32]));
+        let mut trees = Trees::default();
+        (1..=2).for_each(|height| _ = trees.came(author, height, parent, Time::ZERO));
+        trees.branch(&author, child, true);
+        assert_eq!([trees.branches(&parent), trees.branches(&child)], [(1, 0), (0, 1)]);
+        trees.close(&child);
+        trees.close(&parent);
+        assert_eq!([trees.branches(&parent), trees.branches(&child)], [(0, 0); 2]);
+    }
+}

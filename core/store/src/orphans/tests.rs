@@ -142,3 +142,15 @@ fn nobody_waits_for_ever() {
     assert_eq!(orphans.expire(since(2 * ORPHAN_TTL_MS)), [6]);
     assert_eq!((orphans.len(), orphans.dropped()), (1, (1 + 1, 0)));
 }
+
+#[test]
+fn when_the_shelter_ends_the_limits_hold_again() {
+    let mut orphans = Orphans::default();
+    let most = MAX_ORPHANS_PER_AUTHOR as u64;
+    for seq in (2..most + 4).chain([MAX_DISTANCE + 1]) {
+        assert_eq!(orphans.keep(sheltered(orphan(1, seq, 1)), 0), Kept::Yes(vec![]));
+    }
+    assert_eq!(orphans.end_shelter(|_| 0), [most + 2, most + 3, MAX_DISTANCE + 1]);
+    orphans.check();
+    assert_eq!(orphans.expire(Time::ZERO.after_ms(ORPHAN_TTL_MS)).len() as u64, most);
+}
