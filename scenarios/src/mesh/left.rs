@@ -63,7 +63,8 @@ impl Mesh {
         }
         let entries = count(&|body| matches!(body, Body::Entry(_) | Body::Lasting(_))) as u64;
         let needed = store.held() + status.orphans as u64;
-        if entries > needed + 1 {
+        // Who has started with damage forgets nothing of what it read then, until its next start.
+        if entries > needed + 1 && status.damaged == 0 {
             return Err(format!(
                 "the log of node {node} has {entries} entries, and needs {needed}"
             ));
