@@ -14,13 +14,13 @@ if lacks prometheus chromium; then
 fi
 cargo build --quiet -p quorate
 target=${CARGO_TARGET_DIR:-target}
+python3 tests/operators/check.py "$target"
 if lacks nginx; then
     echo "NOT RUN: watchers behind a proxy, which need nginx"
 else
     ulimit -n "$(ulimit -Hn)"
     QUORATE_READERS=1000 cargo test --quiet -p quorate --test processes -- --ignored events::
 fi
-python3 tests/operators/check.py "$target"
 mounts='mount -t tmpfs none /mnt && mkdir /mnt/upper /mnt/work /mnt/root /mnt/groups && mount -t cgroup2 none /mnt/groups &&
     mount -t overlay overlay -o lowerdir=/,upperdir=/mnt/upper,workdir=/mnt/work /mnt/root'
 if [ -x /lib/systemd/systemd ] && unshare --mount --pid --fork --net --cgroup sh -c "$mounts" 2>/dev/null; then

@@ -35,6 +35,8 @@ impl Node {
     pub(super) fn restore_record(&mut self, record: StoreRecord) {
         let StoreRecord { position, wall, body } = record;
         let mut outcomes = Vec::new();
+        // A log that was mended shows no damage, and has what stood there after all that stands on it.
+        let sheltered = self.log.damaged > 0 || !bug!(mended_logs_are_taken_in_order);
         match (body, &mut self.store) {
             (Body::Founding { founding, contacts }, _) => {
                 self.log.founded_at = position;
@@ -52,11 +54,7 @@ impl Node {
                 }
             }
             (Body::Entry(bytes), Some(store)) => match Entry::decode(bytes) {
-                Ok(entry) => {
-                    // A log that was mended shows no damage, and has what stood there after all that stands on it.
-                    let sheltered = self.log.damaged > 0 || !bug!(mended_logs_are_taken_in_order);
-                    outcomes = store.restore(entry, position, wall, sheltered);
-                }
+                Ok(entry) => outcomes = store.restore(entry, position, wall, sheltered),
                 Err(_) => {
                     store.restore_position(position);
                     self.found_damaged(position);

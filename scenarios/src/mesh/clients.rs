@@ -54,26 +54,10 @@ impl Mesh {
                 let member = self.identities[member].id();
                 self.write(cx, vec![Change::Remove { node: member }]);
             }
-            Op::Expel(member) => {
-                let id = self.identities[member].id();
-                let held = |actor: &Actor| {
-                    let store = actor.node.store()?;
-                    let knows_all = store.membership().iter().count() == self.nodes;
-                    knows_all.then(|| store.chains().of(&id).map_or(0, |chain| chain.held()))
-                };
-                // Who removes somebody knows what it wrote, its invitations above all.
-                let view = cx.view();
-                let others = view.machines().filter(|(node, _)| *node != member);
-                let known = others.filter_map(|(_, actor)| held(actor)).max();
-                let known = self.expelled.get(&member).copied().or(known);
-                if let Some(height) = known {
-                    self.expelled.insert(member, height);
-                    Self::ask(Command::Expel { node: id, height }, cx);
-                }
-            }
+            Op::Expel(member) => self.expel(member, cx),
             Op::ExpelLower(member) => {
                 self.expelled.entry(member).and_modify(|height| *height /= 2);
-                self.act(node, Op::Expel(member), cx);
+                self.expel(member, cx);
             }
             Op::Lie(lie) => self.lie(node, lie, cx),
             Op::Deaf(deaf) => {
@@ -103,6 +87,25 @@ impl Mesh {
         self.removes |= changes.iter().any(|change| matches!(change, Change::Remove { .. }));
         if Self::ask(Command::Write { ticket, changes: changes.clone() }, cx) {
             self.ledger.ask(ticket, changes);
+        }
+    }
+
+    /// Tells the node where the chain of a member ends that was removed elsewhere.
+    fn expel(&mut self, member: usize, cx: &mut HostCx<'_, Self>) {
+        let id = self.identities[member].id();
+        let held = |actor: &Actor| {
+            let store = actor.node.store()?;
+            let knows_all = store.membership().iter().count() == self.nodes;
+            knows_all.then(|| store.chains().of(&id).map_or(0, |chain| chain.held()))
+        };
+        // Who removes somebody knows what it wrote, its invitations above all.
+        let view = cx.view();
+        let others = view.machines().filter(|(node, _)| *node != member);
+        let known = others.filter_map(|(_, actor)| held(actor)).max();
+        let known = self.expelled.get(&member).copied().or(known);
+        if let Some(height) = known {
+            self.expelled.insert(member, height);
+            Self::ask(Command::Expel { node: id, height }, cx);
         }
     }
 

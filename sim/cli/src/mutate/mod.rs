@@ -141,16 +141,25 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
         return report.lines().iter().try_for_each(|line| print(line));
     }
     print(&report.to_string())?;
+    tell_left_out((built.refused, listened.failed), &stale, &built.tests.failed)
+}
+
+/// Says what had no part in the figures.
+fn tell_left_out(
+    (refused, failed_seeds): (usize, usize),
+    stale: &[String],
+    failed_tests: &[String],
+) -> Result<(), Failure> {
     let counts = [
-        (built.refused, "more changes do not compile"),
-        (listened.failed, "seeds fail with nothing changed, and were left out"),
+        (refused, "more changes do not compile"),
+        (failed_seeds, "seeds fail with nothing changed, and were left out"),
     ];
     for (count, text) in counts.into_iter().filter(|(count, _)| *count > 0) {
         print(&format!("{count} {text}"))?;
     }
     let stale =
         stale.iter().map(|row| (row, "is found, or not there any more: it needs no reason"));
-    let failed = built.tests.failed.iter();
+    let failed = failed_tests.iter();
     let failed = failed.map(|test| (test, "fails with nothing changed, and was left out"));
     stale.chain(failed).try_for_each(|(what, text)| print(&format!("{what} {text}")))
 }
