@@ -407,7 +407,7 @@ impl Node {
         let stays =
             |peer: &NodeId| self.peers.parting.is_some() && self.children.cluster.counts(peer);
         let gone = |peer: &NodeId| gone(peer) && !stays(peer);
-        // A newcomer may not have heard yet of a member that its ticket named, which would believe that it was removed.
+        // A newcomer may know nothing of a node that its ticket named, which would believe that it was removed.
         let was_member = |peer: &NodeId| {
             membership.get(peer).is_some()
                 || store.chains().of(peer).is_some_and(|chain| chain.held() > 0)
