@@ -81,7 +81,7 @@ impl Words {
         })
     }
 
-    fn entries_of(&self, entries: &[Entry]) -> String {
+    pub(crate) fn entries_of(&self, entries: &[Entry]) -> String {
         if entries.is_empty() {
             return "nothing".to_owned();
         }

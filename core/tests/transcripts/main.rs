@@ -2,17 +2,34 @@
 //! a change of behaviour changes it, on purpose.
 //!
 //! `A → B` is a message, shown when it is sent; a line with one name is what that node does or tells
-//! its host. Pings are left out.
+//! its host. Pings are left out. Stories on a [`stage`] show more, and are read as it says.
 
+mod addresses;
+mod agents;
+mod brief;
+mod checkpoints;
 mod cluster;
+mod content;
+mod crowds;
+mod disks;
+mod events;
+mod fleet;
 mod limits;
+mod mirror;
 mod net;
+mod nodes;
+mod peers;
 mod promises;
 mod pruning;
 mod readers;
+mod replication;
 mod rollout;
+mod sealing;
 mod sending;
+mod stage;
+mod voters;
 mod words;
+mod zones;
 
 use std::collections::BTreeMap;
 
@@ -26,6 +43,7 @@ use quorate_core::ticket::Ticket;
 const A: usize = 0;
 const B: usize = 1;
 const C: usize = 2;
+const D: usize = 3;
 
 #[test]
 fn joining_by_ticket() {

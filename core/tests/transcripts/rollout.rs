@@ -14,7 +14,7 @@ use quorate_core::quorum::{
 
 /// What the clocks show at the start, in seconds.
 const START_S: u64 = 1_800_000_000;
-const MAINTAINERS: [&str; 5] = ["Ada", "Bob", "Cyd", "Dan", "Eve"];
+pub(crate) const MAINTAINERS: [&str; 5] = ["Ada", "Bob", "Cyd", "Dan", "Eve"];
 
 /// A node, its host, and the transcript.
 struct Desk {
@@ -50,12 +50,12 @@ fn node(n: u8) -> Identity {
     Identity::from_seed([n; 32])
 }
 
-fn key(name: &str) -> SecretKey {
+pub(crate) fn key(name: &str) -> SecretKey {
     let n = MAINTAINERS.iter().position(|known| *known == name).expect("a maintainer");
     SecretKey::from_bytes(&[n as u8 + 1; 32]).expect("a key")
 }
 
-fn release(version: &str, hash: u8) -> Proposal {
+pub(crate) fn release(version: &str, hash: u8) -> Proposal {
     Proposal {
         action: Action::Upgrade,
         network: "hqz".to_owned(),
@@ -177,7 +177,7 @@ fn outcome(outcome: &Outcome) -> String {
     }
 }
 
-fn kept(record: &Record) -> String {
+pub(crate) fn kept(record: &Record) -> String {
     match record {
         Record::Began(_) => "when it began".to_owned(),
         Record::Signal(_) => "the signal".to_owned(),
@@ -190,7 +190,7 @@ fn kept(record: &Record) -> String {
     }
 }
 
-fn told(event: &Event) -> String {
+pub(crate) fn told(event: &Event) -> String {
     match event {
         Event::Quorum(proposal, _) => format!("nothing; {} has a quorum", proposal.version),
         Event::Conflict(_, version) => format!("nothing; quorums for {version} contradict"),

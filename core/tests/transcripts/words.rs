@@ -103,7 +103,7 @@ impl Words {
         }
     }
 
-    fn sync(&self, body: &Body) -> String {
+    pub(crate) fn sync(&self, body: &Body) -> String {
         let more = |last: &bool| if *last { "" } else { ", more to come" };
         match body {
             Body::Offer { chains, .. } => format!("offer: the digest of my {chains} chains"),
@@ -182,7 +182,7 @@ impl Words {
         list(headers.iter().map(one))
     }
 
-    fn entries(&self, entries: &[Bytes]) -> String {
+    pub(crate) fn entries(&self, entries: &[Bytes]) -> String {
         list(entries.iter().map(|bytes| match Entry::decode(bytes.clone()) {
             Ok(entry) => self.entry(&entry),
             Err(error) => error.to_string(),
@@ -207,8 +207,12 @@ impl Words {
             Op::SetAdd { key, member } => format!("{} into {}", text(member), text(key)),
             Op::SetRemove { key, member } => format!("{} out of {}", text(member), text(key)),
             Op::Invite { node } => format!("invite {}", self.name(node)),
-            Op::Keys { begins: Some(_), .. } => "begin an epoch".to_owned(),
-            Op::Keys { .. } => "hand out a key".to_owned(),
+            Op::Keys { begins, members, earlier, .. } => {
+                let id = |wrap: &[u8]| NodeId(wrap[..32].try_into().expect("as long as an id"));
+                let to: String = members.chunks(64).map(|wrap| self.name(&id(wrap))).collect();
+                let what = if begins.is_some() { "a new key" } else { "a key" };
+                format!("{what} for {to}, which opens {} earlier", earlier.len() / 64)
+            }
             Op::Sealed { text, .. } => format!("{} sealed bytes", text.len()),
             Op::Mirror { node } => format!("admit {} as a mirror", self.name(node)),
             Op::Remove { node, height, .. } => {

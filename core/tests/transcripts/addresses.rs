@@ -1,0 +1,116 @@
+//! An address that moves with a program: asked for, lent to the system as long as the lease lasts, announced, given up.
+
+use quorate_core::apps::holding::{Command, Event, Holding, Seen};
+use quorate_core::identity::Identity;
+use quorate_core::machine::Time;
+
+use crate::A;
+use crate::brief::Brief;
+use crate::stage::{Host, Stage};
+
+#[derive(Default)]
+struct Interface {
+    /// Until when the system has the address.
+    lent: Time,
+    unplugged: bool,
+    missing: bool,
+    /// Another machine answers for the address.
+    contested: bool,
+}
+
+impl Host for Interface {
+    type Machine = Holding;
+
+    fn machine(&self, _: usize, _: &[Identity]) -> Holding {
+        Holding::default()
+    }
+
+    fn serve(stage: &mut Stage<Interface>, n: usize, event: Event) {
+        match event {
+            Event::Ask if stage.host.contested => stage.answer(n, 1, claimed()),
+            Event::Hold { for_s } => stage.host.lent = stage.now.after_ms(u64::from(for_s) * 1_000),
+            Event::Remove => stage.host.lent = Time::ZERO,
+            Event::Ask | Event::Look => {}
+            _ => return,
+        }
+        let seen = Seen { link: !stage.host.unplugged, there: stage.host.lent > stage.now };
+        let done = if stage.host.missing { Err("no such interface".to_owned()) } else { Ok(seen) };
+        stage.answer(n, 0, Command::Done(done));
+    }
+
+    fn command(brief: &mut Brief, command: &Command) -> String {
+        match command {
+            Command::Done(Ok(seen)) => brief.of(seen),
+            other => brief.of(other),
+        }
+    }
+}
+
+fn claimed() -> Command {
+    Command::Claimed("02:00:00:00:00:02".to_owned())
+}
+
+fn lease(stage: &mut Stage<Interface>, for_ms: u64, run_ms: u64) {
+    stage.ask(A, Command::Until(stage.now.after_ms(for_ms)));
+    stage.run_ms(run_ms);
+}
+
+#[test]
+fn an_address_is_held_as_long_as_the_lease() {
+    let mut stage = Stage::new(Interface::default(), 1);
+    stage.say(
+        "Nobody else has it. It is lent in whole seconds, until a second before the lease is over.",
+    );
+    lease(&mut stage, 5_000, 1_700);
+    stage.say("The lease is renewed once, and then no more.");
+    lease(&mut stage, 5_000, 5_000);
+    stage.say("It is renewed after all, for long. Others are told ever more rarely.");
+    stage.count(&["Look"]);
+    lease(&mut stage, 60_000, 25_000);
+    stage.say("Another machine claims it, twice in a moment; and somebody takes it off.");
+    stage.ask(A, claimed());
+    stage.run_ms(100);
+    stage.ask(A, claimed());
+    stage.run_ms(1_000);
+    stage.host.lent = Time::ZERO;
+    stage.run_ms(1_000);
+    stage.say("It is given up.");
+    stage.ask(A, Command::Leave);
+    stage.run_ms(10_000);
+    insta::assert_snapshot!(stage.transcript());
+}
+
+#[test]
+fn an_address_is_not_to_be_had() {
+    let mut stage = Stage::new(Interface { contested: true, ..Interface::default() }, 1);
+    stage.count(&["Ask", "Look"]);
+    stage.say("Another machine has it, and goes on having it.");
+    lease(&mut stage, 60_000, 2_100);
+    stage.ask(A, Command::Leave);
+    stage.say("The next time it lets go soon enough.");
+    stage.start(A);
+    lease(&mut stage, 60_000, 500);
+    stage.host.contested = false;
+    stage.run_ms(500);
+    stage.say("The cable is out for a moment, and then for good.");
+    for (unplugged, ms) in [(true, 1_000), (false, 1_000), (true, 3_000)] {
+        stage.host.unplugged = unplugged;
+        stage.run_ms(ms);
+    }
+    stage.say("After a start it is still there, and may be anybody's.");
+    stage.host.unplugged = false;
+    stage.start(A);
+    lease(&mut stage, 60_000, 500);
+    stage.say("The interface vanishes: it is gone once the system must have taken it back.");
+    stage.host.lent = Time::ZERO;
+    stage.start(A);
+    lease(&mut stage, 3_000, 500);
+    stage.host.missing = true;
+    stage.count(&["Remove"]);
+    stage.ask(A, Command::Leave);
+    stage.run_ms(5_000);
+    stage.say("Nobody waits for an interface that is not there.");
+    stage.start(A);
+    lease(&mut stage, 60_000, 500);
+    insta::assert_snapshot!(stage.transcript());
+}

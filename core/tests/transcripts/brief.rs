@@ -1,0 +1,184 @@
+//! Any value in few words: its `Debug` text, with names for nodes, numbers for hashes, and without what says nothing.
+
+use std::fmt::Debug;
+
+use quorate_core::machine::{NodeId, Time};
+
+use crate::words::Words;
+
+/// What the wall clocks show when the monotonic ones show zero, in milliseconds.
+pub(crate) const START_MS: u64 = 1_800_000_000_000;
+
+/// Fields that chance or cryptography fills, and the definition that a story has given itself.
+const LEFT_OUT: [&str; 8] =
+    ["signature", "nonce", "hash", "hlc", "checksum", "definition", "secret", "prefix"];
+
+/// Types that stand around one value, and add nothing to it.
+const WRAPPERS: [&str; 13] = [
+    "Some", "Name", "Id", "Label", "Span", "WallTime", "Signed", "Founding", "Subject", "Pattern",
+    "ZoneId", "Notice", "News",
+];
+
+/// Types that are known by their values alone, with this between them.
+const JOINED: [(&str, &str); 8] = [
+    ("Link", "#"),
+    ("Place", "#"),
+    ("Mark", "#"),
+    ("Ballot", "/"),
+    ("Claim", "/"),
+    ("Position", "/"),
+    ("Stand", ":"),
+    ("Contact", " at "),
+];
+
+/// What has to be remembered for the same thing to have the same name throughout a story.
+pub(crate) struct Brief {
+    pub(crate) words: Words,
+    /// When the story began: its times count from there.
+    pub(crate) origin: Time,
+    ids: Vec<String>,
+    hashes: Vec<String>,
+    drawn: Vec<String>,
+}
+
+impl Brief {
+    pub(crate) fn new(names: Vec<NodeId>) -> Brief {
+        let ids = names.iter().map(NodeId::to_string).collect();
+        let (words, origin) = (Words { names }, Time::ZERO);
+        Brief { words, origin, ids, hashes: Vec::new(), drawn: Vec::new() }
+    }
+
+    /// Hashes are `h1`, `h2`, random numbers `n1`, `n2`, and `@1.500` is a time of the story.
+    pub(crate) fn of(&mut self, value: &impl Debug) -> String {
+        self.value(&mut format!("{value:?}").as_str(), "")
+    }
+
+    /// Seconds since the story began, to the millisecond; to the microsecond where that is not whole.
+    pub(crate) fn time(&self, at: Time) -> String {
+        let (sign, us) = (if at < self.origin { "-" } else { "" }, at.0.abs_diff(self.origin.0));
+        match us % 1_000 {
+            0 => format!("{sign}{}.{:03}", us / 1_000_000, us / 1_000 % 1_000),
+            _ => format!("{sign}{}.{:06}", us / 1_000_000, us % 1_000_000),
+        }
+    }
+
+    fn value(&mut self, rest: &mut &str, field: &str) -> String {
+        if let Some(text) = rest.strip_prefix("b\"").or_else(|| rest.strip_prefix('"')) {
+            let mut escaped = false;
+            let end = text.bytes().position(|byte| {
+                let ends = byte == b'"' && !escaped;
+                escaped = byte == b'\\' && !escaped;
+                ends
+            });
+            let (text, after) = text.split_at(end.expect("a text ends"));
+            *rest = &after[1..];
+            return self.text(text);
+        }
+        let end = rest.find(['(', '[', '{', ',', ')', ']', '}', ' ']).unwrap_or(rest.len());
+        let name = rest[..end].trim_end_matches(':');
+        *rest = rest[name.len()..].trim_start();
+        match rest.chars().next() {
+            Some(open @ ('(' | '[' | '{')) => {
+                *rest = rest[1..].trim_start();
+                let items = self.items(rest, name, field);
+                self.group(name, open, field, &items)
+            }
+            _ => self.atom(name, field),
+        }
+    }
+
+    /// The fields or members up to the bracket that closes them.
+    fn items(&mut self, rest: &mut &str, name: &str, field: &str) -> Vec<(String, String)> {
+        let mut items = Vec::new();
+        while !rest.starts_with([')', ']', '}']) {
+            let within = if LEFT_OUT.contains(&field) || name.is_empty() { field } else { name };
+            let first = self.value(rest, within);
+            if let Some(after) = rest.strip_prefix(": ") {
+                *rest = after;
+                let value =
+                    self.value(rest, if LEFT_OUT.contains(&field) { field } else { &first });
+                items.extend((!LEFT_OUT.contains(&first.as_str())).then_some((first, value)));
+            } else {
+                items.push((String::new(), first));
+            }
+            *rest = rest.trim_start_matches([',', ' ']);
+        }
+        *rest = &rest[1..];
+        items
+    }
+
+    fn group(&self, name: &str, open: char, field: &str, items: &[(String, String)]) -> String {
+        let values: Vec<&str> = items.iter().map(|(_, value)| value.as_str()).collect();
+        if open == '[' && matches!(field, "key" | "value" | "Set" | "ZoneId") {
+            let bytes: Result<Vec<u8>, _> = values.iter().map(|value| value.parse()).collect();
+            match bytes {
+                Ok(bytes) if field == "ZoneId" => return char::from(bytes[0]).to_string(),
+                Ok(bytes) => return self.text(&String::from_utf8_lossy(&bytes)),
+                Err(_) => {}
+            }
+        }
+        if values.len() == 1 && (WRAPPERS.contains(&name) || name == "Time") {
+            return values[0].to_owned();
+        }
+        // A variant of the same name has other fields.
+        let is_joined = open == '{' && !items.iter().any(|(key, _)| key == "tables");
+        if let Some((_, between)) = JOINED.iter().find(|(known, _)| is_joined && *known == name) {
+            return values.join(between);
+        }
+        let one = |(key, value): &(String, String)| match (key.as_str(), value.as_str()) {
+            ("", value) => Some(value.to_owned()),
+            (_, "None" | "[]" | "{}" | "\"\"") if !name.is_empty() => None,
+            (key, "true") => Some(key.to_owned()),
+            (key, "false") => Some(format!("not {key}")),
+            (key, value) => Some(format!("{key} {value}")),
+        };
+        let all = items.iter().filter_map(one).collect::<Vec<_>>().join(", ");
+        // A field says what its type would.
+        let is_said = name.eq_ignore_ascii_case(&field.replace('_', ""));
+        match (name, open) {
+            ("", '[') => format!("[{all}]"),
+            ("", '{') => format!("{{{all}}}"),
+            _ if is_said => format!("({all})"),
+            _ if all.is_empty() => name.to_owned(),
+            (_, '(') if values.len() == 1 && all.starts_with('(') => format!("{name}{all}"),
+            _ => format!("{name}({all})"),
+        }
+    }
+
+    fn atom(&mut self, atom: &str, field: &str) -> String {
+        let numbered = |known: &mut Vec<String>, letter: char| {
+            let at = known.iter().position(|known| known == atom).unwrap_or(known.len());
+            known.extend((at == known.len()).then(|| atom.to_owned()));
+            format!("{letter}{}", at + 1)
+        };
+        let is_hash = atom.len() == 10 && atom.bytes().all(|byte| byte.is_ascii_hexdigit());
+        match atom.parse::<u64>() {
+            _ if LEFT_OUT.contains(&field) => atom.to_owned(),
+            Ok(us) if field == "Time" => format!("@{}", self.time(Time(us))),
+            _ if atom == "0000000000" => "nothing".to_owned(),
+            _ if is_hash => match self.ids.iter().position(|id| id.starts_with(atom)) {
+                Some(n) => name(n).to_string(),
+                None => numbered(&mut self.hashes, 'h'),
+            },
+            Ok(ms) if (START_MS..2 * START_MS).contains(&ms) => {
+                format!("@{}", self.time(Time::ZERO.after_ms(ms - START_MS)))
+            }
+            Ok(number) if number > START_MS => numbered(&mut self.drawn, 'n'),
+            _ => atom.to_owned(),
+        }
+    }
+
+    fn text(&self, text: &str) -> String {
+        let mut text = text.replace(".quorate/app/", "").replace(['\\', '"'], "");
+        for (n, id) in self.ids.iter().enumerate() {
+            text = text.replace(id, &name(n).to_string());
+        }
+        let is_word = !text.is_empty() && !text.contains([' ', ',']);
+        if is_word { text } else { format!("\"{text}\"") }
+    }
+}
+
+/// Nodes are A, B, C.
+pub(crate) fn name(n: usize) -> char {
+    char::from(b'A' + n as u8)
+}

@@ -1,0 +1,183 @@
+//! Long values: who has one is found, asked for its parts, and given up when it lies, lacks or is silent.
+
+use bytes::Bytes;
+use quorate_core::content::shape::{GROUP_BYTES, Part, Shape};
+use quorate_core::content::{Command, Content, Event, Message};
+use quorate_core::hash::Hash;
+use quorate_core::identity::Identity;
+
+use crate::brief::Brief;
+use crate::stage::{Host, Stage};
+use crate::{A, B, C, D};
+
+const GROUPS: u32 = 12;
+const CONTENT: Hash = Hash([7; 32]);
+
+/// What a host does when it is to read a part.
+#[derive(Clone, Copy)]
+enum Shelf {
+    /// It takes so many milliseconds.
+    Reads(u64),
+    Lies,
+    Lacks(u32),
+    Hangs,
+}
+
+struct Shelves([Shelf; 5]);
+
+fn group(n: u32) -> Bytes {
+    vec![n as u8; GROUP_BYTES as usize].into()
+}
+
+fn number(part: Part) -> u32 {
+    let Part::Bytes { first, .. } = part else { panic!("only bytes are wanted") };
+    first
+}
+
+impl Host for Shelves {
+    type Machine = Content;
+
+    fn machine(&self, _: usize, _: &[Identity]) -> Content {
+        Content::default()
+    }
+
+    fn serve(stage: &mut Stage<Shelves>, n: usize, event: Event) {
+        let Event::Read { peer, content, part } = event else { return };
+        let (after_ms, bytes) = match stage.host.0[n] {
+            Shelf::Reads(ms) => (ms, Some(group(number(part)))),
+            Shelf::Lies => (0, Some(group(99))),
+            Shelf::Lacks(lacking) => (0, (number(part) != lacking).then(|| group(number(part)))),
+            Shelf::Hangs => return,
+        };
+        stage.answer(n, after_ms, Command::Read { peer, content, part, bytes });
+    }
+
+    fn message(brief: &mut Brief, message: &Message) -> String {
+        match message {
+            Message::Get { part, .. } => format!("Get {}", number(*part)),
+            Message::Part { part, .. } => format!("Part {}", number(*part)),
+            Message::Lacks { part, .. } => format!("Lacks {}", number(*part)),
+            other => brief.of(other),
+        }
+    }
+
+    fn command(brief: &mut Brief, command: &Command) -> String {
+        match command {
+            Command::Want { reader, part, .. } => {
+                format!("reader {reader} wants {}", number(*part))
+            }
+            Command::Read { .. } => "has read".to_owned(),
+            other => brief.of(other),
+        }
+    }
+
+    fn event(brief: &mut Brief, event: &Event) -> String {
+        match event {
+            Event::Read { peer, part, .. } => {
+                format!("Read {} for {}", number(*part), brief.of(peer))
+            }
+            Event::Got { readers, part, .. } => format!("Got {} for {readers:?}", number(*part)),
+            other => brief.of(other),
+        }
+    }
+}
+
+/// A is linked to four, of which these have the value.
+fn shelves(have: &[(usize, Shelf)]) -> Stage<Shelves> {
+    let mut stage = Stage::new(Shelves([Shelf::Reads(0); 5]), 5);
+    (1..5).for_each(|n| stage.link(A, n));
+    for (n, shelf) in have {
+        stage.host.0[*n] = *shelf;
+        stage.ask(*n, Command::Keeps { content: CONTENT, keeps: true });
+    }
+    stage
+}
+
+fn want(stage: &mut Stage<Shelves>, reader: u64, parts: std::ops::Range<u32>) {
+    let bytes = u64::from(GROUPS) * GROUP_BYTES;
+    for first in parts {
+        let expected = vec![Shape::new(bytes).group(first, &group(first))];
+        let part = Part::Bytes { first, count: 1 };
+        stage.ask(A, Command::Want { reader, content: CONTENT, bytes, part, expected });
+    }
+}
+
+#[test]
+fn a_long_value_is_fetched() {
+    let mut stage = shelves(&[(4, Shelf::Reads(0))]);
+    stage.say("A asks three at a time who has it. A part that two want is fetched once, though the first gives up.");
+    want(&mut stage, 1, 0..1);
+    want(&mut stage, 2, 0..1);
+    stage.ask(A, Command::Leave(1));
+    stage.run_ms(1_000);
+    stage.say("For a while it knows whom to ask. So many parts are under way at once, and one more with each that comes.");
+    stage.follow(&[A]);
+    want(&mut stage, 2, 1..9);
+    stage.run_ms(1_000);
+    stage.say("Parts come late: fewer are asked for at once.");
+    stage.host.0[4] = Shelf::Reads(600);
+    want(&mut stage, 2, 0..2);
+    stage.run_ms(1_000);
+    want(&mut stage, 2, 2..7);
+    stage.run_ms(8_000);
+    stage.say("By now it has forgotten who has it.");
+    stage.host.0[4] = Shelf::Reads(0);
+    want(&mut stage, 3, 0..1);
+    stage.run_ms(1_000);
+    insta::assert_snapshot!(stage.transcript());
+}
+
+#[test]
+fn a_liar_is_passed_over() {
+    let mut stage = shelves(&[(B, Shelf::Lies), (C, Shelf::Lacks(1)), (D, Shelf::Lacks(0))]);
+    stage.say("B sends other bytes. C and D each lack a part, and together have all.");
+    want(&mut stage, 1, 0..2);
+    stage.run_ms(6_000);
+    stage.say("The next time B is asked last.");
+    stage.follow(&[A]);
+    want(&mut stage, 1, 2..3);
+    stage.run_ms(1_000);
+    stage.say("Who has dropped the value meanwhile says that it lacks the part.");
+    stage.follow(&[A, C, D]);
+    (C..=D).for_each(|n| stage.ask(n, Command::Keeps { content: CONTENT, keeps: false }));
+    want(&mut stage, 1, 3..4);
+    stage.run_ms(20_000);
+    insta::assert_snapshot!(stage.transcript());
+}
+
+#[test]
+fn a_provider_is_silent() {
+    let mut stage = shelves(&[(B, Shelf::Hangs), (C, Shelf::Hangs)]);
+    stage.follow(&[A]);
+    stage.say("B sends nothing, and C is asked in its place. C is waited for longer, while its bytes trickle in.");
+    want(&mut stage, 1, 0..1);
+    stage.run_ms(15_000);
+    stage.ask(A, Command::Hears(stage.id(C)));
+    stage.run_ms(12_000);
+    stage.say("A peer whose link is new is as good as a new one.");
+    stage.host.0[B] = Shelf::Reads(0);
+    stage.unlink(A, B);
+    stage.link(A, B);
+    stage.run_ms(1_000);
+    stage.say("It is cut off in the middle, and does not come back.");
+    want(&mut stage, 1, 1..2);
+    stage.unlink(A, B);
+    stage.run_ms(16_000);
+    insta::assert_snapshot!(stage.transcript());
+}
+
+#[test]
+fn nobody_has_it() {
+    let mut stage = shelves(&[]);
+    stage.follow(&[A]);
+    stage.say("Three do not answer, and the fourth has not got it.");
+    stage.meddler = |from, _, _| from == A || from == 4;
+    want(&mut stage, 1, 0..1);
+    stage.run_ms(5_000);
+    stage.say("Where it is worth further links, these are sought, and the reader waits longer.");
+    stage.meddler = |_, _, _| true;
+    want(&mut stage, 1, 0..1);
+    stage.ask(A, Command::Afar(CONTENT));
+    stage.run_ms(16_000);
+    insta::assert_snapshot!(stage.transcript());
+}

@@ -1,0 +1,139 @@
+//! Events by subject: what A tells B, where somebody listens, and when B has to admit a gap.
+
+use std::sync::Arc;
+
+use quorate_core::apps::event::{
+    Age, Event, Following, Heard, MAX_RECENT, Pattern, Question, Recent, Saying, Speakers, Telling,
+};
+use quorate_core::machine::{NodeId, Time};
+
+use crate::brief::Brief;
+
+const SPEAKER: NodeId = NodeId([1; 32]);
+const OTHER: NodeId = NodeId([2; 32]);
+
+struct Pair {
+    recent: Recent,
+    saying: Saying,
+    telling: Option<Telling>,
+    following: Following,
+    now: Time,
+    brief: Brief,
+    lines: String,
+}
+
+fn pattern(text: &str) -> Pattern {
+    text.parse().expect("a pattern")
+}
+
+impl Pair {
+    fn new() -> Pair {
+        Pair {
+            recent: Recent::new(1),
+            saying: Saying::default(),
+            telling: None,
+            following: Following::default(),
+            now: Time::ZERO,
+            brief: Brief::new(vec![SPEAKER, OTHER]),
+            lines: String::new(),
+        }
+    }
+
+    fn say(&mut self, sentence: &str) {
+        self.lines += &format!("\n{sentence}\n");
+    }
+
+    fn note(&mut self, line: &str) {
+        self.lines += &format!("{:>8} {line}\n", self.brief.time(self.now));
+    }
+
+    fn hear(&mut self, node: NodeId, subject: &str) {
+        let event = Event { subject: subject.parse().expect("a subject"), value: Vec::new(), node };
+        self.recent.hear(Heard::Event(Arc::new(event)));
+    }
+
+    /// A program says something to A.
+    fn publish(&mut self, subject: &str) {
+        let is_new = self.saying.said(&subject.parse().expect("a subject"), &self.recent, self.now);
+        self.hear(SPEAKER, subject);
+        let all = self.brief.of(&self.saying.subjects().collect::<Vec<_>>());
+        let announces = if is_new { format!(", and announces {all}") } else { String::new() };
+        self.note(&format!("A is told {subject}{announces}"));
+    }
+
+    fn connect(&mut self, subjects: &[Pattern], ages: Option<&[Age]>) {
+        let question = Question { from: self.following.place, subjects: subjects.to_vec() };
+        let asked = self.brief.of(&question) + &ages.map_or(String::new(), |it| self.brief.of(&it));
+        self.note(&format!("B → A {asked}"));
+        self.telling = match ages {
+            Some(ages) => self.saying.answer(question, ages, &self.recent, self.now),
+            None => Telling::begin(question, &self.recent),
+        };
+        self.tell();
+    }
+
+    /// A tells the next batch.
+    fn tell(&mut self) {
+        let words = self.telling.as_mut().expect("B has asked").words(SPEAKER, &self.recent);
+        for word in words {
+            let said = self.brief.of(&word);
+            let heard = match self.following.take(word, false) {
+                Some(Heard::Event(event)) => format!(": B hears {}", event.subject),
+                Some(other) => format!(": B hears {other:?}"),
+                None => String::new(),
+            };
+            self.note(&format!("A → B {said}{heard}"));
+        }
+    }
+}
+
+#[test]
+fn a_listener_misses_nothing_unnoticed() {
+    let (mut pair, orders) = (Pair::new(), [pattern("orders.*")]);
+    pair.say("B listens from now on, and is told only what it wants of what was said to A itself.");
+    pair.publish("orders.old");
+    pair.connect(&orders, None);
+    pair.publish("orders.new");
+    pair.publish("stock.low");
+    pair.hear(OTHER, "orders.elsewhere");
+    pair.tell();
+    pair.say("The connection breaks for a moment, and goes on where it was.");
+    pair.publish("orders.paid");
+    pair.connect(&orders, None);
+    pair.say("It breaks for longer than A remembers.");
+    (0..=MAX_RECENT).for_each(|_| pair.hear(OTHER, "noise"));
+    pair.connect(&orders, None);
+    pair.say("A starts anew.");
+    pair.recent = Recent::new(2);
+    pair.publish("orders.new");
+    pair.connect(&orders, None);
+    insta::assert_snapshot!(pair.lines);
+}
+
+#[test]
+fn a_speaker_is_heard_of_late() {
+    let (mut pair, mut speakers) = (Pair::new(), Speakers::default());
+    let wanted = [pattern("orders.>"), pattern("stock.low")];
+    pair.say("In a large mesh B listens to orders from 10 s on, and to stock from 20 s, before it has heard of A.");
+    for (at_s, listens) in [(0, 0), (10, 1), (20, 2)] {
+        pair.now = Time::ZERO.after_ms(at_s * 1_000);
+        speakers.want(&wanted[..listens], pair.now);
+        pair.publish("orders.new");
+        pair.publish("stock.low");
+    }
+    pair.say("It asks for what was said of each since it has listened to that.");
+    pair.now = Time::ZERO.after_ms(22_000);
+    let announced: Vec<Pattern> = pair.saying.subjects().cloned().collect();
+    assert!(speakers.wants(&announced) && !speakers.wants(&[pattern("stock.high")]));
+    pair.connect(&wanted, Some(&speakers.ages(pair.now, 500, None)));
+    pair.say(
+        "Many subjects are announced by their first word, and all are forgotten after ten minutes.",
+    );
+    for subject in ["a", "b", "c", "d", "e", "f", "g.one", "g.two"] {
+        pair.publish(subject);
+    }
+    pair.now = Time::ZERO.after_ms(620_000);
+    pair.saying.forget(pair.now);
+    pair.publish("orders.new");
+    insta::assert_snapshot!(pair.lines);
+}

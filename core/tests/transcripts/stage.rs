@@ -1,0 +1,430 @@
+//! Machines of any kind with their clock, links and disks, and a transcript of all that they do.
+//!
+//! A line is one step: when, whose, what caused it (`←B` a message of B's, `timer`, or what the host says), and after
+//! the colon what came of it, in order. `→ B` is sent and `tells` is told once the disk has what the machine `keeps`;
+//! `⇒ B` and `tells at once` do not wait for that. What a story calls routine is counted, not shown.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+
+use quorate_core::identity::Identity;
+use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime};
+
+use crate::brief::{Brief, START_MS, name};
+
+/// How long a message travels, in milliseconds.
+pub(crate) const LATENCY_MS: u64 = 10;
+
+/// 2⁶⁴ by the golden ratio: it spreads numbers that are alike, for machines that take their entropy as it is.
+const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// Lines are broken at this column.
+const COLUMNS: usize = 140;
+
+pub(crate) type Message<H> = <<H as Host>::Machine as Machine>::Message;
+pub(crate) type Record<H> = <<H as Host>::Machine as Machine>::Record;
+pub(crate) type Command<H> = <<H as Host>::Machine as Machine>::Command;
+pub(crate) type Event<H> = <<H as Host>::Machine as Machine>::Event;
+
+/// What is around the machines of one kind, and words for what [`Brief`] would not make readable.
+pub(crate) trait Host: Sized + 'static {
+    type Machine: Machine<Message: Debug, Record: Debug, Command: Debug, Event: Debug>;
+
+    /// A machine that has restored nothing yet.
+    fn machine(&self, n: usize, identities: &[Identity]) -> Self::Machine;
+
+    /// Does what a machine has asked for.
+    fn serve(stage: &mut Stage<Self>, n: usize, event: Event<Self>);
+
+    fn message(brief: &mut Brief, message: &Message<Self>) -> String {
+        brief.of(message)
+    }
+    fn record(brief: &mut Brief, record: &Record<Self>) -> String {
+        brief.of(record)
+    }
+    fn command(brief: &mut Brief, command: &Command<Self>) -> String {
+        brief.of(command)
+    }
+    fn event(brief: &mut Brief, event: &Event<Self>) -> String {
+        brief.of(event)
+    }
+}
+
+/// What a step asks for; with messages and events, whether they overtake the disk.
+enum Effect<M: Machine> {
+    Keeps(M::Record),
+    Sends(NodeId, M::Message, bool),
+    Tells(M::Event, bool),
+}
+
+struct Sink<M: Machine>(Vec<Effect<M>>);
+
+impl<M: Machine> Effects<M> for Sink<M> {
+    fn persist(&mut self, record: M::Record) {
+        self.0.push(Effect::Keeps(record));
+    }
+    fn send(&mut self, to: NodeId, message: M::Message) {
+        self.0.push(Effect::Sends(to, message, false));
+    }
+    fn send_now(&mut self, to: NodeId, message: M::Message) {
+        self.0.push(Effect::Sends(to, message, true));
+    }
+    fn emit(&mut self, event: M::Event) {
+        self.0.push(Effect::Tells(event, false));
+    }
+    fn emit_now(&mut self, event: M::Event) {
+        self.0.push(Effect::Tells(event, true));
+    }
+}
+
+type Deed<H> = Box<dyn FnOnce(&mut Stage<H>)>;
+
+/// May change a message between two nodes, and says whether it arrives.
+type Meddler<H> = fn(usize, usize, &mut Message<H>) -> bool;
+
+/// A process, and its disk.
+pub(crate) struct Seat<H: Host> {
+    /// None while it is down.
+    machine: Option<H::Machine>,
+    pub(crate) disk: Vec<Record<H>>,
+    /// By how much its wall clock is ahead.
+    pub(crate) ahead_ms: u64,
+    life: u64,
+    /// When it made its last step, and how many it made then.
+    steps: (Time, u64),
+}
+
+pub(crate) struct Stage<H: Host> {
+    pub(crate) host: H,
+    pub(crate) seats: Vec<Seat<H>>,
+    /// In the order of their ids, so that what is sorted by id reads A, B, C.
+    pub(crate) identities: Vec<Identity>,
+    pub(crate) now: Time,
+    pub(crate) meddler: Meddler<H>,
+    links: BTreeSet<(usize, usize)>,
+    due: BTreeMap<(Time, u64), Deed<H>>,
+    deeds: u64,
+    /// None before the story begins.
+    lines: Option<Vec<String>>,
+    brief: Brief,
+    routine: Vec<&'static str>,
+    /// Whose steps are shown; all that others do is counted.
+    shown: Vec<usize>,
+    /// What was counted since the last sentence, and when the last of it happened.
+    counted: (BTreeMap<String, u64>, Time),
+    /// The last step that was shown, without its time.
+    last: String,
+}
+
+impl<H: Host> Stage<H> {
+    /// So many machines, started, without links. Nothing is written down before the first sentence.
+    pub(crate) fn new(host: H, count: usize) -> Stage<H> {
+        let seed = |n: usize| Identity::from_seed([n as u8 + 1; 32]);
+        let mut identities: Vec<Identity> = (0..count).map(seed).collect();
+        identities.sort_by_key(Identity::id);
+        let steps = (Time::ZERO, 0);
+        let seat = |_| Seat { machine: None, disk: Vec::new(), ahead_ms: 0, life: 0, steps };
+        let mut stage = Stage {
+            host,
+            seats: (0..count).map(seat).collect(),
+            brief: Brief::new(identities.iter().map(Identity::id).collect()),
+            identities,
+            now: Time::ZERO,
+            meddler: |_, _, _| true,
+            links: BTreeSet::new(),
+            due: BTreeMap::new(),
+            deeds: 0,
+            lines: None,
+            routine: Vec::new(),
+            shown: (0..count).collect(),
+            counted: (BTreeMap::new(), Time::ZERO),
+            last: String::new(),
+        };
+        (0..count).for_each(|n| stage.start(n));
+        stage
+    }
+
+    pub(crate) fn id(&self, n: usize) -> NodeId {
+        self.brief.words.names[n]
+    }
+
+    pub(crate) fn seat_of(&self, id: NodeId) -> usize {
+        self.brief.words.names.iter().position(|known| *known == id).expect("one of the story")
+    }
+
+    pub(crate) fn all(&self) -> std::ops::Range<usize> {
+        0..self.seats.len()
+    }
+
+    pub(crate) fn machine(&self, n: usize) -> &H::Machine {
+        self.seats[n].machine.as_ref().expect("it is up")
+    }
+
+    pub(crate) fn is_up(&self, n: usize) -> bool {
+        self.seats[n].machine.is_some()
+    }
+
+    pub(crate) fn are_linked(&self, a: usize, b: usize) -> bool {
+        self.links.contains(&(a.min(b), a.max(b)))
+    }
+
+    pub(crate) fn wall(&self) -> WallTime {
+        WallTime(START_MS + self.now.0 / 1_000)
+    }
+
+    /// From now on whatever begins with one of these words is counted, too.
+    pub(crate) fn count(&mut self, routine: &[&'static str]) {
+        self.routine.extend(routine);
+    }
+
+    /// From now on these are shown again.
+    pub(crate) fn show(&mut self, words: &[&'static str]) {
+        self.routine.retain(|word| !words.contains(word));
+    }
+
+    /// From now on all that others do is counted.
+    pub(crate) fn follow(&mut self, shown: &[usize]) {
+        self.shown = shown.to_vec();
+    }
+
+    /// A sentence of the story. The first one begins it.
+    pub(crate) fn say(&mut self, sentence: &str) {
+        if self.lines.is_none() {
+            (self.lines, self.brief.origin) = (Some(Vec::new()), self.now);
+        }
+        self.sum_up();
+        self.write(format!("\n{sentence}"));
+    }
+
+    /// What can be seen of a machine from outside.
+    pub(crate) fn note(&mut self, n: usize, what: &str, value: &impl Debug) {
+        let value = self.brief.of(value);
+        self.line(n, &format!("{what} {value}"));
+    }
+
+    pub(crate) fn transcript(mut self) -> String {
+        self.sum_up();
+        self.lines.into_iter().flatten().map(|line| line + "\n").collect()
+    }
+
+    /// Starts a machine on what its disk has, and ends the one before.
+    pub(crate) fn start(&mut self, n: usize) {
+        self.stop(n);
+        let mut machine = self.host.machine(n, &self.identities);
+        self.seats[n].disk.iter().for_each(|record| machine.restore(record.clone()));
+        self.seats[n].machine = Some(machine);
+        self.step(n, "starts", true, Input::Start);
+    }
+
+    /// A process ends, and its links with it.
+    pub(crate) fn stop(&mut self, n: usize) {
+        self.seats[n].machine = None;
+        self.seats[n].life += 1;
+        self.isolate(n);
+    }
+
+    pub(crate) fn isolate(&mut self, n: usize) {
+        self.all().for_each(|other| self.unlink(n, other));
+    }
+
+    pub(crate) fn link(&mut self, a: usize, b: usize) {
+        if a != b && self.is_up(a) && self.is_up(b) && self.links.insert((a.min(b), a.max(b))) {
+            self.tell_ends(a, b, true);
+        }
+    }
+
+    pub(crate) fn link_all(&mut self) {
+        self.all().for_each(|a| self.all().for_each(|b| self.link(a, b)));
+    }
+
+    pub(crate) fn unlink(&mut self, a: usize, b: usize) {
+        if self.links.remove(&(a.min(b), a.max(b))) {
+            self.tell_ends(a, b, false);
+        }
+    }
+
+    fn tell_ends(&mut self, a: usize, b: usize, up: bool) {
+        for (n, other) in [(a, b), (b, a)] {
+            let cause = format!("{} {}", if up { "linked to" } else { "cut from" }, name(other));
+            self.step(n, &cause, false, Input::Link { peer: self.id(other), up });
+        }
+    }
+
+    /// A command that is shown, whatever comes of it.
+    pub(crate) fn ask(&mut self, n: usize, command: Command<H>) {
+        let cause = H::command(&mut self.brief, &command);
+        self.step(n, &cause, true, Input::Command(command));
+    }
+
+    /// The host's answer after a while, if the process lives by then. It is shown if something comes of it.
+    pub(crate) fn answer(&mut self, n: usize, after_ms: u64, command: Command<H>) {
+        let life = self.seats[n].life;
+        self.later(after_ms, move |stage| {
+            if stage.seats[n].life == life {
+                let cause = H::command(&mut stage.brief, &command);
+                stage.step(n, &cause, false, Input::Command(command));
+            }
+        });
+    }
+
+    pub(crate) fn later(&mut self, after_ms: u64, deed: impl FnOnce(&mut Stage<H>) + 'static) {
+        self.deeds += 1;
+        self.due.insert((self.now.after_ms(after_ms), self.deeds), Box::new(deed));
+    }
+
+    /// Lets messages arrive and timers ring for so long.
+    pub(crate) fn run_ms(&mut self, ms: u64) {
+        let until = self.now.after_ms(ms);
+        loop {
+            let deed = self.due.first_key_value().map(|((at, _), _)| (*at, None));
+            let timer = |n: usize| Some((self.seats[n].machine.as_ref()?.deadline()?, Some(n)));
+            let next = self.all().filter_map(timer).chain(deed).min();
+            let Some((at, whose)) = next.filter(|(at, _)| *at <= until) else { break };
+            self.now = self.now.max(at);
+            match whose {
+                Some(n) => {
+                    self.step(n, "timer", false, Input::Tick);
+                    let next = self.machine(n).deadline();
+                    assert!(next.is_none_or(|at| at > self.now), "a timer rings for ever");
+                }
+                None => self.due.pop_first().expect("one is due").1(self),
+            }
+        }
+        self.now = until;
+    }
+
+    /// Has a message arrive, which `from` may never have sent.
+    pub(crate) fn deliver(&mut self, from: usize, to: usize, message: Message<H>) {
+        let input = Input::Message { from: self.id(from), message };
+        self.step(to, &format!("←{}", name(from)), false, input);
+    }
+
+    fn step(&mut self, n: usize, cause: &str, always: bool, input: Input<H::Machine>) {
+        let (me, now, wall) = (self.id(n), self.now, self.wall());
+        let seat = &mut self.seats[n];
+        let Some(machine) = &mut seat.machine else { return };
+        // By the time, not by a count of all steps: one step more does not change every draw after it.
+        seat.steps = (now, if seat.steps.0 == now { seat.steps.1 + 1 } else { 0 });
+        let mixed = ((now.0 << 20) ^ ((n as u64) << 12) ^ seat.steps.1).wrapping_mul(GOLDEN);
+        let entropy = mixed ^ (mixed >> 32);
+        let cx = Cx { me, now, wall: WallTime(wall.0 + seat.ahead_ms), entropy };
+        let mut sink = Sink(Vec::new());
+        machine.handle(cx, input, &mut sink);
+        machine.check();
+        if self.lines.is_some() {
+            self.write_step(n, cause, always, &sink.0);
+        }
+        for effect in sink.0 {
+            match effect {
+                Effect::Keeps(record) => self.seats[n].disk.push(record),
+                Effect::Sends(to, message, _) => self.send(n, self.seat_of(to), message),
+                Effect::Tells(event, _) => H::serve(self, n, event),
+            }
+        }
+    }
+
+    fn send(&mut self, from: usize, to: usize, mut message: Message<H>) {
+        let reaches = move |stage: &Stage<H>| from == to || stage.are_linked(from, to);
+        if reaches(self) && (self.meddler)(from, to, &mut message) {
+            let life = self.seats[to].life;
+            // What a machine says to itself only waits for its disk.
+            self.later(if from == to { 1 } else { LATENCY_MS }, move |stage| {
+                if reaches(stage) && stage.seats[to].life == life {
+                    stage.deliver(from, to, message);
+                }
+            });
+        }
+    }
+
+    fn write_step(&mut self, n: usize, cause: &str, always: bool, all: &[Effect<H::Machine>]) {
+        let mut said: Vec<(String, String)> = Vec::new();
+        for effect in all {
+            let (verb, text) = self.describe(n, effect);
+            let word = text.split([' ', '(', ':']).next().unwrap_or_default();
+            if self.routine.contains(&word) || !self.shown.contains(&n) {
+                self.tally(word);
+                continue;
+            }
+            let arrow = |verb: &str| verb.chars().next().filter(|first| !first.is_ascii());
+            match said.last_mut() {
+                Some((known, all)) if *known == verb => *all += &format!(", {text}"),
+                Some((known, same))
+                    if *same == text && arrow(&verb).is_some() && arrow(known) == arrow(&verb) =>
+                {
+                    *known += &format!(",{}", verb.trim_start_matches(['→', '⇒']));
+                }
+                _ => said.push((verb, text)),
+            }
+        }
+        if all.is_empty() && cause == "timer" {
+            self.tally("idle timer");
+        }
+        let said: Vec<String> = said.iter().map(|(verb, text)| format!("{verb} {text}")).collect();
+        if !said.is_empty() {
+            self.line(n, &format!("{cause}: {}", said.join("; ")));
+        } else if always && self.shown.contains(&n) {
+            self.line(n, cause);
+        }
+    }
+
+    fn describe(&mut self, n: usize, effect: &Effect<H::Machine>) -> (String, String) {
+        match effect {
+            Effect::Keeps(record) => ("keeps".to_owned(), H::record(&mut self.brief, record)),
+            Effect::Sends(to, message, at_once) => {
+                let to = self.seat_of(*to);
+                let reaches = n == to || self.are_linked(n, to);
+                let arrives = reaches && (self.meddler)(n, to, &mut message.clone());
+                let (arrow, fate) =
+                    (if *at_once { '⇒' } else { '→' }, if arrives { "" } else { "(lost)" });
+                (format!("{arrow} {}{fate}", name(to)), H::message(&mut self.brief, message))
+            }
+            Effect::Tells(event, at_once) => {
+                let verb = if *at_once { "tells at once" } else { "tells" };
+                (verb.to_owned(), H::event(&mut self.brief, event))
+            }
+        }
+    }
+
+    fn tally(&mut self, word: &str) {
+        *self.counted.0.entry(word.to_owned()).or_default() += 1;
+        self.counted.1 = self.now;
+    }
+
+    fn sum_up(&mut self) {
+        let counted = std::mem::take(&mut self.counted.0);
+        let all: Vec<String> = counted.iter().map(|(word, n)| format!("{word} ×{n}")).collect();
+        if !all.is_empty() {
+            let last = self.brief.time(self.counted.1);
+            self.write(format!("           (besides, until {last}: {})", all.join(", ")));
+        }
+        self.last.clear();
+    }
+
+    /// One line, or only its time if it says what the one before did.
+    fn line(&mut self, n: usize, text: &str) {
+        let (time, text) = (self.brief.time(self.now), format!("{} {text}", name(n)));
+        if text == self.last {
+            let before = self.lines.as_mut().and_then(Vec::pop).unwrap_or_default();
+            let again = if before.contains('—') { "," } else { " — again at" };
+            return self.write(format!("{before}{again} {time}"));
+        }
+        self.write(format!("{time:>10} {text}"));
+        self.last = text;
+    }
+
+    fn write(&mut self, mut line: String) {
+        let Some(lines) = &mut self.lines else { return };
+        let mut broken = String::new();
+        // What was broken before is measured from its last line on.
+        if let Some(at) = line.rfind('\n') {
+            broken = line.drain(..=at).collect();
+        }
+        while let Some((end, _)) = line.char_indices().nth(COLUMNS)
+            && let Some(at) = line[..end].rfind(' ').filter(|at| *at > 16)
+        {
+            broken += &format!("{}\n", &line[..at]);
+            line = format!("{:14}{}", "", &line[at..]);
+        }
+        lines.push(broken + &line);
+    }
+}

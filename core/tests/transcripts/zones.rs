@@ -1,0 +1,250 @@
+//! Zones X and Y with one application, and the witness W. A line is what one of them has written to its registry since.
+
+use std::collections::BTreeMap;
+
+use quorate_core::apps::words::Id;
+use quorate_core::apps::words::Name;
+use quorate_core::apps::zone::witness::{Ask, Due, Round, Terms, Vigil};
+use quorate_core::apps::zone::{Gate, Inquiry, Said, Zone, ZoneId};
+use quorate_core::machine::{NodeId, Time};
+
+use crate::brief::Brief;
+
+const X: usize = 0;
+const Y: usize = 1;
+const W: usize = 2;
+const NAMES: [char; 3] = ['X', 'Y', 'W'];
+
+struct Places {
+    zones: [Zone; 3],
+    vigils: [Vigil; 3],
+    now: Time,
+    brief: Brief,
+    lines: String,
+}
+
+fn id(n: usize) -> ZoneId {
+    ZoneId([NAMES[n] as u8; 16])
+}
+
+fn database(sum: u64) -> BTreeMap<Name, u64> {
+    [("db".parse().expect("a name"), sum)].into()
+}
+
+impl Places {
+    /// The application is X's, and the others have been told so.
+    fn new() -> Places {
+        let first = Zone::new(id(X), String::new());
+        let zones = [X, Y, W].map(|n| Zone { own: id(n), ..first.clone() });
+        let (vigils, brief) = ([X, Y, W].map(|_| Vigil::new(Time::ZERO)), Brief::new(Vec::new()));
+        let mut places = Places { zones, vigils, now: Time::ZERO, brief, lines: String::new() };
+        places.hears(X, Y);
+        places.hears(Y, X);
+        places.lines.clear();
+        places
+    }
+
+    fn say(&mut self, sentence: &str) {
+        self.lines += &format!("\n{sentence}\n");
+    }
+
+    fn note(&mut self, n: usize, what: &str) {
+        self.lines += &format!("{:>7} {} {what}\n", self.brief.time(self.now), NAMES[n]);
+    }
+
+    fn says(&self, n: usize) -> Said {
+        self.zones[n].says(vec![Gate { node: Id(NodeId([0; 32])), address: "gate".to_owned() }])
+    }
+
+    /// Notes what has become of a zone, if it is not what it was.
+    fn wrote(&mut self, n: usize, what: &str, before: &Zone) {
+        let zone = &self.zones[n];
+        if zone == before {
+            return self.note(n, what);
+        }
+        let Zone { claim, began, wants, gives, turn, witness, elected, .. } = zone;
+        let mut all = vec![format!("claim {}, turn {turn}", self.brief.of(claim))];
+        let over = witness.map(|witness| witness.over);
+        all.extend(wants.map(|it| format!("wants {}", self.brief.of(&it))));
+        all.extend(gives.map(|it| format!("gives {}", self.brief.of(&it))));
+        all.extend(elected.map(|it| format!("elected {}", self.brief.of(&it))));
+        all.extend(over.map(|it| format!("witness over {}", self.brief.of(&it))));
+        all.extend((!began.is_empty()).then(|| format!("began {}", self.brief.of(began))));
+        all.extend(zone.runs().then(|| "runs".to_owned()));
+        self.note(n, &format!("{what}: {}", all.join(", ")));
+    }
+
+    fn does(&mut self, n: usize, what: &str, deed: impl FnOnce(&mut Zone)) {
+        let before = self.zones[n].clone();
+        deed(&mut self.zones[n]);
+        self.wrote(n, what, &before);
+    }
+
+    fn takes(&mut self, n: usize, what: &str, said: &Said) {
+        let before = self.zones[n].clone();
+        assert_eq!(self.zones[n].hear(said), self.zones[n] != before, "what changes is written");
+        self.wrote(n, what, &before);
+    }
+
+    fn hears(&mut self, n: usize, from: usize) {
+        self.takes(n, &format!("hears {}", NAMES[from]), &self.says(from));
+    }
+
+    /// One zone asks another, and hears what that says.
+    fn asks(&mut self, n: usize, to: usize, ask: &Ask) -> bool {
+        let (said, before) = (self.says(n), self.zones[to].clone());
+        let granted = self.vigils[to].answer(&mut self.zones[to], &said, ask, self.now);
+        let what = match ask {
+            Ask::Offer(_) => "offer".to_owned(),
+            Ask::Renew(..) => "renewal".to_owned(),
+            Ask::Stand(_, behind_ms) => format!("standing, {behind_ms} ms behind"),
+        };
+        let verb = if granted { "grants" } else { "refuses" };
+        self.wrote(to, &format!("{verb} {}'s {what}", NAMES[n]), &before);
+        self.hears(n, to);
+        granted
+    }
+
+    /// An owner asks these for a lease.
+    fn renews(&mut self, n: usize, reached: &[usize]) {
+        self.vigils[n].align(Some(&self.zones[n]), true, self.now);
+        if let Some(mut round) = Round::begin(&self.zones[n], self.now) {
+            let ask = round.ask(&self.zones[n], false);
+            for other in reached {
+                if self.asks(n, *other, &ask) {
+                    round.agreed(id(*other));
+                }
+            }
+            self.vigils[n].renewed(&round);
+        }
+        let lease = self.brief.of(&self.vigils[n].lease());
+        self.note(n, &format!("has a lease until {lease}"));
+    }
+
+    /// At this time a zone does what is due.
+    fn looks(&mut self, n: usize, at_ms: u64) {
+        self.now = Time::ZERO.after_ms(at_ms);
+        match self.vigils[n].due(&self.zones[n], self.now) {
+            Some(Due::Ask(to, ask)) => {
+                self.asks(n, (X..=W).find(|n| id(*n) == to).expect("a zone"), &ask);
+            }
+            Some(Due::Accede(_)) => self.does(n, "accedes", |zone| zone.accede(database(7))),
+            None => self.note(n, "has nothing to do"),
+        }
+    }
+
+    fn is_lost(&mut self, n: usize, own: u64, owners: u64) {
+        let is_lost = self.zones[n].is_lost(&"db".parse().expect("a name"), own, owners);
+        let what = if is_lost { "sets aside" } else { "need not keep" };
+        self.note(n, &format!("{what} its database {own}, where the owner has {owners}"));
+    }
+
+    /// W offers to be the witness, and X runs under its leases.
+    fn witnessed(&mut self) {
+        self.does(W, "is to witness", |zone| *zone = zone.clone().witnessing(Terms::default()));
+        self.looks(W, 0);
+        self.renews(X, &[W, Y]);
+    }
+}
+
+#[test]
+fn an_application_moves_in_order() {
+    let mut places = Places::new();
+    places.say("A person wants it in Y, and calls that off. X's program ends, and starts again.");
+    places.does(Y, "wants it", |zone| _ = zone.want());
+    let wished = places.says(Y);
+    places.hears(X, Y);
+    places.does(Y, "calls it off", Zone::call_off);
+    let called_off = places.says(Y);
+    places.hears(X, Y);
+    places.say("It is wished again. What was said before and comes late changes nothing.");
+    places.does(Y, "wants it", |zone| _ = zone.want());
+    places.does(Y, "wants it once more", |zone| _ = zone.want());
+    places.hears(X, Y);
+    places.takes(X, "hears that it was called off", &called_off);
+    places.takes(X, "hears the first wish", &wished);
+    for ended in [false, true] {
+        let given = places.brief.of(&places.zones[X].has_given(ended));
+        places.note(X, &format!("has given, its program having ended ({ended}): {given}"));
+    }
+    places.say("Y has copied all. Nothing of X's is lost.");
+    places.does(Y, "receives it", |zone| zone.receive(database(7)));
+    places.hears(X, Y);
+    places.is_lost(X, 7, 9);
+    places.say("X wants it back, and Y's operator keeps it all the same: by an epoch beyond the one it was giving.");
+    places.does(X, "wants it", |zone| _ = zone.want());
+    places.hears(Y, X);
+    places.does(Y, "takes it back", Zone::take_back);
+    places.hears(X, Y);
+    insta::assert_snapshot!(places.lines);
+}
+
+#[test]
+fn a_person_promotes_a_zone() {
+    let mut places = Places::new();
+    places.say("X is silent, and Y is promoted with what it has copied.");
+    places.does(Y, "takes it", |zone| zone.take(database(5)));
+    places.say("X returns, and asks before its program starts. It had more than Y began with.");
+    let mut inquiry = Inquiry::begin([id(Y), id(W)], places.now);
+    places.hears(X, Y);
+    inquiry.answered(id(Y));
+    let (is_over, until) = (inquiry.is_over(places.now), places.brief.of(&inquiry.deadline()));
+    places.note(X, &format!("is through with asking: {is_over}; it waits for W until {until}"));
+    places.is_lost(X, 6, 9);
+    places.say("Two zones are promoted at once. The one with the higher id goes on.");
+    places.does(X, "takes it", |zone| zone.take(database(9)));
+    places.does(Y, "takes it", |zone| zone.take(database(10)));
+    places.hears(Y, X);
+    places.hears(X, Y);
+    insta::assert_snapshot!(places.lines);
+}
+
+#[test]
+fn a_witness_elects_another_zone() {
+    let mut places = Places::new();
+    places.say("W becomes the witness.");
+    places.witnessed();
+    places.say("Either the witness gives the lease, or all other zones do.");
+    places.now = Time::ZERO.after_ms(1_000);
+    places.renews(X, &[Y]);
+    places.vigils[Y].copied(places.zones[Y].claim, places.now);
+    places.now = Time::ZERO.after_ms(2_000);
+    places.renews(X, &[W]);
+    places.say("X is cut off. Y stands after the ttl, and is elected once W has not been asked for as long.");
+    places.now = Time::ZERO.after_ms(3_000);
+    places.renews(X, &[]);
+    for at_ms in [10_999, 11_000, 12_000] {
+        places.looks(Y, at_ms);
+    }
+    places.say("It gives no lease any more, and waits until all that were given are over.");
+    places.looks(Y, 12_000);
+    places.renews(X, &[Y]);
+    places.looks(Y, 21_999);
+    places.looks(Y, 22_000);
+    places.say("X hears of it, and Y runs under leases in its turn.");
+    places.renews(X, &[W]);
+    places.renews(Y, &[W, X]);
+    insta::assert_snapshot!(places.lines);
+}
+
+#[test]
+fn a_witness_elects_no_old_copy() {
+    let mut places = Places::new();
+    places.witnessed();
+    places.vigils[Y].copied(places.zones[Y].claim, places.now);
+    places.lines.clear();
+    places.say("Y has copied nothing for longer than is allowed when X falls silent.");
+    places.now = Time::ZERO.after_ms(30_001);
+    places.renews(X, &[W, Y]);
+    places.looks(Y, 60_000);
+    places.say("A person's word counts more: Y needs no lease until the witness has found it.");
+    places.does(Y, "takes it", |zone| zone.take(database(5)));
+    places.renews(Y, &[W]);
+    places.hears(W, Y);
+    places.looks(W, 61_000);
+    places.renews(Y, &[W]);
+    places.say("The witness knows the application no more.");
+    places.does(Y, "finds that out", |zone| zone.is_unknown_to(id(W)));
+    places.renews(Y, &[W]);
+    insta::assert_snapshot!(places.lines);
+}
