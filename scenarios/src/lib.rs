@@ -18,7 +18,6 @@ mod crashing;
 mod crowd;
 mod cuts;
 mod fleet;
-mod kinds;
 mod lans;
 mod lies;
 mod limits;

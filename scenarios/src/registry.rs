@@ -26,7 +26,7 @@ pub(crate) static SCENARIOS: [Named; 1] = [Named {
     name: "registry_entries",
     system: "cluster",
     about: "a registry alone is asked everything, at every limit",
-    marks: &marks::MARKS,
+    marks: marks::MARKS,
     trial: &(registry_entries as Drawn<Alone>),
 }];
 

@@ -9,13 +9,13 @@ macro_rules! scenarios {
     ($system:literal, $of:ty; $($each:tt)*) => {
         quorate_sim::scenarios! { $system, $of; $($each)* }
     };
-    ($system:literal, $of:ty, and crashes; $($name:ident $about:literal [$($mark:literal),*];)*) => {
+    ($system:literal, $of:ty, and crashes; $($name:ident $about:literal $marks:expr;)*) => {
         [$(
             Named {
                 name: stringify!($name),
                 system: $system,
                 about: $about,
-                marks: &[$($mark),*],
+                marks: &$marks,
                 trial: &($name as $crate::scenario::Drawn<$of>),
             },
             Named {

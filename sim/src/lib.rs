@@ -94,6 +94,7 @@ mod holding;
 mod kind;
 mod latency;
 pub mod many;
+pub mod marks;
 pub mod network;
 mod outcome;
 pub mod pairs;

@@ -74,6 +74,11 @@ pub trait System: Clone {
         let _ = (node, op, cx);
     }
 
+    /// A host has given a command to a node that runs: the place to [mark](crate::marks!) its kind.
+    fn commanded(command: &Command<Self>, view: &View<'_, Self>) {
+        let _ = (command, view);
+    }
+
     /// `node` emitted `event`; every record it persisted before is durable.
     fn event(&mut self, node: usize, event: Event<Self>, cx: &mut HostCx<'_, Self>) {
         let _ = (node, event, cx);
@@ -373,6 +378,7 @@ impl<S: System> HostCx<'_, S> {
             self.fail_by(FailureKind::Flood, reason);
             return false;
         }
+        S::commanded(&command, &self.view());
         let slot = self.world.commands.insert(command);
         let at = self.world.now.saturating_add(us);
         self.world.queue.push(at, Due::Command { node: self.node as u16, life, slot });

@@ -3,16 +3,16 @@
 use quorate_core::cluster::{Command, Error, Read, Request, Seat, WatchEnd, WatchUpdate};
 use quorate_core::machine::NodeId;
 use quorate_core::registry::Target;
-use quorate_sim::{HostCx, Ratio, Rng, System};
+use quorate_sim::{HostCx, Ratio, Rng, System, joined};
 
 use super::watcher::Watcher;
 use super::{Ask, Awaited, Coordination};
 use crate::registry::draw::Draw;
 use crate::registry::mark_command;
-use crate::registry::marks::{self, marks};
+use crate::registry::marks;
 
-marks! {
-    REQUESTS, request(Request) {
+quorate_sim::marks! {
+    request(Request) in REQUESTS {
         Request::Change(_) => "asked for a change",
         Request::Query { read: Read::Linearizable, .. } => "read of a quorum",
         Request::Query { read: Read::ByLease, .. } => "read by lease",
@@ -26,7 +26,7 @@ marks! {
         Request::HandOver { .. } => "handed over",
         Request::Dissolve => "dissolved",
     }
-    ERRORS, error(Error) {
+    error(Error) in ERRORS {
         Error::NoCluster => "in no cluster",
         Error::Removed => "removed meanwhile",
         Error::Unavailable(_) => "unavailable",
@@ -51,7 +51,7 @@ marks! {
         Error::NotLost(_) => "not lost",
         Error::GivesUp(_) => "gives up others",
     }
-    UPDATES, update(WatchUpdate) {
+    update(WatchUpdate) in UPDATES {
         WatchUpdate::Began { .. } => "watch began",
         WatchUpdate::Changed { .. } => "watched",
         WatchUpdate::Compacted { .. } => "compacted",
@@ -63,12 +63,10 @@ marks! {
 }
 
 /// What clients ask of a cluster, but for operators.
-const ASKED: [&[&str]; 6] =
-    [marks::COMMANDS, marks::STEPS, marks::QUERIES, marks::REPLIES, marks::TARGETS, UPDATES];
-pub(super) static OF_CLIENTS: [&str; marks::count(&ASKED)] = marks::joined(&ASKED);
+pub(super) const OF_CLIENTS: &[&str] =
+    joined![marks::COMMANDS, marks::STEPS, marks::QUERIES, marks::REPLIES, marks::TARGETS, UPDATES];
 /// What operators ask, and what goes wrong.
-const OPERATED: [&[&str]; 2] = [REQUESTS, ERRORS];
-pub(super) static OF_OPERATORS: [&str; marks::count(&OPERATED)] = marks::joined(&OPERATED);
+pub(super) const OF_OPERATORS: &[&str] = joined![REQUESTS, ERRORS];
 
 impl Coordination {
     /// Something that any client may ask, drawn from this number and from what there is.

@@ -15,8 +15,8 @@ pub(crate) static SCENARIOS: [Named; 6] = {
         cluster_operators "operators do everything that they can in any order, and everything at once" [];
         cluster_soon "nodes die or are cut off whenever it may be: somebody leads and answers soon" ["a majority for long", "held"];
     };
-    all[0] = all[0].reaching(&any::OF_CLIENTS);
-    all[2] = all[2].reaching(&any::OF_OPERATORS);
+    all[0] = all[0].reaching(any::OF_CLIENTS);
+    all[2] = all[2].reaching(any::OF_OPERATORS);
     all
 };
 

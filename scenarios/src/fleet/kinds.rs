@@ -2,12 +2,11 @@
 //! an action ends.
 
 use quorate_core::quorum::{Command, Event, Outcome, Refusal, RunError};
+use quorate_sim::{joined, marks};
 
-use crate::kinds::{count, joined, kinds};
-
-kinds! {
+marks! {
     /// What a node was asked.
-    asked in ASKED of Command {
+    asked(Command) in ASKED {
         Command::Carried(_) => "asked: carried",
         Command::Reported(_) => "asked: reported",
         Command::Succeed(_) => "asked: succeed",
@@ -28,7 +27,7 @@ kinds! {
         Command::Away { away: false, .. } => "asked: back",
     }
     /// What a node said.
-    said in SAID of Event {
+    said(Event) in SAID {
         Event::Quorum(..) => "said: quorum",
         Event::Conflict(..) => "said: conflict",
         Event::Fetch(_) => "said: fetch",
@@ -43,7 +42,7 @@ kinds! {
         Event::Succeeded(_) => "said: succeeded",
     }
     /// How an action ended.
-    ended in ENDED of Outcome {
+    ended(Outcome) in ENDED {
         Outcome::Success => "ended: success",
         Outcome::NotFetched(_) => "ended: not fetched",
         Outcome::WrongHash(_) => "ended: wrong hash",
@@ -67,7 +66,5 @@ const REFUSED: [&str; Refusal::ALL.len()] = {
     all
 };
 
-const LISTS: &[&[&str]] = &[ASKED, SAID, ENDED, &REFUSED];
-const ALL: [&str; count(LISTS)] = joined(LISTS);
 /// All of them.
-pub(crate) const EVERY: &[&str] = &ALL;
+pub(crate) const EVERY: &[&str] = joined![ASKED, SAID, ENDED, &REFUSED];

@@ -2,30 +2,14 @@
 //!
 //! Whatever a node can be asked, answers, tells or refuses has one. A further variant does not compile without its mark,
 //! and a mark that no scenario says to reach fails the test below: so nothing is added that no seed tries.
+#![cfg_attr(not(test), allow(dead_code, reason = "the lists are for the test"))]
 
 use quorate_core::node::{Command, Disconnect, Notice, WatchUpdate};
 use quorate_core::store::{Change, Refusal, TooMuch, WriteError};
 
-/// The mark of each variant, and all of them.
-macro_rules! marks {
-    ($($(#[$doc:meta])* $mark:ident, $all:ident: $of:ty {
-        $($variant:pat $(if $guard:expr)? => $name:literal,)*
-    })*) => {
-        $(
-            $(#[$doc])*
-            pub(super) fn $mark(of: &$of) -> &'static str {
-                match of { $($variant $(if $guard)? => $name,)* }
-            }
-
-            #[cfg(test)]
-            const $all: &[&str] = &[$($name),*];
-        )*
-    };
-}
-
-marks! {
+quorate_sim::marks! {
     /// What was written.
-    changed, CHANGED: Change {
+    changed(Change) in CHANGED {
         Change::Put { value, .. } if value.len() > 64 * 1024 => "long value put",
         Change::Put { .. } => "put",
         Change::Delete { .. } => "deleted",
@@ -42,7 +26,7 @@ marks! {
     }
 
     /// Why a write was refused.
-    refused, REFUSED: WriteError {
+    refused(WriteError) in REFUSED {
         WriteError::NotAMember => "write refused: no member",
         WriteError::Removed => "write refused: removed",
         WriteError::Forked => "write refused: forked",
@@ -66,7 +50,7 @@ marks! {
     }
 
     /// What a node is asked.
-    asked, ASKED: Command {
+    asked(Command) in ASKED {
         Command::Found => "founds",
         Command::Join { .. } => "joins",
         Command::Write { .. } => "writes",
@@ -97,7 +81,7 @@ marks! {
     }
 
     /// What a node has noticed.
-    noticed, NOTICED: Notice {
+    noticed(Notice) in NOTICED {
         Notice::Opened(_) => "peer opened",
         Notice::Closed(_) => "peer closed",
         Notice::Suspect(_) => "peer suspected",
@@ -131,7 +115,7 @@ marks! {
     }
 
     /// Why a link was closed.
-    closed, CLOSED: Disconnect {
+    closed(Disconnect) in CLOSED {
         Disconnect::Refused(_) => "peer refused",
         Disconnect::RefusedBy(_) => "refused by a peer",
         Disconnect::Silent => "peer silent",
@@ -142,7 +126,7 @@ marks! {
     }
 
     /// What a watcher was told.
-    told, TOLD: WatchUpdate {
+    told(WatchUpdate) in TOLD {
         WatchUpdate::Now(_) => "watch begins",
         WatchUpdate::Live => "watch live",
         WatchUpdate::Changed(_) => "watch tells",

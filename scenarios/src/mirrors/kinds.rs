@@ -4,12 +4,11 @@
 use quorate_core::mirror::audit::Verdict;
 use quorate_core::mirror::books::{Reason, Refusal};
 use quorate_core::mirror::{Command, Event, Message, News};
+use quorate_sim::{joined, marks};
 
-use crate::kinds::{count, joined, kinds};
-
-kinds! {
+marks! {
     /// What its host or its operator asks.
-    asked in ASKED of Command {
+    asked(Command) in ASKED {
         Command::Found { .. } => "asked: found",
         Command::Surveyed => "asked: surveyed",
         Command::Measured { .. } => "asked: measured",
@@ -29,7 +28,7 @@ kinds! {
         Command::Hashes { .. } => "asked: hashes",
     }
     /// What the other end says.
-    heard in HEARD of Message {
+    heard(Message) in HEARD {
         Message::Ask { .. } => "heard: ask",
         Message::Refused { .. } => "heard: refused",
         Message::Receipt(_) => "heard: receipt",
@@ -41,7 +40,7 @@ kinds! {
         Message::Shown { .. } => "heard: shown",
     }
     /// What its host is told.
-    said in SAID of Event {
+    said(Event) in SAID {
         Event::Keep { .. } => "said: keep",
         Event::Limit { .. } => "said: limit",
         Event::Shelve(_) => "said: shelve",
@@ -64,7 +63,7 @@ kinds! {
         Event::News(News::Audited { .. }) => "said: audited",
     }
     /// Why an owner's store is not held.
-    refused in REFUSED of Refusal {
+    refused(Refusal) in REFUSED {
         Refusal::NoMirror => "refused: no mirror",
         Refusal::NotTrusted => "refused: not trusted",
         Refusal::TokenExpired => "refused: token expired",
@@ -77,14 +76,14 @@ kinds! {
         Refusal::ReceiptForged => "refused: receipt forged",
     }
     /// Why something goes.
-    goes in GOES of Reason {
+    goes(Reason) in GOES {
         Reason::Deleted => "goes: deleted",
         Reason::Unleased => "goes: unleased",
         Reason::OverQuota => "goes: over quota",
         Reason::Operator => "goes: operator",
     }
     /// What came of an audit.
-    judged in JUDGED of Verdict {
+    judged(Verdict) in JUDGED {
         Verdict::Passed => "passed",
         Verdict::Failed => "caught",
         Verdict::Offline => "offline",
@@ -93,7 +92,5 @@ kinds! {
     }
 }
 
-const LISTS: &[&[&str]] = &[ASKED, HEARD, SAID, REFUSED, GOES, JUDGED];
-const ALL: [&str; count(LISTS)] = joined(LISTS);
 /// All of them.
-pub(super) const EVERY: &[&str] = &ALL;
+pub(super) const EVERY: &[&str] = joined![ASKED, HEARD, SAID, REFUSED, GOES, JUDGED];

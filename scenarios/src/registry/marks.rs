@@ -4,27 +4,10 @@
 use quorate_core::registry::{
     Change, Command, Op, Outcome, Query, Refusal, Relation, Reply, Subject, Target,
 };
-
-/// The marks of each of these, and how each value is marked. What stands after a `;` is reached by other tests.
-macro_rules! marks {
-    ($($all:ident, $mark:ident($of:ty) {
-        $($kind:pat => $name:literal,)*
-        $(; $($other:pat => $why:literal,)*)?
-    })*) => {$(
-        pub(crate) const $all: &[&str] = &[$($name),*];
-
-        pub(crate) fn $mark(of: &$of) -> &'static str {
-            match of {
-                $($kind => $name,)*
-                $($($other => $why,)*)?
-            }
-        }
-    )*};
-}
-pub(crate) use marks;
+use quorate_sim::{joined, marks};
 
 marks! {
-    COMMANDS, command(Command) {
+    command(Command) in COMMANDS {
         Command::Put { lease: None, .. } => "put",
         Command::Put { lease: Some(_), .. } => "put with a lease",
         Command::Delete { .. } => "delete",
@@ -36,30 +19,30 @@ marks! {
         Command::Release { .. } => "release",
         Command::StepDown { .. } => "step down",
     }
-    STEPS, step(Op) {
+    step(Op) in STEPS {
         Op::Put { .. } => "put in a transaction",
         Op::Delete { .. } => "delete in a transaction",
         Op::Get { .. } => "get in a transaction",
     }
-    SUBJECTS, subject(Subject) {
+    subject(Subject) in SUBJECTS {
         Subject::CreateRevision(_) => "compared by where it came to be",
         Subject::ModRevision(_) => "compared by its revision",
         Subject::Version(_) => "compared by its version",
         Subject::Value(_) => "compared by its value",
     }
-    RELATIONS, relation(Relation) {
+    relation(Relation) in RELATIONS {
         Relation::Equal => "equal",
         Relation::NotEqual => "not equal",
         Relation::Less => "less",
         Relation::Greater => "greater",
     }
-    OUTCOMES, outcome(Outcome) {
+    outcome(Outcome) in OUTCOMES {
         Outcome::Put { .. } => "step put",
         Outcome::Deleted { .. } => "step deleted",
         Outcome::Got(None) => "step got nothing",
         Outcome::Got(Some(_)) => "step got",
     }
-    QUERIES, query(Query) {
+    query(Query) in QUERIES {
         Query::Get { .. } => "get",
         Query::List { keys_only: false, .. } => "list",
         Query::List { keys_only: true, .. } => "list of keys",
@@ -68,7 +51,7 @@ marks! {
         Query::Name { .. } => "ask for a name",
         Query::Names { .. } => "ask for names",
     }
-    REPLIES, reply(Reply) {
+    reply(Reply) in REPLIES {
         Reply::Done { .. } => "done",
         Reply::Written { .. } => "written",
         Reply::Deleted { existed: true, .. } => "deleted",
@@ -91,7 +74,7 @@ marks! {
         Reply::Names { more: false, .. } => "names",
         Reply::Names { more: true, .. } => "names and more",
     }
-    REFUSALS, refusal(Refusal) {
+    refusal(Refusal) in REFUSALS {
         Refusal::StaleRevision { .. } => "stale revision",
         Refusal::StaleToken { current: Some(_) } => "stale token",
         Refusal::StaleToken { current: None } => "token of what nobody holds",
@@ -116,13 +99,13 @@ marks! {
         // Of entries that are no command, see `core/cluster/src/cluster/applying.rs`.
         Refusal::Undecodable => "undecodable",
     }
-    CHANGES, change(Change) {
+    change(Change) in CHANGES {
         Change::Put(_) => "told of a value",
         Change::Deleted { .. } => "told that a key went",
         Change::Name { holder: Some(_), .. } => "told of a holder",
         Change::Name { holder: None, .. } => "told that a name is free",
     }
-    TARGETS, target(Target) {
+    target(Target) in TARGETS {
         Target::Key(_) => "watch of a key",
         Target::Prefix(_) => "watch of keys",
         Target::Name(_) => "watch of a name",
@@ -131,32 +114,5 @@ marks! {
 }
 
 /// What a registry by itself must come by.
-const ALONE: [&[&str]; 9] =
-    [COMMANDS, STEPS, SUBJECTS, RELATIONS, OUTCOMES, QUERIES, REFUSALS, CHANGES, REPLIES];
-
-/// The same in one list.
-pub(crate) static MARKS: [&str; count(&ALONE)] = joined(&ALONE);
-
-/// How many marks there are in these lists.
-pub(crate) const fn count(lists: &[&[&str]]) -> usize {
-    let (mut count, mut list) = (0, 0);
-    while list < lists.len() {
-        count += lists[list].len();
-        list += 1;
-    }
-    count
-}
-
-/// The marks of these lists, one after the other.
-pub(crate) const fn joined<const N: usize>(lists: &[&[&'static str]]) -> [&'static str; N] {
-    let (mut all, mut at, mut list) = ([""; N], 0, 0);
-    while list < lists.len() {
-        let mut one = 0;
-        while one < lists[list].len() {
-            all[at] = lists[list][one];
-            (at, one) = (at + 1, one + 1);
-        }
-        list += 1;
-    }
-    all
-}
+pub(crate) const MARKS: &[&str] =
+    joined![COMMANDS, STEPS, SUBJECTS, RELATIONS, OUTCOMES, QUERIES, REFUSALS, CHANGES, REPLIES];

@@ -9,16 +9,16 @@ use crate::explore::small::{Bounds, Explored, Progress};
 /// What a scenario is: a function from a seed to the system and a plan.
 pub type Drawn<S> = fn(u64) -> (S, crate::Plan<<S as crate::System>::Op>);
 
-/// The table of a system's scenarios: `scenarios! { "name of the system", Type; function "what it tries" ["a mark"]; … }`. They are
-/// tried as pointers, so that the simulator is compiled once for each system, not once for each scenario.
+/// The table of a system's scenarios: `scenarios! { "name of the system", Type; function "what it tries" ["a mark"]; … }`. A
+/// constant list may stand for the marks. They are tried as pointers, so that the simulator is compiled once for each system, not once for each scenario.
 #[macro_export]
 macro_rules! scenarios {
-    ($system:literal, $of:ty; $($name:ident $about:literal [$($mark:literal),*];)*) => {
+    ($system:literal, $of:ty; $($name:ident $about:literal $marks:expr;)*) => {
         [$($crate::trial::Named {
             name: stringify!($name),
             system: $system,
             about: $about,
-            marks: &[$($mark),*],
+            marks: &$marks,
             trial: &($name as $crate::trial::Drawn<$of>),
         }),*]
     };
