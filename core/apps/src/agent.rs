@@ -254,10 +254,16 @@ impl Agent {
         let now = cx.now;
         match command {
             Command::Loaded(entries) => {
-                if !bug!(reloaded_views_keep_what_is_gone) {
-                    self.view = View::default();
+                let mut known = core::mem::take(&mut self.view);
+                if bug!(reloaded_views_keep_what_is_gone) {
+                    self.view = known.clone();
                 }
                 self.take(now, entries);
+                // What a later version has written stays as it was.
+                known.apps.retain(|name, _| {
+                    self.view.is_unread(name) && !bug!(reloaded_views_forget_the_unread)
+                });
+                self.view.apps.append(&mut known.apps);
             }
             Command::Changed(entries) => self.take(now, entries),
             Command::Placer(token) => {

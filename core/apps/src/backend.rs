@@ -141,9 +141,9 @@ impl Definition {
     fn check_words(&self) -> Result<(), Wrong> {
         let lists = self.run.iter().chain(&self.args).chain(&self.mounts);
         let words = lists.chain(self.env.keys()).chain(self.env.values()).chain(&self.dir);
-        let (count, bytes) =
-            words.clone().fold((0, 0), |(count, bytes), word| (count + 1, bytes + word.len()));
+        let bytes: usize = words.clone().map(String::len).sum();
         let most = self.run.len().max(self.args.len());
+        let count = most + 2 * self.env.len();
         if count > 3 * MAX_WORDS || most > MAX_WORDS || bytes > MAX_WORDS_BYTES {
             return wrong(format!(
                 "`run`, `args` and `env` have {MAX_WORDS} entries each at most, and {MAX_WORDS_BYTES} bytes together: \

@@ -4,8 +4,8 @@
 //!   *in a row*.
 //! - What has ended, or is ill, is started again: at first almost at once, then after pauses that double.
 //! - What has failed [`TRIES`] times without having run well in between is **given up** on this node, for
-//!   [`REST_MS`]: a singleton's name goes to the next, who may have what this node lacks. After the rest it is tried
-//!   once; every further failure doubles the rest. (Nygard, *Release It!*, 2007, calls this a circuit breaker.)
+//!   [`REST_MS`]: a singleton's name goes to the next, who may have what this node lacks. After the rest the node counts
+//!   as any other, and is tried once when its turn comes; every further failure doubles the rest. (Nygard, *Release It!*, 2007, calls this a circuit breaker.)
 //! - What has run well for [`STEADY_MS`] has a clean record again.
 //!
 //! A new build, which is also what `restart` makes, begins with a clean record.
@@ -50,15 +50,22 @@ impl Health {
         self.missed >= most
     }
 
-    /// It has ended by itself, was ill, or did not come up.
-    pub fn failed(&mut self, now: Time) {
+    /// It has ended, for whatever reason. If it had run well its record is clean.
+    pub(crate) fn ended(&mut self, now: Time) {
         let steady = |since: &Time| now.since_us(*since) >= STEADY_MS * 1_000;
-        if self.ready.take().as_ref().is_some_and(steady) {
+        let ready =
+            if bug!(one_steady_run_counts_for_ever) { self.ready } else { self.ready.take() };
+        if ready.as_ref().is_some_and(steady) {
             self.failures = 0;
             if !bug!(steady_runs_do_not_clear_the_rests) {
                 self.rests = 0;
             }
         }
+    }
+
+    /// It has ended by itself, was ill, or did not come up.
+    pub fn failed(&mut self, now: Time) {
+        self.ended(now);
         self.failures = self.failures.saturating_add(1);
         let pause_ms = if self.failures < TRIES && self.rests == 0 {
             PAUSE_MS << (self.failures - 1)

@@ -279,7 +279,8 @@ impl Holding {
     fn go_on(&mut self, now: Time, fx: &mut dyn Effects<Holding>) {
         if self.telling().is_some_and(|at| at <= now) {
             self.tell(now, fx);
-            self.told = (now, (self.told.1 * 2).min(PAUSE_MS.1));
+            let most_ms = if bug!(announcements_grow_ever_rarer) { u64::MAX } else { PAUSE_MS.1 };
+            self.told = (now, (self.told.1 * 2).min(most_ms));
         }
         if self.next.is_none_or(|next| next > now) {
             return;

@@ -271,7 +271,9 @@ impl<'a> Field<'a> {
         for (name, app) in &view.apps {
             for other in &app.definition.place.apart_from {
                 apart.entry(name).or_default().insert(other);
-                apart.entry(other).or_default().insert(name);
+                if !bug!(apart_in_one_direction) {
+                    apart.entry(other).or_default().insert(name);
+                }
             }
             for other in &app.definition.place.beside {
                 company.entry(other).or_default().insert(name);
@@ -364,7 +366,7 @@ impl<'a> Field<'a> {
         let known = self.view.tables.get(name).and_then(|table| table.moved);
         let counts = |wish: &Moved| {
             let there = self.index(wish.to.0).is_some_and(|at| now.contains(&at));
-            known != Some(wish.at) || there
+            known != Some(wish.at) || there || bug!(old_moves_count_for_ever)
         };
         Rules {
             name,

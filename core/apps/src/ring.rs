@@ -228,7 +228,9 @@ impl Ring {
         self.address.clear();
         for held in self.held.values_mut() {
             held.told &= bug!(restarted_programs_are_not_told);
-            if let Stage::Releasing { .. } = held.stage {
+            if matches!(held.stage, Stage::Releasing { .. })
+                && !bug!(hand_overs_outlive_the_program)
+            {
                 held.stage = Stage::Free;
             }
         }
@@ -308,7 +310,9 @@ impl Ring {
                         false => got
                             .next()
                             .flatten()
-                            .filter(|(_, value)| self.is_own(value, here))
+                            .filter(|(_, value)| {
+                                self.is_own(value, here) || bug!(lost_claims_count_as_won)
+                            })
                             .map(|own| own.0),
                     };
                     let word = got

@@ -15,37 +15,47 @@
 //! - whatever a machine has done, another one does soon, and what somebody moves is soon there ([`places`]);
 //! - a program that starts and dies is not started without end, and what would only be better elsewhere moves at a pace.
 //!
+//! Each step of a machine is also judged by two references: [`conduct`] for what it does and reports, [`tables`] for where it
+//! has things run.
+//!
 //! In the end every application runs just where the registry says, by its latest build, and nothing else does.
 
 pub(crate) mod activation;
+mod acts;
 mod address;
+mod conduct;
 mod host;
 pub(crate) mod ill;
 mod kind;
+mod marks;
+mod member;
+pub(crate) mod pairs;
 pub(crate) mod places;
 mod plans;
 mod registry;
 pub(crate) mod ring;
 pub(crate) mod services;
 mod still;
+mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::apps::address::Address;
-use quorate_core::apps::agent::{Agent, Command, Event, Office};
-use quorate_core::apps::definition::Definition;
-use quorate_core::apps::record::{App, Card, Key, Moved, State, View as Records, encode};
+use quorate_core::apps::agent::{Command, Event, Office};
+use quorate_core::apps::definition::{Database, Definition};
+use quorate_core::apps::record::{Card, Key, State, encode};
 use quorate_core::apps::ring::Partition;
 use quorate_core::apps::service::Service;
 use quorate_core::apps::words::{Id, Mode, Name, Span};
-use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
+use quorate_core::machine::{Cx, Time};
 use quorate_sim::{HostCx, Loss, SimTime, System, View, ms};
-use serde::{Deserialize, Serialize};
 
+use acts::{Act, Flaw, Outlet};
 use address::{Held, Lent};
 use host::Host;
 use ill::Answers;
 use kind::{Kind, Pulse};
+use member::{Member, Told};
 use places::Wants;
 pub(crate) use plans::SCENARIOS;
 use registry::Records as Registry;
@@ -53,109 +63,12 @@ use ring::Rings;
 use services::Services;
 use still::Still;
 
-/// How often a host looks at the registry.
-const BEAT_US: u64 = 20_000;
 /// How long a singleton's name is kept.
 const TTL_MS: u64 = 3_000;
 /// How long programs may take to end.
 const STOP_MS: u64 = 800;
 /// So soon a program runs that was mended and started anew.
 const MENDED_US: u64 = 8_000_000;
-
-/// What a person does, at any node that reaches the registry; or what goes wrong with it.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) enum Act {
-    /// Defines an application, by its number among those that the scenario has.
-    Apply(u8),
-    /// Takes it away.
-    Remove(u8),
-    /// Stops it, or has it run again.
-    Stop(u8, bool),
-    /// Has it started anew.
-    Restart(u8),
-    /// Mends its program, which then dies no more, and is to run soon.
-    Mend(u8),
-    /// Its program dies at the node where the act is done, and is to run again soon.
-    Die(u8),
-    /// Has it moved to this node.
-    Move(u8, usize),
-    /// Drains a node, or has it take part again.
-    Drain(usize, bool),
-    /// Has nothing new come to a node, or lets it come again.
-    Cordon(usize, bool),
-    /// The node where the act is done does not reach the registry, or does again.
-    Cut(bool),
-    /// Nobody does: there is no majority.
-    Outage(bool),
-    /// A machine beside the cluster is given the application's address by hand, or it is taken off there.
-    Squat(u8, bool),
-}
-
-/// A node's machine, and the moments at which its host looks about.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Member {
-    pub(crate) agent: Agent,
-    beat: Time,
-}
-
-/// What a member tells its host.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Told {
-    /// It is time to look about.
-    Beat,
-    /// What the machine asks for.
-    Agent(Event),
-}
-
-struct Asked<'a>(&'a mut dyn Effects<Member>);
-
-impl Effects<Agent> for Asked<'_> {
-    fn persist(&mut self, record: Never) {
-        match record {}
-    }
-    fn send(&mut self, _: NodeId, message: Never) {
-        match message {}
-    }
-    fn send_now(&mut self, _: NodeId, message: Never) {
-        match message {}
-    }
-    fn emit(&mut self, event: Event) {
-        self.0.emit(Told::Agent(event));
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.0.emit(Told::Agent(event));
-    }
-}
-
-impl Machine for Member {
-    type Message = Never;
-    type Record = Never;
-    type Command = Command;
-    type Event = Told;
-
-    fn restore(&mut self, record: Never) {
-        match record {}
-    }
-
-    fn handle(&mut self, cx: Cx, input: Input<Member>, fx: &mut dyn Effects<Member>) {
-        if self.beat <= cx.now {
-            self.beat = cx.now.after_us(BEAT_US);
-            fx.emit(Told::Beat);
-        }
-        let input = match input {
-            Input::Start => Input::Start,
-            Input::Message { message, .. } => match message {},
-            Input::Command(command) => Input::Command(command),
-            Input::Link { peer, up } => Input::Link { peer, up },
-            Input::Tick => Input::Tick,
-        };
-        self.agent.handle(cx, input, &mut Asked(fx));
-    }
-
-    fn deadline(&self) -> Option<Time> {
-        earliest(self.agent.deadline(), Some(self.beat))
-    }
-}
 
 /// A program that runs, or is about to.
 #[derive(Clone, Debug)]
@@ -181,6 +94,7 @@ struct Program {
 pub(crate) struct Apps {
     nodes: usize,
     kinds: Vec<Kind>,
+    names: Vec<Name>,
     /// Whether clocks keep to the bound.
     true_clocks: bool,
     /// Once a pool has a program that is ready it always has one.
@@ -211,7 +125,11 @@ pub(crate) struct Apps {
     outage: bool,
     /// Whether now and then a table is not written, as when the cluster has no leader for a moment.
     loses_tables: bool,
+    /// What nodes know may be older than a lease.
+    is_unsteady: bool,
     cut: BTreeSet<usize>,
+    flaws: BTreeMap<(usize, Name), Flaw>,
+    outlets: BTreeMap<usize, Outlet>,
     hosts: Vec<Host>,
     programs: Vec<Program>,
     /// The addresses that nodes have, and what each does about those of its programs.
@@ -222,7 +140,6 @@ pub(crate) struct Apps {
     /// Where clients believe that each address is.
     announced: BTreeMap<Name, usize>,
     starts: u32,
-    had: BTreeSet<Name>,
     /// When each application had a program last that was ready.
     served: BTreeMap<Name, SimTime>,
     /// Since when programs are mended of which not all have been ready since.
@@ -241,6 +158,7 @@ impl Apps {
         Apps {
             nodes,
             kinds: kinds.to_vec(),
+            names: (0..kinds.len() as u8).map(Apps::name).collect(),
             true_clocks: true,
             keeps: false,
             leaves: false,
@@ -257,7 +175,10 @@ impl Apps {
             registry: Registry::default(),
             outage: false,
             loses_tables: false,
+            is_unsteady: false,
             cut: BTreeSet::new(),
+            flaws: BTreeMap::new(),
+            outlets: BTreeMap::new(),
             hosts: (0..nodes).map(|_| Host::default()).collect(),
             programs: Vec::new(),
             lent: Vec::new(),
@@ -265,7 +186,6 @@ impl Apps {
             held: vec![BTreeMap::new(); nodes],
             announced: BTreeMap::new(),
             starts: 0,
-            had: BTreeSet::new(),
             served: BTreeMap::new(),
             mended: BTreeMap::new(),
             back: BTreeMap::new(),
@@ -281,18 +201,19 @@ impl Apps {
     }
 
     fn kind(&self, name: &Name) -> Kind {
-        let number =
-            name.as_str().rsplit('-').next().and_then(|number| number.parse::<usize>().ok());
-        self.kinds[number.expect("made by `name`")]
+        self.kinds[self.names.iter().position(|known| known == name).expect("made by `name`")]
     }
 
     fn definition(&self, app: u8) -> Definition {
-        let Kind { pool, ring, address, service, after, pulse, .. } = self.kinds[usize::from(app)];
+        let Kind { pool, ring, address, service, after, pulse, database, .. } =
+            self.kinds[usize::from(app)];
         let mut definition = Definition::new(Apps::name(app), vec!["/bin/program".to_owned()]);
         (definition.ttl, definition.stop_within) = (Span(TTL_MS), Span(STOP_MS));
         definition.start_within = Span(3_000);
-        if self.window.is_some() {
-            definition.place.window = Some(plans::WINDOW.parse().expect("a window"));
+        if database {
+            let main = Database { path: "main.db".to_owned(), copies: 2, keep: Span(0) };
+            definition.database.insert(definition.name.clone(), main);
+            (definition.ttl, definition.start_within) = (Span(TTL_MS + 1_000), Span(2_800));
         }
         if let Some(Wants { place, size }) = self.wants.get(usize::from(app)) {
             (definition.place, definition.size) = (place.clone(), *size);
@@ -307,6 +228,7 @@ impl Apps {
         definition.after = after.iter().copied().map(Apps::name).collect();
         if pulse != Pulse::None {
             definition.check = ill::CHECK;
+            definition.check.failures -= u32::from(pulse == Pulse::Stops);
         }
         if service {
             let (tags, meta) = (BTreeSet::new(), BTreeMap::new());
@@ -339,60 +261,6 @@ impl Apps {
     fn alive<'a>(&'a self, app: &'a Name, now: SimTime) -> impl Iterator<Item = &'a Program> {
         self.programs.iter().filter(move |program| program.app == *app && program.from <= now)
     }
-
-    fn change(&mut self, app: u8, change: impl FnOnce(&mut App, u64)) {
-        let key = Key::App(Apps::name(app)).text();
-        let revision = self.registry.revision();
-        let mut records = Records::default();
-        records.take(key.as_bytes(), self.registry.get(&key).as_deref());
-        let Some(mut kept) = records.app(&Apps::name(app)).cloned() else { return };
-        change(&mut kept, revision);
-        self.registry.put(&key, encode(&kept), None);
-    }
-
-    /// Somebody says something of a node.
-    fn say(&mut self, node: usize, change: impl FnOnce(&mut Card)) {
-        let card = self.cards.entry(node).or_default();
-        change(card);
-        let card = encode(card);
-        self.registry.put(&Key::Card(self.id(node)).text(), card, None);
-    }
-
-    fn act(&mut self, node: usize, act: Act) {
-        match act {
-            Act::Cut(true) => drop(self.cut.insert(node)),
-            Act::Cut(false) => {
-                self.cut.remove(&node);
-                // What changed meanwhile may not be known any more.
-                if self.registry.revision().is_multiple_of(2) {
-                    self.hosts[node].reads_anew();
-                }
-            }
-            Act::Outage(outage) => self.outage = outage,
-            Act::Squat(app, true) => drop(self.squatted.insert(Self::name(app))),
-            Act::Squat(app, false) => drop(self.squatted.remove(&Self::name(app))),
-            // A person tries until it works; here the registry is always there for that.
-            Act::Apply(app) => {
-                let (definition, build) = (self.definition(app), self.registry.revision());
-                let app = App { definition, build, stopped: false, moved: None, zone: None };
-                self.registry.put(
-                    &Key::App(app.definition.name.clone()).text(),
-                    encode(&app),
-                    None,
-                );
-            }
-            Act::Remove(app) => self.registry.delete(&Key::App(Apps::name(app)).text()),
-            Act::Stop(app, stopped) => self.change(app, |app, _| app.stopped = stopped),
-            Act::Restart(app) => self.change(app, |app, revision| app.build = revision),
-            Act::Mend(app) | Act::Die(app) => self.kinds[usize::from(app)].dies = false,
-            Act::Move(app, to) => {
-                let to = Id(self.id(to));
-                self.change(app, |app, at| app.moved = Some(Moved { to, at }));
-            }
-            Act::Drain(node, draining) => self.say(node, |card| card.draining = draining),
-            Act::Cordon(node, cordoned) => self.say(node, |card| card.cordoned = cordoned),
-        }
-    }
 }
 
 impl System for Apps {
@@ -411,19 +279,16 @@ impl System for Apps {
         if let Err(reason) = self.moved_as_few(cx.now()) {
             return cx.fail(reason);
         }
-        if let Err(reason) = self.moved_as_told(cx.now()) {
+        if let Err(reason) = self.moved_as_told(cx.now()).and(self.is_awaited(&cx.view())) {
             return cx.fail(reason);
         }
         if let Act::Mend(app) = act {
             self.mended.insert(Apps::name(app), cx.now());
-            cx.mark("mended");
         }
         if let Act::Die(app) = act {
             let app = Apps::name(app);
-            if let Some(at) = self.programs.iter().position(|it| it.node == node && it.app == app) {
-                let (run, why) = (self.programs.remove(at).run, "it died".to_owned());
-                self.mended.insert(app.clone(), cx.now());
-                cx.command(Command::Broke { app, run, why });
+            if self.kill(node, &app, cx) {
+                self.mended.insert(app, cx.now());
                 cx.mark("died once");
             }
         }
@@ -439,7 +304,12 @@ impl System for Apps {
                 return cx.fail(format!("{app} has not left node {drained}, which was drained"));
             }
         }
-        self.act(node, act);
+        cx.mark(marks::done(&act));
+        self.act(node, act, cx);
+    }
+
+    fn commanded(command: &Command, view: &View<'_, Self>) {
+        view.mark(marks::told(command));
     }
 
     fn event(&mut self, node: usize, told: Told, cx: &mut HostCx<'_, Self>) {
@@ -447,10 +317,15 @@ impl System for Apps {
         match told {
             Told::Beat => {
                 self.beat(node, cx);
+                self.write_slowly(node, cx);
                 self.call(node, cx);
                 self.ask(node, cx);
             }
-            Told::Agent(event) => self.asked(node, event, cx),
+            Told::Agent(event) => {
+                cx.mark(marks::asked(&event));
+                self.asked(node, event, cx);
+            }
+            Told::Wrong(wrong) => cx.fail(wrong),
         }
     }
 
@@ -500,7 +375,7 @@ impl System for Apps {
         self.reap(view);
         let now = view.now();
         for app in 0..self.kinds.len() {
-            let name = Apps::name(app as u8);
+            let name = self.names[app].clone();
             let alive: Vec<usize> = self.alive(&name, now).map(|program| program.node).collect();
             if self.kinds[app].is_single() && self.true_clocks && alive.len() > 1 {
                 return Err(format!("{name} is a singleton, and runs on {alive:?}"));
@@ -523,9 +398,11 @@ impl System for Apps {
                 self.mended.remove(&name);
             }
             if serves {
-                self.served.insert(name.clone(), now);
-                self.had.insert(name);
-            } else if self.keeps && self.kinds[app].pool.is_some() && self.had.contains(&name) {
+                self.served.insert(name, now);
+            } else if self.keeps
+                && self.kinds[app].pool.is_some()
+                && self.served.contains_key(&name)
+            {
                 return Err(format!("{name} had a program that is ready, and has none"));
             } else if let Some(last) = self.served.get(&name)
                 && self.away_max_us.is_some_and(|most| now.0 - last.0 > most)
@@ -541,14 +418,11 @@ impl System for Apps {
 
     fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
         let now = view.now();
-        let mut records = Records::default();
-        self.registry.all().for_each(|(key, value)| records.take(&key, Some(&value)));
+        let records = self.records();
+        self.nothing_is_left(&records, now)?;
         let index = |id: &Id| view.index(id.0).expect("a node");
-        let is_removed =
-            |program: &&Program| program.from <= now && records.app(&program.app).is_none();
-        if let Some(Program { app, node, .. }) = self.programs.iter().find(is_removed) {
-            return Err(format!("{app} was removed, and runs on node {node}"));
-        }
+        // Whatever was in the way of what programs want is gone again.
+        let is_free = self.wants.is_empty() || self.is_unsteady;
         for (name, app) in records.apps() {
             let mut runs: Vec<usize> = self.alive(name, now).map(|program| program.node).collect();
             runs.sort_unstable();
@@ -562,7 +436,7 @@ impl System for Apps {
                 |node: &usize| records.card(view.id(*node)).is_some_and(|card| card.draining);
             let free = (0..self.nodes).filter(|node| !drained(node)).count();
             let most = app.definition.instances().min(free);
-            if !app.stopped && !dies && wanted.len() < most && self.wants.is_empty() {
+            if !app.stopped && !dies && wanted.len() < most && is_free {
                 return Err(format!("{name} is to run on {wanted:?}, and {free} nodes are free"));
             }
             // Where no node may have a pool any more, what is left of it runs on.
@@ -579,7 +453,7 @@ impl System for Apps {
             if self.kind(name).address && self.announced.get(name) != wanted.first() {
                 return Err(format!("clients look for {name} at {:?}", self.announced.get(name)));
             }
-            if !dies && free > 0 && wanted.iter().any(drained) && self.wants.is_empty() {
+            if !dies && free > 0 && wanted.iter().any(drained) && is_free {
                 return Err(format!("{name} runs on a drained node"));
             }
             let mut reports = records.reports(name);
@@ -595,7 +469,7 @@ impl System for Apps {
                 self.owned_as_planned(name, table, view)?;
             }
         }
-        if !self.wants.is_empty() {
+        if !self.wants.is_empty() && !self.is_unsteady {
             self.placed_as_wanted(&records, view)?;
         }
         self.moved_as_told(now)?;

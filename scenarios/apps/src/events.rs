@@ -7,39 +7,29 @@
 //! node may ask for. As in a large mesh, nodes may also follow only those that announce their subjects, which takes a while.
 //!
 //! What must hold, by the words of `docs/guides/events.md`: whoever is told that it hears everything from now on hears each event
-//! once, those of one node in their order; or it is told that it may have missed something.
+//! once, those of one node in their order; or it is told that it may have missed something. It is told so only where that may be: a node has
+//! died, more was said than one remembers, or it was away for long.
+
+mod ear;
+mod plans;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_core::apps::event::{
-    Age, Event, Following, Heard, Interest, MAX_SUBJECTS, Pattern, Place, Question, Recent, Saying,
-    Speakers, Subject, Telling, Word,
+    Age, Event, MAX_SUBJECTS, Pattern, Place, Question, Subject, Word,
 };
-use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
-use quorate_sim::trial::Named;
-use quorate_sim::{HostCx, Kind, Loss, Plan, Rng, SimTime, Swarm, System, View, ms, scenarios};
+use quorate_sim::{HostCx, Loss, Rng, SimTime, System, View, ms};
 use serde::{Deserialize, Serialize};
 
-pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "events", Events;
-    events "programs listen to what others say on nodes that die, sleep and are cut off" ["heard", "missed"];
-    events_many "so much is said that nodes forget it before everybody has heard it" ["heard", "missed"];
-    events_announced "nodes follow only those that have announced their subjects, which they hear late" ["heard"];
-};
+use ear::Ear;
+pub(crate) use plans::SCENARIOS;
 
-/// So often a node asks the others.
-const ASKS_MS: u64 = 150;
-/// Who has not answered by then is asked again.
-const SILENCE_MS: u64 = 1_000;
-/// Whoever reads slowly looks this often.
-const SLOW_MS: u64 = 3_000;
-/// One answer in so many breaks off.
-const BREAKS_EVERY: u64 = 6;
 /// So long a node asks for what nobody listens to any more.
 const LINGER_MS: u64 = 1_500;
 
-/// So often a node says which subjects it has announced.
-const ANNOUNCES_MS: u64 = 900;
+/// So many nodes there are: a node knows the members of its mesh.
+const NODES: usize = 3;
 
 const SUBJECTS: [&str; 5] = ["a", "a.b", "a.b.c", "b.b", "b.c.d"];
 /// What some listen to, and which of the subjects that is.
@@ -93,243 +83,6 @@ enum News {
     Missed,
 }
 
-#[derive(Clone, Debug)]
-struct Listener {
-    client: u64,
-    subjects: Vec<Pattern>,
-    /// What others have to have been asked for before it hears everything.
-    version: u64,
-    place: Place,
-    is_live: bool,
-    is_back: bool,
-    /// All is known that was said since it left.
-    is_known: bool,
-    slow: bool,
-    next: Time,
-}
-
-/// A node, as its host has it.
-#[derive(Clone, Debug)]
-pub struct Ear {
-    recent: Recent,
-    others: BTreeMap<NodeId, Following>,
-    /// The last question to each that was not answered, the version of the interest that it was for, and when it was asked.
-    asked: BTreeMap<NodeId, (u64, u64, Time)>,
-    heard: BTreeMap<NodeId, u64>,
-    interest: Interest,
-    serial: u64,
-    listeners: Vec<Listener>,
-    next: Time,
-    crowded: Option<Crowded>,
-}
-
-/// What a node has besides where subjects are announced.
-#[derive(Clone, Debug, Default)]
-struct Crowded {
-    saying: Saying,
-    own: Vec<Pattern>,
-    announce_at: Time,
-    speakers: Speakers,
-    announced: BTreeMap<NodeId, (u64, usize, Vec<Pattern>)>,
-    /// The version of the interest for which it has looked whom to follow.
-    looked: u64,
-}
-
-impl Ear {
-    /// Asks those whom it follows, but for those whose answer it waits for.
-    fn ask(&mut self, now: Time, fx: &mut dyn Effects<Self>) {
-        self.interest.forget(Time(now.0.saturating_sub(LINGER_MS * 1_000)));
-        let (version, subjects) = (self.interest.version(), self.interest.subjects());
-        if let Some(crowded) = &mut self.crowded {
-            crowded.speakers.want(&subjects, now);
-            crowded.looked = version;
-        }
-        for (peer, following) in &self.others {
-            let mut ages = Vec::new();
-            if let Some(Crowded { speakers, announced, .. }) = &self.crowded {
-                if !announced.get(peer).is_some_and(|(.., subjects)| speakers.wants(subjects)) {
-                    self.asked.remove(peer);
-                    self.heard.remove(peer);
-                    continue;
-                }
-                ages = speakers.ages(now, SILENCE_MS, Some(now));
-                self.heard.entry(*peer).or_default();
-            }
-            let waits = |(_, asked, at): &(u64, u64, Time)| {
-                *asked == version && now < at.after_ms(SILENCE_MS)
-            };
-            if self.asked.get(peer).is_some_and(waits) {
-                continue;
-            }
-            self.serial += 1;
-            self.asked.insert(*peer, (self.serial, version, now));
-            let question = Question { from: following.place, subjects: subjects.clone() };
-            fx.send(*peer, Said::Ask(self.serial, question, ages));
-        }
-    }
-
-    fn answer(&self, cx: Cx, question: Question, ages: &[Age]) -> Option<Vec<Word>> {
-        let telling = match &self.crowded {
-            Some(crowded) => crowded.saying.answer(question, ages, &self.recent, cx.now),
-            None => Telling::begin(question, &self.recent),
-        };
-        Some(telling?.words(cx.me, &self.recent))
-    }
-
-    fn say(&mut self, event: Event, now: Time) {
-        if let Some(Crowded { saying, own, .. }) = &mut self.crowded
-            && saying.said(&event.subject, &self.recent, now)
-        {
-            *own = saying.subjects().cloned().collect();
-        }
-        self.recent.hear(Heard::Event(Arc::new(event)));
-    }
-
-    /// The version of the interest that all others have heard of; zero while one has heard of none.
-    fn live(&self) -> u64 {
-        if let Some(crowded) = &self.crowded {
-            return self.heard.values().fold(crowded.looked, |least, heard| least.min(*heard));
-        }
-        if self.heard.len() + 1 < NODES {
-            return 0;
-        }
-        self.heard.values().copied().min().unwrap_or_default()
-    }
-
-    /// Tells whoever listens what there is.
-    fn tell(&mut self, now: Time, fx: &mut dyn Effects<Self>) {
-        let live = self.live();
-        for listener in self.listeners.iter_mut().filter(|it| it.next <= now) {
-            let client = listener.client;
-            if listener.slow {
-                listener.next = now.after_ms(SLOW_MS);
-            }
-            if !listener.is_known {
-                if live < listener.version {
-                    continue;
-                }
-                listener.is_known = true;
-                listener.place = self.recent.end();
-                fx.emit(Told(client, News::Missed, listener.place));
-            }
-            let (begin, heard) = self.recent.from(listener.place);
-            if begin != listener.place {
-                fx.emit(Told(client, News::Missed, begin));
-            }
-            listener.place = begin;
-            for heard in heard {
-                listener.place.next += 1;
-                let news = match heard {
-                    Heard::Gap if !listener.is_live && !listener.is_back => continue,
-                    Heard::Gap => News::Missed,
-                    Heard::Event(event)
-                        if listener.subjects.iter().any(|it| it.matches(&event.subject)) =>
-                    {
-                        News::Event(Arc::clone(event))
-                    }
-                    Heard::Event(_) | Heard::More => continue,
-                };
-                fx.emit(Told(client, news, listener.place));
-            }
-            if live >= listener.version && !listener.is_live {
-                listener.is_live = true;
-                fx.emit(Told(client, News::Live, listener.place));
-            }
-        }
-    }
-}
-
-/// So many nodes there are: a node knows the members of its mesh.
-const NODES: usize = 3;
-
-impl Machine for Ear {
-    type Message = Said;
-    type Record = Never;
-    type Command = Order;
-    type Event = Told;
-
-    fn restore(&mut self, record: Never) {
-        match record {}
-    }
-
-    fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
-        let live = self.live() > 0 && self.crowded.is_none();
-        match input {
-            Input::Start => self.recent = Recent::new(cx.entropy),
-            Input::Tick | Input::Link { up: false, .. } => {}
-            Input::Link { peer, up: true } => drop(self.others.entry(peer).or_default()),
-            Input::Message { from, message: Said::Ask(serial, question, ages) } => {
-                if let Some(words) = self.answer(cx, question, &ages) {
-                    fx.send(from, Said::Tell(serial, words));
-                }
-            }
-            Input::Message { from, message: Said::Announce(life, serial, subjects) } => {
-                if let Some(crowded) = &mut self.crowded
-                    && crowded
-                        .announced
-                        .get(&from)
-                        .is_none_or(|known| known.0 != life || known.1 < serial)
-                {
-                    crowded.announced.insert(from, (life, serial, subjects));
-                }
-            }
-            Input::Message { from, message: Said::Tell(serial, words) } => {
-                let asked = self.asked.get(&from).copied().filter(|(asked, ..)| *asked == serial);
-                let asked = asked
-                    .filter(|(.., at)| self.crowded.is_none() || cx.now <= at.after_ms(SILENCE_MS));
-                if let (Some(other), Some((_, version, _))) = (self.others.get_mut(&from), asked) {
-                    self.asked.remove(&from);
-                    // The connection may break anywhere in an answer, once it stands.
-                    let broken = cx.entropy.is_multiple_of(BREAKS_EVERY);
-                    let most = if broken { words.len().div_ceil(2) } else { words.len() };
-                    let words = words.into_iter().take(most);
-                    let heard = words.filter_map(|word| other.take(word, live));
-                    heard.for_each(|heard| self.recent.hear(heard));
-                    self.heard.insert(from, version);
-                }
-            }
-            Input::Command(Order::Say(event)) => self.say(event, cx.now),
-            Input::Command(Order::Leave { client }) => {
-                for gone in self.listeners.extract_if(.., |it| it.client == client) {
-                    self.interest.leave(&gone.subjects, cx.now);
-                }
-            }
-            Input::Command(Order::Listen { client, subjects, from, slow }) => {
-                let is_back = from.is_some();
-                let (place, is_known) = self.interest.listen(&subjects, from, &mut self.recent);
-                let (is_live, next, version) = (false, cx.now, self.interest.version());
-                self.listeners.push(Listener {
-                    client,
-                    subjects,
-                    version,
-                    place,
-                    is_live,
-                    is_back,
-                    is_known,
-                    slow,
-                    next,
-                });
-            }
-        }
-        if self.next <= cx.now {
-            self.next = cx.now.after_ms(ASKS_MS);
-            self.ask(cx.now, fx);
-            if let Some(crowded) = self.crowded.as_mut().filter(|it| it.announce_at <= cx.now) {
-                crowded.announce_at = cx.now.after_ms(ANNOUNCES_MS);
-                let said =
-                    Said::Announce(self.recent.end().life, crowded.own.len(), crowded.own.clone());
-                self.others.keys().for_each(|peer| fx.send(*peer, said.clone()));
-            }
-        }
-        self.tell(cx.now, fx);
-    }
-
-    fn deadline(&self) -> Option<Time> {
-        let slow = self.listeners.iter().filter(|it| it.slow).map(|it| it.next).min();
-        earliest(Some(self.next), slow)
-    }
-}
-
 /// Something that was said.
 #[derive(Clone, Copy, Debug)]
 struct Utterance {
@@ -347,6 +100,8 @@ struct Client {
     /// Whether it listens to many other subjects besides.
     many: bool,
     away: bool,
+    /// When it left, if it has heard nothing since.
+    left: Option<SimTime>,
     /// How often it has listened: nothing comes on a connection that it has left.
     session: u64,
     place: Option<Place>,
@@ -362,6 +117,10 @@ struct Client {
 pub struct Events {
     many: bool,
     announces: bool,
+    /// The scenario says all that clients do.
+    is_scripted: bool,
+    /// A node has died.
+    has_died: bool,
     said: Vec<Utterance>,
     clients: Vec<Client>,
 }
@@ -424,17 +183,7 @@ impl System for Events {
     }
 
     fn boot(&self, _: usize) -> Ear {
-        Ear {
-            recent: Recent::new(0),
-            others: BTreeMap::new(),
-            asked: BTreeMap::new(),
-            heard: BTreeMap::new(),
-            interest: Interest::default(),
-            serial: 0,
-            listeners: Vec::new(),
-            next: Time::ZERO,
-            crowded: self.announces.then(Crowded::default),
-        }
+        Ear::new(self.announces)
     }
 
     fn ops(&self, rng: &mut Rng, active: SimTime) -> Vec<(SimTime, usize, Act)> {
@@ -455,10 +204,11 @@ impl System for Events {
             let (at, node) = (SimTime(rng.below(active.0)), rng.below(NODES as u64) as usize);
             (at, node, act(rng))
         };
-        (0..count).map(one).collect()
+        (0..if self.is_scripted { 0 } else { count }).map(one).collect()
     }
 
     fn op(&mut self, node: usize, act: Act, cx: &mut HostCx<'_, Self>) {
+        cx.mark(plans::done(&act));
         match act {
             Act::Say(subject, count, bytes) => {
                 for _ in 0..count {
@@ -480,6 +230,7 @@ impl System for Events {
                     slow,
                     many,
                     away,
+                    left: None,
                     session,
                     place,
                     live,
@@ -501,6 +252,7 @@ impl System for Events {
                 let Some(client) = here.get(usize::from(which) % here.len().max(1)) else { return };
                 let id = connection(*client, self.clients[*client].session);
                 self.clients[*client].away = cx.command(Order::Leave { client: id });
+                self.clients[*client].left.get_or_insert(cx.now());
             }
         }
     }
@@ -511,7 +263,12 @@ impl System for Events {
             return;
         }
         self.clients[client].place = Some(place);
+        let left = self.clients[client].left.take();
+        let was_away = left.is_some_and(|left| left.after_us(ms(LINGER_MS * 4 / 5)) < cx.now());
         match news {
+            News::Missed if !(self.has_died || self.many || was_away) => {
+                cx.fail(format!("client {client} is told of a gap, and nothing is forgotten"));
+            }
             News::Live => self.clients[client].live = Some(cx.now()),
             News::Missed => {
                 cx.mark("missed");
@@ -527,6 +284,7 @@ impl System for Events {
     }
 
     fn crashed(&mut self, node: usize, _: Loss, _: &mut HostCx<'_, Self>) {
+        self.has_died = true;
         self.clients.iter_mut().filter(|it| it.node == node).for_each(|it| it.live = None);
     }
 
@@ -547,25 +305,4 @@ impl System for Events {
         }
         Ok(())
     }
-}
-
-fn events(_seed: u64) -> (Events, Plan<Act>) {
-    let mut plan = Plan::new(SimTime::secs(15));
-    plan.poll_us = ms(500);
-    (Events::default(), plan)
-}
-
-/// Nobody dies: what was said to a node whose announcement has not got anywhere is lost with it, and nobody can know.
-fn events_announced(_seed: u64) -> (Events, Plan<Act>) {
-    let mut plan = Plan::new(SimTime::secs(15));
-    let deaths = [Kind::Crash, Kind::CrashLoop, Kind::FullDisk];
-    (plan.swarm, plan.poll_us) =
-        (deaths.into_iter().fold(plan.swarm.clone(), Swarm::without), ms(500));
-    (Events { announces: true, ..Events::default() }, plan)
-}
-
-fn events_many(_seed: u64) -> (Events, Plan<Act>) {
-    let mut plan = Plan::calm(SimTime::secs(10));
-    plan.poll_us = ms(500);
-    (Events { many: true, ..Events::default() }, plan)
 }

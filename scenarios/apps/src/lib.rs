@@ -7,6 +7,7 @@
 mod apps;
 mod databases;
 mod events;
+mod functions;
 mod witnesses;
 mod zones;
 
@@ -17,16 +18,19 @@ pub use events::{Act as EventAct, Events};
 pub use zones::{Act as ZoneAct, Places};
 
 /// The scenarios of each system. A further one has its own file with a table like theirs.
-pub static SYSTEMS: [&[Named]; 11] = [
+pub static SYSTEMS: [&[Named]; 14] = [
     &apps::activation::SCENARIOS,
     &apps::SCENARIOS,
+    &apps::pairs::SCENARIOS,
     &apps::places::SCENARIOS,
     &apps::ring::SCENARIOS,
     &apps::services::SCENARIOS,
     &apps::ill::SCENARIOS,
+    &functions::OF_APPS,
     &databases::SCENARIOS,
     &databases::LOGS,
     &zones::SCENARIOS,
     &witnesses::SCENARIOS,
     &events::SCENARIOS,
+    &functions::OF_EVENTS,
 ];

@@ -1,4 +1,4 @@
-//! Zones with a witness ([`quorate_core::apps::zone::witness`]): nobody is there to promote one. A cluster is one node here, as in
+//! Zones with a witness ([`quorate_core::apps::zone::witness`]): hardly anybody is there to promote one. A cluster is one node here, as in
 //! [`zones`](crate::zones), which has what people do, and what becomes of databases.
 //!
 //! A database is the time at which its last commit was made. Places die, sleep and are cut off in every way, their clocks run fast
@@ -6,28 +6,24 @@
 //!
 //! What must hold:
 //!
-//! - two programs never run at once;
+//! - two programs never run at once, unless a person has promoted a zone;
 //! - who takes over lacks no more than the terms allow;
 //! - a program is not disturbed while only one of the other places is away from it;
-//! - when the owner is lost another zone goes on in time.
+//! - when the owner is lost another zone goes on in time;
+//! - each answer, and each lease, is as the [`reference`](mod@reference) has it.
+
+mod plans;
+mod reference;
 
 use quorate_core::apps::words::{Id, Span as Lasts};
 use quorate_core::apps::zone::witness::{Ask, Due, Round, Terms, Vigil};
 use quorate_core::apps::zone::{Gate, Said, Zone, ZoneId};
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};
-use quorate_sim::trial::Named;
-use quorate_sim::{
-    Fault, HostCx, Kind as Harm, NetworkConditions, Plan, Ratio, Rng, SimTime, Span, Swarm, System,
-    View, ms, scenarios, secs,
-};
+use quorate_sim::{HostCx, SimTime, System, View};
 use serde::{Deserialize, Serialize};
 
-pub(crate) static SCENARIOS: [Named; 4] = scenarios! { "zones", Witnessed;
-    witness_swarm "places with a witness die, sleep and are cut off in every way, and copies fall behind" ["took over", "lease ended"];
-    witness_owner_lost "the owner is lost, or cut off from both: another zone goes on in time, unless its copy is old" ["took over", "too old"];
-    witness_one_away "the witness is away, or the other zone, or one line: the program is not disturbed" [];
-    witness_last_moment "the owner, whose clock is slow, reaches one place again just when another is elected" ["took over"];
-};
+pub(crate) use plans::SCENARIOS;
+use reference::{Asking, Timed};
 
 const TERMS: Terms = Terms { ttl: Lasts(5_000), lag: Lasts(5_000) };
 /// The first owner, and the witness. All others follow.
@@ -47,13 +43,16 @@ const PATIENCE_MS: u64 = 5_000;
 pub(crate) struct Desk {
     zone: Zone,
     vigil: Vigil,
+    timed: Timed,
     places: usize,
     /// When the last commit was made that is here.
     database: u64,
     /// The rounds that may still be answered, by their numbers.
-    rounds: Vec<(u64, Round)>,
+    rounds: Vec<(u64, Round, Asking)>,
     /// It takes no copies.
     stalls: bool,
+    /// Somebody has stopped the program, which other zones are told.
+    is_stopped: bool,
     life: u64,
     next: Time,
 }
@@ -80,6 +79,10 @@ pub(crate) enum Word {
 pub(crate) enum Act {
     /// Its copy stands still, or goes on again.
     Stall(bool),
+    /// Somebody stops the program, or has it run again.
+    Stop(bool),
+    /// A person says that it is to go on here.
+    Promote,
     /// The program runs at one of these places.
     Expect(Vec<usize>),
 }
@@ -88,6 +91,8 @@ pub(crate) enum Act {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Order {
     Stall(bool),
+    Stop(bool),
+    Promote,
     Commit(u64),
 }
 
@@ -97,6 +102,10 @@ pub(crate) enum News {
     Turn,
     /// With this database.
     TookOver(u64),
+    /// Something was asked, by the name of its mark.
+    Answered(&'static str),
+    /// The reference does not agree.
+    Wrong(String),
 }
 
 impl Desk {
@@ -113,20 +122,31 @@ impl Desk {
         self.next = cx.now.after_ms(TERMS.renewal_ms());
         fx.emit_now(News::Turn);
         let mut words = Vec::new();
-        match self.vigil.due(&self.zone, cx.now) {
+        let due = self.vigil.due(&self.zone, cx.now);
+        agrees(self.timed.looked(&self.zone, due.as_ref(), cx.now), fx);
+        match due {
             Some(Due::Ask(zone, ask)) => words.push((place(zone), Word::Asks(cx.entropy, ask))),
-            Some(Due::Accede(_)) => {
+            Some(Due::Accede(claim)) => {
                 self.zone.accede(Default::default());
+                if self.zone.witnessed().is_none_or(|witness| witness.over != Some(claim)) {
+                    fx.emit_now(News::Wrong("who is elected goes on without leases".to_owned()));
+                }
                 fx.emit_now(News::TookOver(self.database));
             }
             None => {}
         }
         if let Some(round) = Round::begin(&self.zone, cx.now) {
-            let ask = Word::Asks(cx.entropy, round.ask(&self.zone, false));
+            let ask = Word::Asks(cx.entropy, round.ask(&self.zone, self.is_stopped));
+            if !matches!(&ask, Word::Asks(_, Ask::Renew(_, at, is)) if *is == self.is_stopped && *at == gates(zone_id(WITNESS)))
+            {
+                fx.emit_now(News::Wrong(format!("others are not told how it stands: {ask:?}")));
+            }
             let others = self.zone.gates.keys().filter(|zone| **zone != self.zone.own);
             words.extend(others.map(|zone| (place(*zone), ask.clone())));
             self.vigil.renewed(&round);
-            self.rounds.push((cx.entropy, round));
+            let terms = self.zone.witness.map_or(TERMS, |witness| witness.terms);
+            let asking = Asking::begin(&self.zone, zone_id(WITNESS), terms, cx.now);
+            self.rounds.push((cx.entropy, round, asking));
             let kept = (PATIENCE_MS / TERMS.renewal_ms()) as usize;
             self.rounds.drain(..self.rounds.len().saturating_sub(kept));
         } else if !self.zone.is_witness() && !self.zone.owns() {
@@ -146,17 +166,22 @@ impl Desk {
         fx: &mut dyn Effects<Self>,
     ) -> Option<Word> {
         if let Word::Asks(number, ask) = &word {
-            return Some(Word::Answers(
-                *number,
-                self.vigil.answer(&mut self.zone, said, ask, cx.now),
-            ));
+            let before = self.zone.clone();
+            let granted = self.vigil.answer(&mut self.zone, said, ask, cx.now);
+            agrees(self.timed.answered((&before, &self.zone), (said, ask), granted, cx.now), fx);
+            fx.emit_now(News::Answered(plans::answered(&(ask.clone(), granted))));
+            return Some(Word::Answers(*number, granted));
         }
         self.zone.hear(said);
         match word {
             Word::Answers(number, true) => {
-                let (_, round) = self.rounds.iter_mut().find(|(known, _)| *known == number)?;
+                let (_, round, asking) = self.rounds.iter_mut().find(|it| it.0 == number)?;
+                let meant = asking.agreed(said.zone, self.vigil.lease());
                 round.agreed(said.zone);
                 self.vigil.renewed(round);
+                if self.vigil.lease() != meant {
+                    fx.emit_now(News::Wrong(format!("{:?}: its lease is {meant:?}", self.vigil)));
+                }
             }
             Word::Fetches(life, asked) => return Some(Word::Copy(life, asked, self.database)),
             Word::Copy(life, asked, database) => {
@@ -166,11 +191,18 @@ impl Desk {
                     self.database = database;
                     fx.persist(Noted::Database(database));
                     self.vigil.copied(said.claim, asked);
+                    self.timed.copied = Some((said.claim, asked));
                 }
             }
             Word::Asks(..) | Word::Answers(..) => {}
         }
         None
+    }
+}
+
+fn agrees(judged: Result<(), String>, fx: &mut dyn Effects<Desk>) {
+    if let Err(wrong) = judged {
+        fx.emit_now(News::Wrong(wrong));
     }
 }
 
@@ -193,12 +225,22 @@ impl Machine for Desk {
         match input {
             Input::Start => {
                 (self.vigil, self.life) = (Vigil::new(cx.now), cx.entropy);
+                self.timed = Timed::new(cx.now);
                 self.vigil.align(Some(&self.zone), false, cx.now);
             }
             Input::Message { message: (said, word), .. } => {
                 words.extend(self.hear(cx, &said, word, fx).map(|word| (place(said.zone), word)));
             }
             Input::Command(Order::Stall(stalls)) => self.stalls = stalls,
+            Input::Command(Order::Stop(is_stopped)) => self.is_stopped = is_stopped,
+            Input::Command(Order::Promote) if ran || self.zone.is_witness() => {}
+            Input::Command(Order::Promote) => {
+                self.zone.take(Default::default());
+                self.vigil.align(Some(&self.zone), false, cx.now);
+                if !self.runs(cx.now) {
+                    fx.emit_now(News::Wrong("a zone that a person promotes waits".to_owned()));
+                }
+            }
             Input::Command(Order::Commit(at)) if ran && self.zone.owns() => {
                 self.database = at;
                 fx.persist(Noted::Database(at));
@@ -242,6 +284,10 @@ fn gates(zone: ZoneId) -> Vec<Gate> {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Witnessed {
     places: usize,
+    /// What the witness goes by, if not by [`TERMS`].
+    terms: Option<Terms>,
+    /// A person has promoted a zone, whatever others do.
+    is_promoted: bool,
     /// The program is never to end.
     is_undisturbed: bool,
     /// Questions are not held up on their way, so that what they say of a copy's age is true.
@@ -269,8 +315,10 @@ impl System for Witnessed {
         let mut zone = Zone::new(zone_id(FIRST), String::new());
         zone.own = zone_id(node);
         Desk {
-            zone: if node == WITNESS { zone.witnessing(TERMS) } else { zone },
+            zone: if node == WITNESS { zone.witnessing(self.terms.unwrap_or(TERMS)) } else { zone },
             vigil: Vigil::new(Time::ZERO),
+            timed: Timed::default(),
+            is_stopped: false,
             places: self.places,
             database: 0,
             rounds: Vec::new(),
@@ -281,7 +329,10 @@ impl System for Witnessed {
     }
 
     fn op(&mut self, _: usize, act: Act, cx: &mut HostCx<'_, Self>) {
+        cx.mark(plans::done(&act));
         match act {
+            Act::Stop(is_stopped) => drop(cx.command(Order::Stop(is_stopped))),
+            Act::Promote => self.is_promoted |= cx.command(Order::Promote),
             Act::Stall(stalls) => drop(cx.command(Order::Stall(stalls))),
             Act::Expect(places) => {
                 let running = Witnessed::running(&cx.view());
@@ -308,6 +359,8 @@ impl System for Witnessed {
                     cx.mark("lease ended");
                 }
             }
+            News::Answered(mark) => cx.mark(mark),
+            News::Wrong(wrong) => cx.fail(wrong),
             News::TookOver(database) => {
                 cx.mark("took over");
                 let lost_ms = self.committed.saturating_sub(database);
@@ -325,6 +378,7 @@ impl System for Witnessed {
                 Err("the program has ended, though only one place is away from it".to_owned())
             }
             [] | [_] => Ok(()),
+            _ if self.is_promoted => Ok(()),
             ref running => Err(format!("the program runs at {running:?}")),
         }
     }
@@ -347,7 +401,7 @@ impl System for Witnessed {
     fn mentions(&self, act: &Act) -> Vec<usize> {
         match act {
             Act::Expect(places) => places.clone(),
-            Act::Stall(_) => Vec::new(),
+            Act::Stall(_) | Act::Stop(_) | Act::Promote => Vec::new(),
         }
     }
 
@@ -362,93 +416,4 @@ impl System for Witnessed {
             ("database", format!("up to {database} ms")),
         ]
     }
-}
-
-/// A plan in which nothing goes wrong but what it is told.
-fn scripted(active_s: u64) -> Plan<Act> {
-    let swarm = Swarm { network: NetworkConditions::CALM, ..Swarm::calm() };
-    Plan { swarm, settle_us: secs(60), ..Plan::calm(SimTime::secs(active_s)) }
-}
-
-fn witness_swarm(seed: u64) -> (Witnessed, Plan<Act>) {
-    let mut rng = Rng::stream(seed, "witness", 0);
-    let places = 3 + rng.below(2) as usize;
-    let harms =
-        [Harm::Crash, Harm::Pause, Harm::Isolation, Harm::PartialCut, Harm::OneWayCut, Harm::Clog];
-    let (gap, lasts) = (Span::new(ms(4_000), ms(40_000)), Span::new(ms(100), ms(16_000)));
-    let swarm = harms.into_iter().fold(Swarm::calm(), |swarm, harm| swarm.with(harm, gap, lasts));
-    let mut plan = scripted(120);
-    plan.swarm = Swarm { on: Ratio::new(2, 3), drift_ppm: 50_000, ..swarm };
-    for _ in 0..rng.below(3) {
-        let (node, at) = (rng.below(places as u64) as usize, rng.below(80_000));
-        plan = plan.op(SimTime::ms(at), node, Act::Stall(true));
-        plan = plan.op(SimTime::ms(at + rng.below(39_000)), node, Act::Stall(false));
-    }
-    (Witnessed { places, ..Witnessed::default() }, plan)
-}
-
-fn witness_owner_lost(seed: u64) -> (Witnessed, Plan<Act>) {
-    let mut rng = Rng::stream(seed, "witness", 1);
-    let places = 3 + rng.below(2) as usize;
-    let (lost, mut heirs) = (25_000 + rng.below(5_000), Vec::new());
-    let mut plan = scripted(60);
-    for node in WITNESS + 1..places {
-        match rng.below(3) {
-            0 => plan = plan.op(SimTime::ms(BEGUN_MS), node, Act::Stall(true)),
-            _ => heirs.push(node),
-        }
-    }
-    let others: Vec<usize> = (WITNESS..places).collect();
-    let fault = match rng.below(3) {
-        0 => Fault::crash(FIRST),
-        1 => Fault::one_way(&[FIRST], &others),
-        _ => Fault::split(&[FIRST], &others),
-    };
-    plan = plan.fault(SimTime::ms(lost), fault.lasting(secs(25)));
-    plan = plan.op(SimTime::ms(lost + TAKES_OVER_MS), WITNESS, Act::Expect(heirs));
-    (Witnessed { places, is_timely: true, ..Witnessed::default() }, plan)
-}
-
-fn witness_one_away(seed: u64) -> (Witnessed, Plan<Act>) {
-    let mut rng = Rng::stream(seed, "witness", 2);
-    let (mut plan, mut at) = (scripted(100), BEGUN_MS);
-    while at < 75_000 {
-        let (node, lasts) = (1 + rng.below(2) as usize, 1_000 + rng.below(20_000));
-        let fault = match rng.below(4) {
-            0 => Fault::crash(node),
-            1 => Fault::Pause { node, lasts_us: 0 },
-            2 => Fault::cut_pairs(&[(FIRST, node)]),
-            _ => Fault::split(&[node], &[FIRST, 3 - node]),
-        };
-        plan = plan.fault(SimTime::ms(at), fault.lasting(ms(lasts)));
-        // Until its links are back.
-        at += lasts + 8_000;
-    }
-    (Witnessed { places: 3, is_undisturbed: true, is_timely: true, ..Witnessed::default() }, plan)
-}
-
-/// The zone that stands has asked the witness, and is answered late. Meanwhile the owner gets one more lease of it, or of a fourth
-/// zone, and no other.
-fn witness_last_moment(seed: u64) -> (Witnessed, Plan<Act>) {
-    let mut rng = Rng::stream(seed, "witness", 3);
-    let (places, heir) = (3 + rng.below(2) as usize, WITNESS + 1);
-    let (lost, lasts_us) = (10_000 + rng.below(500), secs(40));
-    let drift = |node, monotonic_ppm| Fault::Drift { node, wall_ppm: 0, monotonic_ppm, lasts_us };
-    let clog = |lanes: &[(usize, usize)], lasts_ms| Fault::Clog {
-        lanes: lanes.to_vec(),
-        lasts_us: ms(lasts_ms),
-    };
-    let back = TERMS.ttl.0 + 500 + rng.below(1_500);
-    let mut plan = scripted(45).fault(SimTime::ms(1), drift(FIRST, -50_000));
-    plan = plan.fault(SimTime::ms(1), drift(heir, 50_000));
-    plan = plan.fault(SimTime::ms(lost), clog(&[(FIRST, WITNESS), (WITNESS, FIRST)], 30_000));
-    plan = plan.fault(SimTime::ms(lost), clog(&[(FIRST, heir)], back));
-    plan = plan.fault(SimTime::ms(lost), clog(&[(WITNESS, heir)], back + rng.below(1_500)));
-    // What tells the owner of its successor comes late, or not.
-    let deaf = lost + back + TERMS.ttl.0 + rng.below(1_500);
-    plan = plan.fault(SimTime::ms(deaf), clog(&[(heir, FIRST)], 10_000));
-    if places > 3 {
-        plan = plan.fault(SimTime::ms(lost), clog(&[(heir, 3), (3, heir)], 30_000));
-    }
-    (Witnessed { places, ..Witnessed::default() }, plan)
 }

@@ -7,25 +7,20 @@
 //! What must hold: whatever a program was told is committed is in the owner's database in the end, or in a file that was set aside.
 //! Where zones are only ever moved, nothing has to be set aside. A place that returns does not run what another one that it reaches has
 //! by now. In the end one zone runs the program, all agree which, and have what
-//! it has.
+//! it has, and nobody waits for it any more. Each step is also judged by a [`reference`](mod@reference).
+
+mod plans;
+mod reference;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::apps::words::Name;
-use quorate_core::apps::zone::{Inquiry, Said, Wish, Zone, ZoneId};
+use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::zone::{Gate, Inquiry, Said, Wish, Zone, ZoneId};
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
-use quorate_sim::trial::Named;
-use quorate_sim::{
-    HostCx, Kind as Harm, NetworkConditions, Plan, Ratio, Rng, SimTime, Span, Swarm, System, View,
-    ms, scenarios,
-};
+use quorate_sim::{HostCx, System, View};
 use serde::{Deserialize, Serialize};
 
-pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "zones", Places;
-    zone_moves "a program is moved between clusters in several places, which are cut off and die meanwhile" ["given", "called off"];
-    zone_losses "the same, and people promote a place while the owner is away, or is not" ["promoted", "set aside", "taken back"];
-    zone_returns "places die and return, and others were promoted meanwhile" ["promoted", "it is another's by now"];
-};
+pub(crate) use plans::SCENARIOS;
 
 /// Zones speak to each other this often.
 const SPEAK_MS: u64 = 300;
@@ -49,6 +44,8 @@ pub struct Desk {
     next: Option<Time>,
     /// Whose it is by now is asked under this number; until that is over no program starts.
     inquiry: Option<(Inquiry, u64)>,
+    /// When that began, and who has answered.
+    answered: (Time, BTreeSet<ZoneId>),
     /// Since when it is there, and knows what it knows.
     since: Time,
 }
@@ -96,6 +93,8 @@ pub enum News {
     /// What was being given was taken back by a person.
     TakenBack,
     Aside,
+    /// The reference does not agree.
+    Wrong(String),
 }
 
 fn main_database() -> Name {
@@ -116,7 +115,8 @@ impl Desk {
 
     /// What other zones are told.
     fn says(&self) -> Said {
-        self.zone.says(Vec::new())
+        let node = Id(node_id(usize::from(self.zone.own.0[0]) - 1));
+        self.zone.says(vec![Gate { node, address: self.zone.turn.to_string() }])
     }
 
     fn note_zone(&mut self, cx: Cx, fx: &mut dyn Effects<Self>) {
@@ -148,7 +148,12 @@ impl Desk {
     fn heard(&mut self, cx: Cx, said: &Said, fx: &mut dyn Effects<Self>) {
         let gave = self.zone.gives.is_some();
         let owned = self.zone.owns();
-        if self.zone.hear(said) {
+        let before = self.zone.clone();
+        let is_news = self.zone.hear(said);
+        if let Err(wrong) = reference::heard(&before, said, &self.zone, is_news) {
+            fx.emit_now(News::Wrong(wrong));
+        }
+        if is_news {
             if owned && !self.zone.owns() && self.inquiry.is_some() {
                 fx.emit(News::Anothers);
             }
@@ -176,6 +181,19 @@ impl Desk {
         }
         (self.database, self.is_own, self.given) = (database, false, given);
         self.note_database(fx);
+    }
+
+    /// Has the program start once other zones were asked.
+    fn inquire(&mut self, cx: Cx, fx: &mut dyn Effects<Self>) {
+        let Some((inquiry, _)) = &self.inquiry else { return };
+        let (is_over, (since, answered)) = (inquiry.is_over(cx.now), &self.answered);
+        if is_over != reference::has_asked(*since, PLACES - 1 - answered.len(), cx.now) {
+            fx.emit_now(News::Wrong(format!("{answered:?} have answered; it goes on: {is_over}")));
+        }
+        if is_over {
+            self.inquiry = None;
+            self.align(cx, fx);
+        }
     }
 
     fn act(&mut self, cx: Cx, act: Act, fx: &mut dyn Effects<Self>) {
@@ -222,11 +240,12 @@ impl Machine for Desk {
         {
             self.runs = None;
         }
+        let before = self.zone.clone();
         match input {
             Input::Start => {
                 let others = (0..PLACES).map(zone_id).filter(|other| *other != self.zone.own);
                 self.inquiry = Some((Inquiry::begin(others, cx.now), cx.entropy));
-                self.since = cx.now;
+                (self.since, self.answered.0) = (cx.now, cx.now);
             }
             Input::Message { from, message: Word::Asks(number) } => {
                 fx.send(from, Word::Answers(self.says(), number));
@@ -235,6 +254,7 @@ impl Machine for Desk {
                 self.heard(cx, &said, fx);
                 if let Some((inquiry, _)) = self.inquiry.as_mut().filter(|it| it.1 == number) {
                     inquiry.answered(said.zone);
+                    self.answered.1.insert(said.zone);
                 }
             }
             Input::Message { message: Word::Said(said), .. } => self.heard(cx, &said, fx),
@@ -245,9 +265,7 @@ impl Machine for Desk {
             Input::Command(act) => self.act(cx, act, fx),
             Input::Link { .. } | Input::Tick => {}
         }
-        if self.inquiry.take_if(|(inquiry, _)| inquiry.is_over(cx.now)).is_some() {
-            self.align(cx, fx);
-        }
+        self.inquire(cx, fx);
         // Whoever has all that was given claims it.
         if self.given.is_some() && self.given == self.zone.wish() {
             self.zone.receive(self.began());
@@ -255,6 +273,9 @@ impl Machine for Desk {
             self.note_database(fx);
             fx.emit(News::Given);
             self.note_zone(cx, fx);
+        }
+        if let Err(wrong) = reference::stepped(&before, &self.zone) {
+            fx.emit_now(News::Wrong(wrong));
         }
         if self.next.is_none_or(|next| next <= cx.now) {
             self.next = Some(cx.now.after_ms(SPEAK_MS));
@@ -332,6 +353,7 @@ impl System for Places {
             given: None,
             next: None,
             inquiry: None,
+            answered: (Time(0), BTreeSet::new()),
             since: Time(0),
         }
     }
@@ -340,9 +362,7 @@ impl System for Places {
         if matches!(act, Act::Move | Act::Promote) {
             self.taken_back = None;
         }
-        if act == Act::Promote {
-            cx.mark("promoted");
-        }
+        cx.mark(plans::done(&act));
         cx.command(act);
     }
 
@@ -352,6 +372,7 @@ impl System for Places {
                 cx.fail("a program begins though it is another zone's, which is there");
             }
             News::Began => {}
+            News::Wrong(wrong) => cx.fail(wrong),
             News::Anothers => cx.mark("it is another's by now"),
             News::Committed(commit) => drop(self.told.insert(commit)),
             News::Given => cx.mark("given"),
@@ -376,12 +397,7 @@ impl System for Places {
         if let Some(node) = self.taken_back.filter(|node| owner.zone.own != zone_id(*node)) {
             return Err(format!("zone {node} has taken it back, and {} has it", owner.zone.own));
         }
-        if !owner.zone.runs()
-            && owner
-                .zone
-                .gives
-                .is_some_and(|wish| desks.iter().any(|desk| desk.zone.wish() == Some(wish)))
-        {
+        if desks.iter().any(|desk| desk.zone.wish().is_some()) {
             return Err("it is being given still".to_owned());
         }
         if desks.iter().any(|desk| desk.runs.is_some() != desk.zone.owns()) {
@@ -420,54 +436,4 @@ fn is_anothers(node: usize, view: &View<'_, Places>) -> bool {
         let known_at = desk.since.after_ms(KNOWN_MS);
         desk.zone.owns() && desk.zone.claim > own.zone.claim && known_at < view.monotonic(other)
     })
-}
-
-fn places(seed: u64, promotes: bool, is_whole: bool) -> (Places, Plan<Act>) {
-    let mut rng = Rng::stream(seed, "zones", u64::from(promotes));
-    let span = |least, most| Span::new(ms(least), ms(most));
-    let swarm = Swarm::calm().with(Harm::Crash, span(4_000, 20_000), span(100, 6_000)).with(
-        Harm::Partition,
-        span(3_000, 15_000),
-        span(500, 8_000),
-    );
-    let swarm = match is_whole {
-        true => Swarm {
-            on: Ratio::ALWAYS,
-            network: NetworkConditions::CALM,
-            ..swarm.without(Harm::Partition)
-        },
-        false => Swarm { on: Ratio::new(2, 3), ..swarm },
-    };
-    let mut plan = Plan { swarm, ..Plan::calm(SimTime::secs(40)) };
-    for commit in 0..400 {
-        // Wherever a program runs.
-        for node in 0..PLACES {
-            let at = SimTime::ms(u64::from(commit) * 100 + rng.below(100));
-            plan = plan.op(at, node, Act::Commit(commit * PLACES as u32 + node as u32));
-        }
-    }
-    let mut at = 2_000;
-    while at < 36_000 {
-        let node = rng.below(PLACES as u64) as usize;
-        let act = match rng.below(4) {
-            0 => Act::CallOff,
-            1 if promotes => Act::Promote,
-            _ => Act::Move,
-        };
-        plan = plan.op(SimTime::ms(at), node, act);
-        at += 200 + (rng.below(6_000) >> rng.below(4));
-    }
-    (Places { promotes, is_whole, ..Places::default() }, plan)
-}
-
-fn zone_moves(seed: u64) -> (Places, Plan<Act>) {
-    places(seed, false, false)
-}
-
-fn zone_losses(seed: u64) -> (Places, Plan<Act>) {
-    places(seed, true, false)
-}
-
-fn zone_returns(seed: u64) -> (Places, Plan<Act>) {
-    places(seed, true, true)
 }

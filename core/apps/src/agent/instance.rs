@@ -40,6 +40,8 @@ pub(crate) struct Instance {
     report: Option<Report>,
     /// What a program needs besides itself was not to be had here: another node may have it.
     unfit: bool,
+    /// It was given up here with the build that is to run, which is not forgotten though there is nothing to report.
+    remembers: bool,
     ring: Ring,
     /// The run that ends once the ring's part has handed over what it has.
     hands_over: Option<u64>,
@@ -93,14 +95,16 @@ impl Instance {
             why: String::new(),
             report: None,
             unfit: false,
+            remembers: false,
             ring: Ring::default(),
             hands_over: None,
         }
     }
 
-    /// What a person can be told of it.
+    /// Whether the node has nothing to do with it any more.
     pub(crate) fn is_over(&self) -> bool {
-        self.activation.is_down() && self.standing == Standing::Aside && self.report.is_none()
+        let is_aside = self.activation.is_down() && self.standing == Standing::Aside;
+        is_aside && self.report.is_none() && !self.remembers
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
@@ -350,7 +354,8 @@ impl Instance {
                     continue;
                 }
                 activation::Event::Failed { step, why } => {
-                    self.unfit = step < Step::Start || step == Step::Address;
+                    self.unfit = step < Step::Start
+                        || step == Step::Address && !bug!(names_are_kept_without_the_address);
                     let ready = &self.definition.ready;
                     self.failure = Some(match step {
                         Step::Ready => format!("{why} (`ready = \"{ready}\"`)"),
@@ -363,6 +368,8 @@ impl Instance {
                     if let Some(why) = self.failure.take() {
                         self.why = why;
                         self.health.failed(here.cx.now);
+                    } else if !bug!(only_failures_clear_the_record) {
+                        self.health.ended(here.cx.now);
                     }
                     continue;
                 }
@@ -372,6 +379,8 @@ impl Instance {
 
     /// Reports how it stands, if that has changed.
     fn tell(&mut self, asked: Duty, here: &mut Here<'_>) {
+        let known = here.view.app(here.name).filter(|app| app.runs() && app.build == self.build);
+        self.remembers = self.health.is_given_up() && known.is_some() && !here.stopping;
         let mut report = self.report(asked, here);
         let alike = |new: &Report, old: &Report| {
             let at = Report { since_ms: old.since_ms, ..new.clone() };
@@ -391,9 +400,16 @@ impl Instance {
         }
     }
 
+    /// Whether what was given up is still said to be. The placer passes over a node that says so, and it would never have its turn
+    /// again: so it does only during its rest, and until it has an answer if it campaigns right after that.
+    fn rests(&self) -> bool {
+        let said = self.report.as_ref().is_some_and(|report| report.state == State::Failed);
+        let campaigns = matches!(self.standing, Standing::Candidate { queued: false, .. });
+        self.health.until().is_some() || said && campaigns
+    }
+
     fn report(&self, asked: Duty, here: &Here<'_>) -> Option<Report> {
         let runs = matches!(asked, Duty::Run { .. });
-        let known = here.view.app(here.name).filter(|app| app.runs() && app.build == self.build);
         let (mut token, mut priority) = (None, None);
         if let Standing::Holder { token: held } | Standing::Ending { token: held, .. } =
             self.standing
@@ -408,7 +424,7 @@ impl Instance {
             State::Stopping
         } else if !self.activation.is_down() {
             State::Starting
-        } else if self.health.is_given_up() && known.is_some() && !here.stopping {
+        } else if self.remembers && (self.rests() || bug!(given_up_for_ever)) {
             State::Failed
         } else if !runs {
             return None;
@@ -422,7 +438,8 @@ impl Instance {
             State::StandingBy
         } else if let Some(other) =
             here.view.app(here.name).and_then(|app| waits_for(here.view, app))
-            && (token.is_some() || self.standing == Standing::Aside)
+            && (token.is_some() && !bug!(holders_do_not_say_that_they_wait)
+                || self.standing == Standing::Aside)
         {
             why = format!("it waits for `{other}`, which is ready nowhere");
             State::Waiting

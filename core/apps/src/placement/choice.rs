@@ -97,7 +97,9 @@ impl Choice<'_> {
         {
             let costs = self.runs(chosen[worst]) && !self.is_asked_for(other);
             if costs && !bug!(everything_moves_at_once) {
-                if let Some((opens_ms, _)) = self.field.closed(self.app, &[chosen[worst], other]) {
+                let from =
+                    if bug!(windows_of_the_old_node_do_not_count) { other } else { chosen[worst] };
+                if let Some((opens_ms, _)) = self.field.closed(self.app, &[from, other]) {
                     later.until(opens_ms);
                     break;
                 }

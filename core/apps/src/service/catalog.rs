@@ -91,7 +91,9 @@ impl Catalog {
         }
         self.changed = self.changed.max(revision);
         let listed = self.services.entry(service.clone()).or_default();
-        listed.changed = self.changed;
+        if instance.is_some() || !bug!(who_goes_wakes_nobody) {
+            listed.changed = self.changed;
+        }
         match instance {
             Some(instance) => drop(listed.instances.insert(id.to_string(), instance)),
             None if bug!(gone_instances_are_found) => {}

@@ -1,13 +1,27 @@
 //! Addresses that move with programs: each node has the machine that production has, and a system that takes addresses
 //! back up to a second late.
+//!
+//! What must hold, by the words of `docs/protocols/applications.md`: whoever has taken an address has it, and has it again within a
+//! second when somebody takes it off; it is announced twice at once, after 1, 2, 4 and 8 seconds and then every 8, and anew when
+//! the link is back; and what hinders it is given up after two seconds, not before.
 
 use std::collections::VecDeque;
 
 use quorate_core::apps::holding::{Command as Order, Event as Asked, Holding, LATE_MS, Seen};
 use quorate_core::machine::{Events, Input, Machine, WallTime};
 
+use super::acts::Outlet;
 use super::host::Host;
-use super::{Apps, Command, Cx, HostCx, Name, Time, View};
+use super::{Apps, Command, Cx, HostCx, Name, Time, View, marks};
+
+/// The first pause between two announcements, and the longest.
+const PAUSE_MS: (u64, u64) = (1_000, 8_000);
+/// So long it may be hindered,
+const HINDERED_MS: u64 = 2_000;
+/// and so long it may take until something shows and is set right.
+const NOTICED_MS: u64 = 1_100;
+/// A lease of which less is left has not been renewed in time.
+const SHORT_MS: u64 = 1_400;
 
 /// An address that a node's system has.
 #[derive(Clone, Debug)]
@@ -29,6 +43,79 @@ pub(super) struct Held {
     claimed: bool,
     /// The run that gives it up.
     leaves: Option<u64>,
+    watch: Watch,
+}
+
+/// What is due about an address, by its node's clock.
+#[derive(Clone, Debug, Default)]
+struct Watch {
+    /// The end of the lease, as the machine was told.
+    lease: Time,
+    /// When the host looked last, and the end of the lease that it knew.
+    looked: (Time, Time),
+    /// When it was announced last, and the pause after that.
+    told: (Time, u64),
+    /// Since when the machine is told that something is wrong.
+    hindered: Option<Time>,
+    /// When the system last had it; and when its interface was well, or given up.
+    had: Time,
+    linked: Time,
+    /// It has to be announced twice, now.
+    owes: bool,
+}
+
+impl Watch {
+    fn sees(&mut self, now: Time, event: &Asked, taken: bool) -> Result<(), &'static str> {
+        match event {
+            Asked::Hold { for_s } if now.after_ms(u64::from(*for_s + 1) * 1_000) > self.lease => {
+                return Err("is lent for the last second of the lease");
+            }
+            Asked::Announce if self.told.0 == now => (self.told.1, self.owes) = (PAUSE_MS.0, false),
+            Asked::Announce => self.told = (now, (2 * self.told.1).min(PAUSE_MS.1)),
+            Asked::Taken if self.hindered.is_some() => return Err("is taken without a link"),
+            Asked::Taken => (self.owes, self.had, self.linked) = (true, now, now),
+            Asked::Failed { .. } if taken => {
+                self.linked = now;
+                if self.hindered.is_none_or(|since| now < since.after_ms(HINDERED_MS)) {
+                    return Err("is given up too soon");
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// The host looks at an address that was taken, after the machine has had its turn.
+    fn looks(
+        &mut self,
+        now: Time,
+        until: Time,
+        has: bool,
+        is_well: bool,
+    ) -> Result<(), &'static str> {
+        let (before, known) = std::mem::replace(&mut self.looked, (now, until));
+        // Nothing is asked of a node that has slept, or whose lease is about to end.
+        if before.after_ms(200) < now || known.min(until) < now.after_ms(SHORT_MS) {
+            (self.told, self.had, self.linked, self.owes) = ((now, PAUSE_MS.1), now, now, false);
+        }
+        if has || !is_well {
+            self.had = now;
+        }
+        if !has {
+            (self.told, self.owes) = ((now, PAUSE_MS.1), false);
+        }
+        if is_well {
+            self.linked = now;
+        }
+        match () {
+            () if self.owes || self.told.0.after_ms(self.told.1) < now => Err("is not announced"),
+            () if self.had.after_ms(NOTICED_MS) < now => Err("is not put back"),
+            () if self.linked.after_ms(HINDERED_MS + NOTICED_MS) < now => {
+                Err("is kept without a link")
+            }
+            () => Ok(()),
+        }
+    }
 }
 
 impl Apps {
@@ -40,8 +127,8 @@ impl Apps {
         run: u64,
         cx: &mut HostCx<'_, Self>,
     ) {
-        let (taken, claimed) = (false, false);
-        let mut held = Held { holding: Holding::default(), run, taken, claimed, leaves: None };
+        let (holding, taken, claimed, watch) = (Holding::default(), false, false, Watch::default());
+        let mut held = Held { holding, run, taken, claimed, leaves: None, watch };
         if let Some(until) = self.hosts[node].lease_until(&app) {
             self.tell_address(node, &app, &mut held, Input::Command(Order::Until(until)), cx);
         }
@@ -72,6 +159,13 @@ impl Apps {
             }
             if let Some(until) = host.lease_until(app) {
                 self.tell_address(node, app, held, Input::Command(Order::Until(until)), cx);
+                let has = self.who_has(app, &cx.view()).contains(&node);
+                let is_well = !self.outlets.contains_key(&node);
+                if held.taken
+                    && let Err(wrong) = held.watch.looks(clock, until, has, is_well)
+                {
+                    cx.fail(format!("the address of {app} {wrong}: {held:?}"));
+                }
             }
         }
         self.held[node] = addresses;
@@ -86,6 +180,9 @@ impl Apps {
         cx: &mut HostCx<'_, Self>,
     ) {
         let now = cx.view().monotonic(node);
+        if let Input::Command(Order::Until(until)) = input {
+            held.watch.lease = until;
+        }
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             let mut asked = Events::<Holding>::default();
@@ -93,6 +190,10 @@ impl Apps {
             held.holding.handle(about, input, &mut asked);
             held.holding.check();
             for event in asked.0 {
+                cx.mark(marks::lending(&event));
+                if let Err(wrong) = held.watch.sees(now, &event, held.taken) {
+                    return cx.fail(format!("the address of {app} {wrong}: {held:?}"));
+                }
                 let is_mine = |lent: &Lent| lent.node == node && lent.app == *app;
                 match &event {
                     Asked::Hold { for_s } => {
@@ -143,18 +244,33 @@ impl Apps {
                         continue;
                     }
                 }
-                let who = self.who_has(app, &cx.view());
-                let seen = Seen { link: true, there: who.contains(&node) };
-                inputs.push_back(Input::Command(Order::Done(Ok(seen))));
-                let hears =
-                    |other: &usize| *other != node && self.reaches(node) && self.reaches(*other);
-                if event == Asked::Ask {
-                    held.claimed = who.iter().any(hears) || self.squatted.contains(app);
-                    let claimed = held.claimed.then(|| Order::Claimed("another".to_owned()));
-                    inputs.extend(claimed.map(Input::Command));
-                }
+                inputs.extend(self.answer(node, app, held, &event, &cx.view()).map(Input::Command));
             }
         }
+    }
+
+    /// What the system and other machines say to what was asked.
+    fn answer(
+        &self,
+        node: usize,
+        app: &Name,
+        held: &mut Held,
+        event: &Asked,
+        view: &View<'_, Apps>,
+    ) -> impl Iterator<Item = Order> + use<> {
+        let (who, outlet) = (self.who_has(app, view), self.outlets.get(&node));
+        let seen = Seen { link: outlet.is_none(), there: who.contains(&node) };
+        let fails = outlet == Some(&Outlet::Gone) && held.leaves.is_none();
+        let done = if fails { Err("there is no such interface".to_owned()) } else { Ok(seen) };
+        let watch = &mut held.watch;
+        watch.owes |= held.taken && seen.link && watch.hindered.is_some();
+        watch.hindered = outlet.map(|_| watch.hindered.unwrap_or(view.monotonic(node)));
+        let hears = |other: &usize| *other != node && self.reaches(node) && self.reaches(*other);
+        if *event == Asked::Ask {
+            held.claimed = seen.link && (who.iter().any(hears) || self.squatted.contains(app));
+        }
+        let claimed = *event == Asked::Ask && held.claimed;
+        [Order::Done(done)].into_iter().chain(claimed.then(|| Order::Claimed("another".to_owned())))
     }
 
     /// The nodes whose system has the address of a program.

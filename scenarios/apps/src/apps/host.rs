@@ -11,6 +11,7 @@ use quorate_core::cluster::Guard;
 use quorate_core::hooks::PARTING_PERCENT;
 use quorate_core::registry::{Command as Change, Fence};
 
+use super::acts::Flaw;
 use super::ill::Answers;
 use super::{
     Apps, Command, Event, HostCx, Key, Name, Office, Program, SimTime, TTL_MS, Time, encode, ms,
@@ -33,6 +34,10 @@ pub(super) struct Host {
     stands: BTreeMap<String, Vec<u8>>,
     /// Up to where the machine was told what changed.
     seen: Option<u64>,
+    /// It is told nothing before.
+    pub(super) deaf_until: SimTime,
+    /// The runs that wait for programs to be ready, and when these are.
+    awaited: BTreeMap<Name, (u64, SimTime)>,
     names: BTreeMap<Name, Seat>,
     placer: Option<Seat>,
 }
@@ -59,6 +64,8 @@ struct Seat {
     lease: Option<(u64, Guard)>,
     token: Option<u64>,
     queued: bool,
+    /// It has said that the node's copy of the database lacks commits.
+    behind: bool,
     ending: bool,
     leaving: Option<SimTime>,
 }
@@ -66,7 +73,17 @@ struct Seat {
 impl Seat {
     fn new(name: String, priority: u8, ttl_ms: u64) -> Seat {
         let (lease, token) = (None, None);
-        Seat { name, priority, ttl_ms, lease, token, queued: false, ending: false, leaving: None }
+        Seat {
+            name,
+            priority,
+            ttl_ms,
+            lease,
+            token,
+            queued: false,
+            behind: false,
+            ending: false,
+            leaving: None,
+        }
     }
 }
 
@@ -77,6 +94,10 @@ impl Apps {
         Some((seat.lease.as_ref()?.0, seat.token?))
     }
 
+    fn flaw(&self, node: usize, app: &Name) -> Option<Flaw> {
+        self.flaws.iter().find(|((at, of), _)| *at == node && of == app).map(|(_, flaw)| *flaw)
+    }
+
     pub(super) fn beat(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {
         let (now, clock, reaches) = (cx.now(), cx.view().monotonic(node), self.reaches(node));
         self.registry.passes(now, !self.outage);
@@ -84,9 +105,14 @@ impl Apps {
             self.write_late(now);
         }
         let mut host = std::mem::take(&mut self.hosts[node]);
+        for (app, (run, _)) in host.awaited.extract_if(.., |_, (_, ready)| *ready <= now) {
+            cx.command(Command::Ended { app, run, result: Ok(()) });
+        }
         if reaches {
             self.there(node, &mut host, cx);
-            self.tell(&mut host, cx);
+            if host.deaf_until <= now {
+                self.tell(&mut host, cx);
+            }
         }
         let mut placer = host.placer.take();
         if let Some(seat) = &mut placer {
@@ -109,6 +135,13 @@ impl Apps {
         host.placer = placer.filter(|_| host.takes_part);
         let mut names = std::mem::take(&mut host.names);
         names.retain(|app, seat| {
+            let lacks = seat.lease.is_none() && self.flaw(node, app) == Some(Flaw::Behind);
+            if lacks && seat.leaving.is_none() {
+                if !std::mem::replace(&mut seat.behind, true) {
+                    cx.command(Command::Office { app: app.clone(), news: Office::Behind });
+                }
+                return true;
+            }
             for news in self.campaign(node, seat, clock, reaches, cx) {
                 cx.command(Command::Office { app: app.clone(), news });
             }
@@ -261,8 +294,15 @@ impl Apps {
                 seat.leaving = Some(now);
             }
             Event::Do { app, run, step: Step::Start, .. } => self.start(node, app, run, cx),
-            Event::Do { app, run, step: Step::Own, .. } => {
-                cx.command_after(ms(2), Command::Ended { app, run, result: Ok(()) });
+            Event::Do { app, run, step: Step::Own, .. } => self.connect(node, app, run, cx),
+            Event::Do { app, run, step: Step::Seal | Step::CatchUp | Step::Replicate, .. } => {
+                let fails =
+                    self.flaw(node, &app) == Some(Flaw::Unreadable) && cx.rng().below(2) == 0;
+                let result = if fails { Err("it cannot be read".to_owned()) } else { Ok(()) };
+                cx.command_after(ms(5), Command::Ended { app, run, result });
+            }
+            Event::Undo { app, run, step: Step::Replicate } => {
+                cx.command_after(ms(5), Command::Ended { app, run, result: Ok(()) });
             }
             Event::Do { app, run, step: Step::Address, .. } => {
                 self.take_address(node, app, run, cx);
@@ -277,7 +317,7 @@ impl Apps {
             }
             Event::Ring { app, order } => self.ordered(node, app, order, cx),
             Event::Undo { app, run, .. } => self.stop(node, app, run, cx),
-            Event::Cancel { .. } => {}
+            Event::Cancel { app, .. } => drop(self.hosts[node].awaited.remove(&app)),
             Event::Halt { app, run } => {
                 cx.mark("halted");
                 let ends = now.after_us(ms(1 + cx.rng().below(40)));
@@ -302,6 +342,9 @@ impl Apps {
         let says_ready = report.as_ref().is_some_and(|report| report.state == State::Ready);
         if says_ready && self.is_early(node, &app, cx.now()) {
             return cx.fail(format!("{app} is said to be ready, and is not"));
+        }
+        if report.as_ref().is_some_and(|it| it.failures >= 5 && it.state == State::StandingBy) {
+            cx.mark("back after its rest");
         }
         let key = Key::Report(app, cx.view().id(node)).text();
         match report {
@@ -357,6 +400,12 @@ impl Apps {
             return cx.fail(why);
         }
         self.starts += 1;
+        let flaw = self.flaw(node, &app);
+        if flaw == Some(Flaw::Missing) {
+            let result = Err("there is no such file".to_owned());
+            cx.command_after(ms(2), Command::Ended { app, run, result });
+            return;
+        }
         if let Some((since, count)) = self.back.get_mut(&node) {
             *count += 1;
             if self.window.is_some_and(|opens| now < opens) {
@@ -372,7 +421,8 @@ impl Apps {
         }
         let before = self.programs.iter().filter(|it| it.node == node && it.app == app);
         let from = before.filter_map(|it| it.ends).max().unwrap_or(now).max(now);
-        let ends = self.kind(&app).dies.then(|| from.after_us(ms(5 + cx.rng().below(30))));
+        let dies = self.kind(&app).dies || flaw == Some(Flaw::Dies);
+        let ends = dies.then(|| from.after_us(ms(5 + cx.rng().below(30))));
         if let Some(ends) = ends {
             let (app, why) = (app.clone(), "it died".to_owned());
             cx.command_after(ends.0 - now.0 + 1, Command::Broke { app, run, why });
@@ -386,13 +436,16 @@ impl Apps {
 
     /// Waits until a program is ready.
     fn wait(&mut self, node: usize, app: Name, run: u64, cx: &mut HostCx<'_, Self>) {
+        if self.flaw(node, &app) == Some(Flaw::Hangs) {
+            return;
+        }
         let most_ms = if cx.rng().below(8) == 0 { 2_500 } else { 300 };
         let takes_us = ms(20 + cx.rng().below(most_ms));
         let ready = cx.now().after_us(takes_us);
         let mine = |it: &&mut Program| it.node == node && it.app == app && it.ends.is_none();
         if let Some(program) = self.programs.iter_mut().find(mine) {
             program.ready = Some(ready);
-            cx.command_after(takes_us, Command::Ended { app, run, result: Ok(()) });
+            self.hosts[node].awaited.insert(app, (run, ready));
         }
     }
 

@@ -13,7 +13,7 @@ use super::plans::begun;
 use super::{Act, Apps, Command, Name};
 
 pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "apps", Apps;
-    app_ill "programs answer no more, or not always, and others wait for them" ["does not answer", "misses an answer"];
+    app_ill "programs answer no more, or not always, and others wait for them" ["does not answer", "misses an answer", "asked how it is", "waits"];
 };
 
 /// How programs are asked.
@@ -74,6 +74,7 @@ impl Apps {
     pub(super) fn may_start(&self, app: &Name, now: SimTime) -> Result<(), String> {
         let mut others = self.kind(app).after.iter().copied().map(Apps::name);
         others.try_for_each(|other| match self.served.get(&other) {
+            _ if self.is_unsteady => Ok(()),
             Some(last) if now.0 - last.0 < KNOWN_US => Ok(()),
             last => Err(format!("{app} starts, and {other} was ready last at {last:?}")),
         })

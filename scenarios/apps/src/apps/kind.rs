@@ -13,6 +13,8 @@ pub(crate) struct Kind {
     pub(crate) address: bool,
     /// Others find it by its name, and call it.
     pub(crate) service: bool,
+    /// Other nodes have copies of its database.
+    pub(crate) database: bool,
     /// It starts once each of these is ready somewhere.
     pub(crate) after: &'static [u8],
     /// How it answers when it is asked how it is.
@@ -44,6 +46,7 @@ pub(super) const SINGLE: Kind = Kind {
     dies: false,
     address: false,
     service: false,
+    database: false,
     after: &[],
     pulse: Pulse::None,
 };

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use quorate_core::apps::definition::Place;
+use quorate_core::apps::placement::awaits;
 use quorate_core::apps::record::{App, Card, View as Records};
 use quorate_core::apps::words::{Id, Label, Mode, Name};
 use quorate_sim::trial::Named;
@@ -74,6 +75,42 @@ impl Apps {
                 }
             }
             view.mark("runs where it wants");
+        }
+        Ok(())
+    }
+
+    /// What the registry holds.
+    pub(super) fn records(&self) -> Records {
+        let mut records = Records::default();
+        self.registry.all().for_each(|(key, value)| records.take(&key, Some(&value)));
+        records
+    }
+
+    /// Of what was removed there is no program, no table and no report.
+    pub(super) fn nothing_is_left(&self, records: &Records, now: SimTime) -> Result<(), String> {
+        for name in self.names.iter().filter(|name| records.app(name).is_none()) {
+            let runs: Vec<usize> = self.alive(name, now).map(|program| program.node).collect();
+            let (table, report) = (records.placed(name), records.reports(name).next());
+            if !runs.is_empty() || table.is_some() || report.is_some() {
+                return Err(format!(
+                    "{name} was removed; it runs on {runs:?}: {table:?}, {report:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// While the window is closed for which something waits, `quorate app explain` says so.
+    pub(super) fn is_awaited(&self, view: &View<'_, Self>) -> Result<(), String> {
+        let waits = |opens: &SimTime| view.now() < *opens && !self.back.is_empty();
+        let Some(opens) = self.window.filter(waits) else { return Ok(()) };
+        let (records, left_ms) = (self.records(), (opens.0 - view.now().0) / 1_000);
+        let told: Vec<_> =
+            self.names.iter().filter_map(|it| awaits(&records, it, view.wall(0))).collect();
+        let is_back = |to| view.index(to).is_some_and(|to| self.back.contains_key(&to));
+        let is_true = told.iter().all(|(.., ms)| ms.abs_diff(left_ms) < 1_000);
+        if !is_true || !told.iter().any(|(to, ..)| is_back(*to)) {
+            return Err(format!("a window opens in {left_ms} ms, and {told:?} is said to wait"));
         }
         Ok(())
     }
@@ -228,7 +265,8 @@ fn app_places(seed: u64) -> (Apps, Plan<Act>) {
         }
     }
     apps.rests = true;
-    let mut plan = begun(&kinds, 25);
+    // All of the registry is read for each look, and it is looked at for long.
+    let mut plan = Plan { poll_us: ms(1_000), ..begun(&kinds, 25) };
     for node in 0..nodes {
         let sorts: [&[&str]; 3] = [&["", "disk=ssd"], &["zone=a", "zone=b", ""], &["", "", "old"]];
         let labels = sorts.into_iter().flat_map(|of| labels(&mut rng, of)).collect();

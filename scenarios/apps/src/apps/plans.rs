@@ -1,10 +1,16 @@
 //! What goes wrong with applications, by name.
 
+use quorate_core::apps::definition::Place;
 use quorate_sim::trial::Named;
-use quorate_sim::{Fault, Kind as Harm, Plan, Rng, SimTime, Span, Swarm, ms, scenarios, secs};
+use quorate_sim::{
+    Fault, Kind as Harm, Plan, Rng, SimTime, Span, Swarm, joined, ms, scenarios, secs,
+};
 
+use super::acts::Outlet;
 use super::kind::{Kind, SINGLE, pool};
-use super::{Act, Apps};
+use super::marks::LENDING;
+use super::places::Wants;
+use super::{Act, Apps, tables};
 
 pub(crate) static SCENARIOS: [Named; 10] = scenarios! { "apps", Apps;
     apps "nodes die, are paused and cut off while applications are moved, drained, restarted and stopped" ["lease ended", "ended by its guard", "halted"];
@@ -14,13 +20,10 @@ pub(crate) static SCENARIOS: [Named; 10] = scenarios! { "apps", Apps;
     app_broken "a program dies as soon as it is started, wherever that is" [];
     app_mended "a program that was given up is mended and started anew, and runs at once" ["mended"];
     app_recovers "a program that was given up runs well after its rest, dies once, and is started again at once" ["died once"];
-    app_address "an address moves with a program while nodes die, are paused and cut off" ["lease ended"];
+    app_address "an address moves with a program while nodes die, are paused, cut off and unplugged" *joined![LENDING, &["lease ended"]];
     app_returns "a node comes back empty, and takes its share of the programs" [];
-    app_window "a node comes back empty, and takes its share once the programs' window opens" ["moved in its window"];
+    app_window "a node comes back empty, and takes its share once the window opens: the programs', its own or the other nodes'" ["moved in its window"];
 };
-
-/// When simulated time has passed for a minute, which begins at midnight.
-pub(super) const WINDOW: &str = "00:01-00:30";
 
 /// One machine is lost or emptied, and by then another one does its work.
 const AWAY_US: u64 = ms(15_000);
@@ -172,6 +175,16 @@ fn app_address(seed: u64) -> (Apps, Plan<Act>) {
         }
         at += 500 + rng.below(6_000);
     }
+    for _ in 0..4 {
+        let (at, node) = (SimTime::ms(2_000 + rng.below(50_000)), rng.below(3) as usize);
+        plan = match [Some(Outlet::NoLink), Some(Outlet::Gone), None][rng.below(3) as usize] {
+            None => plan.op(at, node, Act::Strip),
+            outlet => {
+                let back = at.after_us(ms(100 + rng.below(6_000)));
+                plan.op(at, node, Act::Unplug(outlet)).op(back, node, Act::Unplug(None))
+            }
+        };
+    }
     let (from, app) = (rng.below(20_000), rng.below(2) as u8);
     plan = plan.op(SimTime::ms(from), 0, Act::Squat(app, true));
     plan = plan.op(SimTime::ms(from + rng.below(10_000)), 0, Act::Squat(app, false));
@@ -184,7 +197,12 @@ fn app_returns(seed: u64) -> (Apps, Plan<Act>) {
     let away = Fault::crash(2).lasting(ms(8_000 + rng.below(5_000)));
     let mut apps = Apps::new(3, &kinds);
     (apps.arrivals_max, apps.away_max_us) = (Some(0), Some(AWAY_US));
-    (apps, begun(&kinds, 60).fault(SimTime::ms(6_000 + rng.below(4_000)), away))
+    let mut plan = begun(&kinds, 60).fault(SimTime::ms(6_000 + rng.below(4_000)), away);
+    // Later more have to leave than do so at once.
+    for node in (0..2).filter(|_| seed % 2 == 1) {
+        plan = plan.op(SimTime::secs(48), node, Act::Drain(node, true));
+    }
+    (apps, plan)
 }
 
 fn app_window(seed: u64) -> (Apps, Plan<Act>) {
@@ -193,5 +211,17 @@ fn app_window(seed: u64) -> (Apps, Plan<Act>) {
     let away = Fault::crash(2).lasting(ms(7_000 + rng.below(5_000)));
     let mut apps = Apps::new(3, &kinds);
     apps.window = Some(SimTime::secs(60));
-    (apps, begun(&kinds, 100).fault(SimTime::ms(6_000 + rng.below(4_000)), away))
+    let mut plan = begun(&kinds, 70).fault(SimTime::ms(6_000 + rng.below(4_000)), away);
+    // The window that is closed is the programs', that of the nodes which they leave, or of the one to which they go.
+    let (closed, whose) = (rng.below(3) as u8, seed % 3);
+    let mut which =
+        |is_closed: bool| if is_closed { Some(closed) } else { (rng.below(2) == 0).then_some(3) };
+    let window = which(whose == 0).map(tables::window);
+    apps.wants = vec![Wants { place: Place { window, ..Place::default() }, size: 1 }; kinds.len()];
+    for node in 0..3 {
+        let is_closed = whose == if node == 2 { 2 } else { 1 };
+        plan = plan.op(SimTime::ms(200), node, Act::Window(which(is_closed)));
+    }
+    // Somebody looks what waits for it.
+    (apps, plan.op(SimTime::secs(55), 0, Act::Cordon(0, false)))
 }

@@ -3,15 +3,17 @@
 //!
 //! What must hold: no partition ever has two owners; one whose owner is gone has another within the lease's time and a
 //! second, whoever else is gone; one that is moved is without an owner for a tenth of a second; no more move than have to;
-//! and the next owner is told what the last one has said. In the end each partition is owned by whom the table names, and all
+//! the next owner is told what the last one has said, and a token that is greater; a program is told only of what the registry has as
+//! its node's. In the end each partition is owned by whom the table names, and all
 //! have as many, but for one.
 
 use std::collections::BTreeMap;
 
-use quorate_core::apps::record::{Key, Table};
-use quorate_core::apps::ring::registry::{Place, Write};
+use quorate_core::apps::record::{Key, Table, encode};
+use quorate_core::apps::ring::registry::{Owner, Place, Seat, Write};
 use quorate_core::apps::ring::words::{Said, Tell};
 use quorate_core::apps::ring::{News, Order, Partition};
+use quorate_core::apps::words::Id;
 use quorate_core::registry::Fence;
 use quorate_sim::trial::Named;
 use quorate_sim::{
@@ -23,7 +25,7 @@ use super::plans::begun;
 use super::{Act, Apps, Command, Name, TTL_MS};
 
 pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "apps", Apps;
-    ring "nodes of a ring die, are paused, cut off and drained, answers are lost, and programs do not let partitions go" ["not let go", "answer lost", "written late"];
+    ring "nodes of a ring die, are paused, cut off and drained, answers are lost, and programs do not let partitions go" ["not let go", "answer lost", "written late", "claim lost", "died letting go", "let go unasked"];
     ring_heirs "machines with partitions of a ring die, one after the other, whoever says what runs where among them" [];
     ring_moves "nodes leave a ring and come back, and no more moves than has to" [];
 };
@@ -48,6 +50,10 @@ pub(super) struct Rings {
     since: BTreeMap<Partition, Option<SimTime>>,
     /// What the registry was asked for, and does later.
     late: Vec<(SimTime, Fence, u64, Write)>,
+    /// What it does later and answers then: for which node, and what was asked.
+    slow: Vec<(SimTime, usize, (Name, u64, u64), Write)>,
+    /// The greatest token of each partition.
+    tokens: BTreeMap<Partition, u64>,
     /// Who owned what when it was last looked at, and how many partitions were handed out since.
     owned: BTreeMap<Partition, usize>,
     told: usize,
@@ -102,7 +108,30 @@ impl Apps {
         cx: &mut HostCx<'_, Self>,
     ) {
         let now = cx.now();
+        let is_odd = self.rings.unreliable && cx.view().healed().is_none();
+        if let Order::Tell(tell) = &order
+            && let Err(wrong) = self.is_true(node, &app, tell, &cx.view())
+        {
+            return cx.fail(wrong);
+        }
         match order {
+            // Meanwhile another node may claim the same.
+            Order::Ask { run, seat, write }
+                if is_odd && !write.otherwise.is_empty() && cx.rng().below(3) == 0 =>
+            {
+                let at = now.after_us(ms(cx.rng().below(1_500)));
+                self.rings.slow.push((at, node, (app, run, seat), write));
+            }
+            Order::Tell(Tell::Release(_)) if is_odd && cx.rng().below(40) == 0 => {
+                cx.mark("died letting go");
+                self.kill(node, &app, cx);
+            }
+            Order::Tell(Tell::Own { partition, .. }) if is_odd && cx.rng().below(30) == 0 => {
+                cx.mark("let go unasked");
+                for program in self.programs.iter().filter(|it| it.node == node && it.app == app) {
+                    cx.command(says(&app, program.run, &format!("released {partition}")));
+                }
+            }
             Order::Ask { run, seat, write } => self.write(node, (app, run, seat), write, cx),
             Order::Tell(Tell::Own { partition, token, word }) => {
                 self.rings.told += 1;
@@ -123,9 +152,8 @@ impl Apps {
                     for turn in ["begins", "goes on"] {
                         let word = format!("{token} {turn}");
                         self.rings.says(partition, now.after_us(after_us), node, &word);
-                        let (run, said) = (program.run, Said::Note { partition, word });
-                        let news = News::Said { run, said };
-                        cx.command_after(after_us, Command::Ring { app: app.clone(), news });
+                        let line = format!("note {partition} {word}");
+                        cx.command_after(after_us, says(&app, program.run, &line));
                         after_us += 1 + cx.rng().below(ms(5));
                     }
                 }
@@ -139,13 +167,69 @@ impl Apps {
                 let programs =
                     self.programs.iter_mut().filter(|it| it.node == node && it.app == app);
                 for program in programs.filter(|it| it.ends.is_none_or(|ends| ends > now)) {
+                    if program.owns.get(&partition) != Some(&None) {
+                        continue;
+                    }
                     program.owns.insert(partition, Some(now.after_us(takes_us)));
                     let word = format!("left at {}", now.0);
                     self.rings.says(partition, now.after_us(takes_us), node, &word);
-                    let (run, said) = (program.run, Said::Released { partition, word: Some(word) });
-                    let news = News::Said { run, said };
-                    cx.command_after(takes_us, Command::Ring { app: app.clone(), news });
+                    let line = format!("released {partition} {word}");
+                    cx.command_after(takes_us, says(&app, program.run, &line));
                 }
+            }
+        }
+    }
+
+    /// Whether what a program is told is so, and is written as the guide has it.
+    fn is_true(
+        &mut self,
+        node: usize,
+        app: &Name,
+        tell: &Tell,
+        view: &View<'_, Self>,
+    ) -> Result<(), String> {
+        let line = match tell {
+            Tell::Own { partition, token, word } => format!("own {partition} {token} {word}"),
+            Tell::Release(partition) => format!("release {partition}"),
+        };
+        if tell.to_string() != line.trim_end() {
+            return Err(format!("`{line}` is written as `{tell}`"));
+        }
+        // Who has slept beyond its lease tells a program that is no more.
+        let seat = self.seat(node, app).filter(|(lease, _)| self.registry.lasts(*lease));
+        let (Tell::Own { partition, token, .. }, Some((_, seat))) = (tell, seat) else {
+            return Ok(());
+        };
+        let owner = self.registry.get(&Key::Ring(app.clone(), Place::Owner(*partition)).text());
+        let before = self.rings.tokens.insert(*partition, *token);
+        if owner != Some(encode(&Owner { node: Id(view.id(node)), seat })) || before > Some(*token)
+        {
+            let owner = owner.map(String::from_utf8);
+            return Err(format!("node {node} says `{tell}`; it is {owner:?}'s, after {before:?}"));
+        }
+        Ok(())
+    }
+
+    /// A ring's program connects, and says where it is reached.
+    pub(super) fn connect(&mut self, node: usize, app: Name, run: u64, cx: &mut HostCx<'_, Self>) {
+        for program in self.programs.iter().filter(|it| it.node == node && it.app == app) {
+            let after_us = ms(cx.rng().below(20));
+            cx.command_after(
+                after_us,
+                says(&app, program.run, &format!("address {node}:{}", program.run)),
+            );
+        }
+        cx.command_after(ms(2), Command::Ended { app, run, result: Ok(()) });
+    }
+
+    /// Does what a node has asked for a while ago, if it still has the name under which it did.
+    pub(super) fn write_slowly(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {
+        let now = cx.now();
+        let due: Vec<_> =
+            self.rings.slow.extract_if(.., |it| it.1 == node && it.0 <= now).collect();
+        for (.., asked, write) in due {
+            if self.seat(node, &asked.0).is_some_and(|(_, token)| token == asked.2) {
+                self.write(node, asked, write, cx);
             }
         }
     }
@@ -171,7 +255,11 @@ impl Apps {
                 None
             }
             Some((lease, _)) => {
+                let claims = !write.otherwise.is_empty();
                 let written = self.registry.change(fence, lease, write);
+                if claims && written.as_ref().is_some_and(|it| !it.held) {
+                    cx.mark("claim lost");
+                }
                 if luck == 2 {
                     cx.mark("answer lost");
                 }
@@ -215,9 +303,9 @@ impl Apps {
         partitions: u32,
         now: SimTime,
     ) -> Result<(), String> {
-        let mut owned = BTreeMap::new();
+        let mut owned = vec![None; partitions as usize];
         for (partition, node) in self.owners(name, now) {
-            if let Some(other) = owned.insert(partition, node)
+            if let Some(other) = owned[usize::from(partition)].replace(node)
                 && self.true_clocks
             {
                 return Err(format!("partition {partition} is owned by {other} and by {node}"));
@@ -225,7 +313,7 @@ impl Apps {
         }
         let Some(most) = self.rings.unowned_us else { return Ok(()) };
         for partition in (0..).take(partitions as usize) {
-            if owned.contains_key(&partition) {
+            if owned[usize::from(partition)].is_some() {
                 self.rings.since.insert(partition, None);
             } else if let Some(since) = self.rings.since.get_mut(&partition) {
                 let since = *since.get_or_insert(now);
@@ -270,7 +358,18 @@ impl Apps {
         view: &View<'_, Apps>,
     ) -> Result<(), String> {
         let owned: BTreeMap<Partition, usize> = self.owners(name, view.now()).collect();
-        for partition in (0..).take(table.owners.len()) {
+        let partitions = self.kind(name).ring.unwrap_or(0) as usize;
+        for program in self.alive(name, view.now()).filter(|_| partitions > 0) {
+            let key = Key::Ring(name.clone(), Place::Seat(view.id(program.node))).text();
+            let address = format!("{}:{}", program.node, program.run);
+            if self.registry.get(&key) != Some(encode(&Seat { address })) {
+                return Err(format!("nobody knows where {name} is reached on {}", program.node));
+            }
+        }
+        if table.owners.len() != partitions {
+            return Err(format!("{name} has {partitions} partitions: {table:?}"));
+        }
+        for partition in (0..).take(partitions) {
             let planned = table.owner(partition).and_then(|id| view.index(id.0));
             let owner = owned.get(&partition).copied();
             if owner != planned {
@@ -283,6 +382,12 @@ impl Apps {
     }
 }
 
+/// The program that a run has started writes a line.
+fn says(app: &Name, run: u64, line: &str) -> Command {
+    let said: Said = line.parse().expect("as the guide has it");
+    Command::Ring { app: app.clone(), news: News::Said { run, said } }
+}
+
 fn of(partitions: u32) -> Kind {
     Kind { ring: Some(partitions), ..SINGLE }
 }
@@ -290,7 +395,8 @@ fn of(partitions: u32) -> Kind {
 fn ring(seed: u64) -> (Apps, Plan<Act>) {
     let mut rng = Rng::stream(seed, "ring", 0);
     let nodes = 3 + rng.below(3) as usize;
-    let kinds = [of(4 + rng.below(20) as u32)];
+    // Some have more than is claimed in one go.
+    let kinds = [of(if seed % 8 == 7 { 70 } else { 4 } + rng.below(20) as u32)];
     let mut plan = begun(&kinds, 40);
     let span = |least, most| Span::new(ms(least), ms(most));
     let swarm = Swarm::calm().with(Harm::Crash, span(3_000, 20_000), span(50, 9_000));
@@ -299,7 +405,8 @@ fn ring(seed: u64) -> (Apps, Plan<Act>) {
     let mut at = 2_000;
     while at < 38_000 {
         let (node, lasts) = (rng.below(nodes as u64) as usize, 100 + rng.below(9_000));
-        let (act, back) = match rng.below(8) {
+        let (act, back) = match rng.below(9) {
+            8 => (Act::Lag(lasts / 3), None),
             0..=2 => (Act::Cut(true), Some(Act::Cut(false))),
             3 => (Act::Outage(true), Some(Act::Outage(false))),
             4 | 5 => (Act::Drain(node, true), Some(Act::Drain(node, false))),

@@ -44,6 +44,13 @@ pub(super) struct Services {
     died: BTreeMap<usize, SimTime>,
 }
 
+impl Services {
+    /// No lease ends while there is no majority.
+    pub(super) fn leases_begin_anew(&mut self, now: SimTime) {
+        self.died.values_mut().for_each(|since| *since = now);
+    }
+}
+
 /// What a node does about calls.
 #[derive(Clone, Debug, Default)]
 struct Desk {

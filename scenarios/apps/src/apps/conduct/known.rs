@@ -1,0 +1,47 @@
+//! What the registry asks of a node about one application, as far as the node has heard.
+
+use quorate_core::apps::record::{Report, State};
+use quorate_core::apps::words::{Id, Mode, Name};
+
+use super::Known;
+
+impl Known<'_> {
+    pub(super) fn place(&self) -> Option<usize> {
+        self.view.table(self.name).iter().position(|id| id.0 == self.cx.me)
+    }
+
+    /// With which priority the node stands for the name, if it is in the table.
+    pub(super) fn priority(&self) -> Option<u8> {
+        let is_single = self.app?.definition.mode == Mode::Singleton;
+        self.place().map(|place| if is_single { u8::MAX - place as u8 } else { 0 })
+    }
+
+    /// What has to be ready somewhere before it starts, and is not.
+    pub(super) fn awaited(&self) -> Option<&Name> {
+        let is_ready = |name| self.view.reports(name).any(|(_, it)| it.state == State::Ready);
+        self.app?.definition.after.iter().find(|other| !is_ready(other))
+    }
+
+    /// "Who gives way, and when."
+    pub(super) fn is_relieved(&self, mode: Mode) -> bool {
+        let (table, me) = (self.view.table(self.name), self.cx.me);
+        let report = |id: &Id| self.view.report(self.name, id.0);
+        match mode {
+            Mode::Singleton => {
+                let waits = |it: &Report| it.priority == Some(u8::MAX);
+                let is_told = self.view.placed(self.name).is_some_and(|it| it.from == Some(Id(me)));
+                is_told
+                    && self.place() != Some(0)
+                    && table.first().and_then(report).is_some_and(waits)
+            }
+            Mode::Pool => {
+                let is_ready = |id| report(id).is_some_and(|it| it.state == State::Ready);
+                self.place().is_none() && !table.is_empty() && table.iter().all(is_ready)
+            }
+            Mode::Ring => {
+                let mut owners = self.view.ring(self.name).into_iter().flat_map(|it| it.owners());
+                self.place().is_none() && !owners.any(|(_, owner)| owner.node.0 == me)
+            }
+        }
+    }
+}

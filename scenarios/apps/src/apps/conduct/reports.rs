@@ -1,0 +1,88 @@
+//! What a node has to report of an application, since `quorate app status` shows it and the placer goes by it.
+
+use quorate_core::apps::agent::Office;
+use quorate_core::apps::record::{Report, State};
+use quorate_core::apps::words::{Id, Mode};
+
+use super::{Claim, Course, Known, Stage, TRIES, demand};
+
+impl Course {
+    /// It says something else than before.
+    pub(super) fn reports(
+        &mut self,
+        known: &Known<'_>,
+        report: Option<&Report>,
+    ) -> Result<(), &'static str> {
+        demand(report != self.report.as_ref(), "it is written again for nothing")?;
+        if let Some(new) = report {
+            if new.state == State::Stopping {
+                self.goes(known)?;
+            }
+            let same = self.report.as_ref().filter(|old| old.state == new.state);
+            let since_ms = same.map_or(known.cx.wall.0, |old| old.since_ms);
+            demand(new.since_ms == since_ms, "it has not stood so since then")?;
+        }
+        self.report = report.cloned();
+        Ok(())
+    }
+
+    /// Whether the report says how it stands, and nothing is left undone.
+    pub(super) fn is_as_reported(&self, known: &Known<'_>) -> Result<(), String> {
+        if self.is_unsure {
+            return Ok(());
+        }
+        let may = match self.stage {
+            Stage::Up => [Some(State::Ready); 2],
+            Stage::Rising(..) => [Some(State::Starting); 2],
+            Stage::Falling => [Some(State::Stopping); 2],
+            Stage::Down => self.while_down(known)?,
+        };
+        if !may.contains(&self.report.as_ref().map(|it| it.state)) {
+            return Err(format!("it is to report {:?}", may[0]));
+        }
+        let Some(report) = &self.report else { return Ok(()) };
+        let token = if let Claim::Held(token, _) = self.claim { Some(token) } else { None };
+        let (priority, why) = match (report.state, self.claim) {
+            (State::Ready, _) => (None, ""),
+            (State::StandingBy, Claim::Asked(_, Some(Office::Behind))) => (None, "database"),
+            (State::StandingBy, Claim::Asked(priority, _)) => (Some(priority), self.why.as_str()),
+            (State::Waiting, _) => (None, known.awaited().map_or("", |other| other.as_str())),
+            _ => (None, self.why.as_str()),
+        };
+        let meant = (self.build, token, priority, self.failures);
+        let explains = report.why.contains(why) && report.why.is_empty() == why.is_empty();
+        if (report.build, report.token, report.priority, report.failures) != meant || !explains {
+            return Err(format!("build, token, priority and failures are {meant:?}, for {why:?}"));
+        }
+        Ok(())
+    }
+
+    /// What may be reported while nothing runs.
+    fn while_down(&self, known: &Known<'_>) -> Result<[Option<State>; 2], &'static str> {
+        let is_claimed = matches!(self.claim, Claim::Asked(..) | Claim::Held(..));
+        demand(!is_claimed || self.keeps_claim(known), "it is to give the name back")?;
+        let Some(app) = known.app else { return Ok([None; 2]) };
+        if self.rests() {
+            return Ok([Some(State::Failed); 2]);
+        }
+        let (mode, place) = (app.definition.mode, known.place());
+        let is_pool = mode == Mode::Pool && place.is_some();
+        if self.claim == Claim::None && !is_pool && place.is_some() {
+            // Those who stand by let the first begin.
+            let first = known.view.table(known.name)[0];
+            let mut reports = known.view.reports(known.name);
+            let begun = reports.any(|(node, it)| it.token.is_some() || Id(node) == first);
+            demand(mode == Mode::Singleton && place != Some(0) && !begun, "it is to campaign")?;
+        }
+        let is_next = is_pool || matches!(self.claim, Claim::Held(..));
+        Ok(match self.claim {
+            _ if self.not_before.is_some() && (is_claimed || is_pool) => [Some(State::Pausing); 2],
+            _ if self.not_before.is_some() => [Some(State::Pausing), None],
+            _ if is_next && known.awaited().is_some() => [Some(State::Waiting); 2],
+            _ if is_next => return Err("it is to start"),
+            Claim::Asked(_, Some(_)) => [Some(State::StandingBy); 2],
+            Claim::Asked(_, None) if self.failures >= TRIES => [None, Some(State::Failed)],
+            _ => [None; 2],
+        })
+    }
+}

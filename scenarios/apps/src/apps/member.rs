@@ -1,0 +1,75 @@
+//! A node's machine as the simulator has it: with the moments at which its host looks about, and the references that judge each
+//! of its steps. As in production it is woken only when it has asked for that.
+
+use quorate_core::apps::agent::{Agent, Command, Event};
+use quorate_core::machine::{Cx, Effects, Events, Input, Machine, Never, Time, earliest};
+
+use super::conduct::Conduct;
+use super::tables::Tables;
+
+/// How often a host looks at the registry.
+const BEAT_US: u64 = 20_000;
+
+/// A node's machine, and the moments at which its host looks about.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Member {
+    pub(crate) agent: Agent,
+    beat: Time,
+    conduct: Conduct,
+    tables: Tables,
+}
+
+/// What a member tells its host.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Told {
+    /// It is time to look about.
+    Beat,
+    /// What the machine asks for.
+    Agent(Event),
+    /// A reference does not agree.
+    Wrong(String),
+}
+
+impl Machine for Member {
+    type Message = Never;
+    type Record = Never;
+    type Command = Command;
+    type Event = Told;
+
+    fn restore(&mut self, record: Never) {
+        match record {}
+    }
+
+    fn handle(&mut self, cx: Cx, input: Input<Member>, fx: &mut dyn Effects<Member>) {
+        if self.beat <= cx.now {
+            self.beat = cx.now.after_us(BEAT_US);
+            fx.emit(Told::Beat);
+        }
+        let mut asked = Events::<Agent>::default();
+        match input {
+            Input::Start => self.agent.handle(cx, Input::Start, &mut asked),
+            Input::Message { message, .. } => match message {},
+            Input::Command(command) => {
+                self.conduct.hears(cx.now, &command);
+                self.tables.hears(cx.now, &command);
+                self.agent.handle(cx, Input::Command(command), &mut asked);
+            }
+            _ if self.agent.deadline().is_some_and(|at| at <= cx.now) => {
+                self.agent.handle(cx, Input::Tick, &mut asked);
+            }
+            _ if self.conduct.is_due(cx.now) || self.tables.is_due(cx.now) => {}
+            Input::Link { .. } | Input::Tick => return,
+        }
+        self.tables.counts(cx.now, self.agent.view());
+        let judged = self.conduct.judge(cx, &self.agent, &asked.0);
+        let judged = judged.and_then(|()| self.tables.judge(cx, self.agent.view(), &asked.0));
+        asked.0.into_iter().for_each(|event| fx.emit(Told::Agent(event)));
+        if let Err(wrong) = judged {
+            fx.emit(Told::Wrong(wrong));
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        earliest(self.agent.deadline(), Some(self.beat))
+    }
+}

@@ -1,0 +1,271 @@
+//! A node where programs say something and listen, as its host has it: it asks the others, answers them, and tells its clients.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_core::apps::event::{
+    Age, Event, Following, Heard, Interest, Pattern, Place, Question, Recent, Saying, Speakers,
+    Telling, Word,
+};
+use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
+
+use super::{LINGER_MS, NODES, News, Order, Said, Told};
+
+/// So often a node asks the others.
+const ASKS_MS: u64 = 150;
+/// Who has not answered by then is asked again.
+const SILENCE_MS: u64 = 1_000;
+/// Whoever reads slowly looks this often.
+const SLOW_MS: u64 = 3_000;
+/// One answer in so many breaks off.
+const BREAKS_EVERY: u64 = 6;
+/// So often a node says which subjects it has announced.
+const ANNOUNCES_MS: u64 = 900;
+
+#[derive(Clone, Debug)]
+struct Listener {
+    client: u64,
+    subjects: Vec<Pattern>,
+    /// What others have to have been asked for before it hears everything.
+    version: u64,
+    place: Place,
+    is_live: bool,
+    is_back: bool,
+    /// All is known that was said since it left.
+    is_known: bool,
+    slow: bool,
+    next: Time,
+}
+
+/// A node, as its host has it.
+#[derive(Clone, Debug)]
+pub struct Ear {
+    recent: Recent,
+    others: BTreeMap<NodeId, Following>,
+    /// The last question to each that was not answered, the version of the interest that it was for, and when it was asked.
+    asked: BTreeMap<NodeId, (u64, u64, Time)>,
+    heard: BTreeMap<NodeId, u64>,
+    interest: Interest,
+    serial: u64,
+    listeners: Vec<Listener>,
+    next: Time,
+    crowded: Option<Crowded>,
+}
+
+/// What a node has besides where subjects are announced.
+#[derive(Clone, Debug, Default)]
+struct Crowded {
+    saying: Saying,
+    own: Vec<Pattern>,
+    announce_at: Time,
+    speakers: Speakers,
+    announced: BTreeMap<NodeId, (u64, usize, Vec<Pattern>)>,
+    /// The version of the interest for which it has looked whom to follow.
+    looked: u64,
+}
+
+impl Ear {
+    pub(super) fn new(announces: bool) -> Ear {
+        Ear {
+            recent: Recent::new(0),
+            others: BTreeMap::new(),
+            asked: BTreeMap::new(),
+            heard: BTreeMap::new(),
+            interest: Interest::default(),
+            serial: 0,
+            listeners: Vec::new(),
+            next: Time::ZERO,
+            crowded: announces.then(Crowded::default),
+        }
+    }
+
+    /// Asks those whom it follows, but for those whose answer it waits for.
+    fn ask(&mut self, now: Time, fx: &mut dyn Effects<Self>) {
+        self.interest.forget(Time(now.0.saturating_sub(LINGER_MS * 1_000)));
+        let (version, subjects) = (self.interest.version(), self.interest.subjects());
+        if let Some(crowded) = &mut self.crowded {
+            crowded.speakers.want(&subjects, now);
+            crowded.looked = version;
+        }
+        for (peer, following) in &self.others {
+            let mut ages = Vec::new();
+            if let Some(Crowded { speakers, announced, .. }) = &self.crowded {
+                if !announced.get(peer).is_some_and(|(.., subjects)| speakers.wants(subjects)) {
+                    self.asked.remove(peer);
+                    self.heard.remove(peer);
+                    continue;
+                }
+                ages = speakers.ages(now, SILENCE_MS, Some(now));
+                self.heard.entry(*peer).or_default();
+            }
+            let waits = |(_, asked, at): &(u64, u64, Time)| {
+                *asked == version && now < at.after_ms(SILENCE_MS)
+            };
+            if self.asked.get(peer).is_some_and(waits) {
+                continue;
+            }
+            self.serial += 1;
+            self.asked.insert(*peer, (self.serial, version, now));
+            let question = Question { from: following.place, subjects: subjects.clone() };
+            fx.send(*peer, Said::Ask(self.serial, question, ages));
+        }
+    }
+
+    fn answer(&self, cx: Cx, question: Question, ages: &[Age]) -> Option<Vec<Word>> {
+        let telling = match &self.crowded {
+            Some(crowded) => crowded.saying.answer(question, ages, &self.recent, cx.now),
+            None => Telling::begin(question, &self.recent),
+        };
+        Some(telling?.words(cx.me, &self.recent))
+    }
+
+    fn say(&mut self, event: Event, now: Time) {
+        if let Some(Crowded { saying, own, .. }) = &mut self.crowded
+            && saying.said(&event.subject, &self.recent, now)
+        {
+            *own = saying.subjects().cloned().collect();
+        }
+        self.recent.hear(Heard::Event(Arc::new(event)));
+    }
+
+    /// The version of the interest that all others have heard of; zero while one has heard of none.
+    fn live(&self) -> u64 {
+        if let Some(crowded) = &self.crowded {
+            return self.heard.values().fold(crowded.looked, |least, heard| least.min(*heard));
+        }
+        if self.heard.len() + 1 < NODES {
+            return 0;
+        }
+        self.heard.values().copied().min().unwrap_or_default()
+    }
+
+    /// Tells whoever listens what there is.
+    fn tell(&mut self, now: Time, fx: &mut dyn Effects<Self>) {
+        let live = self.live();
+        for listener in self.listeners.iter_mut().filter(|it| it.next <= now) {
+            let client = listener.client;
+            if listener.slow {
+                listener.next = now.after_ms(SLOW_MS);
+            }
+            if !listener.is_known {
+                if live < listener.version {
+                    continue;
+                }
+                listener.is_known = true;
+                listener.place = self.recent.end();
+                fx.emit(Told(client, News::Missed, listener.place));
+            }
+            let (begin, heard) = self.recent.from(listener.place);
+            if begin != listener.place {
+                fx.emit(Told(client, News::Missed, begin));
+            }
+            listener.place = begin;
+            for heard in heard {
+                listener.place.next += 1;
+                let news = match heard {
+                    Heard::Gap if !listener.is_live && !listener.is_back => continue,
+                    Heard::Gap => News::Missed,
+                    Heard::Event(event)
+                        if listener.subjects.iter().any(|it| it.matches(&event.subject)) =>
+                    {
+                        News::Event(Arc::clone(event))
+                    }
+                    Heard::Event(_) | Heard::More => continue,
+                };
+                fx.emit(Told(client, news, listener.place));
+            }
+            if live >= listener.version && !listener.is_live {
+                listener.is_live = true;
+                fx.emit(Told(client, News::Live, listener.place));
+            }
+        }
+    }
+}
+
+impl Machine for Ear {
+    type Message = Said;
+    type Record = Never;
+    type Command = Order;
+    type Event = Told;
+
+    fn restore(&mut self, record: Never) {
+        match record {}
+    }
+
+    fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
+        let live = self.live() > 0 && self.crowded.is_none();
+        match input {
+            Input::Start => self.recent = Recent::new(cx.entropy),
+            Input::Tick | Input::Link { up: false, .. } => {}
+            Input::Link { peer, up: true } => drop(self.others.entry(peer).or_default()),
+            Input::Message { from, message: Said::Ask(serial, question, ages) } => {
+                if let Some(words) = self.answer(cx, question, &ages) {
+                    fx.send(from, Said::Tell(serial, words));
+                }
+            }
+            Input::Message { from, message: Said::Announce(life, serial, subjects) } => {
+                if let Some(crowded) = &mut self.crowded
+                    && crowded
+                        .announced
+                        .get(&from)
+                        .is_none_or(|known| known.0 != life || known.1 < serial)
+                {
+                    crowded.announced.insert(from, (life, serial, subjects));
+                }
+            }
+            Input::Message { from, message: Said::Tell(serial, words) } => {
+                let asked = self.asked.get(&from).copied().filter(|(asked, ..)| *asked == serial);
+                let asked = asked
+                    .filter(|(.., at)| self.crowded.is_none() || cx.now <= at.after_ms(SILENCE_MS));
+                if let (Some(other), Some((_, version, _))) = (self.others.get_mut(&from), asked) {
+                    self.asked.remove(&from);
+                    // The connection may break anywhere in an answer, once it stands.
+                    let broken = cx.entropy.is_multiple_of(BREAKS_EVERY);
+                    let most = if broken { words.len().div_ceil(2) } else { words.len() };
+                    let words = words.into_iter().take(most);
+                    let heard = words.filter_map(|word| other.take(word, live));
+                    heard.for_each(|heard| self.recent.hear(heard));
+                    self.heard.insert(from, version);
+                }
+            }
+            Input::Command(Order::Say(event)) => self.say(event, cx.now),
+            Input::Command(Order::Leave { client }) => {
+                for gone in self.listeners.extract_if(.., |it| it.client == client) {
+                    self.interest.leave(&gone.subjects, cx.now);
+                }
+            }
+            Input::Command(Order::Listen { client, subjects, from, slow }) => {
+                let is_back = from.is_some();
+                let (place, is_known) = self.interest.listen(&subjects, from, &mut self.recent);
+                let (is_live, next, version) = (false, cx.now, self.interest.version());
+                self.listeners.push(Listener {
+                    client,
+                    subjects,
+                    version,
+                    place,
+                    is_live,
+                    is_back,
+                    is_known,
+                    slow,
+                    next,
+                });
+            }
+        }
+        if self.next <= cx.now {
+            self.next = cx.now.after_ms(ASKS_MS);
+            self.ask(cx.now, fx);
+            if let Some(crowded) = self.crowded.as_mut().filter(|it| it.announce_at <= cx.now) {
+                crowded.announce_at = cx.now.after_ms(ANNOUNCES_MS);
+                let said =
+                    Said::Announce(self.recent.end().life, crowded.own.len(), crowded.own.clone());
+                self.others.keys().for_each(|peer| fx.send(*peer, said.clone()));
+            }
+        }
+        self.tell(cx.now, fx);
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        let slow = self.listeners.iter().filter(|it| it.slow).map(|it| it.next).min();
+        earliest(Some(self.next), slow)
+    }
+}

@@ -1,0 +1,100 @@
+//! What has no machine of its own: functions and tables that hosts use by hand. Each is given drawn input, and what it answers
+//! is compared with a reference that is written from the guides.
+
+mod calls;
+mod definitions;
+mod subjects;
+mod words;
+
+use quorate_core::apps::activation::{Activation, Event};
+use quorate_sim::trial::Named;
+use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, scenarios};
+use serde::{Deserialize, Serialize};
+
+pub(crate) static OF_APPS: [Named; 2] = scenarios! { "apps", Functions;
+    app_definitions "definitions with every option, at its limits and beyond, are read or refused as the guide says" ["read", "refused"];
+    service_catalog "instances come, fall ill and go, and are looked up, waited for and called" *calls::MARKS;
+};
+
+pub(crate) static OF_EVENTS: [Named; 1] = scenarios! { "events", Functions;
+    event_subjects "subjects of every shape are listened to, announced and forgotten" ["announces everything", "asks for everything"];
+};
+
+/// What is tried, with input that is drawn from this number.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum Case {
+    Definition(u64),
+    Words(u64),
+    Calls(u64),
+    Subjects(u64),
+}
+
+/// A node that does nothing else.
+#[derive(Clone, Debug)]
+pub(crate) struct Functions;
+
+/// Notes that something was reached.
+type Mark<'a> = &'a dyn Fn(&'static str);
+
+impl System for Functions {
+    type Machine = Activation;
+    type Op = Case;
+
+    fn nodes(&self) -> usize {
+        1
+    }
+
+    fn boot(&self, _: usize) -> Activation {
+        Activation::default()
+    }
+
+    fn op(&mut self, _: usize, case: Case, cx: &mut HostCx<'_, Self>) {
+        let (rng, mark) = (|seed| Rng::stream(seed, "case", 0), |name| cx.mark(name));
+        let judged = match case {
+            Case::Definition(seed) => definitions::judge(&mut rng(seed), &mark),
+            Case::Words(seed) => words::judge(&mut rng(seed)),
+            Case::Calls(seed) => calls::judge(&mut rng(seed), &mark),
+            Case::Subjects(seed) => subjects::judge(&mut rng(seed), &mark),
+        };
+        if let Err(wrong) = judged {
+            cx.fail(wrong);
+        }
+    }
+
+    fn event(&mut self, _: usize, _: Event, _: &mut HostCx<'_, Self>) {}
+
+    fn converged(&mut self, _: &View<'_, Self>) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+/// One of some.
+fn any<T: Clone>(rng: &mut Rng, of: &[T]) -> T {
+    of[rng.below(of.len() as u64) as usize].clone()
+}
+
+/// Whether something is as the reference has it.
+fn same<T: PartialEq + std::fmt::Debug>(what: &str, is: T, meant: T) -> Result<(), String> {
+    if is == meant { Ok(()) } else { Err(format!("{what}: {is:?}, and is to be {meant:?}")) }
+}
+
+fn cases(seed: u64, kinds: &[fn(u64) -> Case], count: u64) -> (Functions, Plan<Case>) {
+    let mut rng = Rng::stream(seed, "cases", 0);
+    let add = |plan: Plan<Case>, at| {
+        let kind = any(&mut rng, kinds);
+        plan.op(SimTime::ms(1 + at), 0, kind(rng.next_u64()))
+    };
+    (Functions, (0..count).fold(Plan::calm(SimTime::secs(1)), add))
+}
+
+fn app_definitions(seed: u64) -> (Functions, Plan<Case>) {
+    cases(seed, &[Case::Definition, Case::Definition, Case::Words], 300)
+}
+
+fn service_catalog(seed: u64) -> (Functions, Plan<Case>) {
+    cases(seed, &[Case::Calls], 3)
+}
+
+fn event_subjects(seed: u64) -> (Functions, Plan<Case>) {
+    cases(seed, &[Case::Subjects], 2)
+}

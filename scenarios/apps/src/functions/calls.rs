@@ -1,0 +1,233 @@
+//! A node's list of services, and calls by it, by the words of `docs/guides/discovery.md`.
+//!
+//! What must hold: just those instances are found that stand in the registry and fit the filter; whoever waits for the next change
+//! of a service is told of each, and not of another service's; calls go to applications that are well, to those that are quite
+//! well before others, and in turns; who fails three times in a row is left alone, for a second and then twice as long each time;
+//! and a call is made again just where that is safe and there is time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::apps::record::encode;
+use quorate_core::apps::service::call::{Call, Caller, Came, Next, Then, Whom};
+use quorate_core::apps::service::catalog::{Catalog, Filter};
+use quorate_core::apps::service::{Instance, Service, State};
+use quorate_core::apps::words::{Id, Name};
+use quorate_core::machine::{NodeId, Time};
+use quorate_sim::Rng;
+
+use super::{Mark, any, same};
+
+pub(super) const MARKS: &[&str] =
+    &["one of several goes", "read anew", "left alone", "answered", "late", "broken", "took turns"];
+
+const FAILURES: u32 = 3;
+/// The first rest, and the longest.
+const REST_MS: (u64, u64) = (1_000, 30_000);
+/// Where nobody can be asked it is looked again after so long.
+const AGAIN_MS: u64 = 50;
+
+type Which = (Name, String);
+
+#[derive(Default)]
+struct Desk {
+    catalog: Catalog,
+    caller: Caller,
+    now: Time,
+    revision: u64,
+    /// What the registry has.
+    all: BTreeMap<Which, Instance>,
+    /// How often each has failed in a row, and when it was tried last.
+    failed: BTreeMap<Which, (u32, Time)>,
+}
+
+fn service(rng: &mut Rng) -> Name {
+    any(rng, &["web", "web", "web-2"]).parse().expect("a name")
+}
+
+fn some<T: Clone, C: FromIterator<T>>(rng: &mut Rng, of: &[T]) -> C {
+    of.iter().filter(|_| rng.below(3) == 0).cloned().collect()
+}
+
+fn tags<C: FromIterator<String>>(rng: &mut Rng) -> C {
+    some(rng, &["a", "b"].map(str::to_owned))
+}
+
+fn meta<C: FromIterator<(String, String)>>(rng: &mut Rng) -> C {
+    let pairs = ["a", "b"].map(|name| (name.to_owned(), rng.below(2).to_string()));
+    some(rng, &pairs)
+}
+
+fn key((service, id): &Which) -> Vec<u8> {
+    format!(".quorate/service/{service}/{id}").into_bytes()
+}
+
+pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
+    let mut desk = Desk::default();
+    // Where nothing answers, rests grow to their longest.
+    let answers = any(rng, &[0, 1, 3]);
+    for _ in 0..60 {
+        desk.change(rng, mark)?;
+        desk.find(rng)?;
+        desk.call(rng, answers, mark)?;
+        desk.now = desk.now.after_ms(any(rng, &[0, 999, 1_000, 4_000, 29_000, 30_000]));
+    }
+    desk.turns(&service(rng), mark)
+}
+
+impl Desk {
+    fn change(&mut self, rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
+        self.revision += 1 + rng.below(3);
+        if rng.below(12) == 0 {
+            mark("read anew");
+            let all = self.all.iter().map(|(which, instance)| (key(which), encode(instance)));
+            self.catalog = Catalog::load(self.revision, all);
+            return same("a revision", self.catalog.changed(Some(&service(rng))), self.revision);
+        }
+        let (name, node, other) = (service(rng), rng.below(4) as u8, service(rng));
+        let which = (name.clone(), format!("shop.{node}"));
+        let port = 1 + rng.below(9) as u16;
+        let new = Instance {
+            node: Id(NodeId([node; 32])),
+            app: (rng.below(6) > 0).then(|| name.clone()),
+            address: format!("10.0.0.{node}"),
+            service: Service { port, tags: tags(rng), meta: meta(rng), address: None },
+            state: any(rng, &[State::Passing, State::Passing, State::Warning, State::Critical]),
+            why: String::new(),
+            ttl: None,
+        };
+        let old = self.all.remove(&which);
+        let new = any(rng, &[None, old.clone(), Some(new.clone()), Some(new)]);
+        // What a later version has written counts as gone.
+        let value =
+            new.as_ref().map(encode).or_else(|| (rng.below(3) == 0).then(|| b"[]".to_vec()));
+        if new.is_none() && old.is_some() && self.all.keys().any(|(of, _)| *of == name) {
+            mark("one of several goes");
+        }
+        let revisions = |it: &Catalog| [Some(&name), None, Some(&other)].map(|of| it.changed(of));
+        let (mut meant, is_news) = (revisions(&self.catalog), new != old);
+        same("news", self.catalog.take(self.revision, &key(&which), value.as_deref()), is_news)?;
+        same("an instance", self.catalog.get(&name, &which.1), new.as_ref())?;
+        self.all.extend(new.map(|new| (which, new)));
+        if is_news {
+            let is_apart = other != name && self.all.keys().any(|(of, _)| *of == other);
+            meant = [self.revision, self.revision, if is_apart { meant[2] } else { self.revision }];
+        }
+        same("the revisions of the service, of all and of another", revisions(&self.catalog), meant)
+    }
+
+    fn find(&self, rng: &mut Rng) -> Result<(), String> {
+        let service = (rng.below(3) > 0).then(|| service(rng));
+        let filter =
+            Filter { service, tags: tags(rng), meta: meta(rng), is_well: rng.below(2) == 0 };
+        let fits = |((name, _), it): &(&Which, &Instance)| {
+            filter.service.as_ref().is_none_or(|service| service == name)
+                && filter.tags.iter().all(|tag| it.service.tags.contains(tag))
+                && filter.meta.iter().all(|(name, is)| it.service.meta.get(name) == Some(is))
+                && !(filter.is_well && it.state == State::Critical)
+        };
+        let meant = self.all.iter().filter(fits).map(|((name, id), it)| (name, id.as_str(), it));
+        let found = self.catalog.find(&filter).map(|it| (it.service, it.id, it.instance));
+        same("what is found", found.collect::<Vec<_>>(), meant.collect())?;
+        let names = self.all.keys().map(|(name, _)| name);
+        same("the services", self.catalog.services().collect::<BTreeSet<_>>(), names.collect())
+    }
+
+    /// Those to whom a call may go.
+    fn targets(&self, service: &Name, whom: Whom) -> BTreeSet<String> {
+        let with = |state| -> BTreeSet<String> {
+            let fits = |((name, _), it): &(&Which, &Instance)| {
+                let is_meant = [Whom::Anybody, Whom::On(it.node.0)].contains(&whom);
+                name == service && it.app.is_some() && it.state == state && is_meant
+            };
+            self.all.iter().filter(fits).map(|((_, id), _)| id.clone()).collect()
+        };
+        Some(with(State::Passing))
+            .filter(|all| !all.is_empty())
+            .unwrap_or_else(|| with(State::Warning))
+    }
+
+    fn rests(&self, which: &Which) -> bool {
+        self.failed.get(which).is_some_and(|(failures, at)| {
+            let rest_ms = |more: u32| (REST_MS.0 << more.min(8)).min(REST_MS.1);
+            failures.checked_sub(FAILURES).is_some_and(|more| self.now < at.after_ms(rest_ms(more)))
+        })
+    }
+
+    fn call(&mut self, rng: &mut Rng, answers: u64, mark: Mark<'_>) -> Result<(), String> {
+        let (name, may_repeat) = (service(rng), rng.below(2) == 0);
+        let on = Whom::On(NodeId([rng.below(4) as u8; 32]));
+        let whom = any(rng, &[Whom::Anybody, Whom::Anybody, Whom::Anybody, on, Whom::Nobody]);
+        let until = self.now.after_ms(any(rng, &[0, 50, 120, 300]));
+        let (mut call, mut tried) = (Call::new(name.clone(), until, may_repeat), BTreeSet::new());
+        loop {
+            let all = self.targets(&name, whom);
+            let mut may: Vec<&String> = all.difference(&tried).collect();
+            if may.extract_if(.., |id| self.rests(&(name.clone(), (*id).clone()))).count() > 0 {
+                mark("left alone");
+            }
+            let waits = may.is_empty() && self.now.after_ms(AGAIN_MS) < until;
+            let target = match self.caller.next(self.now, &mut call, &self.catalog, whom) {
+                Next::Ask(target) if self.now < until && may.contains(&&target.id) => target,
+                Next::Wait if waits => {
+                    (self.now, tried) = (self.now.after_ms(AGAIN_MS), BTreeSet::new());
+                    continue;
+                }
+                Next::Late(_) if self.now >= until || may.is_empty() && !waits => return Ok(()),
+                next => return Err(format!("{next:?}, and {may:?} may be asked until {until:?}")),
+            };
+            let which = (name.clone(), target.id.clone());
+            let there = &self.all[&which];
+            same(
+                "where it is",
+                (&target.address, target.port),
+                (&there.address, there.service.port),
+            )?;
+            if self.failed.get(&which).is_some_and(|(failures, _)| *failures >= FAILURES) {
+                // One call tries it, and others keep away meanwhile.
+                let mut other = Call::new(name.clone(), until, true);
+                let next =
+                    self.caller.next(self.now, &mut other, &self.catalog, Whom::On(there.node.0));
+                same("another call is sent there", matches!(next, Next::Ask(_)), false)?;
+            }
+            self.now = self.now.after_ms(any(rng, &[0, 10, 60]));
+            let why = "it fails".to_owned();
+            let (came, then, name) = match (rng.below(4) < answers, rng.below(3) == 0) {
+                (true, _) => (Came::Answer, Then::Answered, "answered"),
+                _ if self.now >= until => (Came::Broken(why.clone()), Then::Late(why), "late"),
+                (_, true) if !may_repeat => {
+                    (Came::Broken(why.clone()), Then::Broken(why), "broken")
+                }
+                (_, true) => (Came::Broken(why), Then::GoOn, "made again"),
+                (_, false) => (Came::Unreached(why), Then::GoOn, "made again"),
+            };
+            mark(name);
+            let failures = self.failed.get(&which).map_or(0, |it| it.0);
+            self.failed
+                .insert(which, (if came == Came::Answer { 0 } else { failures + 1 }, self.now));
+            same("a call", &self.caller.heard(self.now, &mut call, &target.id, came), &then)?;
+            if then != Then::GoOn {
+                return Ok(());
+            }
+            tried.insert(target.id);
+        }
+    }
+
+    /// Of as many calls as there are instances each gets one.
+    fn turns(&mut self, service: &Name, mark: Mark<'_>) -> Result<(), String> {
+        self.now = self.now.after_ms(REST_MS.1);
+        let (all, mut asked) = (self.targets(service, Whom::Anybody), BTreeSet::new());
+        for _ in &all {
+            let mut call = Call::new(service.clone(), self.now.after_ms(1), false);
+            if let Next::Ask(it) =
+                self.caller.next(self.now, &mut call, &self.catalog, Whom::Anybody)
+            {
+                self.caller.heard(self.now, &mut call, &it.id, Came::Answer);
+                asked.insert(it.id);
+            }
+        }
+        if all.len() > 1 {
+            mark("took turns");
+        }
+        same("who is asked in turn", asked, all)
+    }
+}

@@ -1,0 +1,177 @@
+//! Subjects of events, by the words of `docs/guides/events.md`.
+//!
+//! What must hold: `*` is any one word and `>` one or more; a node announces all that was said to it lately, in few and short
+//! patterns, says when that changes, and forgets the rest; it asks others for all that somebody listens to or has just left, for
+//! nothing else unless that is too much, and has another version just when that changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_core::apps::event::{
+    Event, Heard, Interest, Pattern, Place, Recent, Saying, Speakers, Subject,
+};
+use quorate_core::machine::{NodeId, Time};
+use quorate_sim::Rng;
+
+use super::{Mark, any, same};
+
+/// A node announces so many patterns at most, of so many bytes each, for so long.
+const ANNOUNCED: (usize, usize) = (16, 64);
+const SPOKEN_MS: u64 = 600_000;
+/// It asks for so many at most.
+const ASKED: usize = 64;
+
+fn fits(pattern: &[&str], subject: &[&str]) -> bool {
+    match (pattern, subject) {
+        ([], []) | ([">"], [_, ..]) => true,
+        ([wanted, more @ ..], [word, rest @ ..]) => {
+            ["*", *word].contains(wanted) && fits(more, rest)
+        }
+        _ => false,
+    }
+}
+
+fn words(rng: &mut Rng) -> Vec<&'static str> {
+    let mut words: Vec<_> = (0..rng.below(3)).map(|_| any(rng, &["a", "ab", "*"])).collect();
+    words.push(any(rng, &["a", "ab", "*", ">"]));
+    words
+}
+
+fn pattern(text: &str) -> Pattern {
+    text.parse().expect("a pattern")
+}
+
+pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
+    // With a word that no pattern has, and longer than any.
+    let mut all = vec![vec!["a"], vec!["ab"], vec!["c"]];
+    for at in 0..3 + 9 + 27 {
+        all.extend(["a", "ab", "c"].map(|word| [&all[at][..], &[word]].concat()));
+    }
+    for _ in 0..20 {
+        let (one, other, subject) = (words(rng), words(rng), any(rng, &all));
+        let (first, second, text) =
+            (pattern(&one.join(".")), pattern(&other.join(".")), subject.join("."));
+        let covers = all.iter().all(|it| fits(&one, it) || !fits(&other, it));
+        let overlaps = all.iter().any(|it| fits(&one, it) && fits(&other, it));
+        let matches = first.matches(&text.parse().expect("a subject"));
+        let is = (first.covers(&second), first.overlaps(&second), matches);
+        same(
+            &format!("{first}, {second} and {text}"),
+            is,
+            (covers, overlaps, fits(&one, &subject)),
+        )?;
+        let fixed = first.to_string();
+        same("a prefix", Some(first.prefix()), fixed.split(['*', '>']).next())?;
+    }
+    let (long, longer) = ("a".repeat(255), "a".repeat(256));
+    let wrong = ["", "a.", ".a", "a..b", "a b", "a\u{7}", "a*", "a.b>", ">.a", "a.>.b", &longer];
+    let right =
+        [("ä.b-c", true, true), (&long, true, true), ("*.a", false, true), ("a.>", false, true)];
+    for (text, subject, pattern) in wrong.map(|text| (text, false, false)).into_iter().chain(right)
+    {
+        same(
+            text,
+            (text.parse::<Subject>().is_ok(), text.parse::<Pattern>().is_ok()),
+            (subject, pattern),
+        )?;
+    }
+    let place = Place { life: rng.next_u64(), next: rng.below(1_000) };
+    same("the id of an event", place.to_string().parse(), Ok(place))?;
+    remembered(rng)?;
+    announced(rng, mark)?;
+    asked(rng, mark)
+}
+
+/// A node remembers 8,192 events, and 16 MB of them.
+fn remembered(rng: &mut Rng) -> Result<(), String> {
+    let (bytes, most) = any(rng, &[(8, 8_192), (256 << 10, 63), (100 << 10, 163)]);
+    let (subject, mut recent) = ("a".parse().expect("a subject"), Recent::new(1));
+    let (event, first) =
+        (Arc::new(Event { subject, value: vec![0; bytes], node: NodeId([0; 32]) }), recent.end());
+    (0..most + 100).for_each(|_| recent.hear(Heard::Event(Arc::clone(&event))));
+    let (begin, heard) = recent.from(first);
+    same("what is forgotten, and remembered", (begin.next, heard.count()), (100, most))
+}
+
+fn announced(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
+    let (mut saying, recent, mut now) = (Saying::default(), Recent::new(1), Time::ZERO);
+    let (mut said, firsts) = (BTreeMap::<Subject, Time>::new(), any(rng, &[2, 12, 40]));
+    for _ in 0..50 {
+        let long = "x".repeat(any(rng, &[0, 0, 0, 0, 0, 0, 59, 62]));
+        let (first, rest) = (rng.below(firsts), any(rng, &["", ".a", ".b", ".a.b"]));
+        let subject: Subject = format!("{long}{first}{rest}").parse().expect("a subject");
+        let before: Vec<Pattern> = saying.subjects().cloned().collect();
+        let is_news = saying.said(&subject, &recent, now);
+        same("whether there is more to announce", is_news, !saying.subjects().eq(&before))?;
+        said.insert(subject, now);
+        now = now.after_ms(any(rng, &[0, 0, 0, 0, 1_000, 1_000, SPOKEN_MS / 4]));
+        saying.forget(now);
+        said.retain(|_, at| at.after_ms(SPOKEN_MS) > now);
+        let all: Vec<&Pattern> = saying.subjects().collect();
+        if all.contains(&&Pattern::all()) {
+            mark("announces everything");
+        }
+        let is_few =
+            all.len() <= ANNOUNCED.0 && all.iter().all(|it| it.to_string().len() <= ANNOUNCED.1);
+        let is_whole = said.keys().all(|subject| all.iter().any(|it| it.matches(subject)));
+        let is_due = all.iter().all(|it| said.keys().any(|subject| it.matches(subject)));
+        if !(is_few && is_whole && is_due) {
+            return Err(format!("{all:?} are announced, and lately there was {said:?}"));
+        }
+    }
+    Ok(())
+}
+
+fn asked(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
+    let (mut interest, mut recent) = (Interest::default(), Recent::new(1));
+    let (mut speakers, mut since) = (Speakers::default(), BTreeMap::new());
+    // What each listens to, and when it has left.
+    let mut clients: Vec<(Vec<Pattern>, Option<Time>)> = Vec::new();
+    for step in 1..=16 {
+        let (now, before) =
+            (Time::ZERO.after_ms(1_000 * step), (interest.subjects(), interest.version()));
+        let some = rng.below(8) as usize;
+        if rng.below(4) == 0 {
+            let time = Time(now.0.saturating_sub(2_000_000));
+            interest.forget(time);
+            clients.retain(|(_, left)| left.is_none_or(|left| left > time));
+        } else if let Some((subjects, left @ None)) =
+            clients.get_mut(some / 2).filter(|_| some.is_multiple_of(2))
+        {
+            interest.leave(subjects, now);
+            *left = Some(now);
+        } else {
+            let more = (0..if rng.below(24) == 0 { ASKED - 2 } else { 0 })
+                .map(|at| pattern(&format!("x.{at}")));
+            let subjects: Vec<Pattern> = more.chain([pattern(&words(rng).join("."))]).collect();
+            interest.listen(&subjects, None, &mut recent);
+            clients.push((subjects, None));
+        }
+        let wanted: BTreeSet<&Pattern> = clients.iter().flat_map(|it| &it.0).collect();
+        let is_own =
+            |one: &&&Pattern| !wanted.iter().any(|other| other != *one && other.covers(one));
+        let meant: Vec<Pattern> = if wanted.len() > ASKED {
+            mark("asks for everything");
+            vec![Pattern::all()]
+        } else {
+            wanted.iter().filter(is_own).copied().cloned().collect()
+        };
+        same("what is asked for", &interest.subjects(), &meant)?;
+        same("a new version", interest.version() > before.1, meant != before.0)?;
+        same("nobody listens", interest.is_empty(), clients.is_empty())?;
+        // Who is heard of late is asked for all that was said while it was wanted.
+        speakers.want(&meant, now);
+        since =
+            meant.iter().map(|it| (it.clone(), since.get(it).copied().unwrap_or(now))).collect();
+        let ages: BTreeMap<Pattern, u64> = speakers.ages(now, 5, None).into_iter().collect();
+        if let Some(lacks) =
+            since.iter().find(|(it, at)| ages.get(*it) < Some(&(now.since_us(**at) / 1_000 + 5)))
+        {
+            return Err(format!("{lacks:?} is wanted since then, and at {now:?} it is {ages:?}"));
+        }
+        let spoken = pattern(&words(rng).join("."));
+        let is_followed = meant.iter().any(|it| it.overlaps(&spoken));
+        same("who is followed", speakers.wants(&[spoken]), is_followed)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,158 @@
+//! What goes wrong with zones that have a witness, by name.
+
+use quorate_core::apps::words::Span as Lasts;
+use quorate_core::apps::zone::witness::{Ask, Terms};
+use quorate_sim::pairs::{Move, paired};
+use quorate_sim::trial::Named;
+use quorate_sim::{
+    Fault, Kind as Harm, NetworkConditions, Plan, Ratio, Rng, SimTime, Span, Swarm, joined, ms,
+    scenarios, secs,
+};
+
+use super::{Act, BEGUN_MS, FIRST, TAKES_OVER_MS, TERMS, WITNESS, Witnessed};
+
+pub(crate) static SCENARIOS: [Named; 5] = scenarios! { "zones", Witnessed;
+    witness_swarm "places with a witness die, sleep and are cut off in every way, and copies fall behind" *joined![ANSWERED, &["took over", "lease ended"]];
+    witness_owner_lost "the owner is lost, or cut off from both: another zone goes on in time, unless its copy is old" ["took over", "too old"];
+    witness_one_away "the witness is away, or the other zone, or one line: the program is not disturbed" [];
+    witness_last_moment "the owner, whose clock is slow, reaches one place again just when another is elected" ["took over"];
+    witness_pairs "what people do and faults, each after each, with a restart between or none" *joined![DONE, &["took over"]];
+};
+
+quorate_sim::marks! {
+    /// What happens at a place.
+    done(Act) in DONE {
+        Act::Stall(_) => "copy stands still",
+        Act::Stop(_) => "program stopped",
+        Act::Promote => "promoted",
+        ;
+        // It does nothing, and only looks.
+        Act::Expect(_) => "expected",
+    }
+
+    /// What was asked, and whether it was granted.
+    answered((Ask, bool)) in ANSWERED {
+        (Ask::Offer(_), true) => "offer taken",
+        (Ask::Offer(_), false) => "offer refused",
+        (Ask::Renew(..), true) => "lease granted",
+        (Ask::Renew(..), false) => "lease refused",
+        (Ask::Stand(..), true) => "elected",
+        (Ask::Stand(..), false) => "not elected",
+    }
+}
+
+static MOVES: &[Move<Witnessed>] = &[
+    |_, turn| {
+        turn.op(0, turn.node, Act::Stall(true));
+        turn.op(secs(20), turn.node, Act::Stall(false));
+    },
+    |_, turn| {
+        turn.op(0, turn.node, Act::Stop(true));
+        turn.op(secs(20), turn.node, Act::Stop(false));
+    },
+    |_, turn| turn.op(0, turn.node, Act::Promote),
+];
+
+/// Every way in which places lose each other.
+fn harmful() -> Swarm {
+    let harms =
+        [Harm::Crash, Harm::Pause, Harm::Isolation, Harm::PartialCut, Harm::OneWayCut, Harm::Clog];
+    let (gap, lasts) = (Span::new(ms(4_000), ms(40_000)), Span::new(ms(100), ms(16_000)));
+    let swarm = harms.into_iter().fold(Swarm::calm(), |swarm, harm| swarm.with(harm, gap, lasts));
+    Swarm { drift_ppm: 50_000, ..swarm }
+}
+
+fn witness_pairs(seed: u64) -> (Witnessed, Plan<Act>) {
+    let places = 3 + Rng::stream(seed, "witness pairs", 0).below(2) as usize;
+    let mut witnessed = Witnessed { places, ..Witnessed::default() };
+    let plan = Plan { swarm: Swarm { on: Ratio::NEVER, ..harmful() }, ..scripted(45) };
+    let plan = paired(seed, &mut witnessed, plan, MOVES, SimTime::secs(8));
+    (witnessed, plan)
+}
+
+/// A plan in which nothing goes wrong but what it is told.
+fn scripted(active_s: u64) -> Plan<Act> {
+    let swarm = Swarm { network: NetworkConditions::CALM, ..Swarm::calm() };
+    Plan { swarm, settle_us: secs(60), ..Plan::calm(SimTime::secs(active_s)) }
+}
+
+fn witness_swarm(seed: u64) -> (Witnessed, Plan<Act>) {
+    let mut rng = Rng::stream(seed, "witness", 0);
+    let places = 3 + rng.below(2) as usize;
+    let mut plan = scripted(120);
+    plan.swarm = Swarm { on: Ratio::new(2, 3), ..harmful() };
+    for _ in 0..rng.below(3) {
+        let (node, at) = (rng.below(places as u64) as usize, rng.below(80_000));
+        plan = plan.op(SimTime::ms(at), node, Act::Stall(true));
+        plan = plan.op(SimTime::ms(at + rng.below(39_000)), node, Act::Stall(false));
+    }
+    let (ttl, lag) = [(5_000, 5_000), (5_000, 12_000), (7_000, 5_000)][rng.below(3) as usize];
+    let terms = Some(Terms { ttl: Lasts(ttl), lag: Lasts(lag) });
+    (Witnessed { places, terms, ..Witnessed::default() }, plan)
+}
+
+fn witness_owner_lost(seed: u64) -> (Witnessed, Plan<Act>) {
+    let mut rng = Rng::stream(seed, "witness", 1);
+    let places = 3 + rng.below(2) as usize;
+    let (lost, mut heirs) = (25_000 + rng.below(5_000), Vec::new());
+    let mut plan = scripted(60);
+    for node in WITNESS + 1..places {
+        match rng.below(3) {
+            0 => plan = plan.op(SimTime::ms(BEGUN_MS), node, Act::Stall(true)),
+            _ => heirs.push(node),
+        }
+    }
+    let others: Vec<usize> = (WITNESS..places).collect();
+    let fault = match rng.below(3) {
+        0 => Fault::crash(FIRST),
+        1 => Fault::one_way(&[FIRST], &others),
+        _ => Fault::split(&[FIRST], &others),
+    };
+    plan = plan.fault(SimTime::ms(lost), fault.lasting(secs(25)));
+    plan = plan.op(SimTime::ms(lost + TAKES_OVER_MS), WITNESS, Act::Expect(heirs));
+    (Witnessed { places, is_timely: true, ..Witnessed::default() }, plan)
+}
+
+fn witness_one_away(seed: u64) -> (Witnessed, Plan<Act>) {
+    let mut rng = Rng::stream(seed, "witness", 2);
+    let (mut plan, mut at) = (scripted(100), BEGUN_MS);
+    while at < 75_000 {
+        let (node, lasts) = (1 + rng.below(2) as usize, 1_000 + rng.below(20_000));
+        let fault = match rng.below(4) {
+            0 => Fault::crash(node),
+            1 => Fault::Pause { node, lasts_us: 0 },
+            2 => Fault::cut_pairs(&[(FIRST, node)]),
+            _ => Fault::split(&[node], &[FIRST, 3 - node]),
+        };
+        plan = plan.fault(SimTime::ms(at), fault.lasting(ms(lasts)));
+        // Until its links are back.
+        at += lasts + 8_000;
+    }
+    (Witnessed { places: 3, is_undisturbed: true, is_timely: true, ..Witnessed::default() }, plan)
+}
+
+/// The zone that stands has asked the witness, and is answered late. Meanwhile the owner gets one more lease of it, or of a fourth
+/// zone, and no other.
+fn witness_last_moment(seed: u64) -> (Witnessed, Plan<Act>) {
+    let mut rng = Rng::stream(seed, "witness", 3);
+    let (places, heir) = (3 + rng.below(2) as usize, WITNESS + 1);
+    let (lost, lasts_us) = (10_000 + rng.below(500), secs(40));
+    let drift = |node, monotonic_ppm| Fault::Drift { node, wall_ppm: 0, monotonic_ppm, lasts_us };
+    let clog = |lanes: &[(usize, usize)], lasts_ms| Fault::Clog {
+        lanes: lanes.to_vec(),
+        lasts_us: ms(lasts_ms),
+    };
+    let back = TERMS.ttl.0 + 500 + rng.below(1_500);
+    let mut plan = scripted(45).fault(SimTime::ms(1), drift(FIRST, -50_000));
+    plan = plan.fault(SimTime::ms(1), drift(heir, 50_000));
+    plan = plan.fault(SimTime::ms(lost), clog(&[(FIRST, WITNESS), (WITNESS, FIRST)], 30_000));
+    plan = plan.fault(SimTime::ms(lost), clog(&[(FIRST, heir)], back));
+    plan = plan.fault(SimTime::ms(lost), clog(&[(WITNESS, heir)], back + rng.below(1_500)));
+    // What tells the owner of its successor comes late, or not.
+    let deaf = lost + back + TERMS.ttl.0 + rng.below(1_500);
+    plan = plan.fault(SimTime::ms(deaf), clog(&[(heir, FIRST)], 10_000));
+    if places > 3 {
+        plan = plan.fault(SimTime::ms(lost), clog(&[(heir, 3), (3, heir)], 30_000));
+    }
+    (Witnessed { places, ..Witnessed::default() }, plan)
+}

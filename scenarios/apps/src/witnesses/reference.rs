@@ -1,0 +1,121 @@
+//! Who is granted what, who stands, and how long a lease lasts, by the table in `docs/protocols/applications.md`. It keeps times of
+//! its own, so it sees a zone that is a moment early though no second program happens to run.
+
+use std::collections::BTreeSet;
+
+use quorate_core::apps::zone::witness::{Ask, Due, Terms};
+use quorate_core::apps::zone::{Claim, Said, Zone, ZoneId};
+use quorate_core::machine::Time;
+
+/// What one node has timed.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Timed {
+    /// When it last gave a lease, or started.
+    gave: Time,
+    /// Whose database is here, as of when.
+    pub(super) copied: Option<(Claim, Time)>,
+    elected: Option<(Claim, Time)>,
+}
+
+/// Who has yet to agree to a lease that was asked for.
+#[derive(Clone, Debug)]
+pub(super) struct Asking {
+    until: Time,
+    witness: ZoneId,
+    others: BTreeSet<ZoneId>,
+}
+
+impl Asking {
+    /// "A lease of 90 % of the `ttl`."
+    pub(super) fn begin(zone: &Zone, witness: ZoneId, terms: Terms, now: Time) -> Asking {
+        let others = zone.gates.keys().copied().filter(|other| *other != witness).collect();
+        Asking { until: now.after_ms(terms.ttl.0 / 10 * 9), witness, others }
+    }
+
+    /// The lease after this one has agreed: it "counts once the witness has granted it, or all other zones have".
+    pub(super) fn agreed(&mut self, zone: ZoneId, lease: Option<Time>) -> Option<Time> {
+        self.others.retain(|other| *other != zone && zone != self.witness);
+        lease.map(|lease| if self.others.is_empty() { lease.max(self.until) } else { lease })
+    }
+}
+
+impl Timed {
+    pub(super) fn new(now: Time) -> Timed {
+        Timed { gave: now, ..Timed::default() }
+    }
+
+    /// Whether the owner was silent for a `ttl`, and a copy of this age was within the `lag` when it fell silent.
+    fn may_replace(&self, terms: Terms, behind_ms: u64, now: Time) -> bool {
+        let silent_ms = now.since_us(self.gave) / 1_000;
+        silent_ms >= terms.ttl.0 && behind_ms <= silent_ms + terms.lag.0
+    }
+
+    /// A zone was asked something, and has granted it or not.
+    pub(super) fn answered(
+        &mut self,
+        (before, after): (&Zone, &Zone),
+        (said, ask): (&Said, &Ask),
+        granted: bool,
+        now: Time,
+    ) -> Result<(), String> {
+        let is_watched = |zone: &Zone| zone.witness.is_some_and(|it| it.over == Some(zone.claim));
+        let (meant, is_noted) = match ask {
+            Ask::Offer(_) => (is_watched(after), !after.owns() || is_watched(after)),
+            Ask::Renew(witness, _, is_stopped) => {
+                let is_owner = said.claim.zone == said.zone && said.claim >= before.claim;
+                let meant = is_owner && before.elected.is_none_or(|elected| elected < said.claim);
+                if meant {
+                    self.gave = now;
+                }
+                (
+                    meant,
+                    !meant
+                        || (after.witness, after.is_stopped_there) == (Some(*witness), *is_stopped),
+                )
+            }
+            Ask::Stand(witness, behind_ms) => {
+                let is_same = said.claim == before.claim && before.witness == Some(*witness);
+                let meant = is_same
+                    && is_watched(before)
+                    && self.may_replace(witness.terms, *behind_ms, now);
+                let next = Claim { epoch: before.claim.epoch + 1, zone: said.zone };
+                (meant, !meant || after.claim == next && is_watched(after))
+            }
+        };
+        if granted != meant || !is_noted || after.claim < before.claim {
+            return Err(format!(
+                "{ask:?} of {said:?} is granted: {granted}; {before:?}, then {after:?}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// A zone has looked what there is to do.
+    pub(super) fn looked(
+        &mut self,
+        zone: &Zone,
+        due: Option<&Due>,
+        now: Time,
+    ) -> Result<(), String> {
+        let meant = zone.witness.and_then(|witness| {
+            if witness.zone == zone.own {
+                return Some(Due::Ask(zone.claim.zone, Ask::Offer(witness.terms)));
+            }
+            if let Some(claim) = zone.elected {
+                let since = self.elected.filter(|it| it.0 == claim).map_or(now, |it| it.1);
+                self.elected = Some((claim, since));
+                return (since.after_ms(witness.terms.ttl.0) <= now).then_some(Due::Accede(claim));
+            }
+            let (of, at) = self.copied.filter(|_| !zone.owns())?;
+            let behind_ms = now.since_us(at) / 1_000;
+            let is_watched = of == zone.claim && witness.over == Some(of);
+            let stands = is_watched && self.may_replace(witness.terms, behind_ms, now);
+            stands.then_some(Due::Ask(witness.zone, Ask::Stand(witness, behind_ms)))
+        });
+        if due == meant.as_ref() {
+            Ok(())
+        } else {
+            Err(format!("{due:?} in place of {meant:?}: {zone:?}"))
+        }
+    }
+}
