@@ -6,23 +6,37 @@
 //! - What a reader is given is what it asked for, byte by byte.
 //! - Who reads on is done in time, as long as somebody honest has it and is there: whoever lies, dies or falls silent.
 //! - A part is on its way to a node once, however many readers wait for it there.
+//! - In the end nothing is remembered of what was fetched.
+//!
+//! Each step of each node is judged by the [reference](mod@reference).
+
+mod acts;
+mod judged;
+mod kinds;
+mod material;
+mod pairs;
+mod reference;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::content::reading::Reading;
-use quorate_core::content::shape::{GROUP_BYTES, Part, RUN_GROUPS, Shape};
-use quorate_core::content::{Command, Content, Event};
+use quorate_core::content::reading::{AHEAD, Reading};
+use quorate_core::content::shape::{BLOCK_GROUPS, GROUP_BYTES, Part, RUN_GROUPS};
+use quorate_core::content::{Command, Event, Why};
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
 use quorate_sim::{Fault, HostCx, Loss, Plan, Ratio, Rng, SimTime, Span, System, View, ms, secs};
-use serde::{Deserialize, Serialize};
 
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 7] = scenarios! { "content", Contents;
+pub use acts::Act;
+use acts::Ill;
+use judged::Judged;
+use material::{BLOCK_BYTES, USUAL, material};
+use pairs::content_pairs;
+
+pub(crate) static SCENARIOS: [Named; 8] = scenarios! { "content", Contents;
     content "everything at once around content that some have and others read" ["read", "tried again"];
     content_liars "one of those who have it sends something else" ["read", "found out"];
     content_providers "those who have it die, are cut off or fall silent, one at a time" ["read", "given up"];
@@ -30,59 +44,11 @@ pub(crate) static SCENARIOS: [Named; 7] = scenarios! { "content", Contents;
     content_far "the only one who has it is behind a long line that readers keep busy" ["read"];
     content_trickles "a part takes half a minute, and the host says that it is still coming" ["read"];
     content_interrupted "the same, and the only one who has it is away for a moment" ["read"];
+    content_pairs "every fault and every act with every other, among more peers than are asked at once, up to every limit" *kinds::EVERY;
 };
 
 /// After nobody was found, a reader asks again so much later.
 const AGAIN_US: u64 = ms(1_000);
-
-/// What a client does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Act {
-    /// Two readers at once begin here; the first gives up after so many bytes, if that is not zero.
-    Read {
-        /// Which content.
-        content: usize,
-        /// From where on, in parts of a hundred.
-        from: u64,
-        /// How many bytes the first takes.
-        patience: u64,
-    },
-    /// More has come of a long message from this node.
-    Hears(usize),
-}
-
-/// Some bytes, and what is known of their parts.
-#[derive(Debug)]
-struct Material {
-    hash: Hash,
-    shape: Shape,
-    bytes: Bytes,
-    groups: Vec<Hash>,
-}
-
-impl Material {
-    fn new(length: u64) -> Material {
-        let bytes: Vec<u8> = (0..length).map(|at| (at ^ at >> 8 ^ length) as u8).collect();
-        let shape = Shape::new(length);
-        let groups = (0..).zip(bytes.chunks(GROUP_BYTES as usize));
-        let groups = groups.map(|(at, group)| shape.group(at, group)).collect();
-        Material { hash: Hash::of(&bytes), shape, bytes: bytes.into(), groups }
-    }
-
-    fn part(&self, part: Part) -> Bytes {
-        let length = self.shape.length(part).expect("nobody asks for more than there is");
-        match part {
-            Part::Blocks => self.hash.0.to_vec().into(),
-            Part::Groups(_) => {
-                self.groups.iter().flat_map(|hash| hash.0).collect::<Vec<u8>>().into()
-            }
-            Part::Bytes { first, .. } => {
-                let from = first as usize * GROUP_BYTES as usize;
-                self.bytes.slice(from..from + length)
-            }
-        }
-    }
-}
 
 /// Somebody who reads.
 #[derive(Clone, Debug)]
@@ -93,6 +59,8 @@ struct Reader {
     reading: Reading,
     /// After so many bytes it gives up.
     patience: Option<u64>,
+    /// Whether further links are worth while for it.
+    afar: bool,
     since: SimTime,
 }
 
@@ -112,7 +80,15 @@ pub struct Contents {
     steady: bool,
     /// Whether that one starts anew now and then.
     links_break: bool,
-    contents: Arc<Vec<Material>>,
+    /// How many contents there are, and which of them all keepers but the last have: a bit for each, in turns.
+    contents: usize,
+    held: u64,
+    /// Who has removed all for now.
+    removed: BTreeSet<usize>,
+    /// Who has been ill, and how it is now.
+    ills: BTreeMap<usize, Option<Ill>>,
+    /// No reader begins unplanned after that.
+    reads_until: Option<SimTime>,
     readers: BTreeMap<u64, Reader>,
     next: u64,
     /// What is on its way.
@@ -123,7 +99,6 @@ pub struct Contents {
 
 impl Contents {
     fn new(nodes: usize, keepers: usize) -> Contents {
-        let lengths = [1, GROUP_BYTES, 3 * GROUP_BYTES + 7, 90 * GROUP_BYTES - 1];
         Contents {
             nodes,
             keepers,
@@ -132,7 +107,11 @@ impl Contents {
             within_us: None,
             steady: false,
             links_break: false,
-            contents: Arc::new(lengths.into_iter().map(Material::new).collect()),
+            contents: USUAL,
+            held: u64::MAX,
+            removed: BTreeSet::new(),
+            ills: BTreeMap::new(),
+            reads_until: None,
             readers: BTreeMap::new(),
             next: 0,
             sent: BTreeSet::new(),
@@ -143,23 +122,75 @@ impl Contents {
     /// A reader asks for what it can, so much later.
     fn ask(&mut self, reader: u64, after_us: u64, cx: &mut HostCx<'_, Contents>) {
         let Some(it) = self.readers.get_mut(&reader) else { return };
-        let material = &self.contents[it.content];
-        while let Some((part, expected)) = it.reading.ask() {
+        let material = material(it.content);
+        let parts: Vec<_> = std::iter::from_fn(|| it.reading.ask()).collect();
+        // And the next list of hashes.
+        if parts.len() > AHEAD + 1 {
+            return cx.fail(format!("reader {reader} asks for {} parts at once", parts.len()));
+        }
+        for (part, expected) in parts {
             let (content, bytes) = (material.hash, material.shape.bytes());
             cx.command_after(after_us, Command::Want { reader, content, bytes, part, expected });
+            if it.afar {
+                cx.command_after(after_us, Command::Afar(content));
+            }
         }
+    }
+
+    /// A host reads a part for a peer.
+    fn serve(&mut self, peer: NodeId, content: Hash, part: Part, cx: &mut HostCx<'_, Contents>) {
+        let node = cx.node();
+        // Where links break, the same may be asked for anew before the first answer is lost.
+        let is_new = self.sent.insert((node, peer, content, part));
+        if !is_new && (self.liar.is_some() || self.steady && !self.links_break) {
+            return cx.fail(format!("{part:?} is on its way to {peer:?} twice"));
+        }
+        let found = (0..self.contents).map(material).find(|material| material.hash == content);
+        let mut bytes = found.map(|material| material.part(part));
+        if self.liar == Some(node) {
+            bytes = bytes.map(|bytes| bytes.iter().map(|byte| byte ^ 1).collect());
+        }
+        if let Some(Some(ill)) = self.ills.get(&node) {
+            bytes = bytes.and_then(|bytes| ill.spoil(part, &bytes));
+        }
+        if let Part::Bytes { first, .. } = part
+            && self.damaged
+            && (first / RUN_GROUPS) as usize % self.keepers == node
+        {
+            bytes = None;
+            cx.mark("lost a part");
+        }
+        let takes_us = cx.rng().below(ms(5));
+        cx.command_after(takes_us, Command::Read { peer, content, part, bytes });
     }
 
     /// A part came for a reader, which takes what is there and goes on.
     fn take(&mut self, reader: u64, part: Part, bytes: Bytes, cx: &mut HostCx<'_, Contents>) {
         let Some(it) = self.readers.get_mut(&reader) else { return };
+        if bytes != material(it.content).part(part) {
+            return cx.fail(format!("reader {reader} is given something else for {part:?}"));
+        }
         it.reading.put(part, bytes);
         while let Some((at, bytes)) = it.reading.take() {
             let end = at + bytes.len() as u64;
-            if bytes[..] != self.contents[it.content].bytes[at as usize..end as usize] {
+            if bytes[..] != material(it.content).bytes[at as usize..end as usize] {
                 return cx.fail(format!("reader {reader} is given something else at {at}"));
             }
+            // It goes on where it was, and no group is fetched of which it wants nothing.
+            if it.left.start.checked_sub(at).is_none_or(|before| before >= GROUP_BYTES)
+                || end >= it.left.end + GROUP_BYTES
+            {
+                return cx.fail(format!("reader {reader} is given {at}..{end} of {:?}", it.left));
+            }
+            let mut blocks = material(it.content).groups.chunks(BLOCK_GROUPS as usize);
+            if blocks.nth((at / BLOCK_BYTES) as usize) != Some(it.reading.groups_at(at)) {
+                return cx
+                    .fail(format!("reader {reader} has not got the hashes of what is at {at}"));
+            }
             it.left.start = end;
+        }
+        if it.reading.is_done() != it.left.is_empty() {
+            return cx.fail(format!("reader {reader} is done, or not, and lacks {:?}", it.left));
         }
         let taken = it.patience.is_some_and(|patience| it.left.start >= patience);
         if it.reading.is_done() || taken {
@@ -181,24 +212,24 @@ impl Contents {
 }
 
 impl System for Contents {
-    type Machine = Content;
+    type Machine = Judged;
     type Op = Act;
 
     fn nodes(&self) -> usize {
         self.nodes
     }
 
-    fn boot(&self, _: usize) -> Content {
-        Content::default()
+    fn boot(&self, _: usize) -> Judged {
+        Judged::default()
     }
 
     fn ops(&self, rng: &mut Rng, active: SimTime) -> Vec<(SimTime, usize, Act)> {
         let mut ops = Vec::new();
         let mut at = ms(500);
         // Who begins to read while nobody is there is told so.
-        while at < active.0 && !self.links_break {
+        while at < self.reads_until.unwrap_or(active).0 && !self.links_break {
             let node = self.keepers + rng.below((self.nodes - self.keepers) as u64) as usize;
-            let content = rng.below(self.contents.len() as u64) as usize;
+            let content = rng.below(USUAL as u64) as usize;
             let patience = if rng.chance(Ratio::new(1, 3)) { 1 + rng.below(1 << 20) } else { 0 };
             ops.push((SimTime(at), node, Act::Read { content, from: rng.below(100), patience }));
             at += rng.below(ms(600));
@@ -210,26 +241,11 @@ impl System for Contents {
         if let Some(late) = self.late(cx.now()) {
             return cx.fail(late);
         }
-        let (content, from, patience) = match act {
-            Act::Read { content, from, patience } => (content, from, patience),
-            Act::Hears(peer) => {
-                cx.command(Command::Hears(cx.view().id(peer)));
-                return;
-            }
-        };
-        if !cx.view().running(node) {
-            return;
-        }
-        let (hash, shape) = (self.contents[content].hash, self.contents[content].shape);
-        let left = shape.bytes() * from / 100..shape.bytes();
-        for patience in [Some(left.start + patience).filter(|_| patience > 0), None] {
-            let reading = Reading::new(hash, shape, left.clone());
-            let (left, since) = (left.clone(), cx.now());
-            self.next += 1;
-            let reader = Reader { node, content, left, reading, patience, since };
-            self.readers.insert(self.next, reader);
-            self.ask(self.next, 0, cx);
-        }
+        self.act(node, act, cx);
+    }
+
+    fn commanded(command: &Command, view: &View<'_, Self>) {
+        view.mark(kinds::asked(command));
     }
 
     fn mentions(&self, act: &Act) -> Vec<usize> {
@@ -237,49 +253,34 @@ impl System for Contents {
     }
 
     fn event(&mut self, node: usize, event: Event, cx: &mut HostCx<'_, Self>) {
+        cx.mark(kinds::said(&event));
         match event {
-            Event::Read { peer, content, part } => {
-                // Where links break, the same may be asked for anew before the first answer is lost.
-                let is_new = self.sent.insert((node, peer, content, part));
-                if !is_new && (self.liar.is_some() || self.steady && !self.links_break) {
-                    return cx.fail(format!("{part:?} is on its way to {peer:?} twice"));
-                }
-                let found = self.contents.iter().find(|material| material.hash == content);
-                let mut bytes = found.map(|material| material.part(part));
-                if self.liar == Some(node) {
-                    bytes = bytes.map(|bytes| bytes.iter().map(|byte| byte ^ 1).collect());
-                }
-                if let Part::Bytes { first, .. } = part
-                    && self.damaged
-                    && (first / RUN_GROUPS) as usize % self.keepers == node
-                {
-                    bytes = None;
-                    cx.mark("lost a part");
-                }
-                let takes_us = cx.rng().below(ms(5));
-                cx.command_after(takes_us, Command::Read { peer, content, part, bytes });
-            }
+            Event::Read { peer, content, part } => self.serve(peer, content, part, cx),
             Event::Got { readers, part, bytes } => {
                 let me = cx.view().id(node);
                 self.sent.retain(|(_, to, _, sent)| (*to, *sent) != (me, part));
                 readers.into_iter().for_each(|reader| self.take(reader, part, bytes.clone(), cx));
             }
             Event::Failed { .. } if self.steady => cx.fail("nobody is said to have what is coming"),
+            Event::Failed { readers, why: Why::Busy } => {
+                for reader in readers {
+                    self.readers.remove(&reader);
+                    cx.command(Command::Leave(reader));
+                }
+            }
             Event::Failed { readers, .. } => {
-                cx.mark("tried again");
                 for reader in readers {
                     if let Some(it) = self.readers.get_mut(&reader) {
-                        let material = &self.contents[it.content];
+                        let material = material(it.content);
                         it.reading = Reading::new(material.hash, material.shape, it.left.clone());
                         self.ask(reader, AGAIN_US, cx);
                     }
                 }
             }
-            Event::Seek { .. } => {
-                cx.fail("further peers are sought, and nobody has asked for that");
-            }
+            Event::Seek { .. } => {}
+            Event::Wrong { peer, .. }
+                if cx.view().index(peer).is_some_and(|it| self.ills.contains_key(&it)) => {}
             Event::Wrong { peer, content } => {
-                cx.mark("found out");
                 let (me, liar) = (cx.view().id(node), cx.view().index(peer));
                 self.sent.retain(|(from, to, ..)| Some(*from) != liar || *to != me);
                 let before = self.found_out.insert((node, content), cx.now());
@@ -299,14 +300,13 @@ impl System for Contents {
     }
 
     fn restarted(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {
-        if node < self.keepers {
-            for material in &*Arc::clone(&self.contents) {
-                cx.command(Command::Keeps { content: material.hash, keeps: true });
-            }
-        }
+        self.tell_kept(node, cx);
     }
 
-    fn converged(&mut self, _: &View<'_, Self>) -> Result<(), String> {
+    fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
+        if let Some((node, _)) = view.machines().find(|(_, it)| it.content.fetches() > 0) {
+            return Err(format!("node {node} still fetches something"));
+        }
         match self.readers.iter().next() {
             Some((reader, it)) => Err(format!("reader {reader} at node {} still waits", it.node)),
             None => Ok(()),
@@ -315,7 +315,7 @@ impl System for Contents {
 
     fn describe(&self, node: usize, view: &View<'_, Self>) -> Vec<(&'static str, String)> {
         let reads = self.readers.values().filter(|it| it.node == node).count();
-        let fetches = view.machine(node).map_or(0, Content::fetches);
+        let fetches = view.machine(node).map_or(0, |it| it.content.fetches());
         vec![("readers", reads.to_string()), ("fetches", fetches.to_string())]
     }
 }

@@ -8,11 +8,16 @@
 //! - neighbours do not come and go all the time;
 //! - who has what is known to all ([`providing`]);
 //! - no table grows beyond its limit, whoever lies ([`Machine::check`](quorate_core::machine::Machine::check)).
+//!
+//! Each step of overlay, spread and providers is judged by the [reference](mod@reference).
 
 mod figures;
 mod member;
+mod pairs;
 mod plans;
 mod providing;
+mod reference;
+mod talk;
 mod targets;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,9 +32,9 @@ use serde::{Deserialize, Serialize};
 
 pub use figures::Figures;
 pub use member::Member;
-pub(crate) use member::{Ask, Gives, Talk, Told};
 pub(crate) use plans::SCENARIOS;
 use providing::{Offer, Offers};
+pub(crate) use talk::{Ask, Gives, Talk, Told};
 pub use targets::{Phase, thousands};
 
 /// So many addresses a newcomer is given at most.
@@ -97,6 +102,12 @@ pub enum Op {
     Withhold,
     /// It sends the first of the entries that it is asked for, and no other.
     Stint,
+    /// It needs this node now.
+    Visit(u8),
+    /// It takes this node for no member, until it hears of it again.
+    Forget(u8),
+    /// It takes the mesh for a large one, or not.
+    Large(bool),
     /// By now nobody counts on a link to it.
     Left,
     /// By now it has enough neighbours.
@@ -180,6 +191,19 @@ impl Crowd {
     }
 }
 
+/// A node tells its neighbours of so many entries that nobody wrote.
+fn invent(count: u16, cx: &mut HostCx<'_, Crowd>) {
+    let invented = |n: u16| {
+        let mut author = [0xee; 32];
+        author[..8].copy_from_slice(&(u64::from(n) << 16 | cx.node() as u64).to_be_bytes());
+        (NodeId(author), 1 + u64::from(n))
+    };
+    let heights: Vec<(NodeId, u64)> = (0..count).map(invented).collect();
+    for heights in heights.chunks(MAX_WORD) {
+        cx.command(Ask::Say(Talk::Word(Word(heights.to_vec()))));
+    }
+}
+
 impl System for Crowd {
     type Machine = Member;
     type Op = Op;
@@ -195,12 +219,24 @@ impl System for Crowd {
     fn boot(&self, node: usize) -> Member {
         let mut member = if self.silent.is_some() { Member::watchful() } else { Member::default() };
         member.spread.counted(self.members);
+        member.news.members = self.members;
         member.providers = self.announces.then(|| Box::new(providing::light(self.id(node))));
         member
     }
 
     fn op(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
+        cx.mark(pairs::done(&op));
+        let other = |other: u8| usize::from(other) % self.nodes;
         match op {
+            Op::Visit(peer) => {
+                let contact = Self::contact(other(peer), self.id(other(peer)));
+                cx.command(Ask::Overlay(overlay::Command::Visit(contact)));
+            }
+            Op::Forget(peer) => {
+                cx.command(Ask::Overlay(overlay::Command::Forget(self.id(other(peer)))));
+                cx.command(Ask::Providers(providers::Command::Forget(self.id(other(peer)))));
+            }
+            Op::Large(large) => drop(cx.command(Ask::Overlay(overlay::Command::Large(large)))),
             Op::Write => drop(cx.command(Ask::Write)),
             Op::Everywhere => {
                 if let Err(reason) = self.is_everywhere(node, &cx.view()) {
@@ -221,21 +257,11 @@ impl System for Crowd {
             Op::Count => self.figures = Figures::begin(&cx.view()),
             Op::Invent(count) => {
                 self.liars.insert(node);
-                let invented = |n: u16| {
-                    let mut author = [0xee; 32];
-                    author[..8].copy_from_slice(&(u64::from(n) << 16 | node as u64).to_be_bytes());
-                    (NodeId(author), 1 + u64::from(n))
-                };
-                let heights: Vec<(NodeId, u64)> = (0..count).map(invented).collect();
-                for heights in heights.chunks(MAX_WORD) {
-                    cx.command(Ask::Say(Talk::Word(Word(heights.to_vec()))));
-                }
-                cx.mark("entries invented");
+                invent(count, cx);
             }
             Op::Rebuff => {
                 let part = overlay::Message::Part { full: true };
                 cx.command(Ask::Say(Talk::Overlay(part)));
-                cx.mark("neighbours rebuffed");
             }
             Op::Withhold => {
                 self.liars.insert(node);
@@ -261,6 +287,14 @@ impl System for Crowd {
                     cx.fail(format!("node {node} has {links} neighbours"));
                 }
             }
+        }
+    }
+
+    fn commanded(command: &Ask, view: &View<'_, Self>) {
+        match command {
+            Ask::Overlay(command) => view.mark(pairs::steered(command)),
+            Ask::Providers(command) => view.mark(pairs::offered(command)),
+            _ => {}
         }
     }
 

@@ -4,18 +4,38 @@
 //!
 //! - No more than [`PACKETS_MAX`] packets are sent in any second, however many nodes there are.
 //! - Whoever looks for others soon hears of one.
+//! - Each speaks when the [reference](mod@reference) says so, and at no other time.
+
+mod reference;
 
 use std::collections::{BTreeSet, VecDeque};
 
 use quorate_core::lan::{Lan, Say};
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};
-use quorate_sim::{Fault, HostCx, Loss, Plan, Ratio, SimTime, Span, System, View, ms, secs};
+use quorate_sim::pairs::{Move, paired};
+use quorate_sim::{Fault, HostCx, Loss, Plan, Ratio, SimTime, Span, System, View, marks, ms, secs};
 
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "lan", Lans;
+use reference::Reference;
+
+pub(crate) static SCENARIOS: [Named; 2] = scenarios! { "lan", Lans;
     lan_storm "all start at once on a LAN, and look for each other" ["asked", "answered"];
+    lan_pairs "every fault with every other, while some lack a member for hours and others find theirs" *quorate_sim::joined![ASKED, SAID];
 };
+
+marks! {
+    /// Whether somebody is to be found.
+    asked(bool) in ASKED {
+        true => "lacks somebody",
+        false => "lacks nobody",
+    }
+    /// What is said to all.
+    said(Say) in SAID {
+        Say::Who => "asked",
+        Say::Here => "answered",
+    }
+}
 
 /// So many packets may be sent in a second.
 const PACKETS_MAX: usize = 10;
@@ -26,6 +46,7 @@ const SOON_US: u64 = secs(10);
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
     lan: Lan,
+    reference: Reference,
     /// Whom its packets reach.
     others: BTreeSet<NodeId>,
 }
@@ -46,17 +67,23 @@ impl Machine for Caller {
             Input::Link { peer, up: false } => drop(self.others.remove(&peer)),
             Input::Message { message, .. } => {
                 self.lan.hear(message, cx.now, cx.entropy);
+                self.reference.heard(message, cx.now);
                 if message == Say::Here {
                     fx.emit(None);
                 }
             }
-            Input::Command(lacks) => self.lan.lacks(lacks, cx.now, cx.entropy),
+            Input::Command(lacks) => {
+                self.lan.lacks(lacks, cx.now, cx.entropy);
+                self.reference.lacks(lacks, cx.now);
+            }
             Input::Start | Input::Tick => {}
         }
-        if let Some(say) = self.lan.due(cx.now, cx.entropy.rotate_left(32)) {
+        while let Some(say) = self.lan.due(cx.now, cx.entropy.rotate_left(32)) {
+            self.reference.said(say, cx.now);
             self.others.iter().for_each(|other| fx.send_now(*other, say));
             fx.emit(Some(say));
         }
+        self.reference.wakes(self.lan.deadline());
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -72,11 +99,14 @@ pub struct Lans {
     sent: VecDeque<SimTime>,
     /// Since when each node has looked for others.
     looks: Vec<Option<SimTime>>,
+    /// Whether the LAN works all the time, so that all is soon and quiet.
+    is_sound: bool,
 }
 
 impl System for Lans {
     type Machine = Caller;
-    type Op = ();
+    /// Whether it lacks somebody from now on, whomever it hears of.
+    type Op = bool;
 
     fn nodes(&self) -> usize {
         self.nodes
@@ -86,7 +116,11 @@ impl System for Lans {
         Caller::default()
     }
 
-    fn op(&mut self, _: usize, (): (), _: &mut HostCx<'_, Self>) {}
+    fn op(&mut self, _: usize, lacks: bool, cx: &mut HostCx<'_, Self>) {
+        cx.mark(asked(&lacks));
+        self.looks[cx.node()].take_if(|_| !lacks);
+        cx.command(lacks);
+    }
 
     fn event(&mut self, node: usize, event: Option<Say>, cx: &mut HostCx<'_, Self>) {
         let Some(say) = event else {
@@ -96,11 +130,11 @@ impl System for Lans {
             }
             return;
         };
-        cx.mark(if say == Say::Who { "asked" } else { "answered" });
+        cx.mark(said(&say));
         let now = cx.now();
         self.sent.retain(|at| at.after_us(secs(1)) > now);
         self.sent.push_back(now);
-        if self.sent.len() > PACKETS_MAX {
+        if self.sent.len() > PACKETS_MAX && self.is_sound {
             cx.fail(format!("{} packets within a second", self.sent.len()));
         }
     }
@@ -116,7 +150,11 @@ impl System for Lans {
 
     fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
         let late = self.looks[node].is_some_and(|since| since.after_us(SOON_US) < view.now());
-        if late { Err(format!("node {node} has not heard of anybody")) } else { Ok(()) }
+        if late && self.is_sound {
+            Err(format!("node {node} has not heard of anybody"))
+        } else {
+            Ok(())
+        }
     }
 
     fn converged(&mut self, _: &View<'_, Self>) -> Result<(), String> {
@@ -125,7 +163,7 @@ impl System for Lans {
     }
 }
 
-fn lan_storm(_: u64) -> (Lans, Plan<()>) {
+fn lan_storm(_: u64) -> (Lans, Plan<bool>) {
     const NODES: usize = 60;
     let mut plan = Plan::calm(SimTime::secs(30));
     plan.swarm.network.latency_us = Span::new(100, 500);
@@ -134,5 +172,22 @@ fn lan_storm(_: u64) -> (Lans, Plan<()>) {
     for node in 0..NODES {
         plan = plan.fault(SimTime::secs(12), Fault::crash(node).lasting(secs(3)));
     }
-    (Lans { nodes: NODES, sent: VecDeque::new(), looks: vec![None; NODES] }, plan)
+    (Lans { nodes: NODES, sent: VecDeque::new(), looks: vec![None; NODES], is_sound: true }, plan)
+}
+
+static MOVES: &[Move<Lans>] =
+    &[|_, turn| turn.op(0, turn.node, true), |_, turn| turn.op(0, turn.node, false)];
+
+fn lan_pairs(seed: u64) -> (Lans, Plan<bool>) {
+    let nodes = 2 + (seed % 5) as usize;
+    let mut system =
+        Lans { nodes, sent: VecDeque::new(), looks: vec![None; nodes], is_sound: false };
+    let mut plan = Plan::new(SimTime::secs(7_200));
+    plan.swarm.on = Ratio::NEVER;
+    // As hosts do, it says so again and again.
+    for at in [4, 30, 600, 3_600] {
+        plan = plan.op(SimTime::secs(at), 0, true);
+    }
+    let plan = paired(seed, &mut system, plan, MOVES, SimTime::secs(1));
+    (system, plan)
 }

@@ -10,12 +10,17 @@
 //! - A long line is used as well as a short one.
 //! - What nobody reads stops by itself, and holds up nobody.
 //! - An upload limit is kept at any time, used whenever there is something to send, and shared fairly between peers.
+//! - A class that waits has its share, whatever was said before.
+//! - Whoever has a stream hears that the other end has left it; in the end none is left, and both ends have counted the same.
+//! - Who breaks the [`rules`] loses the connection, and nobody else.
 
 use std::collections::BTreeMap;
 
 use quorate_core::mux::{BATCH_BYTES, FIRST_BYTES};
+use quorate_sim::pairs::{Move, paired};
 use quorate_sim::{
-    HostCx, Loss, NetworkConditions, Plan, Rng, SimTime, Span, System, View, ms, secs,
+    HostCx, Kind, Loss, NetworkConditions, Plan, Ratio, Rng, SimTime, Span, System, View, joined,
+    marks, ms, secs,
 };
 
 use crate::scenario::{Named, scenarios};
@@ -23,14 +28,40 @@ use crate::scenario::{Named, scenarios};
 use wire::HEAD_BYTES;
 pub use wire::{Heard, Say, Speech, Wire};
 
+mod line;
+mod rules;
 mod wire;
 
-pub(crate) static SCENARIOS: [Named; 4] = scenarios! { "streams", Streams;
+pub(crate) static SCENARIOS: [Named; 5] = scenarios! { "streams", Streams;
     streams_thin "votes, news and pages on a thin line, some of which nobody reads" ["vote", "twins", "unread"];
     streams_far "pages over a long line" ["twins"];
     streams_lost "either end dies, and begins anew" ["lost", "vote"];
     streams_upload "one node with an upload limit, and three peers" ["twins", "vote", "unread"];
+    streams_pairs "every way to use a stream with every other, and with each fault that a connection can have" *joined![SPOKEN, HEARD];
 };
+
+marks! {
+    /// What is said.
+    spoken(Speech) in SPOKEN {
+        Speech::Vote => "said: vote",
+        Speech::News => "said: news",
+        Speech::Pages => "said: pages",
+        Speech::Unread => "unread",
+        Speech::Spurned => "said: spurned",
+        Speech::Dropped => "said: dropped",
+        Speech::Question | Speech::Answer => "said: question",
+        Speech::Rude => "said: rude",
+    }
+    /// What comes of it.
+    heard(Heard) in HEARD {
+        Heard::All(..) => "heard: all",
+        Heard::Lost => "heard: lost",
+        Heard::Gone(_) => "heard: gone",
+        Heard::Cut => "heard: cut",
+        ;
+        Heard::Wrong(_) => "fails the run",
+    }
+}
 
 /// What was said and not heard yet.
 #[derive(Clone, Debug)]
@@ -52,6 +83,8 @@ pub struct Streams {
     pages_any_time: bool,
     /// What the first node may send to all others together.
     upload_bytes_per_s: Option<u64>,
+    /// Whether the line is as quick as it says, all the time.
+    is_sound: bool,
     nodes: usize,
     saying: BTreeMap<u64, Speaking>,
     next: u64,
@@ -69,6 +102,7 @@ impl Streams {
             pages_us,
             pages_any_time: true,
             upload_bytes_per_s: None,
+            is_sound: true,
             nodes: 2,
             saying: BTreeMap::new(),
             next: 0,
@@ -86,7 +120,7 @@ impl Streams {
             let within_us = match it.say.speech {
                 Speech::Vote => self.vote_us,
                 Speech::Pages => self.pages_us,
-                Speech::News | Speech::Unread => u64::MAX,
+                _ => u64::MAX,
             };
             now.0 - it.since.0 > within_us
         });
@@ -112,11 +146,15 @@ impl System for Streams {
             let speech = match rng.below(80) {
                 0 if self.pages_any_time => Speech::Pages,
                 1 => Speech::Unread,
-                2..30 => Speech::News,
+                2 if self.pages_any_time => {
+                    [Speech::Spurned, Speech::Dropped][rng.below(2) as usize]
+                }
+                3..5 => Speech::Question,
+                5..30 => Speech::News,
                 _ => Speech::Vote,
             };
             ops.push((SimTime(at), rng.below(self.nodes as u64) as usize, speech));
-            at += rng.below(ms(40));
+            at += rng.below(ms(if self.is_sound { 40 } else { 400 }));
         }
         ops
     }
@@ -133,6 +171,7 @@ impl System for Streams {
         if !linked(first) || !linked(second) {
             return;
         }
+        cx.mark(spoken(&speech));
         let second_bytes = self.upload_bytes_per_s.unwrap_or(self.network.bytes_per_ms * 1_000);
         let (count, bytes) = match speech {
             Speech::Pages if self.upload_bytes_per_s.is_some() => (2, UPLOAD_PAGES_BYTES),
@@ -141,14 +180,20 @@ impl System for Streams {
             // Two seconds at most for both, if they had the line to themselves.
             Speech::Pages if !self.pages_any_time => (2, second_bytes),
             Speech::Pages => (2, second_bytes / 2 + cx.rng().below(second_bytes / 2)),
-            Speech::Unread => (1, 2 * FIRST_BYTES),
+            Speech::Unread | Speech::Spurned => (1, 2 * FIRST_BYTES),
+            Speech::Dropped => (1, HEAD_BYTES + cx.rng().below(FIRST_BYTES)),
+            Speech::Question | Speech::Answer if !self.pages_any_time && self.is_sound => {
+                (1, HEAD_BYTES)
+            }
+            Speech::Question | Speech::Answer => {
+                (1, HEAD_BYTES + (cx.rng().below(2 * FIRST_BYTES) >> cx.rng().below(18)))
+            }
+            Speech::Rude => return try_rules(node, first, cx),
         };
         for to in [first, second].into_iter().take(count) {
             self.next += 1;
             let say = Say { to: cx.view().id(to), speech, number: self.next, bytes };
-            if speech == Speech::Unread {
-                cx.mark("unread");
-            } else {
+            if !matches!(speech, Speech::Unread | Speech::Dropped) {
                 let since = cx.now();
                 self.saying.insert(self.next, Speaking { from: node, to, say: say.clone(), since });
             }
@@ -157,7 +202,15 @@ impl System for Streams {
     }
 
     fn event(&mut self, _: usize, event: Heard, cx: &mut HostCx<'_, Self>) {
+        cx.mark(heard(&event));
         let (number, bytes) = match event {
+            Heard::Cut => return,
+            Heard::Gone(number) => {
+                if self.saying.remove(&number).is_some_and(|it| it.say.speech != Speech::Spurned) {
+                    cx.fail(format!("{number} is read, and its writer told otherwise"));
+                }
+                return;
+            }
             Heard::All(number, bytes) => (number, bytes),
             Heard::Lost => return self.saying.clear(),
             Heard::Wrong(number) => return cx.fail(format!("{number} is not what was said")),
@@ -196,7 +249,7 @@ impl System for Streams {
                     }
                 }
             }
-            Speech::News | Speech::Unread => {}
+            _ => {}
         }
     }
 
@@ -214,8 +267,34 @@ impl System for Streams {
         }
         match self.saying.values().next() {
             Some(it) => Err(format!("{:?} of node {} is not heard yet", it.say, it.from)),
-            None => Ok(()),
+            None => (1..self.nodes).try_for_each(|peer| are_done(peer, view)),
         }
+    }
+}
+
+/// Nothing is left on the line between the first node and this one, and each has got what the other has sent.
+fn are_done(peer: usize, view: &View<'_, Streams>) -> Result<(), String> {
+    let end = |of: usize, to: usize| view.machine(of)?.lines.get(&view.id(to));
+    let (Some(one), Some(other)) = (end(0, peer), end(peer, 0)) else {
+        return Err(format!("node {peer} has no line"));
+    };
+    if !one.is_tidy() || !other.is_tidy() {
+        return Err(format!("streams are left on the line to node {peer}"));
+    }
+    let (one, other) = (one.carried, other.carried);
+    if (one.sent, one.received) != (other.received, other.sent) {
+        return Err(format!("one end has carried {one:?}, and the other {other:?}"));
+    }
+    Ok(())
+}
+
+fn try_rules(node: usize, peer: usize, cx: &mut HostCx<'_, Streams>) {
+    let (mut rng, view) = (Rng::new(cx.rng().next_u64()), cx.view());
+    let Some(line) = view.machine(node).and_then(|wire| wire.lines.get(&view.id(peer))) else {
+        return;
+    };
+    if let Err(reason) = rules::try_rules(&line.mux, &mut rng) {
+        cx.fail(reason);
     }
 }
 
@@ -256,5 +335,28 @@ fn streams_upload(_: u64) -> (Streams, Plan<Speech>) {
     system.pages_any_time = false;
     let plan = system.plan(SimTime::secs(12));
     let plan = plan.op(SimTime::ms(500), 0, Speech::Pages).op(SimTime::ms(6_500), 0, Speech::Pages);
+    (system, plan)
+}
+
+static MOVES: &[Move<Streams>] = &[
+    |_, turn| turn.op(0, turn.node, Speech::Pages),
+    |_, turn| turn.op(0, turn.node, Speech::Unread),
+    |_, turn| turn.op(0, turn.node, Speech::Spurned),
+    |_, turn| turn.op(0, turn.node, Speech::Dropped),
+    |_, turn| (0..10).for_each(|n| turn.op(n, turn.node, Speech::Question)),
+    |_, turn| (0..3).for_each(|n| turn.op(ms(100 * n), turn.node, Speech::Rude)),
+];
+
+fn streams_pairs(seed: u64) -> (Streams, Plan<Speech>) {
+    let mut system = Streams::new(Span::new(1_000, 10_000), 250, u64::MAX);
+    (system.vote_us, system.pages_any_time, system.is_sound) = (u64::MAX, false, false);
+    system.upload_bytes_per_s = seed.is_multiple_of(5).then_some(200_000);
+    let mut plan = system.plan(SimTime::secs(12));
+    // A connection loses nothing unless it ends, and keeps the order, which a clog that ends during a pause does not.
+    let kinds = [Kind::SlowLink, Kind::Reset, Kind::Crash, Kind::Pause, Kind::SlowNode];
+    plan.swarm.timed = Plan::<Speech>::new(plan.active).swarm.timed;
+    plan.swarm.timed.retain(|timed| kinds.contains(&timed.kind));
+    plan.swarm.on = Ratio::NEVER;
+    let plan = paired(seed, &mut system, plan, MOVES, SimTime::secs(1));
     (system, plan)
 }

@@ -40,7 +40,8 @@ struct Wanted {
 enum Said {
     /// Nothing yet; it is waited for until then.
     Nothing(Time),
-    Yes,
+    /// Its parts took so many microseconds then.
+    Yes(u64),
     /// Or it did not send what it has.
     No,
 }
@@ -106,14 +107,25 @@ impl Fetch {
         self.is_idle() && self.until <= now
     }
 
-    /// What a peer says of having it, or shows.
-    pub(super) fn told(&mut self, peer: NodeId, has: bool, now: Time) {
-        self.peers.insert(peer, if has { Said::Yes } else { Said::No });
-        if has {
-            self.provider.get_or_insert(peer);
-        } else {
-            self.lose(&peer, now);
-        }
+    /// A peer whose parts take so long says that it has it.
+    pub(super) fn has(&mut self, peer: NodeId, delay_us: u64) {
+        self.peers.insert(peer, Said::Yes(delay_us));
+        self.provider.get_or_insert(peer);
+    }
+
+    /// A peer says that it has not got it, or shows that.
+    pub(super) fn has_not(&mut self, peer: NodeId, now: Time) {
+        self.peers.insert(peer, Said::No);
+        self.lose(&peer, now);
+    }
+
+    /// Of those who have it and `fit`, the one whose parts have come soonest.
+    fn quickest(&self, fit: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
+        let have = self.peers.iter().filter_map(|(peer, said)| match said {
+            Said::Yes(delay_us) if fit(peer) => Some((*delay_us, *peer)),
+            _ => None,
+        });
+        have.min().map(|(_, peer)| peer)
     }
 
     /// A peer that was asked for this part lacks it. It may have all the others.
@@ -133,10 +145,7 @@ impl Fetch {
         if self.provider.is_some_and(|provider| !first.lacked_by.contains(&provider)) {
             return;
         }
-        let has = |(peer, said): &(&NodeId, &Said)| {
-            **said == Said::Yes && !first.lacked_by.contains(*peer)
-        };
-        let next = self.peers.iter().find(has).map(|(peer, _)| *peer);
+        let next = self.quickest(|peer| !first.lacked_by.contains(peer));
         if core::mem::replace(&mut self.provider, next).is_some() && next.is_none() {
             self.until = now.after_ms(RETURN_MS);
         }
@@ -159,8 +168,7 @@ impl Fetch {
             }
         }
         if self.provider.take_if(|provider| provider == peer).is_some() {
-            let mut others = self.peers.iter().filter(|(_, said)| **said == Said::Yes);
-            self.provider = others.next().map(|(peer, _)| *peer);
+            self.provider = self.quickest(|_| true);
             if !self.is_idle() && !bug!(lost_providers_are_not_waited_for) {
                 self.until = now.after_ms(RETURN_MS);
             }
@@ -182,6 +190,7 @@ impl Fetch {
             return Vec::new();
         }
         let silent = self.peers.values().filter(|said| matches!(said, Said::Nothing(_))).count();
+        let silent = if bug!(only_the_first_few_are_asked) { self.peers.len() } else { silent };
         let unasked: BTreeSet<(u64, NodeId)> =
             linked.filter(|(_, peer)| !self.peers.contains_key(peer)).collect();
         let ask: Vec<NodeId> =
@@ -291,7 +300,7 @@ impl Fetch {
         }
         let silent = self.peers.values().filter_map(|said| match said {
             Said::Nothing(until) => Some(*until),
-            Said::Yes | Said::No => None,
+            Said::Yes(_) | Said::No => None,
         });
         silent.min().or(Some(self.afar.map_or(self.until, |(at, _)| at.min(self.until))))
     }

@@ -324,6 +324,7 @@ impl Content {
             if self.fetches.len() >= MAX_FETCHES {
                 let mut idle = self.fetches.iter().filter(|(_, fetch)| fetch.is_idle());
                 let idle = idle.next().map(|(content, _)| *content)?;
+                bug!(lingering_fetches_keep_their_room => return None);
                 self.fetches.remove(&idle);
             }
             self.fetches.insert(*content, Fetch::new(Shape::new(bytes), now));
@@ -359,7 +360,11 @@ impl Content {
             }
             Message::Has { content, has } => {
                 if let Some(fetch) = self.fetches.get_mut(&content) {
-                    fetch.told(from, has, cx.now);
+                    if has {
+                        fetch.has(from, peer.delay_us);
+                    } else {
+                        fetch.has_not(from, cx.now);
+                    }
                     self.go_on(cx, fx);
                 }
             }
@@ -409,7 +414,7 @@ impl Content {
             if bug!(liars_are_asked_again) {
                 fetch.forget(&peer, cx.now);
             } else {
-                fetch.told(peer, false, cx.now);
+                fetch.has_not(peer, cx.now);
             }
         }
         self.go_on(cx, fx);
@@ -424,7 +429,9 @@ impl Content {
             {
                 fx.send_now(peer, Message::Find(*content));
             }
-            if let Some(again) = fetch.seeks_afar(cx.now) {
+            if let Some(again) = fetch.seeks_afar(cx.now)
+                && (!fetch.is_hopeless(cx.now) || bug!(what_is_given_up_is_sought))
+            {
                 fx.emit_now(Event::Seek { content: *content, again });
             }
             if fetch.is_hopeless(cx.now) {
@@ -479,7 +486,7 @@ impl Content {
         for peer in silent {
             self.peers.entry(peer).and_modify(Peer::failed);
             for fetch in self.fetches.values_mut().filter(|fetch| fetch.owed(&peer) > 0) {
-                fetch.told(peer, false, cx.now);
+                fetch.has_not(peer, cx.now);
             }
         }
         self.go_on(cx, fx);

@@ -14,4 +14,7 @@ quorate_machine::bugs! {
     lost_providers_are_not_waited_for in content: "when the only provider is cut off in the middle of a long fetch, the readers are told at once that nobody has it"
     former_providers_owe_for_ever in content: "parts that were asked of a peer stay so when it is gone, unless it is the one that is asked now"
     trickling_counts_as_silence in content: "a provider whose part is still coming over a thin line is given up after ten seconds"
+    only_the_first_few_are_asked in content: "who has said no still counts among those that are being asked, so no more than three peers ever are"
+    lingering_fetches_keep_their_room in content: "a fetch that nobody wants any more does not make room for a new one"
+    what_is_given_up_is_sought in content: "further peers are sought in the very step in which the readers are told that nobody has it"
 }

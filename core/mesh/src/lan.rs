@@ -120,7 +120,10 @@ impl Lan {
     fn put_off(&mut self, now: Time, chance: u64) {
         if let Some((at, pause_ms)) = &mut self.ask {
             *at = now.after_ms(*pause_ms + chance % *pause_ms);
-            *pause_ms = LAST_MS.min(2 * *pause_ms);
+            // Chance adds as much again.
+            let most_ms =
+                if bug!(questions_grow_rare_without_bound) { 1 << 40 } else { LAST_MS / 2 };
+            *pause_ms = u64::min(most_ms, 2 * *pause_ms);
         }
     }
 }

@@ -430,7 +430,10 @@ impl Mux {
                     (stream.reset, stream.to_send) = (true, VecDeque::new());
                     let left = stream.left;
                     self.weigh(id);
-                    self.changes.extend([Change::Readable(id), Change::Writable(id)]);
+                    self.changes.push(Change::Readable(id));
+                    if !bug!(resets_wake_no_writer) {
+                        self.changes.push(Change::Writable(id));
+                    }
                     if left {
                         self.forget(id);
                     }

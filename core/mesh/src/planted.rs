@@ -71,4 +71,8 @@ quorate_machine::bugs! {
     suspects_have_no_least_time in failure_detection: "the least time that a suspect has to say something is taken for the most"
     only_answers_are_signs_of_life in failure_detection: "what other protocols hear of a peer does not count as a sign of life"
     only_unknown_nodes_are_lacked in providers: "when tables are compared, who holds an older announcement of a node is not sent the newer one"
+    quiet_class_makes_up_for_it in streams: "a class that was quiet on a connection then has all of it, until it has had as much as the others"
+    resets_wake_no_writer in streams: "who waits for room to write is not told that the other end has left the stream"
+    as_many_subjects_are_no_news in providers: "other subjects are announced at once only if they are more or fewer than before"
+    questions_grow_rare_without_bound in lan: "the pause between two questions on the LAN doubles for ever"
 }

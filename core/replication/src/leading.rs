@@ -158,8 +158,17 @@ impl Replication {
         // It may have lost everything since it said where it stands: what is here is more than that then.
         let wanted = wants.take();
         let has_it = |history: &History| wanted.is_some_and(|stand| history.has(stand));
-        match found.filter(|(_, history)| has_it(history)) {
-            Some((change, history)) => self.replace(step, change, history),
+        match found.filter(|(_, history)| has_it(history) || bug!(fetched_states_are_taken_unseen))
+        {
+            Some((change, history)) => {
+                // Of two members each may have what the other lacks: what is set aside here is not fetched again.
+                if let Role::Leading(Leading { stands: Some(stands), .. }) = &mut self.role
+                    && !bug!(takeovers_fetch_in_circles)
+                {
+                    stands.retain(|_, stand| history.has(*stand) || !self.kept.history.has(*stand));
+                }
+                self.replace(step, change, history);
+            }
             None => {
                 if let Role::Leading(Leading { stands: Some(stands), .. }) = &mut self.role {
                     stands.remove(&from);
@@ -175,6 +184,7 @@ impl Replication {
             return;
         }
         leading.until = None;
+        bug!(tokens_are_written_once => if leading.stands.is_none() { return });
         if leading.stands.is_some() { self.choose(step) } else { self.claim(step) }
     }
 }

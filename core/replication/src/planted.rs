@@ -23,4 +23,9 @@ quorate_machine::bugs! {
     replaced_copies_keep_their_window in replication: "a copy that was brought a whole state keeps the changes of before in memory, and judges others by them when it leads"
     lost_copies_lead_uncompared in replication: "a copy that has lost its data goes on as the primary when no other member has said what it has"
     set_shrinks_below_its_copies in replication: "silent copies are taken out of the set although too few are left to go on"
+    full_windows_keep_their_beginning in replication: "a window that drops its oldest change still counts from before that one"
+    fetched_states_are_taken_unseen in replication: "who takes over takes whatever state a member brings, though that has lost everything since it said where it stands"
+    tokens_are_written_once in replication: "who takes over does not ask the registry again when the write of its token is not answered"
+    commits_wait_in_silence in replication: "nobody is told that commits wait for silent members who cannot be left out"
+    takeovers_fetch_in_circles in replication: "who takes over fetches the states of two members in turn, if each has what the other lacks"
 }

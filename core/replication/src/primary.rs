@@ -217,10 +217,22 @@ impl Replication {
         self.advance(step);
     }
 
-    /// A commit has waited too long: goes on without those who do not have it, once the registry says so.
+    /// A commit has waited too long: goes on without those who do not have it, once the registry says so. If too
+    /// few would be left, it says that commits wait.
     fn leave_out(&mut self, step: &mut Step<'_>) {
         let Role::Primary(Primary { durable, .. }) = self.role else { return };
         self.go_on_with(step, |acked| acked > durable);
+        let Role::Primary(Primary { members, short: false, .. }) = &self.role else { return };
+        let has_it = |id: &&NodeId| self.peers.get(*id).is_some_and(|it| it.acked > Some(durable));
+        let have = 1 + members.iter().filter(has_it).count();
+        if !self.is_enough(have)
+            && !bug!(commits_wait_in_silence)
+            && let Role::Primary(primary) = &mut self.role
+            && primary.stuck_at.replace(durable) != Some(durable)
+        {
+            // At once, as is the word that takes it back.
+            step.fx.emit_now(Event::Short { have, want: self.config.copies });
+        }
     }
 
     /// Takes all out of the set whose last change is not one of those, if enough are left.

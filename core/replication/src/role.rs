@@ -59,11 +59,21 @@ pub(crate) struct Primary {
     /// When the oldest commit has waited too long.
     pub(crate) patience: Option<Time>,
     pub(crate) short: bool,
+    /// Up to where all was durable when it was last said that commits wait for members who cannot be left out.
+    pub(crate) stuck_at: Option<u64>,
 }
 
 impl Primary {
     pub(crate) fn new(token: u64, members: BTreeSet<NodeId>, durable: u64) -> Primary {
-        Primary { token, members, writing: None, durable, patience: None, short: false }
+        Primary {
+            token,
+            members,
+            writing: None,
+            durable,
+            patience: None,
+            short: false,
+            stuck_at: None,
+        }
     }
 
     pub(crate) fn deadline(&self, peers: &BTreeMap<NodeId, Peer>) -> Option<Time> {

@@ -36,7 +36,9 @@ impl Window {
         while self.bytes > WINDOW_BYTES || self.changes.len() > WINDOW_CHANGES {
             let Some(oldest) = self.changes.pop_front() else { break };
             self.bytes -= oldest.body.len();
-            self.before = oldest.stand;
+            if !bug!(full_windows_keep_their_beginning) {
+                self.before = oldest.stand;
+            }
         }
     }
 

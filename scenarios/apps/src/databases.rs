@@ -8,21 +8,25 @@
 //! - What an overtaken primary acknowledges is at the new one, too.
 //! - No commit is overwritten that nobody else has, unless it was set aside.
 //!
-//! In the end one program writes, and all copies are in sync.
+//! In the end one program writes, and all copies are in sync. Each step of each copy is judged by the [reference](mod@reference).
 
+mod acts;
 mod keeper;
+mod kinds;
 mod log;
 mod plans;
+mod reference;
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_core::replication::{
-    Change, Command, Config, Event, InSync, Position, Record, Registered, Replication, Stand, Why,
+    Change, Command, Config, Event, InSync, Position, Record, Registered, Stand,
 };
 use quorate_sim::{HostCx, Loss, Ratio, Rng, SimTime, Span, System, View, ms};
-use serde::{Deserialize, Serialize};
 
+pub use acts::Act;
+use acts::Operated;
 use keeper::{Keeper, Said};
 pub(crate) use log::LOGS;
 pub use log::{Logs, Move};
@@ -30,13 +34,6 @@ pub(crate) use plans::SCENARIOS;
 
 /// For how long a name is held without a word from its holder.
 const LEASE_US: u64 = ms(1_000);
-
-/// What a program does.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Act {
-    /// Commits something, if it runs there.
-    Write,
-}
 
 /// A database as a node's disk has it, apart from the copy's own log.
 #[derive(Clone, Debug, Default)]
@@ -68,6 +65,8 @@ pub struct Databases {
     pub damages: bool,
     /// Whose copy is lost. There is one at a time, for commits are on two.
     lost: Option<usize>,
+    /// What has come of acts other than commits, where there are such.
+    operated: Option<Operated>,
     registry: Registered,
     /// Writes that are still on their way there.
     late: Vec<(SimTime, u64, InSync)>,
@@ -93,6 +92,7 @@ impl Databases {
             prompt_us: None,
             damages: false,
             lost: None,
+            operated: None,
             registry: Registered::default(),
             late: Vec::new(),
             lease: None,
@@ -132,7 +132,8 @@ impl Databases {
     }
 
     fn write(&mut self, revision: u64, in_sync: InSync, cx: &mut HostCx<'_, Databases>) {
-        if !self.reaches_registry(cx.node(), &cx.view()) {
+        let is_deaf = self.operated.as_ref().is_some_and(|it| cx.now() < it.deaf_until);
+        if is_deaf || !self.reaches_registry(cx.node(), &cx.view()) {
             return;
         }
         let late = self.prompt_us.is_none() && cx.rng().chance(Ratio::new(1, 8));
@@ -143,13 +144,14 @@ impl Databases {
 
     /// A node would have the name, or keep it; and hears what the registry says.
     fn campaign(&mut self, node: usize, cx: &mut HostCx<'_, Databases>) {
+        self.look_after(node, cx);
         if !self.reaches_registry(node, &cx.view()) {
             return;
         }
         let now = cx.now();
         let is_free = self.lease.is_none_or(|(holder, until)| holder == node || until <= now);
         // Who holds nothing hears the news sooner or later.
-        if is_free || cx.rng().chance(Ratio::new(1, 4)) {
+        if (is_free || cx.rng().chance(Ratio::new(1, 4))) && self.is_news(node) {
             cx.command(Command::Registered(self.registry.clone()));
             // It may have been told of that before, and hear it only now.
             if cx.rng().chance(Ratio::new(1, 4)) {
@@ -214,7 +216,7 @@ impl Databases {
         let view = cx.view();
         // One that has just lost its copy had said that it has the commit.
         let may_have = |copy: &usize| {
-            self.lost == Some(*copy)
+            self.lost.or(self.operated.as_ref().and_then(|it| it.damaged)) == Some(*copy)
                 || view
                     .machine(*copy)
                     .is_none_or(|keeper| keeper.copy.stand().position.txid >= txid)
@@ -295,7 +297,10 @@ fn encode(commits: &[u64]) -> Bytes {
 }
 
 fn decode(body: &[u8]) -> impl Iterator<Item = u64> {
-    body.chunks_exact(8).map(|bytes| u64::from_le_bytes(bytes.try_into().expect("eight bytes")))
+    body.chunks_exact(8)
+        .map(|bytes| u64::from_le_bytes(bytes.try_into().expect("eight bytes")))
+        // What follows only makes it long.
+        .take_while(|commit| *commit > 0)
 }
 
 /// Where a database stands after these commits: the same ones give the same checksum.
@@ -314,7 +319,7 @@ impl System for Databases {
     }
 
     fn boot(&self, _: usize) -> Keeper {
-        Keeper::new(Replication::new(self.config))
+        Keeper::new(self.config)
     }
 
     fn ops(&self, rng: &mut Rng, active: SimTime) -> Vec<(SimTime, usize, Act)> {
@@ -325,49 +330,40 @@ impl System for Databases {
         times.into_iter().flat_map(everywhere).collect()
     }
 
-    fn op(&mut self, node: usize, Act::Write: Act, cx: &mut HostCx<'_, Self>) {
-        let Some(last) = cx.view().machine(node).map(|keeper| keeper.copy.stand().position.txid)
-        else {
-            return;
-        };
-        let file = &mut self.files[node];
-        // While one commit waits, nobody else can write.
-        if file.program.is_none() || file.waits.is_some() {
-            return;
-        }
-        self.commits += 1;
-        file.commits.push(self.commits);
-        file.waits = Some((last + 1, cx.now()));
-        let position = position(last + 1, &file.commits);
-        cx.command(Command::Changed { position, body: encode(&[self.commits]) });
+    fn op(&mut self, node: usize, act: Act, cx: &mut HostCx<'_, Self>) {
+        self.act(node, act, cx);
+    }
+
+    fn commanded(command: &Command, view: &View<'_, Self>) {
+        view.mark(kinds::asked(command));
     }
 
     fn event(&mut self, node: usize, said: Said, cx: &mut HostCx<'_, Self>) {
         self.settle_registry(cx);
         let event = match said {
             Said::Campaign => return self.campaign(node, cx),
+            Said::Resigned => {
+                (self.files[node].program, self.files[node].waits) = (None, None);
+                return;
+            }
             Said::Copy(event) => event,
         };
+        cx.mark(kinds::said(&event));
         match event {
             Event::Write { revision, in_sync } => self.write(revision, in_sync, cx),
             Event::Fetch { ticket, from } => {
                 let from = cx.view().index(from).expect("a node that is there");
-                fetch(ticket, from, cx);
+                if !self.is_found_damaged(ticket, from, cx) {
+                    fetch(ticket, from, cx);
+                }
             }
             Event::Ready(stand) => self.start(node, stand, cx),
             Event::Durable(txid) => self.acknowledge(node, txid, cx),
-            Event::CannotLead { why, .. } => {
-                self.lease.take_if(|(holder, _)| *holder == node);
-                cx.mark(match why {
-                    Why::NotInSync => "not promoted",
-                    Why::Overtaken => "overtaken",
-                });
-            }
+            Event::CannotLead { .. } => drop(self.lease.take_if(|(holder, _)| *holder == node)),
             Event::Deposed(_) => {
                 (self.files[node].program, self.files[node].waits) = (None, None);
-                cx.mark("deposed");
             }
-            Event::Short { .. } => cx.mark("too few copies"),
+            Event::Short { .. } => {}
             Event::Replaced { to, aside, .. } => self.replaced(node, to, aside, cx),
         }
     }
@@ -381,6 +377,10 @@ impl System for Databases {
 
     /// What a program has left is compared with the copy's log, as its host does.
     fn restarted(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {
+        if let Some(operated) = &mut self.operated {
+            operated.told.remove(&node);
+        }
+        self.look_after(node, cx);
         if self.damages && self.lost.is_none() && cx.view().deaths(node) > 0 {
             cx.mark("damaged");
             (self.lost, self.files[node]) = (Some(node), File::default());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use quorate_sim::{SimTime, View, secs};
 
-use super::member::ENTRY_BYTES;
+use super::talk::ENTRY_BYTES;
 use super::{Crowd, Member};
 
 /// Figures since they were begun.

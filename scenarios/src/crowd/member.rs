@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use postcard::experimental::serialized_size;
 use quorate_core::cow::CowMap;
 use quorate_core::detector::{self, Detector};
 use quorate_core::gap::{self, Gaps};
@@ -15,12 +14,11 @@ use quorate_core::overlay::{self, Overlay};
 use quorate_core::providers::{self, Providers};
 use quorate_core::spread::{self, Due, Knows, Spread, Word, tree};
 
+use super::reference::{Links, News, Wares};
+use super::talk::{Ask, Gives, Talk, Told};
+
 /// So often a neighbour is told of all that is held, in milliseconds.
 const SYNC_MS: u64 = 30_000;
-/// An entry is taken to be so long, as with a key of 16 bytes and a value of 100.
-pub(super) const ENTRY_BYTES: u64 = 328;
-/// Around a message: the record of TLS, the frame of its stream, its own length and kind.
-const WRAPPING_BYTES: u64 = 22 + 7 + 4 + 1;
 
 /// One of a crowd.
 #[derive(Clone, Debug, Default)]
@@ -56,95 +54,9 @@ pub struct Member {
     kept: BTreeSet<Hash>,
     gives: Gives,
     sync_at: Option<Time>,
-}
-
-/// What it sends to who asks for entries.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Gives {
-    /// All that it holds of them.
-    #[default]
-    All,
-    /// The first of them.
-    One,
-    /// None.
-    Nothing,
-    /// All, but it pushes none: it tells of them at once, and to some not at all.
-    Unpushed,
-}
-
-/// What travels.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Talk {
-    /// Whom do you know?
-    Overlay(overlay::Message),
-    /// What is there.
-    Word(Word),
-    /// Who pushes whose entries.
-    Tree(tree::Message),
-    /// What everybody passes on to all at once, by its number: nothing is quicker.
-    Flood(u32),
-    /// What is wanted.
-    Gap(gap::Message),
-    /// An author's entries, from one place to another.
-    Entries(NodeId, u64, u64),
-    /// All that the sender holds.
-    Heights(Vec<(NodeId, u64)>),
-    /// Are you there?
-    Detector(detector::Message),
-    /// Who has what.
-    Providers(providers::Message),
-}
-
-impl Talk {
-    /// How long it is on the line, if it is there to spread entries.
-    fn spreading_bytes(&self) -> Option<u64> {
-        let bytes = match self {
-            Talk::Entries(_, first, last) => 1 + (last + 1 - first) * (2 + ENTRY_BYTES),
-            Talk::Word(word) => serialized_size(word).ok()? as u64,
-            Talk::Tree(message) => serialized_size(message).ok()? as u64,
-            Talk::Gap(message) => serialized_size(message).ok()? as u64,
-            _ => return None,
-        };
-        Some(WRAPPING_BYTES + bytes)
-    }
-}
-
-/// What one is asked.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Ask {
-    /// Write an entry.
-    Write,
-    /// Begin a flood.
-    Flood,
-    /// From now on lose so many of a thousand messages that spread entries.
-    Lose(u16),
-    /// For the overlay.
-    Overlay(overlay::Command),
-    /// Say this to all neighbours, true or not.
-    Say(Talk),
-    /// From now on send this to who asks for entries.
-    Give(Gives),
-    /// It has this content, or not any more.
-    Keep(Hash, bool),
-    /// For what it announces.
-    Providers(providers::Command),
-}
-
-/// What one tells.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Told {
-    /// Link up with this one.
-    Dial(NodeId),
-    /// End the link to this one.
-    Release(NodeId),
-    /// An author's entries are here from one place to another, and this one has brought them.
-    Held(NodeId, (u64, u64), NodeId),
-    /// The last flood has come.
-    Flooded,
-    /// This one has been silent for so long that it may be dead; or it is.
-    Silent(NodeId, detector::Status),
-    /// Somebody seeks what it has.
-    Sought(Hash),
+    links: Links,
+    wares: Wares,
+    pub(super) news: News,
 }
 
 enum Heard {
@@ -185,9 +97,17 @@ impl Member {
     }
 
     fn feed_overlay(&mut self, step: &mut Step<'_>, input: Input<Overlay>) {
+        self.links.hears(step.cx, &input);
+        let before = step.bus.len();
         let (message, record, event) = (Talk::Overlay, never, Heard::Overlay);
         let mut lift = Lift { fx: step.fx, bus: &mut step.bus, message, record, event };
         self.overlay.handle(step.cx, input, &mut lift);
+        for heard in step.bus.iter().skip(before) {
+            if let Heard::Overlay(event) = heard {
+                self.links.tells(step.cx, event);
+            }
+        }
+        self.links.judge(&self.overlay);
     }
 
     fn feed_gap(&mut self, step: &mut Step<'_>, input: Input<Gaps>) {
@@ -205,10 +125,17 @@ impl Member {
     }
 
     fn feed_providers(&mut self, step: &mut Step<'_>, input: Input<Providers>) {
+        let before = step.bus.len();
         let (message, record, event) = (Talk::Providers, never, Heard::Providers);
         let mut lift = Lift { fx: step.fx, bus: &mut step.bus, message, record, event };
         if let Some(providers) = &mut self.providers {
+            self.wares.hears(step.cx, &input, providers);
             providers.handle(step.cx, input, &mut lift);
+            let told = step.bus.iter().skip(before).filter_map(|heard| match heard {
+                Heard::Providers(event) => Some(event),
+                _ => None,
+            });
+            self.wares.judge(step.cx, providers, told);
         }
     }
 
@@ -217,6 +144,7 @@ impl Member {
         let first = self.held.insert(author, height).unwrap_or(0) + 1;
         self.learn(author);
         let children = self.spread.pass_on((author, height), from, true, step.cx);
+        self.news.came(step.cx.now, (author, height), from, &children);
         if self.gives == Gives::All {
             let entries = Talk::Entries(author, first, height);
             children.into_iter().for_each(|peer| step.fx.send(peer, entries.clone()));
@@ -276,12 +204,14 @@ impl Member {
     fn told(&mut self, step: &mut Step<'_>, by: NodeId, author: NodeId, height: u64) {
         self.words += 1;
         self.learn(author);
+        self.news.told(step.cx.now, by, (author, height), self.height(&author));
         if self.spread.told(by, (author, height), self.height(&author), step.cx.now) {
             self.ask(step, author, height, by);
         }
     }
 
     fn ask(&mut self, step: &mut Step<'_>, author: NodeId, to: u64, by: NodeId) {
+        self.news.asked(&author);
         let from = self.height(&author) + 1;
         self.feed_gap(step, Input::Command(gap::Command::Told { author, from, to, by }));
     }
@@ -328,8 +258,8 @@ impl Member {
                     author.into_iter().for_each(|author| self.told(step, from, author, to));
                 }
             }
-            Talk::Tree(tree::Message::Graft(author)) => self.spread.branch(from, &author, true),
-            Talk::Tree(tree::Message::Prune(author)) => self.spread.branch(from, &author, false),
+            Talk::Tree(tree::Message::Graft(author)) => self.branch(from, author, true),
+            Talk::Tree(tree::Message::Prune(author)) => self.branch(from, author, false),
             Talk::Flood(number) => self.flood(step, number),
             Talk::Heights(heights) => {
                 heights.into_iter().for_each(|(author, to)| self.lacks(step, author, to, from));
@@ -337,9 +267,15 @@ impl Member {
         }
     }
 
+    fn branch(&mut self, peer: NodeId, author: NodeId, grafted: bool) {
+        self.news.branch(peer, author, grafted);
+        self.spread.branch(peer, &author, grafted);
+    }
+
     fn settle(&mut self, step: &mut Step<'_>) {
         self.hear(step);
         for due in self.spread.due(step.cx.now) {
+            self.news.does(&due);
             match due {
                 Due::Word(peer, word) => step.fx.send(peer, Talk::Word(word)),
                 Due::Tree(peer, message) => step.fx.send(peer, Talk::Tree(message)),
@@ -347,6 +283,7 @@ impl Member {
             }
         }
         self.hear(step);
+        self.news.judge(&self.spread);
     }
 
     fn hear(&mut self, step: &mut Step<'_>) {
@@ -359,6 +296,7 @@ impl Member {
                     step.fx.emit(Told::Release(peer));
                 }
                 Heard::Overlay(overlay::Event::Measured(peer, rtt_us)) => {
+                    self.news.measured(peer, rtt_us);
                     self.spread.measured(&peer, rtt_us);
                 }
                 Heard::Gap(gap::Event::Wanted { peer, author, from, to })
@@ -389,6 +327,7 @@ impl Member {
                 | Heard::Gap(gap::Event::Wanted { .. })
                 | Heard::Overlay(overlay::Event::Undial(_)) => {}
                 Heard::Gap(gap::Event::InVain { author } | gap::Event::Unfilled { author, .. }) => {
+                    self.news.in_vain(&author);
                     self.spread.in_vain(&author, step.cx.now);
                 }
             }
@@ -411,6 +350,7 @@ impl Member {
     }
 
     fn link(&mut self, step: &mut Step<'_>, peer: NodeId, up: bool) {
+        self.news.link(peer, up);
         if up {
             self.spread.open(peer, Knows::Trees);
             self.tell_all(step, peer);

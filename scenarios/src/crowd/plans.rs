@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use quorate_core::spread::distance::MANY;
 use quorate_sim::{Fault, Kind, Plan, Ratio, Regions, Rng, SimTime, Span, ms, secs};
 
+use super::pairs::{EVERY, crowd_pairs};
 use super::{Crowd, Offer, Op};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 22] = scenarios! { "crowd", Crowd;
+pub(crate) static SCENARIOS: [Named; 24] = scenarios! { "crowd", Crowd;
     crowd "everything at once among nodes that are linked to few" ["died", "entry asked for"];
     crowd_deaths "a tenth dies unnoticed, and the next entry is with all others within 600 ms" ["died", "entry asked for"];
     crowd_host_leaves "the node by which all came is gone, and newcomers come by another" ["died"];
@@ -28,9 +29,11 @@ pub(crate) static SCENARIOS: [Named; 22] = scenarios! { "crowd", Crowd;
     crowd_foretold "some tell of entries before they are written, again and again, and send nothing" ["nobody had it"];
     providers "nodes announce what they have and withdraw it, some in the names of others, under everything at once" ["died", "providers known"];
     providers_expire "a provider dies, another lives on, and a third begins anew with its clock set back" ["providers known"];
+    providers_hours "what was put is provided for an hour, and what is spoken of for as long as it is" ["providers known"];
     providers_sought "somebody seeks what one node has, and what nearly all have" ["provider found"];
     providers_sought_again "somebody seeks one thing after the other, more than an announcement holds" ["provider found"];
     providers_babble "a node announces a hundred times a second" [];
+    crowd_pairs "every fault, every lie and all that overlay and providers are asked, with every other" *EVERY;
 };
 
 /// How long those who are linked to a dead node take it to be alive.
@@ -357,6 +360,13 @@ fn providers(seed: u64) -> (Crowd, Plan<Op>) {
             [Offer::Put, Offer::Put, Offer::Drop, Offer::Forge][rng.below(4) as usize](number);
         plan = plan.op(SimTime::ms(rng.below(40_000)), node, Op::Offer(offer));
     }
+    for _ in 0..20 {
+        let (number, node) = (rng.below(6) as u8, rng.below(6) as usize);
+        let says = Offer::Says { first: number, count: [0, 1, 1, 18][rng.below(4) as usize] };
+        let offer =
+            [says, says, Offer::Move(number), Offer::Overstep(number)][rng.below(4) as usize];
+        plan = plan.op(SimTime::ms(rng.below(40_000)), node, Op::Offer(offer));
+    }
     (announcing(NODES), plan)
 }
 
@@ -380,6 +390,20 @@ fn providers_expire(seed: u64) -> (Crowd, Plan<Op>) {
     let restart = Fault::crash(6 + rng.below(6) as usize).lasting(secs(2));
     plan = plan.fault(at(100 + rng.below(500)), restart);
     (announcing(12), plan.op(at(40), 3, Op::Offer(Offer::Known)))
+}
+
+fn providers_hours(seed: u64) -> (Crowd, Plan<Op>) {
+    let mut rng = Rng::stream(seed, "providers hours", 0);
+    let mut plan = quiet(at(4_500));
+    for (seconds, offer) in [
+        (5, Offer::Put(1)),
+        (10 + rng.below(3_000), Offer::Says { first: 0, count: rng.below(2) as u8 }),
+        (3_500, Offer::Known),
+        (4_400, Offer::Drop(1)),
+    ] {
+        plan = plan.op(at(seconds), 2, Op::Offer(offer));
+    }
+    (announcing(3), plan)
 }
 
 fn providers_sought(seed: u64) -> (Crowd, Plan<Op>) {

@@ -8,13 +8,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_core::handshake::MAX_ADDRESS;
 use quorate_core::hash::Hash;
 use quorate_core::identity::{Claim, Identity, Signature};
 use quorate_core::machine::NodeId;
-use quorate_core::providers::{self, Announcement, LIFE_MS, Message, Providers, Topic};
+use quorate_core::providers::{
+    self, Announcement, LIFE_MS, MAX_CONTENTS, MAX_SOUGHT, MAX_SUBJECT_BYTES, MAX_SUBJECTS,
+    Message, Providers, Topic,
+};
 use quorate_sim::{HostCx, View};
 use serde::{Deserialize, Serialize};
 
+use super::reference::FALSE;
 use super::{Ask, Crowd, Member, Talk};
 
 /// The mesh of every crowd.
@@ -31,6 +36,17 @@ pub enum Offer {
     Drop(u8),
     /// It seeks it.
     Seek(u8),
+    /// Events of so many subjects are said there. The first is as long as one may be, the sixth longer.
+    Says {
+        /// The number of the first.
+        first: u8,
+        /// How many.
+        count: u8,
+    },
+    /// It listens somewhere else.
+    Move(u8),
+    /// It signs an announcement for another mesh, or beyond one of the limits; or changes one that it has signed.
+    Overstep(u8),
     /// It says that the next node has it.
     Forge(u8),
     /// It repeats what this node has announced long ago: that it has nothing.
@@ -49,6 +65,8 @@ pub enum Offer {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Offers {
     put: BTreeSet<(usize, u8)>,
+    /// Who has put more than it can announce.
+    crowded: BTreeSet<usize>,
     /// Of whom anything was announced, truly or not.
     offered: BTreeSet<usize>,
     /// Whether anybody has sought something, so that others may have answered.
@@ -92,6 +110,9 @@ impl Offers {
                 if cx.command(ask(providers::Command::Provide(content(number)))) {
                     self.put.insert((node, number));
                 }
+                if self.put.range((node, 0)..=(node, u8::MAX)).count() > MAX_CONTENTS {
+                    self.crowded.insert(node);
+                }
             }
             Offer::Keep(number) => drop(cx.command(Ask::Keep(content(number), true))),
             Offer::Drop(number) => {
@@ -102,6 +123,14 @@ impl Offers {
             Offer::Seek(number) => {
                 self.sought |= cx.command(ask(providers::Command::Seek(content(number))));
             }
+            Offer::Says { first, count } => {
+                self.offered.insert(node);
+                cx.command(ask(providers::Command::Says(subjects(first, count))));
+            }
+            Offer::Move(to) => {
+                cx.command(ask(providers::Command::Place(NETWORK, Some(format!("place-{to}")))));
+            }
+            Offer::Overstep(how) => overstep(how, cx),
             Offer::Forge(number) => {
                 let other = (node + 1) % cx.view().nodes();
                 self.offered.insert(other);
@@ -122,17 +151,7 @@ impl Offers {
             }
             Offer::Found(number, most) => return found(node, number, most, &cx.view()),
             Offer::Known => return self.is_known(node, &cx.view()),
-            Offer::Quiet(most) => {
-                let view = cx.view();
-                let is_loud =
-                    |(_, member): &(usize, &Member)| member.announced > u64::from(most) * 16;
-                if let Some((other, member)) = view.machines().find(is_loud) {
-                    return Err(format!(
-                        "node {other} was told of {} announcements",
-                        member.announced
-                    ));
-                }
-            }
+            Offer::Quiet(most) => return is_quiet(most, &cx.view()),
         }
         Ok(())
     }
@@ -143,21 +162,27 @@ impl Offers {
 
     /// Whether all know what each node that runs provides.
     pub(super) fn are_known(&self, view: &View<'_, Crowd>) -> Result<(), String> {
-        let mut all = self.offered.iter().filter(|node| view.running(**node) && !self.sought);
+        let mut all = self.offered.iter().filter(|node| view.running(**node));
         all.try_for_each(|node| self.is_known(*node, view))
     }
 
     fn is_known(&self, node: usize, view: &View<'_, Crowd>) -> Result<(), String> {
         let put = self.put.range((node, 0)..=(node, u8::MAX));
         let put: Vec<Topic> = put.map(|(_, number)| Topic::Content(content(*number))).collect();
-        for (other, member) in view.machines() {
-            let mut all = member.providers.iter().flat_map(|providers| providers.announcements());
-            let believed =
-                all.find(|it| it.node == view.id(node)).map_or(&[][..], |it| &it.provides);
-            if believed != put {
-                let (believed, put) = (believed.len(), put.len());
+        let held = |by: usize| {
+            let providers = view.machine(by)?.providers.as_ref()?;
+            let mut all = providers.announcements().filter(|it| !it.provides.is_empty());
+            all.find(|it| it.node == view.id(node))
+        };
+        // Its own is what its reference has let pass.
+        let is_sure = !self.sought && !self.crowded.contains(&node);
+        for (other, _) in view.machines() {
+            let believed = held(other).into_iter().flat_map(|it| &it.provides);
+            let contents = believed.filter(|topic| matches!(topic, Topic::Content(_)));
+            if held(other) != held(node) || is_sure && !contents.eq(&put) {
                 return Err(format!(
-                    "node {other} believes that node {node} provides {believed} things: it has {put}"
+                    "node {other} believes {:?} of node {node}, which has {put:?}",
+                    held(other)
                 ));
             }
         }
@@ -168,10 +193,61 @@ impl Offers {
 
 /// Tells all neighbours of an announcement of one node, with the signature of another or the same.
 fn lie(signer: NodeId, of: NodeId, serial: u64, provides: Vec<Topic>, cx: &mut HostCx<'_, Crowd>) {
-    let (address, seeks, signature) = (String::new(), Vec::new(), sign(&of.0, b""));
+    let address = if signer == of { "" } else { FALSE }.to_owned();
+    let (seeks, signature) = (Vec::new(), sign(&of.0, b""));
     let announcement = Announcement { node: of, serial, address, provides, seeks, signature };
     let announcement = Arc::new(announcement.signed_by(&identity(signer), &NETWORK));
     cx.command(Ask::Say(Talk::Providers(Message::Told { announcement, left_ms: LIFE_MS })));
+}
+
+fn subjects(first: u8, count: u8) -> Vec<String> {
+    let bytes = |n: u8| match n {
+        0 => MAX_SUBJECT_BYTES,
+        5 => MAX_SUBJECT_BYTES + 1,
+        _ => 2,
+    };
+    (0..count).map(|n| format!("{:0>1$}", first + n, bytes(n))).collect()
+}
+
+/// Tells all neighbours of an announcement of its own that nobody may take.
+fn overstep(how: u8, cx: &mut HostCx<'_, Crowd>) {
+    let node = cx.view().id(cx.node());
+    let (address, signature) = (FALSE.to_owned(), sign(&node.0, b""));
+    let mut it = Announcement {
+        node,
+        serial: u64::MAX,
+        address,
+        provides: Vec::new(),
+        seeks: Vec::new(),
+        signature,
+    };
+    match how {
+        0 => it.address = format!("{FALSE:.<0$}", MAX_ADDRESS + 1),
+        1 => it.provides = vec![Topic::Content(content(0)); MAX_CONTENTS + MAX_SUBJECTS + 1],
+        2 => it.provides = vec![Topic::Subject("a".repeat(MAX_SUBJECT_BYTES + 1))],
+        3 => it.seeks = vec![content(0); MAX_SOUGHT + 1],
+        _ => {}
+    }
+    let mut it = it.signed_by(&identity(node), &if how == 4 { Hash::ZERO } else { NETWORK });
+    match (how, cx.rng().below(4)) {
+        (..5, _) => {}
+        (_, 0) => it.serial -= 1,
+        (_, 1) => it.address.push('.'),
+        (_, 2) => it.provides.push(Topic::Content(content(0))),
+        _ => it.seeks.push(content(0)),
+    }
+    cx.command(Ask::Say(Talk::Providers(Message::Told {
+        announcement: Arc::new(it),
+        left_ms: LIFE_MS,
+    })));
+}
+
+fn is_quiet(most: u16, view: &View<'_, Crowd>) -> Result<(), String> {
+    let is_loud = |(_, member): &(usize, &Member)| member.announced > u64::from(most) * 16;
+    match view.machines().find(is_loud) {
+        Some((node, it)) => Err(format!("node {node} was told of {} announcements", it.announced)),
+        None => Ok(()),
+    }
 }
 
 fn found(node: usize, number: u8, most: u8, view: &View<'_, Crowd>) -> Result<(), String> {

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
+use quorate_core::mux::Class;
 use quorate_core::mux::upload::Upload;
-use quorate_core::mux::{Change, Class, FIRST_BYTES, Mux, Read, StreamId};
 use serde::{Deserialize, Serialize};
+
+use super::line::Line;
 
 /// What is said.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -20,22 +22,40 @@ pub enum Speech {
     Pages,
     /// What is not read once it has begun.
     Unread,
+    /// The same, and its reader leaves while its writer waits for room.
+    Spurned,
+    /// What its writer leaves without an end.
+    Dropped,
+    /// What is answered on the same stream, after its end.
+    Question,
+    /// That answer, which is as long.
+    Answer,
+    /// Nothing: it is tried what would come of frames against the rules.
+    Rude,
 }
 
 impl Speech {
-    const ALL: [Speech; 4] = [Speech::Vote, Speech::News, Speech::Pages, Speech::Unread];
+    pub(super) const ALL: [Speech; 8] = [
+        Speech::Vote,
+        Speech::News,
+        Speech::Pages,
+        Speech::Unread,
+        Speech::Spurned,
+        Speech::Dropped,
+        Speech::Question,
+        Speech::Answer,
+    ];
 
-    fn class(self) -> Class {
+    pub(super) fn class(self) -> Class {
         match self {
-            Speech::Vote => Class::Control,
-            Speech::News | Speech::Unread => Class::Updates,
-            Speech::Pages => Class::Bulk,
+            Speech::Vote | Speech::Rude => Class::Control,
+            Speech::News | Speech::Unread | Speech::Dropped | Speech::Question | Speech::Answer => {
+                Class::Updates
+            }
+            Speech::Pages | Speech::Spurned => Class::Bulk,
         }
     }
 }
-
-/// What the network adds to a message, at most: a wire that is told to take more than it can would queue.
-const PACKET_BYTES: u64 = 64;
 
 /// So much stands at the beginning of each stream: what it is, and its number.
 pub(super) const HEAD_BYTES: u64 = 9;
@@ -53,7 +73,7 @@ pub struct Say {
 }
 
 impl Say {
-    fn byte(&self, at: u64) -> u8 {
+    pub(super) fn byte(&self, at: u64) -> u8 {
         match at {
             0 => self.speech as u8,
             1..HEAD_BYTES => (self.number >> (8 * (at - 1))) as u8,
@@ -71,6 +91,10 @@ pub enum Heard {
     Lost,
     /// Something else than what was written.
     Wrong(u64),
+    /// Nobody reads what has this number any more.
+    Gone(u64),
+    /// A writer has left without an end.
+    Cut,
 }
 
 /// A node at the end of some lines.
@@ -80,7 +104,7 @@ pub struct Wire {
     pub(super) bytes_per_ms: u64,
     /// What the node may send to all together, and how that is kept.
     limit: Option<Limit>,
-    lines: BTreeMap<NodeId, Line>,
+    pub(super) lines: BTreeMap<NodeId, Line>,
     /// Numbers the lines.
     count: u64,
 }
@@ -94,17 +118,6 @@ struct Limit {
     at: Time,
     /// When it was last looked who may send.
     now: Time,
-}
-
-#[derive(Clone, Debug)]
-struct Line {
-    number: u64,
-    mux: Mux,
-    /// When what was sent last has left.
-    free_at: Time,
-    writing: BTreeMap<StreamId, (Say, u64)>,
-    reading: BTreeMap<StreamId, Vec<u8>>,
-    read: BTreeMap<StreamId, u64>,
 }
 
 impl Wire {
@@ -129,8 +142,7 @@ impl Wire {
         let Wire { bytes_per_ms, limit, lines, .. } = self;
         let Some(limit) = limit else {
             for (peer, line) in lines.iter_mut().filter(|(_, line)| line.free_at <= now) {
-                let mut batch = Vec::new();
-                line.mux.gather(&mut batch);
+                let batch = line.gather();
                 line.send(*peer, batch, (now, *bytes_per_ms), fx);
             }
             return;
@@ -165,94 +177,6 @@ impl Limit {
     }
 }
 
-impl Line {
-    fn read_of(&self, number: u64) -> u64 {
-        let found = self.reading.iter().find(|(_, head)| said(head).1 == number);
-        found.and_then(|(id, _)| self.read.get(id)).copied().unwrap_or(0)
-    }
-
-    fn write(&mut self) {
-        let mux = &mut self.mux;
-        self.writing.retain(|id, (say, at)| {
-            while *at < say.bytes {
-                // As nodes do it, what it is goes first.
-                let (most, class) = match *at {
-                    0..HEAD_BYTES => (HEAD_BYTES, Class::Control),
-                    at => (at + 4_000, say.speech.class()),
-                };
-                let next: Vec<u8> = (*at..say.bytes.min(most)).map(|at| say.byte(at)).collect();
-                match mux.write(*id, class, &next) {
-                    Ok(0) => return true,
-                    Ok(count) => *at += count as u64,
-                    Err(_) => return false,
-                }
-            }
-            mux.end(*id);
-            mux.leave(*id);
-            false
-        });
-    }
-
-    fn read(&mut self, me: NodeId, fx: &mut dyn Effects<Wire>) {
-        let mux = &mut self.mux;
-        for change in mux.changes() {
-            let (Change::Opened(id) | Change::Readable(id)) = change else { continue };
-            let (head, read) =
-                (self.reading.entry(id).or_default(), self.read.entry(id).or_default());
-            let mut some = [0; 4_096];
-            loop {
-                if head.first() == Some(&(Speech::Unread as u8)) {
-                    break;
-                }
-                let most = if head.len() < HEAD_BYTES as usize { 1 } else { some.len() };
-                match mux.read(id, &mut some[..most]) {
-                    Read::Bytes(count) => {
-                        if head.len() < HEAD_BYTES as usize {
-                            head.push(some[0]);
-                        } else {
-                            let (speech, number) = said(head);
-                            let say = Say { to: me, speech, number, bytes: 0 };
-                            let right =
-                                |(n, byte): (usize, &u8)| *byte == say.byte(*read + n as u64);
-                            if !some[..count].iter().enumerate().all(right) {
-                                fx.emit(Heard::Wrong(number));
-                            }
-                        }
-                        *read += count as u64;
-                    }
-                    Read::End => {
-                        fx.emit(Heard::All(said(head).1, *read));
-                        mux.leave(id);
-                        break;
-                    }
-                    Read::Wait | Read::Reset => break,
-                }
-            }
-        }
-    }
-
-    fn send(
-        &mut self,
-        peer: NodeId,
-        batch: Vec<u8>,
-        (now, bytes_per_ms): (Time, u64),
-        fx: &mut dyn Effects<Wire>,
-    ) {
-        if !batch.is_empty() {
-            let bytes = batch.len() as u64 + PACKET_BYTES;
-            self.free_at = now.after_us(1 + bytes * 1_000 / bytes_per_ms);
-            fx.send_now(peer, batch.into());
-        }
-    }
-}
-
-/// What the beginning of a stream says of it: what it is, and its number.
-fn said(head: &[u8]) -> (Speech, u64) {
-    let speech = head.first().and_then(|speech| Speech::ALL.get(usize::from(*speech)));
-    let number = head.iter().skip(1).rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
-    (speech.copied().unwrap_or(Speech::News), number)
-}
-
 impl Machine for Wire {
     type Message = Bytes;
     type Record = ();
@@ -271,38 +195,37 @@ impl Machine for Wire {
                 }
                 if up {
                     self.count += 1;
-                    let line = Line {
-                        number: self.count,
-                        mux: Mux::new(cx.me < peer),
-                        free_at: Time::ZERO,
-                        writing: BTreeMap::new(),
-                        reading: BTreeMap::new(),
-                        read: BTreeMap::new(),
-                    };
-                    self.lines.insert(peer, line);
+                    self.lines.insert(peer, Line::new(self.count, cx.me < peer));
                 }
                 fx.emit(Heard::Lost);
             }
             Input::Message { from, message } => {
                 if let Some(line) = self.lines.get_mut(&from) {
-                    line.mux.receive(&message).expect("both keep the rules");
+                    // It comes in pieces that end anywhere, and the first bytes often one by one.
+                    let cut = |bits: u64, most: usize| (bits % (most as u64 + 1)) as usize;
+                    let (first, rest) = message.split_at(cut(cx.entropy, message.len().min(24)));
+                    let (second, last) = rest.split_at(cut(cx.entropy >> 32, rest.len()));
+                    for piece in first.chunks(1).chain([second, last]) {
+                        line.mux.receive(piece).expect("both keep the rules");
+                    }
                 }
             }
             Input::Command(say) => {
-                if let Some(line) = self.lines.get_mut(&say.to)
-                    && let Some(id) = line.mux.open()
-                {
-                    line.writing.insert(id, (say, 0));
+                if let Some(line) = self.lines.get_mut(&say.to) {
+                    if say.speech == Speech::Question {
+                        line.mux.keep_alive();
+                    }
+                    line.say(say);
                 }
             }
             Input::Start | Input::Tick => {}
         }
-        for line in self.lines.values_mut() {
-            line.read(cx.me, fx);
-            line.write();
-        }
+        self.lines.values_mut().for_each(|line| line.serve(cx.me, fx));
         self.send(cx.now, fx);
-        self.lines.values_mut().for_each(Line::write);
+        for line in self.lines.values_mut() {
+            line.serve(cx.me, fx);
+            line.count();
+        }
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -314,13 +237,6 @@ impl Machine for Wire {
     }
 
     fn check(&self) {
-        for line in self.lines.values() {
-            line.mux.check();
-            for (id, head) in &line.reading {
-                let unread = line.mux.unread_bytes(*id);
-                let is_unread = head.first() == Some(&(Speech::Unread as u8));
-                assert!(!is_unread || unread <= FIRST_BYTES, "{unread} bytes that nobody reads");
-            }
-        }
+        self.lines.values().for_each(Line::check);
     }
 }

@@ -13,6 +13,7 @@ pub(super) struct Shares {
 impl Shares {
     /// There is something of this class again: what it did not use while it was quiet is not owed to it.
     pub(super) fn wake(&mut self, class: Class) {
+        bug!(quiet_class_makes_up_for_it => return);
         let time = &mut self.times[class as usize];
         *time = self.time.max(*time);
     }

@@ -81,7 +81,11 @@ impl Own {
     pub(super) fn say(&mut self, mut subjects: Vec<String>) {
         subjects.retain(|subject| subject.len() <= MAX_SUBJECT_BYTES);
         subjects.truncate(MAX_SUBJECTS);
-        self.is_changed |= subjects != self.subjects;
+        self.is_changed |= if bug!(as_many_subjects_are_no_news) {
+            subjects.len() != self.subjects.len()
+        } else {
+            subjects != self.subjects
+        };
         self.subjects = subjects;
     }
 

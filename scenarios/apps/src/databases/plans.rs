@@ -1,18 +1,24 @@
 //! What goes wrong around a database, by name.
 
-use quorate_core::replication::Config;
+use quorate_core::replication::{
+    CHANGE_BYTES, Config, MESSAGE_BYTES, WINDOW_BYTES, WINDOW_CHANGES,
+};
+use quorate_sim::pairs::{Move, Turn, paired};
 use quorate_sim::trial::Named;
-use quorate_sim::{Fault, Plan, Rng, SimTime, ms, scenarios, secs};
+use quorate_sim::{Fault, Plan, Ratio, Rng, SimTime, joined, ms, scenarios, secs};
 
-use super::{Act, Databases};
+use super::kinds::{ACTS, ASKED, SAID};
+use super::{Act, Databases, Operated};
 
-pub(crate) static SCENARIOS: [Named; 6] = scenarios! { "database", Databases;
+pub(crate) static SCENARIOS: [Named; 8] = scenarios! { "database", Databases;
     databases "everything at once around copies of a database" ["taken over", "left out", "pages compared"];
     database_flapping "a copy comes and goes in the middle of commits, which go on within a second" ["left out"];
     database_lagging "the primary's disk is full, and only a copy is left that lacks commits" ["not promoted", "taken over"];
     database_returns "whoever writes is cut off, and returns with commits that nobody has" ["set aside", "taken over"];
     database_damaged "nodes that were down find their copies damaged, one at a time, and others die meanwhile" ["damaged", "taken over", "pages compared"];
     database_restarts "nodes die, sleep and wake, and some cannot hear each other" ["set aside", "found in the file"];
+    database_operators "everything at once, while names are given back, files damaged and written without leave, and the registry loses writes" *joined![ASKED, SAID, &["damaged when compared"]];
+    database_pairs "every fault and every act with every other, commits beyond what a primary keeps among them" *ACTS;
 };
 
 /// One seed in so many writes more than a thousand changes.
@@ -114,5 +120,73 @@ fn database_restarts(seed: u64) -> (Databases, Plan<Act>) {
         plan = plan.fault(SimTime::ms(at), fault);
         at += 50 + (rng.below(2_000) >> rng.below(5));
     }
+    (system, plan)
+}
+
+/// From one copy for each commit to three, on as many nodes or more.
+fn operated(rng: &mut Rng) -> Databases {
+    let mut system = Databases::new(3 + rng.below(2) as usize);
+    let (copies, alone) = ([1, 2, 2, 2, 3][rng.below(5) as usize], rng.below(5) == 0);
+    let settle_us = [ms(200), Config::default().settle_us][rng.below(2) as usize];
+    system.config = Config { copies, alone, settle_us, ..Config::default() };
+    system.operated = Some(Operated::default());
+    system
+}
+
+fn database_operators(seed: u64) -> (Databases, Plan<Act>) {
+    let mut rng = Rng::stream(seed, "database operators", 0);
+    let system = operated(&mut rng);
+    let mut plan = Plan::new(SimTime::secs(20));
+    for _ in 0..rng.below(24) {
+        let at = SimTime::ms(2_000 + rng.below(17_000));
+        let act = match rng.below(8) {
+            0 | 1 => Act::Resign,
+            2 | 3 => Act::Meddle,
+            4 => Act::Damage,
+            5 => Act::Deafen(rng.below(3_000)),
+            6 => Act::Restore,
+            _ => Act::Many(1 + rng.below(30)),
+        };
+        // Two members that have gone different ways make a takeover hard.
+        for node in (0..system.nodes).filter(|_| rng.below(2) == 0) {
+            plan = plan.op(at, node, act);
+        }
+        if act == Act::Meddle && rng.below(2) == 0 {
+            plan = (0..system.nodes).fold(plan, |plan, node| plan.op(at, node, Act::Resign));
+        }
+    }
+    (system, plan)
+}
+
+static MOVES: &[Move<Databases>] = &[
+    |system, turn| anywhere(system, turn, Act::Resign),
+    |_, turn| turn.op(0, turn.node, Act::Meddle),
+    |_, turn| turn.op(0, turn.node, Act::Damage),
+    |_, turn| turn.op(0, turn.node, Act::Deafen(2_500)),
+    |system, turn| anywhere(system, turn, Act::Restore),
+    |system, turn| {
+        let changes = [1_100, WINDOW_CHANGES as u64 + 1][turn.rng.below(2) as usize];
+        anywhere(system, turn, Act::Many(changes));
+    },
+    |system, turn| {
+        let (changes, bytes) = [
+            (5, MESSAGE_BYTES / 2),
+            (1, CHANGE_BYTES + 1),
+            (1 + (WINDOW_BYTES / CHANGE_BYTES) as u64, CHANGE_BYTES),
+        ][turn.rng.below(3) as usize];
+        anywhere(system, turn, Act::Large { changes, bytes });
+    },
+];
+
+/// It is done where the program runs.
+fn anywhere(system: &Databases, turn: &mut Turn<'_, Act>, act: Act) {
+    (0..system.nodes).for_each(|node| turn.op(0, node, act));
+}
+
+fn database_pairs(seed: u64) -> (Databases, Plan<Act>) {
+    let mut system = operated(&mut Rng::stream(seed, "database pairs", 0));
+    let mut plan = Plan::new(SimTime::secs(16));
+    plan.swarm.on = Ratio::NEVER;
+    let plan = paired(seed, &mut system, plan, MOVES, SimTime::secs(5));
     (system, plan)
 }

@@ -1,0 +1,72 @@
+//! The machine under test, each of whose steps is shown to the [`Reference`].
+
+use quorate_core::content::{Command, Content, Event, Message};
+use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time};
+
+use super::reference::{Did, Reference};
+
+/// A node that fetches and serves content.
+#[derive(Clone, Debug, Default)]
+pub struct Judged {
+    pub(super) content: Content,
+    reference: Reference,
+}
+
+/// Passes on what the machine does, and notes it.
+struct Noted<'a>(&'a mut dyn Effects<Judged>, Vec<Did>);
+
+impl Effects<Content> for Noted<'_> {
+    fn persist(&mut self, record: Never) {
+        match record {}
+    }
+
+    fn send(&mut self, _: NodeId, message: Message) {
+        panic!("{message:?} waits for the disk");
+    }
+
+    fn send_now(&mut self, to: NodeId, message: Message) {
+        self.1.push(Did::Sent(to, message.clone()));
+        self.0.send_now(to, message);
+    }
+
+    fn emit(&mut self, event: Event) {
+        panic!("{event:?} waits for the disk");
+    }
+
+    fn emit_now(&mut self, event: Event) {
+        self.1.push(Did::Told(event.clone()));
+        self.0.emit_now(event);
+    }
+}
+
+impl Machine for Judged {
+    type Message = Message;
+    type Record = Never;
+    type Command = Command;
+    type Event = Event;
+
+    fn restore(&mut self, record: Never) {
+        match record {}
+    }
+
+    fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
+        let input = match input {
+            Input::Start => Input::Start,
+            Input::Message { from, message } => Input::Message { from, message },
+            Input::Command(command) => Input::Command(command),
+            Input::Link { peer, up } => Input::Link { peer, up },
+            Input::Tick => Input::Tick,
+        };
+        let mut noted = Noted(fx, Vec::new());
+        self.content.handle(cx, input.clone(), &mut noted);
+        self.reference.judge(cx.now, &input, &noted.1, &self.content);
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.content.deadline()
+    }
+
+    fn check(&self) {
+        self.content.check();
+    }
+}

@@ -1,0 +1,281 @@
+//! What a node of a crowd may do and must do, by what it was told and by its own clock. It panics where the node does
+//! otherwise.
+//!
+//! - [`Links`]: it dials only whom it knows and is not linked to, and each for a while; it visits whom it is told to; it
+//!   agrees to part if it can do without, and only then; its host hears of each link that is lost.
+//! - [`Wares`]: within half a second it announces what it has, speaks of and seeks, and where it is. It holds nothing false,
+//!   and tells its host what a fresh announcement provides and seeks.
+//! - [`News`]: whom it tells of an entry, and whom it asks.
+
+mod news;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::hash::Hash;
+use quorate_core::machine::{Cx, Input, Machine, NodeId, Time};
+use quorate_core::overlay::{self, DIAL_MS, LINKS, MAX_DIALLED, NEAR_MS, NEAREST, Overlay};
+use quorate_core::providers::{
+    self, Announcement, MAX_CONTENTS, MAX_SOUGHT, MAX_SUBJECT_BYTES, MAX_SUBJECTS, PACE_MS,
+    PROVIDE_MS, Providers, Topic,
+};
+
+pub(super) use news::News;
+
+/// The address in an announcement that nobody may believe begins so.
+pub(super) const FALSE: &str = "false";
+
+/// What an announcement says is news for so long.
+const FRESH_MS: u64 = 10_000;
+
+/// Whom a node is linked to.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Links {
+    large: bool,
+    /// Whether each is near.
+    links: BTreeMap<NodeId, bool>,
+    /// Until when each is dialled.
+    dialled: BTreeMap<NodeId, Time>,
+    /// Who is no member, and was not heard of since.
+    forgotten: BTreeSet<NodeId>,
+    /// Whose link is lost, and since when the host has not been told.
+    lost: BTreeMap<NodeId, Time>,
+    /// What it has to tell in this step.
+    owed: Option<overlay::Event>,
+    parts: bool,
+}
+
+impl Links {
+    /// It is about to be told this.
+    pub(super) fn hears(&mut self, cx: Cx, input: &Input<Overlay>) {
+        use overlay::{Command, Event, Message};
+        match input {
+            Input::Command(Command::Large(large)) => {
+                self.large = *large;
+                self.dialled.retain(|_, _| *large);
+                self.lost.retain(|_, _| *large);
+            }
+            Input::Command(Command::Met(contact)) => drop(self.forgotten.remove(&contact.node)),
+            Input::Command(Command::Visit(contact)) => {
+                self.forgotten.remove(&contact.node);
+                let is_there = self.links.contains_key(&contact.node)
+                    || self.dialled.contains_key(&contact.node);
+                let dials = self.large && !is_there && self.dialled.len() < MAX_DIALLED;
+                self.owed = dials.then(|| Event::Dial(contact.clone()));
+            }
+            Input::Command(Command::Forget(peer)) => {
+                self.dialled.remove(peer);
+                self.forgotten.extend(Some(*peer).filter(|peer| !self.links.contains_key(peer)));
+            }
+            Input::Command(Command::Unreached(peer)) => {
+                self.owed = self.dialled.contains_key(peer).then_some(Event::Undial(*peer));
+            }
+            Input::Command(Command::Comes(peer)) => drop(self.lost.remove(peer)),
+            Input::Link { peer, up: true } => {
+                self.links.insert(*peer, false);
+                self.dialled.remove(peer);
+                self.forgotten.remove(peer);
+                self.lost.remove(peer);
+            }
+            Input::Link { peer, up: false } => {
+                let is_lost = self.links.remove(peer).is_some() && self.large;
+                self.lost.extend(is_lost.then_some((*peer, cx.now)));
+            }
+            Input::Message { from, message: Message::Part { full } } => {
+                let near = self.links.values().filter(|is_near| **is_near).count();
+                let can_do_without = self.links.get(from).is_some_and(|is_near| match full {
+                    true => self.links.len() > LINKS / 2,
+                    false => self.links.len() > LINKS && !(*is_near && near <= NEAREST),
+                });
+                if self.large && can_do_without {
+                    self.links.remove(from);
+                    (self.owed, self.parts) = (Some(Event::Release(*from)), true);
+                }
+            }
+            Input::Message {
+                message: Message::Shuffle { contacts } | Message::Shuffled { contacts },
+                ..
+            } => {
+                assert!(contacts.len() <= overlay::MAX_CONTACTS, "{} contacts", contacts.len());
+                self.forgotten.retain(|node| contacts.iter().all(|it| it.node != *node));
+            }
+            Input::Start | Input::Tick | Input::Command(Command::Address(_)) => {}
+        }
+    }
+
+    pub(super) fn tells(&mut self, cx: Cx, event: &overlay::Event) {
+        self.owed.take_if(|owed| owed == event);
+        match event {
+            overlay::Event::Dial(contact) => {
+                let peer = &contact.node;
+                assert!(self.large && *peer != cx.me && !contact.address.is_empty(), "{event:?}");
+                assert!(!self.links.contains_key(peer), "a neighbour is dialled");
+                assert!(!self.forgotten.contains(peer), "who is no member is dialled");
+                self.dialled.insert(*peer, cx.now.after_ms(DIAL_MS));
+            }
+            overlay::Event::Undial(peer) => {
+                let was_dialled = self.dialled.remove(peer).is_some();
+                assert!(self.lost.remove(peer).is_some() || was_dialled, "{event:?} for nothing");
+            }
+            overlay::Event::Release(peer) => {
+                let parts = std::mem::take(&mut self.parts);
+                assert!(self.lost.remove(peer).is_some() || parts, "a neighbour is hung up on");
+            }
+            overlay::Event::Measured(peer, rtt_us) => {
+                self.links.entry(*peer).and_modify(|is_near| *is_near = *rtt_us < 1_000 * NEAR_MS);
+            }
+        }
+    }
+
+    /// The step is over.
+    pub(super) fn judge(&mut self, overlay: &Overlay) {
+        assert_eq!(self.owed.take(), None, "its host is not told");
+        assert!(overlay.links().eq(self.links.keys().copied()), "it counts on other links");
+        let lost = self.lost.values().map(|at| at.after_ms(overlay::BACK_MS));
+        let due = self.dialled.values().copied().chain(lost).min();
+        let wakes = |by: Time| overlay.deadline().is_some_and(|at| at <= by);
+        assert!(due.is_none_or(wakes), "somebody is dialled for ever");
+        assert!(!self.large || overlay.deadline().is_some(), "it visits nobody any more");
+    }
+}
+
+/// What a node has to announce.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Wares {
+    address: String,
+    /// Since when each is provided.
+    contents: BTreeMap<Hash, Time>,
+    /// What it has that others have sought. Whether it says so depends on them.
+    answers: BTreeSet<Hash>,
+    subjects: Vec<String>,
+    seeks: BTreeSet<Hash>,
+    /// The number of its last announcement, and when that was made.
+    last: Option<(u64, Time)>,
+    /// Since when the next is due.
+    changed: Option<Time>,
+    /// Of whom it may hold nothing after this step.
+    forgets: Option<NodeId>,
+    /// Whether it has just been told a lie.
+    doubts: bool,
+    /// What its host is to hear in this step.
+    owed: Vec<providers::Event>,
+    /// Who is linked, and whether it knows its mesh.
+    peers: BTreeSet<NodeId>,
+    is_placed: bool,
+}
+
+impl Wares {
+    /// It is about to be told this.
+    pub(super) fn hears(&mut self, cx: Cx, input: &Input<Providers>, before: &Providers) {
+        use providers::{Command, Message};
+        let is_changed = match input {
+            Input::Command(Command::Place(_, address)) => {
+                self.is_placed = true;
+                let address = address.clone().unwrap_or_default();
+                let has_moved = std::mem::replace(&mut self.address, address) != self.address;
+                has_moved && !(self.contents.is_empty() && self.subjects.is_empty())
+            }
+            Input::Command(Command::Provide(content)) => {
+                self.contents.remove(content);
+                let oldest =
+                    self.contents.iter().min_by_key(|(_, since)| **since).map(|(it, _)| *it);
+                let is_full = self.contents.len() >= MAX_CONTENTS;
+                self.contents.retain(|content, _| !is_full || Some(*content) != oldest);
+                self.contents.insert(*content, cx.now);
+                true
+            }
+            Input::Command(Command::Withdraw(content)) => {
+                let is_sure = self.answers.is_empty();
+                self.answers.remove(content);
+                self.contents.remove(content).is_some() && is_sure
+            }
+            Input::Command(Command::Says(all)) => {
+                let fit = all.iter().filter(|it| it.len() <= MAX_SUBJECT_BYTES).take(MAX_SUBJECTS);
+                std::mem::replace(&mut self.subjects, fit.cloned().collect()) != self.subjects
+            }
+            Input::Command(Command::Seek(content)) => {
+                self.seeks.len() < MAX_SOUGHT && self.seeks.insert(*content)
+            }
+            Input::Command(Command::Has(content, _)) => {
+                self.answers.insert(*content);
+                false
+            }
+            Input::Command(Command::Forget(node)) => {
+                self.forgets = Some(*node);
+                false
+            }
+            Input::Link { peer, up } => {
+                self.peers.remove(peer);
+                self.peers.extend(up.then_some(*peer));
+                false
+            }
+            Input::Message { from, message: Message::Told { announcement, left_ms } } => {
+                self.doubts = announcement.address.starts_with(FALSE);
+                let Announcement { node, serial, provides, seeks, .. } = &**announcement;
+                let counts =
+                    self.is_placed && self.peers.contains(from) && !self.doubts && *node != cx.me;
+                if counts
+                    && left_ms + FRESH_MS >= providers::LIFE_MS
+                    && before.announcements().all(|it| it.node != *node || it.serial < *serial)
+                {
+                    self.owed.extend(seeks.iter().copied().map(providers::Event::Sought));
+                    self.owed.extend(provides.iter().filter_map(|topic| match topic {
+                        Topic::Content(it) => {
+                            Some(providers::Event::Provided(*it, announcement.contact()))
+                        }
+                        Topic::Subject(_) => None,
+                    }));
+                }
+                false
+            }
+            _ => false,
+        };
+        self.changed = self.changed.or(is_changed.then_some(cx.now));
+    }
+
+    /// The step is over.
+    pub(super) fn judge<'a>(
+        &mut self,
+        cx: Cx,
+        providers: &Providers,
+        told: impl Iterator<Item = &'a providers::Event>,
+    ) {
+        assert!(told.eq(&std::mem::take(&mut self.owed)), "its host is told something else");
+        let held = || providers.announcements();
+        if std::mem::take(&mut self.doubts) {
+            assert!(held().all(|it| !it.address.starts_with(FALSE)), "a lie is believed");
+        }
+        let forgets = self.forgets.take();
+        assert!(
+            forgets.is_none_or(|node| held().all(|it| it.node != node)),
+            "nothing is forgotten"
+        );
+        if let Some(own) = held().find(|it| it.node == cx.me)
+            && self.last.is_none_or(|(serial, _)| serial != own.serial)
+        {
+            let is_paced =
+                |(serial, at): (u64, Time)| serial < own.serial && at.after_ms(PACE_MS) <= cx.now;
+            assert!(self.last.is_none_or(is_paced), "an announcement comes too soon");
+            self.announces(cx.now, own);
+            (self.last, self.changed) = (Some((own.serial, cx.now)), None);
+        }
+        let wakes =
+            |since: Time| providers.deadline().is_some_and(|at| at <= since.after_ms(PACE_MS));
+        assert!(self.changed.is_none_or(wakes), "what has changed is not announced");
+    }
+
+    fn announces(&mut self, now: Time, own: &Announcement) {
+        self.contents.retain(|_, since| since.after_ms(PROVIDE_MS) > now);
+        let provides = |content: &Hash| own.provides.contains(&Topic::Content(*content));
+        let is_here = |topic: &Topic| match topic {
+            Topic::Content(it) => self.contents.contains_key(it) || self.answers.contains(it),
+            Topic::Subject(_) => true,
+        };
+        assert!(own.provides.iter().all(is_here), "it provides what it has not got");
+        // Answers may have taken the places of others.
+        let has_room = self.contents.len() + self.answers.len() <= MAX_CONTENTS;
+        assert!(!has_room || self.contents.keys().all(provides), "it does not provide what it has");
+        assert!(own.subjects().eq(self.subjects.iter().map(String::as_str)), "other subjects");
+        assert!(own.seeks.iter().eq(&std::mem::take(&mut self.seeks)), "it seeks something else");
+        assert_eq!(own.address, self.address, "it is somewhere else");
+    }
+}

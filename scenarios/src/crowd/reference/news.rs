@@ -1,0 +1,172 @@
+//! What a node does about news.
+//!
+//! - Each neighbour that has not said that it has a new entry is pushed it, if it has asked for that, or told of it in time.
+//! - What it is told of it asks for in time, unless that comes by itself.
+//! - Of an author who is busy, and of no other, it asks one neighbour at a time to push the entries.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::machine::{NodeId, Time};
+use quorate_core::spread::distance::{FAR_MS, MANY, MAX_RTT_MS};
+use quorate_core::spread::tree::{self, IDLE_MS, MAX_PATIENCE_MS};
+use quorate_core::spread::{Due, GATHER_MS, LINGER_MS, MAX_AHEAD, Spread, Word};
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct News {
+    pub(crate) members: usize,
+    peers: BTreeMap<NodeId, Peer>,
+    authors: BTreeMap<NodeId, Author>,
+    /// Whose entries it is to ask for: who has told of them, and by when.
+    asks: BTreeMap<NodeId, (NodeId, Time)>,
+    /// Whether anything was asked for in vain, so that somebody may be doubted.
+    doubts: bool,
+    /// For whose entries it has to find a parent in this step.
+    grafts: Option<NodeId>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Peer {
+    rtt_ms: u64,
+    /// What it has said that it holds beyond this node.
+    holds: BTreeMap<NodeId, u64>,
+    /// What it is to be told, and by when.
+    untold: Vec<(NodeId, u64, Time)>,
+    /// Whose entries it wants pushed.
+    wants: BTreeSet<NodeId>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Author {
+    came: Time,
+    is_busy: bool,
+    parent: Option<NodeId>,
+}
+
+impl News {
+    pub(crate) fn link(&mut self, peer: NodeId, up: bool) {
+        self.peers.remove(&peer);
+        self.peers.extend(up.then(|| (peer, Peer::default())));
+        self.asks.retain(|_, (by, _)| *by != peer);
+        for author in self.authors.values_mut() {
+            author.parent.take_if(|parent| *parent == peer);
+        }
+    }
+
+    pub(crate) fn measured(&mut self, peer: NodeId, rtt_us: u64) {
+        self.peers.entry(peer).and_modify(|it| it.rtt_ms = rtt_us / 1_000);
+    }
+
+    pub(crate) fn branch(&mut self, peer: NodeId, author: NodeId, grafted: bool) {
+        let Some(peer) = self.peers.get_mut(&peer) else { return };
+        peer.wants.remove(&author);
+        peer.wants.extend(grafted.then_some(author));
+    }
+
+    /// `from` has brought a chain up to `height`, which is pushed to these.
+    pub(crate) fn came(
+        &mut self,
+        now: Time,
+        (author, height): (NodeId, u64),
+        from: NodeId,
+        pushed: &[NodeId],
+    ) {
+        self.asks.remove(&author);
+        let mut is_busy = false;
+        if self.peers.contains_key(&from) {
+            let before = self.authors.remove(&author).filter(|it| now < it.came.after_ms(IDLE_MS));
+            is_busy = before.is_some();
+            let parent = before.and_then(|it| it.parent);
+            self.authors.insert(author, Author { came: now, is_busy, parent });
+            // An author pushes unasked.
+            let lacks_one = is_busy && parent.is_none() && !self.peers.contains_key(&author);
+            self.grafts = lacks_one.then_some(author);
+        }
+        for (id, peer) in &mut self.peers {
+            let has = *id == from || peer.holds.get(&author).is_some_and(|has| *has >= height);
+            peer.holds.extract_if(author..=author, |_, has| *has <= height).count();
+            let is_far = peer.rtt_ms >= FAR_MS;
+            if pushed.contains(id) {
+                let crosses = is_far && from == author && self.members >= MANY;
+                assert!(peer.wants.contains(&author) || crosses, "an entry is pushed unasked");
+            } else if !has {
+                let within_ms = match (is_far, is_busy) {
+                    (true, _) => MAX_RTT_MS.min(peer.rtt_ms + 1) + LINGER_MS,
+                    (false, true) => LINGER_MS,
+                    (false, false) => GATHER_MS,
+                };
+                peer.untold.push((author, height, now.after_ms(within_ms)));
+            }
+        }
+    }
+
+    /// `by` holds a chain up to `height`, and this node up to `held`.
+    pub(crate) fn told(
+        &mut self,
+        now: Time,
+        by: NodeId,
+        (author, height): (NodeId, u64),
+        held: u64,
+    ) {
+        let Some(peer) = self.peers.get_mut(&by) else { return };
+        // Word of a later entry stands for the earlier ones, and leaves no later than theirs would have.
+        let is_due = |it: &(NodeId, u64, Time)| it.0 == author && it.1 > height;
+        if !peer.untold.iter().any(is_due) {
+            peer.untold.retain(|(of, ..)| *of != author);
+        }
+        let is_believed = peer.holds.len() < MAX_AHEAD && !self.doubts;
+        if height > held.max(peer.holds.get(&author).copied().unwrap_or(0)) {
+            peer.holds.insert(author, height);
+            if is_believed {
+                self.asks
+                    .entry(author)
+                    .or_insert((by, now.after_ms(MAX_PATIENCE_MS + MAX_RTT_MS / 2)));
+            }
+        }
+    }
+
+    pub(crate) fn asked(&mut self, author: &NodeId) {
+        self.asks.remove(author);
+    }
+
+    pub(crate) fn in_vain(&mut self, author: &NodeId) {
+        self.doubts = true;
+        self.asks.remove(author);
+    }
+
+    pub(crate) fn does(&mut self, due: &Due) {
+        match due {
+            Due::Word(to, Word(heights)) => {
+                heights.iter().for_each(|(of, height)| self.tells(to, &of.0, *height))
+            }
+            Due::Tree(to, tree::Message::Brief(heights)) => {
+                heights.iter().for_each(|(of, height)| self.tells(to, of, *height));
+            }
+            Due::Tree(to, tree::Message::Graft(author)) => {
+                let it = self.authors.get_mut(author).filter(|it| it.is_busy);
+                let before = it.expect("only a busy author has a tree").parent.replace(*to);
+                assert!(before.is_none_or(|before| before == *to), "two push the same entries");
+                self.grafts.take_if(|of| of == author);
+            }
+            Due::Tree(to, tree::Message::Prune(author)) => {
+                let before = self.authors.get_mut(author).and_then(|it| it.parent.take());
+                assert_eq!(before, Some(*to), "another than the parent is pruned");
+            }
+            Due::Ask { .. } => {}
+        }
+    }
+
+    fn tells(&mut self, to: &NodeId, prefix: &[u8], height: u64) {
+        let peer = self.peers.get_mut(to).expect("only neighbours are told");
+        peer.untold.retain(|(of, untold, _)| !of.0.starts_with(prefix) || *untold > height);
+    }
+
+    /// The step is over.
+    pub(crate) fn judge(&mut self, spread: &Spread) {
+        assert_eq!(self.grafts.take(), None, "nobody is asked to push a busy author's entries");
+        let deadline = spread.deadline();
+        let wakes = |by: Time| deadline.is_some_and(|at| at <= by);
+        let mut untold = self.peers.values().flat_map(|peer| &peer.untold);
+        assert!(untold.all(|(.., by)| wakes(*by)), "a neighbour is not told in time");
+        assert!(self.asks.values().all(|(_, by)| wakes(*by)), "an entry is not asked for in time");
+    }
+}

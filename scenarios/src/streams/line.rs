@@ -1,0 +1,246 @@
+//! One end of one line. As hosts do, it reads and writes a stream only when it is told that it can.
+
+use std::collections::BTreeMap;
+
+use quorate_core::machine::{Effects, NodeId, Time};
+use quorate_core::mux::{Carried, Change, Class, FIRST_BYTES, Mux, Read, StreamId, TURN_BYTES};
+
+use super::wire::{HEAD_BYTES, Heard, Say, Speech, Wire};
+
+/// What the network adds to a message, at most: a wire that is told to take more than it can would queue.
+const PACKET_BYTES: u64 = 64;
+/// While all wait, sixteen bytes of control and four of updates go for each of bulk.
+const WEIGHTS: [u64; 3] = [1, 4, 16];
+
+#[derive(Clone, Debug)]
+pub(super) struct Line {
+    pub(super) number: u64,
+    pub(super) mux: Mux,
+    /// When what was sent last has left.
+    pub(super) free_at: Time,
+    /// All that it has carried.
+    pub(super) carried: Carried,
+    writing: BTreeMap<StreamId, Writer>,
+    reading: BTreeMap<StreamId, Reader>,
+    /// How long the pages were that it has read to their end, by their numbers.
+    pages: BTreeMap<u64, u64>,
+    /// How far each class has got ahead of another one that waits, by their weights.
+    ahead: [[u64; 3]; 3],
+}
+
+#[derive(Clone, Debug)]
+struct Writer {
+    say: Say,
+    at: u64,
+    /// For the word that there is room.
+    waits: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Reader {
+    head: Vec<u8>,
+    at: u64,
+}
+
+impl Reader {
+    /// What the beginning of its stream says of it: what it is, and its number.
+    fn said(&self) -> (Option<Speech>, u64) {
+        let speech = self.head.first().and_then(|speech| Speech::ALL.get(usize::from(*speech)));
+        let bytes = self.head.iter().skip(1).rev();
+        (speech.copied(), bytes.fold(0, |number, byte| number << 8 | u64::from(*byte)))
+    }
+}
+
+impl Line {
+    pub(super) fn new(number: u64, dialled: bool) -> Line {
+        Line {
+            number,
+            mux: Mux::new(dialled),
+            free_at: Time::ZERO,
+            carried: Carried::default(),
+            writing: BTreeMap::new(),
+            reading: BTreeMap::new(),
+            pages: BTreeMap::new(),
+            ahead: [[0; 3]; 3],
+        }
+    }
+
+    pub(super) fn read_of(&self, number: u64) -> u64 {
+        let reading = self.reading.values().find(|it| it.said().1 == number);
+        reading.map(|it| it.at).or(self.pages.get(&number).copied()).unwrap_or(0)
+    }
+
+    /// Whether no stream is left but those that nobody reads.
+    pub(super) fn is_tidy(&self) -> bool {
+        let written = self.writing.values().map(|it| Some(it.say.speech));
+        let left = written.chain(self.reading.values().map(|it| it.said().0));
+        left.clone().all(|it| it == Some(Speech::Unread)) && left.count() == self.mux.streams()
+    }
+
+    pub(super) fn say(&mut self, say: Say) {
+        let id = self.mux.open().expect("it has not had so many streams");
+        self.writing.insert(id, Writer { say, at: 0, waits: false });
+    }
+
+    /// Does what can be done about the streams that have changed.
+    pub(super) fn serve(&mut self, me: NodeId, fx: &mut dyn Effects<Wire>) {
+        for change in self.mux.changes() {
+            match change {
+                Change::Opened(id) => assert!(self.reading.insert(id, Reader::default()).is_none()),
+                Change::Readable(id) => self.read(id, me, fx),
+                Change::Writable(id) => {
+                    self.writing.get_mut(&id).into_iter().for_each(|it| it.waits = false)
+                }
+            }
+        }
+        let Line { mux, writing, reading, .. } = self;
+        writing.retain(|id, writer| {
+            let Say { speech, number, bytes, .. } = writer.say;
+            while !writer.waits && writer.at < bytes {
+                // As nodes do it, what it is goes first.
+                let (most, class) = match writer.at {
+                    0..HEAD_BYTES => (HEAD_BYTES, Class::Control),
+                    at => (at + 4_000, speech.class()),
+                };
+                let next: Vec<u8> =
+                    (writer.at..bytes.min(most)).map(|at| writer.say.byte(at)).collect();
+                let Ok(count) = mux.write(*id, class, &next) else {
+                    fx.emit(Heard::Gone(number));
+                    mux.leave(*id);
+                    return false;
+                };
+                assert!(!mux.is_sent(*id), "what has just been written has left");
+                (writer.at, writer.waits) = (writer.at + count as u64, count == 0);
+            }
+            if writer.waits {
+                return true;
+            }
+            if speech != Speech::Dropped {
+                mux.end(*id);
+                assert!(mux.write(*id, Class::Control, &[0]).is_err(), "it goes on after its end");
+            }
+            match speech {
+                Speech::Question => drop(reading.insert(*id, Reader::default())),
+                _ => mux.leave(*id),
+            }
+            false
+        });
+    }
+
+    fn read(&mut self, id: StreamId, me: NodeId, fx: &mut dyn Effects<Wire>) {
+        let Some(reader) = self.reading.get_mut(&id) else { return };
+        let mut some = [0; 4_096];
+        loop {
+            let (speech, number) = reader.said();
+            match speech {
+                // Its writer waits by now.
+                Some(Speech::Spurned) if reader.at + self.mux.unread_bytes(id) == FIRST_BYTES => {
+                    break;
+                }
+                Some(Speech::Unread | Speech::Spurned) => return,
+                _ => {}
+            }
+            let most = if reader.at < HEAD_BYTES { 1 } else { some.len() };
+            let say =
+                Say { to: me, speech: speech.unwrap_or(Speech::News), number, bytes: reader.at };
+            match self.mux.read(id, &mut some[..most]) {
+                Read::Bytes(count) => {
+                    if reader.at < HEAD_BYTES {
+                        reader.head.push(some[0]);
+                    } else if !(reader.at..).zip(&some[..count]).all(|(at, it)| *it == say.byte(at))
+                    {
+                        fx.emit(Heard::Wrong(number));
+                    }
+                    reader.at += count as u64;
+                }
+                Read::Wait => return,
+                Read::End if speech == Some(Speech::Question) => {
+                    let say = Say { speech: Speech::Answer, ..say };
+                    self.writing.insert(id, Writer { say, at: 0, waits: false });
+                    return drop(self.reading.remove(&id));
+                }
+                Read::End if speech != Some(Speech::Dropped) => {
+                    assert!(
+                        self.mux.is_sent(id),
+                        "an answer has come before its question has left"
+                    );
+                    self.pages
+                        .extend((speech == Some(Speech::Pages)).then_some((number, reader.at)));
+                    break fx.emit(Heard::All(number, reader.at));
+                }
+                // Its writer may have left before even the beginning had.
+                Read::Reset if speech.is_none_or(|it| it == Speech::Dropped) => {
+                    break fx.emit(Heard::Cut);
+                }
+                Read::End | Read::Reset => break fx.emit(Heard::Wrong(number)),
+            }
+        }
+        self.mux.leave(id);
+        self.reading.remove(&id);
+    }
+
+    /// What leaves next, where nothing but the line is the limit. Who waits has its share, whatever was before.
+    pub(super) fn gather(&mut self) -> Vec<u8> {
+        let (mut batch, waited) = (Vec::new(), self.mux.waits());
+        self.count();
+        self.mux.gather(&mut batch);
+        let (sent, waits) = (self.count(), self.mux.waits());
+        // That control waits may also mean that something is to be said about streams: votes have a deadline instead.
+        for class in [Class::Updates, Class::Bulk].map(|class| class as usize) {
+            for (other, ahead) in self.ahead[class].iter_mut().enumerate() {
+                if !(waited[class] && waits[class]) {
+                    *ahead = 0;
+                    continue;
+                }
+                *ahead = (*ahead + sent[other] * WEIGHTS[other])
+                    .saturating_sub(sent[class] * WEIGHTS[class]);
+                let most = (WEIGHTS[class] + 2 * WEIGHTS[other]) * TURN_BYTES as u64;
+                assert!(
+                    *ahead <= most,
+                    "class {class} waits, and class {other} has more than its share"
+                );
+                // Behind the beginning of a stream its class may have had nothing for a moment.
+                if sent[Class::Control as usize] > 0 {
+                    *ahead = 0;
+                }
+            }
+        }
+        batch
+    }
+
+    /// Adds up what was carried since the last time, and says how much of that was sent.
+    pub(super) fn count(&mut self) -> [u64; 3] {
+        let Carried { sent, received, refused } = self.mux.carried();
+        for class in Class::ALL.map(|class| class as usize) {
+            self.carried.sent[class] += sent[class];
+            self.carried.received[class] += received[class];
+        }
+        assert_eq!(refused, 0, "a stream is refused");
+        sent
+    }
+
+    pub(super) fn send(
+        &mut self,
+        peer: NodeId,
+        batch: Vec<u8>,
+        (now, bytes_per_ms): (Time, u64),
+        fx: &mut dyn Effects<Wire>,
+    ) {
+        if !batch.is_empty() {
+            let bytes = batch.len() as u64 + PACKET_BYTES;
+            self.free_at = now.after_us(1 + bytes * 1_000 / bytes_per_ms);
+            fx.send_now(peer, batch.into());
+        }
+    }
+
+    pub(super) fn check(&self) {
+        self.mux.check();
+        let mut all = 0;
+        for id in self.reading.keys() {
+            let unread = self.mux.unread_bytes(*id);
+            assert!(unread <= FIRST_BYTES, "{unread} bytes that nobody reads");
+            all += unread;
+        }
+        assert_eq!(all, self.mux.all_unread_bytes(), "bytes are kept for who has left");
+    }
+}
