@@ -9,7 +9,7 @@
 //!   outside of the cluster that refuses old tokens never refuses whoever may work;
 //! - what one node has applied at a revision, every other has, at any time; nothing acknowledged is lost;
 //! - whatever is answered, told and kept is what the documentation says that the agreed log comes to (`agreed`);
-//! - every request is answered once, by its deadline (see `member`);
+//! - every request is answered once, by its deadline (see `member`), and hosts know how their nodes stand (`told`);
 //! - who watches is told each change once, in order, or that some are not known any more;
 //! - a lease that nobody renews ends, in its time and not counting the time without a leader.
 //!
@@ -22,40 +22,46 @@ mod any;
 mod checks;
 mod client;
 mod contender;
+mod errand;
 mod errands;
 pub(crate) mod holders;
 mod hosts;
 mod keys;
+mod kinds;
 pub(crate) mod lifecycle;
+mod limits;
 pub(crate) mod lost;
 mod member;
 mod model;
 mod outside;
+mod pairs;
 pub(crate) mod plans;
 pub(crate) mod requests;
 mod rest;
 mod soon;
 mod state;
+mod sure;
+mod told;
 mod truth;
 mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use quorate_core::cluster::{self, Command, Event, Read, Role, Seat};
+use quorate_core::cluster::{self, Command, Event, Role, Seat};
 use quorate_core::log::Timing;
 use quorate_core::machine::NodeId;
 use quorate_core::registry::{Query, Reply};
 use quorate_sim::{HostCx, Loss, Rng, SimTime, System, View, ms};
-use serde::{Deserialize, Serialize};
 
 use crate::crashing::{self, Crashes, RECOVERY_US};
-use crate::limits::{FILL_BYTES_MAX, FILL_MAX, at_most};
+
 use agreed::{Agreed, Asking};
-use checks::{all_equal, contenders, leaders, two_hold};
+use checks::{all_equal, contenders, have_left, leaders, two_hold};
 use client::Client;
 use contender::Contender;
 pub use contender::Wish;
+pub use errand::Errand;
 pub(crate) use keys::key;
 use member::INIT;
 pub use member::{Ask, Member, Told};
@@ -63,93 +69,6 @@ use outside::Outside;
 use soon::Soon;
 pub(crate) use truth::Truth;
 use watcher::Watcher;
-
-/// What a client or an operator does.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Errand {
-    /// Reads a key.
-    Get {
-        /// Which.
-        key: u8,
-        /// How new it has to be.
-        read: Read,
-    },
-    /// Writes a key; if `checked`, only if it is as last heard.
-    Put {
-        /// Which.
-        key: u8,
-        /// Whether what was last heard must still hold.
-        checked: bool,
-    },
-    /// Deletes a key.
-    Delete {
-        /// Which.
-        key: u8,
-        /// Whether what was last heard must still hold.
-        checked: bool,
-    },
-    /// Writes both keys of a group if the first is as last heard.
-    Swap {
-        /// Which.
-        key: u8,
-    },
-    /// So many writes of so many bytes each, to fill logs, snapshots and what is remembered for watches.
-    Fill {
-        /// How many.
-        #[serde(deserialize_with = "at_most::<FILL_MAX, _, _>")]
-        count: u32,
-        /// Of how many bytes.
-        #[serde(deserialize_with = "at_most::<FILL_BYTES_MAX, _, _>")]
-        bytes: u32,
-    },
-    /// Campaigns from now on.
-    Campaign(Wish),
-    /// The contenders of the node come to an end.
-    Finish,
-    /// The applications of the node do nothing for so many milliseconds.
-    Hang(u64),
-    /// Asks the holder of a name to give it back.
-    StepDown {
-        /// The name.
-        name: String,
-        /// To a contender of this node.
-        to: Option<usize>,
-    },
-    /// Asks for another leader of the log.
-    HandOver(Option<usize>),
-    /// Adds a node to the cluster.
-    Add {
-        /// Which.
-        node: usize,
-        /// As what.
-        seat: Seat,
-    },
-    /// Lets a learner vote.
-    Promote(usize),
-    /// Removes one.
-    Remove(usize),
-    /// Anything that a client may ask, drawn from this number and from what there is by then.
-    Any(u64),
-    /// Anything that an operator may do, drawn from this number.
-    Operate(u64),
-    /// The mesh has removed this node, or none.
-    Expel(Option<usize>),
-    /// Looks at how a node stands aside, and has it removed, or added again.
-    Readmit(usize),
-    /// The host of the node takes its disk for an old copy from the next start on.
-    Suspect,
-    /// The owner of the node says that nothing newer exists than what is on its disk.
-    Trust,
-    /// Watches the keys that start so, or the names that start so after an `@`.
-    Watch {
-        /// How they start.
-        prefix: String,
-        /// Whether it takes what it is told only now and then.
-        slow: bool,
-        /// From the changes of this revision on.
-        from: Option<u64>,
-    },
-}
 
 /// What waits for an answer.
 #[derive(Clone, Debug)]
@@ -202,6 +121,8 @@ pub struct Coordination {
     soon: Option<Soon>,
     /// Journals drop what a snapshot covers.
     trims: bool,
+    /// In the end a node is asked for one more than it has room for.
+    fills_up: bool,
     /// Who may be out of the cluster in the end.
     pub leaves: BTreeSet<usize>,
     wishes: Vec<Vec<Wish>>,
@@ -258,6 +179,7 @@ impl Coordination {
             learns: None,
             soon: None,
             trims: false,
+            fills_up: false,
             leaves: BTreeSet::new(),
             wishes: vec![Vec::new(); nodes],
             founded: false,
@@ -316,12 +238,22 @@ impl System for Coordination {
     }
 
     fn op(&mut self, node: usize, errand: Errand, cx: &mut HostCx<'_, Self>) {
+        cx.mark(kinds::done(&errand));
         self.run(node, errand, cx);
+    }
+
+    fn commanded(ask: &Ask, view: &View<'_, Self>) {
+        if let Ask::Cluster(command) = ask {
+            view.mark(kinds::asked(command));
+        }
     }
 
     fn event(&mut self, node: usize, told: Told, cx: &mut HostCx<'_, Self>) {
         if let Err(reason) = self.learn(node, &cx.view()) {
             return cx.fail(reason);
+        }
+        if let Told::Cluster(event) = &told {
+            cx.mark(kinds::said(event));
         }
         match told {
             Told::Contender(said) => self.said(said, cx),
@@ -334,14 +266,7 @@ impl System for Coordination {
                 }
                 Event::Answer { ticket, result } => self.answered(*ticket, result.clone(), cx),
                 Event::Watched { watch, update } => self.watched(*watch, update, cx),
-                Event::Leading(_) => cx.mark("leading"),
-                Event::Stopped(_) => cx.mark("stopped"),
-                Event::Covered => {
-                    cx.mark("covered");
-                    self.trim(cx);
-                }
-                Event::Joined(_) => cx.mark("joined"),
-                Event::Left(_) => cx.mark("left"),
+                Event::Covered => self.trim(cx),
                 Event::Halted(error) => cx.fail(format!("a snapshot cannot be read: {error}")),
                 Event::TakesPart => self.takes_part(node, cx),
                 Event::Encode { ticket, state } => {
@@ -350,7 +275,14 @@ impl System for Coordination {
                     let after_us = cx.rng().below(if late { ms(1_500) } else { ms(20) });
                     cx.command_after(after_us, Ask::Cluster(Command::Encoded { ticket, data }));
                 }
-                Event::LeaderChanged(_) | Event::HealthChanged(_) | Event::StandsAside => {}
+                // They are judged where they are said.
+                Event::Leading(_)
+                | Event::Stopped(_)
+                | Event::Joined(_)
+                | Event::Left(_)
+                | Event::LeaderChanged(_)
+                | Event::HealthChanged(_) => {}
+                Event::StandsAside => self.known[node] = u64::MAX,
             },
         }
     }
@@ -406,6 +338,7 @@ impl System for Coordination {
             Errand::Add { node, .. }
             | Errand::Promote(node)
             | Errand::Remove(node)
+            | Errand::Reseat(node)
             | Errand::Readmit(node) => vec![*node],
             _ => Vec::new(),
         }
@@ -416,6 +349,7 @@ impl System for Coordination {
     }
 
     fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
+        self.has_told(node, view)?;
         self.learn(node, view)?;
         self.lead(view)?;
         self.late(view)?;
@@ -453,6 +387,7 @@ impl System for Coordination {
             return Err(format!("node {node} votes, and was to learn only"));
         }
         all_equal(leader, view)?;
+        have_left(leader, view)?;
         for watcher in self.watchers.iter().filter(|watcher| member(watcher.node)) {
             if let Some(missed) = watcher.missed(&self.truth, self.truth.upto) {
                 return Err(format!("who watches at {} was not told of {missed}", watcher.node));
@@ -481,6 +416,10 @@ impl System for Coordination {
             }
             if rest::rests(leader, node, view) {
                 self.at_rest(node, view)?;
+            }
+            if self.fills_up && member.cluster.role() == Role::Follower {
+                self.fills_up = false;
+                limits::fill_up(node, &member.cluster, view)?;
             }
         }
         let checked = self.client.check(&self.truth, view);

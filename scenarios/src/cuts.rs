@@ -7,10 +7,19 @@ use quorate_sim::{
 };
 
 use crate::scenario::{Named, scenarios};
-use crate::voters::{Act, Voters};
+use crate::voters::pairs::{rare, voters_pairs};
+use crate::voters::{Act, Voters, kinds};
 
-pub(crate) static SCENARIOS: [Named; 62] = scenarios! { "voters", Voters, and crashes;
-    voters_requests "voters are asked for everything in any order, and everything at once" ["not the leader", "cannot lead", "bad change", "transferred", "members changed"];
+pub(crate) static SCENARIOS: [Named; 64] = {
+    let mut all = TABLE;
+    all[0] = all[0].reaching(kinds::EVERY);
+    all[2] = all[2].reaching(kinds::DONE);
+    all
+};
+
+const TABLE: [Named; 64] = scenarios! { "voters", Voters, and crashes;
+    voters_requests "voters are asked for everything in any order, and everything at once" [];
+    voters_pairs "every fault and all that is done to voters, two at a time" [];
     voters "everything at once among three or five voters" ["stopped", "write acknowledged", "read", "snapshot taken"];
     leader_cut "whoever leads is cut off, again and again" ["leading", "stopped", "write acknowledged"];
     quorum_loss "all reach only a hub that does not lead" ["leading", "stopped"];
@@ -26,7 +35,7 @@ pub(crate) static SCENARIOS: [Named; 62] = scenarios! { "voters", Voters, and cr
     slow_disk "the disk of whoever leads hangs, and then the node is cut off" ["stopped", "write acknowledged", "told before the disk"];
     stalled_disk "the disk of whoever leads hangs, and nothing else is wrong" ["stopped", "write acknowledged"];
     hung_leader "the application of whoever leads says nothing any more" ["stopped", "write acknowledged"];
-    transfers "the lead is handed to a named node, which may be cut off or dead" ["transferred", "transfer given up", "write acknowledged"];
+    transfers "the lead is handed to a named node, which may be cut off or dead" ["transferred", "transfer given up", "transfer went astray", "write acknowledged"];
     witness "of two nodes with data one is dead, and then the other; the third keeps none" ["leading", "write acknowledged"];
     one_keeps_data "two of three only vote, and the third dies with writes pending" ["leading", "write acknowledged"];
     far_behind "a node misses so much that it needs a snapshot, and then the leader is cut off" ["snapshot taken", "write acknowledged"];
@@ -83,6 +92,8 @@ fn voters_requests(seed: u64) -> (Voters, Plan<Act>) {
     let nodes = 4 + (seed % 2) as usize;
     let mut rng = Rng::stream(seed, "voters' requests", 0);
     let mut plan = plan(18);
+    // A long entry that was sent while a thin line was slow holds that up for minutes.
+    plan.settle_us = secs(900);
     for _ in 0..150 {
         let (at, of) = (SimTime::ms(500 + rng.below(17_000)), rng.below(nodes as u64) as usize);
         let mut some: Vec<usize> = (0..nodes).collect();
@@ -98,6 +109,10 @@ fn voters_requests(seed: u64) -> (Voters, Plan<Act>) {
             _ => Act::Write,
         };
         plan = plan.op(at, of, act);
+    }
+    for _ in 0..if matches!(seed % 4, 1 | 2) { 25 } else { 0 } {
+        let (at, act) = (SimTime::ms(500 + rng.below(17_000)), rare(&mut rng, nodes));
+        plan = (0..nodes).fold(plan, |plan, node| plan.op(at, node, act.clone()));
     }
     let mut voters = Voters::new(nodes);
     (voters.prompt, voters.voting, voters.ops) = (false, 3, 40);

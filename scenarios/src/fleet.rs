@@ -21,7 +21,9 @@
 
 pub(crate) mod everything;
 mod kinds;
+mod long;
 mod odd;
+mod pairs;
 pub(crate) mod plans;
 mod reference;
 mod runs;
@@ -136,8 +138,10 @@ pub enum Act {
     Retry(Release),
     /// This node's operator says that another node is away, or back.
     Away(usize, bool),
-    /// Somebody brings this node what must be refused, for the reason of this number.
-    Odd(u8),
+    /// Somebody brings this node what must be refused, for this reason.
+    Odd(#[serde(with = "odd::in_words")] Refusal),
+    /// This node's host says that a carrier has more to bring.
+    Listen,
     /// All that maintainers have signed so far is brought to this carrier once more.
     Again,
 }
@@ -199,6 +203,8 @@ pub struct Fleet {
     pub installed: Option<(String, u8)>,
     /// Without a new signal for so long the network is frozen, in seconds.
     pub frozen_after_s: u64,
+    /// How long it may take to fetch an artifact, in microseconds.
+    pub fetch_us: u64,
     /// In the middle of how many runs of an artifact each node is told to stop.
     pub interrupted: BTreeMap<u8, u32>,
     /// Nodes that were away all the time, and are to run what is expected alone.
@@ -207,6 +213,8 @@ pub struct Fleet {
     pub resumed: usize,
     /// What must have come of it.
     pub expect: Expect,
+    /// In the end a node is told so much that it writes a checkpoint.
+    pub lives_long: bool,
     /// What must never run.
     pub never: Vec<Release>,
     signed: Vec<nostr::Event>,
@@ -266,11 +274,13 @@ impl Fleet {
             quorum: QUORUM,
             installed: None,
             frozen_after_s: 86_400,
+            fetch_us: 500_000,
             interrupted: BTreeMap::new(),
             latecomers: BTreeSet::new(),
             resumed: 0,
             expect: Expect::Anything,
             never: Vec::new(),
+            lives_long: false,
             signed: Vec::new(),
             heirs: false,
             away: BTreeSet::new(),
@@ -393,6 +403,7 @@ impl System for Fleet {
     }
 
     fn op(&mut self, node: usize, act: Act, cx: &mut HostCx<'_, Self>) {
+        cx.mark(kinds::done(&act));
         match act {
             Act::Sign { maintainer, what, at_s, lasts_s } => {
                 let event = self.sign(maintainer, &what, at_s, lasts_s);
@@ -431,8 +442,8 @@ impl System for Fleet {
                 let node = Self::identity(other).id();
                 cx.command(Order::Node(Command::Away { node, away }));
             }
-            Act::Odd(number) => {
-                let why = Refusal::ALL[usize::from(number) % Refusal::ALL.len()];
+            Act::Listen => drop(cx.command(Order::Node(Command::Listen))),
+            Act::Odd(why) => {
                 let now = cx.view().wall(node).0 / 1_000;
                 for command in odd::odd(self, node, why, now) {
                     cx.command(Order::Odd(why, command));
@@ -532,6 +543,9 @@ impl System for Fleet {
     fn finished(&mut self, view: &View<'_, Self>) -> Result<(), String> {
         check_what_was_signed();
         (0..self.nodes).try_for_each(|node| self.restarts_as_it_is(node, view))?;
+        if self.lives_long {
+            self.checkpoints(0, view)?;
+        }
         let ran = self.ran.iter().filter(|(_, proposal)| match &self.expect {
             Expect::Halts(release) => release.proposal() == *proposal,
             _ => false,

@@ -17,6 +17,9 @@ mod act;
 mod everything;
 mod host;
 mod kinds;
+mod lies;
+mod owner;
+mod pairs;
 mod party;
 mod plans;
 mod reference;
@@ -33,12 +36,13 @@ use quorate_core::mirror::audit::Place;
 use quorate_core::mirror::books::{LEASE_MS, NEW_STORE_BYTES, Reason, Terms, Trust};
 use quorate_core::mirror::statement::{Signed, Statement, Token};
 use quorate_core::mirror::tokens::Tokens;
-use quorate_core::mirror::{Command, Config, Event, Eviction, Message, Mirror, News, Using};
+use quorate_core::mirror::{Command, Config, Event, Eviction, Mirror, News, Using};
 use quorate_core::store::Founding;
 use quorate_sim::{HostCx, SimTime, System, View};
 
 use crate::limits::ENTRIES_MAX;
 use crate::memo::{check_what_was_signed, remembered, remembered_identity};
+use act::Tale;
 pub use act::{Act, Lie};
 pub(crate) use everything::EVERYTHING;
 pub use party::{Order, Party, Told};
@@ -60,6 +64,8 @@ const LATEST: usize = 256;
 const SLACK_US: u64 = 6_000_000;
 /// A mirror that starts knows the sizes of its stores within this time, in microseconds.
 const SURVEY_US: u64 = 1_500_000;
+/// An owner audits its mirrors about this often, in milliseconds.
+const AUDIT_EVERY_MS: u64 = 8_000;
 
 /// How a mirror behaves that has lost data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -245,34 +251,6 @@ impl Mirrors {
         Terms { lease_ms, ..self.terms }
     }
 
-    fn lie(&self, owner: usize, mirror: usize, lie: Lie, cx: &mut HostCx<'_, Self>) {
-        let to = self.id(mirror);
-        let ask = |nonce: u8, token| Message::Ask {
-            serial: 1,
-            founding: Founding { founder: self.id(owner), nonce: [nonce; 16] },
-            contacts: Vec::new(),
-            priority: 255,
-            token,
-        };
-        let token = |by: usize, until| {
-            let identity = remembered_identity(Self::seed(by));
-            let address = String::new();
-            let token =
-                Token { mirror: to, address, owner: self.id(owner), quota_bytes: None, until };
-            Some(Signed::sign(&identity, Statement::Token(token)))
-        };
-        let messages = match lie {
-            Lie::Stores(count) => (1..=count).map(|nonce| ask(nonce, None)).collect(),
-            Lie::DeleteOf(other) => vec![Message::Delete(self.founding(other).store())],
-            Lie::ForgedToken => vec![ask(1, token(owner, WallTime(u64::MAX)))],
-            Lie::OldToken => vec![ask(1, token(mirror, WallTime(1)))],
-            Lie::TokenTakenBack => vec![ask(1, token(mirror, WallTime(u64::MAX)))],
-        };
-        for message in messages {
-            cx.command(Order::Say(to, Box::new(message)));
-        }
-    }
-
     fn news(&mut self, node: usize, news: News, cx: &mut HostCx<'_, Self>) {
         match news {
             News::Leased { store, owner, lease_ms } => {
@@ -347,10 +325,10 @@ impl System for Mirrors {
             identity: remembered_identity(Self::seed(node)),
             verify: remembered,
             terms: (node < self.mirrors).then(|| self.terms(node)),
-            audit_every_ms: 8_000,
+            audit_every_ms: AUDIT_EVERY_MS,
         };
         let seen = Reference::new(config.identity.clone(), config.terms);
-        Party::new(Mirror::new(config), seen)
+        Party::new(Mirror::new(config), seen, Self::seed(node))
     }
 
     fn restarted(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {
@@ -412,6 +390,7 @@ impl System for Mirrors {
     }
 
     fn op(&mut self, node: usize, act: Act, cx: &mut HostCx<'_, Self>) {
+        cx.mark(kinds::done(&act));
         match act {
             Act::Write(count) => {
                 self.write(node, count);
@@ -462,15 +441,10 @@ impl System for Mirrors {
                 self.joined.insert(node, owner);
                 cx.command(Order::Reception(self.own(owner)));
             }
-            Act::Forge(forges) => {
-                cx.command(Order::Forge(forges));
-            }
-            Act::Renew => {
-                cx.command(Order::Reception(Command::Renew(None)));
-            }
-            Act::Audit => {
-                cx.command(Order::Reception(Command::Audit(None)));
-            }
+            Act::Forge(forges) => drop(cx.command(Order::Forge(forges))),
+            Act::Tell(tale) => drop(cx.command(Order::Tell(tale))),
+            Act::Renew => drop(cx.command(Order::Reception(Command::Renew(None)))),
+            Act::Audit => drop(cx.command(Order::Reception(Command::Audit(None)))),
             Act::Lose(percent) => drop(self.lost.insert(node, percent)),
             Act::Lie(mirror, lie) => self.lie(node, mirror, lie, cx),
         }

@@ -9,49 +9,30 @@
 //! - a read that began after a write was acknowledged sees it.
 //!
 //! In the end somebody leads and every member has all that was committed.
+//!
+//! What each voter must make of what it has seen is judged by itself, at every step: see `reference.rs`.
+
+mod act;
+pub(crate) mod kinds;
+pub(crate) mod pairs;
+mod reference;
+mod voter;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use bytes::Bytes;
 use quorate_core::log::{
-    Ballot, Command, Entry, Event, Log, Members, Outcome, Payload, Position, Record, Refusal,
-    Timing,
+    Ballot, Command, Entry, Event, Log, Members, Outcome, Payload, Position, Record, Timing,
 };
 use quorate_sim::{HostCx, Loss, Rng, SimTime, System, View, secs};
-use serde::{Deserialize, Serialize};
 
 use crate::crashing::{self, Crashes, RECOVERY_US};
-use crate::limits::{BIG_MAX, at_most};
+
 use crate::lines::{names, short};
 use crate::quiet::Quiet;
-
-/// What a client or an operator does.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Act {
-    /// Proposes an entry at a node, whoever leads.
-    Write,
-    /// Reads at a node.
-    Read {
-        /// Trusting the leader's clock.
-        by_lease: bool,
-    },
-    /// Hands over, if the node leads.
-    HandOver,
-    /// Hands over to this node, if the node leads.
-    Transfer(usize),
-    /// The node's application lives.
-    Alive,
-    /// Makes these the voters, if the node leads.
-    Change(Vec<usize>),
-    /// Compacts what was applied.
-    Compact,
-    /// Proposes so many entries at once, each of a message of its own.
-    Big(#[serde(deserialize_with = "at_most::<BIG_MAX, _, _>")] u32),
-}
-
-/// The bytes of an entry of [`Act::Big`]: no message holds two.
-const BIG: usize = 600 * 1024;
+pub use act::Act;
+use reference::Reference;
+use voter::Voter;
 
 /// Voters under test.
 #[derive(Clone, Debug)]
@@ -144,21 +125,9 @@ impl Voters {
         members
     }
 
-    /// The voters after one step from those of `log` towards `wanted`.
-    fn step_towards(&self, log: &Log, wanted: &[usize]) -> Vec<usize> {
-        let votes = |node: &usize| log.members().voters.contains(&self.id(*node));
-        let mut voters: Vec<usize> = (0..self.nodes).filter(votes).collect();
-        if let Some(new) = wanted.iter().find(|node| !votes(node)) {
-            voters.push(*new);
-        } else if let Some(at) = voters.iter().position(|node| !wanted.contains(node)) {
-            voters.remove(at);
-        }
-        voters
-    }
-
     /// Who leads now, each by its own clock.
     pub fn leaders(view: &View<'_, Voters>) -> Vec<(usize, Ballot)> {
-        let leads = |(node, log): (usize, &Log)| Some((node, log.leads(view.monotonic(node))?));
+        let leads = |(node, log): (usize, &Voter)| Some((node, log.leads(view.monotonic(node))?));
         view.machines().filter_map(leads).collect()
     }
 
@@ -172,17 +141,29 @@ impl Voters {
         }
     }
 
+    /// Notes what must be true of the answer to a command.
+    fn awaits(&mut self, node: usize, command: &Command, cx: &HostCx<'_, Self>) {
+        match *command {
+            Command::Read { ticket, by_lease } => {
+                // Where clocks lie, so may a leader that trusts its own.
+                let least = if by_lease && !self.true_clocks { 0 } else { self.acknowledged };
+                self.reads.insert(ticket, least);
+            }
+            Command::Transfer { ticket, to } => {
+                self.transfers.extend(cx.view().index(to).map(|to| (ticket, (node, to))));
+            }
+            _ => {}
+        }
+    }
+
     fn transferred(&mut self, ticket: u64, outcome: Outcome, cx: &mut HostCx<'_, Self>) {
         let Some((_, to)) = self.transfers.remove(&ticket) else {
             return cx.fail(format!("transfer {ticket} is answered twice"));
         };
-        match outcome {
-            Outcome::Done(ballot) if ballot.node != self.id(to) => {
-                cx.fail(format!("{ballot:?} leads, and not node {to}, which was named"));
-            }
-            Outcome::Done(_) => cx.mark("transferred"),
-            Outcome::Kept => cx.mark("transfer given up"),
-            Outcome::Elsewhere(_) | Outcome::Nobody => cx.mark("transfer went astray"),
+        if let Outcome::Done(ballot) = outcome
+            && ballot.node != self.id(to)
+        {
+            cx.fail(format!("{ballot:?} leads, and not node {to}, which was named"));
         }
     }
 
@@ -225,19 +206,20 @@ impl Voters {
 }
 
 impl System for Voters {
-    type Machine = Log;
+    type Machine = Voter;
     type Op = Act;
 
     fn nodes(&self) -> usize {
         self.nodes
     }
 
-    fn boot(&self, node: usize) -> Log {
+    fn boot(&self, node: usize) -> Voter {
         let log = Log::new(self.timing, node as u8 * 40);
-        match self.alive_within_us {
+        let log = match self.alive_within_us {
             Some(within_us) => log.watched(within_us),
             None => log,
-        }
+        };
+        Voter::new(log, Reference::new(self.timing, self.alive_within_us, self.id(node)))
     }
 
     fn ops(&self, rng: &mut Rng, active: SimTime) -> Vec<(SimTime, usize, Act)> {
@@ -257,51 +239,20 @@ impl System for Voters {
     }
 
     fn op(&mut self, node: usize, act: Act, cx: &mut HostCx<'_, Self>) {
+        cx.mark(kinds::done(&act));
         self.tickets += 1;
-        let ticket = self.tickets;
-        let command = match act {
-            Act::Write => Command::Propose { ticket, data: vec![Bytes::from(ticket.to_string())] },
-            Act::Big(count) => {
-                let data = |n: u32| {
-                    let mut data = format!("{ticket}.{n} ").into_bytes();
-                    data.resize(BIG, b' ');
-                    Bytes::from(data)
-                };
-                Command::Propose { ticket, data: (0..count).map(data).collect() }
-            }
-            Act::Read { by_lease } => {
-                // Where clocks lie, so may a leader that trusts its own.
-                let least = if by_lease && !self.true_clocks { 0 } else { self.acknowledged };
-                self.reads.insert(ticket, least);
-                Command::Read { ticket, by_lease }
-            }
-            Act::HandOver => Command::HandOver { to: None },
-            Act::Transfer(to) => {
-                if cx.view().running(node) {
-                    self.transfers.insert(ticket, (node, to));
-                }
-                Command::Transfer { ticket, to: self.id(to) }
-            }
-            Act::Alive => Command::Alive,
-            Act::Change(wanted) => {
-                let Some(log) = cx.view().machine(node) else { return };
-                let wanted: Vec<usize> =
-                    wanted.into_iter().filter(|node| !self.absent.contains(node)).collect();
-                let voters = self.step_towards(log, &wanted);
-                Command::Change { ticket, members: self.members(&voters) }
-            }
-            Act::Compact => {
-                self.drop_records(node, cx);
-                Command::Compact {
-                    index: self.applied[node],
-                    data: Bytes::from(vec![7; self.state_bytes]),
-                }
-            }
-        };
-        cx.command(command);
+        if let Some(command) = self.command(act, cx) {
+            self.awaits(node, &command, cx);
+            cx.command(command);
+        }
+    }
+
+    fn commanded(command: &Command, view: &View<'_, Self>) {
+        view.mark(kinds::asked(command));
     }
 
     fn event(&mut self, node: usize, event: Event, cx: &mut HostCx<'_, Self>) {
+        cx.mark(kinds::said(&event));
         match event {
             Event::Committed { from, entries } => self.committed(node, from, &entries, cx),
             Event::Proposed { first, .. } => {
@@ -309,24 +260,20 @@ impl System for Voters {
             }
             Event::Readable { ticket, index } => {
                 let least = self.reads.remove(&ticket).unwrap_or(0);
-                cx.mark("read");
+
                 if index < least {
                     cx.fail(format!("a read sees {index}, {least} had been acknowledged"));
                 }
             }
-            Event::Leading(ballot) => {
-                self.believes[node] = Some(ballot);
-                cx.mark("leading");
-            }
+            Event::Leading(ballot) => self.believes[node] = Some(ballot),
             Event::Stopped(_) => {
                 self.believes[node] = None;
                 let view = cx.view();
                 if view.durable(node) < view.log(node).len() {
                     cx.mark("told before the disk");
                 }
-                cx.mark("stopped");
             }
-            Event::Following(_) => cx.mark("following"),
+            Event::Following(_) => {}
             Event::Restore(snapshot) => {
                 let covered = self.canonical.iter().take(snapshot.at.index as usize);
                 let members = covered.rev().find_map(|entry| match &entry.payload {
@@ -337,21 +284,21 @@ impl System for Voters {
                     let named = names(&snapshot.members, &cx.view());
                     cx.fail(format!("the snapshot at {} names {named}", snapshot.at.index));
                 }
+                if snapshot.at.index > 0 && snapshot.data != self.state(snapshot.at.index) {
+                    cx.fail(format!(
+                        "the snapshot at {} is not the state there",
+                        snapshot.at.index
+                    ));
+                }
                 if snapshot.at.index > self.applied[node] {
                     cx.mark("snapshot taken");
                 }
                 self.applied[node] = self.applied[node].max(snapshot.at.index);
             }
             Event::Transferred { ticket, outcome } => self.transferred(ticket, outcome, cx),
-            Event::Refused { ticket, refusal } => {
+            Event::Refused { ticket, .. } => {
                 self.transfers.remove(&ticket);
                 cx.mark("refused");
-                cx.mark(match refusal {
-                    Refusal::NotLeader { .. } => "not the leader",
-                    Refusal::Busy => "busy",
-                    Refusal::CannotLead => "cannot lead",
-                    Refusal::BadChange => "bad change",
-                });
             }
         }
     }
@@ -374,7 +321,9 @@ impl System for Voters {
         }
     }
 
-    fn invariant(&mut self, _: usize, view: &View<'_, Self>) -> Result<(), String> {
+    fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
+        let verdict = view.machine(node).map_or(Ok(()), Voter::verdict);
+        verdict.map_err(|why| format!("node {node}: {why}"))?;
         let leaders = Self::leaders(view);
         if leaders.len() > 1 {
             if self.true_clocks {
@@ -412,6 +361,9 @@ impl System for Voters {
         let [(leader, _)] = leaders[..] else { return Err(format!("{leaders:?} lead")) };
         if let Some((ticket, (node, to))) = self.transfers.first_key_value() {
             return Err(format!("transfer {ticket} from {node} to {to} was not answered"));
+        }
+        if let Some((node, _)) = view.machines().find(|(_, voter)| voter.owes_an_answer()) {
+            return Err(format!("somebody waits for node {node}"));
         }
         let Some(log) = view.machine(leader) else { return Err("the leader is down".to_owned()) };
         for id in log.members().all() {
@@ -469,8 +421,8 @@ impl System for Voters {
 
     fn mentions(&self, act: &Act) -> Vec<usize> {
         match act {
-            Act::Transfer(node) => vec![*node],
-            Act::Change(nodes) => nodes.clone(),
+            Act::Transfer(node) | Act::HandOverTo(node) | Act::Teach(node) => vec![*node],
+            Act::Change(nodes) | Act::Leap(nodes) => nodes.clone(),
             _ => Vec::new(),
         }
     }

@@ -361,6 +361,7 @@ impl Cluster {
     fn feed(&mut self, step: &mut Step<'_>, input: Input<Log>) {
         let Some(cluster) = self.id else { return };
         let base = self.log.base().index;
+        self.log.has_forgotten(self.forgotten());
         let mut within = Within { cluster, fx: &mut *step.fx, bus: &mut step.bus };
         self.log.handle(step.cx, input, &mut within);
         if self.log.base().index > base {

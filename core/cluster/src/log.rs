@@ -161,6 +161,8 @@ pub struct Log {
     incoming: Option<Incoming>,
     /// Restored records are missing, unless a snapshot stands for them.
     gap: bool,
+    /// Up to here it has taken part before, and has forgotten what it acknowledged.
+    forgotten: u64,
     started: bool,
 }
 
@@ -228,6 +230,7 @@ impl Log {
             watch: None,
             incoming: None,
             gap: false,
+            forgotten: 0,
             started: false,
         }
     }
@@ -238,6 +241,12 @@ impl Log {
     pub fn watched(mut self, within_us: u64) -> Log {
         self.watch = Some(Watch { within_us, until: Time::ZERO });
         self
+    }
+
+    /// This node was removed by `index`, has dropped its log, and is a member again. A log that ends before may still give
+    /// it its earlier vote, which stood for entries that it has no more: it votes for no such log, be it its own.
+    pub(crate) fn has_forgotten(&mut self, index: u64) {
+        self.forgotten = if bug!(earlier_seats_still_vote) { 0 } else { index };
     }
 
     /// The ballot under which this node leads at `now`, if it does: committed entry and lease.
@@ -370,6 +379,7 @@ impl Log {
             bound: _,
             campaign_at: _,
             watch: _,
+            forgotten: _,
             started: _,
         } = self;
         assert!(transfer.is_none() && !gap, "a lead is on its way");

@@ -86,4 +86,9 @@ quorate_machine::bugs! {
     refused_transactions_are_watched in registry: "the steps of a refused transaction are undone, and watches are told of them all the same"
     passed_proposals_are_made_again in cluster: "what a former leader had proposed, and a snapshot has passed, is taken never to have happened"
     renewals_name_the_lease_to_give_back in lock: "a renewal's answer names the lease instead of the token that is to be given back"
+    journal_outlives_its_snapshots in cluster: "the host is not told that what came before a snapshot may go"
+    any_release_frees_a_voter in election: "the late word of an earlier leader that it has stopped frees a voter from the present one"
+    nearest_takes_over_whoever_is_named in election: "a leader that is to hand over to a named node hands over to whoever is least behind"
+    late_releases_hide_the_leader in election: "a leader that hears late that the one before has stopped says that it knows of no leader"
+    earlier_seats_still_vote in membership: "a node that was removed and is added again votes by an old part of the log, in the seat that it had then"
 }

@@ -574,7 +574,8 @@ impl Desk {
         }
         if self.mark_at.is_some_and(|at| at <= now) {
             self.mark_at = Some(now.after_ms(CLOCK_EVERY_MS));
-            if self.books.next_end().is_some() || self.books.next_gone().is_some() {
+            let leases = self.books.next_end().is_some() && !bug!(quiet_time_is_not_written_down);
+            if leases || self.books.next_gone().is_some() {
                 self.record(step, Body::Clock);
             }
         }
@@ -610,7 +611,9 @@ fn granted_by(
     owner: &NodeId,
     signed: &Signed,
 ) -> Result<Option<u64>, Refusal> {
-    let mine = |of: &&super::statement::Token| of.mirror == step.cx.me && of.owner == *owner;
+    let anybody = bug!(tokens_work_for_whoever_shows_them);
+    let mine =
+        |of: &&super::statement::Token| of.mirror == step.cx.me && (anybody || of.owner == *owner);
     let token = signed.token().filter(mine).ok_or(Refusal::TokenInvalid)?;
     if bug!(anybody_signs_tokens) {
         return Ok(token.quota_bytes);

@@ -23,4 +23,6 @@ quorate_machine::bugs! {
     time_begins_anew_with_each_start in mirrors: "a mirror's time begins at zero after a restart, so that leases and grace periods last longer by all its earlier lives"
     one_lease_is_kept_of_a_store in mirrors: "the record of a lease takes the place of those of the store's other owners"
     ended_leases_count_as_fresh in mirrors: "a store that is asked for again soon after its owner deleted it gets no new lease"
+    quiet_time_is_not_written_down in mirrors: "a mirror writes its time down only while something is about to go, not while leases run"
+    tokens_work_for_whoever_shows_them in mirrors: "a token lets in whoever shows it, not only the node that it names"
 }

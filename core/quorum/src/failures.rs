@@ -15,6 +15,16 @@ impl Quorum {
         reports.map_or(0, |(_, reports)| reports.failures())
     }
 
+    /// Before something runs once more, the reports count that came while it ran, or was over.
+    pub(super) fn catch_up_on_reports(&mut self, step: &Step<'_>, id: ProposalId) {
+        bug!(reports_during_a_run_never_count => return);
+        let Some((_, reports)) = self.rollouts.iter_mut().find(|(of, _)| *of == id) else { return };
+        let Config { policy, verify, .. } = &*self.config;
+        if reports.queue_passed_over() && reports.settle(policy, *verify, &mut self.refusals) {
+            self.settle_at.get_or_insert(step.cx.now.after_us(1));
+        }
+    }
+
     pub(super) fn watch_failures(&mut self, step: &mut Step<'_>, proposal: ProposalId) {
         let (failures, borne) = (self.failures(proposal), self.kept.borne(proposal));
         let most = borne.saturating_add(self.config.policy.failures_max);
@@ -60,6 +70,7 @@ impl Quorum {
             return;
         }
         self.keep(step, Record::Away { node, away });
+        bug!(who_is_back_is_not_waited_for => if !away { return });
         let Config { nodes, policy, .. } = &*self.config;
         for (id, reports) in &mut self.rollouts {
             let waves = Waves::new(*id, step.cx.me, nodes, &self.kept.away, policy);

@@ -451,6 +451,7 @@ impl Quorum {
             self.count_at = earliest(self.count_at, Some(until));
             return;
         }
+        self.catch_up_on_reports(step, id);
         self.watch_failures(step, id);
         if self.kept.held || self.kept.is_halted(id) {
             return self.wait();
@@ -459,6 +460,8 @@ impl Quorum {
             return self.end(step, id, Outcome::Quarantined);
         }
         let deadline = proposal.genesis.as_ref().map(|genesis| genesis.required_by);
+        let fetches = matches!(self.stage, Stage::Fetching(of) | Stage::Fetched(of) if of == id);
+        let deadline = deadline.filter(|_| !(fetches && bug!(deadline_only_before_the_fetch)));
         if deadline.is_some_and(|at| step.wall_s() > at) && !bug!(deadline_is_ignored) {
             return self.end(step, id, Outcome::TooLate);
         }

@@ -43,6 +43,8 @@ impl Quorum {
         self.listening.take_if(|listening| listening.until <= now);
         let since = self.listening.map_or(now, |listening| listening.since);
         let until = now.after_us(LISTEN_US).min(since.after_us(LISTEN_MOST_US));
+        let until =
+            if bug!(listening_is_not_prolonged) { since.after_us(LISTEN_US) } else { until };
         self.listening = Some(Listening { since, until });
     }
 

@@ -166,7 +166,7 @@ impl Succession {
         let hash = next.hash().to_string();
         let signs = |event: &&Event| {
             event.kind == KIND
-                && event.tag("network") == Ok(network)
+                && (event.tag("network") == Ok(network) || bug!(successions_count_in_any_network))
                 && event.tag("maintainers") == Ok(&hash)
                 && event.check(verify).is_ok()
         };

@@ -49,4 +49,10 @@ quorate_machine::bugs! {
     taken_back_stays_above_the_floor in rollouts: "a node that follows a rollback of a version which it never ran may run that version later"
     one_of_two_hashes_runs in rollouts: "of two proposals for one version that both have a quorum, one runs"
     what_may_run_again_passes_the_floor in rollouts: "what was interrupted or retried may run once more although something newer has run since"
+    who_is_back_is_not_waited_for in rollouts: "a node that is said to be back stays left out of the rollouts that are under way"
+    deadline_only_before_the_fetch in rollouts: "a reboot's deadline is looked at before its artifact is fetched, and not after"
+    putting_back_takes_no_time in rollouts: "whoever may be at the release before is waited for as long as a run takes, without the time to put back what was there"
+    listening_is_not_prolonged in rollouts: "carriers are heard out for half a minute from the first word, though more keeps coming"
+    successions_count_in_any_network in rollouts: "a change of maintainers that was signed for another network is followed"
+    reports_during_a_run_never_count in rollouts: "what others report while a node runs a release, or is through, does not count when it is to run it once more"
 }

@@ -40,6 +40,8 @@ pub(super) struct Reports {
     failed: Vec<u32>,
     /// How many before this node in its cluster are through.
     through_before_me: u32,
+    /// Whether claims came that were not looked at, since this node was at it or through.
+    passed_over: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -63,6 +65,7 @@ impl Reports {
             failures: 0,
             failed,
             through_before_me: 0,
+            passed_over: false,
         }
     }
 
@@ -100,7 +103,19 @@ impl Reports {
         }
         let success = signed.report.status == Status::Success;
         self.keep(signed, cluster, away, false);
+        self.passed_over |= !deciding;
         Ok(deciding && self.queue(node, cluster, success))
+    }
+
+    /// This node is to decide once more: what came while it was not may matter now. Whether anything came.
+    pub(super) fn queue_passed_over(&mut self) -> bool {
+        if !core::mem::take(&mut self.passed_over) {
+            return false;
+        }
+        for (node, slot) in self.slots.clone().iter().filter(|(_, slot)| !slot.checked) {
+            self.queue(*node, slot.cluster, slot.signed.report.status == Status::Success);
+        }
+        true
     }
 
     /// Lets a claim wait for its check, if it may decide something; whether it does.
@@ -338,6 +353,7 @@ impl Reports {
     pub(super) fn again(&self, waves: Waves, is_away: impl Fn(&NodeId) -> bool) -> Reports {
         let mut again = Reports::new(waves);
         (again.waiting, again.early) = (self.waiting.clone(), self.early.clone());
+        again.passed_over = self.passed_over;
         for (node, slot) in self.slots.iter() {
             let slot = Slot { away: is_away(node), ..slot.clone() };
             let checked = slot.checked;

@@ -109,6 +109,7 @@ impl Quorum {
         bug!(each_rollout_for_itself => return None);
         let (_, since) = self.quorate_since.filter(|(of, _)| *of == id)?;
         let heard = since.after_us(HEARD_WITHIN_US);
+        bug!(putting_back_takes_no_time => return Some((heard, heard.after_us(self.config.timeout_us))));
         // One run, and one more to put back what was there before.
         Some((heard, heard.after_us(2 * self.config.timeout_us)))
     }

@@ -247,7 +247,7 @@ fn least(read: Read, known: u64, true_clocks: bool) -> u64 {
 }
 
 /// As what a member takes part.
-fn sits(members: &Members, node: &NodeId) -> Option<Seat> {
+pub(super) fn sits(members: &Members, node: &NodeId) -> Option<Seat> {
     let seats = [
         (&members.witnesses, Seat::Witness),
         (&members.voters, Seat::Voter),

@@ -1,12 +1,12 @@
 //! Requests and watches of every kind, and operators who do whatever they can, in every order.
 
 use quorate_core::cluster::{Command, Error, Read, Request, Seat, WatchEnd, WatchUpdate};
-use quorate_core::machine::NodeId;
+
 use quorate_core::registry::Target;
 use quorate_sim::{HostCx, Ratio, Rng, System, joined};
 
 use super::watcher::Watcher;
-use super::{Ask, Awaited, Coordination};
+use super::{Ask, Awaited, Coordination, Errand, kinds};
 use crate::registry::draw::Draw;
 use crate::registry::mark_command;
 use crate::registry::marks;
@@ -41,14 +41,18 @@ quorate_sim::marks! {
         Error::Behind { .. } => "behind",
         Error::OldCopy => "an old copy",
         Error::OthersTakePart => "others take part",
+        Error::InCluster(_) => "in a cluster",
+        Error::NotLost(_) => "not lost",
         ;
         // Of several clusters, of more nodes, and of a lost majority: `core/cluster/src/cluster/tests`.
-        Error::InCluster(_) => "in a cluster",
+
         Error::Elsewhere(_) => "elsewhere",
-        Error::Busy => "busy",
+
         Error::Halted => "halted",
+        // Clients reach it.
+        Error::Busy => "busy",
         Error::TooManyMembers => "too many members",
-        Error::NotLost(_) => "not lost",
+
         Error::GivesUp(_) => "gives up others",
     }
     update(WatchUpdate) in UPDATES {
@@ -56,17 +60,23 @@ quorate_sim::marks! {
         WatchUpdate::Changed { .. } => "watched",
         WatchUpdate::Compacted { .. } => "compacted",
         WatchUpdate::Ended(WatchEnd::NoData) => "watch ended",
-        ;
-        // Of more watches than a node has room for.
+
         WatchUpdate::Ended(WatchEnd::TooMany) => "too many watches",
     }
 }
 
 /// What clients ask of a cluster, but for operators.
-pub(super) const OF_CLIENTS: &[&str] =
-    joined![marks::COMMANDS, marks::STEPS, marks::QUERIES, marks::REPLIES, marks::TARGETS, UPDATES];
+pub(super) const OF_CLIENTS: &[&str] = joined![
+    marks::COMMANDS,
+    marks::STEPS,
+    marks::QUERIES,
+    marks::REPLIES,
+    marks::TARGETS,
+    UPDATES,
+    &["busy"]
+];
 /// What operators ask, and what goes wrong.
-pub(super) const OF_OPERATORS: &[&str] = joined![REQUESTS, ERRORS];
+pub(super) const OF_OPERATORS: &[&str] = joined![REQUESTS, ERRORS, kinds::ASKED, kinds::SAID];
 
 impl Coordination {
     /// Something that any client may ask, drawn from this number and from what there is.
@@ -112,49 +122,27 @@ impl Coordination {
         self.watchers.push(Watcher::of(node, target, slow, from));
         self.watch(self.watchers.len() - 1, cx);
     }
+}
 
-    /// Something that any operator may do, also if it makes no sense; but nobody ends the cluster.
-    pub(super) fn operate(&mut self, node: usize, from: u64, cx: &mut HostCx<'_, Self>) {
-        let mut rng = Rng::new(from);
-        let other = rng.below(self.nodes as u64) as usize;
-        let of: NodeId = self.id(other);
-        let add = |seat| Request::Add { node: of, seat };
-        let members =
-            cx.view().machine(node).map_or(0, |it| it.cluster.log().members().all().count());
-        let requests = match rng.below(20) {
-            0..4 => vec![add(Seat::Voter)],
-            4..6 => vec![add(Seat::Witness)],
-            6 => vec![add(Seat::Learner)],
-            // At once: it has nothing of the log yet.
-            7 => vec![
-                Request::Remove { node: of },
-                add(Seat::Learner),
-                Request::Promote { node: of },
-            ],
-            8 | 9 => vec![Request::Promote { node: of }],
-            10..14 => vec![Request::Remove { node: of }],
-            // Everybody, though one must stay.
-            14 if rng.below(3) == 0 => {
-                (0..self.nodes).map(|node| Request::Remove { node: self.id(node) }).collect()
-            }
-            14 => vec![Request::HandOver { to: None }],
-            15 => vec![Request::HandOver { to: Some(of) }],
-            16 if members > 3 => vec![Request::Dissolve],
-            // From its next start on.
-            17 => {
-                self.known[node] = u64::MAX;
-                return;
-            }
-            18 => {
-                (self.known[node], self.stood[node]) = (u64::MAX, self.truth.upto);
-                cx.command(Ask::Cluster(Command::StandAside));
-                return;
-            }
-            _ => return self.readmit(other, cx),
-        };
-        for request in requests {
-            self.ask(cx, 0, 1_000 + rng.below(3_000), Awaited::Other, request);
-        }
+/// Something that any operator may do, also if it makes no sense; but nobody ends the cluster.
+pub(super) fn operation(rng: &mut Rng, nodes: usize) -> Errand {
+    let node = rng.below(nodes as u64) as usize;
+    match rng.below(21) {
+        0..4 => Errand::Add { node, seat: Seat::Voter },
+        4..6 => Errand::Add { node, seat: Seat::Witness },
+        6 => Errand::Add { node, seat: Seat::Learner },
+        7 => Errand::Reseat(node),
+        8 | 9 => Errand::Promote(node),
+        10..14 => Errand::Remove(node),
+        14 if rng.below(3) == 0 => Errand::RemoveAll,
+        14 => Errand::HandOver(None),
+        15 => Errand::HandOver(Some(node)),
+        16 => Errand::Dissolve,
+        17 => Errand::Suspect,
+        18 => Errand::StandAside,
+        19 => Errand::Readmit(node),
+        _ if rng.below(2) == 0 => Errand::InitAgain,
+        _ => Errand::RecoverBlindly,
     }
 }
 

@@ -42,6 +42,17 @@ impl Coordination {
         Ok(())
     }
 
+    /// Whether a node has told its host what it should. Where no disk hangs and nobody is removed, it hands over to whom
+    /// it was asked to, and to nobody else.
+    pub(super) fn has_told(&self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
+        let Some(Member { seen, .. }) = view.machine(node) else { return Ok(()) };
+        match (&seen.wrong, seen.unnamed.filter(|_| self.soon.is_some())) {
+            (Some(why), _) => Err(format!("node {node}: {why}")),
+            (None, Some(to)) => Err(format!("node {node} hands over to {to:?}, whom nobody named")),
+            (None, None) => Ok(()),
+        }
+    }
+
     /// What nobody renews ends.
     fn ends(&mut self, registry: &Registry) -> Result<(), String> {
         let Ok(Reply::Leases { leases, .. }) =
@@ -119,6 +130,10 @@ pub(super) fn all_equal(leader: usize, view: &View<'_, Coordination>) -> Result<
     if registry.leases() > 0 {
         return Err(format!("there are {} leases", registry.leases()));
     }
+    let aspires = registry.aspirants().iter().any(|node| members.learners.contains(node));
+    if aspires || first.cluster.log().commit() < first.cluster.log().last().index {
+        return Err("a learner is yet to vote, or an entry to be committed".to_owned());
+    }
     for id in members.all().filter(|id| !members.witnesses.contains(id)) {
         let node = view.index(id).ok_or("a member that is no node")?;
         let member = view.machine(node).ok_or("a member is down")?;
@@ -134,6 +149,15 @@ pub(super) fn all_equal(leader: usize, view: &View<'_, Coordination>) -> Result<
         }
     }
     Ok(())
+}
+
+/// Whoever was removed has heard of it.
+pub(super) fn have_left(leader: usize, view: &View<'_, Coordination>) -> Result<(), String> {
+    let members = view.machine(leader).ok_or("the leader is down")?.cluster.log().members();
+    let stays = |(node, Member { cluster, .. }): &(usize, &Member)| {
+        !members.has(&view.id(*node)) && cluster.id().is_some() && cluster.stands_aside().is_none()
+    };
+    view.machines().find(stays).map_or(Ok(()), |(node, _)| Err(format!("node {node} has not left")))
 }
 
 pub(super) fn two_hold(view: &View<'_, Coordination>) -> Result<(), String> {

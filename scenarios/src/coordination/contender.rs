@@ -11,6 +11,8 @@ use quorate_core::machine::{NodeId, Time};
 use quorate_core::registry::{Change, Command, Fence, Holder, Op, Refusal, Reply, Target};
 use serde::{Deserialize, Serialize};
 
+use super::sure::Sure;
+
 /// What somebody campaigns for, and how long they keep it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Wish {
@@ -107,6 +109,7 @@ pub(super) struct Contender {
     stage: Stage,
     /// The lease, as this side sees it.
     lease: Option<(u64, Guard)>,
+    sure: Sure,
     wants: Wants,
     watch: Option<u64>,
     renewing: bool,
@@ -136,6 +139,7 @@ impl Contender {
             wish,
             stage: Stage::Idle,
             lease: None,
+            sure: Sure::default(),
             wants: Wants::default(),
             watch: None,
             renewing: false,
@@ -220,8 +224,10 @@ impl Contender {
         if let Some((_, guard)) = self.lease.as_mut().filter(|_| !releasing) {
             if !hung && self.alive_at <= now {
                 guard.alive(now);
+                self.sure.alive(now);
                 self.alive_at = now.after_ms(self.wish.heartbeat_ms.unwrap_or(u64::MAX) / 3);
             }
+            assert_eq!(guard.check(now).is_ok(), self.sure.holds(now), "a guard is wrong");
             if let Err(loss) = guard.check(now) {
                 self.lost(now, loss);
             }
@@ -379,6 +385,7 @@ impl Contender {
         match (purpose, result) {
             (Purpose::Lease, Ok(Reply::Granted { lease, ttl_ms })) => {
                 self.lease = Some((lease, Guard::new(sent, ttl_ms, self.wish.heartbeat_ms)));
+                self.sure = Sure::new(sent, ttl_ms, self.wish.heartbeat_ms);
                 (self.renew_at, self.alive_at) = (now, now);
                 (self.stage, self.try_at) = (Stage::Ready, now);
             }
@@ -422,6 +429,7 @@ impl Contender {
         match result {
             Ok(Reply::Renewed { stepping_down, .. }) => {
                 guard.renewed(sent, now);
+                self.sure.renewed(sent, now);
                 if let Stage::Holding(token) = self.stage
                     && stepping_down.contains(&token)
                 {

@@ -5,6 +5,7 @@ use quorate_core::cluster::{Command, Read, Request, Seat, Standing};
 use quorate_core::registry::{self, Query};
 use quorate_sim::{HostCx, System};
 
+use super::member::REFUSED;
 use super::model::Call;
 use super::watcher::{FILLED, Watcher};
 use super::{Ask, Awaited, Coordination, Errand, keys};
@@ -62,7 +63,12 @@ impl Coordination {
                 self.ask(cx, 0, 4_000, Awaited::Other, Request::Remove { node });
             }
             Errand::Any(from) => self.any(node, from, cx),
-            Errand::Operate(from) => self.operate(node, from, cx),
+            Errand::Reseat(_)
+            | Errand::RemoveAll
+            | Errand::Dissolve
+            | Errand::StandAside
+            | Errand::InitAgain
+            | Errand::RecoverBlindly => self.venture(node, &errand, cx),
             Errand::Expel(gone) => {
                 self.expelled = gone.map(|gone| self.id(gone)).into_iter().collect();
                 cx.command(Ask::Cluster(Command::Expel(self.expelled.clone())));
@@ -74,6 +80,43 @@ impl Coordination {
                 self.watchers.push(Watcher::new(node, &prefix, slow, from));
                 self.watch(self.watchers.len() - 1, cx);
             }
+        }
+    }
+
+    /// What an operator does who does not think twice. Nobody ends the cluster, or makes a second.
+    fn venture(&mut self, node: usize, errand: &Errand, cx: &mut HostCx<'_, Self>) {
+        let cluster = cx.view().machine(node).map(|member| &member.cluster);
+        let members = cluster.map_or(0, |cluster| cluster.log().members().all().count());
+        let remove = |node| Request::Remove { node: self.id(node) };
+        let requests = match *errand {
+            Errand::Reseat(other) => {
+                let node = self.id(other);
+                vec![
+                    remove(other),
+                    Request::Add { node, seat: Seat::Learner },
+                    Request::Promote { node },
+                ]
+            }
+            Errand::RemoveAll => (0..self.nodes).map(remove).collect(),
+            Errand::Dissolve if members > 3 => vec![Request::Dissolve],
+            Errand::StandAside => {
+                (self.known[node], self.stood[node]) = (u64::MAX, self.truth.upto);
+                cx.command(Ask::Cluster(Command::StandAside));
+                Vec::new()
+            }
+            Errand::InitAgain if members > 1 => {
+                cx.command(Ask::Cluster(Command::Init { ticket: REFUSED }));
+                Vec::new()
+            }
+            Errand::RecoverBlindly => {
+                let without = [self.id(node)].into();
+                cx.command(Ask::Cluster(Command::Recover { ticket: REFUSED, without }));
+                Vec::new()
+            }
+            _ => Vec::new(),
+        };
+        for request in requests {
+            self.ask(cx, 0, 4_000, Awaited::Other, request);
         }
     }
 

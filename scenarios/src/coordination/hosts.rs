@@ -6,7 +6,7 @@ use quorate_sim::{HostCx, SimTime, System};
 
 use super::agreed::Asking;
 use super::contender::Said;
-use super::member::INIT;
+use super::member::{INIT, REFUSED};
 use super::watcher::{Next, Watcher};
 use super::{Ask, Awaited, Coordination, Waiting, any};
 use crate::registry::marks;
@@ -66,6 +66,12 @@ impl Coordination {
             Ok(reply) => marks::reply(reply),
             Err(error) => any::error(error),
         });
+        if ticket == REFUSED {
+            if result.is_ok() {
+                cx.fail("a node leaves its cluster for one of its own");
+            }
+            return;
+        }
         let Some(waiting) = self.awaited.remove(&ticket) else {
             return cx.fail("an answer to what was not asked");
         };
@@ -177,7 +183,10 @@ impl Coordination {
     /// A node that stood aside does so no longer: because it was added again since, or because its owner says
     /// that its disk is whole.
     pub(super) fn takes_part(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {
-        cx.mark("takes part again");
+        // It is told so late that it stands aside again.
+        if cx.view().machine(node).is_some_and(|member| member.cluster.stands_aside().is_some()) {
+            return;
+        }
         let trusted = std::mem::take(&mut self.known[node]) == u64::MAX;
         let joined = |record: &Record| match record {
             Record::Joined { since, .. } => Some(*since),

@@ -12,7 +12,7 @@ use quorate_core::cluster::{
     Asked, Cluster, ClusterId, Command, Config, Error, Event, Request, Seat,
 };
 use quorate_core::log::{Payload, Timing};
-use quorate_core::machine::NodeId;
+use quorate_core::machine::{NodeId, Time};
 use quorate_core::registry::{self, Query, Reply};
 use quorate_sim::{Fault, HostCx, Loses, Loss, Plan, Rng, SimTime, System, View, When, ms, secs};
 use serde::{Deserialize, Serialize};
@@ -49,6 +49,8 @@ pub(crate) struct Lost {
     awaited: BTreeMap<u64, (usize, Awaited)>,
     /// What was acknowledged in the cluster of each id, and at which revisions.
     written: BTreeMap<ClusterId, BTreeMap<u64, Bytes>>,
+    /// When each node last knew of a leader, or started, by its own clock.
+    led: Vec<Time>,
     /// The keys that must be there if the node goes on alone now.
     held: BTreeSet<Bytes>,
     /// The keys that the cluster must hold in the end.
@@ -127,6 +129,26 @@ impl Lost {
         }
     }
 
+    /// Whether a node would go on alone only when it has known no leader for three seconds, and all other voters are named.
+    fn is_lost_rightly(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
+        let (Some(cluster), now) = (view.machine(node), view.monotonic(node)) else {
+            return Ok(());
+        };
+        let other = cluster.log().leader().is_some_and(|leader| leader.node != view.id(node));
+        if other || cluster.leads(now).is_some() {
+            self.led[node] = now;
+        }
+        let mut without = cluster.log().members().voters.clone();
+        without.remove(&view.id(node));
+        if cluster.is_lost(&without).is_ok() && now < self.led[node].after_us(secs(3)) {
+            return Err(format!("node {node} would go on alone, and somebody led a moment ago"));
+        }
+        if without.pop_first().is_some() && cluster.is_lost(&without).is_ok() {
+            return Err(format!("node {node} would go on without a voter that nobody named"));
+        }
+        Ok(())
+    }
+
     /// A node is in a cluster that went on from another: what it had not heard of is lost from here on.
     fn goes_on(&mut self, node: usize, view: &View<'_, Self>) {
         if let Some(id) = view.machine(node).and_then(Cluster::id)
@@ -193,6 +215,10 @@ impl System for Lost {
         }
     }
 
+    fn restarted(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {
+        self.led[node] = cx.view().monotonic(node);
+    }
+
     fn crashed(&mut self, node: usize, _: Loss, _: &mut HostCx<'_, Self>) {
         self.awaited.retain(|_, (at, _)| *at != node);
     }
@@ -209,6 +235,7 @@ impl System for Lost {
 
     fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
         self.goes_on(node, view);
+        self.is_lost_rightly(node, view)?;
         let leaders = leaders(view);
         let clusters: BTreeSet<ClusterId> = leaders.iter().map(|(id, _)| *id).collect();
         if clusters.len() < leaders.len() {
@@ -291,6 +318,7 @@ fn cluster_lost(seed: u64) -> (Lost, Plan<Deed>) {
         nodes,
         stands: SimTime::ms(LOST_MS),
         tickets: 0,
+        led: vec![Time::ZERO; nodes],
         awaited: BTreeMap::new(),
         written: BTreeMap::new(),
         held: BTreeSet::new(),

@@ -11,6 +11,7 @@ use quorate_core::cluster::{self, Asked, Cluster, Command, Event, Message, Recor
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
 
 use super::contender::{Contender, Purpose, Said, Wish};
+use super::told::Reference;
 
 /// Tickets and watches from here on are the contenders'.
 pub(super) const OURS: u64 = 1 << 48;
@@ -20,6 +21,8 @@ pub(super) const OURS: u64 = 1 << 48;
 pub struct Member {
     /// The machine under test.
     pub cluster: Cluster,
+    /// What it must have told.
+    pub(super) seen: Reference,
     /// Those of this process who campaign.
     pub(super) contenders: Vec<Contender>,
     /// What was asked and not answered yet, and by when it must be.
@@ -64,6 +67,7 @@ impl Member {
     pub fn new(config: cluster::Config, known: u64) -> Member {
         Member {
             cluster: Cluster::new(config),
+            seen: Reference::new(config.timing.election_us),
             contenders: Vec::new(),
             waiting: BTreeMap::new(),
             asked: BTreeMap::new(),
@@ -100,7 +104,13 @@ impl Member {
             }
         }
         let tick = matches!(input, Input::Tick);
-        self.cluster.handle(cx, input, &mut Through { fx, waiting: &mut self.waiting });
+        self.seen.hears(cx, &input, &self.cluster);
+        self.cluster.handle(
+            cx,
+            input,
+            &mut Through { fx, waiting: &mut self.waiting, seen: &mut self.seen },
+        );
+        self.seen.looks(cx.me, tick, &self.cluster, self.waiting.len());
         let first = self.waiting.values().min().copied();
         if tick && let Some(first) = first {
             assert!(first > cx.now, "a request was not answered by its deadline");
@@ -221,12 +231,14 @@ impl Machine for Member {
 struct Through<'a> {
     fx: &'a mut dyn Effects<Member>,
     waiting: &'a mut BTreeMap<u64, Time>,
+    seen: &'a mut Reference,
 }
 
 impl Through<'_> {
     fn told(&mut self, event: &Event) {
+        self.seen.says(event);
         if let Event::Answer { ticket, .. } = event {
-            let asked = self.waiting.remove(ticket).is_some() || *ticket == INIT;
+            let asked = self.waiting.remove(ticket).is_some() || matches!(*ticket, INIT | REFUSED);
             assert!(asked, "what was not asked, or was answered before, is answered");
         }
     }
@@ -234,15 +246,20 @@ impl Through<'_> {
 
 /// The ticket of whoever makes the cluster.
 pub(super) const INIT: u64 = 0;
+/// The ticket of whoever would make another, or go on alone, where that must be refused.
+pub(super) const REFUSED: u64 = OURS - 1;
 
 impl Effects<Cluster> for Through<'_> {
     fn persist(&mut self, record: Record) {
+        self.seen.writes(&record);
         self.fx.persist(record);
     }
     fn send(&mut self, to: NodeId, message: Message) {
+        self.seen.sends(to, &message);
         self.fx.send(to, message);
     }
     fn send_now(&mut self, to: NodeId, message: Message) {
+        self.seen.sends(to, &message);
         self.fx.send_now(to, message);
     }
     fn emit(&mut self, event: Event) {

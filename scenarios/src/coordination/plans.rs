@@ -11,7 +11,7 @@ use super::watcher::FILLED;
 use super::{Coordination, Errand, Wish};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 50] = scenarios! { "cluster", Coordination, and crashes;
+pub(crate) static SCENARIOS: [Named; 52] = scenarios! { "cluster", Coordination, and crashes;
     cluster "everything at once around a cluster of three or five" ["held", "stopped", "unknown", "unavailable", "watched", "covered", "torn tail cut"];
     cluster_continents "a cluster on three continents, which are cut off one by one, and all the rest" ["held", "stopped", "watched"];
     cluster_leader_cut "whoever leads the log is cut off, again and again" ["held", "stopped", "unknown"];
@@ -27,6 +27,7 @@ pub(crate) static SCENARIOS: [Named; 50] = scenarios! { "cluster", Coordination,
     cluster_restarts "every node dies at once, again and again" ["held", "leading"];
     cluster_members "nodes join, are promoted and leave, and leaders are cut off" ["joined", "left", "held"];
     cluster_learner "who was to vote is removed before it does, and comes back to learn only" ["joined", "left"];
+    cluster_back_again "voters are removed and added again, and are cut off when they have the old part of the log alone" ["joined", "left"];
     cluster_learners_side "a voter is cut off together with one that only learns" [];
     cluster_far_behind "a node is away until only a snapshot helps" ["covered", "held"];
     cluster_witness "two keep data and one only votes; one of the two is lost" ["held", "watch ended"];
@@ -373,6 +374,26 @@ fn cluster_learner(seed: u64) -> (Coordination, Plan<Errand>) {
     plan = plan.op(at(when + 100 + rng.below(1_000)), asked, Errand::Remove(3));
     // What was asked before is over by then.
     plan = plan.op(at(when + 6_000), asked, Errand::Add { node: 3, seat: Seat::Learner });
+    (cluster, plan)
+}
+
+/// The log is longer than a message, and its beginning says that those vote who have forgotten it since.
+fn cluster_back_again(seed: u64) -> (Coordination, Plan<Errand>) {
+    let mut rng = Rng::stream(seed, "back again", 0);
+    let stays = rng.below(3) as usize;
+    let rest = others(3, stays);
+    let mut plan = calm(9).op(at(BEGIN_MS), stays, Errand::Fill { count: 3, bytes: 400 * 1024 });
+    for (nth, node) in (0..).zip(&rest) {
+        plan = plan.op(at(3_000 + 1_000 * nth), stays, Errand::Remove(*node));
+        plan = plan.op(at(5_500), stays, Errand::Add { node: *node, seat: Seat::Voter });
+    }
+    let lanes = rest.iter().map(|node| (stays, *node)).collect();
+    plan = plan.fault(at(5_400), Fault::SlowLink { lanes, factor: 10, lasts_us: secs(1) });
+    let cut = Fault::split(&[stays], &rest).lasting(secs(2));
+    plan = plan.fault(at(5_500 + (rng.below(400) >> rng.below(3))), cut);
+    let mut cluster = Coordination::new(3);
+    (cluster.ops, cluster.leaves) = (20, rest.into_iter().collect());
+    cluster.compact_entries = if seed.is_multiple_of(2) { 8 } else { 1_000 };
     (cluster, plan)
 }
 

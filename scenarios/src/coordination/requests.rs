@@ -4,19 +4,22 @@
 use quorate_core::log::Timing;
 use quorate_sim::{Fault, Plan, Ratio, Rng, SimTime, Span, ms};
 
+use super::pairs::cluster_pairs;
 use super::plans::{at, calm, contended};
 use super::soon::Soon;
-use super::{Coordination, Errand, any};
+use super::{Coordination, Errand, any, kinds};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 6] = {
+pub(crate) static SCENARIOS: [Named; 8] = {
     let mut all = scenarios! { "cluster", Coordination, and crashes;
         cluster_requests "clients ask for everything that can be asked, and everything at once" [];
         cluster_operators "operators do everything that they can in any order, and everything at once" [];
         cluster_soon "nodes die or are cut off whenever it may be: somebody leads and answers soon" ["a majority for long", "held"];
+        cluster_pairs "every fault and all that operators do, two at a time" [];
     };
     all[0] = all[0].reaching(any::OF_CLIENTS);
     all[2] = all[2].reaching(any::OF_OPERATORS);
+    all[6] = all[6].reaching(kinds::DONE);
     all
 };
 
@@ -29,7 +32,7 @@ fn drawn(
     nodes: usize,
     count: u32,
     mut plan: Plan<Errand>,
-    errand: fn(u64) -> Errand,
+    errand: impl Fn(u64) -> Errand,
 ) -> Plan<Errand> {
     let span = Span::new(BEGIN_MS * 1_000, plan.active.0);
     for _ in 0..count {
@@ -46,6 +49,7 @@ fn cluster_requests(seed: u64) -> (Coordination, Plan<Errand>) {
     plan.poll_us = ms(50);
     let mut cluster = Coordination::new(nodes);
     (cluster.ops, cluster.trims) = (20, !seed.is_multiple_of(3));
+    cluster.fills_up = seed % 8 == 1;
     if seed.is_multiple_of(5) {
         cluster = cluster.with_witness(1);
     }
@@ -62,7 +66,7 @@ fn cluster_operators(seed: u64) -> (Coordination, Plan<Errand>) {
     if seed % 3 == 1 {
         plan = Plan { swarm: calm(1).swarm, ..plan };
     }
-    plan = drawn(&mut rng, nodes, 40, plan, Errand::Operate);
+    plan = drawn(&mut rng, nodes, 40, plan, |from| any::operation(&mut Rng::new(from), nodes));
     plan = drawn(&mut rng, nodes, 60, plan, Errand::Any);
     if seed % 4 == 2 {
         let gone = rng.below(nodes as u64) as usize;

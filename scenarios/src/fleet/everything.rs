@@ -4,17 +4,27 @@
 use quorate_core::quorum::Refusal;
 use quorate_sim::{Plan, Rng, SimTime, secs};
 
+use super::pairs::fleet_pairs;
 use super::plans::{bad_manners, patient, some};
 use super::{Act, Fate, Fleet, MAINTAINERS, Release, kinds};
 use crate::scenario::{Drawn, Named};
 
-pub(crate) static SCENARIOS: [Named; 1] = [Named {
-    name: "fleet",
-    system: "fleet",
-    about: "everything at once, to nodes and carriers of all manners",
-    marks: kinds::EVERY,
-    trial: &(fleet as Drawn<Fleet>),
-}];
+pub(crate) static SCENARIOS: [Named; 2] = [
+    Named {
+        name: "fleet",
+        system: "fleet",
+        about: "everything at once, to nodes and carriers of all manners",
+        marks: kinds::EVERY,
+        trial: &(fleet as Drawn<Fleet>),
+    },
+    Named {
+        name: "fleet_pairs",
+        system: "fleet",
+        about: "every fault, every lie and all that maintainers and operators do, two at a time",
+        marks: kinds::PAIRED,
+        trial: &(fleet_pairs as Drawn<Fleet>),
+    },
+];
 
 /// For so long things happen, in seconds.
 const ACTIVE_S: u64 = 80;
@@ -76,6 +86,10 @@ fn settings(seed: u64) -> (Fleet, Rng) {
     }
     for hash in 1..=6 {
         fleet.fates.insert(hash, one(&mut rng, &FATES));
+    }
+    if seed % 3 == 2 {
+        // Anything may be said meanwhile.
+        fleet.fetch_us = secs(8);
     }
     (fleet, rng)
 }
@@ -159,7 +173,7 @@ fn fleet(seed: u64) -> (Fleet, Plan<Act>) {
     for number in (0..REFUSALS).map(|n| (seed * REFUSALS + n) % Refusal::ALL.len() as u64) {
         let node = rng.below(fleet.nodes as u64) as usize;
         let at = SimTime::ms(5_000 + rng.below((ACTIVE_S - 5) * 1_000));
-        plan = plan.op(at, node, Act::Odd(number as u8));
+        plan = plan.op(at, node, Act::Odd(Refusal::ALL[number as usize]));
     }
     if rng.below(3) == 0 {
         for maintainer in 0..MAINTAINERS {
@@ -168,7 +182,23 @@ fn fleet(seed: u64) -> (Fleet, Plan<Act>) {
         }
     }
     let plan = end(&fleet, plan, &mut rng);
+    let plan = hesitations(&fleet, plan, &mut rng);
     (fleet, plan)
+}
+
+/// For a while a slow carrier keeps bringing something to one node; and some are told that another is away, and back.
+fn hesitations(fleet: &Fleet, mut plan: Plan<Act>, rng: &mut Rng) -> Plan<Act> {
+    let (node, from_ms) = (rng.below(fleet.nodes as u64) as usize, rng.below(ACTIVE_S * 500));
+    for nth in 0..rng.below(5) {
+        plan = plan.op(SimTime::ms(from_ms + nth * 20_000), node, Act::Listen);
+    }
+    let (other, from_ms) = (rng.below(fleet.nodes as u64) as usize, rng.below(ACTIVE_S * 1_000));
+    let back_ms = from_ms + 1 + (rng.below(20_000) >> rng.below(8));
+    for node in (0..fleet.nodes).filter(|_| rng.below(2) == 0) {
+        plan = plan.op(SimTime::ms(from_ms), node, Act::Away(other, true));
+        plan = plan.op(SimTime::ms(back_ms), node, Act::Away(other, false));
+    }
+    plan
 }
 
 /// The maintainers may change. When nobody dies any more, all hear what they may have missed; and often everything

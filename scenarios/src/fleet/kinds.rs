@@ -4,7 +4,32 @@
 use quorate_core::quorum::{Command, Event, Outcome, Refusal, RunError};
 use quorate_sim::{joined, marks};
 
+use super::{Act, Fate, Release};
+
 marks! {
+    /// What maintainers, operators, builders and liars do. What is odd has the mark of its refusal besides.
+    done(Act) in DONE {
+        Act::Sign { what: Release { elsewhere: true, .. }, .. } => "done: signed for elsewhere",
+        Act::Sign { what: Release { required_by_s: Some(_), .. }, .. } => "done: reboot signed",
+        Act::Sign { .. } => "done: signed",
+        Act::Claim(_) => "done: claim",
+        Act::Succeed(_) => "done: succeed",
+        Act::Hold(true) => "done: hold",
+        Act::Hold(false) => "done: resume",
+        Act::TakeBack { .. } => "done: take back",
+        Act::Fate(_, Fate::Runs) => "fate: runs",
+        Act::Fate(_, Fate::Fails) => "fate: fails",
+        Act::Fate(_, Fate::TimesOut) => "fate: times out",
+        Act::Fate(_, Fate::CannotBegin) => "fate: cannot begin",
+        Act::Fate(_, Fate::IsNotThere) => "fate: is not there",
+        Act::Fate(_, Fate::StopsItsNode) => "fate: stops its node",
+        Act::Retry(_) => "done: retry",
+        Act::Away(_, true) => "done: away",
+        Act::Away(_, false) => "done: back",
+        Act::Odd(_) => "done: odd",
+        Act::Listen => "done: listen",
+        Act::Again => "done: again",
+    }
     /// What a node was asked.
     asked(Command) in ASKED {
         Command::Carried(_) => "asked: carried",
@@ -68,3 +93,5 @@ const REFUSED: [&str; Refusal::ALL.len()] = {
 
 /// All of them.
 pub(crate) const EVERY: &[&str] = joined![ASKED, SAID, ENDED, &REFUSED];
+/// All that has a move among the pairs.
+pub(crate) const PAIRED: &[&str] = joined![DONE, &REFUSED];

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use quorate_core::quorum::nostr::{Draft, Event, MAX_EVENT_BYTES, SecretKey};
 use quorate_core::quorum::report::{MAX_ERROR_BYTES, Report, SignedReport, Status};
 use quorate_core::quorum::signal::{MAX_NAME_BYTES, MAX_URL_BYTES, Signal};
-use quorate_core::quorum::{Command, Refusal, Succession};
+use quorate_core::quorum::{Command, Maintainers, Refusal, Succession};
 
-use super::{Fleet, NETWORK, Release, heirs, maintainer};
+use super::{Fleet, NETWORK, Release, heirs, keys, maintainer, maintainers};
 
 /// A maintainer of both sets.
 const WHO: u8 = 3;
@@ -117,10 +117,57 @@ pub(super) fn odd(fleet: &Fleet, node: usize, why: Refusal, now: u64) -> Vec<Com
             vec![carried(&event)]
         }
         Refusal::BadSuccession => {
-            let next = heirs(fleet.quorum);
-            let signatures = vec![maintainer(WHO).sign(next.draft(NETWORK, now))];
-            vec![Command::Succeed(Succession { next, signatures })]
+            successions(fleet, now).into_iter().map(Command::Succeed).collect()
         }
+    }
+}
+
+/// Changes of maintainers that lack one thing each.
+fn successions(fleet: &Fleet, now: u64) -> Vec<Succession> {
+    let (first, next) = (maintainers(fleet.quorum), heirs(fleet.quorum));
+    let signed = |next: &Maintainers, by: &[u8], draft: &Draft| {
+        let signatures = by.iter().map(|who| maintainer(*who).sign(draft.clone())).collect();
+        Succession { next: next.clone(), signatures }
+    };
+    let (all, draft): (Vec<u8>, _) = ((0..8).collect(), next.draft(NETWORK, now));
+    let after = |set: &Maintainers| set.next(keys(2, 7), 1).expect("five of whom one decides");
+    // One line begins with other maintainers, and the other leaves a set out.
+    let astray = after(&Maintainers::new(keys(0, 4), 1).expect("four of whom one decides"));
+    let ahead = after(&after(&after(&first)));
+    let mut forged = signed(&next, &all, &draft);
+    forged.signatures.iter_mut().for_each(|event| event.sig.0[0] ^= 1);
+    vec![
+        signed(&next, &[WHO; 5], &draft),
+        signed(&next, &[0, 1, 2, 3, 4], &draft),
+        signed(&next, &[5, 6, 7], &draft),
+        signed(&next, &all, &next.draft("elsewhere", now)),
+        signed(&next, &all, &after(&first).draft(NETWORK, now)),
+        signed(&next, &all, &Draft { kind: 1, ..draft.clone() }),
+        signed(&astray, &all, &astray.draft(NETWORK, now)),
+        signed(&ahead, &all, &ahead.draft(NETWORK, now)),
+        forged,
+    ]
+}
+
+/// A refusal in a capsule is its own words.
+pub(super) mod in_words {
+    use quorate_core::quorum::Refusal;
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub(in super::super) fn serialize<S: Serializer>(
+        why: &Refusal,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        to.serialize_str(why.as_str())
+    }
+
+    pub(in super::super) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Refusal, D::Error> {
+        let words = String::deserialize(from)?;
+        let why = Refusal::ALL.iter().copied().find(|why| why.as_str() == words);
+        why.ok_or_else(|| D::Error::custom(format_args!("nothing is refused as `{words}`")))
     }
 }
 

@@ -75,7 +75,7 @@ fn sign_as_of(
 }
 
 /// Each of `who` signs within some seconds from `at_ms` on.
-fn all_sign(
+pub(super) fn all_sign(
     fleet: &Fleet,
     mut plan: Plan<Act>,
     rng: &mut Rng,
@@ -105,7 +105,7 @@ pub(super) fn bad_manners(rng: &mut Rng) -> Manners {
 
 fn three_of_five(seed: u64) -> (Fleet, Plan<Act>) {
     let (mut fleet, mut rng) = some(seed, "three of five");
-    fleet.policy.soak_us = secs(4);
+    (fleet.policy.soak_us, fleet.lives_long) = (secs(4), seed % 8 == 1);
     let release = Release::new("v1.0.0", 1);
     let plan = all_sign(&fleet, calm(20), &mut rng, 1_000, [0, 2, 4], &release);
     fleet.expect = Expect::Runs(release);
@@ -550,6 +550,10 @@ fn deadline(seed: u64) -> (Fleet, Plan<Act>) {
     let (mut fleet, mut rng) = some(seed, "deadline");
     fleet.policy.enough_percent = 0;
     fleet.policy.at_a_time = 4;
+    if seed % 2 == 1 {
+        // For some it passes while they fetch.
+        fleet.fetch_us = secs(20);
+    }
     let reboot = Release { required_by_s: Some(15), ..Release::new(V1, 1) };
     let mut plan = all_sign(&fleet, calm(40), &mut rng, 1_000, [0, 1, 2], &reboot);
     let late = rng.below(fleet.nodes as u64) as usize;

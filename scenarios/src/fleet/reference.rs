@@ -6,6 +6,8 @@
 
 mod judge;
 mod rules;
+mod told;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,6 +18,7 @@ use quorate_core::machine::{Cx, Input, NodeId, Time};
 use quorate_core::quorum::nostr::{self, PublicKey};
 use quorate_core::quorum::report::{self, Report, SignedReport, Status};
 use quorate_core::quorum::signal::{self, Artifact, Proposal, ProposalId, Signal};
+use quorate_core::quorum::tally::Standing;
 use quorate_core::quorum::{Command, Config, Maintainers, Outcome, Quorum, Record, Succession};
 
 use super::kinds;
@@ -60,6 +63,15 @@ pub(crate) struct Reference {
     answer: Option<Command>,
     /// What the node has been asked and must do at once.
     owed: Option<Command>,
+    /// What its host must be told before the step is over.
+    to_say: Vec<&'static str>,
+    /// What its host was told last of a frozen network, of a conflict, and of a rollout that stands still.
+    told: (bool, Standing, Option<ProposalId>),
+    /// Whether something has ended since it published last.
+    has_news: bool,
+    /// The latest releases, in the order in which it heard of their quorums; and when of the last, or when it started.
+    order: Vec<ProposalId>,
+    heard_at: Time,
     /// Since when something is wanting.
     wanting: BTreeMap<&'static str, Time>,
     look_at: Time,
@@ -113,6 +125,11 @@ impl Reference {
             halts: BTreeMap::new(),
             answer: None,
             owed: None,
+            to_say: Vec::new(),
+            told: (false, Standing::Open, None),
+            has_news: false,
+            order: Vec::new(),
+            heard_at: Time::ZERO,
             wanting: BTreeMap::new(),
             look_at: Time::ZERO,
             marks: Vec::new(),
@@ -140,6 +157,7 @@ impl Reference {
         (self.now, self.wall_s, self.early) = (cx.now, cx.wall.0 / 1_000, None);
         match input {
             Input::Start => {
+                self.heard_at = cx.now;
                 self.listen();
                 // What it heard is forgotten, but for what happened here.
                 self.reports.clear();
@@ -270,6 +288,7 @@ impl Reference {
             Record::Quorum(certificate) => {
                 let first = certificate.signals.first().and_then(|event| Signal::parse(event).ok());
                 let proposal = first.map(|signal| signal.proposal);
+                proposal.iter().for_each(|proposal| self.hears_of(proposal.id()));
                 self.releases.extend(proposal.map(|proposal| (proposal.id(), proposal)));
             }
             Record::Begun(id) => {

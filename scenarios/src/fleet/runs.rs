@@ -140,7 +140,7 @@ impl Fleet {
         let tampered = self.tampered.contains(&node);
         let hash = if tampered { Artifact([0xee; 32]) } else { proposal.artifact };
         self.fetched.insert(node, hash);
-        let us = 20_000 + cx.rng().below(500_000);
+        let us = 20_000 + cx.rng().below(self.fetch_us);
         let is_there = self.fates.get(&hash.0[0]) != Some(&Fate::IsNotThere);
         let result = if is_there { Ok(hash) } else { Err("it is not there".to_owned()) };
         let command = Command::Fetched { proposal: proposal.id(), result };

@@ -69,7 +69,8 @@ impl Fleet {
                 && self.heard.contains(&(node, **what))
                 && !(retried(node, id) && retried(**mate, **what))
         });
-        if mates.count() >= self.policy.at_a_time as usize {
+        // Nobody waits for who is said to be away.
+        if mates.count() >= self.policy.at_a_time as usize && !self.away.contains(&node) {
             return Err(format!("one more than {} of a cluster at a time", self.policy.at_a_time));
         }
         self.waves_before_are_well(node, id, now)

@@ -37,13 +37,15 @@ pub enum Act {
     Lose(u8),
     /// Somebody lies to a mirror.
     Lie(usize, Lie),
+    /// A mirror says this first, when it is asked next.
+    Tell(Tale),
 }
 
 impl Act {
     /// The nodes that it names, besides the one where it is done.
     pub(super) fn mentions(self) -> Vec<usize> {
         match self {
-            Act::Lie(mirror, Lie::DeleteOf(owner)) => vec![mirror, owner],
+            Act::Lie(mirror, Lie::DeleteOf(owner) | Lie::ChallengeOf(owner)) => vec![mirror, owner],
             Act::Use(node)
             | Act::Leave(node)
             | Act::Quota(node, _)
@@ -58,6 +60,7 @@ impl Act {
             | Act::Lose(_)
             | Act::Collect(_)
             | Act::Forge(_)
+            | Act::Tell(_)
             | Act::Renew
             | Act::Audit => Vec::new(),
         }
@@ -77,4 +80,39 @@ pub enum Lie {
     OldToken,
     /// It has a token that the mirror has taken back.
     TokenTakenBack,
+    /// It has a good token that was given to another node.
+    TokenOfAnother,
+    /// It has a good token of another mirror.
+    TokenOfElsewhere,
+    /// It wants to be shown another's store.
+    ChallengeOf(usize),
+    /// It wants to be shown one place more than an audit has.
+    LongChallenge,
+    /// It has noted the first notices, whoever they were for.
+    Noted,
+}
+
+/// What a mirror says to an owner that is not about it, or not about now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Tale {
+    /// A receipt for another owner.
+    ReceiptOfAnother,
+    /// A receipt of another mirror.
+    ReceiptOfElsewhere,
+    /// A receipt for another store.
+    ReceiptOfOtherStore,
+    /// A receipt in answer to another question.
+    OldReceipt,
+    /// A refusal of another question.
+    OldRefusal,
+    /// A notice that it has not signed.
+    ForgedNotice,
+    /// A notice for another owner.
+    NoticeOfAnother,
+    /// A notice of another mirror.
+    NoticeOfElsewhere,
+    /// A notice about another store.
+    NoticeOfOtherStore,
+    /// That another store is deleted.
+    OtherStoreDeleted,
 }

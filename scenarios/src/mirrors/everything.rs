@@ -5,17 +5,27 @@
 use quorate_core::mirror::books::MAX_OWNERS;
 use quorate_sim::{Plan, Rng, SimTime};
 
+use super::pairs::mirror_pairs;
 use super::plans::{calm, keeps, patient};
 use super::{Act, Lie, Manner, Mirrors, kinds};
 use crate::scenario::{Drawn, Named};
 
-pub(crate) static EVERYTHING: [Named; 1] = [Named {
-    name: "mirrors",
-    system: "mirrors",
-    about: "owners write, come and go, and lie; mirrors die, clocks jump, links are cut",
-    marks: kinds::EVERY,
-    trial: &(mirrors as Drawn<Mirrors>),
-}];
+pub(crate) static EVERYTHING: [Named; 2] = [
+    Named {
+        name: "mirrors",
+        system: "mirrors",
+        about: "owners write, come and go, and lie; mirrors die, clocks jump, links are cut",
+        marks: kinds::EVERY,
+        trial: &(mirrors as Drawn<Mirrors>),
+    },
+    Named {
+        name: "mirror_pairs",
+        system: "mirrors",
+        about: "every fault, every lie and all that operators and owners do, two at a time",
+        marks: kinds::DONE,
+        trial: &(mirror_pairs as Drawn<Mirrors>),
+    },
+];
 
 /// For so long things happen, in seconds.
 const ACTIVE_S: u64 = 90;
@@ -64,6 +74,9 @@ fn mirrors(seed: u64) -> (Mirrors, Plan<Act>) {
     if rng.below(3) == 0 {
         let lose = Act::Lose(15 + rng.below(60) as u8);
         plan = plan.op(SimTime::ms(10_000 + rng.below(60_000)), 0, lose);
+    }
+    for lie in [Lie::Noted, Lie::Noted, Lie::LongChallenge, Lie::ChallengeOf(mirrors)] {
+        plan = plan.op(SimTime::ms(10_000 + rng.below(75_000)), liar, Act::Lie(0, lie));
     }
     // Whatever a mirror has forged, it does no longer in the end.
     let honest =

@@ -6,7 +6,49 @@ use quorate_core::mirror::books::{Reason, Refusal};
 use quorate_core::mirror::{Command, Event, Message, News};
 use quorate_sim::{joined, marks};
 
+use super::{Act, Lie, Tale};
+
 marks! {
+    /// What owners, operators and liars do.
+    done(Act) in DONE {
+        Act::Write(_) => "done: write",
+        Act::Use(_) => "done: use",
+        Act::Leave(_) => "done: leave",
+        Act::Quota(..) => "done: quota",
+        Act::Trust(_, true) => "done: trust",
+        Act::Trust(_, false) => "done: trust no more",
+        Act::Member(_, true) => "done: member",
+        Act::Member(_, false) => "done: member no more",
+        Act::Token(..) => "done: token",
+        Act::Revoke(_) => "done: revoke",
+        Act::Evict(_) => "done: evict",
+        Act::Collect(_) => "done: collect",
+        Act::Join(_) => "done: join",
+        Act::Forge(_) => "done: forge",
+        Act::Renew => "done: renew",
+        Act::Audit => "done: audit",
+        Act::Lose(_) => "done: lose",
+        Act::Lie(_, Lie::Stores(_)) => "lie: stores",
+        Act::Lie(_, Lie::DeleteOf(_)) => "lie: delete of another",
+        Act::Lie(_, Lie::ForgedToken) => "lie: forged token",
+        Act::Lie(_, Lie::OldToken) => "lie: old token",
+        Act::Lie(_, Lie::TokenTakenBack) => "lie: token taken back",
+        Act::Lie(_, Lie::TokenOfAnother) => "lie: token of another",
+        Act::Lie(_, Lie::TokenOfElsewhere) => "lie: token of elsewhere",
+        Act::Lie(_, Lie::ChallengeOf(_)) => "lie: challenge of another",
+        Act::Lie(_, Lie::LongChallenge) => "lie: long challenge",
+        Act::Lie(_, Lie::Noted) => "lie: noted",
+        Act::Tell(Tale::ReceiptOfAnother) => "tale: receipt of another",
+        Act::Tell(Tale::ReceiptOfElsewhere) => "tale: receipt of elsewhere",
+        Act::Tell(Tale::ReceiptOfOtherStore) => "tale: receipt of other store",
+        Act::Tell(Tale::OldReceipt) => "tale: old receipt",
+        Act::Tell(Tale::OldRefusal) => "tale: old refusal",
+        Act::Tell(Tale::ForgedNotice) => "tale: forged notice",
+        Act::Tell(Tale::NoticeOfAnother) => "tale: notice of another",
+        Act::Tell(Tale::NoticeOfElsewhere) => "tale: notice of elsewhere",
+        Act::Tell(Tale::NoticeOfOtherStore) => "tale: notice of other store",
+        Act::Tell(Tale::OtherStoreDeleted) => "tale: other store deleted",
+    }
     /// What its host or its operator asks.
     asked(Command) in ASKED {
         Command::Found { .. } => "asked: found",

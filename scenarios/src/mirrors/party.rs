@@ -5,7 +5,9 @@ use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};
 use quorate_core::mirror::statement::{Receipt, Signed, Statement};
 use quorate_core::mirror::{Command, Event, Message, Mirror, Record};
 
+use super::owner::{Did, Owner};
 use super::reference::Reference;
+use super::{Tale, lies};
 
 /// What a party is asked.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -16,6 +18,8 @@ pub enum Order {
     Say(NodeId, Box<Message>),
     /// To answer every request with a receipt that it has not signed, or not any more.
     Forge(bool),
+    /// To say this first, when it is asked next.
+    Tell(Tale),
     /// To have its host look at the disk.
     Look,
 }
@@ -35,12 +39,17 @@ pub struct Party {
     pub(super) mirror: Mirror,
     /// What it must make of all this.
     pub(super) seen: Reference,
+    /// The same, where it has its own store held.
+    owner: Owner,
+    /// Of its key.
+    seed: [u8; 32],
     forges: bool,
+    tale: Option<Tale>,
 }
 
 impl Party {
-    pub(super) fn new(mirror: Mirror, seen: Reference) -> Party {
-        Party { mirror, seen, forges: false }
+    pub(super) fn new(mirror: Mirror, seen: Reference, seed: [u8; 32]) -> Party {
+        Party { mirror, seen, owner: Owner::default(), seed, forges: false, tale: None }
     }
 }
 
@@ -48,27 +57,33 @@ impl Party {
 struct Through<'a> {
     fx: &'a mut dyn Effects<Party>,
     seen: &'a mut Reference,
+    did: Vec<Did>,
 }
 
 impl Effects<Mirror> for Through<'_> {
     fn persist(&mut self, record: Record) {
         self.seen.writes(&record);
+        self.did.push(Did::Wrote(record.body.clone()));
         self.fx.persist(record);
     }
     fn send(&mut self, to: NodeId, message: Message) {
         self.seen.sends(to, &message);
+        self.did.push(Did::Sent(to, message.clone()));
         self.fx.send(to, message);
     }
     fn send_now(&mut self, to: NodeId, message: Message) {
         self.seen.sends(to, &message);
+        self.did.push(Did::Sent(to, message.clone()));
         self.fx.send_now(to, message);
     }
     fn emit(&mut self, event: Event) {
         self.seen.says(&event);
+        self.did.push(Did::Said(event.clone()));
         self.fx.emit(Told::Reception(event));
     }
     fn emit_now(&mut self, event: Event) {
         self.seen.says(&event);
+        self.did.push(Did::Said(event.clone()));
         self.fx.emit_now(Told::Reception(event));
     }
 }
@@ -99,6 +114,7 @@ impl Machine for Party {
 
     fn restore(&mut self, record: Record) {
         self.seen.restores(&record);
+        self.owner.note(&record.body);
         self.mirror.restore(record);
     }
 
@@ -109,6 +125,7 @@ impl Machine for Party {
             Input::Command(Order::Reception(command)) => Input::Command(command),
             Input::Command(Order::Say(to, message)) => return fx.send_now(to, *message),
             Input::Command(Order::Forge(forges)) => return self.forges = forges,
+            Input::Command(Order::Tell(tale)) => return self.tale = Some(tale),
             Input::Command(Order::Look) => return fx.emit_now(Told::Look),
             Input::Link { peer, up } => Input::Link { peer, up },
             Input::Tick => Input::Tick,
@@ -119,8 +136,18 @@ impl Machine for Party {
             let forged = forged(cx.me, *from, cx, message);
             forged.into_iter().for_each(|forged| fx.send_now(*from, forged));
         }
+        if let Input::Message { from, message } = &input
+            && let Some(tale) =
+                self.tale.and_then(|tale| lies::tale(tale, self.seed, *from, message))
+        {
+            self.tale = None;
+            fx.send_now(*from, tale);
+        }
         self.seen.hears(cx, &input);
-        self.mirror.handle(cx, input, &mut Through { fx, seen: &mut self.seen });
+        let mut through = Through { fx, seen: &mut self.seen, did: Vec::new() };
+        self.mirror.handle(cx, input.clone(), &mut through);
+        let so = self.owner.judge(cx, &input, &through.did, &self.mirror);
+        self.seen.judge(|| "as an owner".to_owned(), so);
         self.seen.looks(&self.mirror);
     }
 

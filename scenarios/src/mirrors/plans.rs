@@ -13,7 +13,7 @@ pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "mirrors", Mirrors;
     mirror_crashes "mirrors die whenever something is not durable yet, while stores go" ["removed", "deleted"];
     mirror_lets_go "operators let stores go whose leases last a month, and their owners offer them again" ["noticed", "spared"];
     mirror_lost "a mirror has lost data, and says so, or nothing, or shows something else" ["caught"];
-    mirror_tokens "strangers come with forged tokens, old ones, some that were taken back, and none" ["refused"];
+    mirror_tokens "strangers come with forged tokens, old ones, those of others, some that were taken back, and none" ["refused"];
     mirror_clocks "wall clocks jump ahead and back by hours" ["passed"];
 };
 
@@ -149,7 +149,8 @@ fn mirror_lets_go(seed: u64) -> Drawn {
     let mut rng = Rng::stream(seed, "mirror lets go", 0);
     let mut system = Mirrors::new(1, 3, 4, 12);
     system.lasting.insert(0);
-    let mut plan = calm(40);
+    // In some seeds nothing is written for minutes.
+    let mut plan = calm(if seed % 4 == 1 { 150 } else { 40 });
     for owner in system.owners() {
         plan = plan.op(SimTime::ms(500), owner, Act::Write(6));
         plan = plan.op(SimTime::ms(600 + rng.below(300)), owner, Act::Use(0));
@@ -189,7 +190,8 @@ fn mirror_tokens(seed: u64) -> Drawn {
         system.trusted.remove(&owner);
         system.excused.insert(owner);
         let tokens = [Lie::ForgedToken, Lie::OldToken, Lie::TokenTakenBack];
-        for lie in tokens.into_iter().chain([Lie::Stores(1), Lie::DeleteOf(1)]) {
+        let others = [Lie::TokenOfAnother, Lie::TokenOfElsewhere, Lie::ChallengeOf(1)];
+        for lie in tokens.into_iter().chain([Lie::Stores(1), Lie::DeleteOf(1)]).chain(others) {
             plan = plan.op(SimTime::ms(3_000 + rng.below(25_000)), owner, Act::Lie(0, lie));
         }
     }

@@ -3,6 +3,7 @@
 //!
 //! Nothing here is quick: whatever is asked is counted anew from all stores. `judge.rs` compares.
 
+mod heeds;
 mod judge;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,9 @@ use quorate_core::mirror::tokens::Tokens;
 use quorate_core::mirror::{Body, Command, Eviction, Message, Mirror, Record};
 
 use super::kinds;
+
+/// An audit has so many places at most.
+const PLACES: usize = 8;
 
 /// All that one mirror has seen and done.
 #[derive(Clone, Debug)]
@@ -46,10 +50,14 @@ pub(super) struct Reference {
     linked: BTreeSet<NodeId>,
     /// What the mirror has to say at once.
     owed: Vec<Owed>,
-    /// The mirror that an owner is to ask at once, or all.
-    asks: Option<Option<NodeId>>,
-    /// When an owner is to ask each mirror again that holds its store.
-    renews: BTreeMap<NodeId, Time>,
+    /// What it has to write down at once.
+    to_write: Option<Body>,
+    /// Whether it has to let go what it may, until so many bytes stay.
+    to_collect: Option<u64>,
+    /// Who has shown no reason to be here, and until when it may.
+    strangers: BTreeMap<NodeId, Time>,
+    /// When it wrote anything last, and when its time alone.
+    written: (Time, Time),
     /// What the step is about.
     cause: Cause,
     /// A size that counts once the step is over.
@@ -81,6 +89,8 @@ enum Owed {
     Deleted(NodeId, Hash),
     /// Tell an owner what it has lost.
     Notice(NodeId, u64),
+    /// Have places of a store read, for who leases it.
+    Read(NodeId, Hash),
 }
 
 /// Why something may go.
@@ -94,6 +104,8 @@ enum Cause {
     Evicts(Hash),
     /// There is too much, or the operator wants no more than so many bytes to stay.
     Collects(u64),
+    /// Nothing may: its operator trusts somebody no more.
+    Distrusts(NodeId),
 }
 
 impl Held {
@@ -126,8 +138,10 @@ impl Reference {
             limits: BTreeMap::new(),
             linked: BTreeSet::new(),
             owed: Vec::new(),
-            asks: None,
-            renews: BTreeMap::new(),
+            to_write: None,
+            to_collect: None,
+            strangers: BTreeMap::new(),
+            written: (Time::ZERO, Time::ZERO),
             cause: Cause::Time,
             found: None,
             wanting: BTreeMap::new(),
@@ -147,13 +161,14 @@ impl Reference {
         (self.now, self.wall, self.cause) = (cx.now, cx.wall, Cause::Time);
         self.marks.clear();
         match input {
-            Input::Start => self.began.0 = cx.now,
+            Input::Start => (self.began.0, self.written) = (cx.now, (cx.now, cx.now)),
             Input::Link { peer, up: false } => {
                 self.linked.remove(peer);
-                self.renews.remove(peer);
+                self.strangers.remove(peer);
             }
             Input::Link { peer, up: true } => {
                 self.linked.insert(*peer);
+                self.comes(*peer);
                 self.owes_notices(*peer);
             }
             Input::Message { from, message } => {
@@ -166,6 +181,7 @@ impl Reference {
             }
             Input::Tick => {}
         }
+        self.is_to_heed(input);
         if self.terms.is_some_and(|terms| self.staying_bytes() > terms.high_bytes())
             && self.cause == Cause::Time
         {
@@ -188,6 +204,11 @@ impl Reference {
                     && !self.held.get(store).is_some_and(|held| held.leases(&from)) =>
             {
                 self.owes_notices(from);
+            }
+            Message::Challenge { store, places, .. }
+                if self.terms.is_some() && places.len() <= PLACES =>
+            {
+                self.owed.push(Owed::Read(from, *store));
             }
             Message::Ask { serial, founding, token, priority, .. } => {
                 let store = founding.store();
@@ -225,8 +246,7 @@ impl Reference {
                 self.own = Some(founding.store());
                 self.cause = Cause::Evicts(founding.store());
             }
-            Command::Renew(mirror) => self.asks = Some(*mirror),
-            Command::Use(using) => self.asks = Some(Some(using.mirror)),
+            Command::Trust { node, trust: None } => self.cause = Cause::Distrusts(*node),
             // They are written down; and what else is about this node's own store.
             _ => {}
         }

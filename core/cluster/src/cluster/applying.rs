@@ -207,6 +207,7 @@ impl Cluster {
     pub(super) fn write_behind_snapshot(&mut self, step: &mut Step<'_>) {
         let Some(cluster) = self.id else { return };
         step.fx.persist(Record::Joined { cluster, since: self.since });
+        bug!(journal_outlives_its_snapshots => return);
         step.fx.emit(Event::Covered);
     }
 }

@@ -164,9 +164,9 @@ impl Cluster {
 
     /// Is a member again, and remembers nothing of before.
     fn begin_anew(&mut self, step: &mut Step<'_>, cluster: ClusterId, since: u64) {
-        self.aside = None;
+        let removed = self.aside.take().and_then(|aside| aside.removed_from(cluster));
         if self.id.is_some() {
-            self.leave(step, self.since);
+            self.leave(step, removed.filter(|_| self.id == Some(cluster)).unwrap_or(self.since));
         }
         self.join(step, cluster, since);
         step.fx.emit(Event::TakesPart);

@@ -113,6 +113,16 @@ impl Cluster {
         self.hello_at = None;
     }
 
+    /// Up to where this node may have had a seat in this cluster before its present one.
+    pub(super) fn forgotten(&self) -> u64 {
+        match self.left {
+            Some((left, at)) if Some(left) == self.id => at,
+            // That it had left is not written again behind a snapshot.
+            _ if self.log.base().index > 0 => self.since,
+            _ => 0,
+        }
+    }
+
     /// These are the members, as committed.
     pub(super) fn take_members(&mut self, step: &mut Step<'_>, index: u64, members: Members) {
         // Not who is a member again by now, at the end of its log: as such it has acknowledged that it holds

@@ -60,7 +60,8 @@ impl Log {
 
     /// No leader has been heard for too long.
     fn miss_leader(&mut self, step: &mut Step<'_>) {
-        if !self.entries.members().leads(&step.cx.me) || self.is_blank() {
+        let outdated = self.entries.last_index() < self.forgotten;
+        if !self.entries.members().leads(&step.cx.me) || self.is_blank() || outdated {
             // Another campaigns. Until it is heard, this node knows of no leader.
             (self.leader, self.campaign_at) = (None, None);
         } else if self.alive(step.cx.now) {
@@ -79,6 +80,7 @@ impl Log {
     /// That leader is none any more, by its own word, and never will be again under that ballot.
     fn unbind(&mut self, ballot: Ballot) -> bool {
         let free = self.bound.is_some_and(|bound| bound.leader == Some(ballot));
+        let free = free || self.bound.is_some() && bug!(any_release_frees_a_voter);
         if free {
             self.bound = None;
         }
@@ -89,7 +91,8 @@ impl Log {
     /// until it would have noticed. Whoever campaigns earliest does so after its patience alone.
     pub(super) fn released(&mut self, step: &mut Step<'_>, from: NodeId, ballot: Ballot) {
         if ballot.node == from && self.unbind(ballot) {
-            self.leader = None;
+            // The word may come when this node has been elected since.
+            self.leader.take_if(|leader| *leader == ballot || bug!(late_releases_hide_the_leader));
             let soon = step.cx.now.after_us(self.patience_us);
             self.campaign_at = self.campaign_at.map(|at| at.min(soon));
         }
@@ -225,7 +228,9 @@ impl Log {
         commit: u64,
         released: Option<Ballot>,
     ) {
-        if !self.may_lead_here(step.cx.now, from, ballot) {
+        // Where its own log goes far enough, the candidate learns from that who votes now.
+        let outdated = last.index.max(self.entries.last_index()) < self.forgotten;
+        if outdated || !self.may_lead_here(step.cx.now, from, ballot) {
             return;
         }
         released.map(|leader| self.unbind(leader));

@@ -133,6 +133,7 @@ impl Log {
         let nearest = leading.followers.iter().filter(|follower| able(&follower.id));
         let nearest = nearest.max_by_key(|follower| follower.matched).map(|follower| follower.id);
         let to = to.filter(|id| able(id) && *id != leading.ballot.node).or(nearest);
+        let to = if bug!(nearest_takes_over_whoever_is_named) { nearest } else { to };
         // Its lease is not renewed: if the successor does not get there, the others elect.
         leading.handing_over = to;
         self.hand_over_if_ready(step);

@@ -11,6 +11,8 @@ use quorate_core::quorum::{
 };
 use quorate_sim::secs;
 
+use super::told::pause_us;
+use super::turns::HEARD_US;
 use super::{Deed, Reference, is_signed, kinds, rules};
 use crate::memo::remembered_maintainer;
 
@@ -20,10 +22,9 @@ const EVERY_US: u64 = secs(1);
 const LAG_US: u64 = secs(1);
 /// Votes expire without anything happening: this often they are counted at least.
 const COUNTED_US: u64 = secs(30);
-/// Nodes hear of a release within a minute of each other.
-const HEARD_US: u64 = secs(60);
-/// A report is published again after so long, then after twice that, and so on up to an hour.
-const AGAIN_US: u64 = secs(10);
+
+/// The kind of the events that name the next maintainers.
+const SUCCESSION_KIND: u32 = 33_322;
 /// What timers, pauses and slow steps may add to any time.
 const SLACK_US: u64 = secs(12);
 
@@ -44,6 +45,7 @@ impl Reference {
         if let Record::Ended { outcome, .. } = record {
             self.marks.push(kinds::ended(outcome));
         }
+        self.is_to_say(record);
         self.note(record);
     }
 
@@ -150,7 +152,10 @@ impl Reference {
         } else if self.is_too_late(proposal) {
             "its deadline has passed"
         } else {
-            return self.hindrance(id, then).map_or(Ok(()), |why| Err(why.to_owned()));
+            return self
+                .hindrance(id, then)
+                .or_else(|| self.must_wait(id))
+                .map_or(Ok(()), |why| Err(why.to_owned()));
         };
         Err(why.to_owned())
     }
@@ -193,7 +198,8 @@ impl Reference {
         };
         let hash = next.hash().to_string();
         let signs = |event: &&nostr::Event| {
-            says(event, "network", &self.config.network)
+            event.kind == SUCCESSION_KIND
+                && says(event, "network", &self.config.network)
                 && says(event, "maintainers", &hash)
                 && is_signed(event)
         };
@@ -201,14 +207,16 @@ impl Reference {
             let signer = |key| signatures.iter().filter(signs).any(|event| event.pubkey == key);
             set.keys().iter().filter(|key| signer(**key)).count() >= set.threshold() as usize
         };
-        next.sequence() == self.maintainers.sequence() + 1
-            && signed(&self.maintainers)
-            && signed(next)
+        let in_line = self.maintainers.next(next.keys().iter().copied(), next.threshold());
+        in_line.as_ref() == Ok(next) && signed(&self.maintainers) && signed(next)
     }
 
     /// The node says this.
     pub(crate) fn says(&mut self, event: &Event) {
         self.marks.push(kinds::said(event));
+        if let Err(why) = self.tells(event) {
+            self.wrong(format!("it says {event:?}, and {why}"));
+        }
         if let Err(why) = self.may_say(event) {
             self.wrong(format!("it says {event:?}, and {why}"));
         }
@@ -216,6 +224,7 @@ impl Reference {
             // It has kept no reports of it, and is told them again.
             Event::Quorum(proposal, _) => {
                 self.reports.remove(&proposal.id());
+                self.hears_of(proposal.id());
                 if let Some(early) = self.early.take() {
                     self.reported(&early);
                 }
@@ -224,7 +233,9 @@ impl Reference {
             }
             Event::Publish(Publication { signed, .. }) => {
                 let report = &signed.report;
-                let known = self.published.take().filter(|(known, ..)| known == report);
+                let known =
+                    self.published.take().filter(|(known, ..)| known == report && !self.has_news);
+                self.has_news = false;
                 let times = known.map_or(0, |(_, times, _)| times) + 1;
                 self.published = Some((report.clone(), times, self.now));
             }
@@ -308,6 +319,9 @@ impl Reference {
         if let Some(owed) = self.owed.take() {
             self.wrong(format!("it does not heed {owed:?}"));
         }
+        if let Err(why) = self.has_told(quorum) {
+            self.wrong(why);
+        }
         if self.now < self.look_at {
             return;
         }
@@ -346,7 +360,11 @@ impl Reference {
         let wrong = counted.is_some_and(|counted| counted != self.successes(id));
         self.late(COUNTS, wrong, 0);
         let vain = !over && hindrance.is_none() && self.stands_still(id);
-        self.late(IN_VAIN, vain && quorum.stands_still_at(id).is_none(), 0);
+        self.late(
+            IN_VAIN,
+            vain && (quorum.stands_still_at(id).is_none() || self.told.2 != Some(id)),
+            0,
+        );
     }
 
     /// Whether the node keeps what it has written down, and nothing else.
@@ -398,10 +416,7 @@ impl Reference {
             .published
             .as_ref()
             .filter(|(report, ..)| (report.proposal, report.at) == (deed.proposal.id(), deed.at));
-        known.is_none_or(|(_, times, at)| {
-            let pause = (AGAIN_US << (times - 1).min(12)).min(secs(3_600));
-            at.after_us(pause) < self.now
-        })
+        known.is_none_or(|(_, times, at)| at.after_us(pause_us(*times)) < self.now)
     }
 
     /// Something is wanting, or is not. It may be for so long, and a little longer.

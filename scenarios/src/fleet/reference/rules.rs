@@ -224,7 +224,7 @@ impl Reference {
     }
 
     /// The nodes of each wave, those that are away left out.
-    fn waves(&self, id: ProposalId) -> Vec<Vec<NodeId>> {
+    pub(super) fn waves(&self, id: ProposalId) -> Vec<Vec<NodeId>> {
         let order = order(self.config.nodes.keys(), &id);
         let mut from = 0;
         let ends = self.config.policy.until_percent.iter();
@@ -236,12 +236,12 @@ impl Reference {
         waves.collect()
     }
 
-    fn report(&self, id: ProposalId, node: &NodeId) -> Option<&Report> {
+    pub(super) fn report(&self, id: ProposalId, node: &NodeId) -> Option<&Report> {
         self.reports.get(&id)?.get(node).map(|(_, report)| report)
     }
 
     /// Whether so many of `nodes` are enough of them.
-    fn is_enough(&self, count: usize, nodes: usize) -> bool {
+    pub(super) fn is_enough(&self, count: usize, nodes: usize) -> bool {
         count * 100 >= nodes * usize::from(self.config.policy.enough_percent)
     }
 

@@ -4,7 +4,7 @@ use quorate_core::hash::Hash;
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::mirror::books::{Leaving, Reason};
 use quorate_core::mirror::statement::{Signed, Statement};
-use quorate_core::mirror::{Body, Event, Eviction, Message, Mirror, News, Record, Side};
+use quorate_core::mirror::{Body, Event, Eviction, Message, Mirror, Record};
 use quorate_sim::secs;
 
 use super::super::kinds;
@@ -29,7 +29,11 @@ impl Reference {
         self.wrong.clone().map_or(Ok(()), Err)
     }
 
-    fn judge(&mut self, what: impl FnOnce() -> String, so: Result<(), String>) {
+    pub(in super::super) fn judge(
+        &mut self,
+        what: impl FnOnce() -> String,
+        so: Result<(), String>,
+    ) {
         if let Err(why) = so {
             self.wrong.get_or_insert_with(|| format!("{}: {why}", what()));
         }
@@ -38,7 +42,11 @@ impl Reference {
     /// The mirror writes this down.
     pub(in super::super) fn writes(&mut self, record: &Record) {
         if self.terms.is_some() {
-            let so = self.may_write(&record.body);
+            let so = match self.is_news(&record.body) {
+                true if record.at_ms == self.ms() => self.may_write(&record.body),
+                true => Err(format!("its time is {} ms", self.ms())),
+                false => Err("that is no news".to_owned()),
+            };
             self.judge(|| format!("it writes {record:?} down"), so);
         }
         if let Body::Evicted(Eviction { owner: Some(owner), serial, told: false, .. }) = record.body
@@ -110,7 +118,7 @@ impl Reference {
         let lease = held.leases.get(&owner).ok_or("there is none")?;
         let fine = lease.until_ms <= self.ms()
             || match self.cause {
-                Cause::Time => false,
+                Cause::Time | Cause::Distrusts(_) => false,
                 Cause::Deletes(by, of) => (by, of) == (owner, store),
                 Cause::Evicts(of) => of == store,
                 Cause::Collects(_) => self.has_too_much(&owner),
@@ -120,7 +128,7 @@ impl Reference {
     }
 
     /// Whether an owner's stores take more than was promised to it.
-    fn has_too_much(&self, owner: &NodeId) -> bool {
+    pub(super) fn has_too_much(&self, owner: &NodeId) -> bool {
         let stores = self.stores_of(owner);
         let has: u64 = stores.iter().filter(|held| held.measured).map(|held| held.bytes).sum();
         self.promised.get(owner).is_some_and(|promised| has > *promised)
@@ -142,6 +150,7 @@ impl Reference {
             }
             (Reason::OverQuota, Some(owner), Cause::Collects(_)) => {
                 unless(self.has_too_much(owner), "its owner has no more than it may")?;
+                unless(!self.has_idle(), "what nobody leases goes first")?;
                 let priority = |held: &super::Held| held.leases.get(owner).map(|of| of.priority);
                 let stores = self.stores_of(owner).into_iter().filter(|held| held.measured);
                 let least = stores.map(priority).min();
@@ -167,11 +176,8 @@ impl Reference {
                 self.pays(&Owed::Notice(to, notice.serial))
             }
             Message::Receipt(signed) => self.may_promise(to, signed),
-            Message::Ask { .. } | Message::Delete(_) => {
-                self.renews.remove(&to);
-                Ok(())
-            }
-            // What is shown, and what is to be.
+
+            // What is shown, and what owners say.
             _ => Ok(()),
         };
         self.judge(|| format!("it sends {message:?}"), so);
@@ -195,6 +201,7 @@ impl Reference {
         let unless = |fine: bool, why: &str| if fine { Ok(()) } else { Err(why.to_owned()) };
         let so = match event {
             Event::Describe { owner, store, .. } => {
+                self.strangers.remove(owner);
                 let quota = self.promised.get(owner).copied().unwrap_or_default();
                 let so = self.pays(&Owed::Lease(*owner, *store, quota));
                 so.and_then(|()| self.is_long_enough(owner, store))
@@ -213,20 +220,10 @@ impl Reference {
                 unless(held.is_some_and(|held| held.leaving.is_some()), "it stays")
             }
             Event::Remove(store) => unless(!self.held.contains_key(store), "it is held"),
+            Event::Read { owner, store, .. } => self.pays(&Owed::Read(*owner, *store)),
             Event::Disconnect(peer) => {
-                let known = self.members.contains(peer)
-                    || self.trusted.contains_key(peer)
-                    || self.promised.contains_key(peer);
-                unless(!known, "it has a reason to be here")
-            }
-            Event::News(News::Held(receipt)) => {
-                let third = self.now.after_ms(receipt.lease_ms / 3);
-                self.renews.insert(receipt.mirror, third);
-                Ok(())
-            }
-            Event::Release(mirror) => {
-                self.renews.remove(mirror);
-                Ok(())
+                let over = self.strangers.remove(peer).is_some_and(|until| until <= self.now);
+                unless(over && !self.knows(peer), "it has a reason to be here, or time to show one")
             }
             _ => Ok(()),
         };
@@ -255,22 +252,16 @@ impl Reference {
             let owed = std::mem::take(&mut self.owed);
             self.judge(|| "it does not do at once".to_owned(), Err(format!("{owed:?}")));
         }
-        if let Some(which) = self.asks.take() {
-            let meant = |side: &Side| which.is_none_or(|which| which == side.using.mirror);
-            let silent = mirror.sides().any(|side| side.linked && meant(side) && !side.is_asked());
-            let so = if silent { Err("it asks nothing".to_owned()) } else { Ok(()) };
-            self.judge(|| format!("it is to ask {which:?} now"), so);
-        }
+        let so = self.has_heeded();
+        self.judge(|| "it does not heed".to_owned(), so);
         if self.now < self.look_at {
             return;
         }
         self.look_at = self.now.after_us(EVERY_US);
-        let forgotten = self.renews.values().any(|at| *at < self.now);
-        self.late("a lease was to be renewed, and its mirror is not asked", forgotten);
         if self.terms.is_none() {
             return;
         }
-        let so = self.keeps(mirror);
+        let so = self.keeps(mirror).and_then(|()| self.explains(mirror));
         self.judge(|| "its books are wrong".to_owned(), so);
         let now = self.ms();
         let over = self.held.values().flat_map(|held| held.leases.values());
@@ -279,10 +270,13 @@ impl Reference {
         let leaving = self.held.values().filter_map(|held| held.leaving);
         let gone = leaving.into_iter().any(|leaving| leaving.at_ms <= now);
         self.late("what was to go is still there", gone);
-        let idle = self.held.values().any(|held| held.leaving.is_none() && !held.is_leased());
+        let idle = self.has_idle();
         let high = self.terms.map_or(0, |terms| terms.high_bytes());
         let crowded = self.surveyed && idle && self.staying_bytes() > high;
         self.late("there is too much, and what nobody leases stays", crowded);
+        self.late("its time is not written down", self.loses_time());
+        let strangers = self.bears_strangers();
+        self.late("a stranger is not sent away", strangers);
         let small = self.limits_too_small();
         self.late("an owner of one store cannot use all of its quota", small);
     }

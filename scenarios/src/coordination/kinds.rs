@@ -1,0 +1,76 @@
+//! What the scenarios of clusters must reach: each thing that is done to one, and that a node is asked and says. Requests
+//! and their errors are in `any.rs`.
+
+use quorate_core::cluster::{Command, Event, Health, Seat};
+use quorate_sim::marks;
+
+use super::Errand;
+
+marks! {
+    /// What a client or an operator does.
+    done(Errand) in DONE {
+        Errand::Get { .. } => "done: get",
+        Errand::Put { .. } => "done: put",
+        Errand::Delete { .. } => "done: delete",
+        Errand::Swap { .. } => "done: swap",
+        Errand::Fill { .. } => "done: fill",
+        Errand::Any(_) => "done: any request",
+        Errand::Watch { .. } => "done: watch",
+        Errand::Campaign(_) => "done: campaign",
+        Errand::Finish => "done: finish",
+        Errand::Hang(_) => "done: hang",
+        Errand::StepDown { .. } => "done: step down",
+        Errand::HandOver(None) => "done: hand over",
+        Errand::HandOver(Some(_)) => "done: hand over to one",
+        Errand::Add { seat: Seat::Voter, .. } => "done: add a voter",
+        Errand::Add { seat: Seat::Witness, .. } => "done: add a witness",
+        Errand::Add { seat: Seat::Learner, .. } => "done: add a learner",
+        Errand::Promote(_) => "done: promote",
+        Errand::Remove(_) => "done: remove",
+        Errand::Reseat(_) => "done: reseat",
+        Errand::RemoveAll => "done: remove all",
+        Errand::Dissolve => "done: dissolve",
+        Errand::InitAgain => "done: init again",
+        Errand::RecoverBlindly => "done: recover blindly",
+        Errand::Expel(_) => "done: expel",
+        Errand::StandAside => "done: stand aside",
+        Errand::Suspect => "done: suspect",
+        Errand::Readmit(_) => "done: readmit",
+        Errand::Trust => "done: trust",
+    }
+    /// What its host asks.
+    asked(Command) in ASKED {
+        Command::Init { .. } => "asked: init",
+        Command::Ask(_) => "asked: requests",
+        Command::Watch { .. } => "asked: watch",
+        Command::Taken { .. } => "asked: taken",
+        Command::Unwatch(_) => "asked: unwatch",
+        Command::Encoded { .. } => "asked: encoded",
+        Command::StandAside => "asked: stand aside",
+        Command::TakePart => "asked: take part",
+        Command::Expel(_) => "asked: expel",
+        Command::Recover { .. } => "asked: recover",
+    }
+    /// What its host is told.
+    said(Event) in SAID {
+        Event::Answer { .. } => "said: answer",
+        Event::Watched { .. } => "said: watched",
+        Event::Leading(_) => "leading",
+        Event::Stopped(_) => "stopped",
+        Event::LeaderChanged(Some(_)) => "said: a leader",
+        Event::LeaderChanged(None) => "said: no leader",
+        Event::HealthChanged(Health::Whole) => "said: whole",
+        Event::HealthChanged(Health::Degraded) => "said: degraded",
+        Event::HealthChanged(Health::Leaderless) => "said: leaderless",
+        Event::HealthChanged(Health::Outside) => "said: outside",
+        Event::Joined(_) => "joined",
+        Event::Left(_) => "left",
+        Event::StandsAside => "said: stands aside",
+        Event::TakesPart => "takes part again",
+        Event::Encode { .. } => "said: encode",
+        Event::Covered => "covered",
+        ;
+        // Of a snapshot that a later version has written: `core/cluster/src/cluster/tests`.
+        Event::Halted(_) => "halted",
+    }
+}

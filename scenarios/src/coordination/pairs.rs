@@ -1,0 +1,92 @@
+//! What [`quorate_sim::pairs`] pairs in a cluster, besides the faults: all that operators and hosts do, with the timing of
+//! production, while clients ask, campaign and watch.
+
+use quorate_core::cluster::Seat;
+use quorate_core::log::Timing;
+use quorate_sim::pairs::{Move, paired};
+use quorate_sim::{Plan, Ratio, Rng, SimTime, Span, ms, secs};
+
+use super::plans::{BEGIN_MS, at, contended};
+use super::{Coordination, Errand};
+
+type Turn<'a> = quorate_sim::pairs::Turn<'a, Errand>;
+
+/// The last is no member at first.
+const NODES: usize = 4;
+const OUTSIDER: usize = NODES - 1;
+const ACTIVE_S: u64 = 11;
+
+static MOVES: &[Move<Coordination>] = &[
+    |_, turn| here(turn, Errand::Fill { count: 80, bytes: 20 }),
+    |_, turn| {
+        for _ in 0..10 {
+            let from = turn.rng.next_u64();
+            here(turn, Errand::Any(from));
+        }
+    },
+    |_, turn| here(turn, Errand::Hang(1_500)),
+    |_, turn| about(turn, |to| Errand::StepDown { name: "a".to_owned(), to: Some(to) }),
+    |_, turn| about(turn, |_| Errand::HandOver(None)),
+    |_, turn| about(turn, |to| Errand::HandOver(Some(to))),
+    |_, turn| add(turn, Seat::Voter),
+    |_, turn| add(turn, Seat::Witness),
+    |_, turn| add(turn, Seat::Learner),
+    |_, turn| about(turn, |_| Errand::Promote(OUTSIDER)),
+    |_, turn| about(turn, Errand::Remove),
+    |_, turn| about(turn, Errand::Reseat),
+    |_, turn| about(turn, |_| Errand::RemoveAll),
+    |_, turn| about(turn, |_| Errand::Dissolve),
+    |_, turn| about(turn, Errand::Readmit),
+    |_, turn| here(turn, Errand::InitAgain),
+    |_, turn| here(turn, Errand::RecoverBlindly),
+    |_, turn| trusted_later(turn, Errand::StandAside),
+    |_, turn| trusted_later(turn, Errand::Suspect),
+    |_, turn| {
+        let end_us = secs(ACTIVE_S) - turn.at.0;
+        for node in 0..NODES {
+            turn.op(0, node, Errand::Expel(Some(turn.node)));
+            turn.op(end_us, node, Errand::Expel(None));
+        }
+    },
+];
+
+pub(super) fn cluster_pairs(seed: u64) -> (Coordination, Plan<Errand>) {
+    let mut rng = Rng::stream(seed, "cluster pairs", 0);
+    let mut plan = Plan::new(SimTime::secs(ACTIVE_S));
+    (plan.swarm.on, plan.poll_us) = (Ratio::NEVER, ms(50));
+    plan.swarm.network.latency_us = Span::new(200, ms(10));
+    plan.swarm.sync_us = Span::new(300, ms(8));
+    let mut cluster = Coordination::new(NODES);
+    cluster.seats.pop();
+    if rng.below(4) == 0 {
+        cluster = cluster.with_witness(1);
+    }
+    (cluster.timing, cluster.ops, cluster.trims) = (Timing::default(), 30, rng.below(2) == 0);
+    cluster.leaves = (0..NODES).collect();
+    let plan = paired(seed, &mut cluster, contended(seed, OUTSIDER, plan), MOVES, at(BEGIN_MS));
+    (cluster, plan)
+}
+
+fn here(turn: &mut Turn<'_>, errand: Errand) {
+    turn.op(0, turn.node, errand);
+}
+
+/// Any of the first members is asked for something about the turn's node.
+fn about(turn: &mut Turn<'_>, errand: fn(usize) -> Errand) {
+    let asked = turn.rng.below(OUTSIDER as u64) as usize;
+    turn.op(0, asked, errand(turn.node));
+}
+
+fn add(turn: &mut Turn<'_>, seat: Seat) {
+    let asked = turn.node % OUTSIDER;
+    turn.node = OUTSIDER;
+    turn.op(0, asked, Errand::Add { node: OUTSIDER, seat });
+}
+
+/// Its owner says that its disk is whole: soon, and again when nobody dies any more.
+fn trusted_later(turn: &mut Turn<'_>, errand: Errand) {
+    here(turn, errand);
+    for after_us in [secs(3), secs(ACTIVE_S + 1) - turn.at.0] {
+        turn.op(after_us, turn.node, Errand::Trust);
+    }
+}

@@ -1,0 +1,60 @@
+//! A node that lives long writes a checkpoint now and then, from which alone it starts as it is: so its log has an end. No run
+//! is long enough for one, so a copy of the node is held and resumed until it is due.
+
+use quorate_core::machine::{Cx, Effects, Input, Machine as _, Never, NodeId};
+use quorate_core::quorum::{Command, Event, Quorum, Record};
+use quorate_sim::View;
+
+use super::{Fleet, Written};
+
+/// After so many records comes a checkpoint, over however many lives.
+const CHECKPOINT_EVERY: u64 = 4_096;
+
+/// What the copy writes.
+#[derive(Default)]
+struct Journal(Vec<Record>);
+
+impl Fleet {
+    pub(super) fn checkpoints(&self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
+        let cx =
+            Cx { me: view.id(node), now: view.monotonic(node), wall: view.wall(node), entropy: 0 };
+        let (mut copy, mut journal) = (Quorum::new(self.config(node)), Journal::default());
+        for (_, written) in view.log(node).iter() {
+            if let Written::Node(record) = written {
+                copy.restore(record.clone());
+            }
+        }
+        copy.handle(cx, Input::Start, &mut journal);
+        let due = CHECKPOINT_EVERY - view.log(node).len();
+        while (journal.0.len() as u64) < due {
+            let command = if copy.kept().is_held() { Command::Resume } else { Command::Hold };
+            copy.handle(cx, Input::Command(command), &mut journal);
+        }
+        let Some(checkpoint @ Record::Checkpoint(_)) = journal.0.get(due as usize) else {
+            return Err(format!(
+                "node {node} has {CHECKPOINT_EVERY} records, and writes no checkpoint"
+            ));
+        };
+        let mut anew = Quorum::new(self.config(node));
+        anew.restore(checkpoint.clone());
+        let (same, written) = (anew.kept() == copy.kept(), journal.0.len());
+        copy.handle(cx, Input::Command(Command::Resume), &mut journal);
+        if !same || journal.0.len() > written + 1 {
+            return Err(format!(
+                "the checkpoint of node {node} lacks something, or another follows at once"
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Effects<Quorum> for Journal {
+    fn persist(&mut self, record: Record) {
+        self.0.push(record);
+    }
+
+    fn send(&mut self, _: NodeId, _: Never) {}
+    fn send_now(&mut self, _: NodeId, _: Never) {}
+    fn emit(&mut self, _: Event) {}
+    fn emit_now(&mut self, _: Event) {}
+}

@@ -1,0 +1,124 @@
+//! What [`quorate_sim::pairs`] pairs in a fleet while a release goes through it, besides the faults: all that maintainers,
+//! operators and builders do, and all that must be refused.
+
+use quorate_core::quorum::Refusal;
+use quorate_sim::pairs::{Move, paired};
+use quorate_sim::{Plan, Ratio, Rng, SimTime, ms, secs};
+
+use super::plans::{all_sign, patient};
+use super::{Act, Fate, Fleet, Manners, Release};
+
+type Turn<'a> = quorate_sim::pairs::Turn<'a, Act>;
+
+/// Carriers come after them.
+const NODES: usize = 3;
+const ACTIVE_S: u64 = 22;
+/// The artifact of the release that is under way.
+const HASH: u8 = 1;
+
+static MOVES: &[Move<Fleet>] = &[
+    |fleet, turn| sign(fleet, turn, 3, &Release::new("3.0.0", 3)),
+    |fleet, turn| sign(fleet, turn, 1, &Release::new("3.0.0", 3)),
+    |fleet, turn| sign(fleet, turn, 3, &Release { hash: 2, ..first() }),
+    |fleet, turn| sign(fleet, turn, 3, &Release { elsewhere: true, ..first() }),
+    |fleet, turn| sign(fleet, turn, 3, &Release { required_by_s: Some(18), ..first() }),
+    |fleet, turn| {
+        let at_s = (turn.at.0 / secs(1)) as i64;
+        (0..3).for_each(|maintainer| carry(fleet, turn, &Act::TakeBack { maintainer, at_s }));
+    },
+    |fleet, turn| carry(fleet, turn, &Act::Claim(first())),
+    |fleet, turn| carry(fleet, turn, &Act::Again),
+    succeed,
+    |_, turn| here(turn, Act::Hold(true)),
+    |_, turn| here(turn, Act::Hold(false)),
+    |_, turn| here(turn, Act::Retry(first())),
+    |_, turn| away(turn, &[true]),
+    |_, turn| away(turn, &[true, false]),
+    |_, turn| {
+        here(turn, Act::Listen);
+        turn.op(secs(20), turn.node, Act::Listen);
+    },
+    |_, turn| here(turn, Act::Fate(HASH, Fate::Runs)),
+    |_, turn| here(turn, Act::Fate(HASH, Fate::Fails)),
+    |_, turn| here(turn, Act::Fate(HASH, Fate::TimesOut)),
+    |_, turn| here(turn, Act::Fate(HASH, Fate::CannotBegin)),
+    |_, turn| here(turn, Act::Fate(HASH, Fate::IsNotThere)),
+    |_, turn| here(turn, Act::Fate(HASH, Fate::StopsItsNode)),
+    |_, turn| here(turn, Act::Odd(Refusal::Giant)),
+    |_, turn| here(turn, Act::Odd(Refusal::NotUtf8)),
+    |_, turn| here(turn, Act::Odd(Refusal::Malformed)),
+    |_, turn| here(turn, Act::Odd(Refusal::UnknownKind)),
+    |_, turn| here(turn, Act::Odd(Refusal::EmptyTag)),
+    |_, turn| here(turn, Act::Odd(Refusal::MissingTag)),
+    |_, turn| here(turn, Act::Odd(Refusal::RepeatedTag)),
+    |_, turn| here(turn, Act::Odd(Refusal::EmptyContent)),
+    |_, turn| here(turn, Act::Odd(Refusal::LongValue)),
+    |_, turn| here(turn, Act::Odd(Refusal::UnknownAction)),
+    |_, turn| here(turn, Act::Odd(Refusal::BadHash)),
+    |_, turn| here(turn, Act::Odd(Refusal::BadVersion)),
+    |_, turn| here(turn, Act::Odd(Refusal::BadTime)),
+    |_, turn| here(turn, Act::Odd(Refusal::BadUrl)),
+    |_, turn| here(turn, Act::Odd(Refusal::BadRollback)),
+    |_, turn| here(turn, Act::Odd(Refusal::BadStatus)),
+    |_, turn| here(turn, Act::Odd(Refusal::BadAddress)),
+    |_, turn| here(turn, Act::Odd(Refusal::WrongNetwork)),
+    |_, turn| here(turn, Act::Odd(Refusal::NotFollowed)),
+    |_, turn| here(turn, Act::Odd(Refusal::UnknownNode)),
+    |_, turn| here(turn, Act::Odd(Refusal::UnknownRelease)),
+    |_, turn| here(turn, Act::Odd(Refusal::FarFuture)),
+    |_, turn| here(turn, Act::Odd(Refusal::Expired)),
+    |_, turn| here(turn, Act::Odd(Refusal::WrongId)),
+    |_, turn| here(turn, Act::Odd(Refusal::BadSignature)),
+    |_, turn| here(turn, Act::Odd(Refusal::BadSuccession)),
+];
+
+pub(super) fn fleet_pairs(seed: u64) -> (Fleet, Plan<Act>) {
+    let mut rng = Rng::stream(seed, "fleet pairs", 0);
+    let mut fleet = Fleet::new(NODES, &[Manners::Store, Manners::Good]);
+    (fleet.clusters, fleet.installed) = (1 + rng.below(2) as usize, Some(("1.0.0".to_owned(), 9)));
+    (fleet.policy.until_percent, fleet.policy.failures_max) = (vec![30, 100], rng.below(2) as u32);
+    fleet.policy.enough_percent = 100 * rng.below(2) as u8;
+    fleet.fetch_us = ms(500) << rng.below(4);
+    fleet.fates.extend((rng.below(4) == 0).then_some((HASH, Fate::Fails)));
+    let mut plan = patient(Plan::new(SimTime::secs(ACTIVE_S)));
+    plan.swarm.on = Ratio::NEVER;
+    let plan = all_sign(&fleet, plan, &mut rng, 500, [0, 1, 2], &first());
+    let plan = paired(seed, &mut fleet, plan, MOVES, SimTime::ms(3_000 + rng.below(6_000)));
+    // When nobody dies any more, all hear what they may have missed.
+    (fleet, plan.op(SimTime::secs(ACTIVE_S + 2), NODES, Act::Again))
+}
+
+fn first() -> Release {
+    Release::new("2.0.0", HASH)
+}
+
+fn here(turn: &mut Turn<'_>, act: Act) {
+    turn.node %= NODES;
+    turn.op(0, turn.node, act);
+}
+
+fn carry(fleet: &Fleet, turn: &mut Turn<'_>, act: &Act) {
+    fleet.carriers().for_each(|carrier| turn.op(0, carrier, act.clone()));
+}
+
+/// So many sign, of whom one had signed the first release.
+fn sign(fleet: &Fleet, turn: &mut Turn<'_>, count: u8, what: &Release) {
+    let at_s = (turn.at.0 / secs(1)) as i64;
+    for maintainer in 2..2 + count {
+        carry(fleet, turn, &Act::Sign { maintainer, what: what.clone(), at_s, lasts_s: None });
+    }
+}
+
+fn succeed(_: &mut Fleet, turn: &mut Turn<'_>) {
+    let (heirs, end_us) = (Act::Succeed(vec![0, 3, 4, 5]), secs(ACTIVE_S + 1) - turn.at.0);
+    here(turn, heirs.clone());
+    (0..NODES).for_each(|node| turn.op(end_us, node, heirs.clone()));
+}
+
+/// All others are told this of the turn's node, one after the other.
+fn away(turn: &mut Turn<'_>, words: &[bool]) {
+    let other = turn.node % NODES;
+    for (nth, away) in (0..).zip(words) {
+        (0..NODES).for_each(|node| turn.op(nth * ms(20), node, Act::Away(other, *away)));
+    }
+}

@@ -1,0 +1,66 @@
+//! A node's host hears of all that happens, at once and once: operators and their alerts go by that.
+
+use quorate_core::quorum::tally::Standing;
+use quorate_core::quorum::{Command, Event, Quorum, Record};
+use quorate_sim::secs;
+
+use super::{Reference, kinds};
+
+/// A report that was published so often is published again after this: ten seconds, twice that, and so on up to an hour.
+pub(super) fn pause_us(times: u32) -> u64 {
+    (secs(10) << (times - 1).min(12)).min(secs(3_600))
+}
+
+impl Reference {
+    /// The node is about to write this down.
+    pub(super) fn is_to_say(&mut self, record: &Record) {
+        self.has_news |= matches!(record, Record::Ended { .. } | Record::IsBack(_));
+        self.to_say.push(match record {
+            Record::Quorum(_) => "said: quorum",
+            Record::Begun(_) => "said: run",
+            Record::Ended { .. } => "said: ended",
+            Record::Succeeded(_) => "said: succeeded",
+            // Who resumes it knows.
+            Record::Halted { .. } if self.owed != Some(Command::Resume) => "said: halted",
+            _ => return,
+        });
+    }
+
+    /// Whether this is news to the host.
+    pub(super) fn tells(&mut self, event: &Event) -> Result<(), String> {
+        let due = self.to_say.iter().position(|kind| *kind == kinds::said(event));
+        let due = due.map(|at| self.to_say.remove(at)).is_some();
+        let news = match event {
+            Event::Run { .. } | Event::Ended(..) | Event::Succeeded(_) | Event::Halted(_) => due,
+            Event::Frozen(frozen) => std::mem::replace(&mut self.told.0, *frozen) != *frozen,
+            Event::Conflict(action, version) => {
+                self.told.1 = Standing::Conflict(*action, version.clone());
+                true
+            }
+            Event::StandsStill(id) => {
+                self.told.2 = Some(*id);
+                true
+            }
+            Event::Publish(_) => {
+                let again = self.published.as_ref().filter(|_| !self.has_news);
+                again.is_none_or(|(_, times, at)| at.after_us(pause_us(*times)) <= self.now)
+            }
+            Event::Quorum(..) | Event::Fetch(_) | Event::PutBack { .. } => true,
+        };
+        if news { Ok(()) } else { Err("has just said so".to_owned()) }
+    }
+
+    /// Whether the host knows all that it should, now that the step is over.
+    pub(super) fn has_told(&mut self, quorum: &Quorum) -> Result<(), String> {
+        let standing = quorum.standing();
+        let conflict = matches!(standing, Standing::Conflict(..)) && *standing != self.told.1;
+        match self.to_say.pop() {
+            Some(kind) => Err(format!("its host misses `{kind}`")),
+            None if conflict || quorum.is_frozen() != self.told.0 => {
+                Err("its host has not heard of a conflict, or whether the network is frozen"
+                    .to_owned())
+            }
+            None => Ok(()),
+        }
+    }
+}

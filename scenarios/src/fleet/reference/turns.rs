@@ -1,0 +1,71 @@
+//! When a node may not begin, by what it has heard of the others: `docs/guides/rollouts.md`, on waves and on "one at a
+//! time, whatever is rolled out". Whether harm comes of beginning too early depends on what the others do just then;
+//! that it was too early does not.
+
+use quorate_core::machine::NodeId;
+use quorate_core::quorum::signal::ProposalId;
+use quorate_core::quorum::waves::order;
+
+use super::Reference;
+use super::rules::is_well;
+
+/// Nodes hear of a release within a minute of each other.
+pub(super) const HEARD_US: u64 = 60_000_000;
+/// The reports of so many rollouts are kept.
+const ROLLOUTS: usize = 4;
+
+impl Reference {
+    /// A release has a quorum, and its reports are kept from now on.
+    pub(super) fn hears_of(&mut self, id: ProposalId) {
+        if !self.order.contains(&id) {
+            self.order.push(id);
+            self.order.drain(..self.order.len().saturating_sub(ROLLOUTS));
+        }
+        self.heard_at = self.now;
+    }
+
+    /// For whom the node has to wait.
+    pub(super) fn must_wait(&self, id: ProposalId) -> Option<&'static str> {
+        let (nodes, me) = (&self.config.nodes, self.config.identity.id());
+        let (all, waves) = (order(nodes.keys(), &id), self.waves(id));
+        let (mut from, mut are_well) = (0, true);
+        let ends = self.config.policy.until_percent.iter();
+        let ends = ends.map(|percent| (all.len() * usize::from(*percent)).div_ceil(100));
+        for (wave, end) in waves.iter().zip(ends).take_while(|(wave, _)| !wave.contains(&me)) {
+            // Who is away is not waited for, and may have been well all the same.
+            let places = all[std::mem::replace(&mut from, end)..end].iter();
+            let well = places.filter(|node| self.report(id, node).is_some_and(is_well));
+            // Who is well in a later wave has waited for those before.
+            if !self.is_enough(0, wave.len()) {
+                are_well = self.is_enough(well.count(), wave.len());
+            }
+        }
+        if !are_well {
+            return Some("a wave before its own is not well");
+        }
+        let mates = waves.into_iter().flatten().filter(|node| nodes.get(node) == nodes.get(&me));
+        let silent: Vec<NodeId> =
+            mates.filter(|node| *node == me || self.report(id, node).is_none()).collect();
+        let before = silent.iter().take_while(|node| **node != me).count();
+        let most = self.config.policy.at_a_time as usize;
+        if before >= most {
+            return Some("others of its cluster come first");
+        }
+        let after = silent.get(before + 1..).unwrap_or_default();
+        (before + self.at_the_one_before(id, after) >= most)
+            .then_some("others of its cluster may be at the release before")
+    }
+
+    /// How many of these may be at the release before: for a minute anybody, then who was let go, for as long as it takes
+    /// to run and to put back what was there.
+    fn at_the_one_before(&self, id: ProposalId, nodes: &[NodeId]) -> usize {
+        let Some(before) = self.order.iter().copied().rfind(|other| *other != id) else { return 0 };
+        let passed_us = self.now.since_us(self.heard_at);
+        if passed_us >= HEARD_US + 2 * self.config.timeout_us {
+            return 0;
+        }
+        let waves = self.waves(before);
+        let let_go = |node: &&NodeId| passed_us < HEARD_US || waves[0].contains(node);
+        nodes.iter().filter(let_go).filter(|node| self.report(before, node).is_none()).count()
+    }
+}

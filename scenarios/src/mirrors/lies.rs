@@ -1,0 +1,80 @@
+//! What liars say: owners to mirrors, and mirrors to owners. Each lie is right in all but one thing.
+
+use quorate_core::hash::Hash;
+use quorate_core::machine::{NodeId, WallTime};
+use quorate_core::mirror::Message;
+use quorate_core::mirror::audit::{PLACES, Place};
+use quorate_core::mirror::books::{LEASE_MS, Reason, Refusal};
+use quorate_core::mirror::statement::{Notice, Receipt, Signed, Statement, Token};
+use quorate_core::store::Founding;
+use quorate_sim::{HostCx, System as _};
+
+use super::{Lie, Mirrors, Order, Tale};
+use crate::memo::remembered_identity;
+
+/// The seed of a key that is no party's.
+const NOBODY: [u8; 32] = [251; 32];
+/// So many notices a liar says that it has noted.
+const NOTED: u64 = 4;
+
+impl Mirrors {
+    pub(super) fn lie(&self, owner: usize, mirror: usize, lie: Lie, cx: &mut HostCx<'_, Self>) {
+        let (me, to, nobody) = (self.id(owner), self.id(mirror), remembered_identity(NOBODY).id());
+        let ask = |nonce: u8, token| Message::Ask {
+            serial: 1,
+            founding: Founding { founder: me, nonce: [nonce; 16] },
+            contacts: Vec::new(),
+            priority: 255,
+            token,
+        };
+        let (address, until) = (String::new(), WallTime(u64::MAX));
+        let good = Token { mirror: to, address, owner: me, quota_bytes: None, until };
+        let shows = |by: [u8; 32], token| {
+            vec![ask(1, Some(Signed::sign(&remembered_identity(by), Statement::Token(token))))]
+        };
+        let challenge = |of: usize, count| {
+            let Founding { founder: author, .. } = self.founding(of);
+            let places = vec![Place { author, seq: 1 }; count];
+            vec![Message::Challenge { nonce: 1, store: self.founding(of).store(), places }]
+        };
+        let messages = match lie {
+            Lie::Stores(count) => (1..=count).map(|nonce| ask(nonce, None)).collect(),
+            Lie::DeleteOf(other) => vec![Message::Delete(self.founding(other).store())],
+            Lie::ForgedToken => shows(Self::seed(owner), good),
+            Lie::OldToken => shows(Self::seed(mirror), Token { until: WallTime(1), ..good }),
+            Lie::TokenTakenBack => shows(Self::seed(mirror), good),
+            Lie::TokenOfAnother => shows(Self::seed(mirror), Token { owner: nobody, ..good }),
+            Lie::TokenOfElsewhere => shows(NOBODY, Token { mirror: nobody, ..good }),
+            Lie::ChallengeOf(other) => challenge(other, PLACES),
+            Lie::LongChallenge => challenge(owner, PLACES + 1),
+            Lie::Noted => (0..NOTED).map(Message::Noted).collect(),
+        };
+        for message in messages {
+            cx.command(Order::Say(to, Box::new(message)));
+        }
+    }
+}
+
+/// What the mirror with this seed answers first, when `owner` has asked it this.
+pub(super) fn tale(tale: Tale, seed: [u8; 32], owner: NodeId, asked: &Message) -> Option<Message> {
+    let &Message::Ask { serial, ref founding, .. } = asked else { return None };
+    let (me, nobody) = (remembered_identity(seed), remembered_identity(NOBODY));
+    let (mirror, store, at) = (me.id(), founding.store(), WallTime(0));
+    let (tips, entries, lease_ms) = (Vec::new(), u64::MAX, LEASE_MS);
+    let holds = Receipt { mirror, owner, store, serial, tips, entries, bytes: 0, lease_ms, at };
+    let lost = Notice { mirror, owner, store, serial, reason: Reason::Operator, bytes: 0, at };
+    let receipt = |by, receipt| Message::Receipt(Signed::sign(by, Statement::Receipt(receipt)));
+    let notice = |by, notice| Message::Notice(Signed::sign(by, Statement::Notice(notice)));
+    Some(match tale {
+        Tale::ReceiptOfAnother => receipt(&me, Receipt { owner: nobody.id(), ..holds }),
+        Tale::ReceiptOfElsewhere => receipt(&nobody, Receipt { mirror: nobody.id(), ..holds }),
+        Tale::ReceiptOfOtherStore => receipt(&me, Receipt { store: Hash::ZERO, ..holds }),
+        Tale::OldReceipt => receipt(&me, Receipt { serial: !serial, ..holds }),
+        Tale::OldRefusal => Message::Refused { serial: !serial, reason: Refusal::Full },
+        Tale::ForgedNotice => notice(&nobody, lost),
+        Tale::NoticeOfAnother => notice(&me, Notice { owner: nobody.id(), ..lost }),
+        Tale::NoticeOfElsewhere => notice(&nobody, Notice { mirror: nobody.id(), ..lost }),
+        Tale::NoticeOfOtherStore => notice(&me, Notice { store: Hash::ZERO, ..lost }),
+        Tale::OtherStoreDeleted => Message::Deleted(Hash::ZERO),
+    })
+}

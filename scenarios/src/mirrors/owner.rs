@@ -1,0 +1,388 @@
+//! What an owner must make of what its mirrors say, by `docs/guides/mirrors.md`, `docs/protocols/mirror.md` and the head of
+//! `core/mirror/src/client.rs`.
+//!
+//! It believes what its mirror has signed in answer to its last question, and nothing else. It asks when it has a reason,
+//! and neither sooner nor later. It writes down what is news. And an audit comes to what the mirror has shown.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::hash::Hash;
+use quorate_core::machine::{Cx, Input, Machine as _, NodeId, Time};
+use quorate_core::mirror::audit::Verdict;
+use quorate_core::mirror::books::Refusal;
+use quorate_core::mirror::statement::{Receipt, Signed, Statement};
+use quorate_core::mirror::{Body, Command, Event, Message, Mirror, News, Using};
+
+use super::AUDIT_EVERY_MS;
+use crate::memo::remembered;
+
+/// A mirror answers a request within this time, and a challenge within that.
+const ASK_MS: u64 = 10_000;
+const SHOW_MS: u64 = 30_000;
+/// A store that has changed is offered after so long.
+const SETTLE_MS: u64 = 5_000;
+/// The pause after a first failure, at most, and after any.
+const PAUSE_MS: u64 = 1_000;
+const PAUSE_MOST_MS: u64 = 3_600_000;
+/// The places of an audit.
+const PLACES: usize = 8;
+
+/// What a party has done in a step.
+#[derive(Clone, Debug)]
+pub(super) enum Did {
+    Wrote(Body),
+    Sent(NodeId, Message),
+    Said(Event),
+}
+
+/// The same of an owner, in short.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Deed {
+    Asks,
+    Writes,
+    Notes(u64),
+    Held,
+    NotHeld(Refusal),
+    Noticed,
+    Deleted,
+}
+
+/// All that one owner has seen and done.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Owner {
+    now: Time,
+    /// Its store, and how many entries that has.
+    own: Option<(Hash, u64)>,
+    linked: BTreeSet<NodeId>,
+    mirrors: BTreeMap<NodeId, Used>,
+}
+
+/// How it stands with a mirror.
+#[derive(Clone, Debug)]
+struct Used {
+    using: Using,
+    /// The question that is open, and since when. That to delete has no number.
+    asked: Option<(Option<u64>, Time)>,
+    /// When it is asked next: at the earliest, and at the latest.
+    next: Option<(Time, Time)>,
+    failures: u32,
+    /// How many entries it said last that it holds.
+    entries: Option<u64>,
+    /// When something last came of auditing it.
+    audited: Option<Time>,
+    /// The last challenge, and how often nothing came of it.
+    challenge: Option<(u64, u32)>,
+}
+
+fn unless(fine: bool, why: &str) -> Result<(), String> {
+    if fine { Ok(()) } else { Err(why.to_owned()) }
+}
+
+impl Used {
+    fn fails(&mut self, now: Time) {
+        let most_ms = (PAUSE_MS << self.failures.min(12)).min(PAUSE_MOST_MS);
+        self.next = Some((now.after_ms(most_ms / 2), now.after_ms(most_ms)));
+        (self.asked, self.failures) = (None, self.failures + 1);
+    }
+
+    /// Who is behind is asked again soon while it makes headway; everybody at a third of the lease.
+    fn holds(&mut self, now: Time, receipt: &Receipt, entries: u64) {
+        let third = now.after_ms((receipt.lease_ms / 3).max(PAUSE_MS));
+        let soon = now.after_ms(2 * SETTLE_MS).min(third);
+        self.next = Some(match (receipt.entries < entries, self.entries < Some(receipt.entries)) {
+            (false, _) => (third, third),
+            (true, true) => (soon, soon),
+            (true, false) => (soon, third),
+        });
+        (self.asked, self.failures) = (None, 0);
+        self.audited.get_or_insert(now);
+    }
+}
+
+impl Owner {
+    /// What is so once this is written down.
+    pub(super) fn note(&mut self, body: &Body) {
+        match body {
+            Body::Using(using) => {
+                let new = || Used {
+                    using: using.clone(),
+                    asked: None,
+                    next: None,
+                    failures: 0,
+                    entries: None,
+                    audited: None,
+                    challenge: None,
+                };
+                self.mirrors.entry(using.mirror).or_insert_with(new).using = using.clone();
+            }
+            Body::Unused(mirror) => drop(self.mirrors.remove(mirror)),
+            Body::Receipt(Signed { statement, .. }) => {
+                let Some(used) = self.mirrors.get_mut(&statement.mirror()) else { return };
+                used.entries = match statement {
+                    Statement::Receipt(receipt) => Some(receipt.entries),
+                    Statement::Notice(_) | Statement::Token(_) => None,
+                };
+            }
+            _ => {}
+        }
+    }
+
+    /// The party was told `input`, did all this, and is `party` now.
+    pub(super) fn judge(
+        &mut self,
+        cx: Cx,
+        input: &Input<Mirror>,
+        did: &[Did],
+        party: &Mirror,
+    ) -> Result<(), String> {
+        self.now = cx.now;
+        let mut due = match input {
+            Input::Start => Vec::new(),
+            Input::Tick => self.time_passes(did),
+            &Input::Link { peer, up } => self.links(peer, up),
+            Input::Command(command) => self.is_told(command),
+            Input::Message { from, message } => {
+                let due = self.hears(cx.me, *from, message, party)?;
+                due.into_iter().map(|deed| (*from, deed)).collect()
+            }
+        };
+        let mut done: Vec<(NodeId, Deed)> = did.iter().filter_map(deed).collect();
+        due.retain(|deed| {
+            done.iter().position(|it| it == deed).map(|at| done.remove(at)).is_none()
+        });
+        if !due.is_empty() || !done.is_empty() {
+            return Err(format!("it does {done:?} instead of {due:?}, when it is told {input:?}"));
+        }
+        for done in did {
+            self.may(input, done).map_err(|why| format!("{why}: {done:?}"))?;
+        }
+        self.is_in_time(matches!(input, Input::Tick), party)
+    }
+
+    /// Who has not answered has failed; and whose time has come is asked.
+    fn time_passes(&mut self, did: &[Did]) -> Vec<(NodeId, Deed)> {
+        let (now, mut due) = (self.now, Vec::new());
+        for (mirror, used) in &mut self.mirrors {
+            if used.asked.is_some_and(|(_, since)| since.after_ms(ASK_MS) <= now) {
+                used.fails(now);
+            }
+            let asks = did.iter().any(|done| deed(done) == Some((*mirror, Deed::Asks)));
+            let at = used.next.map(|(earliest, latest)| if asks { earliest } else { latest });
+            if at.is_some_and(|at| at <= now) {
+                due.push(*mirror);
+            }
+        }
+        due.into_iter().filter_map(|mirror| self.asks(mirror)).collect()
+    }
+
+    fn links(&mut self, peer: NodeId, up: bool) -> Vec<(NodeId, Deed)> {
+        _ = if up { self.linked.insert(peer) } else { self.linked.remove(&peer) };
+        let Some(used) = self.mirrors.get_mut(&peer) else { return Vec::new() };
+        (used.asked, used.next, used.audited) = (None, None, used.audited.map(|_| self.now));
+        self.asks(peer).into_iter().collect()
+    }
+
+    /// A mirror is asked, if it can be.
+    fn asks(&self, mirror: NodeId) -> Option<(NodeId, Deed)> {
+        (self.own.is_some() && self.linked.contains(&mirror)).then_some((mirror, Deed::Asks))
+    }
+
+    fn is_told(&mut self, command: &Command) -> Vec<(NodeId, Deed)> {
+        let changes =
+            |mirror| self.asks(mirror).into_iter().chain([(mirror, Deed::Writes)]).collect();
+        let which = match command {
+            Command::Use(using) => return changes(using.mirror),
+            Command::Leave(mirror) if self.mirrors.contains_key(mirror) => return changes(*mirror),
+            Command::Renew(which) => *which,
+            Command::Own { founding, entries, .. } => {
+                let before = self.own.replace((founding.store(), *entries));
+                if let Some((_, had)) = before.filter(|(store, _)| *store == founding.store()) {
+                    let settled = self.now.after_ms(SETTLE_MS);
+                    for used in self.mirrors.values_mut().filter(|_| had != *entries) {
+                        used.next =
+                            used.next.map(|(from, to)| (from.min(settled), to.min(settled)));
+                    }
+                    return Vec::new();
+                }
+                None
+            }
+            _ => return Vec::new(),
+        };
+        let meant =
+            self.mirrors.keys().filter(|mirror| which.is_none_or(|which| which == **mirror));
+        meant.filter_map(|mirror| self.asks(*mirror)).collect()
+    }
+
+    fn hears(
+        &mut self,
+        me: NodeId,
+        from: NodeId,
+        message: &Message,
+        party: &Mirror,
+    ) -> Result<Vec<Deed>, String> {
+        let (now, side) = (self.now, party.sides().find(|side| side.using.mirror == from));
+        let (until, here) = (side.and_then(|side| side.until), self.mirrors.get_mut(&from));
+        if let Message::Notice(signed @ Signed { statement: Statement::Notice(notice), .. }) =
+            message
+        {
+            if (notice.mirror, notice.owner) != (from, me) || !signed.is_signed(remembered) {
+                return Ok(Vec::new());
+            }
+            let mut due = vec![Deed::Notes(notice.serial), Deed::Noticed];
+            if let Some(used) = here.filter(|_| self.own.is_some_and(|own| own.0 == notice.store)) {
+                due.push(Deed::Writes);
+                if !used.using.leaving {
+                    used.fails(now);
+                    unless(until.is_none(), "it counts on a lease that is over")?;
+                }
+            }
+            return Ok(due);
+        }
+        let (Some(used), Some((store, entries))) = (here, self.own) else { return Ok(Vec::new()) };
+        let reason = match (message, used.asked) {
+            (Message::Receipt(signed), Some(_)) if !signed.is_signed(remembered) => {
+                Refusal::ReceiptForged
+            }
+            (
+                Message::Receipt(Signed { statement: Statement::Receipt(it), .. }),
+                Some((serial, since)),
+            ) if (it.mirror, it.owner, it.store, Some(it.serial)) == (from, me, store, serial) => {
+                used.holds(now, it, entries);
+                unless(
+                    until == Some(since.after_ms(it.lease_ms)),
+                    "a lease counts from the question",
+                )?;
+                return Ok(vec![Deed::Writes, Deed::Held]);
+            }
+            (Message::Refused { serial, reason }, Some((asked, _))) if asked == Some(*serial) => {
+                *reason
+            }
+            (Message::Deleted(of), _) if *of == store && used.using.leaving => {
+                return Ok(vec![Deed::Writes, Deed::Deleted]);
+            }
+            (Message::Deleted(of), _) if *of == store => {
+                used.fails(now);
+                return unless(until.is_none(), "it counts on what is deleted")
+                    .map(|()| Vec::new());
+            }
+            _ => return Ok(Vec::new()),
+        };
+        if reason == Refusal::Starting {
+            used.failures = used.failures.min(3);
+        }
+        used.fails(now);
+        unless(side.is_some_and(|side| side.refusal == Some(reason)), "it does not say why")?;
+        Ok(vec![Deed::NotHeld(reason)])
+    }
+
+    fn may(&mut self, input: &Input<Mirror>, done: &Did) -> Result<(), String> {
+        let (now, store) = (self.now, self.own.map(|(store, _)| store));
+        match done {
+            Did::Wrote(body) => {
+                self.note(body);
+                match (body, input) {
+                    (Body::Using(using), Input::Command(Command::Use(asked))) => {
+                        unless(*using == **asked, "it was to be used otherwise")
+                    }
+                    (Body::Using(using), _) => unless(using.leaving, "it was to leave"),
+                    (Body::Unused(mirror), Input::Command(_)) => {
+                        unless(!self.linked.contains(mirror), "the mirror could be told")
+                    }
+                    _ => Ok(()),
+                }
+            }
+            Did::Sent(to, message) => {
+                let Some(used) = self.mirrors.get_mut(to) else { return Ok(()) };
+                let using = &used.using;
+                let (serial, fine) = match message {
+                    Message::Ask { serial, founding, priority, token, .. } => {
+                        let same = (*priority, token) == (using.priority, &using.token);
+                        (Some(*serial), same && Some(founding.store()) == store && !using.leaving)
+                    }
+                    Message::Delete(of) => (None, Some(*of) == store && using.leaving),
+                    Message::Challenge { nonce, places, .. } => {
+                        used.challenge =
+                            used.challenge.filter(|it| it.0 == *nonce).or(Some((*nonce, 0)));
+                        // No store here is pruned.
+                        return unless(places.len() == PLACES, "an audit has other places");
+                    }
+                    _ => return Ok(()),
+                };
+                (used.asked, used.next) = (Some((serial, now)), None);
+                unless(fine, "that is not what it wants there")
+            }
+            Did::Said(Event::Compare { .. }) => {
+                self.mirrors.values_mut().for_each(|used| used.audited = used.audited.map(|_| now));
+                Ok(())
+            }
+            Did::Said(Event::News(News::Audited { mirror, verdict })) => {
+                self.may_judge(input, mirror, *verdict)
+            }
+            Did::Said(_) => Ok(()),
+        }
+    }
+
+    fn may_judge(
+        &mut self,
+        input: &Input<Mirror>,
+        mirror: &NodeId,
+        verdict: Verdict,
+    ) -> Result<(), String> {
+        let used = self.mirrors.get_mut(mirror).ok_or("it does not use that mirror")?;
+        used.audited = used.audited.map(|_| self.now);
+        let (nonce, silences) = used.challenge.unzip();
+        let shown = match input {
+            Input::Message { from, message: Message::Shown { nonce: of, proofs } } => {
+                (from == mirror && Some(*of) == nonce).then(|| proofs.iter().flatten().count())
+            }
+            _ => None,
+        };
+        used.challenge.iter_mut().for_each(|(_, silences)| *silences += 1);
+        let fine = match verdict {
+            Verdict::Passed => shown == Some(PLACES),
+            Verdict::Failed => shown.is_some_and(|shown| shown > 0) || silences >= Some(2),
+            Verdict::Offline => !self.linked.contains(mirror),
+            Verdict::Contained => nonce.is_some() || !self.linked.contains(mirror),
+            Verdict::Unknown => shown != Some(PLACES),
+        };
+        unless(fine, "that is not what came of it")
+    }
+
+    /// Whether it will wake for what is due.
+    fn is_in_time(&mut self, has_woken: bool, party: &Mirror) -> Result<(), String> {
+        let used = self.mirrors.values().map(|used| &used.using);
+        unless(
+            used.eq(party.sides().map(|side| &side.using)),
+            "it has written down other mirrors",
+        )?;
+        for (mirror, used) in &mut self.mirrors {
+            let next = used.next.filter(|_| self.linked.contains(mirror)).map(|(_, latest)| latest);
+            let by = used.asked.map(|(_, since)| since.after_ms(ASK_MS)).or(next);
+            let wakes = by.is_none_or(|by| party.deadline().is_some_and(|at| at <= by));
+            unless(wakes, "it sleeps when a mirror is to be asked")?;
+            used.audited = used.audited.map(|at| if used.using.leaving { self.now } else { at });
+            let by = used.audited.map(|at| at.after_ms(2 * AUDIT_EVERY_MS + SHOW_MS));
+            unless(!has_woken || by.is_none_or(|by| by > self.now), "a mirror is audited no more")?;
+        }
+        Ok(())
+    }
+}
+
+/// With which mirror it is, if it is an owner's doing.
+fn deed(done: &Did) -> Option<(NodeId, Deed)> {
+    Some(match done {
+        Did::Wrote(Body::Using(Using { mirror, .. }) | Body::Unused(mirror)) => {
+            (*mirror, Deed::Writes)
+        }
+        Did::Wrote(Body::Receipt(signed)) => (signed.statement.mirror(), Deed::Writes),
+        Did::Sent(to, Message::Ask { .. } | Message::Delete(_)) => (*to, Deed::Asks),
+        Did::Sent(to, Message::Noted(serial)) => (*to, Deed::Notes(*serial)),
+        Did::Said(Event::News(News::Held(receipt))) => (receipt.mirror, Deed::Held),
+        Did::Said(Event::News(News::NotHeld { mirror, reason })) => {
+            (*mirror, Deed::NotHeld(*reason))
+        }
+        Did::Said(Event::News(News::Noticed(notice))) => (notice.mirror, Deed::Noticed),
+        Did::Said(Event::News(News::Deleted(mirror))) => (*mirror, Deed::Deleted),
+        _ => return None,
+    })
+}

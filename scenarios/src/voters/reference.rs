@@ -1,0 +1,400 @@
+//! What a voter must make of what it has seen, by `docs/protocols/replicated-log.md` and the essay that it names.
+//!
+//! The group sees a broken rule only when several accidents meet. Here it shows in the step that breaks it: `must.rs` has
+//! what a voter owes at once, `may.rs` what each thing that it writes, sends and tells has to rest on.
+
+mod may;
+mod must;
+
+use std::collections::BTreeMap;
+
+use quorate_core::log::{
+    Ballot, Command, Entry, Event, Log, Members, Message, Outcome, Payload, Position, Record,
+    Timing,
+};
+use quorate_core::machine::{Cx, Input, Machine as _, NodeId, Time};
+
+/// What a voter has done in a step, and whether that waits for its disk.
+#[derive(Clone, Debug)]
+pub(super) enum Did {
+    Wrote(Record),
+    Sent { to: NodeId, message: Message, waits: bool },
+    Told { event: Event, waits: bool },
+}
+
+/// All that one voter has seen and done since its start.
+#[derive(Clone, Debug)]
+pub(super) struct Reference {
+    timing: Timing,
+    alive_within_us: Option<u64>,
+    me: NodeId,
+    now: Time,
+    kept: Kept,
+    /// Up to where its host knows what is committed.
+    told: u64,
+    /// Which leader it has answered last, and when; after a start it may have been any.
+    bound: Option<(Option<Ballot>, Time)>,
+    /// When anybody last claimed to lead it.
+    led: Time,
+    /// Whether it was told to follow nobody since.
+    retired: bool,
+    alive: Time,
+    /// Who has promised the ballot that it promised last, with a log that ends where.
+    promises: BTreeMap<NodeId, Position>,
+    office: Option<Office>,
+    /// Under which ballot its host was told that it leads.
+    leads: Option<Ballot>,
+    reads: BTreeMap<u64, Read>,
+    /// The ticket of a transfer, to whom, and since when.
+    transfer: Option<(u64, NodeId, Time)>,
+}
+
+/// What its records say.
+#[derive(Clone, Debug)]
+struct Kept {
+    promised: Ballot,
+    base: Position,
+    entries: Vec<Entry>,
+    /// From which index on these take part.
+    members: Vec<(u64, Members)>,
+}
+
+/// A voter that was elected.
+#[derive(Clone, Debug)]
+struct Office {
+    ballot: Ballot,
+    /// The index of its first entry.
+    first: u64,
+    followers: BTreeMap<NodeId, Follower>,
+    durable: u64,
+    /// What is not known to be durable, and since when.
+    written: BTreeMap<u64, Time>,
+    /// Whether its disk has hung for an election timeout.
+    stalled: bool,
+    /// Whether it was asked to hand over, and to whom if to somebody who can lead.
+    hands_over: Option<Option<NodeId>>,
+    lease_until: Time,
+}
+
+/// What a follower has said, and was sent.
+#[derive(Clone, Copy, Debug, Default)]
+struct Follower {
+    matched: u64,
+    /// When the last append that it has answered was sent.
+    answered: Option<Time>,
+    /// Whether it has said how far it is.
+    placed: bool,
+    /// Where the last entries end that it was sent.
+    sent: u64,
+    /// When it was last sent a piece of a snapshot.
+    fed: Option<Time>,
+}
+
+/// A read that waits: since when, and what was committed then.
+#[derive(Clone, Copy, Debug)]
+struct Read {
+    since: Time,
+    commit: u64,
+    by_lease: bool,
+}
+
+fn unless(fine: bool, why: &str) -> Result<(), String> {
+    if fine { Ok(()) } else { Err(why.to_owned()) }
+}
+
+impl Kept {
+    fn note(&mut self, record: &Record) {
+        match record {
+            Record::Promised(ballot) => self.promised = self.promised.max(*ballot),
+            // What does not fit is of before a snapshot that is yet to come.
+            Record::Entries { from, entries } => {
+                if (self.base.index + 1..=self.last().index + 1).contains(from) {
+                    self.entries.truncate((from - self.base.index - 1) as usize);
+                    self.members.retain(|(since, _)| since < from);
+                    entries.iter().for_each(|entry| self.push(entry));
+                }
+            }
+            Record::Snapshot(checkpoint) => {
+                self.promised = self.promised.max(checkpoint.promised);
+                (self.base, self.entries) = (checkpoint.snapshot.at, Vec::new());
+                self.members = vec![(self.base.index, checkpoint.snapshot.members.clone())];
+                checkpoint.tail.iter().flatten().for_each(|entry| self.push(entry));
+            }
+        }
+    }
+
+    fn push(&mut self, entry: &Entry) {
+        self.entries.push(entry.clone());
+        if let Payload::Members(members) = &entry.payload {
+            self.members.push((self.last().index, Members::clone(members)));
+        }
+    }
+
+    fn last(&self) -> Position {
+        let ballot = self.entries.last().map_or(self.base.ballot, |entry| entry.ballot);
+        Position { ballot, index: self.base.index + self.entries.len() as u64 }
+    }
+
+    fn ballot(&self, index: u64) -> Option<Ballot> {
+        match index.checked_sub(self.base.index)? {
+            0 => Some(self.base.ballot),
+            nth => self.entries.get(nth as usize - 1).map(|entry| entry.ballot),
+        }
+    }
+
+    /// Whether these are what follows `after` here.
+    fn has(&self, after: u64, entries: &[Entry]) -> bool {
+        let here = |(index, entry): (u64, &Entry)| {
+            index <= self.base.index || self.ballot(index) == Some(entry.ballot)
+        };
+        (after + 1..).zip(entries).all(here)
+    }
+
+    /// Who takes part, and since when.
+    fn members(&self) -> (u64, &Members) {
+        let (since, members) = self.members.last().expect("there is a beginning");
+        (*since, members)
+    }
+
+    fn may_lead(&self, node: &NodeId) -> bool {
+        let (_, members) = self.members();
+        members.voters.contains(node) && !members.witnesses.contains(node)
+    }
+
+    /// The most that more than half of the voters have.
+    fn majority<T: Ord>(&self, has: impl Fn(&NodeId) -> T) -> Option<T> {
+        let mut all: Vec<T> = self.members().1.voters.iter().map(has).collect();
+        all.sort_unstable();
+        let half = all.len() / 2;
+        all.into_iter().nth_back(half)
+    }
+}
+
+impl Office {
+    fn follower(&self, node: &NodeId) -> Follower {
+        self.followers.get(node).copied().unwrap_or_default()
+    }
+}
+
+impl Reference {
+    pub(super) fn new(timing: Timing, alive_within_us: Option<u64>, me: NodeId) -> Reference {
+        let (promised, base) = (Ballot::ZERO, Position::ZERO);
+        let members = vec![(0, Members::default())];
+        Reference {
+            timing,
+            alive_within_us,
+            me,
+            now: Time::ZERO,
+            kept: Kept { promised, base, entries: Vec::new(), members },
+            told: 0,
+            bound: None,
+            led: Time::ZERO,
+            retired: false,
+            alive: Time::ZERO,
+            promises: BTreeMap::new(),
+            office: None,
+            leads: None,
+            reads: BTreeMap::new(),
+            transfer: None,
+        }
+    }
+
+    /// The voter finds this in its journal when it starts.
+    pub(super) fn restores(&mut self, record: &Record) {
+        self.kept.note(record);
+    }
+
+    pub(super) fn owes_an_answer(&self) -> bool {
+        !self.reads.is_empty() || self.transfer.is_some()
+    }
+
+    /// The voter was told `input`, did all this, and is `log` now.
+    pub(super) fn judge(
+        &mut self,
+        cx: Cx,
+        input: &Input<Log>,
+        did: &[Did],
+        log: &Log,
+    ) -> Result<(), String> {
+        self.now = cx.now;
+        self.time_passes(did);
+        let stays = self.office.as_ref().is_some_and(|office| log.leader() == Some(office.ballot));
+        let further = self.answered(input);
+        let so = self.must(input, did, log, stays);
+        so.map_err(|why| format!("{why}, when it is told {:.300}", format!("{input:?}")))?;
+        self.hears(input, did);
+        for done in did {
+            self.may(input, done).map_err(|why| format!("{why}: {:.300}", format!("{done:?}")))?;
+        }
+        unless(
+            !(stays && further) || self.agreed() <= self.told,
+            "a quorum has more than it commits",
+        )?;
+        self.office.take_if(|office| log.leader() != Some(office.ballot));
+        let (since, members) = (self.confirmed(), self.kept.members().1);
+        if let Some(office) = &mut self.office {
+            office.followers.retain(|node, _| members.has(node));
+            // A tenth is left for clocks that differ.
+            let until = since.map(|since| since.after_us(self.timing.election_us / 10 * 9));
+            office.lease_until = office.lease_until.max(until.unwrap_or_default());
+        }
+        self.is(log)
+    }
+
+    /// What comes before anything that it is told.
+    fn time_passes(&mut self, did: &[Did]) {
+        let Some(office) = &mut self.office else { return };
+        let oldest = office.written.values().next();
+        office.stalled |= oldest.is_some_and(|at| at.after_us(self.timing.election_us) <= self.now);
+        let kept =
+            |event: &Event| matches!(event, Event::Transferred { outcome: Outcome::Kept, .. });
+        if events(did).any(kept) {
+            office.hands_over = None;
+        }
+    }
+
+    /// A leader hears how far a follower is, or its own disk; whether more may be committed now.
+    fn answered(&mut self, input: &Input<Log>) -> bool {
+        let (Input::Message { from, message }, Some(office)) = (input, &mut self.office) else {
+            return false;
+        };
+        match *message {
+            Message::Durable { ballot, index } if ballot == office.ballot => {
+                office.durable = office.durable.max(index);
+                office.written.retain(|written, _| *written > index);
+                true
+            }
+            Message::Appended { ballot, matched, sent }
+                if ballot == office.ballot && self.kept.members().1.has(from) =>
+            {
+                let follower = office.followers.entry(*from).or_default();
+                let before = follower.matched;
+                follower.answered = follower.answered.max(Some(sent));
+                follower.matched = matched.map_or_else(|end| before.min(end), |to| before.max(to));
+                follower.placed |= matched.err().is_none_or(|end| end < self.kept.last().index);
+                follower.matched > before
+            }
+            _ => false,
+        }
+    }
+
+    fn hears(&mut self, input: &Input<Log>, did: &[Did]) {
+        let now = self.now;
+        match input {
+            Input::Start => {
+                (self.bound, self.led, self.alive) = (Some((None, now)), now, now);
+                self.told = self.kept.base.index;
+            }
+            Input::Message { from, message } => match message {
+                Message::Append { .. } => self.led = now,
+                Message::Released { ballot } | Message::TakeOver { ballot } => self.frees(*ballot),
+                Message::Prepare { released: Some(ballot), .. } => self.frees(**ballot),
+                Message::Promise { ballot, last, .. } if *ballot == self.kept.promised => {
+                    self.promises.insert(*from, **last);
+                }
+                _ => {}
+            },
+            Input::Command(Command::Alive) => self.alive = now,
+            Input::Command(Command::Retire) => self.retired = true,
+            &Input::Command(Command::Read { ticket, by_lease }) => {
+                self.reads.insert(ticket, Read { since: now, commit: self.told, by_lease });
+            }
+            Input::Command(Command::HandOver { to }) => {
+                self.is_to_hand_over(to.filter(|to| *to != self.me && self.kept.may_lead(to)));
+            }
+            &Input::Command(Command::Transfer { ticket, to }) if refusal(did, ticket).is_none() => {
+                self.is_to_hand_over(Some(to));
+                self.transfer = Some((ticket, to, now));
+            }
+            Input::Command(_) | Input::Link { .. } | Input::Tick => {}
+        }
+    }
+
+    fn is_to_hand_over(&mut self, to: Option<NodeId>) {
+        self.office.iter_mut().for_each(|office| office.hands_over = Some(to));
+    }
+
+    /// The word of one leader frees from that one alone.
+    fn frees(&mut self, ballot: Ballot) {
+        self.bound.take_if(|(leader, _)| *leader == Some(ballot));
+    }
+
+    fn is_bound(&self) -> bool {
+        self.bound.is_some_and(|(_, since)| self.now.since_us(since) < self.timing.election_us)
+    }
+
+    fn is_alive(&self) -> bool {
+        self.alive_within_us.is_none_or(|within_us| self.now < self.alive.after_us(within_us))
+    }
+
+    /// Whether a leader has a reason to hand over that nobody has asked for.
+    fn gives_way(&self, office: &Office) -> bool {
+        office.stalled || !self.kept.may_lead(&self.me)
+    }
+
+    /// When that was sent which a quorum has answered.
+    fn confirmed(&self) -> Option<Time> {
+        let office = self.office.as_ref()?;
+        let answered = |node: &NodeId| match *node == self.me {
+            true => Some(self.now),
+            false => office.follower(node).answered,
+        };
+        self.kept.majority(answered)?
+    }
+
+    /// How far a leader may commit: as far as a quorum holds, if that entry is its own.
+    fn agreed(&self) -> u64 {
+        let Some(office) = &self.office else { return 0 };
+        let holds = |node: &NodeId| match *node == self.me {
+            true => office.durable,
+            false => office.follower(node).matched,
+        };
+        self.kept.majority(holds).filter(|index| *index >= office.first).unwrap_or(0)
+    }
+
+    /// Whether a log is what it has written down and told, and wakes in time.
+    fn is(&self, log: &Log) -> Result<(), String> {
+        let Reference { kept, now, timing, .. } = self;
+        let same =
+            (log.promised(), log.base(), log.last()) == (kept.promised, kept.base, kept.last());
+        unless(same && log.members() == kept.members().1, "it is not what it has written down")?;
+        unless(log.commit() == self.told, "its host does not know what is committed")?;
+        unless(log.leads(*now) == self.leads, "its host is wrong about whether it leads")?;
+        if let Some((Some(leader), _)) = self.bound.filter(|_| self.is_bound() && !self.retired) {
+            unless(log.leader() == Some(leader), "it has forgotten a leader that counts on it")?;
+        }
+        let wakes = |by: Time| log.deadline().is_some_and(|at| at <= by);
+        if let Some((.., since)) = self.transfer {
+            let by = since.after_us(timing.election_us / 2 * 5);
+            unless(wakes(by), "a transfer is not answered in time")?;
+        }
+        let Some(office) = &self.office else {
+            unless(self.leads.is_none(), "it leads, and does not know who does")?;
+            unless(self.reads.is_empty(), "a read waits where nobody leads")?;
+            let able = kept.may_lead(&self.me) && !log.is_blank();
+            return unless(
+                !able || wakes(now.after_us(2 * timing.election_us)),
+                "it never campaigns",
+            );
+        };
+        unless(log.leads(office.lease_until.after_us(1)).is_none(), "it leads beyond its lease")?;
+        unless(wakes(now.after_us(timing.heartbeat_us)), "it lets a heartbeat pass")?;
+        let named = office.hands_over.flatten().filter(|_| !self.gives_way(office));
+        let ready = named.is_some_and(|to| office.follower(&to).matched == kept.last().index);
+        unless(!ready, "its successor has everything, and is not told to take over")
+    }
+}
+
+fn events(did: &[Did]) -> impl Iterator<Item = &Event> {
+    did.iter().filter_map(|done| match done {
+        Did::Told { event, .. } => Some(event),
+        _ => None,
+    })
+}
+
+fn refusal(did: &[Did], of: u64) -> Option<quorate_core::log::Refusal> {
+    events(did).find_map(|event| match event {
+        Event::Refused { ticket, refusal } if *ticket == of => Some(*refusal),
+        _ => None,
+    })
+}

@@ -1,0 +1,245 @@
+//! What a voter owes in the very step in which it is asked, by what it held before. A leader's next heartbeat makes up for
+//! most of it, so whoever looks at the end alone sees nothing but a slow group.
+
+use quorate_core::log::{
+    Ballot, Command, Event, Log, Members, Message, Payload, Position, Record, Refusal,
+};
+use quorate_core::machine::{Input, NodeId};
+
+use super::{Did, Office, Reference, events, refusal, unless};
+
+/// Members of a log, at most.
+const MEMBERS_MAX: usize = 64;
+/// Entries that are not committed, at most.
+const UNCOMMITTED_MAX: u64 = 65_536;
+
+impl Reference {
+    /// `stays` says that it was in office, and still is.
+    pub(super) fn must(
+        &self,
+        input: &Input<Log>,
+        did: &[Did],
+        log: &Log,
+        stays: bool,
+    ) -> Result<(), String> {
+        let office = self.office.as_ref().filter(|_| stays);
+        let leaves = self.office.is_some() && !stays;
+        match input {
+            Input::Tick | Input::Command(Command::Retire) if leaves => self.must_release(did),
+            Input::Command(Command::Retire) => unless(log.leader().is_none(), "it does not retire"),
+            Input::Command(command) if !leaves => self.must_heed(command, did, log, office),
+            Input::Message { from, message: Message::Appended { ballot, matched, .. } } => {
+                let office = office.filter(|office| office.ballot == *ballot);
+                office.map_or(Ok(()), |office| self.must_go_on(office, from, *matched, did))
+            }
+            Input::Message { from, message } if self.kept.members().1.has(from) => {
+                self.must_answer(from, message, did, log)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Who stops names a successor, or lets all voters go.
+    fn must_release(&self, did: &[Did]) -> Result<(), String> {
+        let mut others = self.kept.members().1.voters.iter().filter(|node| **node != self.me);
+        let released = |node| sent(did, node).any(|it| matches!(it, Message::Released { .. }));
+        let names =
+            |done: &Did| matches!(done, Did::Sent { message: Message::TakeOver { .. }, .. });
+        unless(did.iter().any(names) || others.all(released), "it stops, and lets the voters wait")
+    }
+
+    fn must_heed(
+        &self,
+        command: &Command,
+        did: &[Did],
+        log: &Log,
+        office: Option<&Office>,
+    ) -> Result<(), String> {
+        let snapshot = did.iter().any(|done| matches!(done, Did::Wrote(Record::Snapshot(_))));
+        let ticket = match command {
+            Command::Compact { index, .. } => {
+                let due = (self.kept.base.index + 1..=self.told).contains(index);
+                return unless(snapshot == due, "a snapshot is of what was applied, and is news");
+            }
+            Command::Found(members) => {
+                let due = self.kept.members().1.voters.is_empty() && makes_sense(members);
+                return unless(snapshot == due, "only who has no log founds one");
+            }
+            Command::HandOver { .. } | Command::Retire | Command::Alive => return Ok(()),
+            Command::Propose { ticket, .. }
+            | Command::Read { ticket, .. }
+            | Command::Change { ticket, .. }
+            | Command::Transfer { ticket, .. } => *ticket,
+        };
+        let leader = log.leader().map(|ballot| ballot.node).filter(|node| *node != self.me);
+        let (refused, elsewhere) = (refusal(did, ticket), Some(Refusal::NotLeader { leader }));
+        let Some(office) = office else { return unless(refused == elsewhere, "it does not lead") };
+        if let Command::Read { by_lease, .. } = command {
+            let at_once = events(did).any(|event| matches!(event, Event::Readable { .. }));
+            unless(refused.is_none(), "it refuses a read")?;
+            return unless(at_once || !by_lease || self.leads.is_none(), "a read by lease waits");
+        }
+        if refused == elsewhere {
+            let hands_over = office.hands_over.is_some() || self.gives_way(office);
+            return unless(hands_over, "it leads, and says that it does not");
+        }
+        unless(office.hands_over.flatten().is_none(), "it hands over, and takes more")?;
+        let due = self.refuses(command, office);
+        if refused != due {
+            return Err(format!("it answers {refused:?} instead of {due:?}"));
+        }
+        let payloads = match command {
+            Command::Propose { data, .. } if due.is_none() => {
+                data.iter().cloned().map(Payload::Data).collect()
+            }
+            Command::Change { members, .. } if due.is_none() => {
+                vec![Payload::Members(Box::new(members.clone()))]
+            }
+            _ => return unless(log.last() == self.kept.last(), "it writes all the same"),
+        };
+        self.must_propose(office, ticket, &payloads, did, log)
+    }
+
+    /// Why a leader does not do something.
+    fn refuses(&self, command: &Command, office: &Office) -> Option<Refusal> {
+        match command {
+            Command::Propose { data, .. } => {
+                let waiting = self.kept.last().index - self.told + data.len() as u64;
+                (data.is_empty() || waiting > UNCOMMITTED_MAX).then_some(Refusal::Busy)
+            }
+            Command::Change { members, .. } => {
+                let (since, now) = self.kept.members();
+                let steps = members.voters.symmetric_difference(&now.voters).count();
+                let settled = since.max(office.first) <= self.told;
+                (!settled || steps > 1 || !makes_sense(members)).then_some(Refusal::BadChange)
+            }
+            Command::Transfer { to, .. } => {
+                (*to == self.me || !self.kept.may_lead(to)).then_some(Refusal::CannotLead)
+            }
+            _ => None,
+        }
+    }
+
+    /// What is taken stands where it is said to, and goes to whoever has all before it.
+    fn must_propose(
+        &self,
+        office: &Office,
+        ticket: u64,
+        payloads: &[Payload],
+        did: &[Did],
+        log: &Log,
+    ) -> Result<(), String> {
+        let last = self.kept.last().index;
+        let first = Position { ballot: office.ballot, index: last + 1 };
+        let told = events(did).any(|event| *event == Event::Proposed { ticket, first });
+        let written = (last + 1..=log.last().index).filter_map(|index| log.get(index));
+        let written = written.map(|entry| &entry.payload).eq(payloads);
+        unless(told && written, "it has not proposed that, or says so of another place")?;
+        let members = log.members();
+        let mut ready = office.followers.iter().filter(|(node, follower)| {
+            follower.matched == last && members.has(node) && !members.witnesses.contains(*node)
+        });
+        unless(ready.all(|(node, _)| is_sent(did, node, last)), "it keeps that from a follower")
+    }
+
+    /// A follower that lacks something, and has nothing on its way, is sent it without waiting for a heartbeat.
+    fn must_go_on(
+        &self,
+        office: &Office,
+        from: &NodeId,
+        matched: Result<u64, u64>,
+        did: &[Did],
+    ) -> Result<(), String> {
+        let (members, follower) = (self.kept.members().1, office.follower(from));
+        let end = match matched {
+            Err(end) => end,
+            Ok(_) if follower.matched >= follower.sent.max(self.kept.base.index) => {
+                follower.matched
+            }
+            Ok(_) => return Ok(()),
+        };
+        if end >= self.kept.last().index || !members.has(from) {
+            return Ok(());
+        }
+        if end < self.kept.base.index {
+            let lately =
+                follower.fed.is_some_and(|at| self.now.since_us(at) <= self.timing.election_us);
+            let fed = sent(did, from).any(|message| matches!(message, Message::Chunk { .. }));
+            return unless(fed || lately, "a follower needs the snapshot, and is not sent it");
+        }
+        let served = members.witnesses.contains(from) || is_sent(did, from, end);
+        unless(served, "it does not go on where a follower's log ends")
+    }
+
+    fn must_answer(
+        &self,
+        from: &NodeId,
+        message: &Message,
+        did: &[Did],
+        log: &Log,
+    ) -> Result<(), String> {
+        let free = self.office.is_none() && self.now.since_us(self.led) >= self.timing.election_us;
+        let would = |ballot: &Ballot| free && *ballot > self.kept.promised;
+        let mut answers = sent(did, from);
+        match message {
+            Message::Ask { ballot } if would(ballot) => {
+                let grants = answers.any(|it| matches!(it, Message::Answer { granted: true, .. }));
+                unless(grants, "nobody counts on it, and it would not promise")
+            }
+            Message::Prepare { ballot, .. } if would(ballot) => {
+                let promises = answers.any(|it| matches!(it, Message::Promise { .. }));
+                unless(promises, "nobody counts on it, and it does not promise")
+            }
+            Message::Append { ballot, .. } if *ballot < self.kept.promised => {
+                let refuse = Message::Refuse { ballot: *ballot, promised: self.kept.promised };
+                unless(
+                    answers.any(|it| *it == refuse),
+                    "it does not tell an old leader of the next",
+                )
+            }
+            Message::Append { ballot, after, entries, commit, sent } => {
+                let (after, last) = (after.position(*ballot), self.kept.last().index);
+                let fits = after.index < self.kept.base.index
+                    || self.kept.ballot(after.index) == Some(after.ballot);
+                let lacks = if after.index > last { last } else { self.told };
+                let end = after.index + entries.len() as u64;
+                let (ballot, sent, matched) =
+                    (*ballot, *sent, if fits { Ok(end) } else { Err(lacks) });
+                let due = Message::Appended { ballot, matched, sent };
+                unless(answers.any(|it| *it == due), "it does not say how far it is")?;
+                unless(!fits || log.commit() >= end.min(*commit), "it does not commit")
+            }
+            Message::Released { ballot } | Message::TakeOver { ballot } => {
+                let follows = self.bound.is_some_and(|(leader, _)| leader == Some(*ballot));
+                let able = self.kept.may_lead(&self.me) && self.is_alive() && !log.is_blank();
+                let heeds = able || matches!(message, Message::Released { .. });
+                let stays = follows && heeds && log.leader() == Some(*ballot);
+                unless(!stays, "it goes on following a leader that has stopped")
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Witnesses vote, somebody keeps the data, and learners do not vote.
+fn makes_sense(Members { voters, witnesses, learners }: &Members) -> bool {
+    witnesses.iter().all(|node| voters.contains(node))
+        && voters.iter().any(|node| !witnesses.contains(node))
+        && !learners.iter().any(|node| voters.contains(node))
+        && voters.len() + learners.len() <= MEMBERS_MAX
+}
+
+fn sent<'a>(did: &'a [Did], node: &'a NodeId) -> impl Iterator<Item = &'a Message> {
+    did.iter().filter_map(move |done| match done {
+        Did::Sent { to, message, .. } if to == node => Some(message),
+        _ => None,
+    })
+}
+
+/// Whether a node is sent the entries that follow `index`.
+fn is_sent(did: &[Did], node: &NodeId, index: u64) -> bool {
+    sent(did, node).any(|message| match message {
+        Message::Append { after, entries, .. } => after.index == index && !entries.is_empty(),
+        _ => false,
+    })
+}
