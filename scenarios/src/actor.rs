@@ -1,6 +1,9 @@
 //! A node that can be made to lie: the honest machine, and besides, whatever a scenario puts into its
 //! mouth. Peers see one authenticated node; they cannot tell which half speaks.
 
+mod conduct;
+mod proposals;
+
 use std::collections::VecDeque;
 
 use quorate_core::checkpoint;
@@ -11,6 +14,7 @@ use quorate_core::node::{Command, Event, Message, Node, Record};
 use quorate_core::store::WriteError;
 
 use crate::visitors::visit;
+use conduct::{Cause, Conduct, Step};
 
 /// A node, honest unless told otherwise.
 #[derive(Clone, Debug)]
@@ -33,15 +37,17 @@ pub struct Actor {
     pub is_older: bool,
     /// What it was sent nevertheless.
     pub unknown: Option<Message>,
+    /// What it has done so far, and whether it may.
+    pub(crate) conduct: Conduct,
 }
 
 impl Actor {
     /// An honest one.
     #[must_use]
     pub fn new(node: Node) -> Actor {
-        let (answers, unanswered, overtook, unknown) = Default::default();
+        let (answers, unanswered, overtook, unknown, conduct) = Default::default();
         let (deaf, falsifies, is_older) = (false, false, false);
-        Actor { node, deaf, falsifies, answers, unanswered, overtook, is_older, unknown }
+        Actor { node, deaf, falsifies, answers, unanswered, overtook, is_older, unknown, conduct }
     }
 
     /// One of the first version.
@@ -49,6 +55,14 @@ impl Actor {
     pub fn older(mut node: Node) -> Actor {
         node.know_only(feature::SYNC_SKETCH | feature::PUSH);
         Actor { is_older: true, ..Actor::new(node) }
+    }
+
+    /// One that only keeps its store for others.
+    pub(crate) fn keeper(mut node: Node) -> Actor {
+        node.keep_only();
+        let mut actor = Actor::new(node);
+        actor.conduct.keeps = true;
+        actor
     }
 
     /// Takes note of what it answers to a write.
@@ -131,18 +145,17 @@ impl Machine for Actor {
                 return;
             }
             Input::Command(Ask::Receive { from, count }) => {
-                let (falsifies, answers) = (false, &mut Vec::new());
-                let mut fx = Overheard { fx, falsifies, answers };
+                let mut fx = Overheard::new(fx, false);
                 let numbers = from..from + u64::from(count);
                 return numbers.for_each(|number| visit(&mut self.node, cx, &mut fx, number));
             }
             Input::Link { peer, up } => Input::Link { peer, up },
             Input::Tick => Input::Tick,
         };
-        let mut answers = Vec::new();
-        let falsifies = self.falsifies;
-        self.node.handle(cx, input, &mut Overheard { fx, falsifies, answers: &mut answers });
-        answers.into_iter().for_each(|(ticket, result)| self.answered(ticket, result));
+        let (cause, mut fx) = (Cause::of(&input), Overheard::new(fx, self.falsifies));
+        self.node.handle(cx, input, &mut fx);
+        fx.answers.into_iter().for_each(|(ticket, result)| self.answered(ticket, result));
+        self.conduct.judge(&self.node, cx, &cause, &fx.step, self.unanswered.len());
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -154,19 +167,26 @@ impl Machine for Actor {
     }
 }
 
-/// Hands on what the node says, and keeps what it answers to writes.
+/// Hands on what the node says, and keeps what it answers to writes, and what its conduct is judged by.
 struct Overheard<'a> {
     fx: &'a mut dyn Effects<Actor>,
     falsifies: bool,
-    answers: &'a mut Vec<(u64, Result<Link, WriteError>)>,
+    answers: Vec<(u64, Result<Link, WriteError>)>,
+    step: Step,
 }
 
-impl Overheard<'_> {
-    fn message(&self, message: Message) -> Message {
+impl<'a> Overheard<'a> {
+    fn new(fx: &'a mut dyn Effects<Actor>, falsifies: bool) -> Overheard<'a> {
+        Overheard { fx, falsifies, answers: Vec::new(), step: Step::default() }
+    }
+
+    fn message(&mut self, to: NodeId, message: Message) -> Message {
+        self.step.sends(to, &message);
         if self.falsifies { falsified(message) } else { message }
     }
 
     fn hear(&mut self, event: &Event) {
+        self.step.tells(event);
         if let Event::Written { ticket, result } = event {
             self.answers.push((*ticket, result.clone()));
         }
@@ -175,15 +195,18 @@ impl Overheard<'_> {
 
 impl Effects<Node> for Overheard<'_> {
     fn persist(&mut self, record: Record) {
+        self.step.stores(&record);
         self.fx.persist(record);
     }
 
     fn send(&mut self, to: NodeId, message: Message) {
-        self.fx.send(to, self.message(message));
+        let message = self.message(to, message);
+        self.fx.send(to, message);
     }
 
     fn send_now(&mut self, to: NodeId, message: Message) {
-        self.fx.send_now(to, self.message(message));
+        let message = self.message(to, message);
+        self.fx.send_now(to, message);
     }
 
     fn emit(&mut self, event: Event) {

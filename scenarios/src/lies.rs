@@ -57,6 +57,8 @@ pub enum Lie {
     },
     /// An entry with the text that somebody else has sealed last.
     SayAgain,
+    /// An entry whose clock is that of the one before.
+    Backwards,
 }
 
 impl Lie {
@@ -179,11 +181,7 @@ impl Pen<'_> {
                 everyone(vec![news(&self.citing_nothing(author))])
             }
             Lie::Substitute => {
-                let honest = self.run(3, "own");
-                let mut spoilt = honest.clone();
-                let Header { seq, prev, hlc, .. } = *honest[1].header();
-                spoilt[1] = unsigned(&self.entry(seq, prev, hlc, "another"));
-                let runs = [news(&honest), news(&spoilt)];
+                let runs = self.substituted_runs().map(|run| news(&run));
                 let tell = |(n, to): (usize, &NodeId)| (*to, runs[n % 2].clone());
                 others.iter().enumerate().map(tell).collect()
             }
@@ -196,6 +194,11 @@ impl Pen<'_> {
             Lie::SayAgain => everyone(
                 self.said_again().iter().map(|said| news(std::slice::from_ref(said))).collect(),
             ),
+            Lie::Backwards => {
+                let Place { height, hash, hlc, .. } = self.place;
+                let again = (height > 0).then(|| self.entry(height + 1, hash, hlc, "backwards"));
+                everyone(again.into_iter().map(|entry| news(&[entry])).collect())
+            }
             Lie::Retell => {
                 let stories = [self.run(2, "first"), self.run(2, "second")];
                 everyone(stories.iter().map(|story| news(story)).collect())
@@ -257,6 +260,15 @@ impl Pen<'_> {
         let cites = self.citing(vec![nothing], height + 1, hash, Hlc(hlc + 1), "cites");
         let next = self.entry(height + 2, cites.hash(), Hlc(hlc + 2), "next");
         [cites, next]
+    }
+
+    /// Three entries, and the same with another in the place of the second.
+    fn substituted_runs(&self) -> [Vec<Entry>; 2] {
+        let honest = self.run(3, "own");
+        let mut spoilt = honest.clone();
+        let Header { seq, prev, hlc, .. } = *honest[1].header();
+        spoilt[1] = unsigned(&self.entry(seq, prev, hlc, "another"));
+        [honest, spoilt]
     }
 
     /// Five entries, the second with a spoilt signature and the rest signed on top of it.

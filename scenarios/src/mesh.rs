@@ -8,7 +8,7 @@
 //!   every acknowledged write whose author's chain was not cut;
 //! - who watched has been told exactly what there is to read;
 //! - whoever was met is dialled where it listens;
-//! - and what else people count on: see `promises`.
+//! - and what else people count on: see `promises`, `standing`, and the conduct of an [`Actor`].
 
 mod beside;
 mod checks;
@@ -23,6 +23,7 @@ mod hosts;
 mod images;
 mod ledger;
 mod left;
+mod long;
 mod marks;
 mod model;
 mod promises;
@@ -30,6 +31,7 @@ mod prompt;
 mod readers;
 mod script;
 mod simpler;
+mod standing;
 mod state;
 mod watchers;
 
@@ -56,8 +58,10 @@ pub(crate) use draw::operation as drawn_write;
 use first_reads::FirstReads;
 use images::Images;
 use ledger::Ledger;
+use long::Long;
 use prompt::Prompt;
 use readers::Reader;
+pub(crate) use marks::DONE;
 pub use script::{Expect, Op};
 use simpler::simpler;
 use state::state;
@@ -97,6 +101,10 @@ pub struct Mesh {
     pub dials: bool,
     /// Whether tickets say where members listen. Nobody may go, then.
     pub addressed: bool,
+    /// Whether a host leaves it to whom its node has refused to close the link, so that this one hears why.
+    pub lingers: bool,
+    /// Members whose nodes only keep the store, as a mirror's does.
+    pub keepers: BTreeSet<usize>,
     /// Who lies; liars need not end equal.
     pub liars: BTreeSet<usize>,
     /// What must hold in the end.
@@ -119,6 +127,10 @@ pub struct Mesh {
     lossy: BTreeSet<usize>,
     /// Who was removed elsewhere, and where its chain ends, as whoever heard it first has said.
     expelled: BTreeMap<usize, u64>,
+    /// Each guest that has a ticket, who has invited it, and at which place.
+    redeemed: BTreeSet<(usize, usize, u64)>,
+    /// Who was to be admitted as a mirror.
+    mirrored: BTreeSet<usize>,
     /// Whether anybody was asked to remove somebody.
     removes: bool,
     tickets: u64,
@@ -140,6 +152,7 @@ pub struct Mesh {
     first_reads: FirstReads,
     deadlines: Deadlines,
     images: Images,
+    long: Long,
     quiet: Quiet,
     /// The cluster that the nodes also are, if they are one.
     beside: Option<Beside>,
@@ -164,6 +177,8 @@ impl Mesh {
             older: BTreeSet::new(),
             dials: false,
             addressed: false,
+            lingers: false,
+            keepers: BTreeSet::new(),
             liars: BTreeSet::new(),
             expect: Expect::default(),
             absent: BTreeSet::new(),
@@ -177,6 +192,8 @@ impl Mesh {
             own_heights: vec![None; nodes],
             lossy: BTreeSet::new(),
             expelled: BTreeMap::new(),
+            redeemed: BTreeSet::new(),
+            mirrored: BTreeSet::new(),
             removes: false,
             tickets: 0,
             imported: 0,
@@ -191,6 +208,7 @@ impl Mesh {
             first_reads: FirstReads::default(),
             deadlines: Deadlines::default(),
             images: Images::default(),
+            long: Long::default(),
             quiet: Quiet::default(),
             beside: None,
         }
@@ -281,7 +299,8 @@ impl System for Mesh {
         if let Some((small, speakers)) = self.few {
             node.count_few(small, speakers);
         }
-        Actor::new(node)
+        let keeps = self.keepers.contains(&number) || self.expect.mirrors.contains(&number);
+        if keeps { Actor::keeper(node) } else { Actor::new(node) }
     }
 
     fn ops(&self, rng: &mut Rng, active: SimTime) -> Vec<(SimTime, usize, Op)> {
@@ -308,7 +327,14 @@ impl System for Mesh {
     }
 
     fn op(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
+        cx.mark(marks::done(&op));
         self.act(node, op, cx);
+    }
+
+    fn commanded(ask: &Ask, view: &View<'_, Self>) {
+        if let Ask::Node(command) = ask {
+            view.mark(marks::asked(command));
+        }
     }
 
     fn event(&mut self, node: usize, event: Event, cx: &mut HostCx<'_, Self>) {

@@ -5,6 +5,7 @@ mod conduct;
 mod disks;
 mod general;
 mod large;
+mod members;
 mod pairs;
 mod pruning;
 mod sealed;
@@ -12,11 +13,11 @@ mod sealed;
 use bytes::Bytes;
 use quorate_core::store::Change;
 use quorate_sim::{
-    Action, Fault, Kind, NetworkConditions, Plan, Ratio, Rng, SimTime, Topology, ms, secs,
+    Action, Fault, Kind, NetworkConditions, Plan, Ratio, Rng, SimTime, Topology, joined, ms, secs,
 };
 
 use crate::lies::{Lie, voice as voice_of};
-use crate::mesh::{Deed, Expect, Keys, Mesh, Op, drawn_write};
+use crate::mesh::{DONE, Deed, Expect, Keys, Mesh, Op, drawn_write};
 use crate::scenario::{Named, scenarios};
 use clusters::{mesh_cluster, mesh_cluster_parted, mesh_cluster_removed, mesh_cluster_rolled_back};
 use conduct::{busy_newcomer, forgeries, introduced, removal_overtakes, removal_undone, slander};
@@ -29,7 +30,8 @@ use general::{
     at_rest, continents, fallen_silent, mirror_comes_and_goes, one_wrong_clock, operated, soon,
     swarm,
 };
-use large::{few_links, two_versions};
+use large::{far_values, few_links, two_versions};
+use members::{comings_and_goings, own_entries_lost, replaced_unseen, void_ticket};
 use pairs::mesh_pairs;
 use pruning::{
     false_snapshot, prune, prune_absent, prune_forked, prune_large, prune_moved, prune_old,
@@ -41,9 +43,13 @@ use sealed::{
     sealed_suspect, sealed_text_moved,
 };
 
-pub(crate) static SCENARIOS: [Named; 82] = scenarios! { "mesh", Mesh;
+pub(crate) static SCENARIOS: [Named; 87] = scenarios! { "mesh", Mesh;
     swarm "everything at once, whatever the seed draws" ["acknowledged", "sync failed", "peer suspected", "torn tail cut", "put", "invited", "write refused: not found", "write refused: removed for good", "founds", "joins", "writes", "told to sync", "watches", "disk suspected", "peer trusted", "peer heard", "address changed", "room changed", "peer opened"];
-    mesh_pairs "lies, what operators do and faults, each after each, with a restart between or none" ["acknowledged", "lied", "in sync"];
+    mesh_pairs "lies, what operators do and faults, each after each, with a restart between or none" joined![DONE, &["acknowledged", "lied", "in sync"]];
+    comings_and_goings "anybody invites and removes anybody, or leaves, while the mesh is parted; some by a clock that is ahead" ["ticket taken", "ticket refused: joined already", "refused by a peer", "entry parked", "chain cut"];
+    void_ticket "a guest shows the ticket of a member that was removed before it wrote that" ["ticket taken", "peer refused"];
+    replaced_unseen "what a newcomer wrote is replaced, and somebody hears of that before it hears of the newcomer" ["acknowledged", "in sync"];
+    own_entries_lost "a node loses an entry that nobody else has, and later ones stand on it" ["write refused: lost", "damage found", "disk rewound"];
     offline_write "a write while another node is away" ["acknowledged", "in sync"];
     chain "A, B, C in a line: A and C never meet" ["acknowledged", "in sync"];
     halves "two halves are parted, both write, and are healed" ["peer closed", "peer declared dead", "in sync"];
@@ -54,7 +60,7 @@ pub(crate) static SCENARIOS: [Named; 82] = scenarios! { "mesh", Mesh;
     trickle "a long message takes so long that nothing else comes, and the host says that it is still coming" ["peer heard", "in sync"];
     soon "a value of any length, or thousands, are everywhere within seconds, and clocks are told right" ["long value put", "in sync", "write refused: too long", "write refused: too many"];
     fallen_silent "a node is cut off: it is taken for dead when it should be, no sooner and no later, and met again" ["peer suspected", "peer declared dead", "in sync"];
-    at_rest "nothing is left to do after a pruning, and nobody does anything" ["acknowledged", "in sync"];
+    at_rest "nothing is left to do after a pruning, and nobody does anything" ["acknowledged", "in sync", "pruning refused: nothing new"];
     split_brain "both sides of a partition write one key" ["peer closed", "in sync"];
     everybody "everybody writes one key at once" ["acknowledged"];
     long_absence "a node comes back after two hours" ["peer suspected", "in sync"];
@@ -65,6 +71,7 @@ pub(crate) static SCENARIOS: [Named; 82] = scenarios! { "mesh", Mesh;
     equivocation "an author tells two stories" ["fork proven", "chain cut", "lied"];
     old_copy "a node is restored from an old copy of its disk" ["disk rewound", "write refused: catching up"];
     few_links "whole nodes of which each is linked to a few: some die at once, and others come" ["link not needed", "gap filled", "in sync", "member heard of"];
+    far_values "long values are read in a large mesh where no neighbour has them" ["long value read", "long value lacking", "content asked", "announces"];
     two_versions "some nodes of a large mesh are of the first version" ["acknowledged", "in sync"];
     speakers "in a large mesh some speak for all: an old copy is restored, somebody is away for good, and who has the rest comes back late" ["disk rewound", "write refused: catching up", "in sync"];
     prune_large "a large mesh prunes without a member that is away, though hardly anybody is linked to all" ["pruned", "pruned while absent", "in sync"];
@@ -82,7 +89,7 @@ pub(crate) static SCENARIOS: [Named; 82] = scenarios! { "mesh", Mesh;
     deep_rot "a record is damaged below thousands that stand on it" ["damage found", "in sync"];
     cite_nothing "an entry cites what was never written, by one who is not known everywhere" ["lied", "citation waived", "gap unfilled"];
     wiped "a member loses its disk, not its key, joins again, and dies on the way" ["disk rewound", "acknowledged", "in sync"];
-    strangers "garbage, entries of strangers, entries of another store" ["lied", "peer shown the door", "entry refused: no member", "entry refused: other store", "peer misbehaved", "watch begins"];
+    strangers "garbage, entries of strangers, entries of another store" ["lied", "peer shown the door", "entry refused: no member", "entry refused: other store", "peer misbehaved", "watch begins", "entry refused: clock"];
     forgery "entries in another's name, and runs with an entry exchanged" ["lied", "entry refused: not authentic", "in sync"];
     told_twice "an author tells everybody another story once all have the first" ["lied", "fork proven", "chain cut", "write refused: forked"];
     unresponsive "a node answers pings and nothing else for twenty minutes" ["sync failed", "in sync"];
@@ -99,20 +106,20 @@ pub(crate) static SCENARIOS: [Named; 82] = scenarios! { "mesh", Mesh;
     busy_newcomer "a member catches up while a newcomer writes of whom it has not heard" ["entry refused: no member", "in sync"];
     forgeries "a member sends nothing but bad signatures" ["lied", "peer shown the door", "peer refused"];
     slander "a member says of another that it told two stories" ["lied", "acknowledged"];
-    prune "everything at once, and everybody prunes now and then" ["pruned", "acknowledged", "in sync", "deleted", "added", "put into a set", "watch acknowledged", "disk trusted", "pruning planned", "pruning asked", "snapshot loaded", "peer near", "peer unreachable", "parted from a peer", "watch live", "watch tells"];
-    prune_then_join "newcomers join from a snapshot while everybody writes, and die on the way" ["pruned", "snapshot taken", "in sync", "write refused: invited already"];
+    prune "everything at once, and everybody prunes now and then" ["pruned", "acknowledged", "in sync", "deleted", "added", "put into a set", "watch acknowledged", "disk trusted", "pruning planned", "pruning asked", "snapshot loaded", "peer near", "peer unreachable", "parted from a peer", "log read", "checkpoint proposed", "pruning refused: catching up", "file refused: nothing new", "watch live", "watch tells"];
+    prune_then_join "newcomers join from a snapshot while everybody writes, and die on the way" ["pruned", "snapshot taken", "in sync", "write refused: invited already", "file taken"];
     prune_then_restart "nodes start anew after each pruning, and know where their tickets led" ["pruned"];
     prune_then_rot "what has lasted through a pruning is damaged" ["pruned", "damage found"];
-    prune_parted "two halves that each believe the other absent prune at once" ["pruned", "snapshot taken", "in sync", "peer silent"];
+    prune_parted "two halves that each believe the other absent prune at once" ["pruned", "snapshot taken", "in sync", "peer silent", "pruning refused: too many absent"];
     prune_moved "a member signs one side's checkpoint, wakes on the other side, and signs theirs; then a newcomer comes" ["pruned", "two checkpoints", "snapshot taken", "in sync", "write refused: not sealed"];
     prune_absent "a member comes back to a pruned mesh with entries that nobody else has" ["pruned while absent", "snapshot taken", "in sync"];
     prune_old "nobody asks for it: each node forgets what is older than it is to keep, and dies now and then" ["pruned", "history kept for a while", "in sync"];
     prune_removed "a member is removed at a place below a checkpoint, by one who did not know of it" ["pruned", "chain cut", "in sync"];
     prune_forked "an author told two stories, and one of them was pruned" ["pruned", "lied", "in sync"];
     false_snapshot "a member sends snapshots that are not what was signed" ["snapshot refused", "snapshot taken", "in sync"];
-    prune_sealed "everybody prunes a sealed store whose key changes, and a newcomer reads all of it, or what is written from then on" ["pruned", "snapshot taken", "late entries read", "in sync", "key changed", "watch ended"];
+    prune_sealed "everybody prunes a sealed store whose key changes, and a newcomer reads all of it, or what is written from then on" ["pruned", "snapshot taken", "late entries read", "in sync", "key changed", "watch ended", "pruning refused: sealed", "pruning refused: no member"];
     prune_sealed_mirror "a mirror holds a sealed store that was pruned, and a newcomer gets it from there" ["pruned", "snapshot taken", "late entries read", "in sync"];
-    mesh_cluster "nodes that also are a cluster, and everything at once" ["acknowledged", "registry written", "registry read", "stopped", "covered"];
+    mesh_cluster "nodes that also are a cluster, and everything at once" ["acknowledged", "registry written", "registry read", "stopped", "covered", "cluster asked"];
     mesh_cluster_parted "such nodes, parted in two, and dying with writes of both pending" ["in sync", "registry written", "registry read", "stopped"];
     mesh_cluster_rolled_back "the disk of a node of the cluster goes back in time, as shows only while it votes" ["own entry given back", "stands aside", "takes part again", "registry written"];
     mesh_cluster_removed "a node of the cluster is removed from the mesh, and the others go on" ["chain cut", "registry written", "stopped"];
@@ -444,7 +451,8 @@ fn strangers(seed: u64) -> (Mesh, Plan<Op>) {
     let liar = 1 + (seed % 3) as usize;
     mesh.liars.insert(liar);
     mesh.expect.cut.insert(liar);
-    for (n, lie) in [Lie::Garbage, Lie::Strangers(200), Lie::OtherStore].into_iter().enumerate() {
+    let lies = [Lie::Garbage, Lie::Strangers(200), Lie::OtherStore, Lie::Backwards];
+    for (n, lie) in lies.into_iter().enumerate() {
         plan = plan.op(at(5 + 3 * n as u64), liar, Op::Lie(lie));
     }
     (mesh, plan)
@@ -568,6 +576,13 @@ fn cite_nothing(seed: u64) -> (Mesh, Plan<Op>) {
     let mut rng = Rng::stream(seed, "cite nothing", 0);
     let when = SimTime::ms(6_000 + rng.below(14_000));
     plan = plan.op(when, liar, Op::Lie(Lie::CiteNothing));
+    // What comes to wait later does not put it off.
+    if seed % 4 == 1 {
+        mesh.liars.insert(1);
+        mesh.expect.cut.insert(1);
+        mesh.expect.parked = true;
+        plan = plan.op(at(590), 1, Op::Lie(Lie::Orphans(3)));
+    }
     // By now it has been let go, and it stays so.
     let when = SimTime::ms(660_000 + rng.below(10_000));
     (mesh, plan.fault(when, Fault::crash(rng.below(5) as usize).lasting(secs(1))))

@@ -100,7 +100,7 @@ impl Node {
         let Some(wait) = &mut self.catch_up.wait else { return };
         if !self.peers.open.contains_key(&peer)
             && wait.mirrors.remove(&peer)
-            && wait.mirrors.is_empty()
+            && (wait.mirrors.is_empty() || bug!(one_lost_mirror_ends_the_wait))
         {
             self.stop_waiting(step);
         }

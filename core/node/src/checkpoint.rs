@@ -130,6 +130,7 @@ impl Node {
     /// Whoever is there had the time to sign: the others are passed over, if they are few enough.
     fn call_the_roll(&mut self, step: &mut Step<'_>) {
         let Some((_, until, after_ms)) = self.checkpoints.roll.take() else { return };
+        let until = until.filter(|_| !bug!(roll_call_forgets_the_age));
         if self.checkpoints.pending.is_some()
             && let Ok((certificate, electorate, _)) = self.plan(step, until, Some(after_ms))
         {
@@ -184,12 +185,17 @@ impl Node {
         if !electorate.can_spare(&checkpoint.absent) {
             return Err(PruneError::TooManyAbsent);
         }
-        let above = |mark: &Mark| {
-            store.chains().of(&mark.author).map_or(0, |chain| chain.held() - mark.height)
-        };
-        let after: u64 = checkpoint.marks.iter().map(above).sum();
+        let settles: u64 = checkpoint.marks.iter().map(|mark| mark.height).sum();
+        // A chain that has nothing old enough has no mark, and stays whole.
+        let written: u64 = store.chains().iter().map(|chain| chain.held()).sum();
+        let mut after = written - settles;
+        bug!(young_chains_count_as_forgotten => {
+            let young = |author| checkpoint.marks.iter().all(|mark| mark.author != author);
+            let young = store.chains().iter().filter(|chain| young(chain.author()));
+            after -= young.map(|chain| chain.held()).sum::<u64>();
+        });
         let plan = Plan {
-            settles: checkpoint.marks.iter().map(|mark| mark.height).sum(),
+            settles,
             entries: (checkpoint.entries + after, store.held()),
             bytes: checkpoint.bytes,
             absent: checkpoint.absent.clone(),
@@ -216,7 +222,7 @@ impl Node {
             **node != me
                 && !signed(node)
                 && !self.peers.open.contains_key(*node)
-                && last.saturating_add(after_ms) <= wall.0
+                && (last.saturating_add(after_ms) <= wall.0 || bug!(short_absence_is_enough))
         };
         electorate.iter().filter(silent).copied().collect()
     }

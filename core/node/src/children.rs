@@ -120,7 +120,7 @@ impl Node {
             Heard::Cluster(event) if event.at_once() => {
                 let leads = matches!(event, cluster::Event::Leading(_));
                 step.fx.emit_now(Event::Cluster(event));
-                if leads {
+                if leads && !bug!(new_leaders_leave_removed_votes) {
                     self.take_votes(step);
                 }
             }

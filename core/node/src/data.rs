@@ -197,7 +197,9 @@ impl Node {
         }
         let me = self.id();
         let summary = self.record(step, outcomes, me);
-        self.settle_members(step, &summary);
+        if !bug!(parked_removals_close_no_link) {
+            self.settle_members(step, &summary);
+        }
         if summary.applied > 0 {
             self.sync_soon(step);
         }
@@ -214,6 +216,7 @@ impl Node {
         let mut summary = Summary::default();
         let mut changed: BTreeSet<Vec<u8>> = BTreeSet::new();
         let mut hunted: BTreeSet<(NodeId, NodeId)> = BTreeSet::new();
+        let mut conflicts = Vec::new();
         for outcome in outcomes {
             match outcome {
                 Outcome::Stored { position, entry } => {
@@ -253,9 +256,7 @@ impl Node {
                     step.notice(Notice::Waived(link));
                 }
                 Outcome::Refused { link, reason, .. } => self.refused(step, link, from, reason),
-                Outcome::Conflict { author, seq, theirs } => {
-                    self.conflict(step, author, seq, theirs);
-                }
+                Outcome::Conflict { author, seq, theirs } => conflicts.push((author, seq, theirs)),
                 Outcome::Diverged { author, seq, with } => {
                     // Each entry of a page may cite the same other story: one hunt finds where it begins.
                     if !hunted.contains(&(author, with)) && self.diverged(step, author, seq, with) {
@@ -264,18 +265,15 @@ impl Node {
                 }
                 Outcome::Forked { fork, position, proof } => {
                     self.persist(step, position, Body::Proof(proof.clone()));
-                    if fork.author == me {
-                        // It has written over what it had forgotten, or there are two of it.
-                        self.stand_aside_from_now(step);
-                    }
-                    self.spread_proof(step, &proof, from);
-                    step.notice(Notice::Forked(fork));
+                    self.proven(step, fork, &proof, from);
                 }
                 Outcome::Cut { author, cut } => step.notice(Notice::Cut { author, cut }),
                 Outcome::Members => summary.members = true,
                 Outcome::Forgotten(position) => self.log.forgotten.push(position),
             }
         }
+        // This node's side is read from the log, and the same batch may have brought some of it.
+        conflicts.into_iter().for_each(|(author, seq, it)| self.conflict(step, author, seq, it));
         self.filled(step, &summary.advanced);
         if let Some(store) = &self.store {
             changed.iter().for_each(|key| self.watches.changed(key, store.dag()));
@@ -345,6 +343,9 @@ impl Node {
         | sync::Event::Failed { peer, .. }) = event;
         self.ask_own_tip(step, peer);
         self.remind(step, peer);
+        if !matches!(event, sync::Event::Failed { .. }) {
+            self.is_taken_for_a_member(&peer);
+        }
         match event {
             sync::Event::Same { peer } => {
                 // It does not vouch for this node's disk by itself: what a peer keeps as an orphan is in no
@@ -416,6 +417,7 @@ impl Node {
                 }
                 if store.tip(&author).height < from {
                     let waiting = store.orphans().of(author, from).next();
+                    let waiting = waiting.filter(|_| !bug!(own_orphans_are_not_given_back));
                     if let Some(orphan) = waiting.filter(|_| author == peer) {
                         // Who has lost it would write another in its place.
                         let lost = News(vec![orphan.entry.bytes().clone()]);

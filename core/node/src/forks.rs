@@ -6,9 +6,9 @@ use bytes::Bytes;
 use quorate_machine::NodeId;
 use quorate_mesh::hunt::{self, Answer};
 use quorate_store::entry::{Entry, SignedHeader};
-use quorate_store::sigchain::{ForkProof, MAX_PROOF_RUN};
+use quorate_store::sigchain::{Fork, ForkProof, MAX_PROOF_RUN};
 
-use super::{Body, Disconnect, MAX_STORIES, Message, Node, Reading, Step};
+use super::{Body, Disconnect, MAX_STORIES, Message, Node, Notice, Reading, Step};
 
 impl Node {
     /// `with` holds another account of `author`'s chain at `seq`: find out where they part. Whether it was asked.
@@ -166,11 +166,16 @@ impl Node {
         self.outcomes(step, outcomes, me);
     }
 
-    /// Tells every peer but the one it came from.
-    pub(super) fn spread_proof(&mut self, step: &mut Step<'_>, proof: &ForkProof, from: NodeId) {
+    /// A fork is proven: tells every peer but the one that the proof came from.
+    pub(super) fn proven(&mut self, step: &mut Step<'_>, fork: Fork, proof: &ForkProof, from: NodeId) {
+        if fork.author == self.id() {
+            // It has written over what it had forgotten, or there are two of it.
+            self.stand_aside_from_now(step);
+        }
         for peer in self.peers.open.keys().filter(|peer| **peer != from) {
             step.fx.send(*peer, Message::Proof(proof.clone()));
         }
+        step.notice(Notice::Forked(fork));
     }
 }
 

@@ -74,7 +74,9 @@ impl Node {
         let (Some(kept), Some(store)) = (&self.history.kept, &self.store) else { return };
         // Somebody's proposal is on its way round. One that nobody completes is taken up again.
         let every_ms = kept.every_ms();
-        let is_new = |at: WallTime| at.0.saturating_add(every_ms) > step.cx.wall.0;
+        let is_new = |at: WallTime| {
+            at.0.saturating_add(every_ms) > step.cx.wall.0 || bug!(stale_proposals_keep_history)
+        };
         if self.checkpoints.pending.as_ref().is_some_and(|it| is_new(it.certificate.checkpoint.at))
         {
             return;

@@ -370,7 +370,8 @@ impl Node {
             self.feed_detector(step, Input::Command(detector::Command::Heard(from)));
         }
         // A page that is not acknowledged is sent again, after a while: it may fit then.
-        if self.full.is_some() && message.brings_entries() {
+        let slips_in = bug!(full_nodes_take_pushes) && matches!(message, Message::News(_));
+        if self.full.is_some() && message.brings_entries() && !slips_in {
             return;
         }
         match message {

@@ -46,6 +46,8 @@ pub(super) struct Peers {
     pub(super) disconnected: BTreeMap<Disconnect, u64>,
     /// The last peers whose links were closed here, why and when, the latest last.
     pub(super) let_go: VecDeque<(NodeId, Disconnect, WallTime)>,
+    /// Who has refused this node as removed, since one of them last took it for a member; [`MAX_LET_GO`] at most.
+    pub(super) say_removed: BTreeSet<NodeId>,
     /// Until when removed members stay whose votes the cluster takes away.
     pub(super) parting: Option<Time>,
 }
@@ -219,6 +221,9 @@ impl Node {
             handshake::Event::RefusedBy { peer, reason } => {
                 self.disconnect(step, peer, Disconnect::RefusedBy(reason));
                 if reason == Reason::Removed {
+                    if self.peers.say_removed.len() < MAX_LET_GO {
+                        self.peers.say_removed.insert(peer);
+                    }
                     // That is for good, and a large mesh has a hundred more to say so.
                     self.feed_overlay(step, Input::Command(overlay::Command::Forget(peer)));
                 }
@@ -305,8 +310,16 @@ impl Node {
     /// Whether a member has refused this node because it was removed, of which nothing has come here.
     #[must_use]
     pub fn is_said_to_be_removed(&self) -> bool {
-        let refused = Disconnect::RefusedBy(Reason::Removed);
-        self.is_member() && self.peers.disconnected.contains_key(&refused)
+        let member = |peer| self.store.as_ref()?.membership().get(peer);
+        let counts = |peer| member(peer).is_none_or(|member| member.may_hold());
+        self.is_member() && self.peers.say_removed.iter().any(counts)
+    }
+
+    /// `peer` compares stores with this node. If it had refused it as removed, that removal was undone.
+    pub(super) fn is_taken_for_a_member(&mut self, peer: &NodeId) {
+        if self.peers.say_removed.contains(peer) && !bug!(undone_removals_are_still_told) {
+            self.peers.say_removed.clear();
+        }
     }
 
     /// Whether this node is a member, or was one, as far as it knows.
@@ -468,7 +481,9 @@ impl Node {
     /// This node listens elsewhere from now on: who is there is told, and who comes.
     pub(super) fn readdress(&mut self, step: &mut Step<'_>, address: Option<String>) {
         self.config.address.clone_from(&address);
-        self.feed_handshake(step, Input::Command(handshake::Command::Address(address.clone())));
+        if !bug!(moved_nodes_greet_as_before) {
+            self.feed_handshake(step, Input::Command(handshake::Command::Address(address.clone())));
+        }
         self.feed_overlay(step, Input::Command(overlay::Command::Address(address.clone())));
         self.place_providers(step);
         let Some(address) = address else { return };

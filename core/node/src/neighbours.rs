@@ -33,6 +33,7 @@ impl Node {
         }
         let contacts: Vec<Contact> = self.contacts().cloned().collect();
         for contact in contacts {
+            bug!(shrunk_meshes_dial_nobody => if !large { break });
             let node = contact.node;
             if large {
                 let met = overlay::Command::Met(contact.clone());

@@ -224,6 +224,7 @@ impl Node {
     pub(super) fn suspect(&mut self, step: &mut Step<'_>) {
         self.own.guard = Guard::Suspect;
         self.own.spread_at = Some(step.cx.now.after_ms(SPREAD_MS));
+        bug!(waiting_writes_outlast_suspicion => return);
         self.turn_away(step);
     }
 
@@ -238,7 +239,9 @@ impl Node {
     /// log goes on saying so: else the next start would take what stands above for a peer's, and drop it in time.
     pub(super) fn own_chain_is_whole(&mut self, step: &mut Step<'_>) {
         self.own.guard = Guard::Whole;
-        if self.store.as_ref().is_none_or(|store| !store.shelters_own()) {
+        if self.store.as_ref().is_none_or(|store| !store.shelters_own())
+            || bug!(lost_own_entries_leave_no_trace)
+        {
             self.log.forgotten.append(&mut self.log.holes);
         }
         bug!(waiting_writes_reversed => self.own.waiting.make_contiguous().reverse());

@@ -63,6 +63,8 @@ impl Node {
                 let page = self.exchange.transfer.page(peer, serial, entries, step.cx.now);
                 page.into_iter().for_each(|page| step.fx.send(peer, Message::Transfer(page)));
             }
+            // It may have been removed meanwhile.
+            Reading::News { peer } if !self.peers.open.contains_key(&peer) => {}
             Reading::News { peer } => {
                 let news = entries.iter().map(|entry| entry.bytes().clone()).collect();
                 step.fx.send(peer, Message::News(News(news)));

@@ -63,7 +63,7 @@ impl Node {
     /// while.
     pub(super) fn watch_keys(&mut self, step: &mut Step<'_>) {
         let me = self.id();
-        let keeps = self.keeps;
+        let keeps = self.keeps && !bug!(keepers_hand_out_keys);
         let Some(store) = &mut self.store else { return };
         if keeps || !store.take_keys_moved() || !store.membership().is_active(&me) {
             return;

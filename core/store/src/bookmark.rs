@@ -86,7 +86,8 @@ impl Told {
             }
             if chain.author() == write.author {
                 let part = Reached { seq: write.seq - 1, op: write.op.saturating_add(1) };
-                *reached = if change.goes_on { part } else { Reached { seq: write.seq, op: 0 } };
+                let goes_on = change.goes_on && !bug!(bookmarks_pass_whole_entries);
+                *reached = if goes_on { part } else { Reached { seq: write.seq, op: 0 } };
             }
         }
     }

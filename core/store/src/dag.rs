@@ -308,7 +308,9 @@ impl Dag {
         sort(&mut heads, chains);
         let (changed, undecided) = (*heads != *self.heads(name), is_undecided(&heads));
         self.slots.set(name, Slot { heads: heads.into(), past });
-        self.note(name, undecided);
+        if undecided || !bug!(recounted_conflicts_stay_listed) {
+            self.note(name, undecided);
+        }
         changed
     }
 

@@ -510,6 +510,7 @@ impl Membership {
             });
         // Who was removed, or left, stays so if it forks as well.
         let state = match (left.or(removed), fork) {
+            (Some(_), Some(_)) if bug!(forks_outrank_removals) => State::Forked,
             (Some(_), _) => State::Removed,
             (None, Some(_)) => State::Forked,
             (None, None) => State::Active,

@@ -142,6 +142,7 @@ impl Orphans {
         let key = (header.author, header.seq);
         assert!(!self.orphans.contains_key(&key), "a place is taken once");
         self.oldest = Some(self.oldest.map_or(orphan.since, |oldest| oldest.min(orphan.since)));
+        bug!(new_orphans_put_off_the_old => self.oldest = Some(orphan.since));
         if orphan.sheltered {
             self.waiting.insert((orphan.wait, key.0, key.1), ());
             self.orphans.insert(key, orphan);

@@ -73,4 +73,12 @@ quorate_machine::bugs! {
     images_make_mirrors_members in log: "a mirror's admission is read from an image as an invitation"
     counter_is_set_beside_its_own in values: "a number that is put onto a counter leaves out what its author had added, which then counts on top"
     invitations_begin_no_epoch in sealing: "where newcomers read from now on, an invitation hands out the key in use instead of beginning a new one"
+    next_place_overtakes_nothing in merge: "an entry that is applied before the very next one of a chain, which it cites, does not replace that when it comes"
+    forks_outrank_removals in membership: "who has forked and is removed as well stands as forked, and is let in still"
+    recounted_conflicts_stay_listed in merge: "a key whose conflict ends when its writes are counted anew stays among the undecided"
+    handed_out_keys_are_not_spent in sealing: "who was handed a key after its epoch began is not among those who may have it"
+    bookmarks_pass_whole_entries in watch: "after the first key of an entry a bookmark covers all of that entry"
+    new_orphans_put_off_the_old in orphans: "each new orphan puts off the time at which all are looked at"
+    tickets_outlast_their_inviter in membership: "an invitation that is shown admits its guest though it stands above its author's cut"
+    handed_keys_cite_no_removal in sealing: "who is handed a key before it hears of a removal hands it on to whoever was removed"
 }

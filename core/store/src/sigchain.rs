@@ -362,7 +362,8 @@ impl Chains {
 
     /// Takes note that the entry at `place` is cited by one that is applied.
     pub fn cite(&mut self, place: Place) {
-        if self.chain(place.author).held() < place.seq {
+        let next = u64::from(bug!(next_place_overtakes_nothing));
+        if self.chain(place.author).held() + next < place.seq {
             self.chain_mut(place.author).overtaken = true;
         }
     }

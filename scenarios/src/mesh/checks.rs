@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 
 use quorate_core::checkpoint::{Certificate, Mark};
-use quorate_core::dag::{Kind, Write};
+use quorate_core::dag::{Kind, SlotName, Write};
 use quorate_core::entry::Link;
 use quorate_core::frontier::Tip;
 use quorate_core::hash::Hash;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::membership::State;
+use quorate_core::sigchain::Chain;
 use quorate_core::store::Store;
+use quorate_core::value::read;
 use quorate_sim::{System, View};
 
 use super::Mesh;
@@ -69,7 +71,8 @@ impl Mesh {
             }
             for (member, height) in &self.expelled {
                 let limit = store.membership().get(&self.id(*member)).and_then(|it| it.limit);
-                if limit.is_none_or(|limit| limit > *height) {
+                let settled = store.chains().of(&self.id(*member)).map_or(0, |chain| chain.mark());
+                if limit.is_none_or(|limit| limit > settled.max(*height)) {
                     return Err(format!("node {node} counts what {member} wrote after its end"));
                 }
             }
@@ -176,6 +179,8 @@ impl Mesh {
             }
         }
         check_references(node, store)?;
+        check_conflicts(node, store)?;
+        check_clocks(node, store)?;
         self.check_forked(node, store)
     }
 
@@ -258,6 +263,31 @@ fn check_references(node: usize, store: &Store) -> Result<(), String> {
         Some((name, _)) => {
             Err(format!("node {node} has forgotten that {name:?} refers to a long value"))
         }
+        None => Ok(()),
+    }
+}
+
+/// The keys that are listed as undecided are those that are read so.
+fn check_conflicts(node: usize, store: &Store) -> Result<(), String> {
+    let listed: BTreeSet<&[u8]> = store.dag().undecided().map(|name| name.as_bytes()).collect();
+    if let Some(name) = listed.iter().find(|name| !read(store.dag(), &SlotName::parts(name).0).conflict) {
+        return Err(format!("node {node} lists {name:?} as a conflict, and it is none"));
+    }
+    let values = |heads: &[Write]| heads.iter().filter(|it| it.kind == Kind::Put).count();
+    let mut slots = store.dag().slots_from(&[]);
+    match slots.find(|(name, heads)| values(heads) > 1 && !listed.contains(&name[..])) {
+        Some((name, _)) => Err(format!("node {node} does not list {name:?} as a conflict")),
+        None => Ok(()),
+    }
+}
+
+/// The clock of no chain runs backwards.
+fn check_clocks(node: usize, store: &Store) -> Result<(), String> {
+    let ascends = |chain: &&Chain| {
+        chain.held_from(chain.mark() + 1).is_sorted_by(|(_, one), (_, next)| one.hlc < next.hlc)
+    };
+    match store.chains().iter().find(|chain| !ascends(chain)) {
+        Some(chain) => Err(format!("at node {node} the clock of {:?} goes back", chain.author())),
         None => Ok(()),
     }
 }

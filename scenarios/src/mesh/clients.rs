@@ -1,7 +1,7 @@
 //! What clients do in a mesh, and what liars say there.
 
 use bytes::Bytes;
-use quorate_core::entry::{self, Entry};
+use quorate_core::entry::{self, Entry, Link};
 use quorate_core::frontier::Tip;
 use quorate_core::hash::Hash;
 use quorate_core::invitation::Invitation;
@@ -16,13 +16,18 @@ use crate::actor::{Actor, Ask};
 use crate::lies::{Lie, Pen, Place};
 use crate::numbers::extreme;
 
-/// What a node may remember of all strangers together, as text.
-const STRANGERS_BYTES: usize = 2_000;
+/// After so many strangers a node's list of the last few is full,
+const STRANGERS_LISTED: u64 = 50;
+/// and what it remembers, as text, grows by no more than this.
+const STRANGERS_BYTES: usize = 1_000;
 
 impl Mesh {
     /// Does what a scenario, or chance, asks for at `node`.
     pub(super) fn act(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
+        let writes = matches!(op, Op::Write(_) | Op::Swap { .. } | Op::Fill { .. } | Op::Crowd(_));
         match op {
+            // No client gets there.
+            _ if writes && self.keepers.contains(&node) => {}
             Op::Write(changes) => self.write(cx, changes),
             Op::Swap { key, after_ms, half } => self.swap(key, after_ms, half, cx),
             Op::Fill { key, bytes } => {
@@ -48,6 +53,8 @@ impl Mesh {
                 let guest = self.identities[guest].id();
                 self.write(cx, vec![Change::Invite { node: guest }]);
             }
+            Op::KeepLong(value, has_put) => self.keep_long(value, has_put, cx),
+            Op::ReadLong(value) => self.read_long(value, cx),
             Op::Redeem(host) => self.redeem(host, cx),
             Op::Remove(member) => {
                 self.leaves_cluster(member);
@@ -64,10 +71,9 @@ impl Mesh {
                 cx.command(Ask::Deaf(deaf));
             }
             Op::Call(call) => self.call(call, cx),
-            Op::Prune(absent_after) => {
-                let absent_after_ms = absent_after.map(|seconds| 1_000 * seconds);
-                let (ticket, older_than_ms, propose) = (0, None, true);
-                Self::ask(Command::Prune { ticket, older_than_ms, absent_after_ms, propose }, cx);
+            Op::Prune(absent_after) => prune(absent_after, None, cx),
+            Op::PruneOld(absent_after, older_than) => {
+                prune(absent_after, Some(older_than.into()), cx);
             }
             Op::Falsify => {
                 cx.command(Ask::Falsify);
@@ -95,7 +101,8 @@ impl Mesh {
         let id = self.identities[member].id();
         let held = |actor: &Actor| {
             let store = actor.node.store()?;
-            let knows_all = store.membership().iter().count() == self.nodes;
+            let knows_all =
+ store.membership().iter().count() >= self.nodes - self.expect.guests.len();
             knows_all.then(|| store.chains().of(&id).map_or(0, |chain| chain.held()))
         };
         // Who removes somebody knows what it wrote, its invitations above all.
@@ -166,13 +173,15 @@ impl Mesh {
         cx.mark("exaggerated");
     }
 
-    /// Strangers come to a node, which must not remember more than before the first of them.
+    /// Strangers come to a node, which must not remember ever more of them.
     fn receive(&mut self, node: usize, count: u16, cx: &mut HostCx<'_, Self>) {
         let Some(actor) = cx.view().machine(node) else { return };
-        let bytes = format!("{:?}", actor.node).len();
-        let before = *self.remembers.entry(node).or_insert(bytes);
-        if bytes > before + STRANGERS_BYTES {
-            cx.fail(format!("what is known at node {node} took {before} bytes, and now {bytes}"));
+        if self.visitors >= STRANGERS_LISTED {
+            let bytes = format!("{:?}", actor.node).len();
+            let before = *self.remembers.entry(node).or_insert(bytes);
+            if bytes > before + STRANGERS_BYTES {
+                cx.fail(format!("what is known at node {node} took {before} bytes, now {bytes}"));
+            }
         }
         cx.command(Ask::Receive { from: self.visitors, count });
         self.visitors += u64::from(count);
@@ -185,6 +194,10 @@ impl Mesh {
         let positions = store.invitation_positions(&view.id(cx.node())).into_iter();
         let entries = positions.filter_map(|position| view.log(host).get(position)?.entry());
         let invitation = Invitation::new(entries.collect());
+        let last = invitation.entries().last().and_then(|last| Entry::decode(last.clone()).ok());
+        if let Some(Link { author, seq, .. }) = last.map(|last| last.link()) {
+            self.redeemed.extend(view.index(author).map(|by| (cx.node(), by, seq)));
+        }
         let (ticket, founding, contacts) = (0, self.founding, Vec::new());
         cx.command(Ask::Node(Command::Join { ticket, founding, contacts, invitation }));
     }
@@ -193,6 +206,13 @@ impl Mesh {
     fn last_but(&self, node: usize) -> usize {
         (0..self.nodes).rfind(|other| *other != node).unwrap_or(node)
     }
+}
+
+/// Has a node prune; the times are in seconds.
+fn prune(absent_after: Option<u64>, older_than: Option<u64>, cx: &mut HostCx<'_, Mesh>) {
+    let [absent_after_ms, older_than_ms] =
+        [absent_after, older_than].map(|it| it.map(|seconds| seconds.saturating_mul(1_000)));
+    Mesh::ask(Command::Prune { ticket: 0, older_than_ms, absent_after_ms, propose: true }, cx);
 }
 
 /// The last entry in a log that somebody else has sealed.

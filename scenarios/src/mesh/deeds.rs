@@ -7,7 +7,7 @@ use quorate_core::store::Change;
 use quorate_sim::{HostCx, Rng, ms};
 use serde::{Deserialize, Serialize};
 
-use super::{Ask, Mesh, marks};
+use super::{Ask, Mesh};
 
 /// Something that is asked of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -94,9 +94,8 @@ impl Deed {
 }
 
 impl Mesh {
-    /// Gives a node a command, and takes note of which; whether it runs.
+    /// Gives a node a command; whether it runs.
     pub(super) fn ask(command: Command, cx: &mut HostCx<'_, Self>) -> bool {
-        cx.mark(marks::asked(&command));
         cx.command(Ask::Node(command))
     }
 
@@ -124,12 +123,13 @@ impl Mesh {
                 Command::Full(Some(room.into()))
             }
             Deed::Plan => {
-                let (older_than_ms, absent_after_ms) = (None, None);
+                let (older_than_ms, absent_after_ms) = (Some(cx.now().0 / 2_000), None);
                 Command::Prune { ticket: 0, older_than_ms, absent_after_ms, propose: false }
             }
             Deed::Load(from) => return self.load(from, cx),
             Deed::Mirror(node) => {
                 let change = Change::Mirror { node: id(node) };
+                self.mirrored.insert(node);
                 return self.write(cx, vec![change]);
             }
         };

@@ -21,6 +21,9 @@ impl Mesh {
         if let Some(unknown) = view.machine(node).and_then(|actor| actor.unknown.as_ref()) {
             return Err(format!("node {node}, of the first version, is told {unknown:?}"));
         }
+        if let Some(wrong) = view.machine(node).and_then(|actor| actor.conduct.wrong.as_ref()) {
+            return Err(format!("node {node} {wrong}"));
+        }
         self.check_revealed(node, view)?;
         self.check_own_chain(node, view)?;
         self.check_deadlines(node, view)?;
@@ -31,6 +34,7 @@ impl Mesh {
         if self.prompt.due(node, view.now()) {
             let honest = self.honest(view);
             self.prompt.check(node, &honest, view)?;
+            self.check_standing(node, view)?;
             let store = view.machine(node).and_then(|actor| actor.node.store());
             if let Some((guest, by)) = self.expect.member_by
                 && by <= view.now()
@@ -79,10 +83,9 @@ impl Mesh {
             store.map_or(Ok(()), |store| self.check_watchers(node, store))?;
             if let Some((actor, store)) = view.machine(node).zip(store) {
                 self.check_promises(node, store, actor)?;
+                self.check_long(node, &actor.node)?;
             }
-            if self.few.is_none() {
-                self.check_dialled(node, view)?;
-            }
+            self.check_dialled(node, view)?;
             let rests = store.is_some_and(|store| !store.rest().certificates.is_empty());
             if self.expect.pruned && !rests {
                 return Err(format!("node {node} rests on no checkpoint"));

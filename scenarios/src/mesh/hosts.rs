@@ -1,9 +1,10 @@
 //! What the hosts of a mesh do: they answer what their nodes ask for, and start them again.
 
 use bytes::Bytes;
-use quorate_core::entry::Link;
+use quorate_core::entry::{Entry, Link};
 use quorate_core::handshake::Reason;
 use quorate_core::invitation::Invitation;
+use quorate_core::machine::NodeId;
 use quorate_core::node::{Command, Contact, Disconnect, Event, Notice, Record};
 use quorate_core::store::WriteError;
 use quorate_sim::{HostCx, Loss, Tail, View};
@@ -39,6 +40,7 @@ impl Mesh {
             }
             Event::Forget(position) => {
                 if let Some(place) = self.place(position, cx.view().log(node)) {
+                    self.check_forgets(place, cx);
                     self.images.forgets(node, cx.view().log(node).len());
                     cx.forget(place);
                 }
@@ -48,11 +50,24 @@ impl Mesh {
                     cx.replace(place, Record::Store(record));
                 }
             }
-            Event::Pruning { result, .. } => {
-                cx.mark(if result.is_ok() { "checkpoint proposed" } else { "checkpoint refused" });
-            }
-            Event::Disconnect { peer, reason } => {
-                if matches!(reason, Disconnect::Refusals(_)) && self.liars.is_empty() {
+            Event::Pruning { result, .. } => cx.mark(marks::pruned(&result)),
+            Event::Joined { result, .. } => cx.mark(marks::joined(&result)),
+            Event::Loaded { result, .. } => cx.mark(marks::loaded(&result)),
+            Event::Disconnect { peer, reason } => self.closes(peer, reason, cx),
+            Event::Watched { watch, update } => self.told(watch, update, cx),
+            Event::Notice(notice) => self.noticed(node, &notice, cx),
+            Event::Cluster(event) => self.heard(event, cx),
+            Event::Dial { contact, told_by } => self.dial(node, contact, told_by.is_none(), cx),
+            Event::Undial(gone) => self.dialled[node].retain(|contact| contact.node != gone),
+            Event::Release(gone) => self.release(node, gone, cx),
+            Event::Content(event) => self.told_of_long(event, cx),
+        }
+    }
+
+    /// A node has a link closed.
+    fn closes(&self, peer: NodeId, reason: Disconnect, cx: &mut HostCx<'_, Self>) {
+let is_blamed = matches!(reason, Disconnect::Refusals(_) | Disconnect::Malformed);
+ if is_blamed && self.liars.is_empty() {
                     cx.fail("an honest peer was shown the door");
                 }
                 let alive = self.expect.heard_from.is_some_and(|from| from <= cx.view().now());
@@ -63,25 +78,36 @@ impl Mesh {
                     cx.fail(format!("{peer:?} is told that it was removed, and nobody was"));
                 }
                 cx.mark(marks::closed(&reason));
-                cx.disconnect(peer);
-            }
-            Event::Watched { watch, update } => self.told(watch, update, cx),
-            Event::Notice(notice) => {
-                cx.mark(marks::noticed(&notice));
-                if let Notice::CheckpointDiffers(_) = notice {
-                    cx.fail("a checkpoint says that something else lasts");
+                if !(self.lingers && reason == Disconnect::Refused(Reason::Removed)) {
+                    cx.disconnect(peer);
                 }
-                self.note_links(node, &notice, &cx.view());
-                if let Notice::GivenBack(_) = notice {
-                    self.given_back(cx);
+    }
+
+    fn noticed(&mut self, node: usize, notice: &Notice, cx: &mut HostCx<'_, Self>) {
+        cx.mark(marks::noticed(notice));
+        match notice {
+            Notice::CheckpointDiffers(_) => cx.fail("a checkpoint says that something else lasts"),
+            Notice::GivenBack(_) => self.given_back(cx),
+            Notice::Damaged(position) => {
+                let view = cx.view();
+                let record = self.place(*position, view.log(node)).and_then(|at| cx.read(at));
+                if record.is_some_and(|record| !super::is_rotten(record)) {
+                    cx.fail(format!("the record at {position} is said to be damaged, and is not"));
                 }
-                self.redial(node, cx);
             }
-            Event::Cluster(event) => self.heard(event, cx),
-            Event::Dial { contact, told_by } => self.dial(node, contact, told_by.is_none(), cx),
-            Event::Undial(gone) => self.dialled[node].retain(|contact| contact.node != gone),
-            Event::Release(gone) => self.release(node, gone, cx),
-            Event::Loaded { .. } | Event::Joined { .. } | Event::Content(_) => {}
+            _ => {}
+        }
+        self.note_links(node, notice, &cx.view());
+        self.redial(node, cx);
+    }
+
+    /// The record at `place` is to go: who loses what stands above a gap in its own chain writes there again.
+    fn check_forgets(&self, place: u64, cx: &mut HostCx<'_, Self>) {
+        let (node, view) = (cx.node(), cx.view());
+        let record = view.log(node).get(place).filter(|_| self.expect.keeps_own == Some(node));
+        let entry = record.and_then(|record| Entry::decode(record.entry()?).ok());
+        if let Some(own) = entry.filter(|entry| entry.header().author == view.id(node)) {
+            cx.fail(format!("node {node} forgets its own {:?}", own.link()));
         }
     }
 
@@ -151,6 +177,7 @@ impl Mesh {
             Self::ask(Command::KeepHistory(self.expect.kept_ms), cx);
         }
         self.watch_again(cx);
+        self.keep_long_again(cx);
         self.expect_first_reads(node, &cx.view());
         self.seat_all(cx);
     }

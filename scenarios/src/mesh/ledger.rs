@@ -164,12 +164,13 @@ impl Mesh {
             .map(|chain| chain.map_or((0, 0), |chain| (chain.held(), chain.height())))
             .collect();
         let held = |author: usize, seq: u64| seq <= heights[author].0;
-        if self.liars.is_empty() && !self.lied {
-            let settled = chains().map(|chain| chain.map_or(0, |chain| chain.mark())).collect();
-            let expelled = self.expelled.clone();
-            let outside = Outside { settled, expelled, forks: BTreeMap::new() };
-            self.check_members(&model.members(&held, &outside), first)?;
-        }
+        let settled = chains().map(|chain| chain.map_or(0, |chain| chain.mark())).collect();
+        // Whether a lie has come to light depends on who heard it; where it has, is taken from the proof.
+        let forks = first.forks().iter().filter_map(|(author, proven)| {
+            Some((view.index(*author).filter(|it| self.liars.contains(it))?, proven.fork.seq))
+        });
+        let outside = Outside { settled, expelled: self.expelled.clone(), forks: forks.collect() };
+        self.check_members(&model.members(&held, &outside), first)?;
         self.check_secrets(&model, (nodes[0], first), view)?;
         let counts = |author: usize, seq: u64| seq <= heights[author].1;
         let expected = model.seen(&counts).all();

@@ -2,8 +2,8 @@
 //! the same as the one that has run all the time, and that one holds no more than it.
 
 use quorate_core::dag::{SlotName, Write};
-use quorate_core::machine::Machine as _;
-use quorate_core::node::{Body, Record};
+use quorate_core::machine::{Cx, Effects, Input, Machine as _, NodeId};
+use quorate_core::node::{Body, Command, Contact, Event, Message, Node, Record};
 use quorate_core::sigchain::Chain;
 use quorate_core::store::Store;
 use quorate_sim::{System, View};
@@ -47,9 +47,9 @@ impl Mesh {
         let Some(actor) = view.machine(node) else { return Ok(()) };
         let Some(store) = actor.node.store() else { return Ok(()) };
         let status = actor.node.status();
-        // What is damaged, or read late, takes more than the log.
+        // What is damaged takes more than the log, and two checkpoints keep what each of them lists.
         let is_damaged = view.log(node).iter().any(|(_, record)| super::is_rotten(record));
-        if is_damaged || status.sealing.is_some() || store.rest().certificates.len() > 1 {
+        if is_damaged || store.rest().certificates.len() > 1 {
             return Ok(());
         }
         let count = |is: &dyn Fn(&Body) -> bool| {
@@ -69,9 +69,12 @@ impl Mesh {
                 "the log of node {node} has {entries} entries, and needs {needed}"
             ));
         }
-        let mut fresh = self.boot(node);
-        view.log(node).iter().for_each(|(_, record)| fresh.restore(record.clone()));
-        let Some(again) = fresh.node.store() else {
+        let fresh = self.started_again(node, view);
+        let (now, then) = (addresses(&actor.node), addresses(&fresh));
+        if now != then && status.damaged == 0 {
+            return Err(format!("node {node} knows {now:?}, and after a restart {then:?}"));
+        }
+        let Some(again) = fresh.store() else {
             return Err(format!("node {node} would start without a store"));
         };
         if again.digest() != store.digest() {
@@ -81,6 +84,56 @@ impl Mesh {
         if before != after {
             return Err(format!("node {node} holds {before:?}, and after a restart {after:?}"));
         }
+        let kept = |store: &Store| {
+            let waits = (store.orphans().parked(), store.dag().undecided_count());
+            (waits, store.sealing(), store.rest().marks.clone(), store.passed_over(&view.id(node)))
+        };
+        if kept(store) != kept(again) {
+            return Err(format!("node {node} has {:?}, after a restart {:?}", kept(store), kept(again)));
+        }
         Ok(())
+    }
+
+    /// Another process on the log of `node`, once it has read what is sealed.
+    fn started_again(&self, node: usize, view: &View<'_, Self>) -> Node {
+        let (mut fresh, log) = (self.boot(node).node, view.log(node));
+        log.iter().for_each(|(_, record)| fresh.restore(record.clone()));
+        let (now, wall) = (view.monotonic(node), view.wall(node));
+        let (cx, mut reads) = (Cx { me: fresh.id(), now, wall, entropy: 0 }, Reads::default());
+        fresh.handle(cx, Input::Start, &mut reads);
+        while let Some((ticket, positions)) = reads.0.pop() {
+            let body = |position| log.get(self.place(position, log)?)?.entry();
+            let bodies = positions.into_iter().map(body).collect();
+            fresh.handle(cx, Input::Command(Command::Bodies { ticket, bodies }), &mut reads);
+        }
+        fresh
+    }
+}
+
+/// Where members listen, as far as `node` knows.
+fn addresses(node: &Node) -> Vec<&Contact> {
+    let belongs = |id| node.store().is_some_and(|store| store.membership().may_hold(id));
+    node.contacts().filter(|it| !it.address.is_empty() && belongs(&it.node)).collect()
+}
+
+/// A host that does nothing but read the log: what it was asked for.
+#[derive(Default)]
+struct Reads(Vec<(u64, Vec<u64>)>);
+
+impl Effects<Node> for Reads {
+    fn persist(&mut self, _: Record) {}
+
+    fn send(&mut self, _: NodeId, _: Message) {}
+
+    fn send_now(&mut self, _: NodeId, _: Message) {}
+
+    fn emit(&mut self, event: Event) {
+        if let Event::Read { ticket, positions } = event {
+            self.0.push((ticket, positions));
+        }
+    }
+
+    fn emit_now(&mut self, event: Event) {
+        self.emit(event);
     }
 }

@@ -4,8 +4,13 @@
 //! and a mark that no scenario says to reach fails the test below: so nothing is added that no seed tries.
 #![cfg_attr(not(test), allow(dead_code, reason = "the lists are for the test"))]
 
-use quorate_core::node::{Command, Disconnect, Notice, WatchUpdate};
+use quorate_core::checkpoint::{LoadError, PruneError};
+use quorate_core::hash::Hash;
+use quorate_core::node::{Command, Disconnect, JoinError, Notice, Plan, WatchUpdate};
 use quorate_core::store::{Change, Refusal, TooMuch, WriteError};
+
+use super::{Deed, Op};
+use crate::lies::Lie;
 
 quorate_sim::marks! {
     /// What was written.
@@ -125,6 +130,102 @@ quorate_sim::marks! {
         Disconnect::Full => "too many peers",
     }
 
+    /// What came of a request to prune.
+    pruned(Result<Plan, PruneError>) in PRUNED {
+        Ok(_) => "checkpoint proposed",
+        Err(PruneError::NotAMember) => "pruning refused: no member",
+        Err(PruneError::CatchingUp) => "pruning refused: catching up",
+        Err(PruneError::TooManyAbsent) => "pruning refused: too many absent",
+        Err(PruneError::NothingNew) => "pruning refused: nothing new",
+        Err(PruneError::Sealed) => "pruning refused: sealed",
+        ;
+        // Of 16,384 authors; and of the microseconds in which a host reads its log.
+        Err(PruneError::TooManyChains) => "pruning refused: too many chains",
+        Err(PruneError::Opening) => "pruning refused: opening",
+    }
+
+    /// What came of a ticket.
+    joined(Result<Hash, JoinError>) in JOINED {
+        Ok(_) => "ticket taken",
+        Err(JoinError::AlreadyJoined) => "ticket refused: joined already",
+        ;
+        // Of a second store, which these meshes lack.
+        Err(JoinError::HasEntries { .. }) => "ticket refused: has entries",
+    }
+
+    /// What came of a snapshot in a file.
+    loaded(Result<(u64, u64), LoadError>) in LOADED {
+        Ok(_) => "file taken",
+        Err(LoadError::NothingNew) => "file refused: nothing new",
+        ;
+        // Of files that are damaged or come slowly, and those of a second store.
+        Err(LoadError::OtherStore(_)) => "file refused: other store",
+        Err(LoadError::Overtaken) => "file refused: overtaken",
+        Err(LoadError::Busy) => "file refused: busy",
+        Err(LoadError::Damaged) => "file refused: damaged",
+        Err(LoadError::Bad(_)) => "file refused: bad",
+    }
+
+    /// What clients, operators and liars do: `mesh_pairs` has a move for each, or does it all the time.
+    done(Op) in DONE {
+        Op::Write(_) => "op: write",
+        Op::Import(_) => "op: import",
+        Op::KeepLong(..) => "op: keep long",
+        Op::ReadLong(_) => "op: read long",
+        Op::Invite(_) => "op: invite",
+        Op::Redeem(_) => "op: redeem",
+        Op::Remove(_) => "op: remove",
+        Op::Expel(_) => "op: expel",
+        Op::Watch(_) => "op: watch",
+        Op::Unwatch => "op: unwatch",
+        Op::ReadOn { .. } => "op: read on",
+        Op::Swap { .. } => "op: swap",
+        Op::Deaf(_) => "op: deaf",
+        Op::Prune(_) => "op: prune",
+        Op::PruneOld(..) => "op: prune old",
+        Op::Falsify => "op: falsify",
+        Op::Exaggerate => "op: exaggerate",
+        Op::Visitors(_) => "op: visitors",
+        Op::Fill { .. } => "op: fill",
+        Op::Operate(Deed::Found) => "deed: found",
+        Op::Operate(Deed::Sync(_)) => "deed: sync",
+        Op::Operate(Deed::Trust(_)) => "deed: trust",
+        Op::Operate(Deed::Hears(_)) => "deed: hears",
+        Op::Operate(Deed::Near(_)) => "deed: near",
+        Op::Operate(Deed::Move(_)) => "deed: move",
+        Op::Operate(Deed::Unreachable(_)) => "deed: unreachable",
+        Op::Operate(Deed::Meet(_)) => "deed: meet",
+        Op::Operate(Deed::Part(_)) => "deed: part",
+        Op::Operate(Deed::Suspect) => "deed: suspect",
+        Op::Operate(Deed::Trusts) => "deed: trusts",
+        Op::Operate(Deed::Full { .. }) => "deed: full",
+        Op::Operate(Deed::Plan) => "deed: plan",
+        Op::Operate(Deed::Load(_)) => "deed: load",
+        Op::Operate(Deed::Mirror(_)) => "deed: mirror",
+        Op::Lie(Lie::Equivocate) => "lie: equivocate",
+        Op::Lie(Lie::Orphans(_)) => "lie: orphans",
+        Op::Lie(Lie::Future(_)) => "lie: future",
+        Op::Lie(Lie::BrokenSignature) => "lie: broken signature",
+        Op::Lie(Lie::Garbage) => "lie: garbage",
+        Op::Lie(Lie::Strangers(_)) => "lie: strangers",
+        Op::Lie(Lie::OtherStore) => "lie: other store",
+        Op::Lie(Lie::CiteNothing) => "lie: cite nothing",
+        Op::Lie(Lie::Substitute) => "lie: substitute",
+        Op::Lie(Lie::Forge) => "lie: forge",
+        Op::Lie(Lie::Forgeries(_)) => "lie: forgeries",
+        Op::Lie(Lie::Slander) => "lie: slander",
+        Op::Lie(Lie::Retell) => "lie: retell",
+        Op::Lie(Lie::Stories(_)) => "lie: stories",
+        Op::Lie(Lie::SayAgain) => "lie: say again",
+        Op::Lie(Lie::Backwards) => "lie: backwards",
+        ;
+        // Of a cluster, of members without a node, or only more of the same.
+        Op::Call(_) => "op: call",
+        Op::Lie(Lie::Chorus { .. }) => "lie: chorus",
+        Op::Crowd(_) => "op: crowd",
+        Op::ExpelLower(_) => "op: expel lower",
+    }
+
     /// What a watcher was told.
     told(WatchUpdate) in TOLD {
         WatchUpdate::Now(_) => "watch begins",
@@ -148,22 +249,11 @@ mod tests {
         "watch refused",
         // 1,024 writes that wait: tests of the node.
         "write refused: busy",
-        // They have scenarios of their own.
-        "content asked",
-        "announces",
         // 8,192 updates that wait: tests of watches.
         "watch lagged",
-    ];
-
-    /// What no scenario reaches yet: whoever makes one do so takes it out here.
-    const UNREACHED: [&str; 7] = [
-        "write refused: unread",
-        "write refused: lost",
-        "log read",
         "watch begun anew",
-        "cluster asked",
-        "entry refused: clock",
-        "refused by a peer",
+        // Of a counter that its own author cannot read: tests of sealed stores.
+        "write refused: unread",
     ];
 
     /// `cargo test` runs every scenario until it has reached what its table says.
@@ -174,11 +264,10 @@ mod tests {
             .flat_map(|scenario| scenario.marks)
             .copied()
             .collect();
-        let all = [CHANGED, REFUSED, ASKED, NOTICED, CLOSED, TOLD].concat();
+        let all = [CHANGED, REFUSED, ASKED, NOTICED, CLOSED, PRUNED, JOINED, LOADED, TOLD].concat();
         let missing: Vec<&&str> = all
             .iter()
             .filter(|mark| !reached.contains(mark) && !ELSEWHERE.contains(mark))
-            .filter(|mark| !UNREACHED.contains(mark))
             .collect();
         assert!(missing.is_empty(), "no scenario of meshes says that it reaches {missing:?}");
     }

@@ -69,6 +69,13 @@ impl Mesh {
         let gone = |peer: &NodeId| {
             store.membership().get(peer).is_some_and(|member| member.state == State::Removed)
         };
+        let is_whole = actor.node.status().damaged == 0;
+        if let Some(contact) = actor.node.contacts().find(|it| is_whole && gone(&it.node)) {
+            return Err(format!("node {node} keeps {contact:?}, who was removed"));
+        }
+        if actor.node.is_said_to_be_removed() && !self.dials && self.few.is_none() {
+            return Err(format!("node {node} belongs, and says that it was removed"));
+        }
         match actor.node.peers().into_iter().find(|peer| peer.open && gone(&peer.node)) {
             Some(peer) => {
                 let peer = self.name(&peer.node).unwrap_or_default();
@@ -124,7 +131,8 @@ impl Mesh {
         let is_kept_out = |other: &usize| {
             let member = store.membership().get(&self.id(*other));
             let removed = member.is_some_and(|member| member.state == State::Removed);
-            removed && !self.expect.guests.contains(other)
+            // Who was removed as a mirror may have been invited since.
+            removed && !self.mirrored.contains(other)
                 || self.expect.reads_a_part == Some(*other)
         };
         let kept_out: Vec<usize> = (0..self.nodes).filter(is_kept_out).collect();

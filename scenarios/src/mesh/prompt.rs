@@ -22,6 +22,7 @@ const LATE: u32 = 4;
 pub(crate) struct Prompt {
     next: BTreeMap<usize, SimTime>,
     parked: BTreeMap<usize, u32>,
+    strangers: BTreeMap<usize, u64>,
     closed: BTreeMap<(usize, usize), u32>,
 }
 
@@ -38,7 +39,15 @@ impl Prompt {
     /// `node` died: it has all the time again.
     pub(crate) fn forget(&mut self, node: usize) {
         self.parked.remove(&node);
+        self.strangers.remove(&node);
         self.closed.retain(|(a, b), _| *a != node && *b != node);
+    }
+
+    /// At how many looks in a row `node` has had a link to somebody who does not belong.
+    pub(crate) fn has_stranger(&mut self, node: usize, has: bool) -> u64 {
+        let times = self.strangers.entry(node).or_default();
+        *times = if has { *times + 1 } else { 0 };
+        *times
     }
 
     /// Looks at `node`; `honest` are those that must greet each other.

@@ -12,6 +12,11 @@ use quorate_sim::HostCx;
 use super::Mesh;
 use super::watchers::Keys;
 
+/// So many changes are also told one at a time.
+const ONE_BY_ONE: usize = 6;
+/// The mark of a reader that has more to hear.
+const SOME: &str = "reader told of some";
+
 /// What stands at a key: the same whichever node says it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Holds {
@@ -42,7 +47,12 @@ impl Mesh {
             _ => Keys::One("c1".to_owned()),
         };
         let client = self.readers.entry(reader).or_default();
-        match client.go_on(&keys, most.into(), store) {
+        // Another, who was as far, is cut off after each of the next few changes.
+        let mut other = client.clone();
+        let pages = [1; ONE_BY_ONE].into_iter().chain([usize::MAX]);
+        let mut told = pages.map(|most| other.go_on(&keys, most, store));
+        let last = told.find(|told| *told != Ok(SOME)).unwrap_or(Ok(SOME));
+        match last.and_then(|_| client.go_on(&keys, most.into(), store)) {
             Ok(mark) => cx.mark(mark),
             Err(wrong) => cx.fail(format!("a reader of {keys:?} {wrong}")),
         }
@@ -77,7 +87,7 @@ impl Reader {
         }
         if left.len() > most {
             self.bookmark = Bookmark::of(&told, chains);
-            return Ok("reader told of some");
+            return Ok(SOME);
         }
         self.bookmark = Bookmark::of(&Told::all(chains), chains);
         if let Some((key, _)) = all().find(|(key, holds)| self.known.get(key) != Some(holds)) {

@@ -40,6 +40,10 @@ pub enum Op {
     Crowd(#[serde(deserialize_with = "at_most::<ENTRIES_MAX, _, _>")] u16),
     /// So many entries, each a key of its own.
     Import(#[serde(deserialize_with = "at_most::<ENTRIES_MAX, _, _>")] u32),
+    /// Has the long value of this number on its disk; and whether it has put it, and so announces it.
+    KeepLong(u8, bool),
+    /// Reads it.
+    ReadLong(u8),
     /// Invites a node.
     Invite(usize),
     /// Joins by the ticket that this node would make.
@@ -72,6 +76,8 @@ pub enum Op {
     /// Settles what everybody holds, without those who have been silent for so many seconds; with all, if
     /// there is none.
     Prune(Option<u64>),
+    /// The same of what is older than so many seconds.
+    PruneOld(Option<u64>, u16),
     /// Sends snapshots that are not what was signed.
     Falsify,
     /// Tells everybody the largest numbers that there are.
@@ -128,6 +134,10 @@ pub struct Expect {
     pub falls_silent: Option<(usize, SimTime, SimTime)>,
     /// This node may write from this time on.
     pub writes_by: Option<(usize, SimTime)>,
+    /// This node forgets no entry of its own, though it lacks what that stands on.
+    pub keeps_own: Option<usize>,
+    /// A long value that somebody keeps is found.
+    pub finds_long: bool,
     /// The store is sealed before anything is written.
     pub sealed: bool,
     /// Nobody writes after a removal, so whoever was removed may have the newest key.

@@ -24,7 +24,9 @@ pub(crate) fn simpler(op: &Op) -> Vec<Op> {
         Op::Lie(Lie::Strangers(count)) => lies(*count, Lie::Strangers),
         Op::Lie(Lie::Stories(count)) => lies(*count, Lie::Stories),
         Op::Lie(Lie::Forgeries(count)) => lies(*count, Lie::Forgeries),
-        Op::Invite(_)
+        Op::KeepLong(..)
+        | Op::ReadLong(_)
+        | Op::Invite(_)
         | Op::Redeem(_)
         | Op::Remove(_)
         | Op::Expel(_)
@@ -39,6 +41,7 @@ pub(crate) fn simpler(op: &Op) -> Vec<Op> {
         | Op::Falsify
         | Op::Exaggerate => Vec::new(),
         Op::Visitors(count) => smaller((*count).into()).map(|n| Op::Visitors(n as u16)).collect(),
+        Op::PruneOld(absent_after, _) => vec![Op::Prune(*absent_after)],
         Op::Prune(absent_after) => absent_after.map(|_| Op::Prune(None)).into_iter().collect(),
     }
 }

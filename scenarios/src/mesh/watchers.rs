@@ -172,7 +172,6 @@ impl Mesh {
         if watcher.untaken == TAKEN {
             watcher.untaken = 0;
             let taken = Command::Taken { watch, count: TAKEN };
-            cx.mark(marks::asked(&taken));
             cx.command_after(TAKES_US, Ask::Node(taken));
         }
     }

@@ -79,6 +79,12 @@ pub(super) fn mesh_cluster_removed(seed: u64) -> (Mesh, Plan<Op>) {
         plan = plan
             .fault(when, Fault::crash(3 - out).lasting(secs(5)))
             .fault(when.after_us(ms(20)), Fault::crash(out).lasting(secs(3)));
+    } else if nodes == 3 {
+        // All have heard of it, and start anew before anybody leads.
+        plan = plan.fault(SimTime(when.0 - ms(20)), Fault::crash(out).lasting(secs(8)));
+        for node in [0, 3 - out] {
+            plan = plan.fault(when.after_us(ms(80)), Fault::crash(node).lasting(ms(200)));
+        }
     }
     let (mut mesh, plan) = called(seed, nodes, plan);
     mesh.expect.cut.insert(out);

@@ -115,11 +115,13 @@ pub(super) fn removal_undone(seed: u64) -> (Mesh, Plan<Op>) {
     let mut rng = Rng::stream(seed, "removal undone", 0);
     mesh.ops = 0;
     let guest = mesh.one_more();
+    mesh.lingers = seed % 2 == 1;
     mesh.expect.cut.extend([1, guest]);
     let mut plan = plan
         .op(at(3), 2, Op::Invite(guest))
         .fault(at(8), Fault::split(&[1], &[2, guest]).lasting(secs(4)))
         .fault(at(8), Fault::split(&[0], &[1, 2, guest]).lasting(secs(16)))
+        .fault(at(8), Fault::split(&[guest], &[1, 2]).lasting(secs(16 * (seed % 2)) / 2))
         .op(at(9), 1, Op::Remove(guest))
         .op(at(9), 0, Op::Remove(1));
     for n in 0..4 {

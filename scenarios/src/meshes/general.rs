@@ -46,6 +46,9 @@ pub(super) fn operated(seed: u64, (mut mesh, mut plan): (Mesh, Plan<Op>)) -> (Me
             for _ in 0..2 {
                 plan = plan.op(when(&mut rng), one, Op::Lie(Lie::drawn(&mut rng)));
             }
+            if rng.below(3) == 0 {
+                plan = plan.op(when(&mut rng), 0, Op::Remove(one));
+            }
         }
         _ => {}
     }
@@ -115,7 +118,9 @@ pub(super) fn at_rest(seed: u64) -> (Mesh, Plan<Op>) {
     let mut rng = Rng::stream(seed, "at rest", 0);
     (mesh.ops, mesh.expect.rests, plan.poll_us) = (30, true, ms(1_000));
     if rng.below(2) == 0 {
-        plan = plan.op(at(12), rng.below(nodes as u64) as usize, Op::Prune(None));
+        let by = rng.below(nodes as u64) as usize;
+        plan = plan.op(at(12), by, Op::Prune(None));
+        plan = plan.op(at(15), by, Op::Prune(None)).op(at(18), by, Op::Prune(None));
     }
     let away = rng.below(nodes as u64) as usize;
     (mesh, plan.fault(at(5), Fault::crash(away).lasting(ms(rng.below(6_000)))))

@@ -34,3 +34,31 @@ pub(super) fn few_links(seed: u64) -> (Mesh, Plan<Op>) {
     let others: Vec<usize> = (0..NODES).filter(|node| *node != alone).collect();
     (mesh, plan.fault(at(35), Fault::split(&[alone], &others).lasting(secs(15))))
 }
+
+/// Long values are read where no neighbour has them: of who has put one, of who only keeps one, and one that nobody has. A
+/// mirror is among the nodes, and somebody who has announced something is removed.
+pub(super) fn far_values(seed: u64) -> (Mesh, Plan<Op>) {
+    const MEMBERS: u64 = 15;
+    let (mut mesh, mut plan) = mesh(MEMBERS as usize, Plan::calm(at(32)));
+    let (mirror, out) = (mesh.one_more(), MEMBERS as usize - 1);
+    (mesh.ops, mesh.few, mesh.dials, mesh.expect.finds_long) = (0, Some((6, 3)), true, true);
+    mesh.expect.mirrors.insert(mirror);
+    mesh.expect.cut.insert(out);
+    let mut rng = Rng::stream(seed, "far values", 0);
+    let mut any = || rng.below(MEMBERS - 1) as usize;
+    plan = plan
+        .op(at(1), 0, Op::Write(vec![mesh.mirroring(mirror)]))
+        .op(at(20), out, Op::KeepLong(3, true))
+        .op(at(22), 0, Op::Remove(out));
+    let keepers = [any(), any()];
+    for (value, keeper) in (0..).zip(keepers) {
+        plan = plan.op(at(24), keeper, Op::KeepLong(value, value == 0));
+    }
+    for n in 0..6 {
+        let (reader, value) = (any(), n % 3);
+        if keepers.get(usize::from(value)) != Some(&reader) {
+            plan = plan.op(at(26 + u64::from(n)), reader, Op::ReadLong(value));
+        }
+    }
+    (mesh, plan)
+}

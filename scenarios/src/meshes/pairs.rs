@@ -31,6 +31,7 @@ static MOVES: &[Move<Mesh>] = &[
     |mesh, turn| lie(mesh, turn, Lie::Forgeries(20)),
     |mesh, turn| lie(mesh, turn, Lie::Slander),
     |mesh, turn| lie(mesh, turn, Lie::SayAgain),
+    |mesh, turn| lie(mesh, turn, Lie::Backwards),
     |mesh, turn| lie_that_waits(mesh, turn, Lie::Orphans(20)),
     |mesh, turn| lie_that_waits(mesh, turn, Lie::Future(5)),
     |mesh, turn| lie_that_waits(mesh, turn, Lie::CiteNothing),
@@ -52,13 +53,23 @@ static MOVES: &[Move<Mesh>] = &[
     |_, turn| deed(turn, Deed::Load),
     |_, turn| deed(turn, |_| Deed::Mirror(GUEST)),
     |_, turn| here(turn, Op::Invite(GUEST)),
+    |_, turn| {
+        here(turn, Op::Invite(GUEST));
+        turn.op(ms(50), GUEST, Op::Redeem(turn.node));
+    },
     |_, turn| here(turn, Op::Remove(GUEST)),
+    expel,
     |mesh, turn| remove(mesh, turn, |_| 0),
     |mesh, turn| remove(mesh, turn, |member| member),
     |_, turn| here(turn, Op::Write(vec![Change::RotateKey])),
     |_, turn| here(turn, Op::Prune(None)),
     |_, turn| here(turn, Op::Prune(Some(1))),
+    |_, turn| here(turn, Op::PruneOld(Some(1), 2)),
     |_, turn| here(turn, Op::Import(140)),
+    |_, turn| here(turn, Op::Fill { key: 0, bytes: 70_000 }),
+    |_, turn| here(turn, Op::Visitors(10)),
+    |_, turn| here(turn, Op::KeepLong(0, true)),
+    |_, turn| here(turn, Op::ReadLong(0)),
     |_, turn| {
         here(turn, Op::Deaf(true));
         turn.op(secs(3), turn.node, Op::Deaf(false));
@@ -132,6 +143,17 @@ fn remove(mesh: &mut Mesh, turn: &mut Turn<'_>, by: fn(usize) -> usize) {
     let member = member(turn);
     mesh.expect.cut.insert(member);
     turn.op(0, by(member), Op::Remove(member));
+}
+
+/// Each node hears by itself that a member was removed elsewhere; whoever was down, when faults have stopped.
+fn expel(mesh: &mut Mesh, turn: &mut Turn<'_>) {
+    let member = member(turn);
+    mesh.expect.cut.insert(member);
+    for node in 0..=GUEST {
+        let soon_us = ms(turn.rng.below(1_000));
+        turn.op(soon_us, node, Op::Expel(member));
+        turn.op(at(21).0 - turn.at.0, node, Op::Expel(member));
+    }
 }
 
 /// The victim will have lost something. A host that cannot tell may have its node fork its own chain.

@@ -6,7 +6,7 @@ use quorate_sim::{Fault, Plan, Ratio, Rng, SimTime, Topology, ms, secs};
 
 use super::{at, mesh, operated, put, watched};
 use crate::lies::Lie;
-use crate::mesh::{Mesh, Op, drawn_write};
+use crate::mesh::{Deed, Mesh, Op, drawn_write};
 
 /// Writes all over the time between `from` and `to`, in seconds, by `nodes`: one key, or two at once.
 fn writes(
@@ -55,7 +55,11 @@ pub(super) fn prune(seed: u64) -> (Mesh, Plan<Op>) {
     for round in 0..8 {
         let when = SimTime::ms(6_000 + 4_000 * round + rng.below(4_000));
         let absent_after = (rng.below(3) == 0).then_some(5);
-        plan = plan.op(when, rng.below(4) as usize, Op::Prune(absent_after));
+        let op = match round % 3 {
+            1 => Op::PruneOld(absent_after, round as u16),
+            _ => Op::Prune(absent_after),
+        };
+        plan = plan.op(when, rng.below(4) as usize, op);
     }
     operated(seed, (mesh, watched(4, plan)))
 }
@@ -101,6 +105,9 @@ pub(super) fn prune_then_join(seed: u64) -> (Mesh, Plan<Op>) {
             // Whoever was to invite it may have been down.
             .op(at(31), 0, Op::Invite(guest))
             .fault(died, Fault::crash(guest).lasting(ms(200 + rng.below(2_000))));
+    }
+    if seed % 2 == 1 {
+        plan = plan.op(at(15), 4, Op::Operate(Deed::Load(0)));
     }
     // The one who sends it may die as well, or rest on something newer meanwhile.
     let when = SimTime::ms(12_000 + rng.below(8_000));
@@ -184,6 +191,10 @@ pub(super) fn prune_absent(seed: u64) -> (Mesh, Plan<Op>) {
     plan = plan.fault(at(8), Fault::split(&[away], &others).lasting(secs(24)));
     plan = writes(plan, &mut rng, &[away], (8, 14), 12);
     plan = writes(plan, &mut rng, &others, (9, 40), 60);
+    if seed % 4 == 1 {
+        // It has not been away for as long as is asked.
+        plan = plan.op(at(20), others[1], Op::Prune(Some(18)));
+    }
     plan = plan.op(SimTime::ms(24_000 + rng.below(5_000)), others[0], Op::Prune(Some(8)));
     match rng.below(3) {
         0 => plan = plan.fault(at(31), Fault::crash(away).lasting(secs(3))),
@@ -201,13 +212,18 @@ pub(super) fn prune_absent(seed: u64) -> (Mesh, Plan<Op>) {
     (mesh, watched(4, plan))
 }
 
-/// Nobody prunes, but everybody keeps history for some seconds only. One is away for longer than that.
+/// Nobody prunes, but everybody keeps history for some seconds only. One is away for longer than that, or for good
+/// and is removed.
 pub(super) fn prune_old(seed: u64) -> (Mesh, Plan<Op>) {
     let (mut mesh, mut plan) = mesh(4, Plan::calm(at(70)));
     (mesh.ops, mesh.expect.pruned, mesh.expect.kept_ms) = (0, true, Some(9_000));
     let mut rng = Rng::stream(seed, "prune old", 0);
     plan = writes(plan, &mut rng, &[0, 1, 2, 3], (4, 66), 170);
     let away = rng.below(4) as usize;
+    if seed % 3 == 1 && away > 0 {
+        mesh.expect.cut.insert(away);
+        return (mesh, plan.fault(at(20), Fault::crash(away)).op(at(45), 0, Op::Remove(away)));
+    }
     plan = plan.fault(at(20), Fault::crash(away).lasting(secs(8 + rng.below(10))));
     for node in 0..4 {
         let died = SimTime::ms(45_000 + rng.below(15_000));
@@ -227,7 +243,8 @@ pub(super) fn prune_large(seed: u64) -> (Mesh, Plan<Op>) {
     plan = writes(plan, &mut rng, &[0, 1, 2, 3, 4, 5, 6], (4, 8), 30);
     plan = plan.fault(at(12), Fault::crash(away).lasting(secs(80)));
     plan = writes(plan, &mut rng, &[proposer], (14, 80), 20);
-    plan = plan.op(SimTime::ms(24_000 + rng.below(5_000)), proposer, Op::Prune(Some(8)));
+    let op = if seed.is_multiple_of(2) { Op::Prune(Some(8)) } else { Op::PruneOld(Some(8), 10) };
+    plan = plan.op(SimTime::ms(24_000 + rng.below(5_000)), proposer, op);
     (mesh, plan)
 }
 

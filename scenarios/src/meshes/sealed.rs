@@ -38,7 +38,11 @@ pub(super) fn sealed(seed: u64) -> (Mesh, Plan<Op>) {
 /// member and others change it too, and somebody is invited. Each side writes on with a key that the
 /// other does not have.
 pub(super) fn sealed_parted(seed: u64) -> (Mesh, Plan<Op>) {
-    let (mesh, plan, member) = parted(seed);
+    let (mut mesh, plan, member) = parted(seed);
+    if seed % 4 == 3 {
+        // It has the key that the other side lacks, and another process may write in its name.
+        mesh.keepers.extend((1..5).find(|node| !mesh.expect.cut.contains(node)));
+    }
     // What is written last, when all is known, nobody reads who was removed.
     (mesh, plan.op(SimTime::ms(39_900), member, put("k0", "last")))
 }
@@ -198,10 +202,12 @@ pub(super) fn sealed_mirror(seed: u64) -> (Mesh, Plan<Op>) {
 }
 
 /// Two members are away while the third writes, and come back when it has gone: what it wrote the mirror alone
-/// has, and neither is read before it has heard of that. Now and then the mirror is out of reach for a while.
+/// has, and neither is read before it has heard of that. Now and then the mirror is out of reach for a while,
+/// or for a minute later on; or there is a second one, which is down.
 pub(super) fn mirror_first(seed: u64) -> (Mesh, Plan<Op>) {
     let mut rng = Rng::stream(seed, "mirror first", 0);
-    let mut mesh = Mesh::new(4);
+    let has_two = seed % 3 == 1;
+    let mut mesh = Mesh::new(4 + usize::from(has_two));
     (mesh.ops, mesh.expect.sealed) = (0, true);
     let (mirror, writer) = (3, rng.below(3) as usize);
     mesh.expect.mirrors.insert(mirror);
@@ -222,6 +228,18 @@ pub(super) fn mirror_first(seed: u64) -> (Mesh, Plan<Op>) {
         let from = 8_000 + rng.below(500);
         let until = back + rng.below(300);
         plan = plan.fault(SimTime::ms(from), Fault::crash(away).lasting(ms(until - from)));
+        if has_two {
+            plan = plan.op(SimTime::ms(until + 1), away, Op::Operate(Deed::Unreachable(4)));
+        }
+    }
+    if has_two {
+        mesh.expect.mirrors.insert(4);
+        plan = plan
+            .op(SimTime::ms(30), 0, Op::Write(vec![mesh.mirroring(4)]))
+            .fault(at(8), Fault::crash(4).lasting(secs(20)));
+    } else if seed % 6 == 2 {
+        let long = Fault::split(&[mirror], &[0, 1, 2]).lasting(secs(55 + rng.below(25)));
+        plan = Plan { active: at(115), ..plan }.fault(at(33), long);
     }
     for n in 0..12 {
         let when = SimTime::ms(9_000 + rng.below(4_000));

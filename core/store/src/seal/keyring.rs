@@ -330,6 +330,9 @@ impl Keyring {
         let (mut next, mut have) = (alloc::vec![no], BTreeSet::new());
         while let Some(no) = next.pop() {
             for said in &self.epoch(no).said {
+                if said.begins.is_none() && bug!(handed_out_keys_are_not_spent) {
+                    continue;
+                }
                 have.insert(said.author);
                 have.extend(&said.members);
             }

@@ -75,9 +75,9 @@ struct Keys {
 }
 
 impl Cover {
-    /// Whether a new key comes with it.
-    pub(super) fn begins(&self) -> bool {
-        self.keys.iter().any(|keys| keys.begins.is_some())
+    /// Whether somebody is given a key with it.
+    pub(super) fn has_keys(&self) -> bool {
+        !self.keys.is_empty()
     }
 
     /// The operations as everybody sees them, in place of `ops`.
@@ -357,8 +357,8 @@ impl Store {
         Ok(Some(Cover { keys, text }))
     }
 
-    /// The last entry of each other author that removes a member. Whoever begins an epoch cites them: others take up its
-    /// entry after those only, and so hand out the key to nobody who was removed by then.
+    /// The last entry of each other author that removes a member. Whoever gives a key, new or not, cites them: others take
+    /// up its entry after those only, and so hand out the key to nobody who was removed by then.
     pub(super) fn removals(&self, author: NodeId) -> Vec<Link> {
         let others = self.membership.removals().filter(|(by, _)| *by != author);
         let link = |(author, seq): (NodeId, u64)| {
@@ -443,7 +443,9 @@ impl Store {
         self.may_write(&identity.id(), wall)?;
         let cover = Cover { keys: self.handed_out(identity, &lacking, MAX_WRAPS), text: None };
         let at = self.clock.tick(wall);
-        self.append(identity, &cover.over(&[]), (Vec::new(), at), wall, out)?;
+        let mut parents = self.removals(identity.id());
+        bug!(handed_keys_cite_no_removal => parents.clear());
+        self.append(identity, &cover.over(&[]), (parents, at), wall, out)?;
         Ok(())
     }
 }

@@ -46,7 +46,7 @@ impl Store {
         let at = self.clock.tick(wall);
         let cover =
             self.cover(identity, changes, &ops, (seal::Place { store, author, seq }, at))?;
-        if cover.as_ref().is_some_and(|cover| cover.begins()) && !bug!(new_keys_cite_no_removal) {
+        if cover.as_ref().is_some_and(|cover| cover.has_keys()) && !bug!(new_keys_cite_no_removal) {
             parents.extend(self.removals(author));
         }
         match &cover {

@@ -20,7 +20,7 @@ use super::worker::{Answer, Order, Worker};
 const SLOWER: u32 = 50;
 const GRACE: Duration = Duration::from_secs(3);
 /// With nothing awake a run ends.
-const LISTEN_MAX: Duration = Duration::from_secs(600);
+pub(super) const LISTEN_MAX: Duration = Duration::from_secs(600);
 /// Of the runs that come by a mutant, so many are kept to try it in.
 const RUNS_KEPT: usize = 200;
 
@@ -71,18 +71,6 @@ pub(super) struct Listened {
     pub(super) failed: usize,
 }
 
-impl Listened {
-    /// How many runs held.
-    pub(super) fn runs(&self) -> usize {
-        self.runs.len()
-    }
-
-    /// Whether one of them came by a mutant.
-    pub(super) fn reaches(&self, mutant: u32) -> bool {
-        self.by.contains_key(&mutant)
-    }
-}
-
 /// What all who hunt share.
 struct Shared<'a> {
     tries: Tries<'a>,
@@ -102,7 +90,7 @@ pub(super) fn listen(
 ) -> io::Result<Listened> {
     let orders: Vec<Order> = (0..effort.listened)
         .flat_map(|seed| {
-            scenarios.iter().map(move |scenario| Order { scenario: *scenario, seed, mutant: None })
+            scenarios.iter().map(move |scenario| Order { scenario: *scenario, seed, mutant: None, only_new: false })
         })
         .collect();
     let next = AtomicUsize::new(0);
@@ -227,7 +215,7 @@ impl Shared<'_> {
             {
                 return Ok(Some(Verdict::Tested { how }));
             }
-            let order = Order { scenario, seed, mutant: Some(mutant) };
+            let order = Order { scenario, seed, mutant: Some(mutant), only_new: false };
             let answer = worker.ask(order, GRACE.max(self.effort.time) + took * SLOWER)?;
             runs += 1;
             spent += Duration::from_micros(answer.took_us);
@@ -281,7 +269,7 @@ impl Shared<'_> {
     }
 }
 
-fn side_by_side(jobs: usize, work: impl Fn() -> io::Result<()> + Sync) -> io::Result<()> {
+pub(super) fn side_by_side(jobs: usize, work: impl Fn() -> io::Result<()> + Sync) -> io::Result<()> {
     thread::scope(|scope| {
         let all: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(&work)).collect();
         all.into_iter().try_for_each(|one| {

@@ -32,6 +32,7 @@ use again::Unseen;
 use hunt::{Candidate, Effort, Tries, Verdict};
 use reasons::Reasons;
 use report::{File, Report, Tried};
+use unreached::Survey;
 use workspace::{Source, Workspace};
 
 pub(crate) use worker::serve;
@@ -63,6 +64,9 @@ pub struct MutateArgs {
     /// Try no change: only list, by file and line, the code that none of the --listen seeds enters
     #[arg(long, conflicts_with_all = ["sample", "again", "tests", "html"])]
     unreached: bool,
+    /// With --unreached: go on until so many seeds have run in all, and give each scenario as much time as any other, or --seeds
+    #[arg(long, value_name = "N", requires = "unreached")]
+    runs: Option<u64>,
     /// Also run the changed packages' own tests
     #[arg(long)]
     tests: bool,
@@ -97,11 +101,13 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
     bar.set_message("running the scenarios with nothing changed");
     bar.tick();
     let lost = |error: std::io::Error| Failure::new(Code::Failed, format!("a process: {error}"));
-    let listened = hunt::listen(&built.program, &scenarios, effort, &stop).map_err(lost)?;
     if args.unreached {
+        let survey = Survey::of(&scenarios, effort, args.runs.unwrap_or(0));
+        let survey = survey.run(&built.program, &stop, &bar).map_err(lost)?;
         bar.finish_and_clear();
-        return unreached::tell(&built.sources, &listened, as_json);
+        return survey.tell(program, &built.sources, as_json);
     }
+    let listened = hunt::listen(&built.program, &scenarios, effort, &stop).map_err(lost)?;
     let mut unseen = Unseen::of(&workspace.folder());
     let all = candidates(args, &built.sources, &unseen)?;
     let verdicts = Mutex::new(vec![None; all.len()]);

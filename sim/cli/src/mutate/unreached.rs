@@ -1,38 +1,105 @@
 //! The code that no run enters, by file and line. Every place where a change could be made notes that a run came by, so
 //! this takes no build for coverage.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 
+use indicatif::ProgressBar;
 use serde_json::json;
 
-use super::hunt::Listened;
+use super::hunt::{Effort, LISTEN_MAX, side_by_side};
+use super::worker::{Answer, Order, Worker};
 use super::workspace::Source;
 use crate::failure::Failure;
-use crate::print;
+use crate::{Program, print};
 
-/// Prints a line for each file that has such code, and how much there is in all.
-pub(super) fn tell(sources: &[Source], listened: &Listened, as_json: bool) -> Result<(), Failure> {
-    let (mut all, mut unreached) = (0, 0);
-    for source in sources {
-        let mut lines: BTreeMap<usize, bool> = BTreeMap::new();
-        for mutant in &source.mutants {
-            *lines.entry(mutant.line).or_default() |= listened.reaches(mutant.id);
+/// Runs with nothing awake, and what they have come by.
+#[derive(Debug)]
+pub(super) struct Survey {
+    effort: Effort,
+    /// So many seeds are wanted in all, if those that every scenario gets are fewer.
+    wanted: u64,
+    begun: u64,
+    /// Of each scenario: how many seeds were begun, and the microseconds that they took.
+    spent: BTreeMap<usize, (u64, u64)>,
+    reached: BTreeSet<u32>,
+    /// The seeds that fail, by their scenarios, and how.
+    failed: BTreeMap<(usize, u64), String>,
+}
+
+impl Survey {
+    pub(super) fn of(scenarios: &[usize], effort: Effort, wanted: u64) -> Survey {
+        let spent = scenarios.iter().map(|scenario| (*scenario, (0, 0))).collect();
+        let (reached, failed) = Default::default();
+        Survey { effort, wanted, begun: 0, spent, reached, failed }
+    }
+
+    /// Runs the seeds, until all are done or `stop` is set.
+    pub(super) fn run(self, program: &Path, stop: &AtomicBool, bar: &ProgressBar) -> io::Result<Survey> {
+        let (jobs, shared) = (self.effort.jobs, Mutex::new(self));
+        let survey = || shared.lock().unwrap_or_else(PoisonError::into_inner);
+        side_by_side(jobs, || {
+            let mut worker = Worker::new(program);
+            while !stop.load(Ordering::Relaxed) {
+                let Some(order) = survey().next() else { break };
+                let answer = worker.ask(order, LISTEN_MAX)?;
+                let mut survey = survey();
+                survey.learn(order, answer);
+                bar.set_message(format!("{} seeds run with nothing changed", survey.begun));
+                bar.tick();
+            }
+            Ok(())
+        })?;
+        Ok(shared.into_inner().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Prints a line for each file that has code which no run entered, and how much there is in all; and each seed that fails.
+    pub(super) fn tell(&self, program: &Program, sources: &[Source], as_json: bool) -> Result<(), Failure> {
+        let (mut all, mut unreached) = (0, 0);
+        for source in sources {
+            let mut lines: BTreeMap<usize, bool> = BTreeMap::new();
+            for mutant in &source.mutants {
+                *lines.entry(mutant.line).or_default() |= self.reached.contains(&mutant.id);
+            }
+            let missed = lines.iter().filter(|(_, is_reached)| !**is_reached);
+            let missed: Vec<usize> = missed.map(|(line, _)| *line).collect();
+            (all, unreached) = (all + lines.len(), unreached + missed.len());
+            if as_json {
+                let file = json!({ "file": source.path, "lines": lines.len(), "unreached": missed });
+                print(&file.to_string())?;
+            } else if !missed.is_empty() {
+                print(&format!("{}: {}", source.path.display(), stretches(&lines)))?;
+            }
         }
-        let missed = lines.iter().filter(|(_, is_reached)| !**is_reached);
-        let missed: Vec<usize> = missed.map(|(line, _)| *line).collect();
-        (all, unreached) = (all + lines.len(), unreached + missed.len());
         if as_json {
-            let file = json!({ "file": source.path, "lines": lines.len(), "unreached": missed });
-            print(&file.to_string())?;
-        } else if !missed.is_empty() {
-            print(&format!("{}: {}", source.path.display(), stretches(&lines)))?;
+            return Ok(());
         }
+        for ((scenario, seed), how) in &self.failed {
+            let name = program.scenarios()[*scenario].name;
+            print(&format!("seed {seed} of {name} fails with nothing changed: {how}"))?;
+        }
+        let runs = self.begun;
+        print(&format!("none of {runs} runs entered {unreached} of {all} lines that can be changed"))
     }
-    if as_json {
-        return Ok(());
+
+    /// The next seed: of a scenario that has not had its first ones, or else of the one that has taken the least time.
+    fn next(&mut self) -> Option<Order> {
+        let Effort { listened, runs, .. } = self.effort;
+        let most = if self.begun < self.wanted { runs.max(listened) } else { listened };
+        let open = self.spent.iter_mut().filter(|(_, (seeds, _))| *seeds < most);
+        let (scenario, (seeds, _)) = open.min_by_key(|(_, (seeds, us))| (listened.min(*seeds), *us))?;
+        (*seeds, self.begun) = (*seeds + 1, self.begun + 1);
+        Some(Order { scenario: *scenario, seed: *seeds - 1, mutant: None, only_new: true })
     }
-    let runs = listened.runs();
-    print(&format!("none of {runs} runs entered {unreached} of {all} lines that can be changed"))
+
+    fn learn(&mut self, Order { scenario, seed, .. }: Order, answer: Answer) {
+        self.spent.entry(scenario).and_modify(|(_, us)| *us += answer.took_us);
+        self.reached.extend(answer.reached);
+        self.failed.extend(answer.failure.map(|how| ((scenario, seed), how)));
+    }
 }
 
 /// The lines that were not reached, those with no reached one between them as one stretch.
@@ -48,7 +115,28 @@ fn stretches(lines: &BTreeMap<usize, bool>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+
+    /// How many seeds each of three scenarios gets, which take 1, 10 and 1,000 microseconds a seed.
+    fn seeds(wanted: u64, most: u64) -> Vec<u64> {
+        let effort = Effort { listened: 2, runs: most, time: Duration::ZERO, jobs: 1 };
+        let mut survey = Survey::of(&[0, 1, 2], effort, wanted);
+        while let Some(order) = survey.next() {
+            let took_us = [1, 10, 1_000][order.scenario];
+            survey.learn(order, Answer { took_us, ..Answer::default() });
+        }
+        survey.spent.values().map(|(seeds, _)| *seeds).collect()
+    }
+
+    #[test]
+    fn each_scenario_gets_its_first_seeds_and_then_as_much_time_as_any() {
+        assert_eq!(seeds(0, 1_000), [2, 2, 2]);
+        assert_eq!(seeds(112, 1_000), [100, 10, 2]);
+        assert_eq!(seeds(112, 50), [50, 50, 12]);
+        assert_eq!(seeds(1_000, 5), [5, 5, 5]);
+    }
 
     #[test]
     fn lines_that_follow_each_other_are_one_stretch() {

@@ -33,6 +33,8 @@ pub(super) struct Order {
     pub(super) seed: u64,
     /// Which mutant is awake; with none, those that the run comes by are noted.
     pub(super) mutant: Option<u32>,
+    /// Whether only those of them are told that this process has not told before.
+    pub(super) only_new: bool,
 }
 
 /// What came of it.
@@ -50,10 +52,15 @@ pub(super) struct Answer {
 pub(crate) fn serve(program: &Program) -> Option<ExitCode> {
     env::var_os(WORKER)?;
     let origin = program.origin();
+    let mut told = vec![false; mutant::MUTANTS_MAX as usize + 1];
     for line in io::stdin().lock().lines().map_while(Result::ok) {
         let Ok(order) = serde_json::from_str::<Order>(&line) else { break };
         let Some(scenario) = program.scenarios().get(order.scenario) else { break };
-        let answer = serde_json::to_string(&run(&origin, scenario, order)).unwrap_or_default();
+        let mut answer = run(&origin, scenario, order);
+        if order.only_new {
+            answer.reached.retain(|id| !std::mem::replace(&mut told[*id as usize], true));
+        }
+        let answer = serde_json::to_string(&answer).unwrap_or_default();
         if writeln!(io::stdout(), "{answer}").is_err() {
             break;
         }

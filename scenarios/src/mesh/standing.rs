@@ -1,0 +1,85 @@
+//! What a node says of itself and of its peers, against what it has told its host and what its store holds. Looked at every
+//! two seconds.
+//!
+//! - It is linked to members alone, and to guests whose tickets count.
+//! - Its status names the peers that it has said to be there, and those that are full.
+//! - No entry waits for longer than orphans may.
+
+use quorate_core::machine::NodeId;
+use quorate_core::membership::State;
+use quorate_core::node::PARTING_MS;
+use quorate_core::orphans::ORPHAN_TTL_MS;
+use quorate_core::store::Store;
+use quorate_sim::{View, ms};
+
+use super::Mesh;
+use crate::actor::Actor;
+
+/// A node that has slept has its timers handled within so many microseconds of its own time.
+const WAKES_US: u64 = ms(60_000);
+
+impl Mesh {
+    /// Looks at `node`.
+    pub(super) fn check_standing(
+        &mut self,
+        node: usize,
+        view: &View<'_, Self>,
+    ) -> Result<(), String> {
+        let Some(actor) = view.machine(node) else { return Ok(()) };
+        let Some(store) = actor.node.store() else { return Ok(()) };
+        let peers = actor.node.peers();
+        let said = peers.iter().filter(|peer| peer.open).map(|peer| (&peer.node, &peer.full));
+        if !said.eq(&actor.conduct.open) {
+            return Err(format!("node {node} lists other peers than {:?}", actor.conduct.open));
+        }
+        let stranger = actor.conduct.open.keys().find(|peer| self.is_stranger(node, peer, view));
+        // Whose vote is being taken away stays for a moment.
+        let looks = if self.beside.is_some() { 3 + PARTING_MS / 1_000 } else { 1 };
+        if self.prompt.has_stranger(node, stranger.is_some()) >= looks {
+            let stranger = stranger.and_then(|id| self.name(id)).unwrap_or_default();
+            return Err(format!("node {node} talks to {stranger}, who does not belong"));
+        }
+        check_lacking(node, actor, store)?;
+        let now = view.monotonic(node);
+        let orphans = store.orphans();
+        let all = orphans.authors().into_iter().flat_map(|author| orphans.of(author, 0));
+        let mut waited = all.filter(|it| !it.sheltered).map(|it| now.since_us(it.since));
+        match waited.find(|us| *us > ms(ORPHAN_TTL_MS) + WAKES_US) {
+            Some(us) => Err(format!("an entry has waited at node {node} for {} s", us / 1_000_000)),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether `node` knows that `peer` has no business here.
+    fn is_stranger(&self, node: usize, peer: &NodeId, view: &View<'_, Self>) -> bool {
+        let Some(actor) = view.machine(node) else { return false };
+        let Some(members) = actor.node.store().map(Store::membership) else { return false };
+        if let Some(member) = members.get(peer) {
+            return member.state == State::Removed;
+        }
+        let doubts = actor.conduct.doubted || self.suspicious || self.lossy.contains(&node);
+        if doubts || self.torn_is_damage || self.beside.is_some() || !members.may_hold(&view.id(node))
+        {
+            return false;
+        }
+        let counts = |(_, host, seq): &(usize, usize, u64)| {
+            let host = members.get(&view.id(*host));
+            host.is_none_or(|host| host.limit.is_none_or(|limit| *seq <= limit))
+        };
+        !self.redeemed.iter().filter(|(guest, ..)| view.id(*guest) == *peer).any(counts)
+    }
+}
+
+/// Hosts look for members on the LAN while some are lacking.
+fn check_lacking(node: usize, actor: &Actor, store: &Store) -> Result<(), String> {
+    let (me, open) = (actor.node.id(), &actor.conduct.open);
+    let mut others = store.membership().iter().filter(|(id, it)| **id != me && it.may_hold());
+    let lacks = match open.is_empty() {
+        true => others.next().is_some() || !store.membership().may_hold(&me),
+        false => !actor.node.is_large() && others.any(|(id, _)| !open.contains_key(id)),
+    };
+    if lacks == actor.node.lacks_members() {
+        return Ok(());
+    }
+    Err(format!("node {node} lacks members: {lacks}, and says otherwise"))
+}
