@@ -39,11 +39,11 @@ use pruning::{
     prune_then_restart, prune_then_rot,
 };
 use sealed::{
-    mirror_first, sealed, sealed_anything, sealed_mirror, sealed_newcomer, sealed_parted,
-    sealed_suspect, sealed_text_moved,
+    key_overtakes_removal, mirror_first, sealed, sealed_anything, sealed_mirror, sealed_newcomer,
+    sealed_parted, sealed_suspect, sealed_text_moved,
 };
 
-pub(crate) static SCENARIOS: [Named; 87] = scenarios! { "mesh", Mesh;
+pub(crate) static SCENARIOS: [Named; 88] = scenarios! { "mesh", Mesh;
     swarm "everything at once, whatever the seed draws" ["acknowledged", "sync failed", "peer suspected", "torn tail cut", "put", "invited", "write refused: not found", "write refused: removed for good", "founds", "joins", "writes", "told to sync", "watches", "disk suspected", "peer trusted", "peer heard", "address changed", "room changed", "peer opened"];
     mesh_pairs "lies, what operators do and faults, each after each, with a restart between or none" joined![DONE, &["acknowledged", "lied", "in sync"]];
     comings_and_goings "anybody invites and removes anybody, or leaves, while the mesh is parted; some by a clock that is ahead" ["ticket taken", "ticket refused: joined already", "refused by a peer", "entry parked", "chain cut"];
@@ -129,6 +129,7 @@ pub(crate) static SCENARIOS: [Named; 87] = scenarios! { "mesh", Mesh;
     sealed_text_moved "a member says what others have sealed again as its own" ["lied", "in sync", "sealed anew"];
     sealed_mirror "a mirror holds a sealed store, and a newcomer gets it from there" ["late entries read", "in sync", "mirror admitted", "write refused: mirror", "reads go on"];
     sealed_suspect "disks are suspect just when a key has to be handed out" ["disk suspected"];
+    key_overtakes_removal "somebody has a new key before it hears of the removal, and who was removed lacks it" ["sealed", "chain cut"];
     sealed_anything "one of the scenarios of disks, newcomers and pruning, in a sealed store whose key changes" ["sealed", "disk rewound", "pruned"];
     mirror_first "members come back at once, and are not read before they have what the mirror alone holds" ["reads wait", "mirror heard first", "in sync"];
 };

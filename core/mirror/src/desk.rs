@@ -199,6 +199,10 @@ impl Desk {
         let (serial, store) = (request.serial, request.founding.store());
         if let Err(reason) = self.lease(step, owner, request) {
             step.send(owner, Message::Refused { serial, reason });
+            // It may believe that its store is held, if the notice that it is not was lost.
+            if !bug!(lost_notices_wait_for_an_audit) {
+                self.notify(step, owner);
+            }
             return step.news(News::Refused { store, owner, reason });
         }
         if let Some(until) = self.linked.get_mut(&owner) {

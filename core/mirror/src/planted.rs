@@ -25,4 +25,5 @@ quorate_machine::bugs! {
     ended_leases_count_as_fresh in mirrors: "a store that is asked for again soon after its owner deleted it gets no new lease"
     quiet_time_is_not_written_down in mirrors: "a mirror writes its time down only while something is about to go, not while leases run"
     tokens_work_for_whoever_shows_them in mirrors: "a token lets in whoever shows it, not only the node that it names"
+    lost_notices_wait_for_an_audit in mirrors: "an owner that asks again and is refused is not told that its store was let go"
 }

@@ -167,7 +167,13 @@ impl Node {
     }
 
     /// A fork is proven: tells every peer but the one that the proof came from.
-    pub(super) fn proven(&mut self, step: &mut Step<'_>, fork: Fork, proof: &ForkProof, from: NodeId) {
+    pub(super) fn proven(
+        &mut self,
+        step: &mut Step<'_>,
+        fork: Fork,
+        proof: &ForkProof,
+        from: NodeId,
+    ) {
         if fork.author == self.id() {
             // It has written over what it had forgotten, or there are two of it.
             self.stand_aside_from_now(step);

@@ -249,7 +249,13 @@ impl Conduct {
         Err("does not say that the members have changed".to_owned())
     }
 
-    fn judge_reads(&mut self, node: &Node, cx: Cx, cause: &Cause, step: &Step) -> Result<(), String> {
+    fn judge_reads(
+        &mut self,
+        node: &Node,
+        cx: Cx,
+        cause: &Cause,
+        step: &Step,
+    ) -> Result<(), String> {
         let is_mirror = |peer: &NodeId| {
             let member = node.store().and_then(|store| store.membership().get(peer));
             member.is_some_and(|member| member.state == State::Mirror)

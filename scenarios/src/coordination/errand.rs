@@ -72,6 +72,8 @@ pub enum Errand {
     Remove(usize),
     /// Anything that a client may ask, drawn from this number and from what there is by then.
     Any(u64),
+    /// Anything that an operator may do, drawn from this number, as earlier capsules have it.
+    Operate(u64),
     /// Removes one, adds it as a learner and lets it vote, all at once.
     Reseat(usize),
     /// Removes everybody, though one must stay.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_core::cluster::{Command, Read, Request, Seat, Standing};
 use quorate_core::registry::{self, Query};
-use quorate_sim::{HostCx, System};
+use quorate_sim::{HostCx, Rng, System};
 
 use super::member::REFUSED;
 use super::model::Call;
@@ -63,6 +63,9 @@ impl Coordination {
                 self.ask(cx, 0, 4_000, Awaited::Other, Request::Remove { node });
             }
             Errand::Any(from) => self.any(node, from, cx),
+            Errand::Operate(from) => {
+                self.op(node, super::any::operation(&mut Rng::new(from), self.nodes), cx);
+            }
             Errand::Reseat(_)
             | Errand::RemoveAll
             | Errand::Dissolve

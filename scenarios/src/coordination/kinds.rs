@@ -37,6 +37,9 @@ marks! {
         Errand::Suspect => "done: suspect",
         Errand::Readmit(_) => "done: readmit",
         Errand::Trust => "done: trust",
+        ;
+        // It is one of those.
+        Errand::Operate(_) => "done: any operation",
     }
     /// What its host asks.
     asked(Command) in ASKED {

@@ -153,7 +153,15 @@ fn successions(fleet: &Fleet, now: u64) -> Vec<Succession> {
 pub(super) mod in_words {
     use quorate_core::quorum::Refusal;
     use serde::de::Error as _;
-    use serde::{Deserialize as _, Deserializer, Serializer};
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    /// Earlier capsules have a number.
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Named {
+        Words(String),
+        Number(u8),
+    }
 
     pub(in super::super) fn serialize<S: Serializer>(
         why: &Refusal,
@@ -165,7 +173,10 @@ pub(super) mod in_words {
     pub(in super::super) fn deserialize<'de, D: Deserializer<'de>>(
         from: D,
     ) -> Result<Refusal, D::Error> {
-        let words = String::deserialize(from)?;
+        let words = match Named::deserialize(from)? {
+            Named::Words(words) => words,
+            Named::Number(at) => return Ok(Refusal::ALL[usize::from(at) % Refusal::ALL.len()]),
+        };
         let why = Refusal::ALL.iter().copied().find(|why| why.as_str() == words);
         why.ok_or_else(|| D::Error::custom(format_args!("nothing is refused as `{words}`")))
     }

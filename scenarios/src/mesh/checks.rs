@@ -270,7 +270,9 @@ fn check_references(node: usize, store: &Store) -> Result<(), String> {
 /// The keys that are listed as undecided are those that are read so.
 fn check_conflicts(node: usize, store: &Store) -> Result<(), String> {
     let listed: BTreeSet<&[u8]> = store.dag().undecided().map(|name| name.as_bytes()).collect();
-    if let Some(name) = listed.iter().find(|name| !read(store.dag(), &SlotName::parts(name).0).conflict) {
+    if let Some(name) =
+        listed.iter().find(|name| !read(store.dag(), &SlotName::parts(name).0).conflict)
+    {
         return Err(format!("node {node} lists {name:?} as a conflict, and it is none"));
     }
     let values = |heads: &[Write]| heads.iter().filter(|it| it.kind == Kind::Put).count();

@@ -102,7 +102,7 @@ impl Mesh {
         let held = |actor: &Actor| {
             let store = actor.node.store()?;
             let knows_all =
- store.membership().iter().count() >= self.nodes - self.expect.guests.len();
+                store.membership().iter().count() >= self.nodes - self.expect.guests.len();
             knows_all.then(|| store.chains().of(&id).map_or(0, |chain| chain.held()))
         };
         // Who removes somebody knows what it wrote, its invitations above all.

@@ -23,7 +23,9 @@ impl Mesh {
     /// `node` starts. Who has heard of no mirror yet waits for none, and a mirror is read by nobody.
     pub(super) fn expect_first_reads(&mut self, node: usize, view: &View<'_, Self>) {
         let store = |node| view.machine(node).and_then(|actor: &Actor| actor.node.store());
-        let Some(own) = store(node).filter(|_| !self.expect.mirrors.contains(&node)) else { return };
+        let Some(own) = store(node).filter(|_| !self.expect.mirrors.contains(&node)) else {
+            return;
+        };
         let met = |mirror: &usize| {
             let actor = view.machine(node);
             let mut contacts = actor.into_iter().flat_map(|actor| actor.node.contacts());

@@ -66,21 +66,21 @@ impl Mesh {
 
     /// A node has a link closed.
     fn closes(&self, peer: NodeId, reason: Disconnect, cx: &mut HostCx<'_, Self>) {
-let is_blamed = matches!(reason, Disconnect::Refusals(_) | Disconnect::Malformed);
- if is_blamed && self.liars.is_empty() {
-                    cx.fail("an honest peer was shown the door");
-                }
-                let alive = self.expect.heard_from.is_some_and(|from| from <= cx.view().now());
-                if reason == Disconnect::Dead && (alive || !self.may_be_dead(cx.now())) {
-                    cx.fail("a peer that lives was taken for dead");
-                }
-                if reason == Disconnect::Refused(Reason::Removed) && !self.may_be_removed() {
-                    cx.fail(format!("{peer:?} is told that it was removed, and nobody was"));
-                }
-                cx.mark(marks::closed(&reason));
-                if !(self.lingers && reason == Disconnect::Refused(Reason::Removed)) {
-                    cx.disconnect(peer);
-                }
+        let is_blamed = matches!(reason, Disconnect::Refusals(_) | Disconnect::Malformed);
+        if is_blamed && self.liars.is_empty() {
+            cx.fail("an honest peer was shown the door");
+        }
+        let alive = self.expect.heard_from.is_some_and(|from| from <= cx.view().now());
+        if reason == Disconnect::Dead && (alive || !self.may_be_dead(cx.now())) {
+            cx.fail("a peer that lives was taken for dead");
+        }
+        if reason == Disconnect::Refused(Reason::Removed) && !self.may_be_removed() {
+            cx.fail(format!("{peer:?} is told that it was removed, and nobody was"));
+        }
+        cx.mark(marks::closed(&reason));
+        if !(self.lingers && reason == Disconnect::Refused(Reason::Removed)) {
+            cx.disconnect(peer);
+        }
     }
 
     fn noticed(&mut self, node: usize, notice: &Notice, cx: &mut HostCx<'_, Self>) {

@@ -89,7 +89,11 @@ impl Mesh {
             (waits, store.sealing(), store.rest().marks.clone(), store.passed_over(&view.id(node)))
         };
         if kept(store) != kept(again) {
-            return Err(format!("node {node} has {:?}, after a restart {:?}", kept(store), kept(again)));
+            return Err(format!(
+                "node {node} has {:?}, after a restart {:?}",
+                kept(store),
+                kept(again)
+            ));
         }
         Ok(())
     }

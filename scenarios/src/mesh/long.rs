@@ -52,7 +52,8 @@ impl Mesh {
     pub(super) fn keep_long_again(&mut self, cx: &mut HostCx<'_, Self>) {
         let node = cx.node();
         self.long.readers.retain(|_, (at, _)| *at != node);
-        let kept: Vec<(usize, u8)> = self.long.kept.range((node, 0)..=(node, u8::MAX)).copied().collect();
+        let kept: Vec<(usize, u8)> =
+            self.long.kept.range((node, 0)..=(node, u8::MAX)).copied().collect();
         kept.into_iter().for_each(|(_, value)| self.keep_long(value, false, cx));
     }
 
@@ -60,7 +61,8 @@ impl Mesh {
         let (readers, got) = match event {
             Event::Read { peer, content, part } => {
                 let mut kept = self.long.kept.iter().filter(|(at, _)| *at == cx.node());
-                let bytes = kept.find_map(|(_, it)| Some(bytes(*it)).filter(|it| Hash::of(it) == content));
+                let bytes =
+                    kept.find_map(|(_, it)| Some(bytes(*it)).filter(|it| Hash::of(it) == content));
                 Self::ask(Command::Content(Order::Read { peer, content, part, bytes }), cx);
                 return;
             }

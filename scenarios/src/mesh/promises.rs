@@ -132,8 +132,7 @@ impl Mesh {
             let member = store.membership().get(&self.id(*other));
             let removed = member.is_some_and(|member| member.state == State::Removed);
             // Who was removed as a mirror may have been invited since.
-            removed && !self.mirrored.contains(other)
-                || self.expect.reads_a_part == Some(*other)
+            removed && !self.mirrored.contains(other) || self.expect.reads_a_part == Some(*other)
         };
         let kept_out: Vec<usize> = (0..self.nodes).filter(is_kept_out).collect();
         if kept_out.is_empty() {

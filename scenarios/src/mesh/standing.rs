@@ -58,7 +58,10 @@ impl Mesh {
             return member.state == State::Removed;
         }
         let doubts = actor.conduct.doubted || self.suspicious || self.lossy.contains(&node);
-        if doubts || self.torn_is_damage || self.beside.is_some() || !members.may_hold(&view.id(node))
+        if doubts
+            || self.torn_is_damage
+            || self.beside.is_some()
+            || !members.may_hold(&view.id(node))
         {
             return false;
         }

@@ -253,3 +253,26 @@ pub(super) fn mirror_first(seed: u64) -> (Mesh, Plan<Op>) {
     plan = plan.fault(SimTime::ms(14_500), Fault::crash(writer).lasting(secs(15)));
     (mesh, if rng.below(4) == 0 { plan.fault(SimTime::ms(back), cut) } else { plan })
 }
+
+/// Somebody gets a key before it hears of the removal that made it necessary: as a new one, or handed out to it as a newcomer
+/// of whom the founder did not know. It must not hand that on to who was removed.
+pub(super) fn key_overtakes_removal(seed: u64) -> (Mesh, Plan<Op>) {
+    let (founder, member, out, late) = (0, 1, 2, 3);
+    let (mut mesh, mut plan) = mesh(3, Plan::calm(at(12)));
+    mesh.one_more();
+    (mesh.ops, mesh.expect.sealed) = (0, true);
+    mesh.expect.cut.insert(out);
+    let is_newcomer = seed.is_multiple_of(2);
+    plan = if is_newcomer {
+        let unheard = Fault::one_way(&[member, out, late], &[founder]).lasting(secs(5));
+        plan.fault(at(4), unheard).op(SimTime::ms(4_010), member, Op::Invite(late))
+    } else {
+        let rotate = Op::Write(vec![Change::RotateKey]);
+        plan.op(SimTime::ms(20), founder, Op::Invite(late)).op(SimTime::ms(7_100), member, rotate)
+    };
+    plan = plan
+        .op(SEALED, founder, seal(Newcomers::ReadAll))
+        .fault(SimTime::ms(6_999), Fault::one_way(&[founder, member, out], &[late]).lasting(ms(80)))
+        .op(at(7), founder, Op::Remove(out));
+    (mesh, plan.op(at(11), member, put("k0", "secret")))
+}

@@ -77,9 +77,6 @@ pub(super) fn mirror_pairs(seed: u64) -> (Mirrors, Plan<Act>) {
     let mut plan = patient(Plan::new(SimTime::secs(ACTIVE_S)));
     plan.swarm.on = Ratio::NEVER;
     for owner in system.owners() {
-        // A receipt for nothing is not audited, and only an audit brings a notice again that was lost on a link that stands.
-        plan = plan.op(SimTime::ms(100), owner, Act::Write(1));
-        plan = plan.op(SimTime::ms(6_000), owner, Act::Renew);
         plan = keeps(&system, plan, &mut rng, owner, 6);
     }
     let plan = paired(seed, &mut system, plan, MOVES, SimTime::secs(7));

@@ -213,7 +213,11 @@ impl Reference {
             Message::Ask { serial, founding, token, priority, .. } => {
                 let store = founding.store();
                 self.missed.insert((from, store), *priority);
-                self.owed.push(match self.takes(&from, &store, token.as_ref()) {
+                let taken = self.takes(&from, &store, token.as_ref());
+                if taken.is_err() {
+                    self.owes_notices(from);
+                }
+                self.owed.push(match taken {
                     Ok(quota) => Owed::Lease(from, store, quota),
                     Err(why) => Owed::Refusal(from, *serial, why),
                 });

@@ -9,34 +9,21 @@ use quorate_sim::trial::{Keep, Start};
 
 use crate::first::{FIRST, first};
 
-/// Seeds of each scenario in an ordinary `cargo test`; of those of fleets, clusters and mirrors, which take
-/// longer, fewer, and of those with crashes besides half as many.
-const SEEDS: u64 = 18;
-const SEEDS_OF_LONG_ONES: u64 = 14;
-/// Of clusters, each of whose entries and answers is looked at twice, and of applications, whose hosts look about fifty
-/// times a second, fewer still.
-const SEEDS_OF_CLUSTERS: u64 = 12;
-/// And of crowds, each of which has dozens of nodes.
-const SEEDS_OF_CROWDS: u64 = 5;
-/// So many times as many at most, for a branch that they did not reach.
-const FARTHER: usize = 6;
+/// Seeds of each scenario in an ordinary `cargo test`. Further ones are run for as long as they may say something new: until
+/// all marks are reached that the scenario names,
+const SEEDS: u64 = 7;
+/// so many at a time, and no more than so many.
+const BATCH: u64 = 4;
+const SEEDS_MAX: u64 = 150;
 
 #[allow(clippy::disallowed_methods, reason = "how many seeds, not what one does")]
-fn seeds(usual: u64) -> u64 {
+fn seeds() -> u64 {
     let wanted = std::env::var("QUORATE_SEEDS").ok();
-    wanted.map_or(usual, |wanted| wanted.parse().expect("QUORATE_SEEDS is a number"))
+    wanted.map_or(SEEDS, |wanted| wanted.parse().expect("QUORATE_SEEDS is a number"))
 }
 
 fn run(name: &str) {
     let scenario = find(name).expect("a scenario of this name");
-    let usual = match scenario.system {
-        "cluster" | "apps" => SEEDS_OF_CLUSTERS,
-        "crowd" => SEEDS_OF_CROWDS,
-        _ if ["few_links", "many_slow", "two_versions"].contains(&name) => SEEDS_OF_CROWDS,
-        "fleet" | "mirrors" => SEEDS_OF_LONG_ONES,
-        _ => SEEDS,
-    };
-    let usual = if name.ends_with("+crashes") { usual / 2 } else { usual };
     let replay = |seed| {
         format!("cargo run --release --bin quorate-sim -- replay --scenario {name} --seed {seed}")
     };
@@ -45,19 +32,20 @@ fn run(name: &str) {
         assert_eq!(outcome.result, Ok(()), "replay: {}", replay(outcome.seed));
         unreached.retain(|mark| !outcome.marks.contains_key(mark));
     }
-    // One of the ordinary seeds is run twice. What no seed has reached yet is looked for a little farther.
-    let (seeds, options) =
-        (seeds(usual), Options { recheck_every: usual - 1, ..Options::default() });
-    for begin in (0..).step_by(seeds as usize).take(FARTHER) {
-        let report = scenario.trial.many(begin.max(FIRST)..begin + seeds, options, &|| ());
+    // One of the ordinary seeds is run twice.
+    let (mut batch, mut recheck_every) = (FIRST..seeds().max(FIRST), SEEDS - 1);
+    loop {
+        let options = Options { recheck_every, ..Options::default() };
+        let report = scenario.trial.many(batch.clone(), options, &|| ());
         println!("{name}: {report}");
         report.assert_ok(replay);
         unreached = report.unreached(&unreached);
         if unreached.is_empty() {
             return;
         }
+        assert!(batch.end < SEEDS_MAX, "no seed of {name} reached {unreached:?}");
+        (batch, recheck_every) = (batch.end..batch.end + BATCH, 0);
     }
-    panic!("no seed of {name} reached {unreached:?}");
 }
 
 /// Seeds that failed once, farther out than an ordinary run goes: a late "not proposed" taken for another
@@ -68,7 +56,9 @@ fn run(name: &str) {
 /// that died just when somebody had to lead, an owner whose host did not say what others had written to its store, a copy that was
 /// lost just when a new primary asked it for what it had, a gap that came right after another, a build that came while
 /// the one before was still on its way, a member that gave a new key to whom it did not know to be removed, a slow reader of
-/// what was pruned meanwhile, a settled invitation that was damaged, a second start after damage was mended.
+/// what was pruned meanwhile, a key that was handed on before a removal was heard of, news for a peer that had just gone, a fork
+/// whose one side came in the same batch, a definition at all its limits, voters that were added again and had their old
+/// seats, two copies of which each had what the other lacked.
 #[test]
 fn what_failed_once_holds() {
     let seeds = [
@@ -105,9 +95,13 @@ fn what_failed_once_holds() {
         ("fleet", 87),
         ("fleet", 102),
         ("crowd_liars", 81),
-        ("mesh_pairs", 1_476),
-        ("mesh_pairs", 2_098),
-        ("mesh_pairs", 7_301),
+        ("comings_and_goings", 288),
+        ("few_links", 12),
+        ("mesh_pairs", 712),
+        ("mesh_pairs", 1_461),
+        ("app_definitions", 51),
+        ("cluster_operators", 90),
+        ("databases", 77),
     ];
     for (name, seed) in seeds {
         let trial = find(name).expect("a scenario of this name").trial;
@@ -143,6 +137,7 @@ scenarios! {
     removed_author expelled_founder broken_signature invitations joining purge removal_overtakes removal_undone deep_rot cite_nothing wiped strangers
     forgery told_twice unresponsive many_chains two_histories two_removals mirror_comes_and_goes
     continents lying_sync misdirected torn_writes rolled_back introduced busy_newcomer forgeries
+    comings_and_goings void_ticket replaced_unseen own_entries_lost far_values key_overtakes_removal
     slander mesh_cluster mesh_cluster_parted mesh_cluster_removed mesh_cluster_rolled_back
     sealed sealed_parted sealed_newcomer sealed_text_moved sealed_mirror sealed_suspect sealed_anything mirror_first
     prune prune_then_join prune_then_restart prune_then_rot prune_parted prune_moved prune_absent prune_large prune_old prune_removed prune_forked false_snapshot
@@ -166,6 +161,8 @@ scenarios! {
     databases database_flapping database_lagging database_returns database_damaged database_restarts
     database_log database_log_emptied zone_moves zone_losses zone_returns events events_many events_announced
     witness_swarm witness_owner_lost witness_one_away witness_last_moment
+    app_pairs app_flaws app_definitions service_catalog zone_pairs witness_pairs event_pairs event_subjects
+    database_operators database_pairs content_pairs streams_pairs lan_pairs crowd_pairs providers_hours fleet_pairs mirror_pairs
     content content_liars content_providers content_parts content_far content_trickles content_interrupted streams_thin streams_far streams_lost streams_upload;
 
     each with crashes too:
@@ -184,4 +181,5 @@ scenarios! {
     cluster_quick_lives cluster_removal hand_overs step_downs many_candidates
     leases_at_the_bound leases_beyond_the_bound paused_holders late_releases hung_holders
     cluster_watchers cluster_requests cluster_operators cluster_soon
+    voters_pairs cluster_pairs cluster_back_again
 }

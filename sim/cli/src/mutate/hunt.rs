@@ -90,7 +90,12 @@ pub(super) fn listen(
 ) -> io::Result<Listened> {
     let orders: Vec<Order> = (0..effort.listened)
         .flat_map(|seed| {
-            scenarios.iter().map(move |scenario| Order { scenario: *scenario, seed, mutant: None, only_new: false })
+            scenarios.iter().map(move |scenario| Order {
+                scenario: *scenario,
+                seed,
+                mutant: None,
+                only_new: false,
+            })
         })
         .collect();
     let next = AtomicUsize::new(0);
@@ -269,7 +274,10 @@ impl Shared<'_> {
     }
 }
 
-pub(super) fn side_by_side(jobs: usize, work: impl Fn() -> io::Result<()> + Sync) -> io::Result<()> {
+pub(super) fn side_by_side(
+    jobs: usize,
+    work: impl Fn() -> io::Result<()> + Sync,
+) -> io::Result<()> {
     thread::scope(|scope| {
         let all: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(&work)).collect();
         all.into_iter().try_for_each(|one| {

@@ -38,7 +38,12 @@ impl Survey {
     }
 
     /// Runs the seeds, until all are done or `stop` is set.
-    pub(super) fn run(self, program: &Path, stop: &AtomicBool, bar: &ProgressBar) -> io::Result<Survey> {
+    pub(super) fn run(
+        self,
+        program: &Path,
+        stop: &AtomicBool,
+        bar: &ProgressBar,
+    ) -> io::Result<Survey> {
         let (jobs, shared) = (self.effort.jobs, Mutex::new(self));
         let survey = || shared.lock().unwrap_or_else(PoisonError::into_inner);
         side_by_side(jobs, || {
@@ -57,7 +62,12 @@ impl Survey {
     }
 
     /// Prints a line for each file that has code which no run entered, and how much there is in all; and each seed that fails.
-    pub(super) fn tell(&self, program: &Program, sources: &[Source], as_json: bool) -> Result<(), Failure> {
+    pub(super) fn tell(
+        &self,
+        program: &Program,
+        sources: &[Source],
+        as_json: bool,
+    ) -> Result<(), Failure> {
         let (mut all, mut unreached) = (0, 0);
         for source in sources {
             let mut lines: BTreeMap<usize, bool> = BTreeMap::new();
@@ -68,7 +78,8 @@ impl Survey {
             let missed: Vec<usize> = missed.map(|(line, _)| *line).collect();
             (all, unreached) = (all + lines.len(), unreached + missed.len());
             if as_json {
-                let file = json!({ "file": source.path, "lines": lines.len(), "unreached": missed });
+                let file =
+                    json!({ "file": source.path, "lines": lines.len(), "unreached": missed });
                 print(&file.to_string())?;
             } else if !missed.is_empty() {
                 print(&format!("{}: {}", source.path.display(), stretches(&lines)))?;
@@ -82,7 +93,9 @@ impl Survey {
             print(&format!("seed {seed} of {name} fails with nothing changed: {how}"))?;
         }
         let runs = self.begun;
-        print(&format!("none of {runs} runs entered {unreached} of {all} lines that can be changed"))
+        print(&format!(
+            "none of {runs} runs entered {unreached} of {all} lines that can be changed"
+        ))
     }
 
     /// The next seed: of a scenario that has not had its first ones, or else of the one that has taken the least time.
@@ -90,7 +103,8 @@ impl Survey {
         let Effort { listened, runs, .. } = self.effort;
         let most = if self.begun < self.wanted { runs.max(listened) } else { listened };
         let open = self.spent.iter_mut().filter(|(_, (seeds, _))| *seeds < most);
-        let (scenario, (seeds, _)) = open.min_by_key(|(_, (seeds, us))| (listened.min(*seeds), *us))?;
+        let (scenario, (seeds, _)) =
+            open.min_by_key(|(_, (seeds, us))| (listened.min(*seeds), *us))?;
         (*seeds, self.begun) = (*seeds + 1, self.begun + 1);
         Some(Order { scenario: *scenario, seed: *seeds - 1, mutant: None, only_new: true })
     }
