@@ -221,7 +221,9 @@ impl Holding {
             self.stage = Stage::Here;
             fx.emit(Event::Taken);
         }
-        if self.hindered.take().is_some() || (!was_there && seen.there) {
+        let hindered =
+            if bug!(short_outages_add_up) { self.hindered } else { self.hindered.take() };
+        if hindered.is_some() || (!was_there && seen.there) {
             self.announce(now, fx);
         }
         if !seen.there && self.loan_s(now) > 0 {

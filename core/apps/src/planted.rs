@@ -73,4 +73,5 @@ quorate_machine::bugs! {
     holders_do_not_say_that_they_wait in applications: "who holds a singleton's name and waits for another application reports nothing"
     reloaded_views_forget_the_unread in applications: "a node that reads the registry anew stops what a later version has written meanwhile"
     who_goes_wakes_nobody in services: "a service's revision does not rise when one of its instances goes"
+    short_outages_add_up in applications: "that an address was hindered is not forgotten when all is well again"
 }

@@ -91,4 +91,5 @@ quorate_machine::bugs! {
     nearest_takes_over_whoever_is_named in election: "a leader that is to hand over to a named node hands over to whoever is least behind"
     late_releases_hide_the_leader in election: "a leader that hears late that the one before has stopped says that it knows of no leader"
     earlier_seats_still_vote in membership: "a node that was removed and is added again votes by an old part of the log, in the seat that it had then"
+    quiet_leaders_do_not_tell_the_time in lease: "the log's clock is only told at a renewal or a lease's end, so the time that passed since is lost with the leader"
 }

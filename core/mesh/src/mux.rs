@@ -527,7 +527,8 @@ impl Mux {
         self.credits.remove(&id);
         self.lanes[stream.class as usize].ready.remove(&id);
         self.theirs -= usize::from(id % 2 != self.next % 2);
-        let both_know = stream.reset || stream.ended && stream.out == Out::Ended;
+        let is_over = stream.ended || bug!(ended_streams_are_left_in_silence);
+        let both_know = stream.reset || is_over && stream.out == Out::Ended;
         if !both_know {
             self.note(RESET, id);
         }

@@ -75,4 +75,5 @@ quorate_machine::bugs! {
     resets_wake_no_writer in streams: "who waits for room to write is not told that the other end has left the stream"
     as_many_subjects_are_no_news in providers: "other subjects are announced at once only if they are more or fewer than before"
     questions_grow_rare_without_bound in lan: "the pause between two questions on the LAN doubles for ever"
+    ended_streams_are_left_in_silence in streams: "who has ended a stream and leaves it does not tell the other end, which still writes"
 }

@@ -115,7 +115,7 @@ impl Node {
             && until <= now
         {
             let told = self.peers.open.keys().all(|peer| self.own.equal.contains(peer));
-            if told || at_most <= now {
+            if told || at_most <= now || bug!(slow_members_count_as_absent) {
                 self.own_chain_is_whole(step);
             } else {
                 let until = now.after_ms(OWN_TIP_WAIT_MS).min(at_most);

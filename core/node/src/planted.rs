@@ -65,4 +65,5 @@ quorate_machine::bugs! {
     shrunk_meshes_dial_nobody in node: "a mesh that has become small again does not link up all its members"
     young_chains_count_as_forgotten in checkpoint: "the plan of a pruning counts a chain that has nothing old enough as forgotten whole"
     undone_removals_are_still_told in membership: "a member whose removal was undone goes on warning that its writes reach nobody"
+    slow_members_count_as_absent in node: "a start waits no longer for a member that is there and has not answered than for one that is away"
 }

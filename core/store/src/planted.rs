@@ -81,4 +81,5 @@ quorate_machine::bugs! {
     new_orphans_put_off_the_old in orphans: "each new orphan puts off the time at which all are looked at"
     tickets_outlast_their_inviter in membership: "an invitation that is shown admits its guest though it stands above its author's cut"
     handed_keys_cite_no_removal in sealing: "who is handed a key before it hears of a removal hands it on to whoever was removed"
+    images_forget_references in log: "after a restart from an image nobody knows which long values the store referred to before"
 }

@@ -3,7 +3,8 @@
 //! - It says nothing but greetings to whom it has not let in, greets with the address that it has now, and tells its host
 //!   of each peer that comes or goes, and of each change of the members.
 //! - While it has no room it takes no entry, and its peers are told so. One that only keeps a store writes and signs nothing.
-//! - A write waits for ten seconds after a start at most, and not at all for a disk that is suspect.
+//! - After a start a write waits for whoever is there and has not answered, for ten seconds at most; for a disk that is suspect
+//!   not at all.
 //! - It does not tell an author that it has no later entry of theirs while one waits here.
 //! - Reads wait for a mirror after a start and after a long cut, and never else.
 //! - What it [proposes to settle](super::proposals) is what was asked for.
@@ -37,6 +38,8 @@ pub(crate) struct Conduct {
     is_full: bool,
     /// By then it has answered the writes that wait for its own tip.
     answers_by: Option<Time>,
+    /// Until it may write after its start: who has said that it holds no more of its chain.
+    vouched: Option<BTreeSet<NodeId>>,
     /// How long its log was, and who belonged then.
     members: (u64, Vec<(NodeId, State, Option<u64>)>),
     /// Since when it has been without a mirror.
@@ -53,6 +56,8 @@ pub(super) enum Cause {
     Entries,
     /// An author asks for its own chain from there on.
     OwnTip(NodeId, u64),
+    /// A peer holds no more of this author's chain.
+    NotHeld(NodeId, NodeId),
     Full(NodeId, bool),
     Other,
 }
@@ -81,6 +86,9 @@ impl Cause {
                 Message::Full(full) => Cause::Full(*from, *full),
                 Message::Gap(gap::Message::Want { author, from: seq, .. }) if author == from => {
                     Cause::OwnTip(*author, *seq)
+                }
+                Message::Gap(gap::Message::NotHeld { author, .. }) => {
+                    Cause::NotHeld(*from, *author)
                 }
                 _ => Cause::Other,
             },
@@ -216,6 +224,10 @@ impl Conduct {
         match cause {
             Cause::Start if store.membership().get(&cx.me).is_some() => {
                 self.answers_by = Some(cx.now.after_ms(OWN_TIP_WAIT_MAX_MS));
+                self.vouched = Some(BTreeSet::new());
+            }
+            Cause::NotHeld(peer, author) if *author == cx.me => {
+                self.vouched.iter_mut().for_each(|vouched| _ = vouched.insert(*peer));
             }
             Cause::Tick if waits > 0 && self.answers_by.is_some_and(|by| by <= cx.now) => {
                 return Err("lets a write wait for longer than a start takes".to_owned());
@@ -228,7 +240,12 @@ impl Conduct {
             }
             _ => {}
         }
-        Ok(())
+        let Some(vouched) = self.vouched.take_if(|_| node.status().writable) else { return Ok(()) };
+        let is_early = matches!(cause, Cause::Tick) && Some(cx.now) < self.answers_by;
+        match self.open.keys().find(|peer| is_early && !vouched.contains(*peer)) {
+            Some(peer) => Err(format!("writes, and {peer:?} is there and has not answered")),
+            None => Ok(()),
+        }
     }
 
     fn judge_members(&mut self, node: &Node, cause: &Cause, step: &Step) -> Result<(), String> {

@@ -124,5 +124,6 @@ fn cluster_soon(seed: u64) -> (Coordination, Plan<Errand>) {
     let plan = drawn(&mut rng, nodes, 60, plan, Errand::Any);
     let mut cluster = Coordination::new(nodes);
     (cluster.timing, cluster.soon) = (Timing::default(), Some(Soon::default()));
-    (cluster, contended(seed, nodes, plan))
+    // Without contenders nobody renews a lease.
+    (cluster, if seed % 5 == 2 { plan } else { contended(seed, nodes, plan) })
 }

@@ -3,10 +3,12 @@
 //! - as long as a majority of the voters, all with data, live and reach each other, somebody leads a few election
 //!   timeouts after the last of them came to that, whoever died or was cut off just when;
 //! - what is asked of them from then on is done, and in as short a time;
-//! - whoever is granted a name hears of it in as short a time.
+//! - whoever is granted a name hears of it in as short a time;
+//! - while there are leases the log's clock goes on, though nobody renews one: the next leader counts from there.
 
 use std::collections::BTreeMap;
 
+use quorate_core::cluster::BEAT_MS;
 use quorate_core::log::Members;
 use quorate_sim::{SimTime, View, ms};
 
@@ -32,6 +34,8 @@ pub(super) struct Soon {
     leader: Option<(usize, u32)>,
     led_since: SimTime,
     led: SimTime,
+    /// The revision of the registry, and since when it has had that with leases in it.
+    told: (u64, SimTime),
     /// When each grant was first seen.
     granted: BTreeMap<u64, SimTime>,
 }
@@ -69,6 +73,17 @@ impl Coordination {
             return Ok(());
         };
         view.mark("a majority for long");
+        let registry =
+            soon.leader.and_then(|(node, _)| Some(view.machine(node)?.cluster.registry()));
+        let revision =
+            registry.filter(|it| it.next_deadline_ms().is_some()).map(|it| it.revision());
+        if revision != Some(soon.told.0) {
+            soon.told = (revision.unwrap_or(0), now);
+        }
+        let since = soon.told.1.max(settled);
+        if since.after_us(ms(BEAT_MS) + election_us) < now {
+            return Err(format!("there are leases, and the log's clock stands since {since:?}"));
+        }
         for (name, lease, token) in self.agreed.now().holders() {
             let since = (*soon.granted.entry(token).or_insert(now)).max(settled);
             let waits = |(node, one): &(usize, &super::Contender)| {

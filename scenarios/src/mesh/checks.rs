@@ -178,8 +178,7 @@ impl Mesh {
                 return Err(format!("node {node} lacks the acknowledged {link:?}"));
             }
         }
-        check_references(node, store)?;
-        check_conflicts(node, store)?;
+        check_indexes(node, store)?;
         check_clocks(node, store)?;
         self.check_forked(node, store)
     }
@@ -252,6 +251,11 @@ impl Mesh {
         }
         Ok(())
     }
+}
+
+/// What a store keeps beside its slots, to find some of them without a look at all.
+pub(super) fn check_indexes(node: usize, store: &Store) -> Result<(), String> {
+    check_references(node, store).and_then(|()| check_conflicts(node, store))
 }
 
 /// Hosts keep long values as long as something refers to them: a store has to know of all that does.

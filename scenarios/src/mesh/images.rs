@@ -13,6 +13,7 @@ use quorate_core::store::Sealing;
 use quorate_sim::{System as _, View};
 
 use super::Mesh;
+use super::checks::check_indexes;
 use super::left::Sizes;
 
 /// So many records come between two images of a node: enough for something to reach back behind one.
@@ -119,6 +120,7 @@ impl Mesh {
         }
         again.check();
         view.mark("image taken up");
+        again.store().map_or(Ok(()), |store| check_indexes(node, store))?;
         // Who reads the whole log opens what is sealed later.
         let late = [&again, &whole].iter().any(|node| node.is_opening());
         let (mut again, mut whole) = (Outcome::of(&again), Outcome::of(&whole));

@@ -264,8 +264,8 @@ pub(super) fn key_overtakes_removal(seed: u64) -> (Mesh, Plan<Op>) {
     mesh.expect.cut.insert(out);
     let is_newcomer = seed.is_multiple_of(2);
     plan = if is_newcomer {
-        let unheard = Fault::one_way(&[member, out, late], &[founder]).lasting(secs(5));
-        plan.fault(at(4), unheard).op(SimTime::ms(4_010), member, Op::Invite(late))
+        let unheard = Fault::one_way(&[member, out, late], &[founder]).lasting(ms(300));
+        plan.fault(at(5), unheard).op(SimTime::ms(5_010), member, Op::Invite(late))
     } else {
         let rotate = Op::Write(vec![Change::RotateKey]);
         plan.op(SimTime::ms(20), founder, Op::Invite(late)).op(SimTime::ms(7_100), member, rotate)

@@ -133,8 +133,11 @@ impl Line {
         loop {
             let (speech, number) = reader.said();
             match speech {
-                // Its writer waits by now.
+                // Its writer waits by now. Some readers end their own side before they leave.
                 Some(Speech::Spurned) if reader.at + self.mux.unread_bytes(id) == FIRST_BYTES => {
+                    if number % 2 == 0 {
+                        self.mux.end(id);
+                    }
                     break;
                 }
                 Some(Speech::Unread | Speech::Spurned) => return,

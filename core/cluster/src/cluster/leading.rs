@@ -168,6 +168,7 @@ impl Leading {
         let deadline = registry.next_deadline_ms();
         let ends = deadline.and_then(|at_ms| self.when(at_ms));
         let told = deadline.map(|_| self.told.after_ms(BEAT_MS));
+        let told = told.filter(|_| !bug!(quiet_leaders_do_not_tell_the_time));
         bug!(nobody_beats_for_the_dead => return self.collecting);
         earliest(earliest(ends, told), self.collecting).map(|at| at.max(self.resting))
     }

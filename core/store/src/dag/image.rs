@@ -57,6 +57,7 @@ impl Dag {
             Some(names)
         };
         let (undecided, referring) = (names()?, names()?);
+        let referring = if bug!(images_forget_references) { CowMap::new() } else { referring };
         Some(Dag { slots: Slots::of_pages(pages, slots, far)?, undecided, referring })
     }
 
