@@ -76,7 +76,7 @@ fn further_peers_are_sought_for_who_waits_and_not_for_ever() {
         told.extend(step(&mut machine, at.0 / 1_000, Input::Tick).1);
     }
     assert_eq!(told[..2], [false, true].map(|again| Event::Seek { content, again }));
-    assert_eq!(told.len() as u64, RETURN_MS / SEEK_MS + 2);
+    assert_eq!(told.len() as u64, RETURN_MS / SEEK_MS + 1);
     assert!(matches!(told.last(), Some(Event::Failed { why: Why::Nobody(1), .. })));
 }
 

@@ -1,16 +1,22 @@
 //! Which marks a run leaves: what has happened in it, for whoever asks whether a seed was worth its time.
 //!
 //! Whatever a node can be asked, answers, tells or refuses has one. A further variant does not compile without its mark,
-//! and a mark that no scenario says to reach fails the test below: so nothing is added that no seed tries.
-#![cfg_attr(not(test), allow(dead_code, reason = "the lists are for the test"))]
+//! and a mark that no scenario says to reach fails a test: so nothing is added that no seed tries.
 
 use quorate_core::checkpoint::{LoadError, PruneError};
 use quorate_core::hash::Hash;
 use quorate_core::node::{Command, Disconnect, JoinError, Notice, Plan, WatchUpdate};
 use quorate_core::store::{Change, Refusal, TooMuch, WriteError};
+use quorate_sim::joined;
 
-use super::{Deed, Op};
+use super::{Deed, Mesh, Op};
 use crate::lies::Lie;
+
+impl Mesh {
+    /// The marks of all that its nodes are asked, tell and refuse: some scenario of meshes has to reach each.
+    pub const MARKS: &[&str] =
+        joined![CHANGED, REFUSED, ASKED, NOTICED, CLOSED, PRUNED, JOINED, LOADED, TOLD];
+}
 
 quorate_sim::marks! {
     /// What was written.
@@ -45,13 +51,15 @@ quorate_sim::marks! {
         WriteError::AlreadyInvited(_) => "write refused: invited already",
         WriteError::MayNotRemove(_) => "write refused: may not remove",
         WriteError::CatchingUp => "write refused: catching up",
-        WriteError::Busy => "write refused: busy",
         WriteError::ClockAhead { .. } => "write refused: clock ahead",
         WriteError::Mirror => "write refused: mirror",
         WriteError::RemovedForGood(_) => "write refused: removed for good",
         WriteError::NotSealed => "write refused: not sealed",
-        WriteError::Unread { .. } => "write refused: unread",
         WriteError::Lost { .. } => "write refused: lost",
+        ;
+        // Of 1,024 writes that wait, and of a counter that its author cannot read: tests of the node and of sealed stores.
+        WriteError::Busy => "write refused: busy",
+        WriteError::Unread { .. } => "write refused: unread",
     }
 
     /// What a node is asked.
@@ -63,7 +71,6 @@ quorate_sim::marks! {
         Command::Sync(_) => "told to sync",
         Command::Watch { .. } => "watches",
         Command::Taken { .. } => "watch acknowledged",
-        Command::Resync(_) => "watch begun anew",
         Command::Unwatch(_) => "watch ended",
         Command::SuspectDisk => "disk suspected",
         Command::TrustDisk => "disk trusted",
@@ -83,6 +90,9 @@ quorate_sim::marks! {
         Command::Part(_) => "parted from a peer",
         Command::Expel { .. } => "expelled",
         Command::Full(_) => "room changed",
+        ;
+        // Of a watch that has lagged.
+        Command::Resync(_) => "watch begun anew",
     }
 
     /// What a node has noticed.
@@ -116,6 +126,8 @@ quorate_sim::marks! {
         Notice::Pruned { absent: true, .. } => "pruned while absent",
         Notice::SnapshotTaken { .. } => "snapshot taken",
         Notice::SnapshotRefused { .. } => "snapshot refused",
+        ;
+        // Fails the run.
         Notice::CheckpointDiffers(_) => "checkpoint differs",
     }
 
@@ -127,6 +139,8 @@ quorate_sim::marks! {
         Disconnect::Dead => "peer declared dead",
         Disconnect::Malformed => "peer misbehaved",
         Disconnect::Refusals(_) => "peer shown the door",
+        ;
+        // Of 1,024 peers: tests of the detector.
         Disconnect::Full => "too many peers",
     }
 
@@ -231,44 +245,9 @@ quorate_sim::marks! {
         WatchUpdate::Now(_) => "watch begins",
         WatchUpdate::Live => "watch live",
         WatchUpdate::Changed(_) => "watch tells",
+        ;
+        // Of 8,192 updates that wait, and of 1,024 watches: tests of watches.
         WatchUpdate::Lagged => "watch lagged",
         WatchUpdate::Refused => "watch refused",
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// What runs of a mesh have no room or no time for, or must never say, and what tests it instead.
-    const ELSEWHERE: [&str; 7] = [
-        // Fails the run.
-        "checkpoint differs",
-        // 1,024 peers, and as many watches: tests of the detector and of watches.
-        "too many peers",
-        "watch refused",
-        // 1,024 writes that wait: tests of the node.
-        "write refused: busy",
-        // 8,192 updates that wait: tests of watches.
-        "watch lagged",
-        "watch begun anew",
-        // Of a counter that its own author cannot read: tests of sealed stores.
-        "write refused: unread",
-    ];
-
-    /// `cargo test` runs every scenario until it has reached what its table says.
-    #[test]
-    fn some_scenario_reaches_each_mark() {
-        let reached: Vec<&str> = crate::catalogue()
-            .filter(|scenario| scenario.system == "mesh")
-            .flat_map(|scenario| scenario.marks)
-            .copied()
-            .collect();
-        let all = [CHANGED, REFUSED, ASKED, NOTICED, CLOSED, PRUNED, JOINED, LOADED, TOLD].concat();
-        let missing: Vec<&&str> = all
-            .iter()
-            .filter(|mark| !reached.contains(mark) && !ELSEWHERE.contains(mark))
-            .collect();
-        assert!(missing.is_empty(), "no scenario of meshes says that it reaches {missing:?}");
     }
 }

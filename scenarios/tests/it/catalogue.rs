@@ -25,6 +25,15 @@ fn no_two_are_called_alike() {
     assert!(find("nothing").is_none());
 }
 
+/// Every scenario is run until it has reached what its table says.
+#[test]
+fn some_scenario_of_meshes_reaches_each_of_their_marks() {
+    let meshes = catalogue().filter(|scenario| scenario.system == "mesh");
+    let reached: BTreeSet<&str> = meshes.flat_map(|scenario| scenario.marks).copied().collect();
+    let missing: Vec<&&str> = Mesh::MARKS.iter().filter(|mark| !reached.contains(*mark)).collect();
+    assert!(missing.is_empty(), "no scenario of meshes says that it reaches {missing:?}");
+}
+
 /// What a picture and a walk show of a node after each of its steps, and by what the page filters messages.
 #[test]
 fn every_system_tells_how_its_nodes_stand() {

@@ -12,8 +12,5 @@ mod thousands;
 #[path = "../../src/mesh"]
 #[allow(dead_code, reason = "the library uses the rest")]
 mod mesh {
-    mod marks;
     mod model;
 }
-
-use quorate_scenarios::catalogue;

@@ -34,6 +34,7 @@ pub(super) struct Order {
     /// Which mutant is awake; with none, those that the run comes by are noted.
     pub(super) mutant: Option<u32>,
     /// Whether only those of them are told that this process has not told before.
+    #[serde(default)]
     pub(super) only_new: bool,
 }
 
