@@ -17,7 +17,7 @@ impl Host for Voters {
     type Machine = Cluster;
 
     fn machine(&self, _: usize, _: &[Identity]) -> Cluster {
-        Cluster::new(self.0.clone())
+        Cluster::new(self.0)
     }
 
     fn serve(stage: &mut Stage<Voters>, n: usize, event: Event) {

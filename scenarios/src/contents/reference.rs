@@ -124,10 +124,10 @@ impl Reference {
             match it {
                 Did::Sent(to, Message::Find(content)) => self.finds(now, *to, *content),
                 Did::Sent(to, Message::Get { content, part }) => {
-                    self.gets(now, *to, *content, *part)
+                    self.gets(now, *to, *content, *part);
                 }
                 Did::Told(Event::Seek { content, again }) => {
-                    self.seeks(now, *content, *again, node)
+                    self.seeks(now, *content, *again, node);
                 }
                 Did::Told(Event::Failed { readers, why: Why::Nobody(asked) }) => {
                     self.gives_up(now, readers, *asked);
@@ -198,7 +198,7 @@ impl Reference {
                 }
             }
             Command::Hears(peer) => {
-                self.peers.get_mut(peer).into_iter().for_each(|it| it.trickled = now)
+                self.peers.get_mut(peer).into_iter().for_each(|it| it.trickled = now);
             }
             Command::Read { peer, content, part, bytes } => {
                 let Some(it) = self.peers.get_mut(peer) else { return assert!(did.is_empty()) };

@@ -5,6 +5,7 @@ use quorate_core::cluster::{Command, Read, Request, Seat, Standing};
 use quorate_core::registry::{self, Query};
 use quorate_sim::{HostCx, Rng, System};
 
+use super::any::operation;
 use super::member::REFUSED;
 use super::model::Call;
 use super::watcher::{FILLED, Watcher};
@@ -63,9 +64,7 @@ impl Coordination {
                 self.ask(cx, 0, 4_000, Awaited::Other, Request::Remove { node });
             }
             Errand::Any(from) => self.any(node, from, cx),
-            Errand::Operate(from) => {
-                self.op(node, super::any::operation(&mut Rng::new(from), self.nodes), cx);
-            }
+            Errand::Operate(n) => self.op(node, operation(&mut Rng::new(n), self.nodes), cx),
             Errand::Reseat(_)
             | Errand::RemoveAll
             | Errand::Dissolve

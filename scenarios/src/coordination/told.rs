@@ -100,7 +100,7 @@ impl Reference {
                 }
             }
             Input::Command(Command::Ask(asked)) => {
-                asked.iter().for_each(|asked| self.is_asked(asked))
+                asked.iter().for_each(|asked| self.is_asked(asked));
             }
             Input::Command(_) | Input::Tick => {}
         }
@@ -148,7 +148,7 @@ impl Reference {
         match &message.body {
             Body::Hello => self.lonely = self.now,
             Body::Log(log::Message::Ask { .. } | log::Message::Prepare { .. }) => {
-                self.campaigns = true
+                self.campaigns = true;
             }
             Body::Log(log::Message::TakeOver { .. }) => {
                 let asked = self.named.iter().any(|(named, _)| named.is_none_or(|it| it == to));

@@ -89,7 +89,7 @@ impl Line {
                 Change::Opened(id) => assert!(self.reading.insert(id, Reader::default()).is_none()),
                 Change::Readable(id) => self.read(id, me, fx),
                 Change::Writable(id) => {
-                    self.writing.get_mut(&id).into_iter().for_each(|it| it.waits = false)
+                    self.writing.get_mut(&id).into_iter().for_each(|it| it.waits = false);
                 }
             }
         }

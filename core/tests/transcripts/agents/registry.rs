@@ -72,7 +72,7 @@ impl Host for Registry {
                 stage.set(key, report.as_ref().map(encode), Some((n, None)));
             }
             Event::Campaign { app, name, priority, .. } => {
-                stage.campaign(n, app, name.text(), priority)
+                stage.campaign(n, app, name.text(), priority);
             }
             Event::Leave { app } => {
                 stage.revoke(|(of, its)| *of == n && its.as_ref() == Some(&app));
@@ -185,7 +185,7 @@ impl Stage<Registry> {
                 }
                 ring::Step::Delete(key) => changes.push((key, None, None)),
                 ring::Step::Get(key) => {
-                    got.push(self.host.keys.get(&key).map(|it| (it.0, it.1.clone())))
+                    got.push(self.host.keys.get(&key).map(|it| (it.0, it.1.clone())));
                 }
             }
         }

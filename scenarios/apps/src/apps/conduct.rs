@@ -265,10 +265,14 @@ impl Course {
                     self.fails(why, false);
                 }
             }
-            (Command::Ring { news: News::Said { run, said }, .. }, _) if *run == self.runs.0 => {
-                if let Said::Released { partition, .. } = said {
-                    self.releases.remove(partition);
-                }
+            (
+                Command::Ring {
+                    news: News::Said { run, said: Said::Released { partition, .. } },
+                    ..
+                },
+                _,
+            ) if *run == self.runs.0 => {
+                self.releases.remove(partition);
             }
             _ => {}
         }

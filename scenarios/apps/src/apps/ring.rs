@@ -37,6 +37,9 @@ const NOTED: Partition = 4;
 /// What is said of a partition is known to the next owner after so long, though its node dies.
 const KEPT_US: u64 = ms(500);
 
+/// Who asks the registry: for which application, in which run, and under which token.
+type Asker = (Name, u64, u64);
+
 /// What is known of rings.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rings {
@@ -51,7 +54,7 @@ pub(super) struct Rings {
     /// What the registry was asked for, and does later.
     late: Vec<(SimTime, Fence, u64, Write)>,
     /// What it does later and answers then: for which node, and what was asked.
-    slow: Vec<(SimTime, usize, (Name, u64, u64), Write)>,
+    slow: Vec<(SimTime, usize, Asker, Write)>,
     /// The greatest token of each partition.
     tokens: BTreeMap<Partition, u64>,
     /// Who owned what when it was last looked at, and how many partitions were handed out since.

@@ -136,7 +136,7 @@ impl News {
     pub(crate) fn does(&mut self, due: &Due) {
         match due {
             Due::Word(to, Word(heights)) => {
-                heights.iter().for_each(|(of, height)| self.tells(to, &of.0, *height))
+                heights.iter().for_each(|(of, height)| self.tells(to, &of.0, *height));
             }
             Due::Tree(to, tree::Message::Brief(heights)) => {
                 heights.iter().for_each(|(of, height)| self.tells(to, of, *height));
