@@ -161,11 +161,11 @@ impl Replication {
         match found.filter(|(_, history)| has_it(history) || bug!(fetched_states_are_taken_unseen))
         {
             Some((change, history)) => {
-                // Of two members each may have what the other lacks: what is set aside here is not fetched again.
+                // Of two members each may have what the other lacks: the furthest state is taken, and no other after it.
                 if let Role::Leading(Leading { stands: Some(stands), .. }) = &mut self.role
                     && !bug!(takeovers_fetch_in_circles)
                 {
-                    stands.retain(|_, stand| history.has(*stand) || !self.kept.history.has(*stand));
+                    stands.retain(|_, stand| history.has(*stand));
                 }
                 self.replace(step, change, history);
             }

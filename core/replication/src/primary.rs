@@ -135,7 +135,7 @@ impl Replication {
         }
         let short = waits && !enough;
         if core::mem::replace(&mut primary.short, short) != short && short {
-            step.fx.emit(Event::Short { have, want: self.config.copies });
+            step.fx.emit_now(Event::Short { have, want: self.config.copies });
         }
         self.add(step);
     }

@@ -177,6 +177,7 @@ impl Machine for Member {
 
     fn restore(&mut self, record: Record) {
         self.restored += 1;
+        self.seen.has(&record);
         self.cluster.restore(record);
     }
 

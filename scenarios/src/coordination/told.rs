@@ -133,12 +133,19 @@ impl Reference {
             && cluster.log().leader().is_none()
     }
 
-    pub(super) fn writes(&mut self, record: &Record) {
+    /// A record is in its journal.
+    pub(super) fn has(&mut self, record: &Record) {
         if let Record::Left { at, .. } = record {
             self.left = *at;
         }
+    }
+
+    pub(super) fn writes(&mut self, record: &Record) {
+        self.has(record);
         self.uncovered |= match record {
-            Record::Log(log::Record::Snapshot(checkpoint)) => checkpoint.snapshot.at.index > 0,
+            Record::Log(log::Record::Snapshot(checkpoint)) => {
+                checkpoint.snapshot.at.index >= self.left.max(1)
+            }
             Record::Left { .. } => true,
             Record::Log(_) | Record::Joined { .. } => false,
         };

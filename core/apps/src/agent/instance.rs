@@ -401,8 +401,16 @@ impl Instance {
     }
 
     /// Whether what was given up is still said to be. The placer passes over a node that says so, and it would never have its turn
-    /// again: so it does only during its rest, and until it has an answer if it campaigns right after that.
-    fn rests(&self) -> bool {
+    /// again: so it does only during its rest, and until it has an answer if it campaigns right after that. But a singleton
+    /// that runs well elsewhere is not stopped for a node that it prefers, only to fail there once more.
+    fn rests(&self, here: &Here<'_>) -> bool {
+        let place = &self.definition.place;
+        let chooses =
+            self.definition.mode == Mode::Singleton && place.prefer.len() + place.avoid.len() > 0;
+        let mut reports = here.view.reports(here.name);
+        if chooses && reports.any(|(node, it)| node != here.cx.me && it.state == State::Ready) {
+            return true;
+        }
         let said = self.report.as_ref().is_some_and(|report| report.state == State::Failed);
         let campaigns = matches!(self.standing, Standing::Candidate { queued: false, .. });
         self.health.until().is_some() || said && campaigns
@@ -424,7 +432,7 @@ impl Instance {
             State::Stopping
         } else if !self.activation.is_down() {
             State::Starting
-        } else if self.remembers && (self.rests() || bug!(given_up_for_ever)) {
+        } else if self.remembers && (self.rests(here) || bug!(given_up_for_ever)) {
             State::Failed
         } else if !runs {
             return None;

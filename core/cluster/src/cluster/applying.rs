@@ -208,7 +208,10 @@ impl Cluster {
         let Some(cluster) = self.id else { return };
         step.fx.persist(Record::Joined { cluster, since: self.since });
         bug!(journal_outlives_its_snapshots => return);
-        step.fx.emit(Event::Covered);
+        // That it had left is not written again, and is needed until the log has come that far.
+        if self.log.base().index >= self.forgotten() {
+            step.fx.emit(Event::Covered);
+        }
     }
 }
 

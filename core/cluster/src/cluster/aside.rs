@@ -168,6 +168,11 @@ impl Cluster {
         if self.id.is_some() {
             self.leave(step, removed.filter(|_| self.id == Some(cluster)).unwrap_or(self.since));
         }
+        // The copy may be from before it had the seat that it has lost.
+        if let Some(at) = removed.filter(|at| self.left != Some((cluster, *at))) {
+            self.write_left(step, cluster, at);
+            step.fx.emit(Event::Covered);
+        }
         self.join(step, cluster, since);
         step.fx.emit(Event::TakesPart);
     }

@@ -68,14 +68,19 @@ impl Cluster {
         step.fx.emit(Event::Joined(cluster));
     }
 
-    /// Is in this cluster. What was promised to another binds nobody here.
+    /// Is in this cluster.
     pub(super) fn enter(&mut self, cluster: ClusterId, since: u64) {
-        if self.id.is_none() && self.left.is_some_and(|(left, _)| left != cluster) {
-            self.log = Log::new(self.config.timing, self.config.priority);
-        }
+        self.turn_to(cluster);
         let before = self.id.filter(|own| cluster.succeeds(own));
         self.recovering = before.map(|own| (own, self.since));
         (self.id, self.since) = (Some(cluster), since);
+    }
+
+    /// What was promised to another cluster binds nobody in this one.
+    fn turn_to(&mut self, cluster: ClusterId) {
+        if self.id.is_none() && self.left.is_some_and(|(left, _)| left != cluster) {
+            self.log = Log::new(self.config.timing, self.config.priority);
+        }
     }
 
     /// Is none from here on.
@@ -88,17 +93,23 @@ impl Cluster {
             step.tell(Event::Answer { ticket, result: Err(Error::Removed) });
         }
         self.watches.end_all(step);
+        self.write_left(step, cluster, at);
+        step.fx.emit(Event::Left(cluster));
+        step.fx.emit(Event::Covered);
+    }
+
+    /// Writes down that it was no member of `cluster` any more as of `at`.
+    pub(super) fn write_left(&mut self, step: &mut Step<'_>, cluster: ClusterId, at: u64) {
         step.fx.persist(Record::Left { cluster, at });
         self.forget(cluster, at);
         let promised = log::Record::Promised(self.log.promised());
         step.fx.persist(Record::Log(promised));
-        step.fx.emit(Event::Left(cluster));
-        step.fx.emit(Event::Covered);
     }
 
     /// Nothing of the cluster is left but that it was left, and what was promised there: perhaps by who was
     /// a member again already, and had not heard of it.
     pub(super) fn forget(&mut self, cluster: ClusterId, at: u64) {
+        self.turn_to(cluster);
         self.id = None;
         self.left = Some((cluster, at));
         let promised = log::Record::Promised(self.log.promised());
@@ -115,12 +126,7 @@ impl Cluster {
 
     /// Up to where this node may have had a seat in this cluster before its present one.
     pub(super) fn forgotten(&self) -> u64 {
-        match self.left {
-            Some((left, at)) if Some(left) == self.id => at,
-            // That it had left is not written again behind a snapshot.
-            _ if self.log.base().index > 0 => self.since,
-            _ => 0,
-        }
+        self.left.filter(|(left, _)| Some(*left) == self.id).map_or(0, |(_, at)| at)
     }
 
     /// These are the members, as committed.

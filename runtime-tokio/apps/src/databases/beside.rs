@@ -176,6 +176,9 @@ impl Copying<'_> {
                     true => {
                         "Start another node with `quorate up --apps`, or ask for fewer `copies`"
                     }
+                    false if lent => {
+                        "A copy is being made or does not answer: see which one is behind"
+                    }
                     false => "Another one is being made, as it says there",
                 };
                 report.waits = !lent;

@@ -344,7 +344,8 @@ impl Reference {
                 let had = self.written.history();
                 assert_eq!(*aside, !history.has(had.stand()), "set aside is what others lack");
                 if let Some(it) = &mut self.takeover {
-                    let lost = it.answers.values().filter(|it| had.has(**it) && !history.has(**it));
+                    let is_less = |it: &&Stand| had.has(**it) || **it < history.stand();
+                    let lost = it.answers.values().filter(is_less).filter(|it| !history.has(**it));
                     it.given_up.extend(lost);
                 }
                 self.known.begin(change.stand);

@@ -2,7 +2,7 @@
 //! this takes no build for coverage.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -85,12 +85,18 @@ impl Survey {
                 print(&format!("{}: {}", source.path.display(), stretches(&lines)))?;
             }
         }
-        if as_json {
-            return Ok(());
-        }
         for ((scenario, seed), how) in &self.failed {
             let name = program.scenarios()[*scenario].name;
-            print(&format!("seed {seed} of {name} fails with nothing changed: {how}"))?;
+            let text = format!("seed {seed} of {name} fails with nothing changed: {how}");
+            // Each document is of a file.
+            if as_json {
+                let _ = writeln!(io::stderr(), "{text}");
+            } else {
+                print(&text)?;
+            }
+        }
+        if as_json {
+            return Ok(());
         }
         let runs = self.begun;
         print(&format!(

@@ -62,7 +62,13 @@ impl Course {
         let is_claimed = matches!(self.claim, Claim::Asked(..) | Claim::Held(..));
         demand(!is_claimed || self.keeps_claim(known), "it is to give the name back")?;
         let Some(app) = known.app else { return Ok([None; 2]) };
-        if self.rests() {
+        // A singleton that runs well is not drawn back to a node that it prefers.
+        let wants = &app.definition.place;
+        let chooses =
+            app.definition.mode == Mode::Singleton && wants.prefer.len() + wants.avoid.len() > 0;
+        let mut reports = known.view.reports(known.name);
+        let is_well = reports.any(|(node, it)| node != known.cx.me && it.state == State::Ready);
+        if self.rests() || self.failures >= TRIES && chooses && is_well {
             return Ok([Some(State::Failed); 2]);
         }
         let (mode, place) = (app.definition.mode, known.place());
