@@ -161,11 +161,14 @@ impl Replication {
         match found.filter(|(_, history)| has_it(history) || bug!(fetched_states_are_taken_unseen))
         {
             Some((change, history)) => {
-                // Of two members each may have what the other lacks: the furthest state is taken, and no other after it.
+                // Of two members each may have what the other lacks: after one state only a further one is taken, of which
+                // word may have come meanwhile.
                 if let Role::Leading(Leading { stands: Some(stands), .. }) = &mut self.role
                     && !bug!(takeovers_fetch_in_circles)
                 {
-                    stands.retain(|_, stand| history.has(*stand));
+                    let own = &self.kept.history;
+                    let is_further = |stand: Stand| stand > history.stand() && !own.has(stand);
+                    stands.retain(|_, stand| history.has(*stand) || is_further(*stand));
                 }
                 self.replace(step, change, history);
             }

@@ -84,9 +84,9 @@ impl Coordination {
         }
         if self.must_lead_at.first().is_some_and(|at| *at <= now) {
             self.must_lead_at.remove(0);
-            // Of two voters both have to hear each other, and one is cut off.
-            let are_two =
-                view.machines().all(|(_, member)| member.cluster.log().members().voters.len() == 2);
+            // Of two voters both have to hear each other, and one is cut off, who alone may know of a third.
+            let voters = view.machines().map(|(_, it)| it.cluster.log().members().voters.len());
+            let are_two = voters.filter(|voters| *voters != 2).count() <= 1;
             if !(self.is_one_way && are_two) && leaders.is_empty() {
                 return Err("nobody leads, although somebody could".to_owned());
             }

@@ -58,7 +58,7 @@ fn run(name: &str) {
 /// the one before was still on its way, a member that gave a new key to whom it did not know to be removed, a slow reader of
 /// what was pruned meanwhile, a key that was handed on before a removal was heard of, news for a peer that had just gone, a fork
 /// whose one side came in the same batch, a definition at all its limits, voters that were added again and had their old
-/// seats, two copies of which each had what the other lacked.
+/// seats, two copies of which each had what the other lacked, word of a further one while a state is fetched.
 #[test]
 fn what_failed_once_holds() {
     let seeds = [
@@ -101,7 +101,10 @@ fn what_failed_once_holds() {
         ("mesh_pairs", 1_461),
         ("app_definitions", 51),
         ("cluster_operators", 90),
+        ("cluster_mute_leader+crashes", 45),
         ("databases", 77),
+        ("database_operators", 715),
+        ("database_operators", 797),
     ];
     for (name, seed) in seeds {
         let trial = find(name).expect("a scenario of this name").trial;

@@ -1,4 +1,4 @@
-//! What proves that an author told two stories, and what only looks like it.
+//! What proves that an author told two stories, or wrote an entry, and what only looks like it.
 
 use alloc::vec;
 
@@ -62,4 +62,21 @@ fn what_proves_nothing_is_refused_with_its_reason() {
     }
     let proof = ForkProof { left: one.clone(), right: other.clone() };
     assert_eq!(proof.check(Hash::ZERO, verify), Err(ProofError::Malformed), "of another store");
+}
+
+#[test]
+fn a_successor_vouches_only_for_the_entry_that_it_names() {
+    let author = Identity::from_seed([3; 32]);
+    let entry = |seq: u64, prev, value| {
+        let (parents, hlc, ops) = (Vec::new(), Hlc(seq << 16), [Op::Put { key: b"key", value }]);
+        let draft = Draft { store: STORE, seq, prev, parents, hlc, ops: &ops };
+        Entry::sign(&author, draft).expect("a sound entry")
+    };
+    let (named, other) = (entry(1, Hash::ZERO, b"a"), entry(1, Hash::ZERO, b"b"));
+    let next = entry(2, named.hash(), b"c");
+    let authentic = |first: &Entry| {
+        walk(&[first.clone(), next.clone()], &|_, _| None, |entry| entry.header().seq == 2)
+    };
+    assert_eq!(authentic(&named), [true, true]);
+    assert_eq!(authentic(&other), [false, true]);
 }
