@@ -2,7 +2,6 @@
 //! mouth. Peers see one authenticated node; they cannot tell which half speaks.
 
 mod conduct;
-mod proposals;
 
 use std::collections::VecDeque;
 

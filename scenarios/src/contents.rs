@@ -238,6 +238,7 @@ impl System for Contents {
     }
 
     fn op(&mut self, node: usize, act: Act, cx: &mut HostCx<'_, Self>) {
+        cx.mark(kinds::done(&act));
         if let Some(late) = self.late(cx.now()) {
             return cx.fail(late);
         }

@@ -13,7 +13,6 @@
 
 mod figures;
 mod member;
-mod pairs;
 mod plans;
 mod providing;
 mod reference;
@@ -225,7 +224,7 @@ impl System for Crowd {
     }
 
     fn op(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
-        cx.mark(pairs::done(&op));
+        cx.mark(plans::pairs::done(&op));
         let other = |other: u8| usize::from(other) % self.nodes;
         match op {
             Op::Visit(peer) => {
@@ -292,8 +291,8 @@ impl System for Crowd {
 
     fn commanded(command: &Ask, view: &View<'_, Self>) {
         match command {
-            Ask::Overlay(command) => view.mark(pairs::steered(command)),
-            Ask::Providers(command) => view.mark(pairs::offered(command)),
+            Ask::Overlay(command) => view.mark(plans::pairs::steered(command)),
+            Ask::Providers(command) => view.mark(plans::pairs::offered(command)),
             _ => {}
         }
     }

@@ -17,7 +17,6 @@ mod act;
 mod everything;
 mod host;
 mod kinds;
-mod lies;
 mod owner;
 mod pairs;
 mod party;

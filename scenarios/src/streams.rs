@@ -28,7 +28,6 @@ use crate::scenario::{Named, scenarios};
 use wire::HEAD_BYTES;
 pub use wire::{Heard, Say, Speech, Wire};
 
-mod line;
 mod rules;
 mod wire;
 

@@ -104,6 +104,11 @@ impl Databases {
         }
     }
 
+    /// Only an act that applies counts as tried.
+    fn was_done(act: &Act, cx: &HostCx<'_, Self>) {
+        cx.mark(kinds::done(act));
+    }
+
     fn reaches_registry(&self, node: usize, view: &View<'_, Databases>) -> bool {
         let both = |peer: &usize| {
             *peer == node || view.running(*peer) && view.open(node, *peer) && view.open(*peer, node)

@@ -7,7 +7,9 @@
 //!   not at all.
 //! - It does not tell an author that it has no later entry of theirs while one waits here.
 //! - Reads wait for a mirror after a start and after a long cut, and never else.
-//! - What it [proposes to settle](super::proposals) is what was asked for.
+//! - What it [proposes to settle](proposals) is what was asked for.
+
+mod proposals;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +22,7 @@ use quorate_core::node::{
 };
 use quorate_core::{checkpoint, gap, handshake};
 
-use super::proposals::Proposals;
+use proposals::Proposals;
 
 /// What an outsider knows of a node since its start.
 #[derive(Clone, Debug, Default)]

@@ -10,7 +10,7 @@ use quorate_sim::HostCx;
 use serde::{Deserialize, Serialize};
 
 use super::material::{LONG, USUAL, material};
-use super::{Contents, Reader, kinds};
+use super::{Contents, Reader};
 
 /// What a client does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -83,7 +83,6 @@ impl Ill {
 
 impl Contents {
     pub(super) fn act(&mut self, node: usize, act: Act, cx: &mut HostCx<'_, Contents>) {
-        cx.mark(kinds::done(&act));
         match act {
             Act::Read { content, from, patience } => {
                 let bytes = material(content).shape.bytes();

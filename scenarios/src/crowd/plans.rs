@@ -1,13 +1,15 @@
 //! What goes wrong in a crowd.
 
+pub(super) mod pairs;
+
 use std::collections::BTreeSet;
 
 use quorate_core::spread::distance::MANY;
 use quorate_sim::{Fault, Kind, Plan, Ratio, Regions, Rng, SimTime, Span, ms, secs};
 
-use super::pairs::{EVERY, crowd_pairs};
 use super::{Crowd, Offer, Op};
 use crate::scenario::{Named, scenarios};
+use pairs::{EVERY, crowd_pairs};
 
 pub(crate) static SCENARIOS: [Named; 24] = scenarios! { "crowd", Crowd;
     crowd "everything at once among nodes that are linked to few" ["died", "entry asked for"];

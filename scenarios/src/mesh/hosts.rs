@@ -54,7 +54,10 @@ impl Mesh {
             Event::Joined { result, .. } => cx.mark(marks::joined(&result)),
             Event::Loaded { result, .. } => cx.mark(marks::loaded(&result)),
             Event::Disconnect { peer, reason } => self.closes(peer, reason, cx),
-            Event::Watched { watch, update } => self.told(watch, update, cx),
+            Event::Watched { watch, update } => {
+                cx.mark(marks::told(&update));
+                self.told(watch, update, cx);
+            }
             Event::Notice(notice) => self.noticed(node, &notice, cx),
             Event::Cluster(event) => self.heard(event, cx),
             Event::Dial { contact, told_by } => self.dial(node, contact, told_by.is_none(), cx),

@@ -12,7 +12,7 @@ use quorate_core::watch::{Pattern, WINDOW};
 use quorate_sim::{HostCx, Rng, ms};
 use serde::{Deserialize, Serialize};
 
-use super::{Ask, Mesh, marks};
+use super::{Ask, Mesh};
 
 /// Which keys a client watches.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -159,7 +159,6 @@ impl Mesh {
     }
 
     pub(super) fn told(&mut self, watch: u64, update: WatchUpdate, cx: &mut HostCx<'_, Self>) {
-        cx.mark(marks::told(&update));
         let Some(watcher) = self.watchers.all.get_mut(&watch) else { return };
         match watcher.take(update) {
             Ok(true) => watcher.untaken += 1,

@@ -1,13 +1,15 @@
 //! One party: a reception as it is, a client that may say anything instead, and a host that looks at its
 //! disk from time to time.
 
+mod lies;
+
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};
 use quorate_core::mirror::statement::{Receipt, Signed, Statement};
 use quorate_core::mirror::{Command, Event, Message, Mirror, Record};
 
+use super::Tale;
 use super::owner::{Did, Owner};
 use super::reference::Reference;
-use super::{Tale, lies};
 
 /// What a party is asked.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

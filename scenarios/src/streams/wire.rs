@@ -1,6 +1,8 @@
 //! One end of the lines between nodes that write and read streams: the machine under test, with as little as possible
 //! around it.
 
+mod line;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -9,7 +11,7 @@ use quorate_core::mux::Class;
 use quorate_core::mux::upload::Upload;
 use serde::{Deserialize, Serialize};
 
-use super::line::Line;
+use line::Line;
 
 /// What is said.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -1,5 +1,14 @@
 //! The kinds of programs that scenarios run.
 
+use quorate_core::apps::definition::Place;
+
+/// What an application wants of its nodes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Wants {
+    pub(super) place: Place,
+    pub(super) size: u32,
+}
+
 /// What kind of program an application is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Kind {

@@ -8,9 +8,9 @@ use quorate_sim::{
 };
 
 use super::acts::{Flaw, Outlet};
+use super::kind::Wants;
 use super::kind::{Kind, SINGLE, pool};
 use super::marks::{ASKED, DONE, TOLD};
-use super::places::Wants;
 use super::plans::begun;
 use super::{Act, Apps};
 

@@ -15,7 +15,7 @@ use quorate_sim::{
     Kind as Harm, Plan, Ratio, Rng, SimTime, Span, Swarm, System as _, View, ms, scenarios,
 };
 
-use super::kind::{Kind, SINGLE, pool};
+use super::kind::{Kind, SINGLE, Wants, pool};
 use super::plans::begun;
 use super::{Act, Apps};
 
@@ -26,13 +26,6 @@ pub(crate) static SCENARIOS: [Named; 2] = scenarios! { "apps", Apps;
 
 /// So soon a program is where somebody wants it.
 const MOVED_MS: u64 = 8_000;
-
-/// What an application wants of its nodes.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Wants {
-    pub(super) place: Place,
-    pub(super) size: u32,
-}
 
 /// What there is in the end, and what was said of it.
 struct Field<'a> {

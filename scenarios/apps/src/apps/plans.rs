@@ -7,9 +7,9 @@ use quorate_sim::{
 };
 
 use super::acts::Outlet;
+use super::kind::Wants;
 use super::kind::{Kind, SINGLE, pool};
 use super::marks::LENDING;
-use super::places::Wants;
 use super::{Act, Apps, tables};
 
 pub(crate) static SCENARIOS: [Named; 10] = scenarios! { "apps", Apps;

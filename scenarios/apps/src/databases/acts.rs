@@ -7,7 +7,7 @@ use quorate_core::replication::{Change, Command, History, Stand};
 use quorate_sim::{HostCx, Ratio, SimTime, ms};
 use serde::{Deserialize, Serialize};
 
-use super::{Databases, File, content, encode, kinds, log_of, position};
+use super::{Databases, File, content, encode, log_of, position};
 
 /// What a program does, or a person.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -76,7 +76,7 @@ impl Databases {
             }
         };
         if is_done {
-            cx.mark(kinds::done(&act));
+            Self::was_done(&act, cx);
         }
     }
 

@@ -11,7 +11,7 @@ use quorate_core::machine::{Cx, NodeId, WallTime};
 use quorate_core::node::{Command, Event, Message, Node, Plan};
 use quorate_core::store::Store;
 
-use super::conduct::{Cause, Step};
+use super::{Cause, Step};
 
 /// What was asked of a node since its start.
 #[derive(Clone, Debug, Default)]

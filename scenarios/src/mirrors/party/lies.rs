@@ -9,8 +9,8 @@ use quorate_core::mirror::statement::{Notice, Receipt, Signed, Statement, Token}
 use quorate_core::store::Founding;
 use quorate_sim::{HostCx, System as _};
 
-use super::{Lie, Mirrors, Order, Tale};
 use crate::memo::remembered_identity;
+use crate::mirrors::{Lie, Mirrors, Order, Tale};
 
 /// The seed of a key that is no party's.
 const NOBODY: [u8; 32] = [251; 32];
@@ -18,7 +18,13 @@ const NOBODY: [u8; 32] = [251; 32];
 const NOTED: u64 = 4;
 
 impl Mirrors {
-    pub(super) fn lie(&self, owner: usize, mirror: usize, lie: Lie, cx: &mut HostCx<'_, Self>) {
+    pub(in crate::mirrors) fn lie(
+        &self,
+        owner: usize,
+        mirror: usize,
+        lie: Lie,
+        cx: &mut HostCx<'_, Self>,
+    ) {
         let (me, to, nobody) = (self.id(owner), self.id(mirror), remembered_identity(NOBODY).id());
         let ask = |nonce: u8, token| Message::Ask {
             serial: 1,

@@ -5,8 +5,8 @@ use quorate_core::{overlay, providers};
 use quorate_sim::pairs::{Move, paired};
 use quorate_sim::{Kind, Plan, Ratio, Rng, joined, marks, secs};
 
-use super::plans::{at, quiet, writes};
-use super::{Crowd, Offer, Op};
+use super::{at, quiet, writes};
+use crate::crowd::{Crowd, Offer, Op};
 
 type Turn<'a> = quorate_sim::pairs::Turn<'a, Op>;
 

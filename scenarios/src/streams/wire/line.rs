@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_core::machine::{Effects, NodeId, Time};
 use quorate_core::mux::{Carried, Change, Class, FIRST_BYTES, Mux, Read, StreamId, TURN_BYTES};
 
-use super::wire::{HEAD_BYTES, Heard, Say, Speech, Wire};
+use super::{HEAD_BYTES, Heard, Say, Speech, Wire};
 
 /// What the network adds to a message, at most: a wire that is told to take more than it can would queue.
 const PACKET_BYTES: u64 = 64;
@@ -13,13 +13,13 @@ const PACKET_BYTES: u64 = 64;
 const WEIGHTS: [u64; 3] = [1, 4, 16];
 
 #[derive(Clone, Debug)]
-pub(super) struct Line {
-    pub(super) number: u64,
-    pub(super) mux: Mux,
+pub(in crate::streams) struct Line {
+    pub(in crate::streams) number: u64,
+    pub(in crate::streams) mux: Mux,
     /// When what was sent last has left.
-    pub(super) free_at: Time,
+    pub(in crate::streams) free_at: Time,
     /// All that it has carried.
-    pub(super) carried: Carried,
+    pub(in crate::streams) carried: Carried,
     writing: BTreeMap<StreamId, Writer>,
     reading: BTreeMap<StreamId, Reader>,
     /// How long the pages were that it has read to their end, by their numbers.
@@ -52,7 +52,7 @@ impl Reader {
 }
 
 impl Line {
-    pub(super) fn new(number: u64, dialled: bool) -> Line {
+    pub(in crate::streams) fn new(number: u64, dialled: bool) -> Line {
         Line {
             number,
             mux: Mux::new(dialled),
@@ -65,25 +65,25 @@ impl Line {
         }
     }
 
-    pub(super) fn read_of(&self, number: u64) -> u64 {
+    pub(in crate::streams) fn read_of(&self, number: u64) -> u64 {
         let reading = self.reading.values().find(|it| it.said().1 == number);
         reading.map(|it| it.at).or(self.pages.get(&number).copied()).unwrap_or(0)
     }
 
     /// Whether no stream is left but those that nobody reads.
-    pub(super) fn is_tidy(&self) -> bool {
+    pub(in crate::streams) fn is_tidy(&self) -> bool {
         let written = self.writing.values().map(|it| Some(it.say.speech));
         let left = written.chain(self.reading.values().map(|it| it.said().0));
         left.clone().all(|it| it == Some(Speech::Unread)) && left.count() == self.mux.streams()
     }
 
-    pub(super) fn say(&mut self, say: Say) {
+    pub(in crate::streams) fn say(&mut self, say: Say) {
         let id = self.mux.open().expect("it has not had so many streams");
         self.writing.insert(id, Writer { say, at: 0, waits: false });
     }
 
     /// Does what can be done about the streams that have changed.
-    pub(super) fn serve(&mut self, me: NodeId, fx: &mut dyn Effects<Wire>) {
+    pub(in crate::streams) fn serve(&mut self, me: NodeId, fx: &mut dyn Effects<Wire>) {
         for change in self.mux.changes() {
             match change {
                 Change::Opened(id) => assert!(self.reading.insert(id, Reader::default()).is_none()),
@@ -183,7 +183,7 @@ impl Line {
     }
 
     /// What leaves next, where nothing but the line is the limit. Who waits has its share, whatever was before.
-    pub(super) fn gather(&mut self) -> Vec<u8> {
+    pub(in crate::streams) fn gather(&mut self) -> Vec<u8> {
         let (mut batch, waited) = (Vec::new(), self.mux.waits());
         self.count();
         self.mux.gather(&mut batch);
@@ -212,7 +212,7 @@ impl Line {
     }
 
     /// Adds up what was carried since the last time, and says how much of that was sent.
-    pub(super) fn count(&mut self) -> [u64; 3] {
+    pub(in crate::streams) fn count(&mut self) -> [u64; 3] {
         let Carried { sent, received, refused } = self.mux.carried();
         for class in Class::ALL.map(|class| class as usize) {
             self.carried.sent[class] += sent[class];
@@ -222,7 +222,7 @@ impl Line {
         sent
     }
 
-    pub(super) fn send(
+    pub(in crate::streams) fn send(
         &mut self,
         peer: NodeId,
         batch: Vec<u8>,
@@ -236,7 +236,7 @@ impl Line {
         }
     }
 
-    pub(super) fn check(&self) {
+    pub(in crate::streams) fn check(&self) {
         self.mux.check();
         let mut all = 0;
         for id in self.reading.keys() {
