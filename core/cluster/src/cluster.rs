@@ -163,8 +163,7 @@ pub struct Cluster {
     founding: Option<u64>,
     /// The index of its log since which it is a member.
     since: u64,
-    /// The last cluster that it left, and as of which index.
-    left: Option<(ClusterId, u64)>,
+    left: Option<members::Left>,
     /// The state cannot be read: no part is taken.
     halted: bool,
     /// The journal may be an old copy: no part is taken.
@@ -454,12 +453,7 @@ impl Machine for Cluster {
 
     fn restore(&mut self, record: Record) {
         match record {
-            Record::Log(record) => {
-                if let log::Record::Snapshot(_) = record {
-                    self.recovering = None;
-                }
-                self.log.restore(record);
-            }
+            Record::Log(record) => self.restore_log(record),
             Record::Joined { cluster, since } => self.enter(cluster, since),
             Record::Left { cluster, at } => self.forget(cluster, at),
         }

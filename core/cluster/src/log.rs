@@ -162,7 +162,7 @@ pub struct Log {
     /// Restored records are missing, unless a snapshot stands for them.
     gap: bool,
     /// Up to here it has taken part before, and has forgotten what it acknowledged.
-    forgotten: u64,
+    forgotten: Position,
     started: bool,
 }
 
@@ -230,7 +230,7 @@ impl Log {
             watch: None,
             incoming: None,
             gap: false,
-            forgotten: 0,
+            forgotten: Position::ZERO,
             started: false,
         }
     }
@@ -243,10 +243,11 @@ impl Log {
         self
     }
 
-    /// This node was removed by `index`, has dropped its log, and is a member again. A log that ends before may still give
-    /// it its earlier vote, which stood for entries that it has no more: it votes for no such log, be it its own.
-    pub(crate) fn has_forgotten(&mut self, index: u64) {
-        self.forgotten = if bug!(earlier_seats_still_vote) { 0 } else { index };
+    /// This node was removed by that index, has dropped a log that went up to that ballot, and is a member again. A log that
+    /// falls short of either may still give it its earlier vote, which stood for entries that it has no more: it votes for no
+    /// such log, be it its own.
+    pub(crate) fn has_forgotten(&mut self, up_to: Position) {
+        self.forgotten = if bug!(earlier_seats_still_vote) { Position::ZERO } else { up_to };
     }
 
     /// The ballot under which this node leads at `now`, if it does: committed entry and lease.

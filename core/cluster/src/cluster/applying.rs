@@ -209,7 +209,7 @@ impl Cluster {
         step.fx.persist(Record::Joined { cluster, since: self.since });
         bug!(journal_outlives_its_snapshots => return);
         // That it had left is not written again, and is needed until the log has come that far.
-        if self.log.base().index >= self.forgotten() {
+        if self.log.base().index >= self.forgotten().index {
             step.fx.emit(Event::Covered);
         }
     }

@@ -36,6 +36,8 @@ pub(super) struct Aside {
     counted: Option<(ClusterId, u64)>,
     /// As of where it was removed from that one since.
     removed: Option<u64>,
+    /// The latest ballot under which it was counted.
+    ballot: Option<Ballot>,
 }
 
 impl Aside {
@@ -46,11 +48,12 @@ impl Aside {
     }
 
     /// A leader of `cluster` takes it for a member, `commit` being committed.
-    fn is_counted(&mut self, cluster: ClusterId, commit: u64) {
+    fn is_counted(&mut self, cluster: ClusterId, commit: u64, ballot: Ballot) {
         match &mut self.counted {
             Some((known, before)) if *known == cluster => *before = (*before).max(commit),
-            _ => *self = Aside { counted: Some((cluster, commit)), removed: None },
+            _ => *self = Aside { counted: Some((cluster, commit)), removed: None, ballot: None },
         }
+        self.ballot = self.ballot.max(Some(ballot));
     }
 
     /// Somebody who knows the log of `cluster` up to `at` does not find it there.
@@ -147,7 +150,7 @@ impl Cluster {
                 match aside.removed_from(cluster) {
                     // It is a member again: who says that it is in no cluster is told since when.
                     Some(_) => step.fx.send(from, Message { cluster, body: Body::Stranger }),
-                    None if knows => aside.is_counted(cluster, commit),
+                    None if knows => aside.is_counted(cluster, commit, ballot),
                     None => {}
                 }
             }
@@ -164,13 +167,14 @@ impl Cluster {
 
     /// Is a member again, and remembers nothing of before.
     fn begin_anew(&mut self, step: &mut Step<'_>, cluster: ClusterId, since: u64) {
-        let removed = self.aside.take().and_then(|aside| aside.removed_from(cluster));
+        let aside = self.aside.take().unwrap_or_default();
+        let removed = aside.removed_from(cluster);
         if self.id.is_some() {
             self.leave(step, removed.filter(|_| self.id == Some(cluster)).unwrap_or(self.since));
         }
-        // The copy may be from before it had the seat that it has lost.
-        if let Some(at) = removed.filter(|at| self.left != Some((cluster, *at))) {
-            self.write_left(step, cluster, at);
+        // The copy may be from before it had the seat that it has lost, and knows not of all that it accepted there.
+        if let Some(at) = removed {
+            self.write_left(step, cluster, at, aside.ballot.unwrap_or(Ballot::ZERO));
             step.fx.emit(Event::Covered);
         }
         self.join(step, cluster, since);

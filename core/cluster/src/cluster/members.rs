@@ -8,8 +8,19 @@ use super::due::Asker;
 use super::leading::{Newcomer, Ticket};
 use super::message::{Body, ClusterId, Error, Event, Message, Record, Request, Seat};
 use super::{CAUGHT_UP, Cluster, HELLO_MS, Health, Role, Step};
-use crate::log::{self, Log, MAX_MEMBERS, Members};
+use crate::log::{self, Ballot, Log, MAX_MEMBERS, Members, Position};
 use crate::registry::{Act, Registry, Reply};
+
+/// The last cluster that a node has left.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Left {
+    cluster: ClusterId,
+    /// As of this index it was no member.
+    at: u64,
+    /// No entry that it had acknowledged there has a later ballot. In the journal this is the first promise after
+    /// [`Record::Left`]: so the released version reads it too, and what that one wrote there errs on the safe side.
+    accepted: Option<Ballot>,
+}
 
 /// What is to be done next about a request to change the members.
 enum Plan {
@@ -78,7 +89,7 @@ impl Cluster {
 
     /// What was promised to another cluster binds nobody in this one.
     fn turn_to(&mut self, cluster: ClusterId) {
-        if self.id.is_none() && self.left.is_some_and(|(left, _)| left != cluster) {
+        if self.id.is_none() && self.left.is_some_and(|left| left.cluster != cluster) {
             self.log = Log::new(self.config.timing, self.config.priority);
         }
     }
@@ -93,17 +104,40 @@ impl Cluster {
             step.tell(Event::Answer { ticket, result: Err(Error::Removed) });
         }
         self.watches.end_all(step);
-        self.write_left(step, cluster, at);
+        self.write_left(step, cluster, at, self.log.last().ballot);
         step.fx.emit(Event::Left(cluster));
         step.fx.emit(Event::Covered);
     }
 
-    /// Writes down that it was no member of `cluster` any more as of `at`.
-    pub(super) fn write_left(&mut self, step: &mut Step<'_>, cluster: ClusterId, at: u64) {
+    /// Writes down that it was no member of `cluster` any more as of `at`, and had `accepted` no later ballot.
+    pub(super) fn write_left(
+        &mut self,
+        step: &mut Step<'_>,
+        cluster: ClusterId,
+        at: u64,
+        accepted: Ballot,
+    ) {
+        let before = self.left.filter(|left| left.cluster == cluster).and_then(|it| it.accepted);
+        let accepted = before.map_or(accepted, |before| before.max(accepted));
         step.fx.persist(Record::Left { cluster, at });
         self.forget(cluster, at);
-        let promised = log::Record::Promised(self.log.promised());
-        step.fx.persist(Record::Log(promised));
+        for ballot in [accepted, self.log.promised()] {
+            let promised = log::Record::Promised(ballot);
+            step.fx.persist(Record::Log(promised.clone()));
+            self.restore_log(promised);
+        }
+    }
+
+    /// Takes back a record of the log's.
+    pub(super) fn restore_log(&mut self, record: log::Record) {
+        match (&record, &mut self.left) {
+            (log::Record::Snapshot(_), _) => self.recovering = None,
+            (log::Record::Promised(ballot), Some(left)) if self.id.is_none() => {
+                left.accepted.get_or_insert(*ballot);
+            }
+            _ => {}
+        }
+        self.log.restore(record);
     }
 
     /// Nothing of the cluster is left but that it was left, and what was promised there: perhaps by who was
@@ -111,7 +145,7 @@ impl Cluster {
     pub(super) fn forget(&mut self, cluster: ClusterId, at: u64) {
         self.turn_to(cluster);
         self.id = None;
-        self.left = Some((cluster, at));
+        self.left = Some(Left { cluster, at, accepted: None });
         let promised = log::Record::Promised(self.log.promised());
         self.log = Log::new(self.config.timing, self.config.priority);
         self.log.restore(promised);
@@ -125,8 +159,12 @@ impl Cluster {
     }
 
     /// Up to where this node may have had a seat in this cluster before its present one.
-    pub(super) fn forgotten(&self) -> u64 {
-        self.left.filter(|(left, _)| Some(*left) == self.id).map_or(0, |(_, at)| at)
+    pub(super) fn forgotten(&self) -> Position {
+        let left = self.left.filter(|left| Some(left.cluster) == self.id);
+        left.map_or(Position::ZERO, |left| Position {
+            ballot: left.accepted.unwrap_or(Ballot::ZERO),
+            index: left.at,
+        })
     }
 
     /// These are the members, as committed.
@@ -181,7 +219,7 @@ impl Cluster {
             return;
         }
         let removed =
-            |since: u64| matches!(self.left, Some((left, at)) if left == cluster && since <= at);
+            |since: u64| self.left.is_some_and(|left| left.cluster == cluster && since <= left.at);
         match body {
             Body::Join { since } if !removed(*since) => self.join(step, cluster, *since),
             Body::Log(_) | Body::Call => {

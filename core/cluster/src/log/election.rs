@@ -58,9 +58,16 @@ impl Log {
         self.campaign_at = Some(step.cx.now.after_us(wait_us));
     }
 
+    /// Whether a log that ends at `last` may lack what this node has acknowledged and forgotten. Length alone says nothing:
+    /// a deposed leader's log may be as long as any.
+    fn is_outdated(&self, last: Position) -> bool {
+        let Position { ballot, index } = self.forgotten;
+        self.commit < index && (last.index < index || last.ballot < ballot)
+    }
+
     /// No leader has been heard for too long.
     fn miss_leader(&mut self, step: &mut Step<'_>) {
-        let outdated = self.entries.last_index() < self.forgotten;
+        let outdated = self.is_outdated(self.entries.last());
         if !self.entries.members().leads(&step.cx.me) || self.is_blank() || outdated {
             // Another campaigns. Until it is heard, this node knows of no leader.
             (self.leader, self.campaign_at) = (None, None);
@@ -229,7 +236,7 @@ impl Log {
         released: Option<Ballot>,
     ) {
         // Where its own log goes far enough, the candidate learns from that who votes now.
-        let outdated = last.index.max(self.entries.last_index()) < self.forgotten;
+        let outdated = self.is_outdated(last.max(self.entries.last()));
         if outdated || !self.may_lead_here(step.cx.now, from, ballot) {
             return;
         }

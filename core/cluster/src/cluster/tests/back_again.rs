@@ -74,3 +74,39 @@ fn a_former_witness_is_given_the_state_as_of_when_it_was_one() {
     net.assert_equal();
     assert_eq!(net.get(3, "early", Read::Local), Ok(Some(b("v"))));
 }
+
+/// A deposed leader's log is longer than the one in which a voter was removed, and still has that voter's old seat.
+#[test]
+fn who_was_added_again_elects_no_deposed_leader_by_its_old_seat() {
+    for restarts in [false, true] {
+        let mut net = Net::cluster(3);
+        let deposed = net.leader();
+        net.cut.extend((0..3).flat_map(|n| [(n, deposed), (deposed, n)]));
+        net.cut.remove(&(deposed, deposed));
+        for _ in 0..50 {
+            net.send(deposed, 500, Request::Change(put("never", "v")));
+        }
+        net.run_ms(2_000);
+        let leader = net.leader();
+        let back = 3 - leader - deposed;
+        net.put(leader, "committed").unwrap();
+        for node in [id(deposed), id(back)] {
+            assert!(net.ask(leader, 5_000, Request::Remove { node }).is_ok());
+        }
+        net.run_ms(500);
+        let (cluster, log) = (net.hosts[leader].cluster.id(), net.hosts[leader].cluster.log());
+        let since = log.last().index + 1;
+        assert!(net.hosts[deposed].cluster.log().last().index > since);
+        // It hears that it is a member again, and nothing more.
+        net.crash(leader);
+        let message = Message { cluster: cluster.unwrap(), body: Body::Join { since } };
+        net.step(back, Input::Message { from: id(leader), message });
+        if restarts {
+            net.restart(back);
+        }
+        net.cut(deposed, back, false);
+        net.run_ms(5_000);
+        assert_eq!(net.hosts[back].cluster.id(), cluster);
+        assert_eq!(net.hosts[deposed].cluster.leads(net.now), None);
+    }
+}
