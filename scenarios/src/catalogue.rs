@@ -4,14 +4,17 @@ use quorate_sim::Origin;
 
 use crate::scenario::Named;
 use crate::{
-    burdens, contents, coordination, crowd, cuts, fleet, lans, meshes, mirrors, registry, streams,
+    burdens, contents, coordination, crowd, cuts, exchanges, fleet, lans, meshes, mirrors,
+    registry, stores, streams,
 };
 
 /// The scenarios of each system. A further one has its own file with a table like theirs.
-static SYSTEMS: [&[Named]; 17] = [
+static SYSTEMS: [&[Named]; 19] = [
     &meshes::SCENARIOS,
     &cuts::SCENARIOS,
     &burdens::SCENARIOS,
+    &stores::SCENARIOS,
+    &exchanges::SCENARIOS,
     &fleet::everything::SCENARIOS,
     &fleet::plans::SCENARIOS,
     &coordination::plans::SCENARIOS,

@@ -362,7 +362,9 @@ impl Agent {
         let allowance = placing.pace.allowance(now);
         let plan = plan_at(&self.view, allowance, cx.wall);
         // The clock on the wall may be set meanwhile.
-        placing.opens = plan.opens_ms.map(|ms| now.after_ms(ms.min(WINDOW_MS)));
+        let opens_ms =
+            plan.opens_ms.filter(|ms| *ms <= WINDOW_MS || !bug!(far_windows_set_no_timer));
+        placing.opens = opens_ms.map(|ms| now.after_ms(ms.min(WINDOW_MS)));
         placing.pace.planned(&plan);
         if !plan.tables.is_empty() {
             placing.asked = Some(plan.tables.clone());

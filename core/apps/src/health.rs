@@ -40,7 +40,8 @@ pub struct Health {
 impl Health {
     /// It does its work.
     pub fn is_ready(&mut self, now: Time) {
-        (self.ready, self.missed) = (Some(now), 0);
+        let missed = if bug!(missed_answers_outlive_the_program) { self.missed } else { 0 };
+        (self.ready, self.missed) = (Some(now), missed);
     }
 
     /// It was asked; whether it counts as ill now, after `most` answers that were lacking.

@@ -187,7 +187,8 @@ impl Holding {
         match (self.stage, result) {
             (Stage::Apart | Stage::Barred | Stage::Gone, _) => {}
             (Stage::Leaving, result) => {
-                let is_off = result.is_ok_and(|seen| !seen.there);
+                let is_off =
+                    result.is_ok_and(|seen| !seen.there) || bug!(one_try_takes_the_address_off);
                 if is_off || self.lent.is_none_or(|lent| lent.after_ms(LATE_MS) <= now) {
                     self.is_gone(fx);
                 } else {

@@ -163,7 +163,9 @@ fn decide(view: &View, mut allowance: Allowance, now: Option<WallTime>) -> Plan 
             tables.insert(name.clone(), table);
         }
     }
-    let stays = |name: &&Name| !view.apps.contains_key(name) && !view.is_unread(name);
+    let is_unread =
+        |name: &Name| view.is_unread(name) && !bug!(unread_applications_lose_their_table);
+    let stays = |name: &&Name| !view.apps.contains_key(name) && !is_unread(name);
     tables.extend(view.tables.keys().filter(stays).map(|name| (name.clone(), None)));
     Plan { tables, left: allowance, postponed: later.postponed, opens_ms: later.opens_ms }
 }

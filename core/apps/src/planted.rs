@@ -74,4 +74,11 @@ quorate_machine::bugs! {
     reloaded_views_forget_the_unread in applications: "a node that reads the registry anew stops what a later version has written meanwhile"
     who_goes_wakes_nobody in services: "a service's revision does not rise when one of its instances goes"
     short_outages_add_up in applications: "that an address was hindered is not forgotten when all is well again"
+    missed_answers_outlive_the_program in applications: "a program that is started again inherits the answers that the one before has missed"
+    one_try_takes_the_address_off in applications: "an address counts as gone after one try to take it off, whatever came of that"
+    unread_applications_lose_their_table in placement: "a placer removes the table of an application that it has never been able to read"
+    saved_moves_survive_a_disturbance in placement: "what might move before a node came or went may still move right after"
+    far_windows_set_no_timer in placement: "a placer does not wake for a window that opens in more than an hour"
+    silent_releases_erase_the_word in ring: "a program that lets a partition go without a word wipes out what was said before"
+    any_whole_copy_is_the_furthest in zones: "a zone goes on with the copy of the node with the highest id, though another has more"
 }

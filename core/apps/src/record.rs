@@ -449,7 +449,8 @@ impl View {
         let is_whole =
             |followed: &Followed| followed.claim.is_some() && followed.stands.len() == databases;
         let all = self.followed(name).filter(|(_, followed)| is_whole(followed));
-        all.max_by_key(|(node, followed)| (followed.reach(), *node))
+        let counts = !bug!(any_whole_copy_is_the_furthest);
+        all.max_by_key(|(node, followed)| (counts.then(|| followed.reach()), *node))
     }
 
     /// Who takes part in a ring, and who owns what; nothing where nobody does.

@@ -274,7 +274,8 @@ impl Ring {
             Said::Released { partition, word } => {
                 // What it was not asked for it may give back too.
                 if let Some(held) = self.held.get_mut(&partition).filter(|held| held.told) {
-                    if let Some(word) = word {
+                    let empty = bug!(silent_releases_erase_the_word).then(String::new);
+                    if let Some(word) = word.or(empty) {
                         (held.word, held.kept) = (word, false);
                     }
                     held.stage = Stage::Free;

@@ -92,4 +92,13 @@ quorate_machine::bugs! {
     late_releases_hide_the_leader in election: "a leader that hears late that the one before has stopped says that it knows of no leader"
     earlier_seats_still_vote in membership: "a node that was removed and is added again votes by an old part of the log, in the seat that it had then"
     quiet_leaders_do_not_tell_the_time in lease: "the log's clock is only told at a renewal or a lease's end, so the time that passed since is lost with the leader"
+    waiting_renewals_go_with_the_lead in lease: "renewals that wait for the next beat are dropped without a word when the lead ends"
+    repeated_removal_is_refused in membership: "a removal that is asked of the next leader again is refused, because the first attempt has done it"
+    snapshot_hides_only_earlier_leaders in cluster: "what was asked of the leader whose snapshot comes is not taken to be perhaps in it, and is asked of the next one again"
+    learner_of_another_cluster_stays in membership: "a learner that says it is in another cluster is taken out only while somebody waits for its adding"
+    witnesses_are_added_unasked in membership: "a witness gets its vote without being asked whether it is in another cluster"
+    witnesses_go_on_alone in recovery: "a node that keeps no data may go on without the lost majority"
+    half_a_recovery_stands in recovery: "a node that died between the two records of a recovery keeps the new cluster's id with the old log"
+    leader_stands_aside_in_office in cluster: "a leader that learns that its disk is an old copy stands aside without giving up the lead"
+    witnesses_keep_every_position in cluster: "a node without data makes no snapshot, so its log and its journal never shrink"
 }

@@ -412,7 +412,7 @@ impl Gap {
         if let Some(peer) = self.shown_by.iter().find(may_ask) {
             return Some(*peer);
         }
-        if self.told {
+        if self.told || bug!(only_who_showed_a_gap_is_asked) {
             return None;
         }
         let others: Vec<&NodeId> = linked.iter().filter(may_ask).collect();

@@ -364,7 +364,7 @@ impl Handshake {
         if peer.attempts == 0 {
             peer.retry_at = None;
             // A peer that is open and does not answer is the failure detector's to judge.
-            if peer.state == State::Closed {
+            if peer.state == State::Closed && !bug!(silent_strangers_never_fail) {
                 fx.emit(Event::Failed { peer: id, reason: Failure::Silent });
             }
             return;

@@ -465,6 +465,9 @@ impl Mux {
     }
 
     fn data(&mut self, id: StreamId, bytes: &[u8]) -> Result<(), Violation> {
+        bug!(late_data_breaks_the_connection => if !self.streams.contains_key(&id) {
+            return Err(Violation::Stray(id));
+        });
         // One that is gone here may not know it yet.
         let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
         stream.came += bytes.len() as u64;

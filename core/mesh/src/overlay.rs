@@ -397,6 +397,7 @@ impl Overlay {
     fn visit(&mut self, scope: &mut Scope<'_>, contact: Contact) {
         let is_there =
             self.links.contains_key(&contact.node) || self.dialled.contains_key(&contact.node);
+        bug!(visits_only_with_room => if self.links.len() >= LINKS { return });
         if self.large && !is_there && self.dialled.len() < MAX_DIALLED {
             self.dial_at(scope, contact);
         }

@@ -415,6 +415,7 @@ impl Spread {
 #[must_use]
 pub fn is_few(entries: &[Bytes]) -> bool {
     let bytes: usize = entries.iter().map(Bytes::len).sum();
+    bug!(many_short_entries_are_few => if bytes <= MAX_NEWS_BYTES { return true });
     entries.len() <= 1 || entries.len() <= MAX_NEWS && bytes <= MAX_NEWS_BYTES
 }
 

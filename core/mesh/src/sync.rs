@@ -305,7 +305,7 @@ impl Sync {
 
     fn nudge(&mut self, scope: &mut Scope<'_>) {
         for peer in self.peers.values_mut().filter(|peer| peer.status.failures == 0) {
-            peer.again |= peer.ours.is_some();
+            peer.again |= peer.ours.is_some() && !bug!(nudges_in_a_session_are_lost);
             peer.due = peer.due.min(scope.after_about(NUDGE_MS));
         }
     }

@@ -312,6 +312,7 @@ impl Outgoing {
 
     fn sends(&mut self, serial: u64, bytes: u64, now: Time) {
         let waits_for: u64 = bytes + self.under_way.iter().map(|sent| sent.bytes).sum::<u64>();
+        let waits_for = if bug!(long_pages_get_no_more_time) { 0 } else { waits_for };
         let stalls_at = now.after_ms(STALL_MS + waits_for / LEAST_BYTES_PER_MS);
         self.under_way.push_back(Sent { serial, bytes, at: now, stalls_at });
     }
@@ -325,7 +326,12 @@ impl Outgoing {
     fn fill(&mut self, chains: &Chains) -> Vec<u64> {
         let (mut positions, mut bytes) = (Vec::new(), 0);
         while bytes < self.pace.page_bytes as usize && positions.len() < PAGE_ENTRIES {
-            let Some((_, author)) = self.order.pop_first() else { break };
+            let turn = if bug!(pages_begin_with_the_newest_chain) {
+                self.order.pop_last()
+            } else {
+                self.order.pop_first()
+            };
+            let Some((_, author)) = turn else { break };
             let Some((next, to)) = self.ranges.remove(&author) else { continue };
             // What was cut off meanwhile is not sent.
             let chain = chains.of(&author).filter(|chain| next <= chain.height());

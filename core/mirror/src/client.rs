@@ -285,6 +285,7 @@ impl Side {
         if open.by.take().is_some() && !open.denied {
             self.judge(step, Verdict::Contained);
         }
+        bug!(a_broken_link_ends_the_challenge => self.open = None);
     }
 
     /// The time for an answer is up, or for having what the mirror has not got.
@@ -499,7 +500,8 @@ impl Client {
             Command::Leave(mirror) => {
                 let Some(side) = self.sides.get(&mirror) else { return };
                 let using = Using { leaving: true, ..side.using.clone() };
-                if !side.linked && (side.using.leaving || side.receipt.is_none()) {
+                let hopeless = side.using.leaving || side.receipt.is_none();
+                if !side.linked && (hopeless || bug!(deleting_needs_a_link)) {
                     // It was never there, or is not to be waited for: what it holds, its lease ends.
                     return self.forget(step, mirror);
                 }

@@ -26,4 +26,7 @@ quorate_machine::bugs! {
     quiet_time_is_not_written_down in mirrors: "a mirror writes its time down only while something is about to go, not while leases run"
     tokens_work_for_whoever_shows_them in mirrors: "a token lets in whoever shows it, not only the node that it names"
     lost_notices_wait_for_an_audit in mirrors: "an owner that asks again and is refused is not told that its store was let go"
+    a_new_token_revives_the_old in mirrors: "tokens that were taken back count again once their owner is given a new one"
+    a_broken_link_ends_the_challenge in mirrors: "a mirror whose link breaks before it has shown what it was asked is not asked the same again"
+    deleting_needs_a_link in mirrors: "a store that is to be deleted at a mirror which is not there just now is never deleted there"
 }

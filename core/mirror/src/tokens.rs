@@ -43,6 +43,7 @@ impl Tokens {
         let Some(owner) = signed.token().map(|token| token.owner) else { return false };
         let fits = self.given.values().map(Vec::len).sum::<usize>() < MAX_TOKENS;
         if fits {
+            bug!(a_new_token_revives_the_old => self.taken_back.retain(|node| *node != owner));
             self.given.entry(owner).or_default().push(signed);
         }
         fits

@@ -90,6 +90,7 @@ impl Node {
 
     /// `peer` is gone.
     pub(super) fn parted(&mut self, step: &mut Step<'_>, peer: NodeId) {
+        bug!(cuts_from_mirrors_go_unnoticed => return);
         if self.is_mirror(&peer) && !self.peers.open.keys().any(|peer| self.is_mirror(peer)) {
             self.catch_up.cut_since = Some(step.cx.now);
         }
@@ -118,7 +119,7 @@ impl Node {
     /// Lets reads go on, if there is nothing left to wait for: what has come must be readable, too.
     pub(super) fn let_read(&mut self, step: &mut Step<'_>) {
         let told = self.catch_up.wait.as_ref().is_some_and(|wait| wait.told_by.is_some());
-        if told && !self.is_opening() {
+        if told && (!self.is_opening() || bug!(reads_do_not_wait_for_openings)) {
             self.stop_waiting(step);
         }
     }

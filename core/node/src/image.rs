@@ -71,6 +71,7 @@ impl Node {
         let store = self.store.as_ref()?;
         let lacks = self.log.damaged > 0 || !self.log.holes.is_empty() || self.checkpoints.lacking;
         let reads = self.checkpoints.reading.is_some() || self.checkpoints.snapshot.is_some();
+        let lacks = lacks && (self.checkpoints.lacking || !bug!(damaged_logs_get_images));
         if lacks || reads || !store.is_drawable() {
             return None;
         }

@@ -489,7 +489,7 @@ impl Node {
     /// Tells sync which chains have moved.
     fn advance_tips(&mut self, step: &mut Step<'_>) {
         let tips = self.store.as_mut().map(Store::take_moved_tips).unwrap_or_default();
-        if !tips.is_empty() {
+        if !tips.is_empty() && !bug!(late_entries_stir_no_proposal) {
             self.stir_checkpoint();
         }
         for tip in tips {

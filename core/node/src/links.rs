@@ -261,6 +261,7 @@ impl Node {
         };
         self.peers.forgeries.retain(|_, forgeries| !forgeries.is_over(step.cx.now));
         let forger = self.peers.forgeries.get(&peer).is_some_and(|of| of.count >= MAX_FORGERIES);
+        let forger = forger && !bug!(forgers_are_let_in_again);
         let reason = reason.or_else(|| forger.then_some(Reason::Misbehaved));
         if let Some(reason) = reason {
             let refuse = handshake::Command::Refuse { peer, reason };
@@ -349,6 +350,7 @@ impl Node {
         match known.map(|member| member.state) {
             // It is let in by its invitation, or this node is new: it may be added before all has come.
             Some(State::Active) | None => true,
+            Some(State::Forked) if bug!(forked_voters_are_not_heard) => false,
             // Mostly it is a restored backup. Whether such a voter stays one is for the cluster to say: were
             // it not heard, two of three could never be put right again.
             // And who was removed is open for no longer than it takes to take its vote away.
@@ -372,7 +374,8 @@ impl Node {
         self.feed_providers(step, Input::Link { peer, up: false });
         self.checkpoint_peer_closed(step, peer);
         self.parted(step, peer);
-        if self.own.guard == Guard::Joining && self.peers.open.is_empty() {
+        let alone = self.peers.open.is_empty() && !bug!(joining_writes_wait_for_the_gone);
+        if self.own.guard == Guard::Joining && alone {
             self.turn_away(step);
         }
         step.notice(Notice::Closed(peer));
@@ -561,7 +564,7 @@ impl Node {
     fn met(&mut self, step: &mut Step<'_>, contact: Contact) {
         self.feed_overlay(step, Input::Command(overlay::Command::Met(contact.clone())));
         let known = self.peers.contacts.get(&contact.node);
-        if known.is_some_and(|(known, _)| *known == contact) {
+        if known.is_some_and(|(known, _)| *known == contact || bug!(first_address_stays)) {
             return;
         }
         if known.is_none() && self.peers.contacts.len() >= MAX_CONTACTS {

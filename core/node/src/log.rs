@@ -51,7 +51,9 @@ impl Node {
         let (keep, forget): (Vec<u64>, Vec<u64>) =
             self.log.forgotten.drain(..).partition(|position| *position == last);
         self.log.forgotten = keep;
-        let forget = forget.into_iter().filter(|it| !self.checkpoints.parts.need(*it));
+        let needed =
+            |it: u64| self.checkpoints.parts.need(it) && !bug!(listed_entries_are_forgotten);
+        let forget = forget.into_iter().filter(|it| !needed(*it));
         forget.for_each(|position| step.fx.emit(Event::Forget(position)));
     }
 }

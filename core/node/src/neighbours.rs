@@ -59,6 +59,7 @@ impl Node {
 
     /// The cluster has changed, or somebody of it is not reached: its nodes hear each other, however many members there are.
     pub(super) fn dial_voters(&self, step: &mut Step<'_>) {
+        bug!(voters_are_left_to_the_overlay => return);
         if self.children.overlay.is_large() {
             for contact in self.contacts().filter(|contact| self.stays(&contact.node)) {
                 step.fx.emit(Event::Dial { contact: contact.clone(), told_by: None });

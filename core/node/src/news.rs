@@ -52,6 +52,7 @@ impl Node {
         let news = core::mem::take(&mut summary.news);
         // Nobody has what was written here; others may have what somebody else wrote.
         let tells = from != self.id() && self.is_large();
+        bug!(news_goes_one_hop => if from != self.id() && !tells { return });
         let push = if tells { Push::ToOlder } else { Push::ToAll };
         bug!(own_entries_give_way => {
             if from == self.id() && self.exchange.transfer.deadline().is_some() { return }

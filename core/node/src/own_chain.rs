@@ -215,6 +215,7 @@ impl Node {
             return false;
         }
         self.everybody(|node| {
+            bug!(mirrors_need_not_vouch => if self.is_mirror(node) { return true });
             let abreast = self.own.abreast.contains(node) || bug!(the_members_of_an_old_disk_vouch);
             abreast && self.own.equal.contains(node) || bug!(one_peer_vouches_for_the_disk)
         })

@@ -30,7 +30,7 @@ impl Node {
     pub(super) fn provider_opened(&mut self, step: &mut Step<'_>, peer: NodeId) {
         if self.children.handshake.knows(peer, feature::PROVIDERS)
             && !self.keeps
-            && !self.is_mirror(&peer)
+            && (!self.is_mirror(&peer) || bug!(mirrors_hear_announcements))
         {
             self.feed_providers(step, Input::Link { peer, up: true });
         }

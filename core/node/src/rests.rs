@@ -192,6 +192,7 @@ impl Node {
                     self.reads.under_way.insert(ticket, read);
                 }
                 Reading::Snapshot { peer, .. } => self.say_rest(step, peer),
+                Reading::Sealed if bug!(prunings_strand_an_opening) => {}
                 Reading::Sealed => self.open_anew(),
                 Reading::Page { .. }
                 | Reading::News { .. }

@@ -56,7 +56,7 @@ impl Quorum {
         let halted: Vec<ProposalId> = self.kept.halted().collect();
         for proposal in halted {
             let failures = self.failures(proposal);
-            if failures > self.kept.borne(proposal) {
+            if failures > self.kept.borne(proposal) && !bug!(resume_bears_only_what_halted) {
                 self.keep(step, Record::Halted { proposal, failures });
             }
         }

@@ -358,6 +358,7 @@ impl Quorum {
         for text in event.values(report::SIGNAL_TAG) {
             let signal = nostr::Event::from_json(text.as_bytes());
             match signal.and_then(|signal| self.signal(step, signal)) {
+                Err(Refusal::Duplicate) if bug!(learning_stops_at_a_known_signal) => return,
                 // An honest report may bring these refusals.
                 Ok(()) | Err(Refusal::Duplicate | Refusal::Superseded | Refusal::NotFollowed) => {}
                 // Whatever else a stranger has packed together is not looked at.
@@ -453,7 +454,8 @@ impl Quorum {
         }
         self.catch_up_on_reports(step, id);
         self.watch_failures(step, id);
-        if self.kept.held || self.kept.is_halted(id) {
+        let under_way = self.stage != Stage::Waiting && bug!(a_fetch_outruns_the_hold);
+        if (self.kept.held || self.kept.is_halted(id)) && !under_way {
             return self.wait();
         }
         if self.kept.is_quarantined(&proposal.artifact) {

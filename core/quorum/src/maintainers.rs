@@ -167,7 +167,7 @@ impl Succession {
         let signs = |event: &&Event| {
             event.kind == KIND
                 && (event.tag("network") == Ok(network) || bug!(successions_count_in_any_network))
-                && event.tag("maintainers") == Ok(&hash)
+                && (event.tag("maintainers") == Ok(&hash) || bug!(signatures_fit_any_succession))
                 && event.check(verify).is_ok()
         };
         let signers = signatures.iter().filter(signs).map(|event| event.pubkey).collect();

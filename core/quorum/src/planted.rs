@@ -55,4 +55,10 @@ quorate_machine::bugs! {
     listening_is_not_prolonged in rollouts: "carriers are heard out for half a minute from the first word, though more keeps coming"
     successions_count_in_any_network in rollouts: "a change of maintainers that was signed for another network is followed"
     reports_during_a_run_never_count in rollouts: "what others report while a node runs a release, or is through, does not count when it is to run it once more"
+    deadlines_pool in rollouts: "votes for reboots that differ only in their deadline are counted together"
+    resume_bears_only_what_halted in rollouts: "failures that came between a halt and its resumption count against the resumed rollout"
+    standstill_outlasts_the_retry in rollouts: "a node that failed and then succeeded still counts against its wave ever being well"
+    learning_stops_at_a_known_signal in rollouts: "of the signals that come along with a report, those after one that is known are not looked at"
+    a_fetch_outruns_the_hold in rollouts: "a hold or a halt does not stop a node that has begun to fetch the artifact"
+    signatures_fit_any_succession in rollouts: "signatures under one change of maintainers count for any other"
 }

@@ -254,7 +254,8 @@ impl Reports {
             Status::Success => self.successes[self.waves.wave(&place)] -= 1,
             Status::Failure(_) => {
                 self.failures -= 1;
-                self.failed[self.waves.wave(&place)] -= u32::from(!slot.away);
+                let counted = !slot.away && !bug!(standstill_outlasts_the_retry);
+                self.failed[self.waves.wave(&place)] -= u32::from(counted);
             }
         }
         let counts = !slot.away || bug!(who_is_away_makes_room);

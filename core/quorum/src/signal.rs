@@ -124,6 +124,11 @@ impl Proposal {
     pub fn id(&self) -> ProposalId {
         let pooled = Proposal { artifact: Artifact([0; 32]), ..self.clone() };
         let whole = if bug!(hashes_pool) { &pooled } else { self };
+        let undated = bug!(deadlines_pool).then(|| Proposal {
+            genesis: self.genesis.clone().map(|genesis| Genesis { required_by: 0, ..genesis }),
+            ..self.clone()
+        });
+        let whole = undated.as_ref().unwrap_or(whole);
         let bytes = postcard::to_allocvec(whole).expect("a vector takes whatever is written to it");
         ProposalId(blake3::derive_key("quorate 2026 rollout proposal", &bytes))
     }

@@ -28,4 +28,5 @@ quorate_machine::bugs! {
     tokens_are_written_once in replication: "who takes over does not ask the registry again when the write of its token is not answered"
     commits_wait_in_silence in replication: "nobody is told that commits wait for silent members who cannot be left out"
     takeovers_fetch_in_circles in replication: "who takes over fetches the states of two members in turn, if each has what the other lacks"
+    large_changes_fit_no_message in replication: "a change that is larger than a message is never sent, though it is kept for that"
 }

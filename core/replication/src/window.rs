@@ -56,7 +56,7 @@ impl Window {
         let skip = (txid - self.before.position.txid) as usize;
         let mut bytes = 0;
         let fits = |change: &&Change| {
-            let first = bytes == 0;
+            let first = bytes == 0 && !bug!(large_changes_fit_no_message);
             bytes += change.body.len().max(1);
             first || bytes <= MESSAGE_BYTES
         };

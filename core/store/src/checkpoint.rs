@@ -416,7 +416,7 @@ impl Electorate {
         let Some(last) = lives.iter().map(|life| life.last).max() else { return true };
         let last = if bug!(latecomers_count_for_a_majority) { Hlc(u64::MAX) } else { last };
         let elders = self.members.values().filter(|life| life.invited <= last).count();
-        2 * lives.len() < elders
+        2 * lives.len() < elders + usize::from(bug!(half_may_be_passed_over))
     }
 }
 

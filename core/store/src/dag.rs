@@ -143,7 +143,7 @@ impl Dag {
     /// counted anew: which of them are heads does not depend on the order in which they became known.
     pub fn apply_late(&mut self, late: Late, chains: &Chains) -> Vec<SlotName> {
         let mut changed = Vec::new();
-        let each = late.writes.iter();
+        let each = late.writes.iter().filter(|_| !bug!(late_references_are_not_noted));
         self.note_references(
             each.flat_map(|(name, all)| all.iter().map(move |write| (name, write))),
         );

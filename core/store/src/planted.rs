@@ -82,4 +82,11 @@ quorate_machine::bugs! {
     tickets_outlast_their_inviter in membership: "an invitation that is shown admits its guest though it stands above its author's cut"
     handed_keys_cite_no_removal in sealing: "who is handed a key before it hears of a removal hands it on to whoever was removed"
     images_forget_references in log: "after a restart from an image nobody knows which long values the store referred to before"
+    corrected_clocks_write_on in hlc: "a node whose clock was far ahead and has been set right writes on, from the future"
+    checkpoints_leave_the_clock_behind in checkpoint: "the hybrid clock does not move past what a snapshot or a pruned log has settled"
+    cut_off_entries_are_signed_for in checkpoint: "a node signs a checkpoint that settles entries which it knows to be cut off"
+    silent_guests_count_as_absent in checkpoint: "a member that has never written counts as silent since for ever, however lately it was invited"
+    half_may_be_passed_over in checkpoint: "exactly half of the members may be passed over as absent"
+    resynced_watches_stay_lagged in watch: "a watch that begins anew after it fell behind is still taken to lag"
+    late_references_are_not_noted in sealing: "a reference to a long value in an entry that is read late is not among those that the store refers to"
 }

@@ -127,6 +127,8 @@ impl Watches {
         }
         let start = SlotName::prefix(pattern.prefix());
         let (pending, unacknowledged, lagged) = (VecDeque::new(), 0, false);
+        let lagged_before = self.watches.get(&id).is_some_and(|watch| watch.lagged);
+        let lagged = lagged || (lagged_before && bug!(resynced_watches_stay_lagged));
         let snapshot = Some((dag.clone(), start));
         self.watches.insert(id, Watch { pattern, snapshot, pending, unacknowledged, lagged });
         true

@@ -40,7 +40,9 @@ impl Pace {
 
     /// A node came or went.
     pub fn disturbed(&mut self, now: Time) {
-        self.left.better = 0;
+        if !bug!(saved_moves_survive_a_disturbance) {
+            self.left.better = 0;
+        }
         self.better_at = now.after_ms(BETTER_PAUSE_MS);
     }
 

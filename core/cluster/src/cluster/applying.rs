@@ -175,6 +175,7 @@ impl Cluster {
                 }
                 let Some(Compacting::Marked { state, .. }) = self.compacting.take() else { return };
                 if !self.keeps_data() {
+                    bug!(witnesses_keep_every_position => return);
                     return self.compact(step, index, bytes, Bytes::new());
                 }
                 let ticket = self.ticket();

@@ -79,7 +79,9 @@ impl Cluster {
         if self.aside.is_some() {
             return;
         }
-        self.retire(step);
+        if !bug!(leader_stands_aside_in_office) {
+            self.retire(step);
+        }
         (self.aside, self.compacting) = (Some(Aside::default()), None);
         self.answer_all(step, &Error::OldCopy);
         if let Some(ticket) = self.founding.take() {

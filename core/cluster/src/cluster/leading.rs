@@ -257,7 +257,9 @@ impl Cluster {
         let reading = reading.into_iter().map(|(_, queries)| queries);
         let queries = queries.into_iter().chain(asking.into_values()).chain(reading);
         none.extend(queries.flatten().map(|(asker, _)| asker));
-        none.extend(renewals.into_iter().map(|(asker, _)| asker));
+        if !bug!(waiting_renewals_go_with_the_lead) {
+            none.extend(renewals.into_iter().map(|(asker, _)| asker));
+        }
         none.extend(changes.into_iter().map(|(asker, ..)| asker));
         // Asked twice, adding changes nothing: the next leader says when it is done.
         none.extend(newcomers.into_iter().map(|newcomer| newcomer.asker));

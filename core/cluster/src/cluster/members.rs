@@ -288,7 +288,7 @@ impl Cluster {
             leading.begun = false;
             askers.push(asker);
         }
-        if learns || !askers.is_empty() {
+        if learns && !bug!(learner_of_another_cluster_stays) || !askers.is_empty() {
             leading.elsewhere.insert(from);
         }
         for asker in askers {
@@ -563,7 +563,11 @@ impl Cluster {
                 Plan::Refuse(Error::Unreachable(node))
             }
             // It counts at once: with one that is in another cluster, nothing might be committed any more.
-            (None, Seat::Witness) if !self.is_willing(node) => Plan::Call(node),
+            (None, Seat::Witness)
+                if !self.is_willing(node) && !bug!(witnesses_are_added_unasked) =>
+            {
+                Plan::Call(node)
+            }
             (None, Seat::Witness) => {
                 let mut members = members.clone();
                 members.voters.insert(node);

@@ -76,7 +76,7 @@ impl Cluster {
         if self.halted {
             return Err(Error::Halted);
         }
-        if !self.keeps_data() {
+        if !self.keeps_data() && !bug!(witnesses_go_on_alone) {
             return Err(Error::WrongSeat(self.me));
         }
         let (reach, members) = (self.reach(), self.log.members());
@@ -130,6 +130,7 @@ impl Cluster {
     /// The journal ends where this node was about to go on alone: it has not.
     pub(super) fn take_back_recovery(&mut self, step: &mut Step<'_>) {
         if let Some((cluster, since)) = self.recovering.take() {
+            bug!(half_a_recovery_stands => return);
             step.fx.persist(Record::Joined { cluster, since });
             (self.id, self.since) = (Some(cluster), since);
         }

@@ -299,7 +299,7 @@ impl Cluster {
         let result = match (&request, result) {
             // That it was removed by the first of two attempts is what was asked for.
             (Request::Remove { node }, Err(Error::NotAMember(other)))
-                if again && *node == other =>
+                if again && *node == other && !bug!(repeated_removal_is_refused) =>
             {
                 Ok(Reply::Done { revision })
             }
@@ -347,7 +347,9 @@ impl Cluster {
     /// The state has jumped past entries that this node has not seen: what it asked for may have been
     /// among them.
     pub(super) fn lost_sight(&mut self, step: &mut Step<'_>, ballot: Ballot) {
-        let passed = |with: With| matches!(with, With::There(asked) if asked <= ballot);
+        let spared = |asked: Ballot| asked == ballot && bug!(snapshot_hides_only_earlier_leaders);
+        let passed =
+            |with: With| matches!(with, With::There(asked) if asked <= ballot && !spared(asked));
         for serial in self.requests.with(|waiting| passed(waiting.with)) {
             let waiting = self.requests.waiting.get(&serial);
             if waiting.is_some_and(|waiting| matches!(waiting.request, Request::Change(_))) {

@@ -138,6 +138,7 @@ impl Upload {
     /// A connection has ended.
     pub fn leave(&mut self, line: LineId) {
         self.ask(line, [false; 3]);
+        bug!(who_leaves_keeps_its_turn => return);
         self.turn.take_if(|turn| turn.line == line);
     }
 

@@ -111,6 +111,8 @@ impl Spares {
         bug!(who_is_silent_is_forgotten => drop(self.take(peer)));
         if let Some(spare) = self.get_mut(peer) {
             let wait_ms = (SILENT_MS << spare.silent.min(10)).min(MAX_SILENT_MS);
+            let doubled_ms = SILENT_MS << spare.silent.min(10);
+            let wait_ms = if bug!(the_silent_rest_ever_longer) { doubled_ms } else { wait_ms };
             spare.rests_until = now.after_ms(wait_ms);
             spare.silent += 1;
         }

@@ -227,6 +227,7 @@ impl Trees {
     pub(super) fn sweep(&mut self, now: Time) {
         if self.sweep_at <= now {
             self.sweep_at = now.after_ms(IDLE_MS);
+            bug!(idle_trees_are_never_forgotten => return);
             self.trees.retain(|_, tree| {
                 !tree.is_idle(now) || tree.awaited.is_some_and(|it| it.until.is_some())
             });

@@ -128,6 +128,7 @@ impl Store {
     #[must_use]
     pub fn vouches_for(&self, marks: &[Mark]) -> bool {
         let counts = |mark: &Mark| self.tip(&mark.author).height >= mark.height;
+        let counts = |mark: &Mark| counts(mark) || bug!(cut_off_entries_are_signed_for);
         self.holds(marks) && marks.iter().all(counts) && covers(marks, &self.rest.marks)
     }
 
@@ -304,7 +305,9 @@ impl Store {
         }
         for ((mark, number), retained) in marks.iter().zip(&numbers).zip(entries) {
             let Mark { height, hash, hlc, .. } = *mark;
-            self.clock.observe(hlc);
+            if !bug!(checkpoints_leave_the_clock_behind) {
+                self.clock.observe(hlc);
+            }
             let settled = Settled { height, hash, hlc, retained };
             let gone = self.chains.chain_mut(*number).rest_on(settled);
             out.extend(gone.into_iter().map(Outcome::Forgotten));
@@ -404,7 +407,9 @@ impl Store {
             seen.entry(node).and_modify(|seen| *seen = at.max(*seen)).or_insert(at);
         };
         for ((author, seq, _), act) in self.membership.acts() {
-            if let crate::membership::Act::Invite(node) = act {
+            if let crate::membership::Act::Invite(node) = act
+                && !bug!(silent_guests_count_as_absent)
+            {
                 note(node, self.chains.of(&author).and_then(|chain| chain.hlc_at(seq)));
             }
         }

@@ -85,7 +85,7 @@ impl Store {
             // Entries of one's own that wait for others: the next place in the chain is taken.
             return Err(self.catching_up());
         }
-        if self.clock.last().is_future(wall) {
+        if self.clock.last().is_future(wall) && !bug!(corrected_clocks_write_on) {
             // The wall was ahead once and has been set right: everybody would hold this back.
             let ahead_ms = self.clock.last().wall().0 - wall.0;
             return Err(WriteError::ClockAhead { ahead_ms });
