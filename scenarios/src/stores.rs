@@ -1,5 +1,335 @@
-//! To come.
+//! Stores without nodes around them, as a [`System`] for the simulator: what is rare in a mesh is common here.
+//!
+//! A few stores are handed each other's entries, proofs and checkpoints in any order, or not at all, and are asked for all
+//! that a store can do. Nothing is waited for in the end, for every step is judged by the [reference](mod@reference):
+//!
+//! - A write is [the entry that was asked for](writes), or is refused for its reason.
+//! - An entry [takes effect, waits or goes](intake) when it must, and not before.
+//! - All that [can be read](reads) follows from the entries that are held, also after a start from the log or an image.
+//! - The log has what is held or waits, and no other entry.
+//! - [Checkpoints](pruning), [watches](watchers), [bookmarks and invitations](visits) are what the manual says, and so are its
+//!   [limits].
 
-use crate::scenario::Named;
+mod draw;
+mod forks;
+mod intake;
+mod keeper;
+mod limits;
+mod marks;
+mod pruning;
+mod reads;
+mod reference;
+mod visits;
+mod watchers;
+mod writes;
 
-pub(crate) static SCENARIOS: [Named; 0] = [];
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use quorate_core::identity::Identity;
+use quorate_sim::pairs::{Move, Turn, paired};
+use quorate_sim::{HostCx, Plan, Ratio, Rng, SimTime, System, ms, secs};
+use serde::{Deserialize, Serialize};
+
+use crate::memo::remembered_identity;
+use crate::scenario::{Named, scenarios};
+
+use draw::{Dice, Habits, KEYS};
+use keeper::{Keeper, Order, Record};
+use pruning::Stable;
+use visits::Reader;
+
+pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "store", Stores;
+    stores "stores are asked for anything, and handed each other's entries in any order" *marks::ALL;
+    store_pairs "everything that is done to a store with everything else, amid writes" *marks::DONE;
+    store_limits "a store is taken to one of the limits that the manual names, and beyond" limits::MARKS;
+};
+
+/// What is done at a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+enum Kind {
+    Invite,
+    Write,
+    Bulk,
+    State,
+    Seal,
+    HandOut,
+    Fetch,
+    Gather,
+    Forge,
+    Clock,
+    Expel,
+    Draw,
+    Restart,
+    Damage,
+    Wipe,
+    Prune,
+    Rest,
+    Watch,
+    Flood,
+    Follow,
+    Show,
+    Limit,
+}
+
+/// How often each is done where it is done at all, and in how many runs of four it is.
+const OFTEN: [(Kind, usize, u64); 21] = [
+    (Kind::Invite, 1, 2),
+    (Kind::Write, 30, 4),
+    (Kind::Bulk, 4, 1),
+    (Kind::State, 8, 3),
+    (Kind::Seal, 5, 2),
+    (Kind::HandOut, 4, 3),
+    (Kind::Fetch, 20, 4),
+    (Kind::Gather, 8, 4),
+    (Kind::Forge, 12, 2),
+    (Kind::Clock, 4, 2),
+    (Kind::Expel, 1, 1),
+    (Kind::Draw, 4, 3),
+    (Kind::Restart, 5, 3),
+    (Kind::Damage, 2, 1),
+    (Kind::Wipe, 1, 1),
+    (Kind::Prune, 4, 3),
+    (Kind::Rest, 6, 4),
+    (Kind::Watch, 5, 2),
+    (Kind::Flood, 1, 1),
+    (Kind::Follow, 8, 2),
+    (Kind::Show, 2, 2),
+];
+
+/// Something that is done, and what its particulars are drawn from.
+#[derive(Clone, Copy, Hash, Serialize, Deserialize)]
+struct Op {
+    kind: Kind,
+    seed: u64,
+}
+
+impl fmt::Debug for Op {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}({})", self.kind, self.seed)
+    }
+}
+
+/// Stores under test.
+#[derive(Clone, Debug)]
+struct Stores {
+    habits: Arc<Habits>,
+    stable: Vec<Arc<Stable>>,
+    readers: [Option<Reader>; 2],
+}
+
+impl System for Stores {
+    type Machine = Keeper;
+    type Op = Op;
+
+    fn nodes(&self) -> usize {
+        self.habits.nodes
+    }
+
+    fn boot(&self, node: usize) -> Keeper {
+        Keeper::new(Arc::clone(&self.habits), node)
+    }
+
+    fn op(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
+        let (view, rng) = (cx.view(), &mut Rng::new(op.seed));
+        let Some(keeper) = view.machine(node) else { return };
+        view.mark(marks::done(&op.kind));
+        let mut orders = Vec::new();
+        match op.kind {
+            Kind::Fetch | Kind::Gather => {
+                let peers =
+                    view.machines().filter(|(peer, _)| *peer != node && view.open(*peer, node));
+                let mut peers: Vec<&Keeper> = peers.map(|(_, peer)| peer).collect();
+                rng.shuffle(&mut peers);
+                peers.truncate(if op.kind == Kind::Fetch { 1 } else { usize::MAX });
+                orders.extend(
+                    peers
+                        .into_iter()
+                        .filter_map(|peer| handed(peer, keeper, op.kind == Kind::Gather, rng)),
+                );
+            }
+            Kind::Prune => {
+                let stable = keeper.propose(rng, &view).map(Arc::new);
+                self.stable.extend(stable.clone());
+                orders.extend(stable.map(Order::Rest));
+            }
+            Kind::Rest => {
+                let stable =
+                    if rng.one_in(3) { rng.pick(&self.stable) } else { self.stable.last() };
+                orders.extend(stable.cloned().map(Order::Rest));
+            }
+            Kind::Follow => {
+                let reader = &mut self.readers[rng.below(2) as usize];
+                *reader = keeper.follow(reader.take(), rng, &view);
+            }
+            Kind::Show => keeper.show(rng, &view),
+            Kind::Limit => {
+                let (mark, tries) = limits::LIMITS[op.seed as usize % limits::LIMITS.len()];
+                tries(rng);
+                view.mark(mark);
+            }
+            _ => orders.push(Order::Do(op)),
+        }
+        for order in orders {
+            cx.command(order);
+        }
+    }
+
+    fn event(&mut self, _: usize, reached: BTreeSet<&'static str>, cx: &mut HostCx<'_, Self>) {
+        reached.into_iter().for_each(|mark| cx.mark(mark));
+    }
+}
+
+/// What `peer` has in its log and `keeper` lacks: all of it, or some in any order, with some that is not lacking.
+fn handed(peer: &Keeper, keeper: &Keeper, is_all: bool, rng: &mut Rng) -> Option<Order> {
+    let (mut entries, mut proofs) = (Vec::new(), Vec::new());
+    let loses = !is_all && rng.one_in(2);
+    for (_, record) in peer.log.values() {
+        match record {
+            _ if loses && rng.one_in(4) => {}
+            Record::Entry(known)
+                if !keeper.store.has(&known.entry) || (!is_all && rng.one_in(16)) =>
+            {
+                entries.push(Arc::clone(known))
+            }
+            Record::Proof(proof) => proofs.push(proof.clone()),
+            _ => {}
+        }
+    }
+    match rng.below(4) {
+        0 if !is_all => rng.shuffle(&mut entries),
+        1 if !is_all => entries.sort_by_key(|known| known.at()),
+        _ => {}
+    }
+    (!entries.is_empty() || !proofs.is_empty()).then_some(Order::Take {
+        from: peer.reference.me,
+        entries,
+        proofs,
+    })
+}
+
+/// Operations one after the other.
+struct Script {
+    ops: Vec<(SimTime, usize, Op)>,
+    at: SimTime,
+    rng: Rng,
+}
+
+impl Script {
+    /// Stores of which nearly all have been invited, each by one before it; and so has somebody without a store.
+    fn begun(seed: u64) -> (Stores, Script) {
+        let mut rng = Rng::stream(seed, "stores", 0);
+        let (nodes, keys) = (2 + rng.below(3) as usize, rng.among(&[1, 2, 3, 5, KEYS.len()]));
+        let mut identities: Vec<Identity> = (1..=6).map(|n| remembered_identity([n; 32])).collect();
+        rng.shuffle(&mut identities);
+        identities.truncate(nodes + 2);
+        let ids = identities.iter().map(Identity::id).collect();
+        let mut script = Script { ops: Vec::new(), at: SimTime::secs(1), rng };
+        for guest in 1..=nodes {
+            let by = script.rng.below(guest as u64) as usize;
+            if !script.rng.one_in(8) {
+                script.then(by, Kind::Gather);
+                script.at = script.at.after_us(ms(1));
+                script.ops.push((script.at, by, Op { kind: Kind::Invite, seed: guest as u64 }));
+            }
+        }
+        (0..nodes).for_each(|node| script.then(node, Kind::Gather));
+        let habits = Arc::new(Habits { identities, ids, nodes, keys });
+        (Stores { habits, stable: Vec::new(), readers: [None, None] }, script)
+    }
+
+    fn then(&mut self, node: usize, kind: Kind) {
+        self.at = self.at.after_us(self.rng.among(&[100, 100, ms(2), ms(100)]));
+        self.ops.push((self.at, node, Op { kind, seed: self.rng.next_u64() }));
+    }
+
+    /// So many operations of these kinds, often several at one node.
+    fn goes_on(&mut self, count: usize, nodes: usize, kinds: &[Kind], pauses: bool) {
+        let mut node = 0;
+        for _ in 0..count {
+            if pauses && self.rng.one_in(20) {
+                self.at = self.at.after_us(secs(self.rng.among(&[5, 200, 310, 590])));
+            }
+            node = if self.rng.one_in(3) { node } else { self.rng.below(nodes as u64) as usize };
+            let kind = self.rng.among(kinds);
+            self.then(node, kind);
+        }
+    }
+
+    fn plan(self, plan: impl Fn(SimTime) -> Plan<Op>) -> Plan<Op> {
+        let plan = plan(self.at.after_us(secs(1)));
+        self.ops.into_iter().fold(plan, |plan, (at, node, op)| plan.op(at, node, op))
+    }
+}
+
+fn stores(seed: u64) -> (Stores, Plan<Op>) {
+    let (system, mut script) = Script::begun(seed);
+    let done = OFTEN.iter().filter(|(.., runs)| script.rng.below(4) < *runs);
+    let kinds: Vec<Kind> =
+        done.flat_map(|(kind, often, _)| std::iter::repeat_n(*kind, *often)).collect();
+    script.goes_on(160, system.nodes(), &kinds, true);
+    (system, script.plan(Plan::calm))
+}
+
+fn store_limits(seed: u64) -> (Stores, Plan<Op>) {
+    let plan = Plan::calm(SimTime::secs(2)).op(SimTime::secs(1), 0, Op { kind: Kind::Limit, seed });
+    (Script::begun(seed).0, plan)
+}
+
+/// Does the same a few times, for the particulars are drawn.
+fn again<const KIND: usize>(_: &mut Stores, turn: &mut Turn<'_, Op>) {
+    let (kind, often, _) = OFTEN[KIND];
+    for time in 0..often.min(3) as u64 {
+        let seed = turn.rng.next_u64();
+        turn.op(ms(time), turn.node, Op { kind, seed });
+    }
+}
+
+static MOVES: [Move<Stores>; OFTEN.len()] = [
+    again::<0>,
+    again::<1>,
+    again::<2>,
+    again::<3>,
+    again::<4>,
+    again::<5>,
+    again::<6>,
+    again::<7>,
+    again::<8>,
+    again::<9>,
+    again::<10>,
+    again::<11>,
+    again::<12>,
+    again::<13>,
+    again::<14>,
+    again::<15>,
+    again::<16>,
+    again::<17>,
+    again::<18>,
+    again::<19>,
+    again::<20>,
+];
+
+fn store_pairs(seed: u64) -> (Stores, Plan<Op>) {
+    use quorate_sim::Kind::{Crash, Partition, Pause, WallJump};
+    let (mut system, mut script) = Script::begun(seed);
+    let (nodes, usual) =
+        (system.nodes(), [Kind::Write, Kind::Write, Kind::Write, Kind::Fetch, Kind::Gather]);
+    // In half of the runs the store is sealed, and in half it has been pruned.
+    for kind in [Kind::Seal, Kind::Prune] {
+        if script.rng.one_in(2) {
+            script.then(0, kind);
+        }
+        script.goes_on(10, nodes, &usual, false);
+    }
+    let at = script.at;
+    for _ in 0..10 {
+        script.at = script.at.after_us(ms(700));
+        script.goes_on(2, nodes, &usual, false);
+    }
+    let mut plan = script.plan(Plan::new);
+    plan.swarm.on = Ratio::NEVER;
+    plan.swarm.timed.retain(|timed| matches!(timed.kind, Crash | Partition | Pause | WallJump));
+    let plan = paired(seed, &mut system, plan, &MOVES, at);
+    (system, plan)
+}

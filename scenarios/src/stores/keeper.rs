@@ -1,0 +1,347 @@
+//! A store with its log and its reference, as a machine: it does what it is told, and starts anew from the log or an image.
+//!
+//! The simulator's disk keeps the steps, from which a crashed keeper has its log again. The store starts from that log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_core::checkpoint::{Certificate, Retained};
+use quorate_core::entry::{Entry, Link};
+use quorate_core::identity::Identity;
+use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, WallTime};
+use quorate_core::sigchain::ForkProof;
+use quorate_core::store::{Founding, Sink, Source, Store};
+use quorate_sim::Rng;
+
+use super::draw::{Dice, Habits};
+use super::pruning::Stable;
+use super::reads::Seen;
+use super::reference::{Held, Known, Reference, Waiting};
+use super::watchers::Watchers;
+use super::{Kind, Op};
+use crate::memo::remembered;
+
+/// What a keeper is told.
+#[derive(Clone, Debug, Hash)]
+pub(super) enum Order {
+    Do(Op),
+    Take { from: NodeId, entries: Vec<Arc<Known>>, proofs: Vec<ForkProof> },
+    Rest(Arc<Stable>),
+    Expire,
+}
+
+/// An order, and the outside as it was then.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Step {
+    order: Order,
+    now: Time,
+    wall: WallTime,
+    entropy: u64,
+}
+
+/// What is in a store's log.
+#[derive(Clone, Debug)]
+pub(super) enum Record {
+    Entry(Arc<Known>),
+    Proof(ForkProof),
+    Released,
+    Waived(Link),
+    Expelled(NodeId, u64),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Image {
+    bytes: Bytes,
+    /// What is to be read again, and from where on everything is.
+    again: BTreeSet<u64>,
+    next: u64,
+    reference: Reference,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Keeper {
+    pub(super) habits: Arc<Habits>,
+    pub(super) identity: Identity,
+    pub(super) store: Store,
+    pub(super) reference: Reference,
+    /// By position, each with the wall clock of its time.
+    pub(super) log: BTreeMap<u64, (WallTime, Record)>,
+    pub(super) image: Option<Image>,
+    /// Whether a record was ever lost.
+    was_damaged: bool,
+    pub(super) seen: Seen,
+    pub(super) watchers: Watchers,
+    /// An entry made by hand that is still to come.
+    pub(super) withheld: Option<Arc<Known>>,
+    off_ms: i64,
+    pub(super) now: Time,
+    pub(super) wall: WallTime,
+    pub(super) rng: Rng,
+    pub(super) reached: BTreeSet<&'static str>,
+}
+
+impl Machine for Keeper {
+    type Message = Never;
+    type Record = Step;
+    type Command = Order;
+    /// The marks that a step has reached.
+    type Event = BTreeSet<&'static str>;
+
+    fn restore(&mut self, step: Step) {
+        self.step(step);
+    }
+
+    fn handle(&mut self, cx: Cx, input: Input<Keeper>, fx: &mut dyn Effects<Keeper>) {
+        let order = match input {
+            Input::Start => Order::Do(Op { kind: Kind::Restart, seed: cx.entropy }),
+            Input::Command(order) => order,
+            Input::Tick => Order::Expire,
+            Input::Link { .. } | Input::Message { .. } => return,
+        };
+        let step = Step { order, now: cx.now, wall: cx.wall, entropy: cx.entropy };
+        fx.persist(step.clone());
+        self.step(step);
+        fx.emit_now(std::mem::take(&mut self.reached));
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.store.orphans().expires_at()
+    }
+}
+
+impl Keeper {
+    pub(super) fn new(habits: Arc<Habits>, node: usize) -> Keeper {
+        let identity = habits.identities[node].clone();
+        let (store, reference) = empty(&identity, habits.ids[0]);
+        Keeper {
+            habits,
+            identity,
+            store,
+            reference,
+            log: BTreeMap::new(),
+            image: None,
+            was_damaged: false,
+            seen: Seen::default(),
+            watchers: Watchers::default(),
+            withheld: None,
+            off_ms: 0,
+            now: Time::ZERO,
+            wall: WallTime::ZERO,
+            rng: Rng::new(0),
+            reached: BTreeSet::new(),
+        }
+    }
+
+    fn step(&mut self, Step { order, now, wall, entropy }: Step) {
+        self.rng = Rng::new(if let Order::Do(op) = order { op.seed } else { entropy });
+        if matches!(order, Order::Do(Op { kind: Kind::Clock, .. })) {
+            self.off_ms =
+                self.rng.among(&[0, 0, 0, 1, -200, 200, 299, 301, -301, 700, -700, 3_600]) * 1_000;
+        }
+        (self.now, self.wall) = (now, WallTime(wall.0.saturating_add_signed(self.off_ms)));
+        self.unpark();
+        match order {
+            Order::Do(op) => self.act(op),
+            Order::Take { from, entries, proofs } => {
+                self.take(from, &entries);
+                proofs.into_iter().for_each(|proof| self.prove(proof));
+            }
+            Order::Rest(stable) => self.rest(&stable),
+            Order::Expire => self.expire(),
+        }
+        self.judge();
+        // A node reads its log when it gets to it, and is asked for other things meanwhile.
+        while self.store.is_opening() && !self.rng.one_in(3) {
+            self.open();
+            self.judge();
+        }
+        self.tell_watchers();
+    }
+
+    fn act(&mut self, Op { kind, seed }: Op) {
+        match kind {
+            Kind::Invite | Kind::Write | Kind::Bulk | Kind::State | Kind::Seal => {
+                let changes = self.changes(kind, seed);
+                self.write(&changes);
+            }
+            Kind::HandOut => self.hand_out(),
+            Kind::Forge => self.forge(),
+            Kind::Expel => self.expel(),
+            Kind::Draw => self.draw(),
+            Kind::Restart => self.restart(false),
+            Kind::Damage => self.damage(),
+            Kind::Wipe => {
+                (self.store, self.reference) = empty(&self.identity, self.reference.founder);
+                (self.log, self.image) = (BTreeMap::new(), None);
+                self.restart(false);
+            }
+            Kind::Watch => self.watch(),
+            Kind::Flood => self.flood(),
+            Kind::Clock
+            | Kind::Fetch
+            | Kind::Gather
+            | Kind::Prune
+            | Kind::Rest
+            | Kind::Follow
+            | Kind::Show
+            | Kind::Limit => {}
+        }
+    }
+
+    /// Writes a record that is not the store's to place.
+    pub(super) fn note(&mut self, record: Record) -> u64 {
+        let position = self.store.take_position();
+        self.place(position, record);
+        position
+    }
+
+    pub(super) fn place(&mut self, position: u64, record: Record) {
+        let before = self.log.insert(position, (self.wall, record));
+        assert!(before.is_none(), "position {position} of the log is given out twice");
+    }
+
+    pub(super) fn entry(&self, position: u64) -> &Arc<Known> {
+        match self.log.get(&position) {
+            Some((_, Record::Entry(known))) => known,
+            other => panic!("an entry is said to be at {position}, where the log has {other:?}"),
+        }
+    }
+
+    fn draw(&mut self) {
+        let has_strays = self.reference.waiting.len() > self.store.orphans().len();
+        assert_eq!(self.store.is_drawable(), !has_strays, "whether there can be an image");
+        if has_strays {
+            return;
+        }
+        let mut bytes = Vec::new();
+        let mut write = |page: &[u8]| {
+            bytes.extend_from_slice(page);
+            true
+        };
+        let mut sink = Sink::new(&mut write);
+        self.store.draw(&mut sink);
+        assert!(sink.end());
+        let mut reference = self.reference.clone();
+        reference.waiting.clear();
+        reference.gifts.retain(|gift| self.reference.is_held(&gift.link));
+        let (again, next) = (self.store.undrawn(), self.store.next_position());
+        self.image = Some(Image { bytes: bytes.into(), again, next, reference });
+    }
+
+    /// Loses an entry that is not settled, and starts with the hole.
+    fn damage(&mut self) {
+        let held = self.reference.held.values().filter(|held| held.lasting.is_none());
+        let is_own = self.rng.one_in(2);
+        let held = held.filter(|held| !is_own || held.known.header().author == self.reference.me);
+        if let Some(position) = self.rng.pick(&held.map(|held| held.position).collect::<Vec<_>>()) {
+            self.log.remove(position);
+            (self.image, self.was_damaged) = (None, true);
+            self.restart(true);
+        }
+    }
+
+    fn restart(&mut self, has_hole: bool) {
+        let (before, wall, next) = (self.reference.clone(), self.wall, self.store.next_position());
+        let positions = match self.image.clone().filter(|_| !self.rng.one_in(4)) {
+            Some(image) => self.start_from_image(image),
+            None => self.start_from_rest(&before),
+        };
+        (self.seen, self.watchers) = (Seen::default(), Watchers::default());
+        positions.into_iter().for_each(|position| self.read_again(position));
+        self.wall = wall;
+        self.store.restore_position(next - 1);
+        self.store.restored(self.now);
+        self.reference.waiting.values_mut().for_each(|waiting| waiting.since = self.now);
+        if !has_hole {
+            self.store.end_shelter().into_iter().for_each(|position| self.forget(position));
+            self.reference.waiting.values_mut().for_each(|waiting| waiting.is_sheltered = false);
+        }
+        self.unpark();
+        // Where nothing was forgotten, the same log leads to the same decisions.
+        let is_whole = before.marks.is_empty() && before.forks.is_empty() && !self.was_damaged;
+        let is_back = |at: &(NodeId, u64)| self.reference.held.contains_key(at);
+        assert!(!is_whole || before.held.keys().all(is_back), "a restart takes an effect back");
+        for (at, held) in before.held.iter().filter(|((by, seq), _)| *seq <= before.end(*by)) {
+            let is_kept = self.reference.found(*at).is_some() || at.1 > self.reference.end(at.0);
+            assert!(is_kept || self.was_damaged, "a restart has lost {:?}", held.known);
+        }
+    }
+
+    /// Returns the positions of what is still to be read.
+    fn start_from_image(&mut self, Image { bytes, again, next, reference }: Image) -> Vec<u64> {
+        self.reached.insert("starts from an image");
+        let mut from = Source::new(&bytes);
+        let store = Store::drawn((self.identity.clone(), remembered), &bytes, &mut from);
+        (self.store, self.reference) = (store.expect("an image can be read"), reference);
+        assert!(from.is_at_end(), "an image is read to its end");
+        self.log.keys().copied().filter(|at| *at >= next || again.contains(at)).collect()
+    }
+
+    /// The same without an image.
+    fn start_from_rest(&mut self, before: &Reference) -> Vec<u64> {
+        let certificates: Vec<Certificate> = self.store.rest().certificates.clone();
+        let lasting: BTreeMap<u64, Vec<u16>> =
+            self.store.retained(None).map(|(at, _, ops)| (at, ops.to_vec())).collect();
+        (self.store, self.reference) = empty(&self.identity, before.founder);
+        if !certificates.is_empty() {
+            self.reached.insert("starts from a pruned log");
+            let mut retained = Vec::new();
+            for held in before.held.values().filter(|held| held.lasting.is_some()) {
+                let author = before.marks.range(..held.known.header().author).count() as u32;
+                let entry = &self.entry(held.position).entry;
+                retained.extend(Retained::of(
+                    entry,
+                    author,
+                    held.position,
+                    &lasting[&held.position],
+                ));
+            }
+            let settled: Vec<Held> =
+                before.held.values().filter(|held| held.lasting.is_some()).cloned().collect();
+            self.reference.applied = settled.len() as u64;
+            self.reference.rest(before.marks.clone(), settled);
+            self.store.restore_rest(certificates, retained, self.wall, &mut Vec::new());
+        }
+        self.log.keys().copied().filter(|at| !lasting.contains_key(at)).collect()
+    }
+
+    fn read_again(&mut self, position: u64) {
+        let Some((wall, record)) = self.log.get(&position).cloned() else { return };
+        self.wall = wall;
+        let mut out = Vec::new();
+        match record {
+            Record::Entry(known) if self.store.has(&known.entry) => {
+                self.store.restore_keys(&known.entry)
+            }
+            Record::Entry(known) => {
+                let recalled = Entry::recalled(known.entry.bytes().clone(), known.entry.hash());
+                assert_eq!(recalled.as_ref(), Some(&known.entry));
+                out = self.store.restore(known.entry.clone(), position, wall, true);
+                assert_eq!(self.store.next_position(), position + 1, "the position after an entry");
+                self.reference.waiting.insert(
+                    position,
+                    Waiting { from: known.at().0, known, since: Time::ZERO, is_sheltered: true },
+                );
+            }
+            Record::Proof(proof) => {
+                self.expect_fork(&proof);
+                out = self.store.restore_proof(proof, position, wall);
+                assert_eq!(self.store.next_position(), position + 1, "the position after a proof");
+            }
+            Record::Released => self.store.unpark(wall, &mut out),
+            Record::Waived(link) => self.store.waive(&link.author, link.seq, wall, &mut out),
+            Record::Expelled(node, height) => {
+                self.reference.expelled.insert(node, height);
+                self.reference.count_members();
+                self.store.expel(node, height, wall, &mut out);
+            }
+        }
+        self.absorb(&out, None, self.reference.me);
+    }
+}
+
+fn empty(identity: &Identity, founder: NodeId) -> (Store, Reference) {
+    let store = Store::new(identity.id(), Founding { founder, nonce: [7; 16] }, remembered, 1);
+    (store.read_by(identity.clone()), Reference::new(identity.id(), founder))
+}

@@ -1,0 +1,479 @@
+//! The numbers of the manual that no run of a few stores comes near: each is reached and passed, in a store made for that.
+//!
+//! Thousands of entries are signed here, so a signature is one byte that says whether it is good.
+
+use bytes::Bytes;
+use quorate_core::entry::{Draft, Entry, EntryError, Header, Link, Newcomers, Op};
+use quorate_core::hash::Hash;
+use quorate_core::hlc::Hlc;
+use quorate_core::identity::{Claim, Identity, Signature};
+use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime};
+use quorate_core::membership::{Act, Membership};
+use quorate_core::node::{Command, Config, Event, Node, WatchUpdate};
+use quorate_core::reference::{GROUP_BYTES, Reference};
+use quorate_core::sigchain::{ForkProof, ProofError};
+use quorate_core::store::{
+    Arrival, Change, Founding, Outcome, Refusal, Store, TooMuch, WriteError,
+};
+use quorate_core::value::{self, Found};
+use quorate_core::watch::Pattern;
+use quorate_sim::Rng;
+
+use super::draw::Dice;
+use crate::memo::remembered_identity;
+
+/// A limit's mark, and what tries it.
+type Limit = (&'static str, fn(&mut Rng));
+
+pub(super) const LIMITS: [Limit; 13] = [
+    ("orphans of an author", |rng| orphans(rng, 2_048, (1, 1), 0)),
+    ("orphans from a peer", |rng| orphans(rng, 4_096, (4, 1), 0)),
+    ("orphans in all", |rng| orphans(rng, 8_192, (8, 4), 0)),
+    ("bytes of orphans", |rng| orphans(rng, 64, (2, 2), 255 << 10)),
+    ("entries without a signature", unsigned_runs),
+    ("authors that are cited", citations),
+    ("guests and removals", statements),
+    ("earlier keys", earlier_keys),
+    ("pages that are read late", pages),
+    ("members of a set", sets),
+    ("forms of an entry", entries),
+    ("forms of a reference", references),
+    ("watches of a node", watches),
+];
+
+pub(super) const MARKS: [&str; LIMITS.len()] = {
+    let (mut marks, mut at) = ([""; LIMITS.len()], 0);
+    while at < marks.len() {
+        marks[at] = LIMITS[at].0;
+        at += 1;
+    }
+    marks
+};
+
+const WALL: WallTime = WallTime(1 << 40);
+
+fn author(number: usize) -> Identity {
+    remembered_identity([number as u8 + 1; 32]).signing_with(|_, _| Signature::from_bytes(&[1; 64]))
+}
+
+fn are_good(claims: &[Claim<'_>]) -> bool {
+    claims.iter().all(|claim| claim.signature.to_bytes()[0] == 1)
+}
+
+/// A store, and all that was stored in it.
+struct Bench {
+    me: Identity,
+    store: Store,
+    out: Vec<Outcome>,
+}
+
+impl Bench {
+    /// That of the author with this number. The first has founded it, and invites so many.
+    fn new(me: usize, guests: usize) -> Bench {
+        let (me, founding) = (author(me), Founding { founder: author(0).id(), nonce: [0; 16] });
+        let store = Store::new(me.id(), founding, are_good, 0).read_by(me.clone());
+        let mut bench = Bench { me, store, out: Vec::new() };
+        if guests > 0 {
+            let invitations: Vec<_> =
+                (1..=guests).map(|it| Change::Invite { node: author(it).id() }).collect();
+            bench.write(&invitations).expect("the founder invites");
+        }
+        bench
+    }
+
+    fn write(&mut self, changes: &[Change]) -> Result<Link, WriteError> {
+        self.store.write(&self.me, changes, WALL, &mut self.out)
+    }
+
+    fn take(&mut self, peer: usize, entries: &[Entry]) -> Vec<Outcome> {
+        let (from, mut out) = (NodeId([peer as u8; 32]), Vec::new());
+        self.store.ingest(
+            entries.to_vec(),
+            Arrival { from, now: Time::ZERO, wall: WALL },
+            &mut out,
+        );
+        self.store.check();
+        out
+    }
+
+    fn stored(&self) -> Vec<Entry> {
+        let stored = self.out.iter().filter_map(|it| {
+            if let Outcome::Stored { entry, .. } = it { Some(entry.clone()) } else { None }
+        });
+        stored.collect()
+    }
+
+    /// Takes entries, as its first; reads them when their keys have come, and says on how many pages.
+    fn read(&mut self, log: &[Entry]) -> usize {
+        self.take(0, log);
+        let page = || {
+            let unread: Vec<Entry> =
+                self.store.next_to_open().into_iter().map(|at| log[at as usize].clone()).collect();
+            self.store.open(&unread, &mut Vec::new());
+            (!unread.is_empty()).then_some(())
+        };
+        std::iter::from_fn(page).take(log.len()).count()
+    }
+
+    /// A chain from its beginning, of which those entries have a good signature that `is_signed` says.
+    fn chain(
+        &self,
+        by: usize,
+        length: u64,
+        value: &[u8],
+        is_signed: impl Fn(u64) -> bool,
+    ) -> Vec<Entry> {
+        let signers = [author(by).signing_with(|_, _| Signature::from_bytes(&[0; 64])), author(by)];
+        let (store, ops, mut prev) = (self.store.id(), &[Op::Put { key: b"k", value }], Hash::ZERO);
+        let entry = |seq: u64| {
+            let draft = Draft { store, seq, prev, parents: Vec::new(), hlc: Hlc(seq), ops };
+            let entry =
+                Entry::sign(&signers[usize::from(is_signed(seq))], draft).expect("an entry");
+            prev = entry.hash();
+            entry
+        };
+        (1..=length).map(entry).collect()
+    }
+}
+
+fn is_refused(out: &[Outcome], why: Refusal) -> bool {
+    out.iter().any(|it| matches!(it, Outcome::Refused { reason, .. } if *reason == why))
+}
+
+/// So many wait, and the one that is farthest from being applied goes. What is read from a log has no limit until that ends.
+fn orphans(rng: &mut Rng, most: usize, (authors, peers): (usize, usize), value_bytes: usize) {
+    let (mut bench, each) = (Bench::new(0, authors), most / authors);
+    let chains: Vec<_> = (1..=authors)
+        .map(|by| bench.chain(by, each as u64 + 3, &vec![0; value_bytes], |_| true))
+        .collect();
+    if peers == authors && rng.one_in(2) {
+        let all = chains.iter().flat_map(|chain| &chain[1..]);
+        for (position, entry) in (1..).zip(all) {
+            bench.store.restore(entry.clone(), position, WALL, true);
+        }
+        assert_eq!(bench.store.orphans().len(), most + 2 * authors, "a log is read without limits");
+        assert_eq!(
+            (bench.store.end_shelter().len(), bench.store.orphans().len()),
+            (2 * authors, most)
+        );
+        return;
+    }
+    for (by, chain) in chains.iter().enumerate() {
+        let out = bench.take(by % peers, &chain[2..each + 2]);
+        assert!(!is_refused(&out, Refusal::NoRoom), "there is room for {most}");
+    }
+    let by = rng.below(authors as u64) as usize;
+    let out = bench.take(by % peers, &chains[by][each + 2..]);
+    assert!(
+        matches!(
+            out[..],
+            [Outcome::Missing { .. }, Outcome::Refused { reason: Refusal::NoRoom, .. }]
+        ),
+        "{out:?}"
+    );
+    let out = bench.take(by % peers, &chains[by][1..2]);
+    let [Outcome::Missing { .. }, Outcome::Stored { .. }, Outcome::Forgotten(gone)] = out[..]
+    else {
+        panic!("a nearer one takes the place of another, not {out:?}")
+    };
+    assert!(bench.store.orphans().positions().all(|at| at != gone));
+    assert_eq!((bench.store.orphans().len(), bench.store.orphans().dropped()), (most, (0, 2)));
+    let out = bench.take(0, &chains[by][..1]);
+    assert!(
+        out.iter().filter(|it| matches!(it, Outcome::Applied { .. })).count() > each,
+        "the farthest has gone"
+    );
+}
+
+/// Every 128th entry needs a signature of its own, so a side of a proof is never longer.
+fn unsigned_runs(rng: &mut Rng) {
+    let mut bench = Bench::new(0, 1);
+    let bad = bench.chain(1, 129 + rng.below(3), b"", |seq| seq > 128);
+    assert!(
+        is_refused(&bench.take(0, &bad), Refusal::NotAuthentic) && bench.store.held() == 1,
+        "129 hang on one signature"
+    );
+    let mut bench = Bench::new(0, 1);
+    let [own, other] =
+        [b"a", b"b"].map(|value| bench.chain(1, 130, value, |seq| seq == 128 || seq == 130));
+    bench.take(0, &own);
+    assert_eq!(bench.store.held(), 131, "128 hang on one signature");
+    let out = bench.take(0, &other);
+    let [Outcome::Conflict { seq: 1, theirs, author }] = &out[..] else {
+        panic!("another story is {out:?}")
+    };
+    assert_eq!(bench.store.story_positions(author, 1).len(), 128);
+    let heads = |chain: &[Entry]| chain.iter().map(Entry::head).collect::<Vec<Bytes>>();
+    let proof = ForkProof::assemble(&heads(&own), theirs, are_good)
+        .expect("a proof with the longest sides");
+    assert_eq!(
+        proof.check(Hash::ZERO, are_good),
+        Err(ProofError::Malformed),
+        "a proof holds in another store"
+    );
+    let long = ForkProof { left: heads(&bad[..129]), right: proof.right.clone() };
+    assert_eq!(long.check(bench.store.id(), are_good), Err(ProofError::Malformed), "a side of 129");
+    assert_eq!(bench.store.prove(proof, WALL, &mut Vec::new()), Ok(()));
+    assert_eq!(bench.store.tip(author).height, 0);
+}
+
+/// A write cites 64 authors, and the next one the rest.
+fn citations(rng: &mut Rng) {
+    let authors = 64 + rng.below(3) as usize;
+    let mut bench = Bench::new(0, authors);
+    let entries: Vec<Entry> =
+        (1..=authors).flat_map(|by| bench.chain(by, 1, b"", |_| true)).collect();
+    bench.take(0, &entries);
+    for left in [authors - 64, 0] {
+        bench.write(&[Change::Put { key: "k".into(), value: Bytes::new() }]).expect("a write");
+        assert_eq!(value::standing(bench.store.dag(), bench.store.chains(), b"k").len(), left + 1);
+    }
+    for outcome in &bench.out {
+        assert!(
+            !matches!(outcome, Outcome::Stored { entry, .. } if Entry::decode(entry.bytes().clone()).is_err())
+        );
+    }
+}
+
+/// A member invites 10,000, lowers another's end eight times, and removes a mirror as often.
+fn statements(_: &mut Rng) {
+    let guest = |number: u64| NodeId(std::array::from_fn(|at| number.to_be_bytes()[at % 8]));
+    let mut members = Membership::new(guest(0));
+    for seq in 1..=10_001 {
+        members.note(guest(0), seq, 0, Act::Invite(guest(seq)));
+    }
+    assert!(
+        members.is_active(&guest(10_000)) && members.get(&guest(10_001)).is_none(),
+        "who is invited"
+    );
+    for time in 1..=9 {
+        members.note(guest(0), 20_000 + time, 0, Act::Remove { node: guest(1), height: 20 - time });
+    }
+    assert_eq!(
+        members.get(&guest(1)).and_then(|it| it.limit),
+        Some(12),
+        "the eighth removal counts"
+    );
+    let (mut bench, node) = (Bench::new(0, 0), author(1).id());
+    for _ in 0..8 {
+        assert!(
+            bench.write(&[Change::Mirror { node }]).is_ok()
+                && bench.store.membership().may_hold(&node)
+        );
+        assert!(
+            bench.write(&[Change::Remove { node }]).is_ok()
+                && !bench.store.membership().may_hold(&node)
+        );
+    }
+    assert_eq!(bench.write(&[Change::Mirror { node }]), Err(WriteError::RemovedForGood(node)));
+}
+
+/// A key opens 64 earlier ones, an entry hands out four, and a newcomer comes to read everything all the same.
+fn earlier_keys(rng: &mut Rng) {
+    let (mut founder, mut guest, epochs) = (Bench::new(0, 0), Bench::new(1, 0), 64 + rng.below(12));
+    for epoch in 0..epochs {
+        let put = Change::Put { key: epoch.to_string().into(), value: Bytes::new() };
+        founder
+            .write(&[Change::Seal { newcomers: Newcomers::ReadFromNow }, put])
+            .expect("a new epoch");
+    }
+    founder.write(&[Change::Seal { newcomers: Newcomers::ReadAll }]).expect("a new epoch");
+    founder.write(&[Change::Invite { node: guest.me.id() }]).expect("an invitation");
+    for _ in 0..2 {
+        founder.store.hand_out(&founder.me, WALL, &mut founder.out).expect("keys are handed out");
+    }
+    guest.read(&founder.stored());
+    assert_eq!(
+        guest.store.digest(),
+        founder.store.digest(),
+        "a newcomer reads all of {epochs} epochs"
+    );
+}
+
+/// What was sealed when it came is read 128 KiB at a time, of all authors.
+fn pages(rng: &mut Rng) {
+    let (mut founder, mut other, mut guest) =
+        (Bench::new(0, 1), Bench::new(1, 0), Bench::new(2, 0));
+    founder.write(&[Change::Seal { newcomers: Newcomers::ReadAll }]).expect("an epoch");
+    other.read(&founder.stored());
+    for bench in [&mut founder, &mut other] {
+        for number in 0..3 + rng.below(3) {
+            let (key, value) =
+                (format!("{} {number}", bench.me.id()).into(), vec![0; 70 << 10].into());
+            bench.write(&[Change::Put { key, value }]).expect("a write");
+        }
+    }
+    founder.take(1, &other.stored());
+    founder.write(&[Change::Invite { node: guest.me.id() }]).expect("an invitation");
+    let (own, others) = (founder.stored(), other.stored());
+    let log = [&own[..2], &others[..], &own[2..]].concat();
+    assert_eq!(guest.read(&log), (log.len() - 3).div_ceil(2), "on how many pages it is read");
+    assert_eq!(guest.store.digest(), founder.store.digest(), "a newcomer reads every page");
+}
+
+/// A set of 1,024 is deleted as a whole; one of 512 goes with the register that hides it.
+fn sets(rng: &mut Rng) {
+    let (key, more) = (Bytes::from("k"), rng.below(2) as usize);
+    for most in [512, 1_024] {
+        let mut bench = Bench::new(0, 1);
+        let joins: Vec<_> = (0..most + more)
+            .map(|it| Change::SetAdd { key: key.clone(), member: it.to_string().into() })
+            .collect();
+        assert!(joins.chunks(600).all(|some| bench.write(some).is_ok()));
+        if most == 512 {
+            bench.take(0, &bench.chain(1, 1, b"", |_| true));
+        }
+        let refused = (most + more > 1_024).then_some(WriteError::TooMuch(TooMuch::Ops));
+        assert_eq!(bench.write(&[Change::Delete { key: key.clone() }]).err(), refused);
+        assert_eq!(
+            value::read(bench.store.dag(), &key).found == Found::Nothing,
+            more == 0,
+            "what is left of {most} and {more}"
+        );
+    }
+}
+
+/// There is one encoding, and anything else is refused.
+fn entries(_: &mut Rng) {
+    let good = Bench::new(0, 0).chain(1, 2, b"v", |_| true).remove(1);
+    let body = &good.bytes()[good.head().len()..];
+    let decoded = |change: &dyn Fn(&mut Header), body: &[u8]| {
+        let mut header =
+            Header { body_bytes: body.len() as u32, body: Hash::of(body), ..good.header().clone() };
+        change(&mut header);
+        let bytes =
+            [&postcard::to_allocvec(&header).expect("a header")[..], &[1; 64], body].concat();
+        Entry::decode(bytes.into()).err()
+    };
+    let link = |by: u8, seq| Link { author: NodeId([by; 32]), seq, hash: Hash::ZERO };
+    let headers: [&dyn Fn(&mut Header); 9] = [
+        &|it| it.seq = 0,
+        &|it| it.seq = 1,
+        &|it| it.seq = 1 << 63,
+        &|it| it.prev = Hash::ZERO,
+        &|it| it.parents = vec![link(2, 1), link(1, 1)],
+        &|it| it.parents = vec![link(1, 1), link(1, 2)],
+        &|it| it.parents = vec![link(1, 0)],
+        &|it| it.parents = (0..65).map(|by| link(by, 1)).collect(),
+        &|it| it.parents = vec![Link { author: it.author, ..link(0, 1) }],
+    ];
+    for (number, change) in headers.into_iter().enumerate() {
+        assert_eq!(decoded(change, body), Some(EntryError::Malformed), "header {number}");
+    }
+    assert_eq!(decoded(&|_| {}, body), None);
+    assert_eq!(decoded(&|it| it.format[3] += 1, body), Some(EntryError::UnknownFormat));
+    assert_eq!(decoded(&|it| it.body.0[31] ^= 1, body), Some(EntryError::WrongBody));
+    assert_eq!(decoded(&|it| it.body_bytes += 1, body), Some(EntryError::WrongBody));
+    let written = |ops: &[Op<'_>]| postcard::to_allocvec(ops).expect("operations");
+    let sealed = Op::Sealed { epoch: Hash::ZERO, nonce: [0; 24], text: b"" };
+    let keys = |members, earlier| Op::Keys { epoch: Hash::ZERO, begins: None, members, earlier };
+    let bodies = [
+        ([body, &[0]].concat(), EntryError::Malformed),
+        ([&[0x81, 0], &body[1..]].concat(), EntryError::Malformed),
+        (written(&[]), EntryError::OpCount),
+        (written(&vec![Op::Delete { key: b"k" }; 1_025]), EntryError::OpCount),
+        (written(&[Op::SetRemove { key: b"k", member: b"" }]), EntryError::KeyLength),
+        (written(&[sealed.clone(), sealed]), EntryError::Malformed),
+        (written(&[keys(&[0; 63], &[])]), EntryError::Malformed),
+        (written(&[keys(&[], &[0; 63])]), EntryError::Malformed),
+        (written(&[keys(&[], &[0; 65 * 64])]), EntryError::Malformed),
+        (written(&vec![keys(&[], &[]); 5]), EntryError::Malformed),
+        (
+            written(&[Op::Remove { node: NodeId([0; 32]), height: 1 << 63, hash: Hash::ZERO }]),
+            EntryError::Malformed,
+        ),
+    ];
+    for (number, (body, error)) in bodies.into_iter().enumerate() {
+        assert_eq!(decoded(&|_| {}, &body), Some(error), "body {number}");
+    }
+}
+
+/// There is one way to write each, and any group of what it stands for is read by itself.
+fn references(rng: &mut Rng) {
+    let content = Hash::of(&rng.next_u64().to_le_bytes());
+    for (bytes, key) in [(1, None), (256 << 30, Some(content.0))] {
+        let reference = Reference { content, bytes, key };
+        assert_eq!(Reference::read(reference.text().as_bytes()), Some(reference));
+    }
+    let ends = [
+        "0",
+        "01",
+        "+1",
+        "",
+        "1:",
+        "274877906945",
+        &format!("1:{content}:"),
+        &format!("1:{content}0"),
+    ];
+    let texts = ends.map(|end| format!("{content}:{end}"));
+    for text in texts.into_iter().chain([format!("{}:1", "A".repeat(64))]) {
+        assert_eq!(Reference::read(format!("quorate-content-1:{text}").as_bytes()), None, "{text}");
+    }
+    let (reference, group) =
+        (Reference { content, bytes: 1, key: Some(content.0) }, GROUP_BYTES as usize);
+    let mut bytes = vec![0; 2 * group + 9];
+    reference.cipher(0, &mut bytes);
+    assert_ne!(bytes[..group], bytes[group..2 * group], "two groups are encrypted alike");
+    reference.cipher(1, &mut bytes[group..]);
+    assert!(bytes[group..].iter().all(|byte| *byte == 0), "a group is read by itself");
+}
+
+/// What a node without peers tells its watchers.
+struct Heard(Vec<(u64, WatchUpdate)>);
+
+impl Effects<Node> for Heard {
+    fn persist(&mut self, _: <Node as Machine>::Record) {}
+    fn send(&mut self, _: NodeId, _: <Node as Machine>::Message) {}
+    fn send_now(&mut self, _: NodeId, _: <Node as Machine>::Message) {}
+
+    fn emit(&mut self, event: Event) {
+        if let Event::Watched { watch, update } = event {
+            self.0.push((watch, update));
+        }
+    }
+
+    fn emit_now(&mut self, event: Event) {
+        self.emit(event);
+    }
+}
+
+/// A node tells a reader that it has fallen behind, and then goes on with it; and refuses the 1,025th.
+fn watches(_: &mut Rng) {
+    let cx = Cx { me: author(0).id(), now: Time::ZERO, wall: WALL, entropy: 0 };
+    let mut node =
+        Node::new(Config { identity: author(0), verify: are_good, address: None, suspect: false });
+    node.handle(cx, Input::Start, &mut Heard(Vec::new()));
+    let mut tells = |command| {
+        let mut heard = Heard(Vec::new());
+        node.handle(cx, Input::Command(command), &mut heard);
+        heard.0
+    };
+    let write = |keys: usize| {
+        let changes = (0..keys).map(|key| Change::Add { key: key.to_string().into(), delta: 1 });
+        Command::Write { ticket: 0, changes: changes.collect() }
+    };
+    tells(Command::Found);
+    assert!(matches!(
+        tells(Command::Watch { watch: 0, pattern: Pattern::Prefix(Bytes::new()) })[..],
+        [(0, WatchUpdate::Live)]
+    ));
+    let told: usize = [128; 65].into_iter().chain([127]).map(|keys| tells(write(keys)).len()).sum();
+    assert_eq!(
+        (told, tells(Command::Taken { watch: 0, count: 1 }).len()),
+        (255, 1),
+        "how many are on their way"
+    );
+    assert!(tells(write(1)).is_empty(), "8,192 wait");
+    assert!(
+        matches!(tells(write(1))[..], [(0, WatchUpdate::Lagged)]) && tells(write(1)).is_empty()
+    );
+    assert_eq!(tells(Command::Resync(0)).len(), 129, "what there is, and that changes follow");
+    assert!(
+        matches!(tells(write(1))[..], [(0, WatchUpdate::Changed(_))]),
+        "a change after a resync"
+    );
+    for watch in 1..=1_024 {
+        let told = tells(Command::Watch { watch, pattern: Pattern::Key("none".into()) });
+        assert_eq!(matches!(told[..], [(_, WatchUpdate::Refused)]), watch == 1_024, "{told:?}");
+    }
+}

@@ -1,0 +1,364 @@
+//! Checkpoints: what could be settled, what lasts of it, who has to sign and who may, and what is left of a store afterwards.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quorate_core::checkpoint::{
+    self, Certificate, Checkpoint, Electorate, Mark, Retained, Snapshot, SnapshotError,
+};
+use quorate_core::machine::{NodeId, Time, WallTime};
+use quorate_core::store::Readers;
+use quorate_sim::{Rng, View};
+
+use super::Stores;
+use super::draw::Dice;
+use super::keeper::{Keeper, Record};
+use super::marks::unfit;
+use super::reference::checkpoints::{Lasting, Marks, can_spare, covers, height};
+use super::reference::{Held, Known};
+use crate::memo::remembered;
+
+/// A checkpoint that enough have signed, and its snapshot.
+#[derive(Debug, Hash)]
+pub(super) struct Stable {
+    certificate: Certificate,
+    entries: Vec<(Arc<Known>, Vec<u16>)>,
+}
+
+fn by_author(marks: &[Mark]) -> Marks {
+    marks.iter().map(|mark| (mark.author, *mark)).collect()
+}
+
+fn listed(marks: &[Mark], retained: &[Retained]) -> Lasting {
+    let ops = |one: &Retained| one.effects.iter().map(|(op, _)| *op).collect();
+    retained.iter().map(|one| ((marks[one.author as usize].author, one.seq), ops(one))).collect()
+}
+
+/// A signature is for one checkpoint, and counts once.
+fn try_forgeries(certificate: &Certificate) {
+    let (good, marks) = (&certificate.signatures, &certificate.checkpoint.marks);
+    let mut other = certificate.clone();
+    other.checkpoint.absent.push(NodeId([0xff; 32]));
+    assert_ne!(other.checkpoint.digest(), certificate.checkpoint.digest());
+    other.checkpoint.marks.push(marks[marks.len() - 1]);
+    assert!(!other.checkpoint.is_well_formed(), "a chain has two marks");
+    if let [first, .., last] = good[..] {
+        let checkpoint = certificate.checkpoint.clone();
+        let twice = Certificate { checkpoint, signatures: vec![first, first] };
+        let swapped = Certificate { signatures: vec![first, (last.0, first.1)], ..twice.clone() };
+        assert!(!twice.is_signed(remembered), "one signs twice");
+        assert!(!swapped.is_signed_beside(good, remembered), "one signs for another");
+    }
+}
+
+impl Keeper {
+    /// Whether this node has read all up to the marks.
+    fn reads(&self, marks: &[Mark]) -> bool {
+        let (reference, heights) = (&self.reference, by_author(marks));
+        let unread = reference
+            .held
+            .iter()
+            .filter(|((by, seq), held)| !held.is_read && *seq <= height(&heights, *by));
+        let unread: BTreeSet<_> = unread.filter_map(|(_, held)| held.known.epoch()).collect();
+        let others =
+            unread.iter().map(|epoch| reference.may_have(*epoch)).reduce(|all, have| &all & &have);
+        assert_eq!(self.store.readers_of(marks), others.map_or(Readers::This, Readers::Others));
+        unread.is_empty()
+    }
+
+    /// Whether it holds all up to the marks, and whether it would sign for that.
+    fn vouches(&self, marks: &[Mark]) -> (bool, bool) {
+        let reference = &self.reference;
+        let holds = marks.iter().all(|it| {
+            it.height < reference.mark(it.author)
+                || reference.hash((it.author, it.height)) == Some(it.hash)
+        });
+        let counts = marks.iter().all(|it| it.height <= reference.height(it.author));
+        let vouches = holds && counts && covers(&by_author(marks), &reference.marks);
+        assert_eq!(
+            (self.store.holds(marks), self.store.vouches_for(marks)),
+            (holds, vouches),
+            "held, and vouched for"
+        );
+        (holds, vouches)
+    }
+
+    /// What lasts up to marks that are held and read.
+    fn lasting(&self, marks: &[Mark]) -> Vec<Retained> {
+        let (retained, heights) = (self.store.lasting(marks), by_author(marks));
+        let lasting = self.reference.lasting(&heights);
+        assert_eq!(listed(marks, &retained), lasting, "what lasts");
+        let gone = self
+            .reference
+            .held
+            .iter()
+            .filter(|(at, _)| at.1 <= height(&heights, at.0) && !lasting.contains_key(at));
+        let gone: Vec<u64> = gone.map(|(_, held)| held.known.entry.bytes().len() as u64).collect();
+        assert_eq!(
+            self.store.replaced_until(marks),
+            (gone.len() as u64, gone.iter().sum()),
+            "how much would go"
+        );
+        retained
+    }
+
+    /// Proposes a checkpoint, which those sign who can; the others are passed over, if they are few enough.
+    pub(super) fn propose(&self, rng: &mut Rng, view: &View<'_, Stores>) -> Option<Stable> {
+        let clocks: Vec<WallTime> =
+            self.reference.held.values().map(|it| it.known.header().hlc.wall()).collect();
+        let until = rng.pick(&clocks).copied().filter(|_| rng.one_in(3));
+        let (marks, heights) = (self.store.marks_until(until), self.reference.settles(until));
+        assert_eq!(
+            marks,
+            heights.values().copied().collect::<Vec<_>>(),
+            "what can be settled until {until:?}"
+        );
+        let vouch: Vec<NodeId> = view
+            .machines()
+            .filter(|(_, it)| it.vouches(&marks).1)
+            .map(|(_, it)| it.reference.me)
+            .collect();
+        if !self.reads(&marks)
+            || !vouch.contains(&self.reference.me)
+            || covers(&self.reference.marks, &heights)
+        {
+            return None;
+        }
+        let (retained, lives) = (self.lasting(&marks), self.reference.electorate(&heights));
+        let electorate = Electorate::of(self.reference.founder, &marks, &retained);
+        for electorate in [
+            &electorate,
+            &Electorate::of(self.reference.founder, &marks, &self.store.stated(&marks)),
+        ] {
+            assert!(
+                electorate.iter().eq(lives.keys()),
+                "{lives:?} have to sign, not {electorate:?}"
+            );
+            let some: Vec<NodeId> = lives.keys().copied().filter(|_| rng.one_in(2)).collect();
+            assert_eq!(
+                electorate.can_spare(&some),
+                can_spare(&lives, &some),
+                "whether {some:?} can be spared of {lives:?}"
+            );
+        }
+        // Some sign without looking: so checkpoints come about of which neither covers the other.
+        let absent: Vec<NodeId> =
+            lives.keys().copied().filter(|node| !vouch.contains(node) && rng.one_in(2)).collect();
+        let (root, entries) = (checkpoint::root(&retained), retained.len() as u64);
+        let bytes = retained.iter().map(|one| u64::from(one.meta.bytes)).sum();
+        let lasting = listed(&marks, &retained);
+        let checkpoint = Checkpoint {
+            store: self.store.id(),
+            at: self.wall,
+            marks,
+            absent,
+            entries,
+            bytes,
+            root,
+        };
+        let is_stable = can_spare(&lives, &checkpoint.absent);
+        let certificate = self.signed(checkpoint, &electorate);
+        assert_eq!(certificate.is_stable(&electorate), is_stable, "whether it is stable");
+        view.mark(if is_stable { "a checkpoint is stable" } else { "too many are absent" });
+        let entries =
+            lasting.into_iter().map(|(at, ops)| (Arc::clone(&self.reference.held[&at].known), ops));
+        is_stable.then(|| Stable { certificate, entries: entries.collect() })
+    }
+
+    /// Has all sign who are not absent; it is not stable before the last has, whoever else signs.
+    fn signed(&self, checkpoint: Checkpoint, electorate: &Electorate) -> Certificate {
+        assert!(checkpoint.is_well_formed());
+        let (digest, absent) = (checkpoint.digest(), checkpoint.absent.clone());
+        let mut certificate = Certificate { checkpoint, signatures: Vec::new() };
+        let all = self.habits.identities.iter().filter(|it| !absent.contains(&it.id()));
+        let (members, strangers): (Vec<_>, Vec<_>) =
+            all.partition(|it| electorate.contains(&it.id()));
+        for identity in strangers.into_iter().take(1).chain(members) {
+            let lacks = certificate.missing(electorate).contains(&identity.id());
+            assert_eq!(lacks, electorate.contains(&identity.id()));
+            assert!(
+                !lacks || !certificate.is_stable(electorate),
+                "it is stable without {identity:?}"
+            );
+            let signature = checkpoint::sign(identity, &digest);
+            assert!(
+                certificate.add(identity.id(), signature)
+                    && !certificate.add(identity.id(), signature)
+            );
+        }
+        assert!(certificate.is_signed(remembered));
+        try_forgeries(&certificate);
+        certificate
+    }
+
+    /// Comes to rest on a checkpoint: by itself if it finds the same, else by the snapshot.
+    pub(super) fn rest(&mut self, stable: &Stable) {
+        self.judge();
+        let Checkpoint { marks, root, absent, at, .. } = &stable.certificate.checkpoint;
+        let (theirs, own) = (by_author(marks), self.reference.marks.clone());
+        if covers(&own, &theirs) {
+            return;
+        }
+        let finds = self.vouches(marks).0
+            && covers(&theirs, &own)
+            && self.reads(marks)
+            && checkpoint::root(&self.lasting(marks)) == *root;
+        let is_alone = finds && !self.rng.one_in(4);
+        let mut staged = Vec::new();
+        let mut settled = Vec::new();
+        for (known, ops) in &stable.entries {
+            let ((author, seq), hash) = (known.at(), known.entry.hash());
+            let position = self.store.position_of(&author, seq, &hash).unwrap_or_else(|| {
+                staged.push(self.note(Record::Entry(Arc::clone(known))));
+                staged[staged.len() - 1]
+            });
+            settled.push(Held {
+                known: Arc::clone(known),
+                position,
+                lasting: Some(ops.clone()),
+                is_read: true,
+            });
+        }
+        let retained =
+            if is_alone { None } else { Some(self.snapshot(&stable.certificate, &settled)) };
+        self.reached.insert(match (is_alone, covers(&theirs, &own)) {
+            (true, _) => "rests on what it holds",
+            (false, true) => "rests on a snapshot",
+            (false, false) => "rests on two checkpoints",
+        });
+        let settled = if covers(&theirs, &own) { settled } else { self.merged(&theirs, settled) };
+        let mut together: Vec<Mark> = own.values().chain(theirs.values()).copied().collect();
+        together.sort_by_key(|mark| (mark.height, mark.hash));
+        for position in
+            staged.into_iter().filter(|at| settled.iter().all(|held| held.position != *at))
+        {
+            self.log.remove(&position);
+        }
+        self.reference.rest(by_author(&together), settled);
+        let mut out = Vec::new();
+        self.store.rest_on(stable.certificate.clone(), retained, self.wall, &mut out);
+        self.image = None;
+        self.absorb_own(&out, &[]);
+        assert_eq!(by_author(&self.store.rest().marks), self.reference.marks, "what it rests on");
+        let rests = &self.store.rest().certificates;
+        let covered =
+            rests.iter().filter(|it| covers(&by_author(marks), &by_author(&it.checkpoint.marks)));
+        assert_eq!(covered.count(), 1, "a checkpoint takes the place of those that it covers");
+        assert!(
+            absent.iter().all(|node| self.store.passed_over(node) >= Some(*at)),
+            "who was passed over"
+        );
+        let is_there = |node: &&NodeId| rests.iter().all(|it| !it.checkpoint.absent.contains(node));
+        assert!(
+            self.habits.ids.iter().filter(is_there).all(|it| self.store.passed_over(it).is_none())
+        );
+        self.judge_pages();
+    }
+
+    /// What both list stays, and what one lists above the other's marks.
+    fn merged(&self, theirs: &Marks, more: Vec<Held>) -> Vec<Held> {
+        let own = &self.reference.marks;
+        let mut settled: Vec<Held> =
+            self.reference.held.values().filter(|it| it.lasting.is_some()).cloned().collect();
+        for held in
+            settled.iter_mut().filter(|it| it.known.at().1 <= height(theirs, it.known.at().0))
+        {
+            let there = more
+                .iter()
+                .find(|it| it.known.at() == held.known.at())
+                .and_then(|it| it.lasting.as_ref());
+            held.lasting
+                .iter_mut()
+                .for_each(|ops| ops.retain(|op| there.is_some_and(|there| there.contains(op))));
+        }
+        settled.retain(|held| held.deeds().next().is_some());
+        settled
+            .extend(more.into_iter().filter(|it| it.known.at().1 > height(own, it.known.at().0)));
+        settled
+    }
+
+    /// Takes a snapshot in, after one that is not what was signed.
+    fn snapshot(&mut self, certificate: &Certificate, settled: &[Held]) -> Vec<Retained> {
+        let founder = self.reference.founder;
+        let take =
+            |certificate: &Certificate, settled: &[Held]| -> Result<Vec<Retained>, SnapshotError> {
+                let mut snapshot = Snapshot::new(certificate.clone(), founder, Time::ZERO);
+                for Held { known, position, lasting, .. } in settled {
+                    snapshot.take(
+                        &known.entry,
+                        lasting.as_deref().unwrap_or_default(),
+                        *position,
+                        remembered,
+                    )?;
+                }
+                snapshot.check(founder)?;
+                assert!(snapshot.is_whole());
+                Ok(snapshot.into_parts().1)
+            };
+        if !settled.is_empty() {
+            let (mut other, mut wrong) = (certificate.clone(), settled.to_vec());
+            let at = self.rng.below(wrong.len() as u64) as usize;
+            let error = match self.rng.below(6) {
+                0 => {
+                    wrong.insert(at, settled[at].clone());
+                    SnapshotError::Malformed
+                }
+                1 => {
+                    other.checkpoint.entries -= 1;
+                    SnapshotError::TooMuch
+                }
+                2 => {
+                    other.checkpoint.bytes -= 1;
+                    SnapshotError::TooMuch
+                }
+                3 => {
+                    other.checkpoint.store.0[0] ^= 1;
+                    SnapshotError::Malformed
+                }
+                4 if other.signatures.len() > 1 => {
+                    other.signatures.clear();
+                    SnapshotError::NotStable
+                }
+                _ => {
+                    wrong.remove(at);
+                    SnapshotError::WrongRoot
+                }
+            };
+            self.reached.insert(unfit(&error));
+            assert_eq!(take(&other, &wrong).err(), Some(error));
+        }
+        let (retained, marks) =
+            (take(certificate, settled).expect("a whole snapshot"), &certificate.checkpoint.marks);
+        if marks.iter().all(|it| self.reference.hash((it.author, it.height)) == Some(it.hash))
+            && covers(&by_author(marks), &self.reference.marks)
+            && self.store.rest().certificates.is_empty()
+        {
+            assert!(
+                !self.store.omits_members(marks, &retained),
+                "a snapshot is said to leave out members"
+            );
+            if let Some(at) = retained.iter().rposition(Retained::states) {
+                assert!(
+                    self.store
+                        .omits_members(marks, &[&retained[..at], &retained[at + 1..]].concat())
+                );
+            }
+        }
+        retained
+    }
+
+    /// Its own snapshot is served in order, from any place on.
+    fn judge_pages(&mut self) {
+        let settled: Vec<&Held> =
+            self.reference.held.values().filter(|it| it.lasting.is_some()).collect();
+        let from = self.rng.below(settled.len() as u64 + 1) as usize;
+        let after = from.checked_sub(1).map(|last| settled[last].known.at());
+        let after =
+            after.map(|(author, seq)| (self.reference.marks.range(..author).count() as u32, seq));
+        let served = self.store.retained(after).map(|(position, _, ops)| (position, Some(ops)));
+        assert!(
+            served.eq(settled[from..].iter().map(|it| (it.position, it.lasting.as_deref()))),
+            "what is served after {after:?}"
+        );
+    }
+}

@@ -1,0 +1,389 @@
+//! What a store holds and reads, by the manual: a list of entries, from which everything is worked out anew when asked for.
+//!
+//! It is told which entries took effect, and says whether they might. Heads, [members] and [keys] are functions of that list,
+//! as `merge.md`, `membership.md`, `sealing.md` and `checkpoint.md` in `docs/protocols` have them.
+
+pub(super) mod checkpoints;
+pub(super) mod draft;
+pub(super) mod keys;
+pub(super) mod members;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_core::checkpoint::Mark;
+use quorate_core::entry::{Entry, Header, Link, Op};
+use quorate_core::hash::Hash;
+use quorate_core::hlc::Hlc;
+use quorate_core::machine::{NodeId, Time, WallTime};
+use quorate_core::membership::{self, Member};
+use quorate_core::store::Refusal;
+use quorate_core::value::Type;
+
+use keys::Gift;
+
+/// The manual's numbers, apart from the constants of the code.
+pub(super) const DRIFT_MS: u64 = 300_000;
+pub(super) const WAIT_MS: u64 = 600_000;
+pub(super) const DISTANCE_MAX: u64 = 16_384;
+
+/// The value at a key, or one member of the set there.
+pub(super) type Slot = (Bytes, Option<Bytes>);
+/// An author, and a place in its chain.
+pub(super) type At = (NodeId, u64);
+
+/// What a write does to a slot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Act {
+    Put(Bytes),
+    Delete,
+    /// All that the author has added so far.
+    Total(i64),
+    Join,
+    Leave,
+}
+
+/// What an operation does.
+#[derive(Clone, Debug)]
+pub(super) enum Deed {
+    Writes(Slot, Act),
+    States(membership::Act),
+    Gives(Gift),
+    /// What follows is sealed under the key of this epoch.
+    Seals(Hash),
+}
+
+/// An entry, with what only its author may know.
+pub(super) struct Known {
+    pub(super) entry: Entry,
+    /// By the numbers of the operations, the sealed ones last.
+    pub(super) deeds: Vec<Deed>,
+    pub(super) is_signed: bool,
+}
+
+impl Known {
+    pub(super) fn new(entry: Entry, sealed: &[Op<'_>], is_signed: bool) -> Arc<Known> {
+        let own = Bytes::copy_from_slice;
+        let deed = |op: &Op<'_>| match *op {
+            Op::Put { key, value } => Deed::Writes((own(key), None), Act::Put(own(value))),
+            Op::Delete { key } => Deed::Writes((own(key), None), Act::Delete),
+            Op::Add { key, total, .. } => Deed::Writes((own(key), None), Act::Total(total)),
+            Op::SetAdd { key, member } => Deed::Writes((own(key), Some(own(member))), Act::Join),
+            Op::SetRemove { key, member } => {
+                Deed::Writes((own(key), Some(own(member))), Act::Leave)
+            }
+            Op::Invite { node } => Deed::States(membership::Act::Invite(node)),
+            Op::Mirror { node } => Deed::States(membership::Act::Mirror(node)),
+            Op::Remove { node, height, .. } => {
+                Deed::States(membership::Act::Remove { node, height })
+            }
+            Op::Keys { epoch, begins, members, earlier } => {
+                Deed::Gives(Gift::new(&entry, (epoch, begins), members, earlier))
+            }
+            Op::Sealed { epoch, .. } => Deed::Seals(epoch),
+        };
+        let mut deeds: Vec<Deed> = entry.ops().iter().map(&deed).collect();
+        deeds.extend(sealed.iter().map(&deed));
+        Arc::new(Known { entry, deeds, is_signed })
+    }
+
+    pub(super) fn header(&self) -> &Header {
+        self.entry.header()
+    }
+
+    pub(super) fn at(&self) -> At {
+        (self.header().author, self.header().seq)
+    }
+
+    /// Under which epoch it is sealed.
+    pub(super) fn epoch(&self) -> Option<Hash> {
+        self.deeds
+            .iter()
+            .find_map(|deed| if let Deed::Seals(epoch) = deed { Some(*epoch) } else { None })
+    }
+}
+
+impl fmt::Debug for Known {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.entry.fmt(f)
+    }
+}
+
+impl std::hash::Hash for Known {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        state.write(&self.entry.hash().0);
+    }
+}
+
+/// An entry that has taken effect.
+#[derive(Clone, Debug)]
+pub(super) struct Held {
+    pub(super) known: Arc<Known>,
+    pub(super) position: u64,
+    /// Which operations last, if it is settled.
+    pub(super) lasting: Option<Vec<u16>>,
+    pub(super) is_read: bool,
+}
+
+impl Held {
+    pub(super) fn deeds(&self) -> impl Iterator<Item = (u16, &Deed)> {
+        let lasts = |op: &u16| self.lasting.as_ref().is_none_or(|ops| ops.contains(op));
+        (0..).zip(&self.known.deeds).filter(move |(op, _)| lasts(op))
+    }
+
+    /// What was replaced by a settled entry is gone.
+    pub(super) fn cites(&self) -> &[Link] {
+        if self.lasting.is_some() { &[] } else { &self.known.header().parents }
+    }
+}
+
+/// An entry that is in the log, and has not taken effect.
+#[derive(Clone, Debug)]
+pub(super) struct Waiting {
+    pub(super) known: Arc<Known>,
+    /// Who brought it, and when.
+    pub(super) from: NodeId,
+    pub(super) since: Time,
+    /// Whether it is from a log that is being read, or was damaged.
+    pub(super) is_sheltered: bool,
+}
+
+/// A write that nothing has replaced.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Head {
+    pub(super) link: Link,
+    pub(super) op: u16,
+    pub(super) clock: Hlc,
+    pub(super) act: Act,
+}
+
+impl Head {
+    pub(super) fn is_there(&self) -> bool {
+        !matches!(self.act, Act::Delete | Act::Leave)
+    }
+
+    pub(super) fn total(&self) -> Option<i128> {
+        if let Act::Total(total) = self.act { Some(total.into()) } else { None }
+    }
+}
+
+/// What stands in each slot, the winner first.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Heads(pub(super) BTreeMap<Slot, Vec<Head>>);
+
+impl Heads {
+    pub(super) fn at(&self, key: &Bytes) -> impl Iterator<Item = (&Slot, &Vec<Head>)> {
+        self.0.range((key.clone(), None)..).take_while(move |((of, _), _)| of == key)
+    }
+
+    /// What is there of the value at `key`.
+    pub(super) fn value(&self, key: &Bytes) -> Vec<&Head> {
+        self.0.get(&(key.clone(), None)).into_iter().flatten().filter(|it| it.is_there()).collect()
+    }
+
+    /// The members of the set at `key`, hidden or not.
+    pub(super) fn members(&self, key: &Bytes) -> Vec<Bytes> {
+        let there = self.at(key).filter(|(_, heads)| heads.iter().any(Head::is_there));
+        there.filter_map(|((_, member), _)| member.clone()).collect()
+    }
+
+    pub(super) fn kind(&self, key: &Bytes) -> Option<Type> {
+        match self.value(key).first().map(|winner| &winner.act) {
+            Some(Act::Put(_)) => Some(Type::Register),
+            Some(_) => Some(Type::Counter),
+            None => (!self.members(key).is_empty()).then_some(Type::Set),
+        }
+    }
+
+    /// The entries of all that stands at `key`, in order.
+    pub(super) fn standing(&self, key: &Bytes) -> Vec<Hash> {
+        let mut all: Vec<Hash> =
+            self.at(key).flat_map(|(_, heads)| heads).map(|it| it.link.hash).collect();
+        all.sort_unstable();
+        all
+    }
+
+    pub(super) fn keys(&self) -> BTreeSet<Bytes> {
+        self.0.keys().map(|(key, _)| key.clone()).collect()
+    }
+
+    /// The keys at which something else is there than in `other`.
+    pub(super) fn differences(&self, other: &Heads) -> BTreeSet<Bytes> {
+        let there = |of: &Heads, slot: &Slot| -> Vec<(Hash, u16)> {
+            let heads = of.0.get(slot).into_iter().flatten().filter(|it| it.is_there());
+            heads.map(|it| (it.link.hash, it.op)).collect()
+        };
+        let slots = self.0.keys().chain(other.0.keys());
+        let moved = slots.filter(|slot| self.0.get(*slot) != other.0.get(*slot));
+        moved
+            .filter(|slot| there(self, slot) != there(other, slot))
+            .map(|(key, _)| key.clone())
+            .collect()
+    }
+}
+
+/// One node's store.
+#[derive(Clone, Debug)]
+pub(super) struct Reference {
+    pub(super) me: NodeId,
+    pub(super) founder: NodeId,
+    pub(super) held: BTreeMap<At, Held>,
+    /// By their positions in the log.
+    pub(super) waiting: BTreeMap<u64, Waiting>,
+    pub(super) marks: BTreeMap<NodeId, Mark>,
+    pub(super) forks: BTreeMap<NodeId, u64>,
+    pub(super) expelled: BTreeMap<NodeId, u64>,
+    pub(super) members: BTreeMap<NodeId, Member>,
+    /// All that was heard of keys, and the epochs under which something was seen sealed.
+    pub(super) gifts: Vec<Gift>,
+    pub(super) used: BTreeSet<Hash>,
+    /// How many entries have taken effect.
+    pub(super) applied: u64,
+    pub(super) clock: Hlc,
+}
+
+impl Reference {
+    pub(super) fn new(me: NodeId, founder: NodeId) -> Reference {
+        let mut new = Reference {
+            me,
+            founder,
+            held: BTreeMap::new(),
+            waiting: BTreeMap::new(),
+            marks: BTreeMap::new(),
+            forks: BTreeMap::new(),
+            expelled: BTreeMap::new(),
+            members: BTreeMap::new(),
+            gifts: Vec::new(),
+            used: BTreeSet::new(),
+            applied: 0,
+            clock: Hlc::ZERO,
+        };
+        new.count_members();
+        new
+    }
+
+    pub(super) fn chain(&self, author: NodeId) -> impl DoubleEndedIterator<Item = (u64, &Held)> {
+        self.held.range((author, 0)..=(author, u64::MAX)).map(|((_, seq), held)| (*seq, held))
+    }
+
+    pub(super) fn mark(&self, author: NodeId) -> u64 {
+        self.marks.get(&author).map_or(0, |mark| mark.height)
+    }
+
+    /// The last place that is held.
+    pub(super) fn top(&self, author: NodeId) -> u64 {
+        self.chain(author).next_back().map_or(0, |(seq, _)| seq).max(self.mark(author))
+    }
+
+    /// The last place that can count.
+    pub(super) fn end(&self, author: NodeId) -> u64 {
+        self.members.get(&author).map_or(0, |member| member.limit.unwrap_or(u64::MAX))
+    }
+
+    pub(super) fn height(&self, author: NodeId) -> u64 {
+        self.top(author).min(self.end(author))
+    }
+
+    /// The hash and the clock at a place.
+    pub(super) fn stamp(&self, (author, seq): At) -> Option<(Hash, Hlc)> {
+        let mark = self.marks.get(&author).filter(|mark| mark.height == seq);
+        let held =
+            self.held.get(&(author, seq)).map(|it| (it.known.entry.hash(), it.known.header().hlc));
+        let first = (seq == 0).then_some((Hash::ZERO, Hlc::ZERO));
+        first.or(mark.map(|mark| (mark.hash, mark.hlc))).or(held)
+    }
+
+    pub(super) fn hash(&self, at: At) -> Option<Hash> {
+        self.stamp(at).map(|(hash, _)| hash)
+    }
+
+    /// What is held at a place, or waits there.
+    pub(super) fn found(&self, at: At) -> Option<&Arc<Known>> {
+        let mut waiting = self.waiting.values().filter(|it| !self.is_stray(it)).map(|it| &it.known);
+        self.held.get(&at).map(|held| &held.known).or_else(|| waiting.find(|it| it.at() == at))
+    }
+
+    /// Whether it stays in the log only because that was damaged.
+    pub(super) fn is_stray(&self, waiting: &Waiting) -> bool {
+        waiting.is_sheltered && waiting.known.header().seq > self.end(waiting.known.header().author)
+    }
+
+    /// Why an authentic entry is refused.
+    pub(super) fn refusal(&self, header: &Header) -> Option<Refusal> {
+        let Header { author, seq, prev, hlc, .. } = *header;
+        let is_early = |(hash, before): (Hash, Hlc)| seq > 1 && hash == prev && hlc <= before;
+        if !self.members.contains_key(&author) {
+            Some(Refusal::NotAMember)
+        } else if seq > self.end(author) {
+            Some(Refusal::Closed)
+        } else if seq > self.height(author) + DISTANCE_MAX {
+            Some(Refusal::NoRoom)
+        } else {
+            self.stamp((author, seq - 1)).is_some_and(is_early).then_some(Refusal::ClockOrder)
+        }
+    }
+
+    pub(super) fn lacks_before(&self, header: &Header) -> bool {
+        header.seq > self.top(header.author) + 1
+    }
+
+    /// Whether it names another predecessor than is held.
+    pub(super) fn diverges(&self, header: &Header) -> bool {
+        self.hash((header.author, header.seq - 1)).is_some_and(|hash| hash != header.prev)
+    }
+
+    /// Whether nobody waits for what is cited: it is here, or settled, or has no effect.
+    pub(super) fn is_met(&self, &Link { author, seq, hash }: &Link) -> bool {
+        seq > self.end(author) || seq <= self.mark(author) || self.hash((author, seq)) == Some(hash)
+    }
+
+    pub(super) fn is_parked(&self, header: &Header, wall: WallTime) -> bool {
+        header.author != self.me && header.hlc.wall().0 > wall.0 + DRIFT_MS
+    }
+
+    /// An entry takes effect, or comes with what a checkpoint has left of it.
+    pub(super) fn hold(&mut self, held: Held) {
+        for (_, deed) in held.deeds() {
+            match deed {
+                Deed::Gives(gift) if !self.gifts.contains(gift) => self.gifts.push(gift.clone()),
+                Deed::Seals(_) | Deed::Writes(..) => self.used.extend(held.known.epoch()),
+                Deed::Gives(_) | Deed::States(_) => {}
+            }
+        }
+        self.held.insert(held.known.at(), held);
+    }
+
+    /// The writes that count and that no write which counts has replaced, where each chain counts `up_to` a place.
+    pub(super) fn heads(&self, up_to: impl Fn(NodeId) -> u64) -> Heads {
+        let mut writes: BTreeMap<&Slot, Vec<(Head, &[Link])>> = BTreeMap::new();
+        for (_, held) in self.held.iter().filter(|((by, seq), it)| it.is_read && *seq <= up_to(*by))
+        {
+            let (link, clock) = (held.known.entry.link(), held.known.header().hlc);
+            for (op, deed) in held.deeds() {
+                let Deed::Writes(slot, act) = deed else { continue };
+                writes
+                    .entry(slot)
+                    .or_default()
+                    .push((Head { link, op, clock, act: act.clone() }, held.cites()));
+            }
+        }
+        let replaces = |(new, cites): &(Head, &[Link]), old: &Head| {
+            let Link { author, seq, .. } = old.link;
+            let both_add = new.total().is_some() && old.total().is_some();
+            (new.link.author == author && (new.link.seq, new.op) > (seq, old.op))
+                || (!both_add && cites.iter().any(|it| it.author == author && it.seq >= seq))
+        };
+        let mut heads = Heads::default();
+        for (slot, all) in writes {
+            let stays = |old: &&Head| !all.iter().rev().any(|new| replaces(new, old));
+            let mut standing: Vec<Head> =
+                all.iter().map(|(head, _)| head).filter(stays).cloned().collect();
+            standing.sort_by_key(|it| Reverse((it.is_there(), it.clock, it.link.author)));
+            heads.0.extend((!standing.is_empty()).then(|| (slot.clone(), standing)));
+        }
+        heads
+    }
+}

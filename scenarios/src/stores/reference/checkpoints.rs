@@ -1,0 +1,128 @@
+//! What a checkpoint settles, what lasts of that and who signs: `docs/protocols/checkpoint.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::checkpoint::Mark;
+use quorate_core::hlc::Hlc;
+use quorate_core::machine::{NodeId, WallTime};
+use quorate_core::membership::Act;
+
+use super::{At, Deed, Held, Reference};
+
+/// The operations that last, by their entries.
+pub(in crate::stores) type Lasting = BTreeMap<At, Vec<u16>>;
+pub(in crate::stores) type Marks = BTreeMap<NodeId, Mark>;
+
+pub(in crate::stores) fn height(marks: &Marks, author: NodeId) -> u64 {
+    marks.get(&author).map_or(0, |mark| mark.height)
+}
+
+pub(in crate::stores) fn covers(marks: &Marks, others: &Marks) -> bool {
+    others.values().all(|other| height(marks, other.author) >= other.height)
+}
+
+impl Reference {
+    /// All that counts and was written `until` then; but an entry goes in only with all that it cites.
+    pub(in crate::stores) fn settles(&self, until: Option<WallTime>) -> Marks {
+        let mut heights = BTreeMap::new();
+        for author in self.held.keys().map(|(author, _)| author).chain(self.marks.keys()).copied() {
+            heights.entry(author).or_insert_with(|| {
+                let is_old =
+                    |held: &Held| until.is_none_or(|until| held.known.header().hlc.wall() <= until);
+                let old = self
+                    .chain(author)
+                    .rfind(|(seq, held)| *seq <= self.end(author) && is_old(held));
+                let settled = if until.is_some() { self.mark(author) } else { self.height(author) };
+                old.map_or(0, |(seq, _)| seq).max(settled)
+            });
+        }
+        loop {
+            let is_in = |(author, seq): At| seq <= heights.get(&author).copied().unwrap_or(0);
+            let is_open = |held: &Held| {
+                held.cites()
+                    .iter()
+                    .any(|it| it.seq <= self.end(it.author) && !is_in((it.author, it.seq)))
+            };
+            let Some((&(author, seq), _)) =
+                self.held.iter().find(|(at, held)| is_in(**at) && is_open(held))
+            else {
+                break;
+            };
+            heights.insert(author, seq - 1);
+        }
+        let mark = |(author, height): At| {
+            self.stamp((author, height))
+                .map(|(hash, hlc)| (author, Mark { author, height, hash, hlc }))
+        };
+        heights.into_iter().filter(|(_, height)| *height > 0).filter_map(mark).collect()
+    }
+
+    /// The writes that stand at the marks, without tombstones, and what was said of members and keys.
+    pub(in crate::stores) fn lasting(&self, marks: &Marks) -> Lasting {
+        let heads = self.heads(|author| height(marks, author));
+        let there = heads.0.values().flatten().filter(|it| it.is_there());
+        let mut all: BTreeSet<(At, u16)> =
+            there.map(|it| ((it.link.author, it.link.seq), it.op)).collect();
+        all.extend(self.stated().iter().map(|it| ((it.by, it.seq), it.op)));
+        for (at, held) in &self.held {
+            all.extend(
+                held.deeds()
+                    .filter(|(_, deed)| matches!(deed, Deed::Gives(_)))
+                    .map(|(op, _)| (*at, op)),
+            );
+        }
+        let mut lasting = Lasting::new();
+        for (at, op) in all.into_iter().filter(|((author, seq), _)| *seq <= height(marks, *author))
+        {
+            lasting.entry(at).or_default().push(op);
+        }
+        lasting
+    }
+
+    /// What is `settled` takes the place of all up to the marks. What is above stays, if it goes on from there.
+    pub(in crate::stores) fn rest(&mut self, marks: Marks, settled: Vec<Held>) {
+        let goes_on = |mark: &&Mark| self.hash((mark.author, mark.height)) == Some(mark.hash);
+        let going_on: BTreeSet<NodeId> =
+            marks.values().filter(goes_on).map(|mark| mark.author).collect();
+        self.held.retain(|(author, seq), _| {
+            marks.get(author).is_none_or(|mark| *seq > mark.height && going_on.contains(author))
+        });
+        settled.into_iter().for_each(|held| self.hold(held));
+        self.clock = marks.values().map(|mark| mark.hlc).fold(self.clock, Ord::max);
+        self.marks = marks;
+        self.count_members();
+    }
+
+    /// The members by what was stated up to the marks: when each was invited, and when last heard.
+    pub(in crate::stores) fn electorate(&self, marks: &Marks) -> BTreeMap<NodeId, (Hlc, Hlc)> {
+        let mut then = Reference::new(self.me, self.founder);
+        let settled = self.held.iter().filter(|((author, seq), _)| *seq <= height(marks, *author));
+        then.rest(marks.clone(), settled.map(|(_, held)| held.clone()).collect());
+        let stated = then.stated();
+        let life = |node: NodeId| {
+            let invitations = stated.iter().filter(|it| it.act == Act::Invite(node));
+            let mut clocks = invitations.map(|it| then.held[&(it.by, it.seq)].known.header().hlc);
+            let invited = clocks.clone().min().unwrap_or_default();
+            // Of several invitations the manual does not say which is a sign of life: that by the lowest id is.
+            (
+                node,
+                (
+                    invited,
+                    clocks.next().max(marks.get(&node).map(|mark| mark.hlc)).unwrap_or_default(),
+                ),
+            )
+        };
+        then.members.keys().copied().filter(|node| then.is_active(node)).map(life).collect()
+    }
+}
+
+/// Whether the absent are fewer than half of those who were members when the last of them was heard.
+pub(in crate::stores) fn can_spare(
+    lives: &BTreeMap<NodeId, (Hlc, Hlc)>,
+    absent: &[NodeId],
+) -> bool {
+    let last = absent.iter().map(|node| lives[node].1).max();
+    last.is_none_or(|last| {
+        2 * absent.len() < lives.values().filter(|(invited, _)| *invited <= last).count()
+    })
+}

@@ -1,0 +1,148 @@
+//! Who belongs to a store: `docs/protocols/membership.md`, with who invited whom and how often a removal may be said.
+
+use std::collections::BTreeMap;
+
+use quorate_core::machine::NodeId;
+use quorate_core::membership::{Act, Member, State};
+
+use super::{Deed, Reference};
+
+/// How often one member can remove another.
+const REMOVALS_MAX: usize = 8;
+
+/// A statement that says something new.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::stores) struct Said {
+    pub(in crate::stores) by: NodeId,
+    pub(in crate::stores) seq: u64,
+    pub(in crate::stores) op: u16,
+    pub(in crate::stores) act: Act,
+    /// Whether it admits a mirror that its author had removed.
+    takes_back: bool,
+}
+
+impl Said {
+    fn of(&self) -> NodeId {
+        let (Act::Invite(node) | Act::Mirror(node) | Act::Remove { node, .. }) = self.act;
+        node
+    }
+
+    /// Above which place it removes.
+    pub(in crate::stores) fn removes(&self) -> Option<u64> {
+        if let Act::Remove { height, .. } = self.act { Some(height) } else { None }
+    }
+
+    fn counts(&self, members: &BTreeMap<NodeId, Member>) -> bool {
+        members.get(&self.by).is_some_and(|by| by.limit.is_none_or(|limit| self.seq <= limit))
+    }
+}
+
+impl Reference {
+    /// All that was stated, but for what its author had said before, or too often.
+    pub(in crate::stores) fn stated(&self) -> Vec<Said> {
+        let mut all: Vec<Said> = Vec::new();
+        for (&(by, seq), held) in &self.held {
+            for (op, deed) in held.deeds() {
+                let Deed::States(act) = *deed else { continue };
+                let mut said = Said { by, seq, op, act, takes_back: false };
+                let of = said.of();
+                let before = || all.iter().filter(|it| it.by == by && it.of() == of);
+                let may_remove = before().filter_map(Said::removes).count() < REMOVALS_MAX;
+                let last = before().rfind(|it| it.takes_back || it.removes().is_some());
+                let removed = last.and_then(Said::removes);
+                said.takes_back = matches!(act, Act::Mirror(_)) && may_remove && removed.is_some();
+                let is_new = match said.removes() {
+                    Some(height) => may_remove && removed.is_none_or(|before| height < before),
+                    None => said.takes_back || before().all(|it| it.act != act),
+                };
+                all.extend(is_new.then_some(said));
+            }
+        }
+        all
+    }
+
+    pub(in crate::stores) fn count_members(&mut self) {
+        let (stated, mut members) = (self.stated(), BTreeMap::new());
+        let (mut guests, mut depth) = (BTreeMap::from([(self.founder, self.founder)]), 0);
+        while !guests.is_empty() {
+            let member = |(node, by)| (node, self.member((node, by, depth), &stated, &members));
+            let level: Vec<(NodeId, Member)> =
+                std::mem::take(&mut guests).into_iter().map(member).collect();
+            members.extend(level);
+            for said in stated.iter().filter(|it| it.counts(&members)) {
+                if matches!(said.act, Act::Invite(node) if !members.contains_key(&node)) {
+                    guests.entry(said.of()).or_insert(said.by);
+                }
+            }
+            depth += 1;
+        }
+        let admits =
+            stated.iter().filter(|it| matches!(it.act, Act::Mirror(_)) && it.counts(&members));
+        let mut admits: Vec<_> =
+            admits.map(|it| (members[&it.by].depth + 1, it.by, it.of())).collect();
+        admits.sort_unstable();
+        for (depth, invited_by, node) in admits {
+            let is_barred = !barring(node, depth, &stated, &members).is_empty();
+            let state = if is_barred { State::Removed } else { State::Mirror };
+            members.entry(node).or_insert(Member {
+                depth,
+                invited_by,
+                limit: Some(0),
+                state,
+                mirror: true,
+            });
+        }
+        self.members = members;
+    }
+
+    /// How one stands who was invited by one of `seniors`.
+    fn member(
+        &self,
+        (node, invited_by, depth): (NodeId, NodeId, u32),
+        stated: &[Said],
+        seniors: &BTreeMap<NodeId, Member>,
+    ) -> Member {
+        let removals = || stated.iter().filter(|it| it.of() == node && it.removes().is_some());
+        let removed = removals().filter(|it| it.counts(seniors)).filter_map(Said::removes);
+        let removed = removed.chain(self.expelled.get(&node).copied()).min();
+        let fork = self.forks.get(&node).map(|seq| seq - 1);
+        let end = removed.into_iter().chain(fork).min().map(|end| end.max(self.mark(node)));
+        let left = removals().find(|it| it.by == node).map(|it| it.seq);
+        let left = left.filter(|left| end.is_none_or(|end| *left <= end));
+        let state = match (left.or(removed), fork) {
+            (Some(_), _) => State::Removed,
+            (None, Some(_)) => State::Forked,
+            (None, None) => State::Active,
+        };
+        Member { depth, invited_by, limit: left.or(end), state, mirror: false }
+    }
+
+    pub(in crate::stores) fn is_active(&self, node: &NodeId) -> bool {
+        self.members.get(node).is_some_and(|member| member.state == State::Active)
+    }
+
+    /// Whether this node, a member, can admit again the one who was removed.
+    pub(super) fn may_readmit(&self, node: NodeId) -> bool {
+        let (stated, of) = (self.stated(), self.members[&node]);
+        let depth = of.depth.min(self.members[&self.me].depth + 1);
+        let own = stated.iter().filter(|it| it.by == self.me && it.of() == node);
+        of.mirror
+            && own.filter_map(Said::removes).count() < REMOVALS_MAX
+            && barring(node, depth, &stated, &self.members).iter().all(|by| *by == self.me)
+    }
+}
+
+/// Who is nearer the founder than `depth`, has removed a mirror, and has not taken that back.
+fn barring(
+    node: NodeId,
+    depth: u32,
+    stated: &[Said],
+    members: &BTreeMap<NodeId, Member>,
+) -> Vec<NodeId> {
+    let heard = stated
+        .iter()
+        .filter(|it| it.of() == node && it.counts(members) && members[&it.by].depth < depth);
+    let heard = heard.filter(|it| it.takes_back || it.removes().is_some());
+    let last: BTreeMap<NodeId, bool> = heard.map(|it| (it.by, it.takes_back)).collect();
+    last.into_iter().filter(|(_, takes_back)| !takes_back).map(|(by, _)| by).collect()
+}

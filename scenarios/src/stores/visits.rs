@@ -1,0 +1,180 @@
+//! What goes from one store to another by hand: a reader with its bookmark, a guest with its invitation.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_core::bookmark::{Bookmark, Lost, Told, changes};
+use quorate_core::hash::Hash;
+use quorate_core::invitation::Invitation;
+use quorate_core::machine::NodeId;
+use quorate_core::membership::Act;
+use quorate_core::watch::Pattern;
+use quorate_sim::{Rng, View};
+
+use super::Stores;
+use super::draw::{Dice, pattern};
+use super::keeper::Keeper;
+use super::marks::lost;
+use super::reference::{Deed, Head};
+use super::watchers::matches;
+
+/// How far a reader was told of a chain: all up to a place, and of the next entry the operations before one.
+type Reached = (u64, u16);
+
+/// Somebody who has been told of changes, and goes on at any node.
+#[derive(Clone, Debug)]
+pub(super) struct Reader {
+    bookmark: Bookmark,
+    pattern: Pattern,
+    reached: BTreeMap<NodeId, Reached>,
+    /// Where each chain ended at the node that gave the bookmark, with which hash.
+    needs: BTreeMap<NodeId, (u64, Hash)>,
+}
+
+impl Keeper {
+    /// Tells a reader some of what has changed since its bookmark, or a new one everything; returns where it is then.
+    pub(super) fn follow(
+        &self,
+        reader: Option<Reader>,
+        rng: &mut Rng,
+        view: &View<'_, Stores>,
+    ) -> Option<Reader> {
+        let (chains, reference) = (self.store.chains(), &self.reference);
+        let Some(mut reader) = reader else {
+            let reached =
+                self.habits.ids.iter().map(|it| (*it, (reference.height(*it), 0))).collect();
+            return self.reader(&Told::all(chains), pattern(rng), reached);
+        };
+        let told = reader.bookmark.told(chains);
+        assert_eq!(
+            told.as_ref().err().copied(),
+            self.lost(&reader),
+            "why nobody can go on from {reader:?}"
+        );
+        let mut told = match told {
+            Ok(told) => told,
+            Err(why) => {
+                view.mark(lost(&why));
+                return (why == Lost::Behind).then_some(reader);
+            }
+        };
+        let mut last = BTreeMap::new();
+        for ((key, _), heads) in
+            self.seen.heads.0.iter().filter(|((key, _), _)| matches(&reader.pattern, key))
+        {
+            let is_news = |it: &&Head| (it.link.seq - 1, it.op) >= reader.reached[&it.link.author];
+            for head in heads.iter().filter(is_news) {
+                let written = (head.clock, head.link.author, head.link.seq, head.op);
+                last.entry(key).and_modify(|last| *last = written.max(*last)).or_insert(written);
+            }
+        }
+        let mut wanted: Vec<_> = last.into_iter().map(|(key, written)| (written, key)).collect();
+        wanted.sort_unstable();
+        let found = changes(self.store.dag(), chains, &told, &reader.pattern).expect("few changes");
+        let keys: Vec<Bytes> = found.iter().map(|it| it.key.clone().into()).collect();
+        assert!(
+            keys.iter().eq(wanted.iter().map(|(_, key)| *key)),
+            "{keys:?} are told since {reader:?}, not {wanted:?}"
+        );
+        for at in 0..rng.below(wanted.len() as u64 + 1) as usize {
+            view.mark("a reader goes on from its bookmark");
+            told.pass(&found[at], chains);
+            let ((clock, author, seq, op), _) = wanted[at];
+            for (&(by, place), held) in &reference.held {
+                if place <= reference.end(by)
+                    && (held.known.header().hlc, by, place) < (clock, author, seq)
+                {
+                    reader.reached.entry(by).and_modify(|it| *it = (place, 0).max(*it));
+                }
+            }
+            let goes_on = wanted
+                .get(at + 1)
+                .is_some_and(|((_, by, place, _), _)| (*by, *place) == (author, seq));
+            reader.reached.insert(author, if goes_on { (seq - 1, op + 1) } else { (seq, 0) });
+        }
+        self.reader(&told, reader.pattern, reader.reached)
+    }
+
+    fn reader(
+        &self,
+        told: &Told,
+        pattern: Pattern,
+        reached: BTreeMap<NodeId, Reached>,
+    ) -> Option<Reader> {
+        let reference = &self.reference;
+        let bookmark =
+            Bookmark::of(told, self.store.chains()).expect("a bookmark where a reader is");
+        let end = |author: &NodeId| {
+            Some((
+                *author,
+                (reference.height(*author), reference.hash((*author, reference.height(*author)))?),
+            ))
+        };
+        let needs = reached.keys().map(end).collect::<Option<_>>()?;
+        Some(Reader { bookmark, pattern, reached, needs })
+    }
+
+    fn lost(&self, reader: &Reader) -> Option<Lost> {
+        let (reference, mut lost) = (&self.reference, None);
+        for (&author, &(needed, hash)) in &reader.needs {
+            let is_cut =
+                self.store.chains().of(&author).is_some() && needed > reference.end(author);
+            let is_other = reference.hash((author, needed)).is_some_and(|held| held != hash);
+            if is_cut || is_other || reader.reached[&author].0 < reference.mark(author) {
+                return Some(Lost::Forgotten);
+            }
+            lost = lost.or((needed > reference.height(author)).then_some(Lost::Behind));
+        }
+        lost
+    }
+
+    /// A guest shows everybody the entries that admit it here.
+    pub(super) fn show(&self, rng: &mut Rng, view: &View<'_, Stores>) {
+        let (guest, members) = (rng.among(&self.habits.ids), &self.reference.members);
+        let Some(member) = members.get(&guest).filter(|it| !it.mirror) else { return };
+        let path: Vec<_> =
+            self.store.invitation_positions(&guest).into_iter().map(|at| self.entry(at)).collect();
+        assert_eq!(path.len(), member.depth as usize, "an invitation leads from the founder");
+        let mut node = guest;
+        for known in path.iter().rev() {
+            assert!(
+                known
+                    .deeds
+                    .iter()
+                    .any(|deed| matches!(deed, Deed::States(Act::Invite(of)) if *of == node))
+            );
+            node = members[&node].invited_by;
+            assert_eq!(known.at().0, node, "who has invited");
+        }
+        let invitation = Invitation::new(path.iter().map(|it| it.entry.bytes().clone()).collect());
+        let shown = &path[path.len() - invitation.entries().len()..];
+        assert!(
+            shown.iter().map(|it| it.entry.bytes()).eq(invitation.entries()),
+            "the last entries are shown"
+        );
+        assert!(
+            shown.is_empty()
+                || Invitation::decode(&invitation.encode()).as_ref() == Some(&invitation)
+        );
+        let mut forged = invitation.entries().to_vec();
+        if let Some((last, known)) = forged.last_mut().zip(shown.last()) {
+            let mut bytes = last.to_vec();
+            bytes[known.entry.head().len() - 20] ^= 1;
+            *last = bytes.into();
+            assert!(!Invitation::new(forged).admits(&guest, &self.store), "a bad signature admits");
+        }
+        for (_, other) in view.machines() {
+            let last = shown
+                .iter()
+                .map(|it| it.at())
+                .rfind(|(author, _)| other.reference.members.contains_key(author));
+            let admits = last.is_some_and(|(author, seq)| seq <= other.reference.end(author));
+            view.mark(if admits { "an invitation admits" } else { "an invitation does not admit" });
+            assert_eq!(invitation.admits(&guest, &other.store), admits, "whether {shown:?} admit");
+            assert!(
+                !invitation.admits(&NodeId([9; 32]), &other.store),
+                "an invitation admits a stranger"
+            );
+        }
+    }
+}
