@@ -1,5 +1,189 @@
-//! To come.
+//! What two peers do with each other, as a [`System`] for the simulator: one protocol at a time, on a *bench* where its peers
+//! are played, so that no other protocol makes up for its faults and nothing has the time to heal.
+//!
+//! Each operation is one drawn act of the peers, the parent or the clock, and each step that follows is judged against the
+//! manual: [`greetings`], [`pings`], [`sessions`], [`gaps`], [`pages`], [`hunts`], [`tickets`], and the [`links`] of a whole node.
 
-use crate::scenario::Named;
+mod chains;
+mod desk;
+mod gaps;
+mod greetings;
+mod hunts;
+mod links;
+mod pages;
+mod pings;
+mod sessions;
+mod tickets;
 
-pub(crate) static SCENARIOS: [Named; 0] = [];
+use quorate_sim::pairs::{self, Move, paired};
+use quorate_sim::{HostCx, Kind, Loss, Plan, Ratio, Rng, SimTime, System, joined, ms};
+use serde::{Deserialize, Serialize};
+
+use crate::registry::Nothing;
+use crate::scenario::{Named, scenarios};
+use desk::Desk;
+use gaps::Filling;
+use greetings::Greetings;
+use links::{Links, TURNS, Turn};
+use pages::Pages;
+use pings::Pings;
+use sessions::Sessions;
+
+pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "exchange", Exchanges;
+    exchange_greetings "a handshake with peers of any version, who answer late, twice or never" *greetings::MARKS;
+    exchange_pings "a failure detector with near, far, erratic and mute peers, and pauses of its own" *pings::MARKS;
+    exchange_sessions "syncs of frontiers of all sizes, with lost, repeated and invented messages" *sessions::MARKS;
+    exchange_frontiers "a sync of frontiers that take more than one message" *sessions::VAST_MARKS;
+    exchange_gaps "gaps that few or many peers show, and fill wholly, in part or never" *gaps::MARKS;
+    exchange_pages "transfers of short and long entries to quick, slow and mute peers" *pages::MARKS;
+    exchange_forms "hunts for forks at any place, and tickets as people pass them on" *joined![tickets::MARKS, &["found a fork in three messages"]];
+    exchange_links "a newcomer among members, guests and strangers who come, go, move and misbehave" *links::MARKS;
+    exchange_pairs "whatever is done to a node's links with every other thing, and with crashes" *links::TURNED;
+};
+
+/// What happens on the bench; the number decides all that is left to chance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum Act {
+    /// Anything.
+    Any(u64),
+    /// This, to the links of a node.
+    Links(Turn, u64),
+}
+
+/// A bench, and what it is run with. The bench is set up by the first act, since that takes steps which may fail.
+#[derive(Clone, Debug)]
+pub(crate) struct Exchanges {
+    desk: Desk,
+    set_up: fn(&mut Desk) -> Bench,
+    bench: Option<Bench>,
+    seed: u64,
+}
+
+#[derive(Clone, Debug)]
+enum Bench {
+    Greetings(Box<Greetings>),
+    Pings(Box<Pings>),
+    Sessions(Box<Sessions>),
+    Frontiers,
+    Gaps(Box<Filling>),
+    Pages(Box<Pages>),
+    Forms,
+    Links(Box<Links>),
+}
+
+impl System for Exchanges {
+    type Machine = Nothing;
+    type Op = Act;
+
+    fn nodes(&self) -> usize {
+        1
+    }
+
+    fn boot(&self, _: usize) -> Nothing {
+        Nothing
+    }
+
+    fn op(&mut self, _: usize, act: Act, cx: &mut HostCx<'_, Self>) {
+        let desk = &mut self.desk;
+        let bench = self.bench.get_or_insert_with(|| (self.set_up)(desk));
+        let (turn, chance) = match act {
+            Act::Any(chance) => (None, chance),
+            Act::Links(turn, chance) => (Some(turn), chance),
+        };
+        desk.rng = Rng::new(chance);
+        match bench {
+            Bench::Greetings(it) => it.act(desk),
+            Bench::Pings(it) => it.act(desk),
+            Bench::Sessions(it) => it.act(desk),
+            Bench::Frontiers => Sessions::new(desk).vast(desk, self.seed),
+            Bench::Gaps(it) => it.act(desk),
+            Bench::Pages(it) => it.act(desk),
+            Bench::Forms => {
+                hunts::act(desk);
+                tickets::act(desk);
+            }
+            Bench::Links(it) => it.act(desk, turn),
+        }
+        std::mem::take(&mut desk.marks).into_iter().for_each(|mark| cx.mark(mark));
+    }
+
+    fn crashed(&mut self, _: usize, _: Loss, _: &mut HostCx<'_, Self>) {
+        if let Some(Bench::Links(it)) = &mut self.bench {
+            it.restart(&mut self.desk);
+        }
+    }
+}
+
+/// So many acts, a millisecond apart: the bench has a clock of its own.
+fn drawn(seed: u64, acts: u64, set_up: fn(&mut Desk) -> Bench) -> (Exchanges, Plan<Act>) {
+    let mut rng = Rng::stream(seed, "acts", 0);
+    let plan = Plan::calm(SimTime::ms(acts + 1));
+    let plan =
+        (1..=acts).fold(plan, |plan, n| plan.op(SimTime::ms(n), 0, Act::Any(rng.next_u64())));
+    (Exchanges { desk: Desk::new(seed), set_up, bench: None, seed }, plan)
+}
+
+fn exchange_greetings(seed: u64) -> (Exchanges, Plan<Act>) {
+    drawn(seed, 1_000, |desk| Bench::Greetings(Greetings::new(desk).into()))
+}
+
+fn exchange_pings(seed: u64) -> (Exchanges, Plan<Act>) {
+    drawn(seed, 300, |desk| Bench::Pings(Pings::new(desk).into()))
+}
+
+fn exchange_sessions(seed: u64) -> (Exchanges, Plan<Act>) {
+    drawn(seed, 500, |desk| Bench::Sessions(Sessions::new(desk).into()))
+}
+
+fn exchange_frontiers(seed: u64) -> (Exchanges, Plan<Act>) {
+    drawn(seed, 1, |_| Bench::Frontiers)
+}
+
+fn exchange_gaps(seed: u64) -> (Exchanges, Plan<Act>) {
+    drawn(seed, 500, |desk| Bench::Gaps(Filling::new(desk).into()))
+}
+
+fn exchange_pages(seed: u64) -> (Exchanges, Plan<Act>) {
+    drawn(seed, 800, |desk| Bench::Pages(Pages::new(desk).into()))
+}
+
+fn exchange_forms(seed: u64) -> (Exchanges, Plan<Act>) {
+    drawn(seed, 20, |_| Bench::Forms)
+}
+
+fn exchange_links(seed: u64) -> (Exchanges, Plan<Act>) {
+    drawn(seed, 200, |desk| {
+        let floods = u64::from(desk.one_in(2));
+        Bench::Links(Links::new(desk, floods).into())
+    })
+}
+
+/// The `N`th of [`TURNS`]; twice, for much goes wrong only the second time.
+fn turn<const N: usize>(_: &mut Exchanges, turn: &mut pairs::Turn<'_, Act>) {
+    for after_us in [0, 1] {
+        let chance = turn.rng.next_u64();
+        turn.op(after_us, 0, Act::Links(TURNS[N].0, chance));
+    }
+}
+
+macro_rules! moves {
+    ($($n:literal)*) => { [$(turn::<$n>),*] };
+}
+
+static MOVES: [Move<Exchanges>; TURNS.len()] =
+    moves!(0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22);
+
+/// A short life, the pair, and some more acts, in which what the pair has left behind shows.
+fn exchange_pairs(seed: u64) -> (Exchanges, Plan<Act>) {
+    let (mut system, mut plan) = drawn(seed, 0, |desk| Bench::Links(Links::new(desk, 0).into()));
+    let mut rng = Rng::stream(seed, "around", 0);
+    let (before, after) = (rng.below(30), SimTime::secs(20));
+    for at in (0..before).map(SimTime::ms).chain((0..20).map(|n| after.after_us(ms(n)))) {
+        plan = plan.op(at.after_us(1), 0, Act::Any(rng.next_u64()));
+    }
+    (plan.active, plan.swarm) = (SimTime::secs(21), Plan::<Act>::new(after).swarm);
+    plan.swarm.on = Ratio::NEVER;
+    plan.swarm.timed.retain(|timed| matches!(timed.kind, Kind::Crash | Kind::CrashLoop));
+    let plan = paired(seed, &mut system, plan, &MOVES, SimTime::secs(1));
+    (system, plan)
+}

@@ -1,0 +1,181 @@
+//! A handshake among peers of any version and mesh, who answer late, twice, never, or in another's session. Each step is
+//! that of the [reference](mod@reference).
+
+mod reference;
+
+use quorate_core::handshake::{
+    Command, Config, Event, Handshake, Introduction, MAX_ADDRESS, MAX_EXTENSION, MAX_PEERS,
+    Message, RETRY_MS, Reason,
+};
+use quorate_core::hash::Hash;
+use quorate_core::machine::{Input, Machine, NodeId};
+use quorate_sim::{joined, marks};
+
+use super::desk::{Desk, address, name};
+use reference::Reference;
+
+const PEERS: u64 = 4;
+/// In the order of their numbers, from 1.
+pub(super) const REASONS: [Reason; 10] = [
+    Reason::Malformed,
+    Reason::TooOld,
+    Reason::TooNew,
+    Reason::OtherNetwork,
+    Reason::NotAMember,
+    Reason::Removed,
+    Reason::Full,
+    Reason::Misbehaved,
+    Reason::Unknown(9),
+    Reason::Unknown(10),
+];
+
+marks! {
+    asked(Command) in ASKED {
+        Command::Network(_) => "changes its mesh",
+        Command::Address(_) => "changes its address",
+        Command::Near(_) => "has a peer on its machine",
+        Command::Extension(_) => "shows something else",
+        Command::Refuse { .. } => "is to refuse",
+    }
+    told(Event) in TOLD {
+        Event::Opened { .. } => "opened",
+        Event::Closed { .. } => "closed",
+        Event::Refused { reason: Reason::Malformed, .. } => "refused as malformed",
+        Event::Refused { reason: Reason::TooOld, .. } => "refused as too old",
+        Event::Refused { reason: Reason::TooNew, .. } => "refused as too new",
+        Event::Refused { reason: Reason::OtherNetwork, .. } => "refused as of another mesh",
+        Event::Refused { .. } => "refused",
+        Event::RefusedBy { .. } => "was refused",
+        Event::Failed { .. } => "gave up a silent peer",
+    }
+}
+
+pub(super) const MARKS: &[&str] = joined![ASKED, TOLD, &["has no room for a link"]];
+
+#[derive(Clone, Debug)]
+pub(super) struct Greetings {
+    machine: Handshake,
+    reference: Reference,
+    /// What peers have said, which may come again.
+    said: Vec<(NodeId, Message)>,
+    /// How often all places may still be taken.
+    crowds: u64,
+}
+
+impl Greetings {
+    pub(super) fn new(desk: &mut Desk) -> Greetings {
+        let own = Config {
+            version: 3 + desk.below(2) as u16,
+            min_version: 2 + desk.below(2) as u16,
+            features: desk.below(256),
+            ..Config::new(Hash::ZERO, Some(address(desk)))
+        };
+        let (machine, reference) = (Handshake::new(own.clone()), Reference::new(own));
+        Greetings { machine, reference, said: Vec::new(), crowds: u64::from(desk.one_in(4)) }
+    }
+
+    pub(super) fn act(&mut self, desk: &mut Desk) {
+        if desk.one_in(50) && self.crowds > 0 {
+            self.crowds -= 1;
+            self.crowd(desk);
+        } else if desk.one_in(5) {
+            let until = desk.after_one_of(&[RETRY_MS, RETRY_MS, 2_000, 12_000]);
+            while desk.reaches(self.machine.deadline(), until) {
+                self.step(desk, Input::Tick);
+            }
+        } else {
+            let peer = name(desk.below(PEERS));
+            self.meet(desk, peer);
+        }
+        self.machine.check();
+        self.reference.compare(&self.machine);
+    }
+
+    fn meet(&mut self, desk: &mut Desk, peer: NodeId) {
+        let (session, nonce) = self.reference.round(peer);
+        let wrong = u64::from(desk.one_in(6));
+        let message = match desk.below(20) {
+            0..=2 => return self.step(desk, Input::Link { peer, up: true }),
+            3 => return self.step(desk, Input::Link { peer, up: false }),
+            4..=6 => {
+                let command = command(desk, peer);
+                desk.mark(asked(&command));
+                return self.step(desk, Input::Command(command));
+            }
+            7..=10 => {
+                Message::Hello { nonce: desk.below(9), introduction: self.introduction(desk) }
+            }
+            11..=16 => {
+                Message::Welcome { nonce: nonce ^ wrong, introduction: self.introduction(desk) }
+            }
+            17 => {
+                let number = desk.below(REASONS.len() as u64) as u16;
+                let reason = Reason::from(number + 1);
+                assert_eq!((reason, reason.into()), (REASONS[usize::from(number)], number + 1));
+                Message::Refuse { session: session ^ wrong, reason }
+            }
+            _ => {
+                let Some((from, message)) = desk.any(&self.said).cloned() else { return };
+                return self.step(desk, Input::Message { from, message });
+            }
+        };
+        self.said.insert(0, (peer, message.clone()));
+        self.said.truncate(12);
+        self.step(desk, Input::Message { from: peer, message });
+    }
+
+    /// Mostly one that will do.
+    fn introduction(&self, desk: &mut Desk) -> Introduction {
+        let mut it = Introduction {
+            version: 3 + desk.below(3) as u16,
+            min_version: 1 + desk.below(3) as u16,
+            features: desk.below(512),
+            network: self.reference.network(),
+            session: desk.below(3),
+            address: Some(address(desk)).filter(|_| !desk.one_in(4)),
+            extension: vec![7; desk.of(&[0, 3, MAX_EXTENSION])],
+        };
+        // Where two things are wrong, the order of the reasons shows.
+        for _ in 0..desk.of(&[0, 0, 0, 0, 0, 1, 2]) {
+            match desk.below(4) {
+                0 => it.network = Hash([9; 32]),
+                1 => it.address = Some("a".repeat(MAX_ADDRESS + desk.below(2) as usize)),
+                2 if desk.one_in(2) => it.extension = vec![7; MAX_EXTENSION + 1],
+                _ => {
+                    it.version = 1 + desk.below(6) as u16;
+                    it.min_version = it.version + 1 - desk.of(&[0, 1, 1, 2]);
+                }
+            }
+        }
+        it
+    }
+
+    /// Strangers take all places, others come meanwhile, and the strangers go.
+    fn crowd(&mut self, desk: &mut Desk) {
+        let strangers = (PEERS..).take(MAX_PEERS).map(name);
+        strangers.clone().for_each(|peer| self.step(desk, Input::Link { peer, up: true }));
+        desk.mark("has no room for a link");
+        for _ in 0..40 {
+            let peer = name(desk.below(2 * PEERS) + desk.of(&[0, MAX_PEERS as u64]));
+            self.meet(desk, peer);
+        }
+        let all = strangers.chain((MAX_PEERS as u64..).take(2 * PEERS as usize).map(name));
+        all.for_each(|peer| self.step(desk, Input::Link { peer, up: false }));
+    }
+
+    fn step(&mut self, desk: &mut Desk, input: Input<Handshake>) {
+        let did = desk.step(name(u64::MAX), &mut self.machine, input.clone());
+        did.told.iter().for_each(|event| desk.mark(told(event)));
+        self.reference.judge(desk.now, &input, &did);
+    }
+}
+
+fn command(desk: &mut Desk, peer: NodeId) -> Command {
+    match desk.below(7) {
+        0 => Command::Network(Hash([desk.below(2) as u8; 32])),
+        1 | 2 => Command::Address(Some(address(desk)).filter(|_| !desk.one_in(5))),
+        3 | 4 => Command::Near(peer),
+        5 => Command::Extension(vec![8; desk.of(&[0, 5, MAX_EXTENSION])]),
+        _ => Command::Refuse { peer, reason: desk.of(&REASONS[4..8]) },
+    }
+}

@@ -1,0 +1,291 @@
+//! What `docs/protocols/handshake.md` says: who is greeted when and with what, who is opened, refused and given up.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::handshake::{
+    Command, Config, Event, Failure, HELLO_ATTEMPTS, Handshake, Introduction, MAX_ADDRESS,
+    MAX_EXTENSION, MAX_PEERS, Message, REFUSE_ATTEMPTS, RETRY_MS, Reason,
+};
+use quorate_core::hash::Hash;
+use quorate_core::machine::{Input, Machine, NodeId, Time};
+
+use crate::exchanges::desk::{Did, LOOPBACK, name, wakes};
+
+#[derive(Clone, Debug)]
+pub(super) struct Reference {
+    own: Config,
+    links: BTreeMap<NodeId, Link>,
+    near: BTreeSet<NodeId>,
+    /// By this node, and by peers.
+    refusals: [BTreeMap<Reason, u64>; 2],
+    /// Every nonce and session that the machine has drawn.
+    drawn: BTreeSet<u64>,
+    now: Time,
+    /// The sessions and nonces with which the machine has greeted in this step.
+    greeted: BTreeMap<NodeId, (u64, u64)>,
+    /// What is to be sent and told in this step.
+    sent: Vec<(NodeId, Message)>,
+    told: Vec<Event>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Link {
+    session: u64,
+    nonce: u64,
+    /// When the Hello or the refusal is repeated, and how often still.
+    again: Option<(Time, u32)>,
+    /// The session that the peer named last.
+    theirs: Option<u64>,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum State {
+    #[default]
+    Greeting,
+    Open {
+        version: u16,
+        features: u64,
+        session: u64,
+    },
+    Refused(Reason),
+    RefusedBy,
+}
+
+impl Link {
+    fn is_over(&self) -> bool {
+        matches!(self.state, State::Refused(_) | State::RefusedBy)
+    }
+
+    fn open_in(&self) -> Option<u64> {
+        if let State::Open { session, .. } = self.state { Some(session) } else { None }
+    }
+}
+
+impl Reference {
+    pub(super) fn new(own: Config) -> Reference {
+        Reference {
+            own,
+            links: BTreeMap::new(),
+            near: BTreeSet::new(),
+            refusals: Default::default(),
+            drawn: BTreeSet::new(),
+            now: Time::ZERO,
+            greeted: BTreeMap::new(),
+            sent: Vec::new(),
+            told: Vec::new(),
+        }
+    }
+
+    pub(super) fn network(&self) -> Hash {
+        self.own.network
+    }
+
+    /// The session and the nonce with which `peer` was greeted last.
+    pub(super) fn round(&self, peer: NodeId) -> (u64, u64) {
+        self.links.get(&peer).map_or((0, 0), |link| (link.session, link.nonce))
+    }
+
+    pub(super) fn judge(&mut self, now: Time, input: &Input<Handshake>, did: &Did<Handshake>) {
+        let hellos = did.sent.iter().filter_map(|(to, message)| match message {
+            Message::Hello { nonce, introduction } => Some((*to, (introduction.session, *nonce))),
+            _ => None,
+        });
+        (self.now, self.greeted) = (now, hellos.collect());
+        match input {
+            Input::Start => {}
+            Input::Link { peer, up: true } => self.link(*peer),
+            Input::Link { peer, up: false } => {
+                self.close(*peer);
+                self.links.remove(peer);
+                self.near.remove(peer);
+            }
+            Input::Message { from, message } => self.hear(*from, message),
+            Input::Command(command) => self.command(command.clone()),
+            Input::Tick => {
+                for (peer, link) in self.links.clone() {
+                    if let Some((_, left)) = link.again.filter(|(at, _)| *at <= now) {
+                        self.repeat(peer, left);
+                    }
+                }
+            }
+        }
+        assert_eq!(did.told, std::mem::take(&mut self.told), "what is told after {input:?}");
+        assert_eq!(did.sent, std::mem::take(&mut self.sent), "what is sent after {input:?}");
+        assert_eq!(did.at_once, 0, "a refusal may rest on what is not durable yet");
+    }
+
+    pub(super) fn compare(&self, machine: &Handshake) {
+        wakes(machine.deadline(), self.links.values().filter_map(|it| Some(it.again?.0)).min());
+        assert_eq!([machine.refused(), machine.refused_by()], self.refusals.each_ref());
+        for peer in (0..super::PEERS).map(name) {
+            let agreed = match self.links.get(&peer).map(|link| link.state) {
+                Some(State::Open { version, features, .. }) => Some((version, features)),
+                _ => None,
+            };
+            assert_eq!(machine.version(peer).zip(machine.features(peer)), agreed);
+            assert_eq!(machine.is_open(peer), agreed.is_some());
+            assert_eq!(machine.knows(peer, 5), agreed.is_some_and(|(_, both)| both & 5 == 5));
+        }
+    }
+
+    fn command(&mut self, command: Command) {
+        match command {
+            Command::Network(network) if network == self.own.network => {}
+            Command::Network(network) => {
+                self.own.network = network;
+                self.links.clone().into_keys().for_each(|peer| self.link(peer));
+            }
+            Command::Address(address) => self.own.address = address,
+            Command::Near(peer) => drop(self.near.insert(peer)),
+            Command::Extension(extension) => self.own.extension = extension,
+            Command::Refuse { peer, reason } => self.refuse(peer, reason),
+        }
+    }
+
+    fn link(&mut self, peer: NodeId) {
+        if self.links.len() == MAX_PEERS && !self.links.contains_key(&peer) {
+            *self.refusals[0].entry(Reason::Full).or_default() += 1;
+            return self.told.push(Event::Refused { peer, reason: Reason::Full });
+        }
+        self.close(peer);
+        let session = self.fresh(peer, |(session, _)| session);
+        self.links.insert(peer, Link { session, ..Link::default() });
+        self.greet(peer);
+    }
+
+    fn hear(&mut self, peer: NodeId, message: &Message) {
+        let Some(link) = self.links.get(&peer).copied() else {
+            if let (Message::Hello { introduction, .. }, MAX_PEERS) = (message, self.links.len()) {
+                self.say_refused(peer, introduction.session, Reason::Full);
+            }
+            return;
+        };
+        match message {
+            Message::Hello { nonce, introduction } => self.hello(peer, link, *nonce, introduction),
+            Message::Welcome { nonce, introduction } => {
+                if *nonce == link.nonce && link.again.is_some() && !link.is_over() {
+                    self.welcome(peer, link, introduction);
+                }
+            }
+            Message::Refuse { session, reason } if *session == link.session && !link.is_over() => {
+                self.close(peer);
+                self.links.insert(peer, Link { state: State::RefusedBy, again: None, ..link });
+                let counted = if u16::from(*reason) > 8 { Reason::Unknown(0) } else { *reason };
+                *self.refusals[1].entry(counted).or_default() += 1;
+                self.told.push(Event::RefusedBy { peer, reason: *reason });
+            }
+            Message::Refuse { .. } => {}
+        }
+    }
+
+    /// A Hello proves nothing: it is answered, and ends nothing that is open.
+    fn hello(&mut self, peer: NodeId, link: Link, nonce: u64, theirs: &Introduction) {
+        self.at(peer).theirs = Some(theirs.session);
+        match (link.state, self.objection(theirs)) {
+            (State::Refused(reason), _) => return self.say_refused(peer, theirs.session, reason),
+            (State::RefusedBy, _) => return,
+            (State::Greeting, Some(reason)) => return self.refuse(peer, reason),
+            (State::Open { .. }, Some(_)) => {}
+            (_, None) => {
+                let introduction = self.introduction(peer);
+                self.sent.push((peer, Message::Welcome { nonce, introduction }));
+            }
+        }
+        if link.open_in() != Some(theirs.session) && link.again.is_none() {
+            self.greet(peer);
+        }
+    }
+
+    fn welcome(&mut self, peer: NodeId, link: Link, theirs: &Introduction) {
+        let Introduction { session, address, extension, .. } = theirs.clone();
+        self.at(peer).theirs = Some(session);
+        if let Some(reason) = self.objection(theirs) {
+            return self.refuse(peer, reason);
+        }
+        self.at(peer).again = None;
+        if link.open_in() != Some(session) {
+            self.close(peer);
+            let version = theirs.version.min(self.own.version);
+            let features = theirs.features & self.own.features;
+            self.at(peer).state = State::Open { version, features, session };
+            self.told.push(Event::Opened { peer, version, features, session, address, extension });
+        }
+    }
+
+    fn objection(&self, theirs: &Introduction) -> Option<Reason> {
+        let is_long = theirs.address.as_ref().is_some_and(|it| it.len() > MAX_ADDRESS)
+            || theirs.extension.len() > MAX_EXTENSION;
+        let all = [
+            (is_long || theirs.min_version > theirs.version, Reason::Malformed),
+            (theirs.version < self.own.min_version, Reason::TooOld),
+            (theirs.min_version > self.own.version, Reason::TooNew),
+            (theirs.network != self.own.network, Reason::OtherNetwork),
+        ];
+        all.into_iter().find_map(|(holds, reason)| holds.then_some(reason))
+    }
+
+    fn refuse(&mut self, peer: NodeId, reason: Reason) {
+        if self.links.get(&peer).is_some_and(|link| !link.is_over()) {
+            self.close(peer);
+            self.at(peer).state = State::Refused(reason);
+            *self.refusals[0].entry(reason).or_default() += 1;
+            self.told.push(Event::Refused { peer, reason });
+            self.repeat(peer, REFUSE_ATTEMPTS);
+        }
+    }
+
+    fn greet(&mut self, peer: NodeId) {
+        self.at(peer).nonce = self.fresh(peer, |(_, nonce)| nonce);
+        self.repeat(peer, HELLO_ATTEMPTS);
+    }
+
+    fn repeat(&mut self, peer: NodeId, left: u32) {
+        let (link, next) = (*self.at(peer), self.now.after_ms(RETRY_MS));
+        self.at(peer).again = left.checked_sub(1).map(|left| (next, left));
+        match (link.state, link.theirs) {
+            (State::Greeting, _) if left == 0 => {
+                self.told.push(Event::Failed { peer, reason: Failure::Silent });
+            }
+            _ if left == 0 => {}
+            (State::Refused(reason), Some(session)) => self.say_refused(peer, session, reason),
+            _ if link.is_over() => self.at(peer).again = None,
+            _ => {
+                let introduction = self.introduction(peer);
+                self.sent.push((peer, Message::Hello { nonce: link.nonce, introduction }));
+            }
+        }
+    }
+
+    fn introduction(&self, peer: NodeId) -> Introduction {
+        let Config { version, min_version, features, network, address, extension } =
+            self.own.clone();
+        let address = address.filter(|it| !LOOPBACK.contains(&&**it) || self.near.contains(&peer));
+        let session = self.links[&peer].session;
+        Introduction { version, min_version, features, network, session, address, extension }
+    }
+
+    /// A number by which the machine has greeted `peer` just now, and nobody before.
+    fn fresh(&mut self, peer: NodeId, which: fn((u64, u64)) -> u64) -> u64 {
+        let number = which(*self.greeted.get(&peer).expect("a round of greeting begins"));
+        assert!(
+            self.drawn.insert(number),
+            "{peer:?} is greeted with a number that was used before"
+        );
+        number
+    }
+
+    fn close(&mut self, peer: NodeId) {
+        if self.links.get(&peer).and_then(Link::open_in).is_some() {
+            self.told.push(Event::Closed { peer });
+        }
+    }
+
+    fn say_refused(&mut self, peer: NodeId, session: u64, reason: Reason) {
+        self.sent.push((peer, Message::Refuse { session, reason }));
+    }
+
+    fn at(&mut self, peer: NodeId) -> &mut Link {
+        self.links.get_mut(&peer).expect("it is linked")
+    }
+}

@@ -1,0 +1,48 @@
+//! Two accounts of a chain, of any lengths, that part anywhere: the hunt ends at the first place that differs, after a message
+//! for each power of fifteen and two more; and nothing is answered to points that agree or break the rules.
+
+use quorate_core::hunt::{Answer, MAX_POINTS, answer, begin};
+use quorate_core::sigchain::Chains;
+
+use super::chains::append;
+use super::desk::{Desk, signer};
+
+pub(super) fn act(desk: &mut Desk) {
+    let author = signer(1);
+    let length = |desk: &mut Desk| {
+        let most = if desk.one_in(30) { 1_200 } else { desk.of(&[1, 3, 18, 18, 40, 280]) };
+        desk.below(most)
+    };
+    let (shared, mut chains) = (length(desk), Chains::default());
+    (1..=shared).for_each(|clock| append(&mut chains, &author, clock, 1));
+    let accounts = [1, 2].map(|side| {
+        let mut chains = chains.clone();
+        (0..=length(desk)).for_each(|n| append(&mut chains, &author, (side << 20) + n, 1));
+        chains
+    });
+    let sides = accounts.each_ref().map(|it| it.of(&author.id()).expect("it has an entry"));
+    let both = sides[0].held().min(sides[1].held());
+    assert_eq!(answer(sides[1], &begin(sides[0], shared)), Answer::Nothing);
+
+    // Who holds less looks no further than that.
+    let beyond = if both == sides[0].held() { both + 9 } else { both };
+    let anywhere = shared + 1 + desk.below(both - shared);
+    let mut points = begin(sides[0], desk.of(&[shared + 1, both, beyond, anywhere]));
+    let twice = [points.clone(), points.split_last().map(|it| vec![*it.0]).unwrap_or_default()];
+    let too_many: Vec<_> = (1..=MAX_POINTS as u64 + 1).map(|seq| (seq, [0; 16])).collect();
+    for wrong in [twice.concat(), too_many, vec![(sides[1].held() + 1, [0; 16])], Vec::new()] {
+        assert_eq!(answer(sides[1], &wrong), Answer::Nothing, "to {wrong:?}");
+    }
+    for turn in 1..=both.ilog(MAX_POINTS as u64 - 1) as usize + 2 {
+        assert!(points.len() <= MAX_POINTS);
+        match answer(sides[turn % 2], &points) {
+            Answer::Points(closer) => points = closer,
+            Answer::Found(seq) => {
+                desk.mark(if turn > 2 { "found a fork in three messages" } else { "found a fork" });
+                return assert_eq!(seq, shared + 1, "where the accounts part");
+            }
+            Answer::Nothing => break,
+        }
+    }
+    panic!("accounts of {both} places part after {shared}, which is not found: {points:?}");
+}

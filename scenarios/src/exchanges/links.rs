@@ -1,0 +1,150 @@
+//! A whole node that joins a small mesh, whose other nodes are played: members, mirrors, guests, strangers and the removed.
+//! They come, go, move, fall silent and bring what they should not; the node is restarted at times. Who is let in, shown the door,
+//! dialled and told of is judged at each step by the [reference](mod@reference), and writes that wait by [`writes`].
+
+mod acts;
+mod addresses;
+mod cast;
+mod reference;
+mod writes;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use quorate_core::machine::{Input, Machine, NodeId};
+use quorate_core::node::{Command, Config, Event, Message, Node, Record, StoreRecord};
+use quorate_core::{detector, gap, handshake, sync, transfer};
+
+use super::desk::{Desk, Did, address, believed};
+pub(crate) use acts::Turn;
+pub(super) use acts::{TURNED, TURNS};
+use cast::Cast;
+pub(super) use reference::MARKS;
+use reference::Reference;
+
+#[derive(Clone, Debug)]
+pub(super) struct Links {
+    node: Node,
+    reference: Reference,
+    cast: Cast,
+    /// The node's log, less what it has let go of.
+    log: BTreeMap<u64, StoreRecord>,
+    /// The session and the nonce with which each peer was greeted, while its link is up.
+    greeted: BTreeMap<NodeId, (u64, u64)>,
+    /// Who answers nothing, and who nothing but pings.
+    mute: BTreeSet<NodeId>,
+    dull: BTreeSet<NodeId>,
+    /// Whether all answer nothing but pings, so that a newcomer stays one.
+    are_dull: bool,
+    /// How many floods of bad signatures may still come: each takes as long as all the rest.
+    floods: u64,
+    tickets: u64,
+}
+
+impl Links {
+    pub(super) fn new(desk: &mut Desk, floods: u64) -> Links {
+        let cast = Cast::new(desk);
+        let config =
+            Config { identity: cast.own(), verify: believed, address: None, suspect: false };
+        let (node, reference) = (Node::new(config), Reference::new(cast.own().id()));
+        let (log, greeted, mute, dull) = Default::default();
+        let are_dull = desk.one_in(4);
+        let mut links =
+            Links { node, reference, cast, log, greeted, mute, dull, are_dull, floods, tickets: 0 };
+        links.restart(desk);
+        if desk.one_in(2) {
+            links.command(desk, Command::Found);
+        }
+        links.join(desk, 0);
+        links
+    }
+
+    pub(super) fn restart(&mut self, desk: &mut Desk) {
+        let (address, suspect) = (Some(address(desk)), !self.log.is_empty() && desk.one_in(6));
+        self.reference.restarts(address.clone(), suspect);
+        self.node =
+            Node::new(Config { identity: self.cast.own(), verify: believed, address, suspect });
+        self.log.values().for_each(|record| self.node.restore(Record::Store(record.clone())));
+        self.greeted.clear();
+        self.step(desk, Input::Start);
+    }
+
+    pub(super) fn act(&mut self, desk: &mut Desk, turn: Option<Turn>) {
+        let turn = turn.unwrap_or_else(|| Turn::draw(desk));
+        self.take(desk, turn);
+        self.node.check();
+        self.reference.compare(&self.node, &self.log);
+    }
+
+    fn command(&mut self, desk: &mut Desk, command: Command) -> Vec<(NodeId, Message)> {
+        self.step(desk, Input::Command(command))
+    }
+
+    fn say(&mut self, desk: &mut Desk, from: NodeId, message: Message) -> Vec<(NodeId, Message)> {
+        self.step(desk, Input::Message { from, message })
+    }
+
+    /// One step, and all that host and peers answer at once. What the node has sent meanwhile.
+    fn step(&mut self, desk: &mut Desk, input: Input<Node>) -> Vec<(NodeId, Message)> {
+        let (mut inputs, mut sent) = (VecDeque::from([input]), Vec::new());
+        while let Some(input) = inputs.pop_front() {
+            let did = desk.step(self.reference.me, &mut self.node, input.clone());
+            self.reference.judge(desk, &input, &did, &self.node);
+            if let Input::Link { peer, up: false } = input {
+                self.greeted.remove(&peer);
+            }
+            for (to, message) in &did.sent {
+                let answer = self.answer(desk, *to, message);
+                inputs.extend(answer.map(|message| Input::Message { from: *to, message }));
+            }
+            self.host(&did, &mut inputs);
+            sent.extend(did.sent);
+        }
+        sent
+    }
+
+    fn host(&mut self, did: &Did<Node>, inputs: &mut VecDeque<Input<Node>>) {
+        for record in &did.kept {
+            if let Record::Store(record) = record {
+                self.log.insert(record.position, record.clone());
+            }
+        }
+        for event in &did.told {
+            match event {
+                Event::Forget(position) => drop(self.log.remove(position)),
+                Event::Disconnect { peer, .. } => {
+                    inputs.push_front(Input::Link { peer: *peer, up: false })
+                }
+                Event::Read { ticket, positions } => {
+                    let bodies = positions.iter().map(|at| self.log.get(at)?.entry()).collect();
+                    inputs.push_back(Input::Command(Command::Bodies { ticket: *ticket, bodies }));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// What a peer says that holds no more than the node.
+    fn answer(&mut self, desk: &Desk, peer: NodeId, message: &Message) -> Option<Message> {
+        Some(match *message {
+            Message::Handshake(handshake::Message::Hello { nonce, ref introduction }) => {
+                self.greeted.insert(peer, (introduction.session, nonce));
+                return None;
+            }
+            _ if self.mute.contains(&peer) => return None,
+            Message::Detector(detector::Message::Ping { nonce }) => {
+                Message::Detector(detector::Message::Pong { nonce, wall: desk.wall() })
+            }
+            _ if self.are_dull || self.dull.contains(&peer) => return None,
+            Message::Sync(sync::Message { session, turn, .. }) => {
+                Message::Sync(sync::Message { session, turn, body: sync::Body::Same })
+            }
+            Message::Gap(gap::Message::Want { author, from, .. }) => {
+                Message::Gap(gap::Message::NotHeld { author, from })
+            }
+            Message::Transfer(transfer::Message::Page { serial, .. }) => {
+                Message::Transfer(transfer::Message::Ack { serial })
+            }
+            _ => return None,
+        })
+    }
+}

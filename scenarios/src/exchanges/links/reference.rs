@@ -1,0 +1,402 @@
+//! What the manual says of a node's links: who is let in, who is shown the door when and why, and what follows from either.
+//! Who is a member it takes from the store, which others judge.
+
+mod doors;
+mod seen;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_core::handshake::{self, HELLO_ATTEMPTS, Introduction, RETRY_MS, Reason, feature};
+use quorate_core::hash::Hash;
+use quorate_core::invitation::Invitation;
+use quorate_core::machine::{Input, Machine, NodeId, Time, WallTime};
+use quorate_core::membership::State;
+use quorate_core::node::{
+    Command, Contact, Disconnect, Event, JoinError, MAX_CONTACTS, MAX_FORGERIES, Message, Node,
+};
+use quorate_core::spread::{MAX_NEWS, News};
+use quorate_core::sync::OFFER_GAP_MS;
+use quorate_core::transfer::{self, PAGE_ENTRIES};
+use quorate_core::{detector, gap};
+
+use super::addresses::Addresses;
+use super::writes::{self, Writes};
+use crate::exchanges::desk::{Desk, Did, wakes};
+pub(crate) use doors::MARKS;
+use doors::{DEAD_MOST_MS, Strikes};
+use seen::{Seen, seen_by_host};
+
+/// Who does not answer the greeting for so long is given up.
+const SILENT_MS: u64 = RETRY_MS * HELLO_ATTEMPTS as u64;
+
+#[derive(Clone, Debug, Default)]
+struct Open {
+    /// Whether it has shown its invitation, as one that was not known.
+    is_guest: bool,
+    heard: Time,
+    is_suspect: bool,
+    /// By when it has to be offered a sync, because it is new or something else is.
+    offer_by: Option<Time>,
+    /// Whether it has answered the last offer.
+    has_synced: bool,
+    features: u64,
+    is_abreast: bool,
+    is_full: bool,
+    has_wanted: bool,
+    strikes: Strikes,
+}
+
+/// What a start forgets.
+#[derive(Clone, Debug, Default)]
+struct Life {
+    address: Option<String>,
+    is_full: bool,
+    invitation: Invitation,
+    /// Whom the ticket or the operator has named.
+    named: BTreeSet<NodeId>,
+    /// Who has not answered the greeting, and when it is given up.
+    greeted: BTreeMap<NodeId, Time>,
+    open: BTreeMap<NodeId, Open>,
+    forgeries: BTreeMap<NodeId, Strikes>,
+    /// Who has refused this node as removed.
+    say_removed: BTreeSet<NodeId>,
+    doors: BTreeMap<Disconnect, u64>,
+    let_go: Vec<(NodeId, Disconnect, WallTime)>,
+    writes: Writes,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Reference {
+    pub(super) me: NodeId,
+    /// Whether the next Welcome holds an invitation that is its sender's.
+    pub(super) shows_own: bool,
+    /// The store that was joined, whom its ticket named, and the last invitation.
+    ticket: Option<(Hash, BTreeSet<NodeId>, Invitation)>,
+    members: BTreeMap<NodeId, State>,
+    applied: u64,
+    addresses: Addresses,
+    life: Life,
+    /// What is to be seen in this step, and who is to be told which addresses.
+    should: BTreeSet<Seen>,
+    tells: BTreeMap<NodeId, Vec<Contact>>,
+    /// The entries of an invitation that has let a guest in, in this step.
+    shown: Vec<Bytes>,
+}
+
+impl Reference {
+    pub(super) fn new(me: NodeId) -> Reference {
+        let (members, addresses, life, should, tells, shown) = Default::default();
+        Reference {
+            me,
+            shows_own: false,
+            ticket: None,
+            members,
+            applied: 0,
+            addresses,
+            life,
+            should,
+            tells,
+            shown,
+        }
+    }
+
+    pub(super) fn open(&self) -> impl Iterator<Item = NodeId> {
+        self.life.open.keys().copied()
+    }
+
+    pub(super) fn takes_entries_of(&self, peer: NodeId) -> bool {
+        self.life.open.contains_key(&peer) && !self.life.is_full
+    }
+
+    /// Those that are open, and know of long values.
+    pub(super) fn keep_content(&self) -> impl Iterator<Item = NodeId> {
+        self.open().filter(|peer| self.life.open[peer].features & feature::CONTENT != 0)
+    }
+
+    /// Whether `peer` is open, and asks for entries for the first time since.
+    pub(super) fn first_want(&mut self, peer: NodeId) -> bool {
+        self.life.open.get_mut(&peer).is_some_and(|it| !std::mem::replace(&mut it.has_wanted, true))
+    }
+
+    pub(super) fn restarts(&mut self, address: Option<String>, is_suspect: bool) {
+        let (_, named, invitation) =
+            self.ticket.clone().unwrap_or((Hash::ZERO, BTreeSet::new(), Invitation::default()));
+        self.life = Life { address, named, invitation, ..Life::default() };
+        self.life.writes.state =
+            if is_suspect { writes::State::Suspect } else { writes::State::Whole };
+    }
+
+    fn may_hold(&self, node: NodeId) -> bool {
+        matches!(self.members.get(&node), Some(State::Active | State::Mirror))
+    }
+
+    /// Whether `peer`, of which the store does not know, will do while little is known.
+    fn trusts(&self, peer: NodeId) -> bool {
+        let knows_little =
+            !self.may_hold(self.me) || self.life.writes.state == writes::State::Suspect;
+        knows_little
+            && (self.life.named.contains(&peer) || self.addresses.known.contains_key(&peer))
+    }
+
+    fn objection(&self, peer: NodeId, is_guest: bool) -> Option<Reason> {
+        match self.members.get(&peer) {
+            Some(State::Removed) => Some(Reason::Removed),
+            None if !is_guest && !self.trusts(peer) => Some(Reason::NotAMember),
+            _ => None,
+        }
+    }
+
+    pub(super) fn judge(
+        &mut self,
+        desk: &mut Desk,
+        input: &Input<Node>,
+        did: &Did<Node>,
+        node: &Node,
+    ) {
+        let before: Vec<NodeId> = self.open().collect();
+        match input {
+            Input::Start => self.start(desk.now, node),
+            Input::Link { peer, up } => {
+                self.close(desk, *peer);
+                self.life.greeted.remove(peer);
+                self.life.greeted.extend(up.then_some((*peer, desk.now.after_ms(SILENT_MS))));
+                self.addresses.near.retain(|near| near != peer || *up);
+            }
+            Input::Command(command) => self.command(desk, command, did, node),
+            Input::Message { from, message: Message::Handshake(message) } => {
+                self.shake(desk, *from, message, did)
+            }
+            Input::Message { from, message } => self.hear(desk, *from, message, node),
+            Input::Tick => self.tick(desk, did),
+        }
+        self.notices(desk, input, did, node);
+        self.should.extend(self.addresses.dials.drain(..).map(Seen::Dial));
+        let mut seen = self.sent(did, &before);
+        seen.extend(did.told.iter().filter_map(seen_by_host));
+        // A start also lets go of the removed that the ticket named.
+        seen.retain(|it| !matches!((input, it), (Input::Start, Seen::Undial(_))));
+        let (more, less): (Vec<_>, Vec<_>) =
+            (seen.difference(&self.should).collect(), self.should.difference(&seen).collect());
+        assert!(
+            more.is_empty() && less.is_empty(),
+            "{more:?} is seen and {less:?} is not, after {input:?}"
+        );
+        self.should.clear();
+        self.life.writes.judge(desk.now, &did.told, node.status().writable);
+        let open = self
+            .life
+            .open
+            .values()
+            .flat_map(|it| [it.offer_by, Some(it.heard.after_ms(DEAD_MOST_MS))]);
+        let due = open
+            .chain([self.life.writes.due()])
+            .flatten()
+            .chain(self.life.greeted.values().copied())
+            .min();
+        assert!(
+            due.is_none_or(|due| desk.now <= due),
+            "something was due at {due:?}: {:?}",
+            self.life
+        );
+        wakes(node.deadline(), due);
+    }
+
+    fn start(&mut self, now: Time, node: &Node) {
+        self.addresses.start(node, |peer| self.members.get(&peer) == Some(&State::Removed));
+        if self.ticket.is_some() && self.life.writes.state != writes::State::Suspect {
+            let is_known = self.members.contains_key(&self.me);
+            self.life.writes.state =
+                if is_known { writes::State::started(now) } else { writes::State::Joined };
+        }
+    }
+
+    fn command(&mut self, desk: &mut Desk, command: &Command, did: &Did<Node>, node: &Node) {
+        let (life, now) = (&mut self.life, desk.now);
+        match command {
+            Command::Near(peer) => drop(self.addresses.near.insert(*peer)),
+            Command::Trust(peer) if life.named.len() < MAX_CONTACTS => {
+                life.named.insert(*peer);
+            }
+            Command::Hears(peer) => {
+                life.open.entry(*peer).and_modify(|it| (it.heard, it.is_suspect) = (now, false));
+            }
+            Command::Meet(contact) => self.addresses.dials.push((contact.clone(), None)),
+            Command::Full(room) => life.is_full = room.is_some(),
+            Command::Part(peer) => {
+                self.addresses.forget(*peer, true);
+                self.should.insert(Seen::Undial(*peer));
+            }
+            Command::Address(address) => {
+                life.address.clone_from(address);
+                for (address, peer) in
+                    address.iter().flat_map(|it| life.open.keys().map(move |peer| (it, *peer)))
+                {
+                    if self.addresses.leads_there(peer, address) {
+                        self.tells.insert(
+                            peer,
+                            vec![Contact { node: self.me, address: address.clone() }],
+                        );
+                    }
+                }
+            }
+            Command::Write { ticket, .. } => {
+                life.writes.ask(*ticket, self.members.contains_key(&self.me), life.open.is_empty());
+            }
+            Command::SuspectDisk => {
+                life.writes.state = writes::State::Suspect;
+                life.writes.turn_away();
+            }
+            Command::TrustDisk => life.writes.state = writes::State::Whole,
+            Command::Join { ticket, founding, contacts, invitation } => {
+                let result =
+                    self.join(desk, founding.store(), contacts, invitation, node.status().held);
+                assert!(
+                    did.told.contains(&Event::Joined { ticket: *ticket, result }),
+                    "not {result:?}"
+                );
+            }
+            _ => {}
+        }
+    }
+
+    fn join(
+        &mut self,
+        desk: &mut Desk,
+        store: Hash,
+        contacts: &[Contact],
+        shown: &Invitation,
+        entries: u64,
+    ) -> Result<Hash, JoinError> {
+        let (joined, mut named, mut kept) =
+            self.ticket.clone().unwrap_or((Hash::ZERO, BTreeSet::new(), Invitation::default()));
+        if joined == store && self.members.contains_key(&self.me) {
+            return Err(JoinError::AlreadyJoined);
+        } else if joined == store {
+            contacts.iter().for_each(|contact| self.addresses.met(contact));
+        } else if entries > 0 {
+            return Err(JoinError::HasEntries { entries });
+        } else {
+            // It is another mesh: all are greeted anew.
+            for peer in self.open().chain(self.life.greeted.keys().copied()).collect::<Vec<_>>() {
+                self.close(desk, peer);
+                self.life.greeted.insert(peer, desk.now.after_ms(SILENT_MS));
+            }
+            for contact in contacts {
+                self.addresses.named(contact);
+                self.life.named.insert(contact.node);
+                named.insert(contact.node);
+            }
+            if self.life.writes.state != writes::State::Suspect {
+                self.life.writes.state = writes::State::Joined;
+            }
+        }
+        if !shown.entries().is_empty() {
+            kept.clone_from(shown);
+        }
+        self.ticket = Some((store, named, kept));
+        self.life.invitation.clone_from(shown);
+        self.addresses.dials.extend(contacts.iter().map(|contact| (contact.clone(), None)));
+        Ok(store)
+    }
+
+    fn shake(
+        &mut self,
+        desk: &mut Desk,
+        peer: NodeId,
+        message: &handshake::Message,
+        did: &Did<Node>,
+    ) {
+        if !self.life.greeted.contains_key(&peer) && !self.life.open.contains_key(&peer) {
+            return;
+        }
+        match message {
+            handshake::Message::Hello { .. } => {}
+            handshake::Message::Welcome { introduction, .. } => {
+                self.admit(desk, peer, introduction, did)
+            }
+            handshake::Message::Refuse { reason, .. } => {
+                self.life.say_removed.extend((*reason == Reason::Removed).then_some(peer));
+                self.door(desk, peer, Disconnect::RefusedBy(*reason));
+            }
+        }
+    }
+
+    fn admit(&mut self, desk: &mut Desk, peer: NodeId, theirs: &Introduction, did: &Did<Node>) {
+        self.close(desk, peer);
+        let (now, is_guest) = (desk.now, self.shows_own && !self.members.contains_key(&peer));
+        let forges =
+            self.life.forgeries.get(&peer).is_some_and(|it| it.count(now) >= MAX_FORGERIES);
+        if let Some(reason) =
+            self.objection(peer, is_guest).or(forges.then_some(Reason::Misbehaved))
+        {
+            return self.door(desk, peer, Disconnect::Refused(reason));
+        }
+        let offer_by = Some(now.after_ms(OFFER_GAP_MS));
+        self.life.greeted.remove(&peer);
+        self.life.open.insert(
+            peer,
+            Open { is_guest, heard: now, offer_by, features: theirs.features, ..Open::default() },
+        );
+        self.life.let_go.retain(|(other, ..)| *other != peer);
+        self.should.insert(Seen::Opened(peer));
+        self.tells.insert(peer, self.addresses.of_use_to(peer));
+        if let Some(address) =
+            theirs.address.clone().filter(|it| self.addresses.leads_there(peer, it))
+        {
+            self.addresses.met(&Contact { node: peer, address });
+        }
+        let sends =
+            |is: &dyn Fn(&Message) -> bool| did.sent.iter().any(|(to, it)| *to == peer && is(it));
+        assert!(
+            sends(&|it| matches!(it, Message::Detector(detector::Message::Ping { .. }))),
+            "no ping"
+        );
+        assert_eq!(
+            sends(&|it| *it == Message::Full(true)),
+            self.life.is_full,
+            "whether there is no room"
+        );
+        let own = |it: &Message| matches!(it, Message::Gap(gap::Message::Want { author, .. }) if *author == self.me);
+        let has_to_ask = self.life.writes.state == writes::State::Joined && self.may_hold(self.me);
+        assert!(sends(&own) || !has_to_ask, "a newcomer does not ask what its key has written");
+        let shown = Invitation::decode(&theirs.extension).filter(|_| is_guest).unwrap_or_default();
+        self.shown = shown.entries().to_vec();
+    }
+
+    fn hear(&mut self, desk: &mut Desk, from: NodeId, message: &Message, node: &Node) {
+        let Some(open) = self.life.open.get_mut(&from) else { return };
+        (open.heard, open.is_suspect) = (desk.now, false);
+        let (entries, most) = match message {
+            Message::Full(is_full) => return open.is_full = *is_full,
+            Message::Contacts(contacts) => {
+                let (is_new, wanted) = (!self.may_hold(self.me), self.wanted());
+                return self.addresses.told(from, contacts, is_new, wanted);
+            }
+            Message::Gap(gap::Message::NotHeld { author, from }) => {
+                let next = node.store().map_or(0, |store| store.tip(&self.me).height) + 1;
+                let is_joined = self.life.writes.state == writes::State::Joined;
+                // Writes that have waited may have been written in this very step.
+                if *author == self.me && *from <= next && is_joined && self.may_hold(self.me) {
+                    self.life.writes.state = writes::State::started(desk.now);
+                }
+                return;
+            }
+            Message::News(News(entries)) => (entries, MAX_NEWS),
+            Message::Transfer(transfer::Message::Page { entries, .. }) => (entries, PAGE_ENTRIES),
+            _ => return,
+        };
+        if !self.life.is_full && (entries.len() > most || entries.iter().any(|it| it.is_empty())) {
+            self.door(desk, from, Disconnect::Malformed);
+        }
+    }
+
+    /// Who is worth dialling: a newcomer cannot tell.
+    fn wanted(&self) -> impl Fn(NodeId) -> bool + use<> {
+        let there: BTreeSet<NodeId> = self.open().chain([self.me]).collect();
+        let belong: BTreeSet<NodeId> =
+            self.members.keys().copied().filter(|it| self.may_hold(*it)).collect();
+        let is_new = !belong.contains(&self.me);
+        move |node| !there.contains(&node) && (is_new || belong.contains(&node))
+    }
+}

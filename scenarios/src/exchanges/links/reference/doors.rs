@@ -1,0 +1,201 @@
+//! What ends a link: silence, what a peer brings, and a change of the members.
+
+use quorate_core::detector::{
+    DEATH_TIMEOUTS, INITIAL_TIMEOUT_MS, INTERVAL_MS, MIN_DEATH_MS, MIN_TIMEOUT_MS,
+    SUSPECT_INTERVALS,
+};
+use quorate_core::entry::Entry;
+use quorate_core::handshake::Reason;
+use quorate_core::machine::{Input, NodeId, Time};
+use quorate_core::membership::State;
+use quorate_core::node::{
+    Command, Disconnect, Event, MAX_FORGERIES, MAX_STRIKES, Message, Node, Notice, STRIKES_MS,
+};
+use quorate_core::store::Refusal;
+use quorate_core::sync::OFFER_GAP_MS;
+use quorate_sim::{joined, marks};
+
+use super::{Life, Reference, Seen, writes};
+use crate::exchanges::desk::{Desk, Did};
+
+/// Of so many peers the status says why they were let go.
+const LET_GO: usize = 32;
+/// A silent peer is dead after so long at least: one that has answered at once.
+const DEAD_LEAST_MS: u64 = SUSPECT_INTERVALS * INTERVAL_MS + MIN_TIMEOUT_MS + MIN_DEATH_MS;
+/// And at most: one that never has.
+pub(super) const DEAD_MOST_MS: u64 =
+    SUSPECT_INTERVALS * INTERVAL_MS + (1 + DEATH_TIMEOUTS) * INITIAL_TIMEOUT_MS;
+
+marks! {
+    door(Disconnect) in DOORS {
+        Disconnect::Refused(Reason::Removed) => "refuses a removed member",
+        Disconnect::Refused(Reason::Misbehaved) => "refuses a forger",
+        Disconnect::Refused(_) => "refuses a stranger",
+        Disconnect::RefusedBy(_) => "is refused",
+        Disconnect::Silent => "lets go of who never answered",
+        Disconnect::Dead => "lets go of the dead",
+        Disconnect::Malformed => "lets go for what is malformed",
+        Disconnect::Refusals(Refusal::NotAuthentic) => "lets go for bad signatures",
+        Disconnect::Refusals(Refusal::NotAMember) => "lets go for entries of strangers",
+        Disconnect::Refusals(_) => "lets go for entries of other stores",
+        ;
+        Disconnect::Full => "the handshake has as many places as the detector, and refuses first",
+    }
+}
+
+pub(crate) const MARKS: &[&str] = joined![DOORS, &["refuses writes when the last peer goes"]];
+
+/// How many, and since when.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Strikes(u32, Time);
+
+impl Strikes {
+    pub(super) fn count(self, now: Time) -> u32 {
+        if now < self.1.after_ms(STRIKES_MS) { self.0 } else { 0 }
+    }
+
+    fn add(&mut self, now: Time) -> u32 {
+        let is_over = self.1.after_ms(STRIKES_MS) <= now;
+        *self = Strikes(self.count(now) + 1, if is_over { now } else { self.1 });
+        self.0
+    }
+}
+
+impl Reference {
+    pub(super) fn tick(&mut self, desk: &mut Desk, did: &Did<Node>) {
+        for (peer, at) in self.life.greeted.clone() {
+            if at <= desk.now {
+                self.door(desk, peer, Disconnect::Silent);
+            }
+        }
+        for event in &did.told {
+            if let Event::Disconnect { peer, reason: Disconnect::Dead } = *event {
+                let it = &self.life.open[&peer];
+                assert!(
+                    it.is_suspect && it.heard.after_ms(DEAD_LEAST_MS) <= desk.now,
+                    "dead: {it:?}"
+                );
+                self.door(desk, peer, Disconnect::Dead);
+            }
+        }
+    }
+
+    /// What follows from what the store and sync have made of the step.
+    pub(super) fn notices(
+        &mut self,
+        desk: &mut Desk,
+        input: &Input<Node>,
+        did: &Did<Node>,
+        node: &Node,
+    ) {
+        for event in &did.told {
+            let Event::Notice(notice) = event else { continue };
+            match *notice {
+                Notice::Refused { from, reason, .. } => self.strike(desk, from, reason),
+                Notice::Suspect(peer) => {
+                    self.life.open.get_mut(&peer).expect("it is open").is_suspect = true
+                }
+                Notice::Stalled(peer) => assert!(self.life.open.contains_key(&peer), "it has gone"),
+                Notice::InSync(peer) => {
+                    self.life
+                        .open
+                        .entry(peer)
+                        .and_modify(|it| (it.is_abreast, it.has_synced) = (true, true));
+                    if self.life.say_removed.contains(&peer) {
+                        self.life.say_removed.clear();
+                    }
+                }
+                _ => {}
+            }
+        }
+        let Some(store) = node.store() else { return };
+        let new =
+            store.applied().saturating_sub(std::mem::replace(&mut self.applied, store.applied()));
+        if let Input::Message { from, .. } = input {
+            self.life
+                .forgeries
+                .entry(*from)
+                .and_modify(|it| it.0 = it.0.saturating_sub(new as u32));
+        }
+        if new > 0 && matches!(input, Input::Message { message: Message::Transfer(_), .. }) {
+            // What comes by pages is not pushed.
+            for it in self.life.open.values_mut().filter(|it| it.has_synced) {
+                it.offer_by.get_or_insert(desk.now.after_ms(OFFER_GAP_MS));
+            }
+        }
+        for entry in self.shown.drain(..) {
+            let is_held = Entry::decode(entry).is_ok_and(|it| store.has(&it));
+            assert!(is_held, "an invitation that was shown is not stored");
+        }
+        let members =
+            store.membership().iter().map(|(node, member)| (*node, member.state)).collect();
+        let has_changed = std::mem::replace(&mut self.members, members) != self.members;
+        if did.told.contains(&Event::Notice(Notice::Members)) {
+            self.part(desk);
+        } else {
+            let begins = matches!(input, Input::Command(Command::Found | Command::Join { .. }));
+            assert!(!has_changed || begins, "the members change unnoticed");
+        }
+    }
+
+    fn strike(&mut self, desk: &mut Desk, peer: NodeId, reason: Refusal) {
+        let Some(open) = self.life.open.get_mut(&peer) else { return };
+        let too_many = match reason {
+            Refusal::NotAMember if !open.is_abreast => false,
+            Refusal::WrongStore | Refusal::NotAMember => open.strikes.add(desk.now) >= MAX_STRIKES,
+            Refusal::NotAuthentic => {
+                self.life.forgeries.entry(peer).or_default().add(desk.now) >= MAX_FORGERIES
+            }
+            Refusal::Closed | Refusal::ClockOrder | Refusal::NoRoom => false,
+        };
+        if too_many {
+            self.door(desk, peer, Disconnect::Refusals(reason));
+        }
+    }
+
+    /// The members have changed.
+    fn part(&mut self, desk: &mut Desk) {
+        let open = self.life.open.iter();
+        let gone: Vec<_> = open
+            .filter_map(|(peer, it)| Some((*peer, self.objection(*peer, it.is_guest)?)))
+            .collect();
+        let removed =
+            self.members.iter().filter(|(_, state)| **state == State::Removed).map(|it| *it.0);
+        let removed: Vec<NodeId> =
+            removed.filter(|it| self.addresses.known.contains_key(it)).collect();
+        for peer in gone.iter().map(|(peer, _)| *peer).chain(removed) {
+            self.addresses.forget(peer, false);
+            self.should.insert(Seen::Undial(peer));
+        }
+        if self.may_hold(self.me) {
+            self.addresses.dial_the_rest(self.wanted());
+        }
+        gone.into_iter()
+            .for_each(|(peer, reason)| self.door(desk, peer, Disconnect::Refused(reason)));
+    }
+
+    pub(super) fn close(&mut self, desk: &mut Desk, peer: NodeId) {
+        let Life { open, writes, .. } = &mut self.life;
+        if open.remove(&peer).is_some() {
+            self.should.insert(Seen::Closed(peer));
+            if open.is_empty() && writes.state == writes::State::Joined && writes.turn_away() {
+                desk.mark("refuses writes when the last peer goes");
+            }
+        }
+    }
+
+    pub(super) fn door(&mut self, desk: &mut Desk, peer: NodeId, reason: Disconnect) {
+        desk.mark(door(&reason));
+        self.close(desk, peer);
+        self.should.insert(Seen::Door(peer, reason));
+        if let Disconnect::Refused(reason) = reason {
+            self.should.insert(Seen::Refusal(peer, reason));
+        }
+        let Life { greeted, doors, let_go, .. } = &mut self.life;
+        greeted.remove(&peer);
+        *doors.entry(reason).or_default() += 1;
+        let_go.retain(|(other, ..)| *other != peer);
+        let_go.push((peer, reason, desk.wall()));
+        let_go.drain(..let_go.len().saturating_sub(LET_GO));
+    }
+}

@@ -1,0 +1,232 @@
+//! Three nodes that do nothing but sync, over frontiers that are equal, alike, or of very different sizes. Messages are late,
+//! lost, repeated, garbled and made up. When sessions begin and end is judged by [`times`], and what they find by [`findings`].
+
+mod findings;
+mod frontiers;
+mod times;
+mod words;
+
+use quorate_core::hash::Hash;
+use quorate_core::machine::{Input, Machine, NodeId};
+use quorate_core::sync::{
+    ANTI_ENTROPY_MS, Body, Command, Event, MAX_PEERS, MAX_TURNS, Message, NUDGE_MS, Nonce,
+    OFFER_GAP_MS, Reason, SESSION_TIMEOUT_MS, Sync,
+};
+use quorate_sim::{joined, marks};
+
+use super::desk::{Desk, name};
+use findings::Findings;
+use times::Times;
+
+const NODES: usize = 3;
+
+marks! {
+    asked(Command) in ASKED {
+        Command::Advance(_) => "holds something else",
+        Command::Start { .. } => "is to sync now",
+        Command::Nudge => "is nudged",
+    }
+    told(Event) in TOLD {
+        Event::Same { .. } => "the same",
+        Event::Differs { .. } => "differs",
+        Event::Shown { behind: true, .. } => "is behind",
+        Event::Shown { behind: false, .. } => "is not behind",
+        Event::Failed { reason: Reason::Timeout, .. } => "a session times out",
+        Event::Failed { reason: Reason::Misbehaved, .. } => "a peer misbehaves",
+        Event::Failed { reason: Reason::Unlinked, .. } => "a session has no link",
+    }
+}
+
+pub(super) const MARKS: &[&str] = joined![ASKED, TOLD, words::SAID];
+pub(super) const VAST_MARKS: &[&str] = words::PAGED;
+
+#[derive(Clone, Debug)]
+pub(super) struct Sessions {
+    nodes: [(Sync, Times); NODES],
+    findings: Findings,
+    /// From whom, to whom, and what; the oldest first.
+    under_way: Vec<(usize, usize, Message)>,
+    /// What has come, and may come again.
+    came: Vec<(usize, usize, Message)>,
+    /// How many authors there are.
+    authors: u64,
+}
+
+impl Sessions {
+    pub(super) fn new(desk: &mut Desk) -> Sessions {
+        let (nodes, findings, under_way, came) = Default::default();
+        let authors = desk.of(&[4, 20, 72, 72, 160]);
+        let mut sessions = Sessions { nodes, findings, under_way, came, authors };
+        for at in 0..NODES {
+            sessions.connect(desk, at, (at + 1) % NODES);
+        }
+        sessions
+    }
+
+    pub(super) fn act(&mut self, desk: &mut Desk) {
+        let at = desk.below(NODES as u64) as usize;
+        let other = (at + 1 + desk.below(NODES as u64 - 1) as usize) % NODES;
+        let peer = name(other as u64);
+        match desk.below(40) {
+            0..=4 => self.reshape(desk, at, other),
+            5..=9 => self.step(desk, at, Input::Command(Command::Start { peer })),
+            10..=12 => self.step(desk, at, Input::Command(Command::Nudge)),
+            13 => self.step(desk, at, Input::Link { peer, up: false }),
+            14 | 15 => self.connect(desk, at, other),
+            16..=19 => self.deliver_all(desk),
+            20..=26 => self.meddle(desk),
+            27..=29 => self.make_up(desk, at, other),
+            30 if desk.one_in(8) => self.wait(desk, &[900_000], false),
+            31 if desk.one_in(30) => self.drag_on(desk, at, other),
+            32 if desk.one_in(30) => crowd(desk),
+            _ => {
+                let spans = [
+                    OFFER_GAP_MS / 4,
+                    NUDGE_MS,
+                    OFFER_GAP_MS,
+                    2_000,
+                    SESSION_TIMEOUT_MS,
+                    ANTI_ENTROPY_MS,
+                ];
+                let is_heard = desk.one_in(2);
+                self.wait(desk, &spans, is_heard);
+            }
+        }
+    }
+
+    /// One session between frontiers that take more than one message.
+    pub(super) fn vast(&mut self, desk: &mut Desk, shape: u64) {
+        for (at, tips) in frontiers::vast(desk, shape).into_iter().enumerate() {
+            tips.into_iter()
+                .for_each(|tip| self.step(desk, at, Input::Command(Command::Advance(tip))));
+        }
+        self.step(desk, 0, Input::Command(Command::Start { peer: name(1) }));
+        self.deliver_all(desk);
+        assert!(self.nodes[0].1.sessions(name(1)).next().is_none(), "the session has no end");
+    }
+
+    fn connect(&mut self, desk: &mut Desk, one: usize, other: usize) {
+        for (at, peer) in [(one, other), (other, one)] {
+            self.step(desk, at, Input::Link { peer: name(peer as u64), up: true });
+        }
+    }
+
+    fn reshape(&mut self, desk: &mut Desk, at: usize, like: usize) {
+        let held = [at, like].map(|node| self.nodes[node].1.held());
+        for tip in frontiers::changes(desk, self.authors, held) {
+            self.step(desk, at, Input::Command(Command::Advance(tip)));
+        }
+    }
+
+    fn wait(&mut self, desk: &mut Desk, spans_ms: &[u64], is_heard: bool) {
+        let until = desk.after_one_of(spans_ms);
+        loop {
+            let due = (0..NODES).filter_map(|at| Some((self.nodes[at].0.deadline()?, at))).min();
+            let (true, Some((_, at))) = (desk.reaches(due.map(|it| it.0), until), due) else {
+                return;
+            };
+            self.step(desk, at, Input::Tick);
+            if is_heard {
+                self.deliver_all(desk);
+            }
+            self.under_way.drain(..self.under_way.len().saturating_sub(2 * NODES));
+        }
+    }
+
+    fn deliver_all(&mut self, desk: &mut Desk) {
+        while !self.under_way.is_empty() {
+            let letter = self.under_way.remove(0);
+            self.deliver(desk, letter);
+        }
+    }
+
+    /// A message comes out of turn, or again, or garbled, or never.
+    fn meddle(&mut self, desk: &mut Desk) {
+        if let Some(again) = desk.any(&self.came).filter(|_| desk.one_in(4)).cloned() {
+            return self.deliver(desk, again);
+        }
+        let Some(any) = desk.any(0..self.under_way.len()) else { return };
+        let mut letter = self.under_way.remove(any);
+        if let (Body::Cells { cells, .. }, true) = (&mut letter.2.body, desk.one_in(3)) {
+            cells[0].sum ^= 1;
+            self.findings.garble(letter.2.session);
+        }
+        if !desk.one_in(10) {
+            self.deliver(desk, letter);
+        }
+    }
+
+    /// `from` says something of its own in a session that is open; or in another, or out of turn.
+    fn make_up(&mut self, desk: &mut Desk, at: usize, from: usize) {
+        let (at, from) = match desk.any(&self.under_way) {
+            Some((sender, to, _)) => desk.of(&[(*sender, *to), (*to, *sender)]),
+            None => (at, from),
+        };
+        let open = desk.any(self.nodes[at].1.sessions(name(from as u64)));
+        let (mut session, mut turn, is_ours) = open.unwrap_or((Nonce([7; 8]), 0, desk.one_in(2)));
+        match desk.below(10) {
+            0 => session.0[0] ^= 1,
+            1 => turn ^= 1,
+            _ => self.findings.spoil(session),
+        }
+        let body = if is_ours { words::answer(desk) } else { words::question(desk) };
+        if turn == 0 && !is_ours {
+            self.findings.spoil(session);
+        }
+        self.deliver(desk, (from, at, Message { session, turn, body }));
+    }
+
+    /// `from` keeps a session going for as long as it is let.
+    fn drag_on(&mut self, desk: &mut Desk, at: usize, from: usize) {
+        let (from, session) = (name(from as u64), Nonce(desk.rng.next_u64().to_le_bytes()));
+        for turn in 0..=MAX_TURNS + 1 {
+            let body = match turn {
+                0 => Body::Offer { digest: Hash([7; 32]), chains: u64::MAX },
+                _ => Body::Differ { tips: Vec::new(), unknown: Vec::new(), last: false },
+            };
+            self.step(desk, at, Input::Message { from, message: Message { session, turn, body } });
+            self.under_way.clear();
+        }
+    }
+
+    fn deliver(&mut self, desk: &mut Desk, (from, to, message): (usize, usize, Message)) {
+        self.came.insert(0, (from, to, message.clone()));
+        self.came.truncate(8);
+        self.step(desk, to, Input::Message { from: name(from as u64), message });
+    }
+
+    fn step(&mut self, desk: &mut Desk, at: usize, input: Input<Sync>) {
+        if let Input::Command(command) = &input {
+            desk.mark(asked(command));
+        }
+        let (machine, times) = &mut self.nodes[at];
+        let did = desk.step(name(at as u64), machine, input.clone());
+        machine.check();
+        times.judge(desk.now, &input, &did, &mut self.findings);
+        times.compare(machine);
+        did.told.iter().for_each(|event| desk.mark(told(event)));
+        for (to, message) in did.sent {
+            desk.mark(words::said(&message.body));
+            desk.marks.extend(words::paged(&message.body));
+            let bytes = postcard::to_allocvec(&message).expect("it can be encoded");
+            assert!(postcard::from_bytes(&bytes) == Ok(message.clone()), "it is read as another");
+            self.under_way.push((at, number(to), message));
+        }
+    }
+}
+
+fn number(node: NodeId) -> usize {
+    (0..NODES).find(|at| name(*at as u64) == node).expect("it is one of the nodes")
+}
+
+/// More link up than are known: a further one takes the place of one that has gone, and of no other.
+fn crowd(desk: &mut Desk) {
+    let (mut machine, last) = (Sync::default(), name(MAX_PEERS as u64));
+    let links = (0..=MAX_PEERS as u64).map(|n| (name(n), true));
+    for (peer, up) in links.chain([(name(0), true), (name(5), false)]) {
+        desk.step(peer, &mut machine, Input::Link { peer, up });
+    }
+    assert!(machine.status().map(|it| it.0).eq((0..MAX_PEERS as u64).map(name)));
+    desk.step(last, &mut machine, Input::Link { peer: last, up: true });
+    assert_eq!(machine.status().filter(|(_, status)| status.linked).count(), MAX_PEERS);
+}

@@ -1,0 +1,171 @@
+//! What a session has to find, and what that may cost, from both frontiers as they were when each side began.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::frontier::Tip;
+use quorate_core::iblt::CELL_BYTES;
+use quorate_core::machine::NodeId;
+use quorate_core::sync::{
+    Body, Chain, FIRST_CELLS, MAX_CELLS_PER_MESSAGE, MUCH_SMALLER, Nonce, SMALL_FRONTIER,
+    TIP_BYTES, WireTip,
+};
+
+use super::frontiers::Held;
+
+/// So many cells for each chain that differs, and so many more, tell all differences but once in a very long time.
+const AMPLE_CELLS: (u64, u64) = (8, 400);
+
+/// The sessions of which both sides have been honest so far.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Findings(BTreeMap<Nonce, Pair>);
+
+#[derive(Clone, Debug, Default)]
+struct Pair {
+    asking: Held,
+    answering: Option<Held>,
+    /// Whether a cell was changed on its way.
+    is_garbled: bool,
+    cells: u64,
+    /// Whether the answering side has told its frontier, has asked for the other, and is done.
+    whole: bool,
+    asked: bool,
+    is_answered: bool,
+}
+
+/// Whether `one` holds of a chain what `other` lacks for sure; none where neither can judge.
+fn is_ahead(one: Option<Tip>, other: Option<Tip>) -> Option<bool> {
+    let [one, other] = [one, other].map(|tip| tip.map_or((false, 0), |it| (it.closed, it.height)));
+    (one != other && !(one.0 && other.0)).then_some(one > other)
+}
+
+impl Pair {
+    /// The chains that differ: the tips of who asks, and of who answers.
+    fn differences(&self) -> Vec<(NodeId, Option<Tip>, Option<Tip>)> {
+        let answering = self.answering.as_ref().expect("it was answered");
+        let authors: BTreeSet<&NodeId> = self.asking.keys().chain(answering.keys()).collect();
+        let both = |it: &NodeId| (*it, self.asking.get(it).copied(), answering.get(it).copied());
+        authors.into_iter().map(both).filter(|(_, one, other)| one != other).collect()
+    }
+
+    fn ample_cells(&self) -> u64 {
+        AMPLE_CELLS.0 * self.differences().len() as u64 + AMPLE_CELLS.1
+    }
+}
+
+impl Findings {
+    pub(super) fn is_honest(&self, session: Nonce) -> bool {
+        self.0.contains_key(&session)
+    }
+
+    pub(super) fn spoil(&mut self, session: Nonce) {
+        self.0.remove(&session);
+    }
+
+    pub(super) fn garble(&mut self, session: Nonce) {
+        self.0.entry(session).and_modify(|pair| pair.is_garbled = true);
+    }
+
+    pub(super) fn offered(&mut self, session: Nonce, asking: Held) {
+        let before = self.0.insert(session, Pair { asking, ..Pair::default() });
+        assert!(before.is_none(), "a session has the name of another");
+    }
+
+    /// An offer of so many chains is taken up, and answered so.
+    pub(super) fn taken(&mut self, session: Nonce, held: &Held, theirs: u64, answer: &Body) {
+        // After a new link an old offer is answered again, under another key.
+        if self.0.get_mut(&session).is_some_and(|it| it.answering.replace(held.clone()).is_some()) {
+            self.spoil(session);
+        }
+        let ours = held.len() as u64;
+        let is_small = |one, other: u64| one <= SMALL_FRONTIER || one < other / MUCH_SMALLER;
+        let same = self.0.get(&session).map(|pair| pair.asking == *held);
+        let is_right = match answer {
+            Body::Same => same != Some(false),
+            _ if same == Some(true) => false,
+            Body::Whole { .. } => is_small(ours, theirs),
+            Body::Ask => !is_small(ours, theirs) && is_small(theirs, ours),
+            Body::Cells { chains, cells, .. } => {
+                let sizes = (*chains, cells.len()) == (ours, FIRST_CELLS as usize);
+                sizes && !is_small(ours, theirs) && !is_small(theirs, ours)
+            }
+            _ => false,
+        };
+        assert!(
+            is_right,
+            "who has {ours} chains {} to {theirs}; equal: {same:?}",
+            super::words::said(answer)
+        );
+    }
+
+    /// One side has heard this, and says that.
+    pub(super) fn said(&mut self, session: Nonce, heard: &Body, body: &Body) {
+        let Some(pair) = self.0.get_mut(&session) else { return };
+        assert!(!pair.is_answered, "a session goes on after its last answer");
+        let tip_bytes = pair.answering.as_ref().map_or(0, |it| it.len() as u64) * TIP_BYTES;
+        match body {
+            Body::Cells { cells, .. } => {
+                if let Body::More { cells: asked } = heard {
+                    assert_eq!(cells.len(), *asked as usize, "cells that were asked for");
+                    assert!(
+                        u64::from(*asked) >= (pair.cells / 2).min(MAX_CELLS_PER_MESSAGE.into())
+                    );
+                }
+                pair.cells += cells.len() as u64;
+                assert!(pair.cells * CELL_BYTES <= tip_bytes, "cells cost more than tips");
+                assert!(
+                    pair.is_garbled || pair.cells <= pair.ample_cells(),
+                    "{} cells",
+                    pair.cells
+                );
+            }
+            Body::Fetch if !pair.whole && !pair.is_garbled => {
+                assert!(pair.ample_cells() * CELL_BYTES > tip_bytes, "tips cost more than cells");
+            }
+            Body::Whole { .. } => pair.whole = true,
+            Body::Ask => pair.asked = true,
+            _ => {}
+        }
+    }
+
+    /// The answering side is done, and has found these: it has to know of every chain that differs.
+    pub(super) fn answered(&mut self, session: Nonce, found: &[Chain]) {
+        let Some(pair) = self.0.get_mut(&session) else { return };
+        pair.is_answered = true;
+        compare(found, pair.differences().into_iter().map(|(of, asking, own)| (of, own, asking)));
+    }
+
+    /// The asking side is done: it has to know of all that it has to send or look into, and whether something is to come.
+    pub(super) fn shown(&self, session: Nonce, found: &[Chain], behind: bool) {
+        let Some(pair) = self.0.get(&session) else { return };
+        assert!(pair.is_answered, "a session ends before its last answer");
+        let all = pair.differences();
+        let ahead: BTreeSet<_> = all.iter().map(|(_, own, other)| is_ahead(*other, *own)).collect();
+        if ahead.contains(&Some(true)) {
+            assert!(behind, "who lacks something is not told that it is behind");
+        } else if !pair.asked && !ahead.contains(&None) {
+            assert!(!behind, "who lacks nothing is told that it is behind");
+        }
+        let is_told = |own, other| pair.whole || is_ahead(other, own) != Some(true);
+        compare(found, all.into_iter().filter(|(_, own, other)| is_told(*own, *other)));
+    }
+}
+
+fn compare(found: &[Chain], should: impl Iterator<Item = (NodeId, Option<Tip>, Option<Tip>)>) {
+    let mut found = found.to_vec();
+    found.sort_by_key(|chain| chain.author);
+    let mut found = found.into_iter();
+    for (author, mine, theirs) in should {
+        let theirs = theirs.map(|Tip { height, hash, closed, .. }| WireTip {
+            author,
+            height,
+            prefix: hash.prefix(),
+            closed,
+        });
+        assert_eq!(
+            found.next(),
+            Some(Chain { author, mine, theirs }),
+            "the next chain that differs"
+        );
+    }
+    assert_eq!(found.next(), None, "a chain that need not be told of");
+}

@@ -1,0 +1,71 @@
+//! Frontiers, drawn around the sizes at which a session takes another way.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_core::frontier::Tip;
+use quorate_core::hash::Hash;
+use quorate_core::machine::NodeId;
+use quorate_core::sync::{MAX_IDS_PER_MESSAGE, MAX_TIPS_PER_MESSAGE, MUCH_SMALLER, SMALL_FRONTIER};
+
+use crate::exchanges::desk::{Desk, name};
+
+/// What a node holds; no tip in it is absent.
+pub(super) type Held = Arc<BTreeMap<NodeId, Tip>>;
+
+/// Of any height, on either side of a fork, cut or not.
+fn tip(desk: &mut Desk, author: NodeId) -> Tip {
+    let height = desk.of(&[0, 1, 2, 3, 3, 1 << 40]);
+    let hash = if height == 0 { Hash::ZERO } else { Hash([1 + desk.below(2) as u8; 32]) };
+    Tip { author, height, hash, closed: height == 0 || desk.one_in(6) }
+}
+
+/// What makes of `own` another frontier: mostly one that is like `other`.
+pub(super) fn changes(desk: &mut Desk, authors: u64, [own, other]: [Held; 2]) -> Vec<Tip> {
+    let mut tips: Vec<Tip> = match desk.below(6) {
+        0 => (0..authors).map(|author| tip(desk, name(author))).collect(),
+        1 => own.values().copied().collect(),
+        _ => other.values().copied().collect(),
+    };
+    if desk.one_in(3) {
+        let limit =
+            desk.of(&[SMALL_FRONTIER as usize, (tips.len() / MUCH_SMALLER as usize).max(1), 1]);
+        match desk.below(3) {
+            0 => tips.reverse(),
+            1 => desk.rng.shuffle(&mut tips),
+            _ => {}
+        }
+        tips.truncate(desk.around(limit));
+    }
+    let mut next: BTreeMap<NodeId, Tip> = tips.into_iter().map(|tip| (tip.author, tip)).collect();
+    for _ in 0..desk.of(&[0, 1, 1, 2, 5, authors / 4]) {
+        let author = name(desk.below(authors + 1));
+        next.insert(author, if desk.one_in(5) { Tip::absent(author) } else { tip(desk, author) });
+    }
+    let gone = own.keys().filter(|author| !next.contains_key(author)).map(|it| Tip::absent(*it));
+    gone.chain(next.values().copied().filter(|tip| own.get(&tip.author) != Some(tip))).collect()
+}
+
+/// Those of who asks and of who answers, of which more is to be told than fits into a message.
+pub(super) fn vast(desk: &mut Desk, shape: u64) -> [Vec<Tip>; 2] {
+    let (page, edge) = (MAX_TIPS_PER_MESSAGE, desk.around(MAX_TIPS_PER_MESSAGE));
+    // How many chains each holds alone, how many both hold alike, and how many otherwise.
+    let counts = match shape % 7 {
+        0 => [3 * page + 200, 3, page - 10, 30],
+        1 => [3, 3 * page + 200, page - 10, 30],
+        2 => [edge, 9, page, 1],
+        3 => [edge, 0, 9, 0],
+        4 => [2 * page, edge, 0, 0],
+        5 => [20, 20, page, 500],
+        _ => [2, MAX_IDS_PER_MESSAGE + 9, MAX_IDS_PER_MESSAGE / 3 + 99, 0],
+    };
+    let mut kinds: Vec<usize> = (0..4).flat_map(|kind| vec![kind; counts[kind]]).collect();
+    desk.rng.shuffle(&mut kinds);
+    let mut both = [Vec::new(), Vec::new()];
+    for (author, kind) in (0..).map(name).zip(kinds) {
+        let first = tip(desk, author);
+        both[0].extend((kind != 1).then_some(first));
+        both[1].extend((kind != 0).then(|| if kind == 3 { tip(desk, author) } else { first }));
+    }
+    both
+}

@@ -1,0 +1,339 @@
+//! What `docs/protocols/sync.md` says of one node: when it offers whom a session, which messages it takes, when a session
+//! ends or fails, and when that is tried again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_core::machine::{Input, Machine, NodeId, Time, earliest};
+use quorate_core::sync::{
+    ANTI_ENTROPY_MS, BACKOFF_MAX_MS, BACKOFF_MIN_MS, Body, Chain, Command, Event,
+    MAX_TIPS_PER_MESSAGE, MAX_TURNS, Message, NUDGE_MS, Nonce, OFFER_GAP_MS, Outcome, Reason,
+    SESSION_TIMEOUT_MS, Status, Sync,
+};
+
+use super::findings::Findings;
+use super::frontiers::Held;
+use super::words::{fits, is_sound, said};
+use crate::exchanges::desk::{Did, Window, wakes};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Times {
+    held: Held,
+    peers: BTreeMap<NodeId, Peer>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Peer {
+    status: Status,
+    /// Of the next offer, unless the last was just now or is still open.
+    due: Window,
+    offered: Option<Time>,
+    /// Whether something was new while this node's session ran.
+    again: bool,
+    /// The last offer that was taken up, and when.
+    taken: Option<(Nonce, Time)>,
+    ours: Option<Session>,
+    theirs: Option<Session>,
+}
+
+#[derive(Clone, Debug)]
+struct Session {
+    name: Nonce,
+    /// Of the message that is waited for.
+    turn: u32,
+    expires: Time,
+    /// What this side has said last, but for `Wants`.
+    said: Body,
+    /// How far it has heard the other's frontier.
+    after: Option<NodeId>,
+    /// None until differences were reported, though it be of no chain.
+    found: Option<Vec<Chain>>,
+}
+
+/// What a step has done as to one peer, as far as it is not accounted for yet.
+struct Step<'a> {
+    now: Time,
+    peer: NodeId,
+    sent: Option<&'a Message>,
+    found: Option<Vec<Chain>>,
+    /// The other events.
+    told: Vec<&'a Event>,
+    held: &'a Held,
+    findings: &'a mut Findings,
+}
+
+impl Step<'_> {
+    fn tells(&mut self, event: &Event) {
+        assert_eq!(self.told.first(), Some(&event), "what is told");
+        self.told.remove(0);
+    }
+}
+
+impl Times {
+    pub(super) fn held(&self) -> Held {
+        self.held.clone()
+    }
+
+    /// Those with `peer` that are open: the name, the turn that is waited for, and whether this node began it.
+    pub(super) fn sessions(&self, peer: NodeId) -> impl Iterator<Item = (Nonce, u32, bool)> {
+        let both = self
+            .peers
+            .get(&peer)
+            .into_iter()
+            .flat_map(|it| [(&it.ours, true), (&it.theirs, false)]);
+        both.filter_map(|(it, is_ours)| it.as_ref().map(|it| (it.name, it.turn, is_ours)))
+    }
+
+    pub(super) fn judge(
+        &mut self,
+        now: Time,
+        input: &Input<Sync>,
+        did: &Did<Sync>,
+        findings: &mut Findings,
+    ) {
+        if let Input::Command(Command::Advance(tip)) = input {
+            let held = Arc::make_mut(&mut self.held);
+            held.remove(&tip.author);
+            held.extend((!tip.is_absent()).then_some((tip.author, *tip)));
+            return assert!(did.sent.is_empty() && did.told.is_empty());
+        }
+        if let Input::Link { peer, up: true } = input {
+            self.peers.entry(*peer).or_default();
+        }
+        assert_eq!(did.at_once, 0, "a tip may be one that is not durable yet");
+        for (&peer, it) in &mut self.peers {
+            let mut sent =
+                did.sent.iter().filter(|(to, _)| *to == peer).map(|(_, message)| message);
+            let (told, held) = (Vec::new(), &self.held);
+            let mut step = Step { now, peer, sent: sent.next(), found: None, told, held, findings };
+            for event in did.told.iter().filter(|event| about(event) == peer) {
+                let Event::Differs { chains, .. } = event else {
+                    step.told.push(event);
+                    continue;
+                };
+                assert!(chains.len() <= MAX_TIPS_PER_MESSAGE);
+                step.found.get_or_insert_default().extend(chains);
+            }
+            it.takes(&mut step, input);
+            let more = (step.sent.or(sent.next()).map(|it| said(&it.body)), step.found.is_some());
+            assert!(
+                more == (None, false) && step.told.is_empty(),
+                "unasked: {more:?}, {:?}",
+                step.told
+            );
+        }
+    }
+
+    pub(super) fn compare(&self, machine: &Sync) {
+        let should = self.peers.iter().map(|(peer, it)| (*peer, it.status));
+        assert!(machine.status().eq(should), "{:?}", machine.status().collect::<Vec<_>>());
+        for it in self.peers.values().filter(|it| it.status.linked) {
+            let ours = it.ours.as_ref().map_or(it.offers().until, |session| session.expires);
+            wakes(
+                machine.deadline(),
+                earliest(Some(ours), it.theirs.as_ref().map(|it| it.expires)),
+            );
+        }
+    }
+}
+
+fn about(event: &Event) -> NodeId {
+    let (Event::Same { peer }
+    | Event::Differs { peer, .. }
+    | Event::Shown { peer, .. }
+    | Event::Failed { peer, .. }) = event;
+    *peer
+}
+
+impl Peer {
+    fn offers(&self) -> Window {
+        self.due.not_before(self.offered.map_or(Time::ZERO, |at| at.after_ms(OFFER_GAP_MS)))
+    }
+
+    fn takes(&mut self, step: &mut Step<'_>, input: &Input<Sync>) {
+        let now = step.now;
+        match *input {
+            Input::Link { peer, up: true } if peer == step.peer => {
+                (self.status.linked, self.taken, self.due) =
+                    (true, None, Window::about(now, NUDGE_MS));
+            }
+            Input::Link { peer, up: false } if peer == step.peer => {
+                self.status.linked = false;
+                self.end(step, Time(u64::MAX), Reason::Unlinked);
+            }
+            Input::Command(Command::Start { peer }) if peer == step.peer && !self.status.linked => {
+                step.tells(&Event::Failed { peer, reason: Reason::Unlinked });
+            }
+            Input::Command(Command::Start { peer }) if peer == step.peer => {
+                (self.again, self.due) = (self.again || self.ours.is_some(), Window::at(now));
+                self.offer(step);
+            }
+            Input::Command(Command::Nudge) if self.status.failures == 0 => {
+                self.again |= self.ours.is_some();
+                self.due = self.due.or_sooner(Window::about(now, NUDGE_MS));
+            }
+            Input::Tick if self.status.linked => {
+                self.end(step, now, Reason::Timeout);
+                self.offer(step);
+            }
+            Input::Message { from, ref message } if from == step.peer && self.status.linked => {
+                self.hear(step, message);
+            }
+            _ => {}
+        }
+    }
+
+    /// The sessions that expire by then fail.
+    fn end(&mut self, step: &mut Step<'_>, by: Time, reason: Reason) {
+        let ended = [&mut self.ours, &mut self.theirs].map(|it| it.take_if(|it| it.expires <= by));
+        if ended.iter().any(Option::is_some) {
+            self.fail(step, reason);
+        }
+    }
+
+    fn fail(&mut self, step: &mut Step<'_>, reason: Reason) {
+        let pause_ms = (BACKOFF_MIN_MS << self.status.failures.min(20)).min(BACKOFF_MAX_MS);
+        (self.due, self.again) = (Window::about(step.now, pause_ms), false);
+        self.status.failures += 1;
+        self.status.failed += 1;
+        self.status.last = Some((Outcome::Failed(reason), step.now));
+        step.tells(&Event::Failed { peer: step.peer, reason });
+    }
+
+    fn offer(&mut self, step: &mut Step<'_>) {
+        let (now, window) = (step.now, self.offers());
+        let Some(Message { session, turn, body }) = step.sent.take() else {
+            return assert!(
+                self.ours.is_some() || now < window.until,
+                "no offer within {window:?}"
+            );
+        };
+        assert!(
+            self.ours.is_none() && window.from <= now,
+            "an offer at {now:?}, not in {window:?}"
+        );
+        assert!(matches!(body, Body::Offer { chains, .. } if *chains == step.held.len() as u64));
+        assert_eq!(*turn, 0);
+        step.findings.offered(*session, step.held.clone());
+        (self.ours, self.offered) = (Some(Session::new(*session, body, now)), Some(now));
+        self.status.started += 1;
+    }
+
+    fn hear(&mut self, step: &mut Step<'_>, message: &Message) {
+        let Message { session: name, turn, ref body } = *message;
+        if let (Body::Offer { chains, .. }, 0) = (body, turn) {
+            let is_ignored = |(last, at): (Nonce, Time)| {
+                last == name || step.now < at.after_ms(OFFER_GAP_MS / 4)
+            };
+            if !self.taken.is_some_and(is_ignored) {
+                (self.taken, self.due) =
+                    (Some((name, step.now)), Window::about(step.now, ANTI_ENTROPY_MS));
+                step.findings.taken(
+                    name,
+                    step.held,
+                    *chains,
+                    &step.sent.expect("an offer is answered").body,
+                );
+                self.answer(step, Session::new(name, body, step.now), body);
+            }
+            return;
+        }
+        let side = if body.is_request() { &mut self.theirs } else { &mut self.ours };
+        let Some(mut session) = side.take_if(|it| (it.name, it.turn) == (name, turn)) else {
+            return;
+        };
+        let is_long = turn + u32::from(!body.is_request()) > MAX_TURNS;
+        // Whether cells make sense, and whether more of them may be asked for, only an honest session shows.
+        let is_doubtful = matches!(body, Body::Cells { .. } | Body::More { .. } | Body::Fetch)
+            && !step.findings.is_honest(name)
+            && matches!(step.told[..], [Event::Failed { .. }]);
+        if is_long || is_doubtful || !fits(&session.said, body, session.after) {
+            assert!(!step.findings.is_honest(name), "an honest peer {} out of turn", said(body));
+            return self.fail(step, Reason::Misbehaved);
+        }
+        if let Body::Tell { tips, .. } | Body::Whole { tips, .. } = body {
+            session.after = tips.last().map(|tip| tip.author);
+        }
+        if let Some(found) = step.found.take() {
+            session.found.get_or_insert_default().extend(found);
+        }
+        if body.is_request() {
+            self.answer(step, session, body)
+        } else {
+            self.ask(step, session, body)
+        }
+    }
+
+    fn answer(&mut self, step: &mut Step<'_>, mut session: Session, heard: &Body) {
+        let is_last = match heard {
+            Body::Tell { last, .. } | Body::Differ { last, .. } => *last,
+            _ => false,
+        };
+        let ends = is_last && !matches!(session.said, Body::Whole { last: false, .. });
+        let answer = session.says(step, heard).expect("a question is answered");
+        assert!(fits(heard, answer, None), "it {} to who {}", said(answer), said(heard));
+        session.turn += 1;
+        self.theirs = None;
+        if *answer == Body::Same {
+            self.succeed(step, Outcome::Same);
+        } else if ends {
+            step.findings.answered(session.name, &session.found.expect("differences are reported"));
+            self.succeed(step, Outcome::Differed);
+        } else {
+            self.theirs = Some(session);
+        }
+    }
+
+    fn ask(&mut self, step: &mut Step<'_>, mut session: Session, heard: &Body) {
+        session.turn += 1;
+        if let Some(question) = session.says(step, heard) {
+            assert!(question.is_request() && is_sound(question, None) && *heard != Body::Same);
+            self.ours = Some(session);
+            return;
+        }
+        if *heard == Body::Same {
+            self.succeed(step, Outcome::Same);
+        } else {
+            assert!(matches!(heard, Body::Wants { .. }), "nothing follows who {}", said(heard));
+            let behind = matches!(step.told[..], [Event::Shown { behind: true, .. }]);
+            step.tells(&Event::Shown { peer: step.peer, behind });
+            step.findings.shown(
+                session.name,
+                &session.found.expect("differences are reported"),
+                behind,
+            );
+            self.succeed(step, Outcome::Differed);
+        }
+        let pause_ms = if std::mem::take(&mut self.again) { NUDGE_MS } else { ANTI_ENTROPY_MS };
+        self.due = Window::about(step.now, pause_ms);
+    }
+
+    fn succeed(&mut self, step: &mut Step<'_>, outcome: Outcome) {
+        (self.status.failures, self.status.last) = (0, Some((outcome, step.now)));
+        if outcome == Outcome::Same {
+            self.status.same += 1;
+            step.tells(&Event::Same { peer: step.peer });
+        } else {
+            self.status.differed += 1;
+        }
+    }
+}
+
+impl Session {
+    fn new(name: Nonce, offer: &Body, now: Time) -> Session {
+        let expires = now.after_ms(SESSION_TIMEOUT_MS);
+        Session { name, turn: 0, expires, said: offer.clone(), after: None, found: None }
+    }
+
+    /// What this side says in this step, if anything: the other has its time anew from then on.
+    fn says<'a>(&mut self, step: &mut Step<'a>, heard: &Body) -> Option<&'a Body> {
+        let Message { session, turn, body } = step.sent.take()?;
+        assert_eq!((*session, *turn), (self.name, self.turn), "session and turn");
+        step.findings.said(self.name, heard, body);
+        self.expires = step.now.after_ms(SESSION_TIMEOUT_MS);
+        if !matches!(body, Body::Wants { .. }) {
+            self.said = body.clone();
+        }
+        Some(body)
+    }
+}
