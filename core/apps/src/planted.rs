@@ -81,4 +81,7 @@ quorate_machine::bugs! {
     far_windows_set_no_timer in placement: "a placer does not wake for a window that opens in more than an hour"
     silent_releases_erase_the_word in ring: "a program that lets a partition go without a word wipes out what was said before"
     any_whole_copy_is_the_furthest in zones: "a zone goes on with the copy of the node with the highest id, though another has more"
+    names_outlast_the_mode in applications: "a node keeps the name that it has held for an application whose mode is another by now"
+    rests_go_by_old_wishes in applications: "whether a node that has given a singleton up stands by again goes by what that preferred when it last started there"
+    refused_releases_count_as_done in ring: "partitions that are given back together with one that is gone already keep their owner, and lose their last words"
 }

@@ -164,6 +164,8 @@ struct Held {
     kept: bool,
     /// Whether the program was told that it is its own.
     told: bool,
+    /// Whether it is given back by itself: together with others that was refused.
+    alone: bool,
     stage: Stage,
 }
 
@@ -294,6 +296,13 @@ impl Ring {
         };
         match wish {
             Wish::Sit(address) => self.stands = address,
+            // One of them was gone already, by what was not answered. The others are still there, and their words are not.
+            Wish::Free(all)
+                if !written.held && all.len() > 1 && !bug!(refused_releases_count_as_done) =>
+            {
+                let refused = self.held.iter_mut().filter(|(partition, _)| all.contains(partition));
+                refused.for_each(|(_, held)| held.alone = true);
+            }
             // If the key was another one, that was gone already.
             Wish::Free(all) => all.iter().for_each(|partition| drop(self.held.remove(partition))),
             Wish::Keep(partition, word) => {
@@ -322,8 +331,14 @@ impl Ring {
                         .map(|(_, word)| String::from_utf8_lossy(&word).into_owned());
                     if let Some(token) = token {
                         let word = word.unwrap_or_default();
-                        let held =
-                            Held { token, word, kept: true, told: false, stage: Stage::Owned };
+                        let held = Held {
+                            token,
+                            word,
+                            kept: true,
+                            told: false,
+                            alone: false,
+                            stage: Stage::Owned,
+                        };
                         self.held.insert(partition, held);
                     }
                 }

@@ -52,6 +52,7 @@ use quorate_sim::{HostCx, Loss, SimTime, System, View, ms};
 
 use acts::{Act, Flaw, Outlet};
 use address::{Held, Lent};
+pub(crate) use conduct::Conduct;
 use host::Host;
 use ill::Answers;
 use kind::Wants;

@@ -11,6 +11,7 @@
 //! In the end one program writes, and all copies are in sync. Each step of each copy is judged by the [reference](mod@reference).
 
 mod acts;
+pub(crate) mod alone;
 mod keeper;
 mod kinds;
 mod log;

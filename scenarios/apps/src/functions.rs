@@ -1,23 +1,45 @@
-//! What has no machine of its own: functions and tables that hosts use by hand. Each is given drawn input, and what it answers
-//! is compared with a reference that is written from the guides.
+//! Functions and tables that hosts use by hand, and machines alone. Each is given drawn input, far wider than a cluster comes to in a
+//! run, and what it answers is compared with a reference that is written from the guides.
 
+mod agent;
 mod calls;
+mod claims;
 mod definitions;
+mod drawn;
+mod holding;
+mod placer;
+mod records;
 mod subjects;
+mod telling;
 mod words;
 
 use quorate_core::apps::activation::{Activation, Event};
 use quorate_sim::trial::Named;
-use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, scenarios};
+use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, scenarios};
 use serde::{Deserialize, Serialize};
 
-pub(crate) static OF_APPS: [Named; 2] = scenarios! { "apps", Functions;
+use crate::databases::alone;
+
+pub(crate) static OF_APPS: [Named; 7] = scenarios! { "apps", Functions;
     app_definitions "definitions with every option, at its limits and beyond, are read or refused as the guide says" ["read", "refused"];
     service_catalog "instances come, fall ill and go, and are looked up, waited for and called" *calls::MARKS;
+    app_placer "one placer, and a registry in which anything may stand, for seconds or for days" *placer::MARKS;
+    app_agent "one node, whose host and registry say all that they could, in any order" *agent::MARKS;
+    ring_share "one node of a ring, whose program, registry and peers say all that they could" *agent::RING_MARKS;
+    app_holding "one address, whose system and link say anything at any time" *holding::MARKS;
+    app_records "keys of every kind come, go and cannot be read, and are looked up" *records::MARKS;
+};
+
+pub(crate) static OF_DATABASES: [Named; 1] = scenarios! { "database", Functions;
+    database_alone "one copy, whose peers, host and registry say all that they could, with changes of every size" *alone::MARKS;
+};
+
+pub(crate) static OF_ZONES: [Named; 1] = scenarios! { "zones", Functions;
+    zone_claims "one zone hears, is asked and is told anything, in any state, up to its limits" *claims::MARKS;
 };
 
 pub(crate) static OF_EVENTS: [Named; 1] = scenarios! { "events", Functions;
-    event_subjects "subjects of every shape are listened to, announced and forgotten" ["announces everything", "asks for everything"];
+    event_subjects "subjects of every shape are listened to, announced, told and forgotten" *joined![telling::MARKS, &["announces everything", "asks for everything"]];
 };
 
 /// What is tried, with input that is drawn from this number.
@@ -27,6 +49,14 @@ pub(crate) enum Case {
     Words(u64),
     Calls(u64),
     Subjects(u64),
+    Telling(u64),
+    Placer(u64),
+    Agent(u64),
+    Share(u64),
+    Holding(u64),
+    Records(u64),
+    Copy(u64),
+    Claims(u64),
 }
 
 /// A node that does nothing else.
@@ -55,6 +85,14 @@ impl System for Functions {
             Case::Words(seed) => words::judge(&mut rng(seed)),
             Case::Calls(seed) => calls::judge(&mut rng(seed), &mark),
             Case::Subjects(seed) => subjects::judge(&mut rng(seed), &mark),
+            Case::Telling(seed) => telling::judge(&mut rng(seed), &mark),
+            Case::Placer(seed) => placer::judge(&mut rng(seed), &mark),
+            Case::Agent(seed) => agent::judge(&mut rng(seed), false, &mark),
+            Case::Share(seed) => agent::judge(&mut rng(seed), true, &mark),
+            Case::Holding(seed) => holding::judge(&mut rng(seed), &mark),
+            Case::Records(seed) => records::judge(&mut rng(seed), &mark),
+            Case::Copy(seed) => return alone::judge(&mut rng(seed), &mark),
+            Case::Claims(seed) => claims::judge(&mut rng(seed), &mark),
         };
         if let Err(wrong) = judged {
             cx.fail(wrong);
@@ -96,5 +134,33 @@ fn service_catalog(seed: u64) -> (Functions, Plan<Case>) {
 }
 
 fn event_subjects(seed: u64) -> (Functions, Plan<Case>) {
-    cases(seed, &[Case::Subjects], 2)
+    cases(seed, &[Case::Subjects, Case::Telling, Case::Telling], 12)
+}
+
+fn app_placer(seed: u64) -> (Functions, Plan<Case>) {
+    cases(seed, &[Case::Placer], 12)
+}
+
+fn app_agent(seed: u64) -> (Functions, Plan<Case>) {
+    cases(seed, &[Case::Agent], 24)
+}
+
+fn ring_share(seed: u64) -> (Functions, Plan<Case>) {
+    cases(seed, &[Case::Share], 12)
+}
+
+fn app_holding(seed: u64) -> (Functions, Plan<Case>) {
+    cases(seed, &[Case::Holding], 200)
+}
+
+fn app_records(seed: u64) -> (Functions, Plan<Case>) {
+    cases(seed, &[Case::Records], 2)
+}
+
+fn database_alone(seed: u64) -> (Functions, Plan<Case>) {
+    cases(seed, &[Case::Copy], 24)
+}
+
+fn zone_claims(seed: u64) -> (Functions, Plan<Case>) {
+    cases(seed, &[Case::Claims], 100)
 }

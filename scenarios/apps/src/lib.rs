@@ -18,7 +18,7 @@ pub use events::{Act as EventAct, Events};
 pub use zones::{Act as ZoneAct, Places};
 
 /// The scenarios of each system. A further one has its own file with a table like theirs.
-pub static SYSTEMS: [&[Named]; 14] = [
+pub static SYSTEMS: [&[Named]; 16] = [
     &apps::activation::SCENARIOS,
     &apps::SCENARIOS,
     &apps::pairs::SCENARIOS,
@@ -29,8 +29,10 @@ pub static SYSTEMS: [&[Named]; 14] = [
     &functions::OF_APPS,
     &databases::SCENARIOS,
     &databases::LOGS,
+    &functions::OF_DATABASES,
     &zones::SCENARIOS,
     &witnesses::SCENARIOS,
+    &functions::OF_ZONES,
     &events::SCENARIOS,
     &functions::OF_EVENTS,
 ];

@@ -26,6 +26,8 @@ pub(crate) struct Instance {
     activation: Activation,
     health: Health,
     standing: Standing,
+    /// The mode that it had when the node campaigned: each has another name, or none.
+    stands_for: Mode,
     /// What it comes up by, or came.
     build: u64,
     definition: Arc<Definition>,
@@ -87,6 +89,7 @@ impl Instance {
             activation: Activation::default(),
             health: Health::default(),
             standing: Standing::Aside,
+            stands_for: definition.mode,
             build: 0,
             definition: Arc::new(definition.clone()),
             program: 0,
@@ -225,12 +228,17 @@ impl Instance {
             // Others have their turn.
             return self.leave(here);
         }
+        let is_another = self.stands_for != app.definition.mode && !bug!(names_outlast_the_mode);
+        if is_another && self.standing != Standing::Aside {
+            return self.leave(here);
+        }
         let token = match self.standing {
             _ if app.definition.mode == Mode::Pool => 0,
             Standing::Holder { .. } if core::mem::take(&mut self.unfit) => return self.leave(here),
             Standing::Holder { token } => token,
             Standing::Aside => {
                 self.standing = Standing::Candidate { priority, queued: false };
+                self.stands_for = app.definition.mode;
                 let name = match app.definition.mode {
                     Mode::Ring => Key::Ring(here.name.clone(), Place::Seat(here.cx.me)),
                     Mode::Singleton | Mode::Pool => Key::App(here.name.clone()),
@@ -404,9 +412,10 @@ impl Instance {
     /// again: so it does only during its rest, and until it has an answer if it campaigns right after that. But a singleton
     /// that runs well elsewhere is not stopped for a node that it prefers, only to fail there once more.
     fn rests(&self, here: &Here<'_>) -> bool {
-        let place = &self.definition.place;
-        let chooses =
-            self.definition.mode == Mode::Singleton && place.prefer.len() + place.avoid.len() > 0;
+        // Where it is to run changes without a new start.
+        let app = here.view.app(here.name).filter(|_| !bug!(rests_go_by_old_wishes));
+        let Definition { place, mode, .. } = app.map_or(&*self.definition, |app| &app.definition);
+        let chooses = *mode == Mode::Singleton && place.prefer.len() + place.avoid.len() > 0;
         let mut reports = here.view.reports(here.name);
         if chooses && reports.any(|(node, it)| node != here.cx.me && it.state == State::Ready) {
             return true;

@@ -17,6 +17,9 @@ impl Ring {
             return Some(Wish::Sit(address.cloned()));
         }
         let free = self.held.iter().filter(|(_, held)| held.stage == Stage::Free);
+        if let Some((partition, _)) = free.clone().find(|(_, held)| held.alone) {
+            return Some(Wish::Free([*partition].into()));
+        }
         let free: Vec<Partition> = free.map(|(partition, _)| *partition).take(BATCH).collect();
         if !free.is_empty() {
             return Some(Wish::Free(free));

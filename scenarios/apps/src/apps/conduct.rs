@@ -27,16 +27,18 @@ const PAUSE_MS: u64 = 200;
 /// "After the fifth failure it is given up on that node for a minute, then for two, and so on."
 const TRIES: u32 = 5;
 const REST_MS: u64 = 60_000;
+const LONGEST_REST_MS: u64 = 3_600_000;
 /// "Half a minute without a failure clears the record."
 const STEADY_MS: u64 = 30_000;
 /// What only asks the system may take so long,
 const QUICK_MS: u64 = 10_000;
-/// and a database longer than any run.
+/// a database that is had from another node so long, and copies for it as long as a person may take to start one.
 const COPY_MS: u64 = 900_000;
+const COPIES_MS: u64 = 365 * 24 * 3_600_000;
 
 /// What is known of all applications on one node.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Conduct {
+pub(crate) struct Conduct {
     apps: BTreeMap<Name, Course>,
     /// Those that the node could read when it last looked.
     read: BTreeSet<Name>,
@@ -92,8 +94,10 @@ struct Course {
     not_before: Option<Time>,
     /// By when partitions have to be let go.
     releases: BTreeMap<Partition, Time>,
-    /// It went down when it was both late and outdated, so nobody can say whether that was a failure.
-    is_unsure: bool,
+    /// All has to be gone by then, since the name is.
+    gone_by: Option<Time>,
+    /// The mode that it had when the node campaigned.
+    claimed_as: Mode,
     report: Option<Report>,
 }
 
@@ -108,7 +112,7 @@ struct Known<'a> {
 
 impl Conduct {
     /// The machine is about to hear this.
-    pub(super) fn hears(&mut self, now: Time, command: &Command) {
+    pub(crate) fn hears(&mut self, now: Time, command: &Command) {
         let app = match command {
             Command::Office { app, .. }
             | Command::Ended { app, .. }
@@ -124,7 +128,7 @@ impl Conduct {
     }
 
     /// Whether something has to happen by now, though nothing was heard.
-    pub(super) fn is_due(&self, now: Time) -> bool {
+    pub(crate) fn is_due(&self, now: Time) -> bool {
         self.apps.values().any(|course| {
             let rises =
                 if let Stage::Rising(.., until) = course.stage { Some(until) } else { None };
@@ -151,7 +155,7 @@ impl Conduct {
     }
 
     /// The machine has made a step, and asked for this.
-    pub(super) fn judge(&mut self, cx: Cx, agent: &Agent, events: &[Event]) -> Result<(), String> {
+    pub(crate) fn judge(&mut self, cx: Cx, agent: &Agent, events: &[Event]) -> Result<(), String> {
         let view = agent.view();
         self.knows(view, events)?;
         for (name, _) in view.apps() {
@@ -161,7 +165,7 @@ impl Conduct {
         }
         let mut judged = 0;
         for (name, course) in &mut self.apps {
-            let app = view.app(name).filter(|app| !app.stopped && !self.stopping);
+            let app = view.app(name).filter(|app| app.runs() && !self.stopping);
             let known = Known { cx, view, name, app };
             let own = events.iter().filter(|event| about(event) == Some(name));
             judged += own.clone().count();
@@ -172,12 +176,12 @@ impl Conduct {
         }
         let stopping = self.stopping;
         self.apps.retain(|name, course| {
-            let runs = !stopping && view.app(name).is_some_and(|app| !app.stopped);
+            let runs = !stopping && view.app(name).is_some_and(App::runs);
             let is_held_against = runs && course.failures >= TRIES;
             let is_there = course.stage != Stage::Down || course.claim != Claim::None;
             is_there || course.report.is_some() || is_held_against
         });
-        if agent.is_idle() != self.apps.is_empty() && !self.apps.values().any(|it| it.is_unsure) {
+        if agent.is_idle() != self.apps.is_empty() {
             return Err(format!("idle: {}; it has to do with {:?}", agent.is_idle(), self.apps));
         }
         Ok(())
@@ -249,9 +253,16 @@ impl Course {
                     Ok(()) => self.stage = Stage::Rising(0, step, now),
                 }
             }
-            (Command::Ended { run, .. }, _) if self.undoing.is_some_and(|it| it.0 == *run) => {
-                self.undoing = None;
-                self.there.pop();
+            (Command::Ended { run, result, .. }, _)
+                if self.undoing.is_some_and(|it| it.0 == *run) =>
+            {
+                // What cannot be undone is ended by force at once. By force there is one end.
+                self.undoing = self
+                    .undoing
+                    .and_then(|it| it.1)
+                    .filter(|_| result.is_err())
+                    .map(|_| (*run, Some(now)));
+                self.there.pop_if(|_| self.undoing.is_none());
             }
             (Command::Broke { run, why, .. }, Stage::Rising(..) | Stage::Up)
                 if *run == self.runs.0 || *run == self.runs.1 =>
@@ -300,7 +311,7 @@ impl Course {
         if self.stage != Stage::Falling || !self.there.is_empty() {
             return;
         }
-        self.stage = Stage::Down;
+        (self.stage, self.gone_by) = (Stage::Down, None);
         self.releases.clear();
         if self.ready.take().is_some_and(|since| since.after_ms(STEADY_MS) <= now) {
             self.failures = 0;
@@ -308,8 +319,8 @@ impl Course {
         if let Some(why) = self.failure.take() {
             (self.why, self.failures) = (why, self.failures + 1);
             let rests = self.failures.checked_sub(TRIES);
-            let pause_ms =
-                rests.map_or_else(|| PAUSE_MS << (self.failures - 1), |it| REST_MS << it);
+            let rest_ms = |rests: u32| (REST_MS << rests.min(8)).min(LONGEST_REST_MS);
+            let pause_ms = rests.map_or_else(|| PAUSE_MS << (self.failures - 1), rest_ms);
             self.not_before = Some(now.after_ms(pause_ms));
         }
     }
@@ -322,7 +333,7 @@ impl Course {
             known.app.filter(|app| self.stage == Stage::Down && app.build != self.build)
         {
             (self.build, self.failures, self.not_before) = (app.build, 0, None);
-            (self.why, self.is_unsure) = (String::new(), false);
+            self.why.clear();
         }
     }
 
@@ -352,26 +363,25 @@ impl Course {
     fn must_go(&self, known: &Known<'_>) -> bool {
         let Some(app) = known.app else { return true };
         let mode = app.definition.mode;
-        let is_outdated = mode == Mode::Singleton && app.build != self.build;
+        // Whose turn it is shows once the others know how this one stands.
+        let is_known = || known.view.report(known.name, known.cx.me) == self.report.as_ref();
+        let is_outdated = app.build != self.build
+            && (mode == Mode::Singleton || known.has_its_turn() && is_known());
         self.ends_by().is_some() || is_outdated || known.is_relieved(mode)
     }
 
-    /// It shows that a program goes down. Those of a pool or a ring take up a new build when their turn comes.
+    /// It shows that a program goes down.
     fn goes(&mut self, known: &Known<'_>) -> Result<(), &'static str> {
         if !self.is_there() {
             return Ok(());
         }
-        let is_outdated = known.app.is_some_and(|app| app.build != self.build);
+
         match self.stage {
             Stage::Rising(_, step, until) if until <= known.cx.now => {
                 self.step_fails(step, "took longer than");
             }
-            _ if self.must_go(known) => {}
-            _ if self.is_late(known.cx.now) => {
-                self.is_unsure |= is_outdated;
-                self.fails("has not let partition", false);
-            }
-            _ if is_outdated => {}
+            _ if self.must_go(known) => self.gone_by = self.ends_by(),
+            _ if self.is_late(known.cx.now) => self.fails("has not let partition", false),
             _ => return Err("it is stopped for no reason"),
         }
         self.stage = Stage::Falling;
@@ -390,7 +400,8 @@ impl Course {
                 self.goes(known)?;
                 demand(self.there.last() == Some(step), "it is not the last that was done")?;
                 let own = now.after_ms(if *step == Step::Start { stop_ms } else { QUICK_MS });
-                self.undoing = Some((*run, Some(own)));
+                let until = self.gone_by.map_or(own, |by| by.clamp(now.after_us(1), own));
+                self.undoing = Some((*run, Some(until)));
             }
             Event::Halt { run, .. } => {
                 let until = self.undoing.filter(|it| it.0 == *run).and_then(|it| it.1);
@@ -406,11 +417,11 @@ impl Course {
                 };
                 demand(self.claim == Claim::None, "it campaigns twice")?;
                 demand((name, *ttl_ms) == (&meant, definition.ttl.0), "not as it is defined")?;
-                self.claim = Claim::Asked(*priority, None);
+                (self.claim, self.claimed_as) = (Claim::Asked(*priority, None), definition.mode);
             }
             Event::Leave { .. } => {
                 demand(self.stage == Stage::Down, "the name goes before the program")?;
-                demand(self.is_unsure || !self.keeps_claim(known), "it leaves for no reason")?;
+                demand(!self.keeps_claim(known), "it leaves for no reason")?;
                 self.claim = Claim::Leaving;
             }
             Event::Ring { order: Order::Tell(Tell::Release(partition)), .. } => {
@@ -431,10 +442,13 @@ impl Course {
         if self.stage == Stage::Down {
             let app = known.app.ok_or("it is not to run")?;
             demand(**definition == app.definition, "it starts by another definition")?;
-            demand(self.not_before.is_none() || self.is_unsure, "its pause is not over")?;
+            demand(self.not_before.is_none(), "its pause is not over")?;
             demand(known.awaited().is_none(), "what it waits for is ready nowhere")?;
             let is_pool = definition.mode == Mode::Pool && known.place().is_some();
-            demand(is_pool || self.keeps_claim(known), "it is not to start here")?;
+            demand(
+                is_pool && self.claim == Claim::None || self.keeps_claim(known),
+                "it is not to start here",
+            )?;
             (self.ahead, self.definition) = (steps(definition), Some(Arc::clone(definition)));
         } else {
             demand(matches!(self.stage, Stage::Rising(0, ..)), "something else is under way")?;
@@ -445,7 +459,8 @@ impl Course {
         demand(self.ahead.pop() == Some(step), "it is not the next step")?;
         let within_ms = match step {
             Step::Ready | Step::Own => definition.start_within.0,
-            Step::Seal | Step::CatchUp | Step::Replicate => COPY_MS,
+            Step::Seal | Step::CatchUp => COPY_MS.max(definition.start_within.0),
+            Step::Replicate => COPIES_MS,
             Step::Start | Step::Address | Step::Publish => QUICK_MS,
         };
         self.stage = Stage::Rising(run, step, known.cx.now.after_ms(within_ms));
@@ -469,6 +484,8 @@ impl Course {
     fn keeps_claim(&self, known: &Known<'_>) -> bool {
         let Some(app) = known.app.filter(|_| !self.rests()) else { return false };
         match self.claim {
+            // Each mode has another name, or none.
+            _ if self.claimed_as != app.definition.mode => false,
             Claim::Asked(priority, _) => known.priority() == Some(priority),
             Claim::Held(_, None) => !self.is_unfit && !known.is_relieved(app.definition.mode),
             Claim::Held(_, Some(_)) | Claim::None | Claim::Leaving => false,

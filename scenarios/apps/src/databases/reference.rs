@@ -6,14 +6,14 @@
 //!   fetches what one of them has beyond it, once, and takes nothing less.
 //! - What a primary does: [`primary`].
 
+mod known;
 mod primary;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_core::machine::{Cx, Input, Machine, NodeId, Time};
 use quorate_core::replication::{
-    CHANGE_BYTES, Change, Command, Config, Event, InSync, Message, Record, Registered, Replication,
-    Stand, WINDOW_BYTES, WINDOW_CHANGES, Why,
+    Change, Command, Config, Event, InSync, Message, Record, Registered, Replication, Stand, Why,
 };
 
 use primary::Primary;
@@ -22,6 +22,8 @@ use primary::Primary;
 const AGAIN_US: u64 = 1_000_000;
 /// After so many records all is written down anew.
 const RECORDS: usize = 1_000;
+/// A further peer is not sent anything.
+pub(super) const PEERS: usize = 16;
 /// The last primary is waited for this part of the time, if it has been silent.
 const SILENT_SHARE: u64 = 8;
 
@@ -42,6 +44,8 @@ pub(super) struct Reference {
     records: usize,
     /// The request for pages that is not answered yet.
     fetching: Option<(u64, NodeId)>,
+    /// When a primary last had something for it.
+    fed: Option<Time>,
     takeover: Option<Takeover>,
     primary: Option<Primary>,
 }
@@ -62,48 +66,13 @@ struct Known {
 
 #[derive(Clone, Debug, Default)]
 struct Takeover {
-    /// Who was the primary.
+    /// Who was the primary, if that has been silent.
     last: Option<NodeId>,
     /// Since when the registry has the token.
     asked: Option<Time>,
     answers: BTreeMap<NodeId, Stand>,
-    /// Whose pages were asked for, and what each had said.
-    fetched: Vec<(NodeId, Stand)>,
-    compares: bool,
-    /// What it has given up for those.
-    given_up: BTreeSet<Stand>,
-}
-
-impl Known {
-    fn members(&self) -> impl Iterator<Item = &NodeId> {
-        self.registered.in_sync.iter().flat_map(|entry| &entry.members)
-    }
-
-    fn begin(&mut self, before: Stand) {
-        (self.window, self.bytes, self.before) = (VecDeque::new(), 0, before);
-    }
-
-    fn push(&mut self, change: &Change) {
-        if !(1..=CHANGE_BYTES).contains(&change.body.len()) {
-            return self.begin(change.stand);
-        }
-        self.bytes += change.body.len();
-        self.window.push_back(change.clone());
-        while (self.bytes > WINDOW_BYTES || self.window.len() > WINDOW_CHANGES)
-            && let Some(oldest) = self.window.pop_front()
-        {
-            (self.bytes, self.before) = (self.bytes - oldest.body.len(), oldest.stand);
-        }
-    }
-
-    fn change(&self, txid: u64) -> Option<&Change> {
-        self.window.get(txid.checked_sub(self.before.position.txid + 1)? as usize)
-    }
-
-    fn stand(&self, txid: u64) -> Option<Stand> {
-        let before = (txid == self.before.position.txid).then_some(self.before);
-        self.change(txid).map(|change| change.stand).or(before)
-    }
+    /// What the member had said whose pages were asked for last.
+    wanted: Option<Stand>,
 }
 
 /// The copy must wake up by then.
@@ -129,6 +98,7 @@ impl Reference {
             written,
             records: 0,
             fetching: None,
+            fed: None,
             takeover: None,
             primary: None,
         }
@@ -181,11 +151,20 @@ impl Reference {
         if let Some((_, at)) = &self.known.writing {
             due(copy, at.after_us(AGAIN_US), "the next write to the registry");
         }
-        if let Some(Takeover { asked: Some(at), answers, .. }) = &self.takeover
+        if let Some(Takeover { asked: Some(at), answers, last, .. }) = &self.takeover
             && self.fetching.is_none()
         {
-            let lacks = self.known.members().any(|it| *it != cx.me && !answers.contains_key(it));
-            assert!(lacks, "all members have answered, and it waits");
+            let lacking =
+                self.known.members().filter(|it| **it != cx.me && !answers.contains_key(*it));
+            let lacking: Vec<NodeId> = lacking.copied().collect();
+            assert!(!lacking.is_empty(), "all members have answered, and it waits");
+            if lacking == last.as_slice() {
+                due(
+                    copy,
+                    cx.now.after_us(self.known.config.patience_us / SILENT_SHARE),
+                    "going on without the dead",
+                );
+            }
             due(copy, at.after_us(self.known.config.patience_us), "the takeover");
         }
         self.primary.iter_mut().for_each(|it| it.stepped(cx, input, did, &self.known, copy));
@@ -199,10 +178,11 @@ impl Reference {
             }
             Input::Link { peer, up } => {
                 self.known.linked.remove(peer);
+                let up = *up && self.known.linked.len() < PEERS;
                 self.known.linked.extend(up.then_some(*peer));
                 self.primary.iter_mut().for_each(|it| it.forget(peer));
                 let greets = did.iter().any(|it| matches!(it, Did::Sent(_, Message::Seal { .. })));
-                assert_eq!(greets, *up && copy.is_leading(), "who leads greets who comes");
+                assert_eq!(greets, up && copy.is_leading(), "who leads greets who comes");
             }
             Input::Message { from, message } => self.message(cx, *from, message, did, copy),
             Input::Command(Command::Lead(token)) if *token > self.promised => {
@@ -229,14 +209,23 @@ impl Reference {
             Input::Command(Command::Fetched { ticket, found }) => {
                 let from = self.fetching.take_if(|(awaited, _)| awaited == ticket);
                 let is_taken = did.iter().any(|it| matches!(it, Did::Told(Event::Replaced { .. })));
-                let wanted = self.takeover.as_ref().and_then(|it| it.fetched.last());
+                let wanted = self.takeover.as_ref().and_then(|it| it.wanted);
                 let will_do = found.as_ref().is_some_and(|(_, history)| {
-                    from.is_some() && wanted.is_none_or(|(_, stand)| history.has(*stand))
+                    from.is_some() && wanted.is_none_or(|stand| history.has(stand))
                 });
                 assert_eq!(is_taken, will_do, "a state is taken if it is what was asked for");
+                if let (Some((_, history)), true) = (found, is_taken) {
+                    let (was, to) = (self.written.stand(), history.stand());
+                    let told = Event::Replaced { from: was, to, aside: !history.has(was) };
+                    assert!(
+                        did.iter().any(|it| matches!(it, Did::Told(it) if *it == told)),
+                        "not {told:?}"
+                    );
+                    let answers = matches!(did.last(), Some(Did::Sent(to, _)) if from.is_some_and(|it| it.1 == *to));
+                    assert!(answers || self.takeover.is_some(), "it does not say what it has now");
+                }
                 if let (Some((_, from)), Some(it), false) = (from, &mut self.takeover, is_taken) {
                     it.answers.remove(&from);
-                    it.fetched.retain(|(peer, _)| *peer != from);
                 }
             }
             Input::Command(Command::Changed { .. }) | Input::Tick => {}
@@ -265,9 +254,18 @@ impl Reference {
             {
                 answers.insert(from, stand);
             }
-            self.primary.iter_mut().for_each(|it| it.heard(cx, from, stand, &self.known, copy));
+            if let Some(it) = &mut self.primary {
+                let compares = did
+                    .iter()
+                    .any(|it| matches!(it, Did::Sent(to, Message::Fetch { .. }) if *to == from));
+                assert!(
+                    it.heard(cx, from, stand, &self.known, copy) || compares,
+                    "who has something else is not told"
+                );
+            }
             return;
         }
+        self.fed = if token < self.promised { self.fed } else { Some(cx.now) };
         let answers =
             matches!(did.last(), Some(Did::Sent(to, Message::Stands { .. })) if *to == from);
         let compares = matches!(did.last(), Some(Did::Told(Event::Fetch { .. })));
@@ -298,12 +296,19 @@ impl Reference {
         let why = match entry {
             Some(entry) if entry.token > self.promised => Why::Overtaken,
             Some(entry) if entry.token == self.promised => {
+                let asks = |peer: &NodeId| {
+                    did.iter()
+                        .any(|it| matches!(it, Did::Sent(to, Message::Seal { .. }) if to == peer))
+                };
+                assert!(
+                    takeover.asked.is_some() || self.known.linked.iter().all(asks),
+                    "a peer is not sealed"
+                );
                 takeover.asked.get_or_insert(cx.now);
                 return;
             }
             Some(entry) if !entry.members.contains(&cx.me) => Why::NotInSync,
-            entry => {
-                takeover.last = entry.map(|entry| entry.primary);
+            _ => {
                 let writes = matches!(did.last(), Some(Did::Told(Event::Write { .. })));
                 return assert!(writes, "it does not write its token");
             }
@@ -344,9 +349,9 @@ impl Reference {
                 let had = self.written.history();
                 assert_eq!(*aside, !history.has(had.stand()), "set aside is what others lack");
                 if let Some(it) = &mut self.takeover {
-                    let is_less = |it: &&Stand| had.has(**it) || **it < history.stand();
-                    let lost = it.answers.values().filter(is_less).filter(|it| !history.has(**it));
-                    it.given_up.extend(lost);
+                    // After one state only a further one is taken.
+                    let is_further = |it: Stand| !had.has(it) && it > history.stand();
+                    it.answers.retain(|_, it| history.has(*it) || is_further(*it));
                 }
                 self.known.begin(change.stand);
             }
@@ -359,26 +364,28 @@ impl Reference {
 
     fn told(&mut self, cx: Cx, input: &Input<Replication>, event: &Event, copy: &Replication) {
         match event {
-            Event::Write { revision, in_sync } => self.write(cx, input, *revision, in_sync),
+            Event::Write { revision, in_sync } => {
+                self.write(cx, input, (*revision, in_sync), copy.is_lost())
+            }
             Event::Fetch { ticket, from } => {
                 self.has_waited(cx);
                 if let Some(it) = &mut self.takeover {
                     let lacks = |stand: &&Stand| !copy.history().has(**stand);
                     let stand =
                         *it.answers.get(from).filter(lacks).expect("a member that has more");
-                    assert!(!it.fetched.contains(&(*from, stand)), "the same is fetched again");
-                    it.fetched.push((*from, stand));
-                    it.compares = true;
+                    let furthest = it.answers.values().filter(lacks).max();
+                    assert_eq!(furthest, Some(&stand), "another member is further");
+                    it.wanted = Some(stand);
                 }
                 self.fetching = Some((*ticket, *from));
             }
             Event::Ready(stand) => {
                 self.has_waited(cx);
                 let it = self.takeover.take().filter(|it| it.asked.is_some());
-                let Takeover { answers, given_up, .. } = it.expect("the registry has its token");
+                let Takeover { answers, .. } = it.expect("the registry has its token");
                 assert!(*stand == copy.stand() && !copy.is_lost() && self.fetching.is_none());
                 let mut primary = Primary::new(cx, *stand, &self.known);
-                for (peer, stand) in answers.into_iter().filter(|(_, it)| !given_up.contains(it)) {
+                for (peer, stand) in answers {
                     assert!(copy.history().has(stand), "a member has more, which is not fetched");
                     primary.heard(cx, peer, stand, &self.known, copy);
                 }
@@ -407,7 +414,7 @@ impl Reference {
 
     /// Who takes over goes on: not before the members have had their time.
     fn has_waited(&self, cx: Cx) {
-        let Some(Takeover { asked: Some(at), last, answers, compares: false, .. }) = &self.takeover
+        let Some(Takeover { asked: Some(at), last, answers, wanted: None, .. }) = &self.takeover
         else {
             return;
         };
@@ -418,7 +425,13 @@ impl Reference {
         assert!(waited_us >= least_us.unwrap_or(0), "a member is not waited for");
     }
 
-    fn write(&mut self, cx: Cx, input: &Input<Replication>, revision: u64, new: &InSync) {
+    fn write(
+        &mut self,
+        cx: Cx,
+        input: &Input<Replication>,
+        (revision, new): (u64, &InSync),
+        is_lost: bool,
+    ) {
         let known = &mut self.known;
         assert_eq!(
             (revision, new.token, new.primary),
@@ -433,7 +446,12 @@ impl Reference {
             Some(_) if is_again.is_some() => {}
             Some(primary) => primary.writes(cx, &new.members, known),
             None => {
-                assert!(self.takeover.as_ref().is_some_and(|it| it.asked.is_none()), "it writes");
+                let takeover =
+                    self.takeover.as_mut().filter(|it| it.asked.is_none()).expect("it writes");
+                let is_silent =
+                    self.fed.is_some_and(|at| at.after_us(known.config.patience_us) <= cx.now);
+                let last = known.registered.in_sync.as_ref().map(|entry| entry.primary);
+                takeover.last = last.filter(|_| is_silent && !is_lost);
                 let members = known.members().copied().chain([cx.me]).collect();
                 assert_eq!(new.members, members, "who takes over changes the set");
             }

@@ -25,6 +25,7 @@ const FAILURES: u32 = 3;
 const REST_MS: (u64, u64) = (1_000, 30_000);
 /// Where nobody can be asked it is looked again after so long.
 const AGAIN_MS: u64 = 50;
+const KNOWN: usize = 4_096;
 
 type Which = (Name, String);
 
@@ -71,7 +72,8 @@ pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         desk.call(rng, answers, mark)?;
         desk.now = desk.now.after_ms(any(rng, &[0, 999, 1_000, 4_000, 29_000, 30_000]));
     }
-    desk.turns(&service(rng), mark)
+    desk.turns(&service(rng), mark)?;
+    if rng.below(8) == 0 { desk.forgets() } else { Ok(()) }
 }
 
 impl Desk {
@@ -128,6 +130,12 @@ impl Desk {
         let meant = self.all.iter().filter(fits).map(|((name, id), it)| (name, id.as_str(), it));
         let found = self.catalog.find(&filter).map(|it| (it.service, it.id, it.instance));
         same("what is found", found.collect::<Vec<_>>(), meant.collect())?;
+        let asked = self::service(rng);
+        same(
+            "whether there is one",
+            self.catalog.has(&asked),
+            self.all.keys().any(|it| it.0 == asked),
+        )?;
         let names = self.all.keys().map(|(name, _)| name);
         same("the services", self.catalog.services().collect::<BTreeSet<_>>(), names.collect())
     }
@@ -210,6 +218,36 @@ impl Desk {
             }
             tried.insert(target.id);
         }
+    }
+
+    /// Of so many instances it is known how calls went, and of no more. And a call that is late says what came of the last try.
+    fn forgets(&self) -> Result<(), String> {
+        let Some(((name, id), it)) = self
+            .all
+            .iter()
+            .find(|(which, it)| self.targets(&which.0, Whom::On(it.node.0)).len() == 1)
+        else {
+            return Ok(());
+        };
+        let (mut caller, now, whom) = (Caller::default(), self.now, Whom::On(it.node.0));
+        let new = || Call::new(name.clone(), now.after_ms(1), true);
+        let (mut call, fails) = (new(), || Came::Unreached("it fails".to_owned()));
+        (0..FAILURES).for_each(|_| drop(caller.heard(now, &mut call, id, fails())));
+        same(
+            "why it is late",
+            caller.next(now, &mut call, &self.catalog, whom),
+            Next::Late("it fails".to_owned()),
+        )?;
+        for other in 1..=KNOWN {
+            caller.heard(now, &mut new(), id, fails());
+            caller.heard(now, &mut new(), &other.to_string(), fails());
+            if other + 1 >= KNOWN {
+                let is_asked =
+                    matches!(caller.next(now, &mut new(), &self.catalog, whom), Next::Ask(_));
+                same("whether its failures are forgotten", is_asked, other == KNOWN)?;
+            }
+        }
+        Ok(())
     }
 
     /// Of as many calls as there are instances each gets one.

@@ -138,6 +138,9 @@ pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     mark(if is_right { "read" } else { "refused" });
     let Some(definition) = definition else { return Ok(()) };
     same("what is written of it", read(&encode(&definition)).as_ref(), Some(&definition))?;
+    if let Some(plain) = definition.database.values().find(|it| it.path == "/var/a.db") {
+        same("copies, and how long it is kept", (plain.copies, plain.keep.0), (2, 24 * 3_600_000))?;
+    }
     let plain = read(text(&keys[..2]).as_bytes()).ok_or("it is refused without its options")?;
     let is_alike = keys[2..].iter().all(|(key, _)| AROUND.contains(key));
     same(

@@ -95,6 +95,8 @@ fn names(rng: &mut Rng) -> Result<(), String> {
             (Key::Up(node), format!(".quorate/node/{node}/up")),
         ],
     );
+    let odd = any(rng, &["own/01", "own/+1", "own/1024", "word/", "", "at/7"]);
+    same("a key that no node writes", Key::read(format!("{own}/{odd}").as_bytes()), None)?;
     same("a key of a later version", Key::read(format!("{text}/more").as_bytes()), None)?;
     same("a key", (key.text(), Key::read(text.as_bytes())), (text, Some(key)))
 }
@@ -112,6 +114,18 @@ fn lines(rng: &mut Rng) -> Result<(), String> {
         "a note",
         said(format!("note {number} {word}")),
         fits.then_some(Said::Note { partition: number, word }),
+    )?;
+    let address = "h".repeat(any(rng, &[0, 9, 256, 257]));
+    let is_one = (1..=256).contains(&address.len());
+    same(
+        "an address",
+        said(format!("address {address}\r\n")),
+        is_one.then_some(Said::Address(address)),
+    )?;
+    same(
+        "what is not understood",
+        said(any(rng, &["", "release 7", "released", "note x y"]).to_owned()),
+        None,
     )?;
     let (key, crc) = any(rng, &[("", 0), ("a", 0xe8b7_be43), ("123456789", 0xcbf4_3926_u32)]);
     let count = any(rng, &[1, 7, 256, 1_000, 1_024]);

@@ -22,6 +22,19 @@ impl Known<'_> {
         self.app?.definition.after.iter().find(|other| !is_ready(other))
     }
 
+    /// A pool takes up a build one node after the other, the oldest build first; who does not do its work is not missed.
+    pub(super) fn has_its_turn(&self) -> bool {
+        let (table, Some(place)) = (self.view.table(self.name), self.place()) else { return false };
+        let stands = |id: &Id| self.view.report(self.name, id.0).map(|it| (it.state, it.build));
+        let Some((State::Ready, own)) = stands(&table[place]) else { return true };
+        let is_done = |id| matches!(stands(id), Some((State::Ready, build)) if build > own);
+        let is_first = |id| match stands(id) {
+            Some((State::Ready, build)) => build < own,
+            other => matches!(other, Some((State::Starting | State::Stopping | State::Pausing, _))),
+        };
+        table[..place].iter().all(is_done) && !table[place + 1..].iter().any(is_first)
+    }
+
     /// "Who gives way, and when."
     pub(super) fn is_relieved(&self, mode: Mode) -> bool {
         let (table, me) = (self.view.table(self.name), self.cx.me);

@@ -28,9 +28,6 @@ impl Course {
 
     /// Whether the report says how it stands, and nothing is left undone.
     pub(super) fn is_as_reported(&self, known: &Known<'_>) -> Result<(), String> {
-        if self.is_unsure {
-            return Ok(());
-        }
         let may = match self.stage {
             Stage::Up => [Some(State::Ready); 2],
             Stage::Rising(..) => [Some(State::Starting); 2],
@@ -72,7 +69,7 @@ impl Course {
             return Ok([Some(State::Failed); 2]);
         }
         let (mode, place) = (app.definition.mode, known.place());
-        let is_pool = mode == Mode::Pool && place.is_some();
+        let is_pool = mode == Mode::Pool && place.is_some() && self.claim == Claim::None;
         if self.claim == Claim::None && !is_pool && place.is_some() {
             // Those who stand by let the first begin.
             let first = known.view.table(known.name)[0];

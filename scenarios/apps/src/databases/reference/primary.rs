@@ -57,6 +57,7 @@ impl Primary {
         self.peers.remove(peer);
     }
 
+    /// A peer says where it stands; whether nothing is known to be wrong with that.
     pub(super) fn heard(
         &mut self,
         cx: Cx,
@@ -64,9 +65,9 @@ impl Primary {
         stand: Stand,
         known: &Known,
         copy: &Replication,
-    ) {
+    ) -> bool {
         if !known.linked.contains(&from) {
-            return;
+            return true;
         }
         let txid = stand.position.txid;
         let is_ours = known.stand(txid).map_or_else(|| copy.history().has(stand), |it| it == stand);
@@ -77,6 +78,7 @@ impl Primary {
         }
         peer.has = peer.has.max(Some(txid)).filter(|_| is_ours);
         (peer.compares, peer.spoken) = (!is_ours, cx.now);
+        is_ours
     }
 
     pub(super) fn registered(&mut self, cx: Cx, known: &Known) {
@@ -143,6 +145,11 @@ impl Primary {
             }
             Event::Short { have, want } => {
                 assert!(have < want && want == known.config.copies && !known.config.alone);
+                let others = self.members.iter().filter(|it| self.has(it) > Some(self.durable));
+                assert!(
+                    [self.members.len(), 1 + others.count()].contains(&have),
+                    "there are not {have}"
+                );
                 // Once for too few members, and once for those that are silent.
                 self.short += 1;
                 assert!(self.short <= 2, "it says again and again that commits wait");
@@ -178,6 +185,15 @@ impl Primary {
     ) {
         let (last, ticks) = (copy.stand().position.txid, matches!(input, Input::Tick));
         assert!(self.durable >= self.everywhere(cx.me, known), "all have it, and nobody is told");
+        if did.iter().any(|it| matches!(it, Did::Told(Event::Ready(_)))) && known.writing.is_none()
+        {
+            let rest = 1 + self.members.iter().filter(|it| self.has(it) >= Some(last)).count();
+            let are_enough = rest >= known.config.copies || known.config.alone;
+            assert!(
+                rest == self.members.len() || !are_enough,
+                "who was waited for in vain is waited for again"
+            );
+        }
         if ticks && self.patience.take_if(|at| *at <= cx.now).is_some() {
             assert!(
                 known.writing.is_some() || self.short > 0,

@@ -1,0 +1,351 @@
+//! One copy whose peers, host and registry say all that they could, in any order: states that three copies come to seldom, changes
+//! of every size, more peers than are spoken to. Each step is judged by the [`Reference`].
+//!
+//! And what that takes on trust: which changes a [`History`] has, and what a [`Tail`] has read.
+
+use bytes::Bytes;
+use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime};
+use quorate_core::replication::tail::{Look, Tail};
+use quorate_core::replication::{
+    CHANGE_BYTES, Change, Command, Config, Event, History, InSync, MESSAGE_BYTES, Message,
+    Position, Record, Registered, Replication, Stand,
+};
+use quorate_sim::Rng;
+
+use super::reference::{Did, PEERS, Reference};
+
+pub(crate) const MARKS: &[&str] = &[
+    "leads",
+    "sends a large change",
+    "takes a state",
+    "starts anew",
+    "too many peers",
+    "forgets a turn",
+];
+
+const ME: NodeId = NodeId([0; 32]);
+/// "A copy that was away for more is taken for one with changes of its own."
+const TURNS: usize = 1_000;
+
+#[derive(Default)]
+struct Deeds(Vec<Did>);
+
+impl Effects<Replication> for Deeds {
+    fn persist(&mut self, record: Record) {
+        self.0.push(Did::Kept(record));
+    }
+
+    fn send(&mut self, to: NodeId, message: Message) {
+        self.0.push(Did::Sent(to, message));
+    }
+
+    fn send_now(&mut self, to: NodeId, message: Message) {
+        self.send(to, message);
+    }
+
+    fn emit(&mut self, event: Event) {
+        self.0.push(Did::Told(event));
+    }
+
+    fn emit_now(&mut self, event: Event) {
+        self.emit(event);
+    }
+}
+
+struct Desk {
+    config: Config,
+    copy: Replication,
+    reference: Reference,
+    now: Time,
+    log: Vec<Record>,
+    /// All that the registry has said, and what it was asked to write.
+    said: Vec<Registered>,
+    write: Option<(u64, InSync)>,
+    ticket: u64,
+    token: u64,
+    /// The states that the copy has had lately, and those that peers said they have beyond it.
+    had: Vec<History>,
+    theirs: Vec<History>,
+    zeros: Bytes,
+    /// One change in so many is large, and one step in so many ends a turn.
+    large: u64,
+    upsets: u64,
+}
+
+fn any<T: Clone>(rng: &mut Rng, of: &[T]) -> T {
+    of[rng.below(of.len() as u64) as usize].clone()
+}
+
+fn peer(rng: &mut Rng) -> NodeId {
+    NodeId([1 + rng.below(3) as u8; 32])
+}
+
+/// The change that follows, under a token.
+fn next(rng: &mut Rng, history: &History, token: u64) -> Stand {
+    Stand {
+        token,
+        position: Position { txid: history.stand().position.txid + 1, checksum: rng.next_u64() },
+    }
+}
+
+/// Panics where the copy does not as it should.
+pub(crate) fn judge(rng: &mut Rng, mark: &dyn Fn(&'static str)) {
+    let (copies, alone) = (1 + rng.below(3) as usize, rng.below(4) == 0);
+    let config =
+        Config { copies, alone, settle_us: any(rng, &[200_000, 3_000_000]), ..Config::default() };
+    let mut desk = Desk {
+        config,
+        copy: Replication::new(config),
+        reference: Reference::new(config),
+        now: Time::ZERO,
+        log: Vec::new(),
+        said: vec![Registered::default()],
+        write: None,
+        ticket: 0,
+        token: 0,
+        had: vec![History::default()],
+        theirs: Vec::new(),
+        zeros: Bytes::from(vec![0; CHANGE_BYTES + 1]),
+        large: any(rng, &[1, 4, 1_000]),
+        upsets: any(rng, &[12, 60]),
+    };
+    desk.step(Input::Start, mark);
+    let is_crowded = rng.below(8) == 0;
+    for at in 1..=if is_crowded { PEERS as u8 + 2 } else { 3 } {
+        is_crowded.then(|| mark("too many peers"));
+        desk.step(Input::Link { peer: NodeId([at; 32]), up: true }, mark);
+    }
+    for _ in 0..400 {
+        let upsets = rng.below(desk.upsets) == 0;
+        if let Some(input) = if upsets { desk.upset(rng, mark) } else { desk.draw(rng) } {
+            desk.step(input, mark);
+        }
+    }
+    histories(rng, mark);
+    tails(rng);
+}
+
+impl Desk {
+    fn step(&mut self, input: Input<Replication>, mark: &dyn Fn(&'static str)) {
+        let (cx, mut did) =
+            (Cx { me: ME, now: self.now, wall: WallTime::ZERO, entropy: 0 }, Deeds::default());
+        self.copy.handle(cx, input.clone(), &mut did);
+        self.copy.check();
+        self.reference.judge(cx, &input, &did.0, &self.copy);
+        for it in did.0 {
+            match it {
+                Did::Kept(record) => self.log.push(record),
+                Did::Told(Event::Write { revision, in_sync }) => {
+                    self.write = Some((revision, in_sync))
+                }
+                Did::Told(Event::Fetch { ticket, .. }) => self.ticket = ticket,
+                Did::Told(Event::Ready(_)) => mark("leads"),
+                Did::Told(Event::Replaced { .. }) => mark("takes a state"),
+                Did::Sent(_, Message::Append { changes, .. })
+                    if changes[0].body.len() > MESSAGE_BYTES =>
+                {
+                    mark("sends a large change");
+                }
+                Did::Told(_) | Did::Sent(..) => {}
+            }
+        }
+        if self.had.last() != Some(self.copy.history()) {
+            self.had.push(self.copy.history().clone());
+            self.had.drain(..self.had.len().saturating_sub(8));
+        }
+    }
+
+    fn body(&self, rng: &mut Rng) -> Bytes {
+        let large = [
+            0,
+            MESSAGE_BYTES / 2,
+            MESSAGE_BYTES / 2,
+            MESSAGE_BYTES,
+            MESSAGE_BYTES + 1,
+            CHANGE_BYTES,
+            CHANGE_BYTES,
+            CHANGE_BYTES + 1,
+        ];
+        self.zeros.slice(..if rng.below(self.large) == 0 { any(rng, &large) } else { 1 })
+    }
+
+    fn register(&mut self, in_sync: InSync) -> Input<Replication> {
+        let now = Registered { revision: self.said.len() as u64, in_sync: Some(in_sync) };
+        self.said.push(now.clone());
+        Input::Command(Command::Registered(now))
+    }
+
+    /// What a peer may have: what this copy has or had, or more, by another's hand.
+    fn state(&mut self, rng: &mut Rng) -> History {
+        let mut it =
+            if rng.below(3) == 0 { any(rng, &self.had) } else { self.copy.history().clone() };
+        if rng.below(if self.copy.writes_under().is_some() { 12 } else { 3 }) == 0 {
+            let stand = next(rng, &it, 0);
+            it.push(stand);
+            self.theirs.push(it.clone());
+            self.theirs.drain(..self.theirs.len().saturating_sub(3));
+        }
+        if rng.below(20) == 0 { History::default() } else { it }
+    }
+
+    /// What ends a turn, or a link.
+    fn upset(&mut self, rng: &mut Rng, mark: &dyn Fn(&'static str)) -> Option<Input<Replication>> {
+        let (from, promised) = (peer(rng), self.copy.promised());
+        self.token += 1;
+        Some(match rng.below(10) {
+            0 => Input::Command(Command::Resign),
+            1 => Input::Command(Command::Lost),
+            2 => Input::Command(Command::Lead(any(rng, &[promised, self.token]))),
+            3 => Input::Message { from, message: Message::Seal { token: self.token } },
+            4 => Input::Message {
+                from,
+                message: Message::Stands { token: self.token, stand: Stand::default() },
+            },
+            5 | 6 => {
+                let mut members = [from, peer(rng), ME].to_vec();
+                members.truncate(if rng.below(5) == 0 { 2 } else { 3 });
+                self.register(InSync {
+                    token: self.token,
+                    primary: from,
+                    members: members.into_iter().collect(),
+                })
+            }
+            7 => {
+                mark("starts anew");
+                (self.copy, self.reference) =
+                    (Replication::new(self.config), Reference::new(self.config));
+                for record in &self.log {
+                    self.copy.restore(record.clone());
+                    self.reference.restore(record.clone());
+                }
+                self.step(Input::Start, mark);
+                Input::Command(Command::Registered(self.said.last()?.clone()))
+            }
+            _ => Input::Link { peer: from, up: false },
+        })
+    }
+
+    fn draw(&mut self, rng: &mut Rng) -> Option<Input<Replication>> {
+        let (from, promised, leads) = (peer(rng), self.copy.promised(), self.copy.is_leading());
+        let command = match rng.below(20) {
+            0..=2 => {
+                let then = self.now.after_us(any(rng, &[1_000, 150_000, 400_000, 3_000_000]));
+                let due = self.copy.deadline().filter(|due| *due <= then);
+                self.now = due.unwrap_or(then).max(self.now);
+                return due.map(|_| Input::Tick);
+            }
+            3 if rng.below(2) == 0 => return Some(Input::Link { peer: from, up: true }),
+            3 => Command::Registered(any(rng, &self.said)),
+            4..=6 => {
+                let (_, in_sync) =
+                    self.write.take().filter(|it| it.0 + 1 == self.said.len() as u64)?;
+                return (rng.below(6) > 0).then(|| self.register(in_sync));
+            }
+            7 | 8 => {
+                let history = rng.pick(&self.theirs).cloned().filter(|_| rng.below(3) > 0);
+                let history = history.unwrap_or_else(|| self.state(rng));
+                let found = (Change { stand: history.stand(), body: Bytes::new() }, history);
+                let ticket = self.ticket.saturating_sub(rng.below(6) / 5);
+                Command::Fetched { ticket, found: Some(found).filter(|_| rng.below(6) > 0) }
+            }
+            9..=11 if self.copy.writes_under().is_some() || rng.below(20) == 0 => {
+                Command::Changed {
+                    position: next(rng, self.copy.history(), 0).position,
+                    body: self.body(rng),
+                }
+            }
+            12 if !leads => {
+                self.token += 1;
+                Command::Lead(self.token)
+            }
+            _ if leads && rng.below(12) > 0 => {
+                let (token, stand) = (promised - rng.below(12) / 11, self.state(rng).stand());
+                return Some(Input::Message { from, message: Message::Stands { token, stand } });
+            }
+            _ => return self.fed(rng).map(|message| Input::Message { from, message }),
+        };
+        Some(Input::Command(command))
+    }
+
+    /// What a primary says. Each has a token of its own, and goes on from where others have left off.
+    fn fed(&mut self, rng: &mut Rng) -> Option<Message> {
+        let is_old = self.copy.is_leading() || rng.below(8) == 0;
+        self.token += u64::from(!is_old && rng.below(4) == 0);
+        let token = if is_old { self.copy.promised().checked_sub(1)? } else { self.token.max(1) };
+        self.token = self.token.max(token);
+        let mut history = self.state(rng);
+        let (after, mut changes) = (history.stand(), Vec::new());
+        let own = self.copy.stand();
+        if own.position.txid == after.position.txid + 1 {
+            history.push(own);
+            changes.push(Change { stand: own, body: self.body(rng) });
+        }
+        for _ in 0..=rng.below(3) {
+            let stand = next(rng, &history, token);
+            history.push(stand);
+            changes.push(Change { stand, body: self.body(rng) });
+        }
+        let append = Message::Append { token, after, changes };
+        Some(any(rng, &[Message::Seal { token }, Message::Fetch { token }, append.clone(), append]))
+    }
+}
+
+/// A history has just the changes that were made, under a token, in the turns that it remembers; and its last one.
+fn histories(rng: &mut Rng, mark: &dyn Fn(&'static str)) {
+    let (mut history, mut all, mut token) = (History::default(), Vec::new(), 0);
+    let turns =
+        if rng.below(8) == 0 { TURNS + rng.below(3) as usize } else { 1 + rng.below(4) as usize };
+    for turn in 0..turns {
+        token += 1;
+        let under = if turn % 2 == 0 && rng.below(3) == 0 { 0 } else { token };
+        for _ in 0..=rng.below(3) {
+            all.push((turn, next(rng, &history, under)));
+            history.push(all[all.len() - 1].1);
+        }
+    }
+    (turns > TURNS).then(|| mark("forgets a turn"));
+    assert!(history.has(Stand::default()), "who has nothing has nothing else");
+    for (turn, stand) in all.iter().take(12).chain(all.last()).copied() {
+        let is_last = stand == history.stand();
+        assert_eq!(
+            history.has(stand),
+            is_last || stand.token > 0 && turn + TURNS >= turns,
+            "{stand:?}"
+        );
+        for token in [0, stand.token.saturating_sub(1), stand.token + 1]
+            .into_iter()
+            .filter(|it| *it != stand.token)
+        {
+            assert!(
+                !history.has(Stand { token, position: Position { checksum: 0, ..stand.position } }),
+                "another's"
+            );
+        }
+    }
+    assert!(!history.has(next(rng, &history, history.stand().token)), "what is not made yet");
+}
+
+/// All was read if the log is the same, or has as many commits as were counted since, though the count has wrapped around.
+fn tails(rng: &mut Rng) {
+    let look = |rng: &mut Rng| Look {
+        log: rng.below(2),
+        frames: rng.below(2) as u32,
+        copied: rng.below(2) as u32,
+        commits: any(rng, &[0, 1, u32::MAX]),
+    };
+    let mut known = look(rng);
+    let mut tail = Tail::at(&known);
+    for _ in 0..30 {
+        let (now, commits) = (look(rng), rng.below(3) as u32);
+        let is_read = Look { copied: now.copied, ..known } == now;
+        assert_eq!(
+            tail.may_begin_anew(&now),
+            is_read && now.copied == now.frames,
+            "{known:?}, {now:?}"
+        );
+        let is_all = now.log == known.log || now.commits.wrapping_sub(known.commits) == commits;
+        assert_eq!(tail.read(&now, commits), is_all, "{known:?}, {commits} commits, {now:?}");
+        known = if is_all { now } else { known };
+        assert_eq!(tail.end(), (known.log, known.frames));
+    }
+}

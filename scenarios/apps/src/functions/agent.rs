@@ -1,0 +1,256 @@
+//! One node with one application, whose host and registry say all that they could, in any order, for seconds or for days: steps end
+//! well, badly, late, twice or never, the definition changes in every way, and other nodes report anything.
+//!
+//! Each step is judged by [`Conduct`], and what a ring's program and the registry hear by [`share`].
+
+mod changes;
+mod share;
+
+use std::collections::BTreeMap;
+
+use quorate_core::apps::activation::Step;
+use quorate_core::apps::agent::{Agent, Command, Entry, Event, Office};
+use quorate_core::apps::record::{App, Key, State};
+use quorate_core::apps::words::{Mode, Name};
+use quorate_core::machine::{Cx, Events, Input, Machine, NodeId, Time, WallTime};
+use quorate_sim::Rng;
+
+use super::drawn::{entry, one_in};
+use super::{Mark, any};
+use crate::apps::Conduct;
+use share::Share;
+
+pub(super) const MARKS: &[&str] =
+    &["rests for an hour", "has another mode", "not undone", "ends by force", "does not answer"];
+pub(super) const RING_MARKS: &[&str] =
+    &["released without a word", "handed all over", "inherits", "told again", "release repeated"];
+
+const ME: NodeId = NodeId([1; 32]);
+
+/// The registry, and what the node has not heard of it yet.
+#[derive(Default)]
+struct Registry {
+    revision: u64,
+    all: BTreeMap<String, (u64, Vec<u8>)>,
+    untold: Vec<Entry>,
+}
+
+impl Registry {
+    fn put(&mut self, (key, value): Entry) {
+        let text = String::from_utf8_lossy(&key).into_owned();
+        if self.all.remove(&text).is_some() || value.is_some() {
+            self.all.extend(value.clone().map(|value| (text, (self.revision, value))));
+            self.untold.push((key, value));
+        }
+    }
+}
+
+/// How the node's candidacy stands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Seat {
+    None,
+    Asked,
+    Held,
+    Leaving,
+}
+
+struct Desk {
+    name: Name,
+    /// It is a ring, which runs for long and whose program says much.
+    is_ring: bool,
+    /// Of so many steps one fails, and of so many changes one is of the definition.
+    fails: u64,
+    edits: u64,
+    agent: Agent,
+    conduct: Conduct,
+    share: Share,
+    now: Time,
+    registry: Registry,
+    /// What was applied last.
+    app: Option<App>,
+    seat: Seat,
+    /// The run that has not ended; those that started a program, or took an address; and all.
+    open: Option<u64>,
+    lasting: Vec<u64>,
+    runs: Vec<u64>,
+}
+
+pub(super) fn judge(rng: &mut Rng, is_ring: bool, mark: Mark<'_>) -> Result<(), String> {
+    let name: Name = "shop".parse().expect("a name");
+    let mut desk = Desk {
+        share: Share::new(name.clone(), any(rng, &[4, 12, 10_000])),
+        name,
+        is_ring,
+        fails: if is_ring { 30 } else { any(rng, &[1, 3, 10, 40]) },
+        edits: any(rng, if is_ring { &[12, 40, 40] } else { &[3, 10, 1_000] }),
+        agent: Agent::default(),
+        conduct: Conduct::default(),
+        now: Time::ZERO,
+        registry: Registry::default(),
+        app: None,
+        seat: Seat::None,
+        open: None,
+        lasting: Vec::new(),
+        runs: Vec::new(),
+    };
+    desk.define(rng, mark);
+    desk.place(rng);
+    for step in 0..500 {
+        desk.registry.revision += 1;
+        let command = if step == 450 { Some(Command::Stop) } else { desk.draw(rng, mark) };
+        desk.step(command, mark).map_err(|wrong| format!("step {step}: {wrong}"))?;
+    }
+    Ok(())
+}
+
+impl Desk {
+    /// What the machine hears next, if anything.
+    fn draw(&mut self, rng: &mut Rng, mark: Mark<'_>) -> Option<Command> {
+        let app = self.name.clone();
+        let result =
+            |rng: &mut Rng, fails| if one_in(rng, fails) { Err("no".to_owned()) } else { Ok(()) };
+        let program =
+            self.lasting.iter().rev().nth(rng.below(5).saturating_sub(2) as usize).copied();
+        match rng.below(if self.is_ring { 36 } else { 20 }) {
+            0..=4 => {
+                let run = self.open.take()?;
+                Some(Command::Ended { app, run, result: result(rng, self.fails) })
+            }
+            5 if one_in(rng, 3) => {
+                let run = *rng.pick(&self.runs).filter(|run| Some(**run) != self.open)?;
+                Some(Command::Ended { app, run, result: result(rng, 2) })
+            }
+            5 if one_in(rng, 1 + self.fails / 4) => {
+                Some(Command::Broke { app, run: program?, why: "it died".to_owned() })
+            }
+            6 | 7 if !self.is_ring => {
+                Some(Command::Asked { app, run: program?, answer: result(rng, 2) })
+            }
+            5..=9 => self.office(rng).map(|news| Command::Office { app, news }),
+            10..=12 => self.pass(rng),
+            13 | 14 => {
+                self.change(rng, mark);
+                if one_in(rng, 2) { self.tell(rng) } else { None }
+            }
+            15..=21 => self.tell(rng),
+            22..=24 => self.share.others(rng, &mut self.registry),
+            25..=29 => self.share.program(rng, mark).map(|news| Command::Ring { app, news }),
+            _ => {
+                let news = self.share.answer(rng, &mut self.registry, self.now, mark);
+                news.map(|news| Command::Ring { app, news })
+            }
+        }
+    }
+
+    /// Time passes: up to when the machine wants to be woken, or now and then beyond.
+    fn pass(&mut self, rng: &mut Rng) -> Option<Command> {
+        let far_ms = if self.is_ring && !one_in(rng, 8) { 1_000 } else { 4_000_000 };
+        let then = self.now.after_ms(any(rng, &[1, 150, 500, far_ms / 133, far_ms, far_ms]));
+        let due = self.agent.deadline().filter(|_| !one_in(rng, 12));
+        self.now = due.map_or(then, |due| due.clamp(self.now, then));
+        None
+    }
+
+    fn tell(&mut self, rng: &mut Rng) -> Option<Command> {
+        let untold = std::mem::take(&mut self.registry.untold);
+        if !one_in(rng, 30) {
+            return (!untold.is_empty()).then_some(Command::Changed(untold));
+        }
+        let all = self.registry.all.iter();
+        Some(Command::Loaded(
+            all.map(|(key, it)| (key.clone().into(), Some(it.1.clone()))).collect(),
+        ))
+    }
+
+    fn office(&mut self, rng: &mut Rng) -> Option<Office> {
+        let won = Office::Won { token: self.registry.revision };
+        let ending = Office::Ending { within_ms: any(rng, &[0, 300, 1_500, 20_000]) };
+        let news = match self.seat {
+            Seat::Asked => any(rng, &[Office::Behind, Office::Queued, won, won]),
+            Seat::Held if one_in(rng, if self.is_ring { 60 } else { 12 }) => ending,
+            // What was on its way when the node gave up.
+            Seat::Leaving if one_in(rng, 4) => {
+                return Some(any(rng, &[Office::Queued, won, ending]));
+            }
+            Seat::Leaving => Office::Left,
+            Seat::Held | Seat::None => return None,
+        };
+        match news {
+            Office::Won { .. } => self.seat = Seat::Held,
+            Office::Left => self.seat = Seat::None,
+            _ => {}
+        }
+        Some(news)
+    }
+
+    fn step(&mut self, command: Option<Command>, mark: Mark<'_>) -> Result<(), String> {
+        let now = self.now;
+        let cx = Cx { me: ME, now, wall: WallTime(now.0 / 1_000), entropy: 0 };
+        let (mut events, is_due) =
+            (Events::<Agent>::default(), self.agent.deadline().is_some_and(|at| at <= now));
+        if let Some(command) = &command {
+            self.conduct.hears(now, command);
+            self.agent.handle(cx, Input::Command(command.clone()), &mut events);
+        } else if is_due {
+            self.agent.handle(cx, Input::Tick, &mut events);
+        } else if !self.conduct.is_due(now) {
+            return Ok(());
+        }
+        self.conduct.judge(cx, &self.agent, &events.0)?;
+        if self.agent.deadline().is_some_and(|at| at <= now) {
+            return Err("it wants to be woken again at once".to_owned());
+        }
+        self.share.judge(
+            now,
+            command.as_ref(),
+            &events.0,
+            (&self.agent, &mut self.registry),
+            mark,
+        )?;
+        let has_failed = matches!(command, Some(Command::Ended { result: Err(_), .. }));
+        events.0.into_iter().for_each(|event| self.note(event, has_failed, mark));
+        if self.agent.is_idle() {
+            // Runs are counted anew.
+            (self.open, self.lasting, self.runs) = (None, Vec::new(), Vec::new());
+        }
+        Ok(())
+    }
+
+    fn note(&mut self, event: Event, has_failed: bool, mark: Mark<'_>) {
+        match event {
+            Event::Do { run, step, .. } => {
+                self.open = Some(run);
+                self.runs.push(run);
+                self.lasting.extend(matches!(step, Step::Start | Step::Address).then_some(run));
+            }
+            Event::Undo { run, .. } => {
+                self.open = Some(run);
+                self.runs.push(run);
+            }
+            Event::Halt { run, .. } => {
+                mark(if has_failed { "not undone" } else { "ends by force" });
+                self.open = Some(run);
+            }
+            Event::Campaign { .. } => self.seat = Seat::Asked,
+            Event::Leave { .. } => self.seat = Seat::Leaving,
+            Event::Report { app, report } => {
+                match &report {
+                    Some(it) if it.state == State::Failed && it.failures > 11 => {
+                        mark("rests for an hour")
+                    }
+                    Some(it) if it.why.contains("in vain") => mark("does not answer"),
+                    _ => {}
+                }
+                self.registry.put(entry(&Key::Report(app, ME), report.as_ref()));
+            }
+            Event::TakePart(_)
+            | Event::Place { .. }
+            | Event::Cancel { .. }
+            | Event::Ring { .. } => {}
+        }
+    }
+
+    fn mode(&self) -> Mode {
+        self.app.as_ref().map_or(Mode::Singleton, |app| app.definition.mode)
+    }
+}

@@ -1,0 +1,366 @@
+//! A node's share of a ring, by the words of `docs/guides/rings.md` and the head of `core/apps/src/ring.rs`.
+//!
+//! What must hold: a node claims what the table gives it, and its part of what nodes had that are gone, at once and nothing else; it
+//! touches no key of another's; its program is told once of what the registry has as its own, with the token and the last word, and
+//! to let go just what another is there to take; what the program says is kept; one that leaves hands everything over first, and
+//! one that is only started anew does not; and whatever is left undone has a timer.
+
+mod world;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::apps::activation::Step;
+use quorate_core::apps::agent::{Agent, Command, Event, Office};
+use quorate_core::apps::duty::{Duty, Now, duty};
+use quorate_core::apps::record::{Key, State, View, encode};
+use quorate_core::apps::ring::registry::{Owner, Place, Seat, Step as Op, Write};
+use quorate_core::apps::ring::words::Tell;
+use quorate_core::apps::ring::{Order, Partition};
+use quorate_core::apps::words::{Id, Mode, Name};
+use quorate_core::machine::{Machine as _, NodeId, Time};
+
+use super::super::same;
+use super::{ME, Mark, Registry};
+
+/// So long a partition waits for a node that is to come.
+const PATIENCE_MS: u64 = 500;
+/// What was not answered is asked again after so long, a claim that came to nothing after so long,
+const AGAIN_MS: (u64, u64) = (200, 20);
+/// and what stands in the registry unexpectedly is looked into after so long.
+const DOUBT_MS: u64 = 1_000;
+/// So many partitions fit one change of the registry.
+const BATCH: usize = 32;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Away,
+    /// Since then.
+    Serves(Time),
+    /// It hands over until then.
+    Parts(Time),
+}
+
+/// What goes with one program.
+#[derive(Debug, Default)]
+struct Program {
+    run: u64,
+    stop_ms: u64,
+    stage: Stage,
+    was_ready: bool,
+    address: String,
+    /// What it works on, and whether it was asked to let that go.
+    owns: BTreeMap<Partition, bool>,
+}
+
+/// What goes with one grant of the node's name.
+#[derive(Debug, Default)]
+struct Grant {
+    token: u64,
+    is_ending: bool,
+    asked: Option<(u64, Write)>,
+    /// What the registry may do at any time.
+    late: Vec<Write>,
+    /// It cannot know what the registry has done.
+    is_unsure: bool,
+    again: Time,
+    /// What was said last of each partition that is the node's; and those of which an older word may have come after it.
+    words: BTreeMap<Partition, String>,
+    muddled: BTreeSet<Partition>,
+    told: BTreeSet<u64>,
+}
+
+#[derive(Debug)]
+pub(super) struct Share {
+    name: Name,
+    /// One answer in so many is lost.
+    loses: u64,
+    program: Option<Program>,
+    grant: Grant,
+    seen: BTreeSet<NodeId>,
+    is_stopping: bool,
+    /// What was asked under an earlier grant, and may still be answered.
+    stale: Option<u64>,
+    wrong: Option<String>,
+}
+
+impl Share {
+    pub(super) fn new(name: Name, loses: u64) -> Share {
+        let (grant, seen) = (Grant::default(), BTreeSet::new());
+        Share {
+            name,
+            loses,
+            program: None,
+            grant,
+            seen,
+            is_stopping: false,
+            stale: None,
+            wrong: None,
+        }
+    }
+
+    /// The machine has heard this, and asked for that.
+    pub(super) fn judge(
+        &mut self,
+        now: Time,
+        command: Option<&Command>,
+        events: &[Event],
+        (agent, registry): (&Agent, &mut Registry),
+        mark: Mark<'_>,
+    ) -> Result<(), String> {
+        let view = agent.view();
+        match command {
+            Some(Command::Stop) => self.is_stopping = true,
+            Some(Command::Office { news: Office::Ending { .. }, .. }) => {
+                self.grant.is_ending = true
+            }
+            _ => {}
+        }
+        if view.app(&self.name).is_none() {
+            // Nothing is kept of what was removed.
+            self.grant.words.clear();
+        }
+        let served = self.turn(now, command, events, view);
+        self.seen.extend(view.ring(&self.name).into_iter().flat_map(|ring| ring.seated()));
+        for event in events {
+            match event {
+                Event::Do { run, step: Step::Start, token, definition, .. }
+                    if definition.mode == Mode::Ring =>
+                {
+                    if self.grant.token != *token {
+                        self.grant = Grant { token: *token, ..Grant::default() };
+                    }
+                    let (run, stop_ms) = (*run, definition.stop_within.0);
+                    self.program = Some(Program { run, stop_ms, ..Program::default() });
+                }
+                Event::Undo { step, .. } => self.undoes(now, *step, registry, mark)?,
+                Event::Leave { .. } => {
+                    self.unseat(ME, registry);
+                    self.stale = std::mem::take(&mut self.grant).asked.map(|it| it.0);
+                }
+                Event::Ring { order: Order::Ask { run, seat, write }, .. } => {
+                    self.asks(now, write, view, served, mark)?;
+                    same("the token", *seat, self.grant.token)?;
+                    same(
+                        "what is under way",
+                        self.grant.asked.replace((*run, write.clone())),
+                        None,
+                    )?;
+                }
+                Event::Ring { order: Order::Tell(tell), .. } => {
+                    self.tells(tell, view, registry, served.is_some(), mark)?
+                }
+                _ => {}
+            }
+        }
+        self.stale.take_if(|_| agent.is_idle());
+        self.wrong.take().map_or(Ok(()), Err)?;
+        let ends = events.iter().any(|it| matches!(it, Event::Undo { .. }));
+        let stays = self.program.as_ref().is_some_and(|it| it.stage != Stage::Away);
+        if served.is_some() && !stays && !ends {
+            return Err("a program that keeps its partitions is not ended at once".to_owned());
+        }
+        self.is_done(now, agent, registry).map_err(|wrong| format!("{wrong}: {self:?}"))
+    }
+
+    /// Takes up whether the program begins to serve or leaves off; since when it has served, if it has in this step.
+    fn turn(
+        &mut self,
+        now: Time,
+        command: Option<&Command>,
+        events: &[Event],
+        view: &View,
+    ) -> Option<Time> {
+        let it = self.program.as_mut()?;
+        let state = events.iter().find_map(|event| match event {
+            Event::Report { report, .. } => report.as_ref().map(|it| it.state),
+            _ => None,
+        });
+        let served = match it.stage {
+            Stage::Serves(since) => since,
+            Stage::Away if state == Some(State::Ready) => {
+                (it.stage, it.was_ready) = (Stage::Serves(now), true);
+                self.seen.clear();
+                now
+            }
+            Stage::Away | Stage::Parts(_) => return None,
+        };
+        if state == Some(State::Stopping) {
+            let leaves = !matches!(duty(view, &self.name, ME, Now::AtWork), Duty::Run { .. });
+            let is_ill = matches!(command, Some(Command::Broke { .. } | Command::Asked { .. }));
+            let parts = (leaves || self.is_stopping) && !is_ill && !self.grant.is_ending;
+            it.stage = if parts { Stage::Parts(now.after_ms(it.stop_ms)) } else { Stage::Away };
+        }
+        Some(served)
+    }
+
+    fn undoes(
+        &mut self,
+        now: Time,
+        step: Step,
+        registry: &Registry,
+        mark: Mark<'_>,
+    ) -> Result<(), String> {
+        let is_left = !self.grant.is_unsure && !self.owned(ME, registry).is_empty();
+        let Some(it) = &mut self.program else { return Ok(()) };
+        if matches!(std::mem::take(&mut it.stage), Stage::Parts(until) if now < until) {
+            mark("handed all over");
+            same("what is left when it ends", (it.owns.len(), is_left), (0, false))?;
+        }
+        self.program.take_if(|_| step == Step::Start);
+        Ok(())
+    }
+
+    /// The partitions without an owner that are the node's to claim; and whether some wait for a node that is to come.
+    fn heritage(&self, now: Time, view: &View, since: Time) -> (BTreeSet<Partition>, bool) {
+        let (Some(table), Some(ring)) = (view.placed(&self.name), view.ring(&self.name)) else {
+            return (BTreeSet::new(), false);
+        };
+        let is_there = |id: &Id| ring.seat(id.0).is_some();
+        if !is_there(&Id(ME)) || !table.nodes.contains(&Id(ME)) {
+            return (BTreeSet::new(), false);
+        }
+        let is_early = now < since.after_ms(PATIENCE_MS);
+        let comes = |id: &Id| is_early && view.is_up(id.0) && !self.seen.contains(&id.0);
+        let mut owners: Vec<Id> =
+            table.owners.iter().map(|at| table.nodes[usize::from(*at)]).collect();
+        for at in 0..owners.len() {
+            if !is_there(&owners[at]) && !comes(&owners[at]) {
+                let load = |id: &Id| owners.iter().filter(|it| *it == id).count();
+                let heir = table.nodes.iter().copied().filter(is_there).min_by_key(load);
+                owners[at] = heir.unwrap_or(Id(ME));
+            }
+        }
+        let free = || (0..).zip(&owners).filter(|(it, _)| ring.owner(*it).is_none());
+        let own = free().filter(|(_, id)| id.0 == ME).map(|(partition, _)| partition);
+        (own.collect(), free().any(|(_, id)| !is_there(id)))
+    }
+
+    fn asks(
+        &self,
+        now: Time,
+        write: &Write,
+        view: &View,
+        served: Option<Time>,
+        mark: Mark<'_>,
+    ) -> Result<(), String> {
+        let is_early = now.after_ms(AGAIN_MS.1) < self.grant.again;
+        let forgets = |(key, _): &(String, u64)| {
+            write.then.contains(&Op::Delete(key.replace("/own/", "/word/")))
+        };
+        let outlasts = view.app(&self.name).is_none()
+            && write.otherwise.is_empty()
+            && !write.given.iter().all(forgets);
+        same(
+            "too soon, too much, or for what is no more",
+            [is_early, write.given.len() > BATCH, outlasts],
+            [false; 3],
+        )?;
+        if write.otherwise.is_empty() {
+            return Ok(());
+        }
+        let due = served.map(|since| self.heritage(now, view, since).0).unwrap_or_default();
+        for (key, _) in &write.given {
+            let Some(Key::Ring(_, Place::Owner(it))) = Key::read(key.as_bytes()) else { continue };
+            let owner = view.ring(&self.name).and_then(|ring| ring.owner(it));
+            if !due.contains(&it) && owner != Some(&Owner { node: Id(ME), seat: self.grant.token })
+            {
+                return Err(format!("it claims {it}, and {due:?} are its own"));
+            }
+            if owner.is_none()
+                && view.placed(&self.name).and_then(|all| all.owner(it)) != Some(Id(ME))
+            {
+                mark("inherits");
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether another is to have a partition, and is there to take it.
+    fn goes(&self, partition: Partition, view: &View) -> bool {
+        let next = view.placed(&self.name).and_then(|table| table.owner(partition));
+        let next = next.filter(|id| id.0 != ME).zip(view.ring(&self.name));
+        next.is_some_and(|(id, ring)| ring.seat(id.0).is_some())
+    }
+
+    fn tells(
+        &mut self,
+        tell: &Tell,
+        view: &View,
+        registry: &Registry,
+        serves: bool,
+        mark: Mark<'_>,
+    ) -> Result<(), String> {
+        let (Tell::Own { partition, .. } | Tell::Release(partition)) = tell;
+        let (goes, kept) =
+            (self.goes(*partition, view), self.owned(ME, registry).remove(partition));
+        let it = self.program.as_mut().ok_or("no program is there to be told")?;
+        let before = it.owns.insert(*partition, matches!(tell, Tell::Release(_)));
+        let is_right = match tell {
+            Tell::Own { token, word, .. } => {
+                if !self.grant.told.insert(*token << 16 | u64::from(*partition)) {
+                    mark("told again");
+                }
+                let is_last = self.grant.words.get(partition).is_none_or(|said| said == word);
+                serves && !goes && before.is_none() && kept == Some(*token) && is_last
+            }
+            Tell::Release(_) => {
+                before == Some(false) && (goes && serves || matches!(it.stage, Stage::Parts(_)))
+            }
+        };
+        if is_right { Ok(()) } else { Err(format!("`{tell}` is wrong; {kept:?}: {self:?}")) }
+    }
+
+    /// Nothing is left undone, or the machine wakes for it in time.
+    fn is_done(&self, now: Time, agent: &Agent, registry: &Registry) -> Result<(), &'static str> {
+        let Some(it) = self.program.as_ref().filter(|it| it.stage != Stage::Away) else {
+            return Ok(());
+        };
+        let (view, grant) = (agent.view(), &self.grant);
+        let due = |is_undone: bool, by: Time, what| {
+            if is_undone && agent.deadline().is_none_or(|at| at > by.max(grant.again)) {
+                Err(what)
+            } else {
+                Ok(())
+            }
+        };
+        let parts = matches!(it.stage, Stage::Parts(_));
+        if it
+            .owns
+            .iter()
+            .any(|(partition, is_asked)| !is_asked && (parts || self.goes(*partition, view)))
+        {
+            return Err("the program is not asked to let go");
+        }
+        if let Stage::Parts(until) = it.stage {
+            due(true, until, "a hand-over has no end")?;
+            return due(
+                it.owns.is_empty() && grant.asked.is_none(),
+                now,
+                "all is handed over, and it runs on",
+            );
+        }
+        let (Stage::Serves(since), None, []) = (it.stage, &grant.asked, &registry.untold[..])
+        else {
+            return Ok(());
+        };
+        let (doubt, (free, waits)) = (now.after_ms(DOUBT_MS), self.heritage(now, view, since));
+        due(!free.is_empty(), now, "a partition is not claimed")?;
+        due(waits, since.after_ms(PATIENCE_MS), "a node that does not come is waited for")?;
+        let is_idle =
+            self.owned(ME, registry).keys().any(|partition| !it.owns.contains_key(partition));
+        due(
+            is_idle,
+            if grant.is_unsure { doubt } else { now },
+            "it has a partition that nobody works on",
+        )?;
+        let mut said = grant.words.iter().filter(|(it, _)| !grant.muddled.contains(it));
+        due(said.any(|(it, word)| self.word(*it, registry) != *word), now, "a word is not kept")?;
+        let seat = registry.all.get(&self.key(Place::Seat(ME))).map(|it| &it.1);
+        due(
+            seat != Some(&encode(&Seat { address: it.address.clone() })),
+            doubt,
+            "nobody knows where it is",
+        )
+    }
+}

@@ -1,0 +1,368 @@
+//! One zone that hears, is asked and is told anything, in any state, by the words of `docs/guides/zones.md`, the table in
+//! `docs/protocols/applications.md` and the heads of `core/apps/src/zone.rs` and `zone/witness.rs`.
+//!
+//! What must hold: after each step all that it has written down, has timed and says is as the reference has it, limits among that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::apps::words::{Id, Name, Span};
+use quorate_core::apps::zone::witness::{Ask, Due, Round, Terms, Vigil, Witness};
+use quorate_core::apps::zone::{Claim, Gate, Said, Wish, Zone, ZoneId};
+use quorate_core::machine::Time;
+use quorate_sim::Rng;
+
+use super::drawn::{OWN, claim, node, one_in, terms, zone, zone_id};
+use super::{Mark, any, same};
+
+pub(super) const MARKS: &[&str] = &[
+    "too many zones",
+    "too many owners",
+    "offer taken",
+    "lease granted",
+    "elects",
+    "stands",
+    "accedes",
+    "renewed",
+];
+
+/// So many zones are known, by so many nodes each; and so many owners back what they began with.
+const ZONES: usize = 8;
+const GATES: usize = 8;
+const OWNERS: usize = 16;
+
+struct Desk {
+    zone: Zone,
+    vigil: Vigil,
+    meant: Zone,
+    now: Time,
+    /// When it last gave a lease; whose copy it has, as of when; and since when it knows that it is elected.
+    gave: Time,
+    copied: Option<(Claim, Time)>,
+    elected: Option<(Claim, Time)>,
+    lease: Option<Time>,
+}
+
+fn databases(rng: &mut Rng) -> BTreeMap<Name, u64> {
+    let names = ["a", "b"].into_iter().take(1 + rng.below(2) as usize);
+    names.map(|name| (name.parse().expect("a name"), rng.below(30))).collect()
+}
+
+fn anew(databases: &BTreeMap<Name, u64>) -> BTreeMap<Name, Vec<u64>> {
+    databases.iter().map(|(name, sum)| (name.clone(), vec![*sum])).collect()
+}
+
+fn gates(rng: &mut Rng) -> Vec<Gate> {
+    let (count, first) = (any(rng, &[0, 1, 1, 1, 2, 8, 9]), rng.below(3));
+    (first..first + count).map(|at| Gate { node: Id(node(at)), address: String::new() }).collect()
+}
+
+fn is_watched(zone: &Zone) -> Option<Witness> {
+    zone.witness.filter(|it| it.over == Some(zone.claim))
+}
+
+fn is_witness(zone: &Zone) -> bool {
+    zone.witness.is_some_and(|it| it.zone == OWN)
+}
+
+pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
+    let (mut zone, now) = (zone(rng), Time::ZERO.after_ms(9_000));
+    for other in 0..any(rng, &[0, 0, 0, 6, 7, 8]) {
+        zone.gates.insert(ZoneId([9 + other; 16]), Vec::new());
+    }
+    zone.began.insert("a".parse().expect("a name"), (0..any(rng, &[1, 15, 16])).collect());
+    let (meant, vigil) = (zone.clone(), Vigil::new(now));
+    let mut desk =
+        Desk { zone, vigil, meant, now, gave: now, copied: None, elected: None, lease: None };
+    // In some cases the owner stays the same for long.
+    let calm = any(rng, &[2, 12]);
+    for _ in 0..40 {
+        let before = desk.zone.clone();
+        desk.now = desk.now.after_ms(any(rng, &[0, 0, 1, 2_000, 4_999, 5_000, 7_000]));
+        let judged = match rng.below(4) {
+            0 if one_in(rng, calm / 2) => {
+                desk.told(rng, mark);
+                Ok(())
+            }
+            0 | 1 => desk.times(rng, mark),
+            _ => desk.asked(rng, calm, mark),
+        };
+        let judged = judged.and_then(|()| same("the zone", &desk.zone, &desk.meant));
+        judged
+            .and_then(|()| desk.says(rng))
+            .map_err(|wrong| format!("{wrong}; it was {before:?}"))?;
+    }
+    same(
+        "terms that nobody has said",
+        Terms::default(),
+        Terms { ttl: Span(10_000), lag: Span(30_000) },
+    )
+}
+
+impl Desk {
+    fn next(&self) -> Claim {
+        let known =
+            [Some(self.meant.claim), self.meant.gives.map(|it| it.claim), self.meant.elected];
+        Claim { epoch: 1 + known.iter().flatten().map(|it| it.epoch).max().unwrap_or(0), zone: OWN }
+    }
+
+    fn wants(&mut self, wants: Option<Claim>) {
+        self.meant.turn += u64::from(self.meant.wants != wants);
+        self.meant.wants = wants;
+    }
+
+    fn owns_by(&mut self, claim: Claim) {
+        (self.meant.claim, self.meant.gives, self.meant.elected) = (claim, None, None);
+        self.wants(None);
+    }
+
+    /// A person says something, or the host has found something out.
+    fn told(&mut self, rng: &mut Rng, mark: Mark<'_>) {
+        let (all, next, it) = (databases(rng), self.next(), &mut self.meant);
+        let own = it.wants.filter(|wants| Some(*wants) > it.elected).unwrap_or(next);
+        match rng.below(9) {
+            0..=2 => {
+                let wanted = self.zone.want();
+                self.wants(Some(next).filter(|_| wanted == next));
+            }
+            3 => {
+                self.zone.call_off();
+                self.wants(None);
+            }
+            4 => {
+                self.zone.receive(all.clone());
+                for (name, sum) in all {
+                    let began = it.began.entry(name).or_default();
+                    began.push(sum);
+                    if began.len() > OWNERS {
+                        mark("too many owners");
+                        began.remove(0);
+                    }
+                }
+                self.owns_by(own);
+            }
+            5 => {
+                it.began = anew(&all);
+                self.zone.take(all);
+                self.owns_by(own);
+            }
+            6 => {
+                self.zone.take_back();
+                self.owns_by(own);
+            }
+            _ => {
+                let other = ZoneId([any(rng, &[0, 2, 3]); 16]);
+                self.zone.is_unknown_to(other);
+                it.witness.take_if(|witness| witness.zone == other);
+                if let Some(witness) = it
+                    .witness
+                    .as_mut()
+                    .filter(|witness| witness.zone == OWN && other == it.claim.zone)
+                {
+                    witness.over = None;
+                }
+            }
+        }
+    }
+
+    fn notes(&mut self, zone: ZoneId, gates: &[Gate], mark: Mark<'_>) {
+        if self.meant.gates.len() == ZONES && !self.meant.gates.contains_key(&zone) {
+            mark("too many zones");
+        } else if zone != OWN && !gates.is_empty() {
+            self.meant.gates.insert(zone, gates[..gates.len().min(GATES)].to_vec());
+        }
+    }
+
+    fn hears(&mut self, said: &Said, mark: Mark<'_>) {
+        let it = &mut self.meant;
+        if said.claim > it.claim && said.claim.zone == OWN && it.witness.is_some() {
+            it.elected = it.elected.max(Some(said.claim));
+        } else if said.claim > it.claim {
+            (it.claim, it.gives, it.began) = (said.claim, None, said.began.clone());
+            it.elected = it.elected.filter(|elected| *elected >= said.claim);
+            self.wants(None);
+        } else if said.claim == it.claim && said.zone == it.claim.zone {
+            it.began.clone_from(&said.began);
+        }
+        let it = &mut self.meant;
+        // One at a time, and only what was said later calls it off.
+        let is_open =
+            it.gives.is_none_or(|given| given.claim.zone == said.zone && said.turn > given.turn);
+        if it.claim.zone == OWN && is_open {
+            let wants = said.wants.filter(|wants| *wants > it.claim && wants.zone == said.zone);
+            it.gives = wants.map(|claim| Wish { claim, turn: said.turn });
+        }
+        self.notes(said.zone, &said.gates, mark);
+    }
+
+    fn may_replace(&self, terms: Terms, behind_ms: u64) -> bool {
+        let silent_ms = self.now.since_us(self.gave) / 1_000;
+        silent_ms >= terms.ttl.0 && behind_ms <= silent_ms + terms.lag.0
+    }
+
+    /// Another zone says something, and perhaps asks for something.
+    fn asked(&mut self, rng: &mut Rng, calm: u64, mark: Mark<'_>) -> Result<(), String> {
+        let (known, now, other) = (self.meant.claim, self.now, zone_id(rng));
+        let elected = Claim { epoch: known.epoch + 1, zone: OWN };
+        let claim = if one_in(rng, calm) {
+            Some(claim(rng, known.epoch)).filter(|_| !one_in(rng, 3))
+        } else {
+            Some(known)
+        };
+        let claim = claim.unwrap_or(elected);
+        let zone = if one_in(rng, 3) { claim.zone } else { other };
+        let wants =
+            Claim { epoch: known.epoch + rng.below(3), zone: any(rng, &[zone, zone, other]) };
+        let (wants, began) = (one_in(rng, 2).then_some(wants), anew(&databases(rng)));
+        let said = Said { zone, claim, began, wants, turn: rng.below(4), gates: gates(rng) };
+        let terms =
+            if one_in(rng, 8) { Terms { ttl: Span(10), lag: Span(10) } } else { terms(rng) };
+        let drawn = Witness { zone: zone_id(rng), terms, over: Some(claim) };
+        let witness = self.meant.witness.filter(|_| !one_in(rng, 4)).unwrap_or(drawn);
+        let allowed_ms = now.since_us(self.gave) / 1_000 + witness.terms.lag.0;
+        let ask = match rng.below(4) {
+            0 => Ask::Offer(terms),
+            1 => Ask::Renew(witness, gates(rng), one_in(rng, 2)),
+            2 => Ask::Stand(witness, any(rng, &[0, allowed_ms, allowed_ms + 1])),
+            _ => {
+                let before = self.meant.clone();
+                (zone != OWN).then(|| self.hears(&said, mark));
+                return same("news", self.zone.hear(&said), before != self.meant);
+            }
+        };
+        let meant = zone != OWN && self.grants(&said, &ask, mark);
+        let granted = self.vigil.answer(&mut self.zone, &said, &ask, now);
+        let judged = same("the answer", (granted, &self.zone), (meant, &self.meant));
+        judged.map_err(|wrong| format!("{ask:?} of {said:?}: {wrong}"))
+    }
+
+    fn grants(&mut self, said: &Said, ask: &Ask, mark: Mark<'_>) -> bool {
+        let has_another = is_watched(&self.meant).is_some_and(|it| it.zone != said.zone);
+        if matches!(ask, Ask::Offer(_)) && self.meant.claim.zone == OWN && has_another {
+            return false;
+        }
+        self.hears(said, mark);
+        let (claim, watched) = (self.meant.claim, is_watched(&self.meant));
+        match ask {
+            Ask::Offer(terms) => {
+                let may = terms.ttl.0 >= 5_000 && self.meant.gates.contains_key(&said.zone);
+                if claim.zone == OWN && watched.is_none() && may {
+                    mark("offer taken");
+                    self.meant.witness =
+                        Some(Witness { zone: said.zone, terms: *terms, over: Some(claim) });
+                }
+                is_watched(&self.meant).is_some_and(|it| it.zone == said.zone)
+            }
+            Ask::Renew(witness, gates, is_stopped) => {
+                if (said.claim, said.zone) != (claim, claim.zone) || witness.terms.ttl.0 < 5_000 {
+                    return false;
+                }
+                // A witness stays one, whomever the owner names.
+                if witness.zone == OWN || !is_witness(&self.meant) {
+                    self.meant.witness = Some(*witness);
+                    self.notes(witness.zone, gates, mark);
+                }
+                if self.meant.elected.is_none() {
+                    mark("lease granted");
+                    (self.gave, self.meant.is_stopped_there) = (self.now, *is_stopped);
+                }
+                self.meant.elected.is_none()
+            }
+            Ask::Stand(witness, behind_ms) => {
+                let is_asked =
+                    witness.zone == OWN && watched == Some(*witness) && said.claim == claim;
+                let elects = is_asked
+                    && said.zone != claim.zone
+                    && self.may_replace(witness.terms, *behind_ms);
+                if elects {
+                    mark("elects");
+                    let next = Claim { epoch: claim.epoch + 1, zone: said.zone };
+                    (self.meant.claim, self.meant.began) = (next, BTreeMap::new());
+                    self.meant.witness = Some(Witness { over: Some(next), ..*witness });
+                }
+                elects
+            }
+        }
+    }
+
+    /// The node looks what there is to do.
+    fn times(&mut self, rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
+        let (now, known) = (self.now, self.meant.claim);
+        if one_in(rng, 3) {
+            let copied = (if one_in(rng, 5) { claim(rng, known.epoch) } else { known }, now);
+            self.vigil.copied(copied.0, copied.1);
+            self.copied = Some(copied);
+        }
+        let meant = self.meant.witness.and_then(|witness| {
+            if witness.zone == OWN {
+                return Some(Due::Ask(known.zone, Ask::Offer(witness.terms)));
+            }
+            if let Some(claim) = self.meant.elected {
+                let since = self.elected.filter(|it| it.0 == claim).map_or(now, |it| it.1);
+                self.elected = Some((claim, since));
+                return (since.after_ms(witness.terms.ttl.0) <= now).then_some(Due::Accede(claim));
+            }
+            let (_, at) = self.copied.filter(|it| it.0 == known && known.zone != OWN)?;
+            let behind_ms = now.since_us(at) / 1_000;
+            let stands = witness.over == Some(known) && self.may_replace(witness.terms, behind_ms);
+            stands.then(|| mark("stands"))?;
+            Some(Due::Ask(witness.zone, Ask::Stand(witness, behind_ms)))
+        });
+        same("what is due", &self.vigil.due(&self.zone, now), &meant)?;
+        let all = databases(rng);
+        if let Some(Due::Accede(claim)) = meant.filter(|_| !one_in(rng, 4)) {
+            mark("accedes");
+            self.meant.began = anew(&all);
+            self.meant.witness.iter_mut().for_each(|it| it.over = Some(claim));
+            self.owns_by(claim);
+            self.zone.accede(all);
+        } else if self.meant.elected.is_none() {
+            self.zone.accede(all);
+        }
+        self.leases(rng, mark)
+    }
+
+    fn leases(&mut self, rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
+        let (now, runs, is_known) = (self.now, one_in(rng, 2), !one_in(rng, 12));
+        let (owns, watched) = (self.meant.claim.zone == OWN, is_watched(&self.meant));
+        let until = watched.map(|it| now.after_ms(it.terms.ttl.0 / 10 * 9));
+        self.vigil.align(Some(&self.zone).filter(|_| is_known), runs, now);
+        if owns || !is_known {
+            let first = until.filter(|_| is_known).map(|until| if runs { until } else { now });
+            self.lease = first.map(|first| self.lease.unwrap_or(first));
+        }
+        same("its lease", self.vigil.lease(), self.lease)?;
+        let (round, witness) = (Round::begin(&self.zone, now), watched.filter(|_| owns));
+        same("whether it asks for a lease", round.is_some(), witness.is_some())?;
+        let Some((mut round, witness)) = round.zip(witness) else { return Ok(()) };
+        let gates = self.meant.gates.get(&witness.zone).cloned().unwrap_or_default();
+        same("what it asks", round.ask(&self.zone, runs), Ask::Renew(witness, gates, runs))?;
+        same("how often", witness.terms.renewal_ms(), witness.terms.ttl.0 / 10)?;
+        let agreed: BTreeSet<ZoneId> = (0..rng.below(5)).map(|_| zone_id(rng)).collect();
+        agreed.iter().for_each(|zone| round.agreed(*zone));
+        let mut others = self.meant.gates.keys().filter(|zone| **zone != witness.zone);
+        if agreed.contains(&witness.zone) || others.all(|zone| agreed.contains(zone)) {
+            mark("renewed");
+            self.lease = self.lease.and(self.lease.max(until));
+        }
+        self.vigil.renewed(&round);
+        same("its lease after a round", self.vigil.lease(), self.lease)
+    }
+
+    fn says(&self, rng: &mut Rng) -> Result<(), String> {
+        let (zone, Zone { claim, began, wants, gives, turn, .. }) =
+            (&self.zone, self.meant.clone());
+        let (name, own, owners): (Name, _, _) =
+            ("a".parse().expect("a name"), rng.below(20), rng.below(20));
+        let is_kept = own == owners || began.get(&name).is_some_and(|all| all.contains(&own));
+        same("whether commits are set aside", zone.is_lost(&name, own, owners), !is_kept)?;
+        same(
+            "what it says",
+            zone.says(vec![]),
+            Said { zone: OWN, claim, began, wants, turn, gates: vec![] },
+        )?;
+        same("its wish", zone.wish(), wants.map(|claim| Wish { claim, turn }))?;
+        same("what it has given", [false, true].map(|ended| zone.has_given(ended)), [None, gives])?;
+        same("its next claim", zone.next_claim(), self.next())?;
+        same("whether it runs", zone.runs(), claim.zone == OWN && gives.is_none())
+    }
+}

@@ -1,0 +1,253 @@
+//! One address on one node, whose system and link say anything at any time, by the words of `docs/protocols/applications.md` and the
+//! head of `core/apps/src/holding.rs`.
+//!
+//! What must hold: it is taken once two questions in a row had no answer; it is lent for all whole seconds up to a second before the
+//! lease ends, and taken off after that; it is announced as the guide says; what hinders it counts after two seconds; and it is gone
+//! only when the system says so, or must have taken it back.
+
+use quorate_core::apps::holding::{Command, Event, Holding, Seen};
+use quorate_core::machine::{Cx, Events, Input, Machine, Time, WallTime, earliest};
+use quorate_sim::Rng;
+
+use super::drawn::{node, one_in};
+use super::{Mark, any, same};
+
+pub(super) const MARKS: &[&str] = &[
+    "taken off again",
+    "left to the system",
+    "cannot be had",
+    "cannot be kept",
+    "claimed by another",
+    "lapsed",
+];
+
+const SECOND_MS: u64 = 1_000;
+const HINDERED_MS: u64 = 2_000;
+const LOOK_MS: u64 = 500;
+/// An answer takes no longer, nor is a timer later.
+const SOON_MS: u64 = 50;
+const LONGEST_PAUSE_MS: u64 = 8_000;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Apart,
+    /// So many questions in a row had no answer.
+    Asks(u32),
+    Takes,
+    Has,
+    Barred,
+    Leaves,
+    Gone,
+}
+
+#[derive(Debug, Default)]
+struct Reference {
+    stage: Stage,
+    now: Time,
+    /// A second before the lease is over.
+    ends: Time,
+    lent: Option<Time>,
+    is_there: bool,
+    looks: Option<Time>,
+    /// When it was announced last, and the pause after that.
+    told: (Time, u64),
+    hindered: Option<Time>,
+    meant: Vec<Event>,
+}
+
+const FAILED: Event = Event::Failed { why: String::new() };
+
+pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
+    let (mut holding, mut it) = (Holding::default(), Reference::default());
+    let (odd, ttl_ms, leaves) =
+        (any(rng, &[3, 12, 60]), any(rng, &[3_000, 5_300, 90_000]), rng.below(200));
+    // Whether the system has it, and what is wrong with the interface.
+    let (mut there, mut outlet, mut answers) = (one_in(rng, 20), 0, 0);
+    for step in 0..leaves + 40 {
+        if one_in(rng, if outlet == 0 { 2 * odd } else { 8 }) {
+            outlet = any(rng, &[0, 0, 1, 1, 2]);
+        }
+        let command = match rng.below(8) {
+            _ if answers > 0 => {
+                answers -= 1;
+                there &= !one_in(rng, 2 * odd);
+                let seen = Seen { link: outlet == 0, there };
+                Some(Command::Done(if outlet == 2 { Err("none".to_owned()) } else { Ok(seen) }))
+            }
+            0 | 1 if step >= leaves => Some(Command::Leave),
+            0 | 1 => {
+                Some(Command::Until(it.now.after_ms(any(rng, &[ttl_ms, ttl_ms, ttl_ms, 1_700]))))
+            }
+            2 if one_in(rng, odd / 3) => Some(Command::Claimed("another".to_owned())),
+            _ => {
+                // Now and then the node has slept.
+                let due = holding.deadline().filter(|_| !one_in(rng, 20));
+                let then = it.now.after_ms(any(rng, &[30, 449, 1_000, 7_000]));
+                it.now = due.map_or(then, |due| due.clamp(it.now, then));
+                None
+            }
+        };
+        it.hears(command.as_ref(), mark);
+        let (cx, mut events) = (
+            Cx { me: node(0), now: it.now, wall: WallTime::ZERO, entropy: 0 },
+            Events::<Holding>::default(),
+        );
+        holding.handle(cx, command.clone().map_or(Input::Tick, Input::Command), &mut events);
+        for event in &mut events.0 {
+            answers += u32::from(matches!(
+                event,
+                Event::Ask | Event::Look | Event::Hold { .. } | Event::Remove
+            ));
+            match event {
+                Event::Hold { .. } => there |= outlet < 2,
+                Event::Remove => there &= outlet > 0 || one_in(rng, 2),
+                Event::Failed { why } => why.clear(),
+                _ => {}
+            }
+        }
+        let meant = (std::mem::take(&mut it.meant), earliest(it.looks, it.tells()));
+        same("what it does, and when next", (events.0, holding.deadline()), meant)
+            .map_err(|wrong| format!("{wrong}, after {command:?}: {it:?}"))?;
+    }
+    Ok(())
+}
+
+impl Reference {
+    fn tells(&self) -> Option<Time> {
+        (self.stage == Stage::Has && self.is_there).then(|| self.told.0.after_ms(self.told.1))
+    }
+
+    fn left_s(&self) -> u64 {
+        self.ends.since_us(self.now) / 1_000_000
+    }
+
+    fn announce(&mut self, times: usize, pause_ms: u64) {
+        let times = if self.now < self.ends { times } else { 0 };
+        self.meant.extend(vec![Event::Announce; times]);
+        self.told = (self.now, pause_ms);
+    }
+
+    fn is_hindered(&mut self) {
+        if self.hindered.get_or_insert(self.now).after_ms(HINDERED_MS) <= self.now {
+            self.hindered = Some(self.now);
+            self.meant.push(FAILED);
+        }
+    }
+
+    fn comes_to(&mut self, stage: Stage, event: Event) {
+        (self.stage, self.looks) = (stage, None);
+        self.meant.push(event);
+    }
+
+    fn hears(&mut self, command: Option<&Command>, mark: Mark<'_>) {
+        match (command, self.stage) {
+            (Some(Command::Done(result)), _) => {
+                return self.sees(result.as_ref().ok().copied(), mark);
+            }
+            (Some(Command::Leave), Stage::Leaves | Stage::Gone) => return,
+            (Some(Command::Leave), _) if self.lent.is_none() => {
+                return self.comes_to(Stage::Gone, Event::Gone);
+            }
+            (Some(Command::Leave), _) => return self.comes_to(Stage::Leaves, Event::Remove),
+            (Some(Command::Until(until)), stage) => {
+                let ends = Time(until.0 - SECOND_MS * 1_000);
+                if stage == Stage::Apart || stage == Stage::Has && ends != self.ends {
+                    self.looks = Some(self.now);
+                }
+                (self.ends, self.stage) =
+                    (ends, if stage == Stage::Apart { Stage::Asks(0) } else { stage });
+            }
+            (Some(Command::Claimed(_)), Stage::Asks(_)) => {
+                self.stage = Stage::Asks(0);
+                self.is_hindered();
+            }
+            // Two that hold on to it tell each other once a second.
+            (Some(Command::Claimed(_)), Stage::Has)
+                if self.now < self.told.0.after_ms(SECOND_MS) =>
+            {
+                self.told.1 = SECOND_MS;
+            }
+            (Some(Command::Claimed(_)), Stage::Has) => {
+                mark("claimed by another");
+                self.announce(2, SECOND_MS);
+            }
+            (Some(Command::Claimed(_)) | None, _) => {}
+        }
+        if self.tells().is_some_and(|at| at <= self.now) {
+            self.announce(1, (2 * self.told.1).min(LONGEST_PAUSE_MS));
+        }
+        if self.looks.take_if(|at| *at <= self.now).is_some() {
+            self.looks_about(mark);
+        }
+    }
+
+    fn looks_about(&mut self, mark: Mark<'_>) {
+        let (now, left_s) = (self.now, self.left_s());
+        match self.stage {
+            Stage::Asks(times) if times < 2 || left_s == 0 => {
+                (self.stage, self.looks) = (Stage::Asks(times + 1), Some(now.after_ms(SOON_MS)));
+                return self.meant.push(Event::Ask);
+            }
+            Stage::Asks(_) => self.stage = Stage::Takes,
+            Stage::Has => {}
+            Stage::Leaves => {
+                mark("taken off again");
+                return self.meant.push(Event::Remove);
+            }
+            Stage::Apart | Stage::Takes | Stage::Barred | Stage::Gone => return,
+        }
+        let loan = Some(now.after_ms(left_s * SECOND_MS));
+        self.meant.push(if left_s > 0 && (!self.is_there || self.lent < loan) {
+            self.lent = self.lent.max(loan);
+            Event::Hold { for_s: left_s as u32 }
+        } else if now < self.ends {
+            Event::Look
+        } else {
+            mark("lapsed");
+            Event::Remove
+        });
+        // Once more just before whole seconds are left, so that the loan reaches to its end.
+        let whole = Time(self.ends.0.saturating_sub((left_s * SECOND_MS + SOON_MS) * 1_000));
+        self.looks = earliest(Some(whole).filter(|at| *at > now), Some(now.after_ms(LOOK_MS)));
+    }
+
+    fn sees(&mut self, seen: Option<Seen>, mark: Mark<'_>) {
+        let is_asking = matches!(self.stage, Stage::Asks(_));
+        match (self.stage, seen) {
+            (Stage::Apart | Stage::Barred | Stage::Gone, _) => {}
+            (Stage::Leaves, Some(Seen { there: false, .. })) => {
+                self.comes_to(Stage::Gone, Event::Gone)
+            }
+            (Stage::Leaves, _) if self.lent.map(|at| at.after_ms(SECOND_MS)) <= Some(self.now) => {
+                mark("left to the system");
+                self.comes_to(Stage::Gone, Event::Gone);
+            }
+            (Stage::Leaves, _) => self.looks = Some(self.now.after_ms(SOON_MS)),
+            (Stage::Has, None) => self.is_hindered(),
+            // What is there before it was lent is somebody else's.
+            (_, Some(Seen { link, there })) if !(is_asking && there && self.lent.is_none()) => {
+                let is_back = !std::mem::replace(&mut self.is_there, there) && there;
+                if !link {
+                    self.stage = if self.stage == Stage::Has { Stage::Has } else { Stage::Asks(0) };
+                    self.is_hindered();
+                    (self.stage == Stage::Has && !self.meant.is_empty())
+                        .then(|| mark("cannot be kept"));
+                } else if !is_asking {
+                    self.meant.extend((self.stage == Stage::Takes).then_some(Event::Taken));
+                    self.stage = Stage::Has;
+                    if self.hindered.take().is_some() || is_back {
+                        self.announce(2, SECOND_MS);
+                    }
+                    if !there && self.left_s() > 0 {
+                        self.looks = Some(self.now);
+                    }
+                }
+            }
+            (Stage::Asks(_) | Stage::Takes | Stage::Has, _) => {
+                mark("cannot be had");
+                self.comes_to(Stage::Barred, FAILED);
+            }
+        }
+    }
+}

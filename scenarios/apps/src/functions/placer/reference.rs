@@ -1,0 +1,337 @@
+//! Where everything is to run, by the words of `docs/guides/applications.md` and the head of `core/apps/src/placement.rs`. It has no
+//! points and keeps no loads: reasons are compared one after the other, and all is looked up anew each time.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::apps::placement::{Allowance, Plan};
+use quorate_core::apps::record::{App, Card, Moved, State, Table, View};
+use quorate_core::apps::words::{Id, Label, Mode, Name};
+use quorate_core::machine::{NodeId, WallTime};
+
+const STANDBYS: usize = 2;
+/// More load than this weighs no more.
+const MOST_LOAD: u64 = 400_000;
+
+/// How good a node is: each reason counts before all that follow it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    is_sound: bool,
+    is_asked: bool,
+    has_company: bool,
+    avoided: Reverse<usize>,
+    preferred: usize,
+    is_settled: bool,
+    load: Reverse<u64>,
+    is_here: bool,
+}
+
+type Ranks = BTreeMap<NodeId, Rank>;
+
+/// A plan as it is made, one application after the other.
+pub(super) struct Planner<'a> {
+    view: &'a View,
+    /// Nothing where every window counts as open.
+    wall: Option<WallTime>,
+    at: BTreeMap<&'a Name, Vec<NodeId>>,
+    /// What was stopped takes its room until it has ended.
+    ending: Vec<(NodeId, &'a App)>,
+    plan: Plan,
+}
+
+/// The best first; of those that are alike, the lowest id.
+pub(super) fn best(ranks: &Ranks) -> Vec<NodeId> {
+    let mut nodes: Vec<NodeId> = ranks.keys().copied().collect();
+    nodes.sort_by_key(|node| Reverse(ranks[node]));
+    nodes
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn new(view: &'a View, left: Allowance, wall: Option<WallTime>) -> Planner<'a> {
+        let plan = Plan { tables: BTreeMap::new(), left, postponed: false, opens_ms: None };
+        let mut it = Planner { view, wall, at: BTreeMap::new(), ending: Vec::new(), plan };
+        for (name, app) in view.apps() {
+            let mut table: Vec<NodeId> = view.table(name).iter().map(|id| id.0).collect();
+            if app.definition.mode == Mode::Singleton {
+                table = it.holder(name).or(table.first().copied()).into_iter().collect();
+            }
+            table.retain(|node| view.is_up(*node));
+            it.at.insert(name, table);
+        }
+        it
+    }
+
+    /// What is to change, of these applications.
+    pub(super) fn plan(mut self, names: &[Name]) -> Plan {
+        let view = self.view;
+        for (name, app) in view.apps() {
+            let now = self.lift(name);
+            self.ending.extend(now.iter().filter(|_| app.rests()).map(|node| (*node, app)));
+            let table = (!app.rests()).then(|| self.place(name, app, &now));
+            let table = table.filter(|table| !table.nodes.is_empty());
+            if table.as_ref() != view.placed(name) {
+                self.plan.tables.insert(name.clone(), table);
+            }
+        }
+        // What a later version has written stays as it was.
+        let gone = names.iter().filter(|name| view.app(name).is_none() && !view.is_unread(name));
+        let gone = gone.filter(|name| view.placed(name).is_some());
+        self.plan.tables.extend(gone.map(|name| (name.clone(), None)));
+        self.plan
+    }
+
+    /// Takes an application off the nodes where it is.
+    pub(super) fn lift(&mut self, name: &Name) -> Vec<NodeId> {
+        self.at.remove(name).unwrap_or_default()
+    }
+
+    fn holder(&self, name: &Name) -> Option<NodeId> {
+        let tokens = self.view.reports(name).filter_map(|(node, it)| Some((it.token?, node)));
+        tokens.max().map(|(_, node)| node).filter(|node| self.view.is_up(*node))
+    }
+
+    pub(super) fn runs(&self, name: &Name, node: NodeId) -> bool {
+        let state = self.view.report(name, node).map(|it| it.state);
+        !matches!(state, None | Some(State::StandingBy | State::Failed))
+    }
+
+    fn says(&self, node: NodeId, holds: impl FnOnce(&Card) -> bool) -> bool {
+        self.view.card(node).is_some_and(holds)
+    }
+
+    fn count(&self, node: NodeId, wanted: &[Label]) -> usize {
+        let is = |has: &Label, it: &Label| has == it || has.key() == it.as_str();
+        let has = |it: &&Label| self.says(node, |card| card.labels.iter().any(|has| is(has, it)));
+        wanted.iter().filter(has).count()
+    }
+
+    fn nodes_of(&self, name: &Name) -> &[NodeId] {
+        self.at.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    fn on(&self, node: NodeId) -> impl Iterator<Item = &'a App> {
+        let there = self.view.apps().filter(move |(name, _)| self.nodes_of(name).contains(&node));
+        there.map(|(_, app)| app)
+    }
+
+    fn load(&self, node: NodeId) -> u64 {
+        size(self.on(node)) + size(self.ending.iter().filter(|it| it.0 == node).map(|it| it.1))
+    }
+
+    fn has_room(&self, node: NodeId, more: u64) -> bool {
+        let load = self.load(node) + more;
+        !self.says(node, |card| card.capacity.is_some_and(|most| load > u64::from(most)))
+    }
+
+    /// Whether `name` wants to be beside `other`, or beside what does.
+    fn follows(&self, name: &Name, other: &Name, steps: usize) -> bool {
+        let beside = self.view.app(name).map_or(&[][..], |app| &app.definition.place.beside);
+        steps > 0 && beside.iter().any(|it| it == other || self.follows(it, other, steps - 1))
+    }
+
+    /// Whether nothing stands against it, if what it is to be `with` goes there too.
+    fn may(&self, app: &App, node: NodeId, is_here: bool, with: Option<&Name>) -> bool {
+        let (name, place) = (&app.definition.name, &app.definition.place);
+        let is_beside = |other: &Name| {
+            let nodes = self.nodes_of(other);
+            let leaves = nodes.iter().all(|node| self.says(*node, |card| card.draining));
+            let begins_anew = leaves && self.follows(other, name, self.view.apps().count());
+            nodes.contains(&node) || nodes.is_empty() || Some(other) == with || begins_anew
+        };
+        let is_apart = |other: &App| {
+            let other = &other.definition;
+            place.apart_from.contains(&other.name) || other.place.apart_from.contains(name)
+        };
+        !self.says(node, |card| card.draining || card.cordoned && !is_here)
+            && self.count(node, &place.need) == place.need.len()
+            && (place.nodes.is_empty() || place.nodes.contains(&Id(node).to_string()))
+            && place.beside.iter().all(is_beside)
+            && !self.on(node).any(is_apart)
+            && self.has_room(node, size([app]))
+    }
+
+    fn is_followed(&self, name: &Name, wish: Moved) -> bool {
+        self.view.placed(name).is_some_and(|table| table.moved == Some(wish.at))
+    }
+
+    /// The nodes where it may run, once it was lifted from where it is `now`.
+    pub(super) fn ranks(&self, name: &Name, app: &App, now: &[NodeId]) -> Ranks {
+        let place = &app.definition.place;
+        let wish = app.moved.filter(|it| !self.is_followed(name, *it) || now.contains(&it.to.0));
+        let is_company = |it: &&App| {
+            it.definition.place.beside.contains(name)
+                && self.nodes_of(&it.definition.name).iter().any(|node| now.contains(node))
+        };
+        let rank = |node: NodeId| {
+            let company = self.view.apps().map(|(_, it)| it).filter(is_company);
+            let (there, come): (Vec<&App>, Vec<&App>) =
+                company.partition(|it| self.nodes_of(&it.definition.name).contains(&node));
+            let follow = come.iter().all(|it| self.may(it, node, false, Some(name)));
+            let (is_here, report) = (now.contains(&node), self.view.report(name, node));
+            Rank {
+                is_sound: report
+                    .is_none_or(|it| (it.state, it.build) != (State::Failed, app.build)),
+                is_asked: wish.is_some_and(|wish| wish.to.0 == node),
+                has_company: is_here || follow && self.has_room(node, size(come) + size([app])),
+                avoided: Reverse(self.count(node, &place.avoid)),
+                preferred: self.count(node, &place.prefer),
+                is_settled: is_here && app.definition.mode == Mode::Singleton,
+                load: Reverse((self.load(node) - size(there)).min(MOST_LOAD)),
+                is_here,
+            }
+        };
+        let up = self.view.nodes().into_iter().filter(|node| self.view.is_up(*node));
+        let may = up.filter(|node| self.may(app, *node, now.contains(node), None));
+        may.map(|node| (node, rank(node))).collect()
+    }
+
+    /// So long until the last window opens of those that are closed.
+    pub(super) fn closed_ms(&self, app: &App, nodes: &[NodeId]) -> Option<u64> {
+        let (wall, own) = (self.wall?, app.definition.place.window);
+        let windows = nodes.iter().filter_map(|node| self.view.card(*node)?.window).chain(own);
+        windows.map(|window| window.opens_in_ms(wall)).max().filter(|ms| *ms > 0)
+    }
+
+    /// Whether something may move between these nodes that could as well stay.
+    fn affords(&mut self, app: &App, nodes: &[NodeId]) -> bool {
+        if let Some(ms) = self.closed_ms(app, nodes) {
+            self.plan.opens_ms = Some(self.plan.opens_ms.unwrap_or(ms).min(ms));
+            return false;
+        }
+        self.pays(|left| &mut left.better)
+    }
+
+    fn pays(&mut self, kind: impl FnOnce(&mut Allowance) -> &mut u32) -> bool {
+        let left = kind(&mut self.plan.left);
+        let may = *left > 0;
+        *left -= u32::from(may);
+        self.plan.postponed |= !may;
+        may
+    }
+
+    fn place(&mut self, name: &'a Name, app: &App, now: &[NodeId]) -> Table {
+        let (ranks, mode) = (self.ranks(name, app, now), app.definition.mode);
+        let mut chosen = match self.under_way(name, &ranks) {
+            _ if mode == Mode::Ring => self.members(app, now, &ranks),
+            Some(to) => vec![to],
+            None => self.choose(app, now, &ranks),
+        };
+        chosen.sort_unstable();
+        let mut table =
+            Table { nodes: chosen.iter().copied().map(Id).collect(), ..Table::default() };
+        if mode == Mode::Singleton {
+            // Load is no reason to change who stands by.
+            let lasting = |(node, rank): (NodeId, Rank)| {
+                (node, Rank { is_settled: false, load: Reverse(0), is_here: false, ..rank })
+            };
+            let others =
+                ranks.into_iter().filter(|(node, it)| it.is_sound && !chosen.contains(node));
+            let others = best(&others.map(lasting).collect());
+            table.nodes.extend(others.into_iter().take(STANDBYS).map(Id));
+            table.from = self.holder(name).filter(|node| !chosen.contains(node)).map(Id);
+        }
+        let wish = app.moved.filter(|it| self.is_followed(name, *it) || chosen.contains(&it.to.0));
+        table.moved = wish.map(|wish| wish.at);
+        if mode == Mode::Ring && !chosen.is_empty() {
+            table.owners = self.deal(app, &table.nodes);
+        }
+        self.at.insert(name, chosen);
+        table
+    }
+
+    /// Who was told to give way goes on with that, unless something speaks against it or somebody wants it elsewhere.
+    fn under_way(&self, name: &Name, ranks: &Ranks) -> Option<NodeId> {
+        let table = self.view.placed(name)?;
+        let (from, to) = (table.from?.0, table.nodes.first()?.0);
+        let is_diverted = ranks.iter().any(|(node, it)| it.is_asked && it.is_sound && *node != to);
+        (self.holder(name) == Some(from) && ranks.get(&to)?.is_sound && !is_diverted).then_some(to)
+    }
+
+    fn choose(&mut self, app: &App, now: &[NodeId], ranks: &Ranks) -> Vec<NodeId> {
+        let (name, wanted) = (&app.definition.name, app.definition.count.unwrap_or(1) as usize);
+        let (mut chosen, mut others): (Vec<NodeId>, Vec<NodeId>) =
+            best(ranks).into_iter().partition(|node| now.contains(node));
+        chosen.truncate(wanted);
+        for barred in now.iter().filter(|node| !ranks.contains_key(node)) {
+            let runs = self.runs(name, *barred);
+            if chosen.len() == wanted {
+                break;
+            } else if !others.is_empty() && (!runs || self.pays(|left| &mut left.leaving)) {
+                chosen.push(others.remove(0));
+            } else if runs {
+                chosen.push(*barred);
+            }
+        }
+        for other in others {
+            if chosen.len() < wanted {
+                chosen.push(other);
+                continue;
+            }
+            let ranked = chosen.iter_mut().filter(|node| ranks.contains_key(node));
+            let worst = ranked.min_by_key(|node| (ranks[*node], Reverse(**node)));
+            let Some(worst) = worst.filter(|node| ranks[*node] < ranks[&other]) else { break };
+            let is_free = !self.runs(name, *worst) || ranks[&other].is_asked;
+            if !is_free && !self.affords(app, &[*worst, other]) {
+                break;
+            }
+            *worst = other;
+        }
+        chosen
+    }
+
+    /// A ring's nodes: who has it keeps it.
+    fn members(&mut self, app: &App, now: &[NodeId], ranks: &Ranks) -> Vec<NodeId> {
+        let sound = best(ranks).into_iter().filter(|node| ranks[node].is_sound);
+        let (mut chosen, others): (Vec<NodeId>, Vec<NodeId>) =
+            sound.partition(|it| now.contains(it));
+        let has_heir = chosen.len() + others.len() > 0;
+        for barred in now.iter().filter(|node| !ranks.contains_key(node)) {
+            let runs = self.runs(&app.definition.name, *barred);
+            if runs && !(has_heir && self.pays(|left| &mut left.leaving)) {
+                chosen.push(*barred);
+            }
+        }
+        chosen.extend(others);
+        let all = if chosen.is_empty() { best(ranks) } else { chosen };
+        all.into_iter().take(app.definition.count.map_or(usize::MAX, |it| it as usize)).collect()
+    }
+
+    /// What has an owner keeps it, the rest goes to whoever has fewest; and loads are levelled as one move.
+    fn deal(&mut self, app: &App, nodes: &[Id]) -> Vec<u16> {
+        let name = &app.definition.name;
+        let (table, ring) = (self.view.placed(name), self.view.ring(name));
+        let mut shares = vec![BTreeSet::new(); nodes.len()];
+        let ends = |shares: &[BTreeSet<u16>]| {
+            let loads = || shares.iter().map(BTreeSet::len).zip(0..);
+            (loads().min().unwrap_or((0, 0)), loads().max().unwrap_or((0, 0_usize)))
+        };
+        let (all, mut free) = (0..app.definition.partitions() as u16, Vec::new());
+        for partition in all.clone() {
+            let owner = ring.and_then(|it| it.owner(partition)).map(|it| it.node);
+            let mut known = table.and_then(|it| it.owner(partition)).into_iter().chain(owner);
+            match known.find_map(|id| nodes.iter().position(|it| *it == id)) {
+                Some(at) => drop(shares[at].insert(partition)),
+                None => free.push(partition),
+            }
+        }
+        for partition in free {
+            let ((_, fewest), _) = ends(&shares);
+            shares[fewest].insert(partition);
+        }
+        let ((least, _), (most, _)) = ends(&shares);
+        let levels = most > least + 1 && (ring.is_none() || self.affords(app, &[]));
+        while let ((least, to), (most, from)) = ends(&shares)
+            && levels
+            && most > least + 1
+        {
+            let last = shares[from].pop_last();
+            shares[to].extend(last);
+        }
+        let owner = |partition| shares.iter().position(|it| it.contains(&partition));
+        all.filter_map(owner).map(|at| at as u16).collect()
+    }
+}
+
+fn size<'a>(apps: impl IntoIterator<Item = &'a App>) -> u64 {
+    apps.into_iter().map(|app| u64::from(app.definition.size)).sum()
+}
