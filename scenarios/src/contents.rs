@@ -8,9 +8,10 @@
 //! - A part is on its way to a node once, however many readers wait for it there.
 //! - In the end nothing is remembered of what was fetched.
 //!
-//! Each step of each node is judged by the [reference](mod@reference).
+//! Each step of each node is judged by the [reference](mod@reference). A node is also driven [`alone`].
 
 mod acts;
+mod alone;
 mod judged;
 mod kinds;
 mod material;
@@ -32,11 +33,12 @@ use crate::scenario::{Named, scenarios};
 
 pub use acts::Act;
 use acts::Ill;
+use alone::content_alone;
 use judged::Judged;
 use material::{BLOCK_BYTES, USUAL, material};
 use pairs::content_pairs;
 
-pub(crate) static SCENARIOS: [Named; 8] = scenarios! { "content", Contents;
+pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "content", Contents;
     content "everything at once around content that some have and others read" ["read", "tried again"];
     content_liars "one of those who have it sends something else" ["read", "found out"];
     content_providers "those who have it die, are cut off or fall silent, one at a time" ["read", "given up"];
@@ -45,6 +47,7 @@ pub(crate) static SCENARIOS: [Named; 8] = scenarios! { "content", Contents;
     content_trickles "a part takes half a minute, and the host says that it is still coming" ["read"];
     content_interrupted "the same, and the only one who has it is away for a moment" ["read"];
     content_pairs "every fault and every act with every other, among more peers than are asked at once, up to every limit" *kinds::EVERY;
+    content_alone "one node is told anything in any order, and each step is held against a model; readings of any length" *alone::MARKS;
 };
 
 /// After nobody was found, a reader asks again so much later.

@@ -9,8 +9,11 @@
 //! - who has what is known to all ([`providing`]);
 //! - no table grows beyond its limit, whoever lies ([`Machine::check`](quorate_core::machine::Machine::check)).
 //!
-//! Each step of overlay, spread and providers is judged by the [reference](mod@reference).
+//! Each step of overlay, spread and providers is judged by the [reference](mod@reference). Each of them is also driven
+//! [`alone`], against a model of all that it does.
 
+mod alone;
+pub(crate) mod drawn;
 mod figures;
 mod member;
 mod plans;
@@ -29,6 +32,7 @@ use quorate_core::{overlay, providers};
 use quorate_sim::{HostCx, Loss, SimTime, System, View, ms};
 use serde::{Deserialize, Serialize};
 
+use alone::Alone;
 pub use figures::Figures;
 pub use member::Member;
 pub(crate) use plans::SCENARIOS;
@@ -113,6 +117,8 @@ pub enum Op {
     Linked,
     /// Of who has what.
     Offer(Offer),
+    /// One machine is driven alone, beside the crowd.
+    Alone(Alone),
 }
 
 impl Crowd {
@@ -236,6 +242,7 @@ impl System for Crowd {
                 cx.command(Ask::Providers(providers::Command::Forget(self.id(other(peer)))));
             }
             Op::Large(large) => drop(cx.command(Ask::Overlay(overlay::Command::Large(large)))),
+            Op::Alone(alone) => alone.run(cx),
             Op::Write => drop(cx.command(Ask::Write)),
             Op::Everywhere => {
                 if let Err(reason) = self.is_everywhere(node, &cx.view()) {

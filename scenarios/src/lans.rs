@@ -4,8 +4,9 @@
 //!
 //! - No more than [`PACKETS_MAX`] packets are sent in any second, however many nodes there are.
 //! - Whoever looks for others soon hears of one.
-//! - Each speaks when the [reference](mod@reference) says so, and at no other time.
+//! - Each speaks when the [reference](mod@reference) says so, and at no other time; also one that is driven [`alone`].
 
+mod alone;
 mod reference;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -14,21 +15,25 @@ use quorate_core::lan::{Lan, Say};
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};
 use quorate_sim::pairs::{Move, paired};
 use quorate_sim::{Fault, HostCx, Loss, Plan, Ratio, SimTime, Span, System, View, marks, ms, secs};
+use serde::{Deserialize, Serialize};
 
 use crate::scenario::{Named, scenarios};
 
 use reference::Reference;
 
-pub(crate) static SCENARIOS: [Named; 2] = scenarios! { "lan", Lans;
+pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "lan", Lans;
     lan_storm "all start at once on a LAN, and look for each other" ["asked", "answered"];
     lan_pairs "every fault with every other, while some lack a member for hours and others find theirs" *quorate_sim::joined![ASKED, SAID];
+    lan_alone "one node hears anything at any moment; moments are spread, and tags differ" ["alone"];
 };
 
 marks! {
-    /// Whether somebody is to be found.
-    asked(bool) in ASKED {
-        true => "lacks somebody",
-        false => "lacks nobody",
+    /// What a host does.
+    asked(Op) in ASKED {
+        Op::Lacks => "lacks somebody",
+        Op::Complete => "lacks nobody",
+        ;
+        Op::Alone(_) => "alone",
     }
     /// What is said to all.
     said(Say) in SAID {
@@ -41,6 +46,17 @@ marks! {
 const PACKETS_MAX: usize = 10;
 /// Whoever looks for others has heard of one after so long, in microseconds.
 const SOON_US: u64 = secs(10);
+
+/// What happens at a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Op {
+    /// It lacks somebody from now on, whomever it hears of.
+    Lacks,
+    /// It lacks nobody.
+    Complete,
+    /// Another is driven alone beside it, by this seed.
+    Alone(u64),
+}
 
 /// A node on the LAN.
 #[derive(Clone, Debug, Default)]
@@ -105,8 +121,7 @@ pub struct Lans {
 
 impl System for Lans {
     type Machine = Caller;
-    /// Whether it lacks somebody from now on, whomever it hears of.
-    type Op = bool;
+    type Op = Op;
 
     fn nodes(&self) -> usize {
         self.nodes
@@ -116,8 +131,12 @@ impl System for Lans {
         Caller::default()
     }
 
-    fn op(&mut self, _: usize, lacks: bool, cx: &mut HostCx<'_, Self>) {
-        cx.mark(asked(&lacks));
+    fn op(&mut self, _: usize, op: Op, cx: &mut HostCx<'_, Self>) {
+        cx.mark(asked(&op));
+        if let Op::Alone(seed) = op {
+            return alone::run(seed);
+        }
+        let lacks = op == Op::Lacks;
         self.looks[cx.node()].take_if(|_| !lacks);
         cx.command(lacks);
     }
@@ -163,7 +182,7 @@ impl System for Lans {
     }
 }
 
-fn lan_storm(_: u64) -> (Lans, Plan<bool>) {
+fn lan_storm(_: u64) -> (Lans, Plan<Op>) {
     const NODES: usize = 60;
     let mut plan = Plan::calm(SimTime::secs(30));
     plan.swarm.network.latency_us = Span::new(100, 500);
@@ -175,10 +194,16 @@ fn lan_storm(_: u64) -> (Lans, Plan<bool>) {
     (Lans { nodes: NODES, sent: VecDeque::new(), looks: vec![None; NODES], is_sound: true }, plan)
 }
 
-static MOVES: &[Move<Lans>] =
-    &[|_, turn| turn.op(0, turn.node, true), |_, turn| turn.op(0, turn.node, false)];
+fn lan_alone(seed: u64) -> (Lans, Plan<Op>) {
+    let system = Lans { nodes: 1, sent: VecDeque::new(), looks: vec![None], is_sound: false };
+    let plan = Plan::calm(SimTime::ms(200)).op(SimTime::ms(100), 0, Op::Complete);
+    (system, plan.op(SimTime::ms(100), 0, Op::Alone(seed)))
+}
 
-fn lan_pairs(seed: u64) -> (Lans, Plan<bool>) {
+static MOVES: &[Move<Lans>] =
+    &[|_, turn| turn.op(0, turn.node, Op::Lacks), |_, turn| turn.op(0, turn.node, Op::Complete)];
+
+fn lan_pairs(seed: u64) -> (Lans, Plan<Op>) {
     let nodes = 2 + (seed % 5) as usize;
     let mut system =
         Lans { nodes, sent: VecDeque::new(), looks: vec![None; nodes], is_sound: false };
@@ -186,7 +211,7 @@ fn lan_pairs(seed: u64) -> (Lans, Plan<bool>) {
     plan.swarm.on = Ratio::NEVER;
     // As hosts do, it says so again and again.
     for at in [4, 30, 600, 3_600] {
-        plan = plan.op(SimTime::secs(at), 0, true);
+        plan = plan.op(SimTime::secs(at), 0, Op::Lacks);
     }
     let plan = paired(seed, &mut system, plan, MOVES, SimTime::secs(1));
     (system, plan)

@@ -13,6 +13,8 @@
 //! - A class that waits has its share, whatever was said before.
 //! - Whoever has a stream hears that the other end has left it; in the end none is left, and both ends have counted the same.
 //! - Who breaks the [`rules`] loses the connection, and nobody else.
+//!
+//! One end, and an upload limit, are also driven [`alone`].
 
 use std::collections::BTreeMap;
 
@@ -25,18 +27,21 @@ use quorate_sim::{
 
 use crate::scenario::{Named, scenarios};
 
+use alone::streams_alone;
 use wire::HEAD_BYTES;
 pub use wire::{Heard, Say, Speech, Wire};
 
+mod alone;
 mod rules;
 mod wire;
 
-pub(crate) static SCENARIOS: [Named; 5] = scenarios! { "streams", Streams;
+pub(crate) static SCENARIOS: [Named; 6] = scenarios! { "streams", Streams;
     streams_thin "votes, news and pages on a thin line, some of which nobody reads" ["vote", "twins", "unread"];
     streams_far "pages over a long line" ["twins"];
     streams_lost "either end dies, and begins anew" ["lost", "vote"];
     streams_upload "one node with an upload limit, and three peers" ["twins", "vote", "unread"];
     streams_pairs "every way to use a stream with every other, and with each fault that a connection can have" *joined![SPOKEN, HEARD];
+    streams_alone "one end and one upload limit are told anything in any order, and each step is held against a model" *alone::MARKS;
 };
 
 marks! {
@@ -50,6 +55,8 @@ marks! {
         Speech::Dropped => "said: dropped",
         Speech::Question | Speech::Answer => "said: question",
         Speech::Rude => "said: rude",
+        ;
+        Speech::Alone => "has no line to meet a fault on",
     }
     /// What comes of it.
     heard(Heard) in HEARD {
@@ -187,6 +194,7 @@ impl System for Streams {
             Speech::Question | Speech::Answer => {
                 (1, HEAD_BYTES + (cx.rng().below(2 * FIRST_BYTES) >> cx.rng().below(18)))
             }
+            Speech::Alone => return alone::run(cx),
             Speech::Rude => return try_rules(node, first, cx),
         };
         for to in [first, second].into_iter().take(count) {

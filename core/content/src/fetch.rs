@@ -81,6 +81,10 @@ impl Fetch {
 
     /// The reader wants nothing any more. What is on its way for nobody else is not taken.
     pub(super) fn leave(&mut self, reader: u64, now: Time) {
+        // Or readers of other content would keep it alive, and with it a no that has long ceased to be true.
+        if self.is_idle() && !bug!(other_readers_keep_a_fetch_alive) {
+            return;
+        }
         for wanted in self.wanted.values_mut() {
             let was_first = wanted.readers.first() == Some(&reader);
             if wanted.readers.remove(&reader) && was_first {

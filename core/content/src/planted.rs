@@ -17,4 +17,5 @@ quorate_machine::bugs! {
     only_the_first_few_are_asked in content: "who has said no still counts among those that are being asked, so no more than three peers ever are"
     lingering_fetches_keep_their_room in content: "a fetch that nobody wants any more does not make room for a new one"
     what_is_given_up_is_sought in content: "further peers are sought in the very step in which the readers are told that nobody has it"
+    other_readers_keep_a_fetch_alive in content: "whenever any reader leaves, all fetches linger anew, and who once said no is not asked again"
 }

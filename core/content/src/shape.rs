@@ -97,7 +97,7 @@ impl Shape {
                 let end = first.checked_add(count).filter(|end| *end <= self.groups())?;
                 let (from, to) = (u64::from(first) * GROUP_BYTES, u64::from(end) * GROUP_BYTES);
                 let is_one = (1..=RUN_GROUPS).contains(&count);
-                is_one.then_some((to.min(self.bytes) - from) as usize)
+                is_one.then(|| (to.min(self.bytes) - from) as usize)
             }
         }
     }

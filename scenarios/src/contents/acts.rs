@@ -47,6 +47,8 @@ pub enum Act {
     Remove(bool),
     /// What it sends from now on is not what it should be, or is so again.
     Ail(Option<Ill>),
+    /// Another node is driven alone, beside these.
+    Alone,
 }
 
 /// What is wrong with the parts that a node reads for others.
@@ -111,6 +113,7 @@ impl Contents {
                 self.removed.extend(removes.then_some(node));
                 self.tell_kept(node, cx);
             }
+            Act::Alone => super::alone::run(cx),
             Act::Ail(ill) => drop(self.ills.insert(node, ill)),
         }
     }

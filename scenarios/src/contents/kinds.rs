@@ -19,6 +19,8 @@ marks! {
         Act::Fidget(_) => "act: fidget",
         Act::Remove(_) => "act: remove",
         Act::Ail(_) => "act: ail",
+        ;
+        Act::Alone => "has no peers to meet a fault among",
     }
     /// What its host asks.
     asked(Command) in ASKED {

@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use quorate_core::spread::distance::MANY;
 use quorate_sim::{Fault, Kind, Plan, Ratio, Regions, Rng, SimTime, Span, ms, secs};
 
+use super::alone::{self, overlay_alone, providers_alone, spread_alone};
 use super::{Crowd, Offer, Op};
 use crate::scenario::{Named, scenarios};
 use pairs::{EVERY, crowd_pairs};
 
-pub(crate) static SCENARIOS: [Named; 24] = scenarios! { "crowd", Crowd;
+pub(crate) static SCENARIOS: [Named; 27] = scenarios! { "crowd", Crowd;
     crowd "everything at once among nodes that are linked to few" ["died", "entry asked for"];
     crowd_deaths "a tenth dies unnoticed, and the next entry is with all others within 600 ms" ["died", "entry asked for"];
     crowd_host_leaves "the node by which all came is gone, and newcomers come by another" ["died"];
@@ -36,6 +37,9 @@ pub(crate) static SCENARIOS: [Named; 24] = scenarios! { "crowd", Crowd;
     providers_sought_again "somebody seeks one thing after the other, more than an announcement holds" ["provider found"];
     providers_babble "a node announces a hundred times a second" [];
     crowd_pairs "every fault, every lie and all that overlay and providers are asked, with every other" *EVERY;
+    overlay_alone "one overlay is told anything in any order, up to every limit, and each step is held against a model" *alone::LINKS;
+    spread_alone "the same of one spread" *alone::NEWS;
+    providers_alone "the same of one node's providers" *alone::WARES;
 };
 
 /// How long those who are linked to a dead node take it to be alive.

@@ -81,7 +81,7 @@ pub(super) fn light(node: NodeId) -> Providers {
     Providers::new(identity(node), verify)
 }
 
-fn identity(node: NodeId) -> Identity {
+pub(super) fn identity(node: NodeId) -> Identity {
     Identity::from_seed(node.0).signing_with(sign)
 }
 
@@ -200,7 +200,7 @@ fn lie(signer: NodeId, of: NodeId, serial: u64, provides: Vec<Topic>, cx: &mut H
     cx.command(Ask::Say(Talk::Providers(Message::Told { announcement, left_ms: LIFE_MS })));
 }
 
-fn subjects(first: u8, count: u8) -> Vec<String> {
+pub(super) fn subjects(first: u8, count: u8) -> Vec<String> {
     let bytes = |n: u8| match n {
         0 => MAX_SUBJECT_BYTES,
         5 => MAX_SUBJECT_BYTES + 1,

@@ -7,22 +7,23 @@ use quorate_core::mux::{
 };
 use quorate_sim::Rng;
 
-const OPEN: u8 = 0;
-const DATA: u8 = 1;
-const CREDIT: u8 = 4;
-const END: u8 = 5;
-const RESET: u8 = 6;
-const HELD_UP: u8 = 8;
+pub(super) const OPEN: u8 = 0;
+pub(super) const DATA: u8 = 1;
+pub(super) const CREDIT: u8 = 4;
+pub(super) const END: u8 = 5;
+pub(super) const RESET: u8 = 6;
+pub(super) const ALIVE: u8 = 7;
+pub(super) const HELD_UP: u8 = 8;
 /// A frame that names a stream and says no more.
 const NOTE_BYTES: usize = 5;
 /// No run has had a stream of such a number.
 const UNUSED: StreamId = 1 << 20;
 
-fn frame(kind: u8, id: StreamId, rest: &[u8]) -> Vec<u8> {
+pub(super) fn frame(kind: u8, id: StreamId, rest: &[u8]) -> Vec<u8> {
     [&[kind][..], &id.to_le_bytes(), rest].concat()
 }
 
-fn data(id: StreamId, bytes: u64) -> Vec<u8> {
+pub(super) fn data(id: StreamId, bytes: u64) -> Vec<u8> {
     let zeros = vec![0; bytes as usize];
     let one = |some: &[u8]| frame(DATA, id, &[&(some.len() as u16).to_le_bytes(), some].concat());
     zeros.chunks(usize::from(u16::MAX)).map(one).collect::<Vec<_>>().concat()
@@ -68,6 +69,8 @@ pub(super) fn try_rules(mux: &Mux, rng: &mut Rng) -> Result<(), String> {
 fn has_room(mut mux: Mux, opens: &[u8], first: StreamId) -> Result<(), String> {
     let (last, mut batch) = (first + 2 * MAX_STREAMS as u32, Vec::new());
     mux.receive(opens).map_err(|it| it.to_string())?;
+    // The other end has not heard of that yet.
+    mux.receive(&data(last, 1)).map_err(|it| it.to_string())?;
     mux.gather(&mut batch);
     mux.leave(first);
     mux.receive(&frame(OPEN, last + 2, &[])).map_err(|it| it.to_string())?;

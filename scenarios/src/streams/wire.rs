@@ -34,6 +34,8 @@ pub enum Speech {
     Answer,
     /// Nothing: it is tried what would come of frames against the rules.
     Rude,
+    /// Nothing: one end is driven alone, beside the line.
+    Alone,
 }
 
 impl Speech {
@@ -50,7 +52,7 @@ impl Speech {
 
     pub(super) fn class(self) -> Class {
         match self {
-            Speech::Vote | Speech::Rude => Class::Control,
+            Speech::Vote | Speech::Rude | Speech::Alone => Class::Control,
             Speech::News | Speech::Unread | Speech::Dropped | Speech::Question | Speech::Answer => {
                 Class::Updates
             }

@@ -37,11 +37,12 @@ marks! {
         Op::Offer(Offer::Replay(_)) => "op: replay",
         Op::Offer(Offer::Babble(_)) => "op: babble",
         ;
+        Op::Alone(_) => "has no crowd to meet a fault in",
         Op::Flood | Op::Count => "only measures",
         Op::Everywhere | Op::Left | Op::Linked => "only judges",
         Op::Offer(Offer::Found(..) | Offer::Known | Offer::Quiet(_)) => "only judges providers",
     }
-    /// What an overlay is told.
+    /// What an overlay is told. Light nodes have no handshake, so only one that is driven alone hears of a mere connection.
     steered(overlay::Command) in STEERED {
         overlay::Command::Large(_) => "overlay: large",
         overlay::Command::Address(_) => "overlay: address",
@@ -50,7 +51,7 @@ marks! {
         overlay::Command::Forget(_) => "overlay: forget",
         overlay::Command::Unreached(_) => "overlay: unreached",
         ;
-        overlay::Command::Comes(_) => "light nodes have no handshake, so a connection is a link at once",
+        overlay::Command::Comes(_) => "overlay: comes",
     }
     /// What providers are told.
     offered(providers::Command) in OFFERED {

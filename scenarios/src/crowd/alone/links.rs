@@ -1,0 +1,143 @@
+//! What an overlay is told: by a parent that knows few or hundreds, and by neighbours that come, go and answer as they like.
+
+mod model;
+
+use quorate_core::contact::Contact;
+use quorate_core::handshake::MAX_ADDRESS;
+use quorate_core::machine::{Input, Machine, NodeId};
+use quorate_core::overlay::{Command, MAX_CONTACTS, Message, Overlay};
+
+use crate::crowd::drawn::{Draws, name};
+use crate::crowd::plans::pairs::{STEERED, steered};
+use model::Model;
+
+pub(in crate::crowd) const MARKS: &[&str] = quorate_sim::joined![
+    STEERED,
+    &[
+        "overlay: comes",
+        "a spare gives way",
+        "a silent spare gives way",
+        "as many are dialled as may be",
+        "far too many links",
+        "enough are near",
+        "one of just enough near ones is kept",
+        "the longest rest",
+        "the rarest visits",
+        "who was asked to part comes back",
+    ]
+];
+
+const STEPS: usize = 3_000;
+
+#[derive(Clone, Copy)]
+enum Kind {
+    Met,
+    Reached,
+    Comes,
+    Up,
+    Down,
+    Answer,
+    Shuffle,
+    Part,
+    Unreached,
+    Visit,
+    Forget,
+    Address,
+    Large,
+}
+
+const KINDS: &[(Kind, usize)] = &[
+    (Kind::Met, 8),
+    (Kind::Reached, 12),
+    (Kind::Comes, 2),
+    (Kind::Up, 10),
+    (Kind::Down, 16),
+    (Kind::Answer, 24),
+    (Kind::Shuffle, 4),
+    (Kind::Part, 8),
+    (Kind::Unreached, 12),
+    (Kind::Visit, 6),
+    (Kind::Forget, 2),
+    (Kind::Address, 1),
+    (Kind::Large, 1),
+];
+
+pub(super) fn run(draws: &mut Draws) {
+    // Some of what it does, it does only at the beginning of its life.
+    for steps in [STEPS, STEPS / 6, STEPS / 6] {
+        let (mut overlay, mut model) = (Overlay::default(), Model::default());
+        let members = draws.of(&[5, 14, 24, 40, 250]);
+        for _ in 0..steps {
+            let input = match draws.is_due(overlay.deadline()) {
+                true => Input::Tick,
+                // A small mesh has little to show, so it soon grows.
+                false if !model.large && draws.one_in(30) => Input::Command(Command::Large(true)),
+                false => input(&model, members, draws),
+            };
+            if let Input::Command(command) = &input {
+                draws.mark(steered(command), true);
+            }
+            model.step(&mut overlay, draws.cx(name(0)), &input, draws);
+        }
+    }
+}
+
+fn input(model: &Model, members: usize, draws: &mut Draws) -> Input<Overlay> {
+    let anybody = name(1 + draws.below(members));
+    let mostly = |some: Option<NodeId>, draws: &mut Draws| {
+        some.filter(|_| !draws.one_in(16)).unwrap_or(anybody)
+    };
+    let from = mostly(draws.among(model.links.keys().copied()), draws);
+    let dialled = mostly(draws.among(model.dialled.keys().copied()), draws);
+    let parted = draws.among(model.parted.keys().copied()).unwrap_or(anybody);
+    let up = |peer| match model.links.contains_key(&peer) {
+        true => Input::Start,
+        false => Input::Link { peer, up: true },
+    };
+    match draws.kind(KINDS) {
+        Kind::Met => Input::Command(Command::Met(contact(name(draws.below(members)), draws))),
+        Kind::Reached => up(dialled),
+        Kind::Comes => Input::Command(Command::Comes(parted)),
+        Kind::Up => up(parted),
+        Kind::Down => Input::Link { peer: from, up: false },
+        Kind::Answer => {
+            let latest = model.links.iter().max_by_key(|(_, it)| it.asked).map(|(peer, _)| *peer);
+            let from = latest.filter(|_| draws.one_in(2)).unwrap_or(from);
+            let contacts = contacts(model, members, draws);
+            Input::Message { from, message: Message::Shuffled { contacts } }
+        }
+        Kind::Shuffle => {
+            let contacts = contacts(model, members, draws);
+            Input::Message { from, message: Message::Shuffle { contacts } }
+        }
+        Kind::Part => Input::Message { from, message: Message::Part { full: draws.one_in(3) } },
+        Kind::Unreached => Input::Command(Command::Unreached(dialled)),
+        Kind::Visit => {
+            Input::Command(Command::Visit(Contact { node: anybody, address: "afar".to_owned() }))
+        }
+        Kind::Forget => Input::Command(Command::Forget(draws.of(&[anybody, from, dialled]))),
+        Kind::Address => {
+            let address = draws.of(&[None, Some("here"), Some("there")]);
+            Input::Command(Command::Address(address.map(str::to_owned)))
+        }
+        Kind::Large => Input::Command(Command::Large(!draws.one_in(5))),
+    }
+}
+
+fn contact(node: NodeId, draws: &mut Draws) -> Contact {
+    let bytes = match draws.below(16) {
+        0 => 0,
+        1 => draws.around(MAX_ADDRESS),
+        _ => 1 + draws.below(3),
+    };
+    Contact { node, address: "a".repeat(bytes) }
+}
+
+/// Those that are known come first: so none of them has given way to another of the same message.
+fn contacts(model: &Model, members: usize, draws: &mut Draws) -> Vec<Contact> {
+    let count = draws.of(&[0, 0, 0, 0, 1, 1, 2, 3, MAX_CONTACTS, MAX_CONTACTS + 3]).min(members);
+    let first = draws.below(members);
+    let mut all: Vec<NodeId> = (0..count).map(|n| name((first + n) % members)).collect();
+    all.sort_by_key(|node| !model.spares.contains_key(node));
+    all.into_iter().map(|node| contact(node, draws)).collect()
+}

@@ -1,0 +1,457 @@
+//! What an overlay has to do in each step: whom it remembers and names, dials and for how long, visits and when, asks to part
+//! and lets go.
+
+use std::collections::BTreeMap;
+
+use quorate_core::contact::Contact;
+use quorate_core::handshake::MAX_ADDRESS;
+use quorate_core::machine::{Cx, Input, Machine, NodeId, Time};
+use quorate_core::overlay::{
+    BACK_MS, Command, DIAL_MS, Event, HOPE_MS, LINKS, MAX_CONTACTS, MAX_DIALLED, MAX_LINKS,
+    MAX_ROUND_MS, Message, NEAR_MS, NEAREST, Overlay, PART_MS, QUICK_ROUND_MS, QUICK_ROUNDS,
+    ROUND_MS, SPARES,
+};
+
+use crate::crowd::drawn::{Done, Draws};
+
+/// Who was silent rests for so long, twice as long each time, and no longer than that.
+const REST_MS: [u64; 2] = [1_000, 30_000];
+
+#[derive(Debug, Default)]
+pub(super) struct Model {
+    pub(super) large: bool,
+    address: Option<String>,
+    pub(super) links: BTreeMap<NodeId, Link>,
+    pub(super) spares: BTreeMap<NodeId, Spare>,
+    /// Since when each is dialled, or its link gone.
+    pub(super) dialled: BTreeMap<NodeId, Time>,
+    pub(super) parted: BTreeMap<NodeId, Time>,
+    visit: Option<About>,
+    pause_ms: u64,
+    quick_visits: u32,
+    part: Option<About>,
+    changes: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Link {
+    address: Option<String>,
+    pub(super) asked: Option<Time>,
+    owes_answer: bool,
+    rtt_us: Option<u64>,
+    silences: u32,
+    was_asked_to_part: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Spare {
+    address: String,
+    silences: u32,
+    rests_until: Time,
+}
+
+/// A timer that chance has set.
+#[derive(Clone, Copy, Debug)]
+struct About {
+    soonest: Time,
+    latest: Time,
+    /// It may have run out when there was nothing to do.
+    may_be_over: bool,
+}
+
+impl About {
+    fn after(now: Time, ms: u64) -> About {
+        let (soonest, latest) = (now.after_us(750 * ms), now.after_us(1_250 * ms));
+        About { soonest, latest, may_be_over: false }
+    }
+
+    fn judge(self, now: Time, has_fired: bool, what: &str) {
+        assert!(!has_fired || self.soonest <= now, "{what} comes too soon");
+        assert!(has_fired || self.may_be_over || now < self.latest, "{what} is overdue");
+    }
+}
+
+struct Step<'a> {
+    cx: Cx,
+    done: Done<Overlay>,
+    after: &'a Overlay,
+    draws: &'a mut Draws,
+}
+
+impl Link {
+    fn is_near(&self) -> bool {
+        self.rtt_us.is_some_and(|us| us < 1_000 * NEAR_MS)
+    }
+}
+
+impl Model {
+    pub(super) fn step(
+        &mut self,
+        overlay: &mut Overlay,
+        cx: Cx,
+        input: &Input<Overlay>,
+        draws: &mut Draws,
+    ) {
+        let visits = matches!(input, Input::Tick) && self.links.is_empty() && visits(overlay, cx);
+        let done = Done::by(overlay, cx, input.clone());
+        let step = &mut Step { cx, done, after: overlay, draws };
+        match input {
+            Input::Start => {}
+            Input::Command(command) => self.command(step, command),
+            Input::Message { from, message } => self.message(step, *from, message),
+            Input::Link { peer, up: true } => self.up(step, *peer),
+            Input::Link { peer, up: false } => self.down(step, *peer),
+            Input::Tick => self.tick(step, visits),
+        }
+        while self.lacks_links(cx.now) && self.dials_a_spare(step).is_some() {}
+        step.done.is_all();
+        let is_short = self.links.len() + self.hopes(cx.now).count() < LINKS;
+        let is_full = is_short && self.dialled.len() == MAX_DIALLED;
+        step.draws.mark("as many are dialled as may be", is_full);
+        assert!(overlay.links().eq(self.links.keys().copied()), "it counts on other links");
+        let shown = (overlay.is_large(), overlay.spares(), overlay.changes());
+        assert_eq!(shown, (self.large, self.spares.len(), self.changes), "after {input:?}");
+        self.wakes(overlay.deadline(), cx.now);
+    }
+
+    fn command(&mut self, step: &mut Step<'_>, command: &Command) {
+        match command {
+            Command::Large(large) if *large == self.large => {}
+            Command::Large(true) => {
+                self.large = true;
+                let linked: Vec<NodeId> = self.links.keys().copied().collect();
+                linked.into_iter().for_each(|peer| self.asks(step, peer));
+                self.stir(step.cx.now);
+            }
+            Command::Large(false) => {
+                (self.large, self.visit, self.part) = (false, None, None);
+                self.dialled.clear();
+                self.parted.clear();
+            }
+            Command::Address(address) => self.address.clone_from(address),
+            Command::Met(contact) => self.hears(step, std::slice::from_ref(contact)),
+            Command::Visit(contact) => {
+                let peer = &contact.node;
+                let is_there = self.links.contains_key(peer) || self.dialled.contains_key(peer);
+                if self.large && !is_there && self.dialled.len() < MAX_DIALLED {
+                    self.dials(step, contact.clone());
+                }
+            }
+            Command::Forget(peer) => {
+                self.dialled.remove(peer);
+                self.spares.remove(peer);
+            }
+            Command::Unreached(peer) => self.gives_up(step, *peer),
+            Command::Comes(peer) => {
+                let was_parted = self.parted.remove(peer).is_some();
+                step.draws.mark("who was asked to part comes back", was_parted);
+            }
+        }
+    }
+
+    fn message(&mut self, step: &mut Step<'_>, from: NodeId, message: &Message) {
+        let near = self.near();
+        let Some(link) = self.links.get_mut(&from) else { return };
+        match message {
+            Message::Shuffle { contacts } => {
+                self.names(step, from, |contacts| Message::Shuffled { contacts });
+                self.hears(step, contacts);
+            }
+            Message::Shuffled { contacts } => {
+                let is_new = link.rtt_us.is_none();
+                if let Some(asked) = link.asked.filter(|_| std::mem::take(&mut link.owes_answer)) {
+                    let rtt_us = *link.rtt_us.insert(step.cx.now.since_us(asked));
+                    step.done.tells(&Event::Measured(from, rtt_us));
+                }
+                self.hears(step, contacts);
+                if is_new && self.large && self.links.len() <= MAX_LINKS {
+                    self.asks_to_part(step);
+                }
+            }
+            Message::Part { full } => {
+                let is_dear = link.is_near() && near <= NEAREST;
+                let agrees = match full {
+                    true => self.links.len() > LINKS / 2,
+                    false => self.links.len() > LINKS && !is_dear,
+                };
+                let is_last = is_dear && near == NEAREST && self.links.len() > LINKS;
+                step.draws.mark("one of just enough near ones is kept", is_last && !full);
+                if self.large && agrees {
+                    self.unlink(step, from);
+                    step.done.tells(&Event::Release(from));
+                }
+            }
+        }
+    }
+
+    fn up(&mut self, step: &mut Step<'_>, peer: NodeId) {
+        self.dialled.remove(&peer);
+        self.parted.remove(&peer);
+        let spare = self.spares.remove(&peer);
+        let silences = spare.as_ref().map_or(0, |it| it.silences);
+        let address = spare.map(|it| it.address);
+        self.links.insert(peer, Link { address, silences, ..Link::default() });
+        self.changes += 1;
+        if self.large {
+            self.asks(step, peer);
+        }
+        if self.large && self.links.len() > MAX_LINKS {
+            let new = About::after(step.cx.now, PART_MS);
+            let either = |old: About| About { soonest: old.soonest, ..new };
+            self.part =
+                Some(self.part.map_or(new, |it| if it.may_be_over { either(it) } else { it }));
+        }
+    }
+
+    fn down(&mut self, step: &mut Step<'_>, peer: NodeId) {
+        let Some(link) = self.unlink(step, peer).filter(|_| self.large) else { return };
+        if link.was_asked_to_part {
+            self.parted.insert(peer, step.cx.now);
+            return;
+        }
+        // Who has never answered may only have been there to refuse.
+        let before = if link.rtt_us.is_none() { link.silences } else { 0 };
+        self.spares.entry(peer).and_modify(|it| it.silences = before);
+        self.lets_rest(step, peer);
+        self.stir(step.cx.now);
+    }
+
+    fn unlink(&mut self, step: &mut Step<'_>, node: NodeId) -> Option<Link> {
+        let link = self.links.remove(&node)?;
+        self.changes += 1;
+        if let Some(address) = link.address.clone() {
+            self.hears(step, &[Contact { node, address }]);
+        }
+        Some(link)
+    }
+
+    fn stir(&mut self, now: Time) {
+        let new = About::after(now, ROUND_MS);
+        let old = self.visit.unwrap_or(new);
+        let (soonest, latest) = (old.soonest.min(new.soonest), old.latest.min(new.latest));
+        (self.visit, self.pause_ms) = (Some(About { soonest, latest, ..new }), ROUND_MS);
+    }
+
+    fn tick(&mut self, step: &mut Step<'_>, visits: bool) {
+        let now = step.cx.now;
+        let late = self.dialled.iter().filter(|(_, since)| since.after_ms(DIAL_MS) <= now);
+        let late: Vec<NodeId> = late.map(|(peer, _)| *peer).collect();
+        late.into_iter().for_each(|peer| self.gives_up(step, peer));
+        for (peer, _) in self.parted.extract_if(.., |_, since| since.after_ms(BACK_MS) <= now) {
+            step.done.tells(&Event::Release(peer));
+        }
+        let sent = |is_it: fn(&Message) -> bool| step.done.sent.iter().any(|(_, it)| is_it(it));
+        let visits = visits || sent(|it| matches!(it, Message::Shuffle { .. }));
+        let parts = sent(|it| matches!(it, Message::Part { .. }));
+        if let Some(visit) = self.visit {
+            visit.judge(now, visits, "a visit");
+            if visits {
+                self.visits(step);
+            }
+        }
+        if let Some(part) = &mut self.part {
+            part.may_be_over |= self.links.len() <= LINKS && part.soonest <= now;
+            part.judge(now, parts, "asking to part");
+            if parts {
+                self.asks_to_part(step);
+            }
+        }
+        self.part.take_if(|it| it.latest <= now);
+    }
+
+    fn visits(&mut self, step: &mut Step<'_>) {
+        let now = step.cx.now;
+        if self.near() < NEAREST && self.quick_visits < QUICK_ROUNDS {
+            self.quick_visits += 1;
+            self.visit = Some(About::after(now, QUICK_ROUND_MS));
+        } else {
+            step.draws.mark("enough are near", self.quick_visits < QUICK_ROUNDS);
+            (self.quick_visits, self.pause_ms) =
+                (QUICK_ROUNDS, MAX_ROUND_MS.min(self.pause_ms * 3 / 2));
+            self.visit = Some(About::after(now, self.pause_ms));
+            self.links.values_mut().for_each(|it| it.was_asked_to_part = false);
+            step.draws.mark("the rarest visits", self.pause_ms == MAX_ROUND_MS);
+        }
+        if let Some((_, peer)) = self.links.iter().map(|(peer, it)| (it.asked, *peer)).min() {
+            self.asks(step, peer);
+        }
+        let is_ready = |silent| {
+            self.spares.values().any(|it| it.rests_until <= now && (it.silences > 0) == silent)
+        };
+        let has_choice = is_ready(true) && is_ready(false);
+        if self.dialled.is_empty()
+            && let Some(peer) = self.dials_a_spare(step).filter(|_| has_choice)
+        {
+            let was_silent = self.spares[&peer].silences > 0;
+            step.draws.by_chance("who was silent is visited", was_silent);
+            step.draws.by_chance("who was silent is not visited", !was_silent);
+        }
+    }
+
+    fn asks_to_part(&mut self, step: &mut Step<'_>) {
+        let (count, full) = (self.links.len(), self.links.len() > MAX_LINKS);
+        self.part = full.then(|| About::after(step.cx.now, PART_MS));
+        step.draws.mark("far too many links", full);
+        let mut others: Vec<NodeId> = self.links.keys().copied().collect();
+        others.sort_by_key(|peer| self.links[peer].rtt_us.unwrap_or(u64::MAX));
+        let mut asked = 0;
+        for (rank, peer) in others.into_iter().enumerate().skip(NEAREST) {
+            if step.done.sent.contains(&(peer, Message::Part { full })) {
+                step.done.sends(peer, &Message::Part { full });
+                self.links.entry(peer).and_modify(|it| it.was_asked_to_part = true);
+                step.draws.by_chance("the farthest is asked to part", rank + 1 == count);
+                step.draws.by_chance("a near one is asked to part", rank == NEAREST);
+                asked += 1;
+            }
+        }
+        let due = if full { count - MAX_LINKS } else { usize::from(count > LINKS) };
+        assert_eq!(asked, due, "so many of {count}, and not the nearest, are asked to part");
+    }
+
+    fn near(&self) -> usize {
+        self.links.values().filter(|it| it.is_near()).count()
+    }
+
+    fn asks(&mut self, step: &mut Step<'_>, peer: NodeId) {
+        self.names(step, peer, |contacts| Message::Shuffle { contacts });
+        let asked = Some(step.cx.now);
+        self.links.entry(peer).and_modify(|it| (it.asked, it.owes_answer) = (asked, true));
+    }
+
+    /// It names itself, and as many others as there is room for: not the silent, and not whom it speaks to.
+    fn names(&self, step: &mut Step<'_>, to: NodeId, message: fn(Vec<Contact>) -> Message) {
+        let named = step.done.sent.iter().find_map(|(peer, it)| match it {
+            Message::Shuffle { contacts } | Message::Shuffled { contacts } if *peer == to => {
+                Some(contacts.clone())
+            }
+            _ => None,
+        });
+        let mut named = named.expect("a neighbour is told whom it knows");
+        step.done.sends(to, &message(named.clone()));
+        let me = named.pop_if(|it| it.node == step.cx.me);
+        assert_eq!(me.map(|it| it.address), self.address, "where it says that it listens");
+        let links = self.links.iter().filter_map(|(node, it)| Some((node, it.address.as_ref()?)));
+        let alive = self.spares.iter().filter(|(_, it)| it.silences == 0);
+        let all = links.chain(alive.map(|(node, it)| (node, &it.address)));
+        let mut known: Vec<(&NodeId, &String)> = all.filter(|(node, _)| **node != to).collect();
+        assert_eq!(named.len(), known.len().min(MAX_CONTACTS - 1), "so many are named");
+        if known.len() >= 2 * MAX_CONTACTS {
+            let is_named = |at: usize| named.iter().any(|it| it.node == *known[at].0);
+            step.draws.by_chance("the first is named", is_named(0));
+            step.draws.by_chance("the latter half is not named", {
+                !(known.len() / 2..known.len()).any(is_named)
+            });
+        }
+        for it in &named {
+            let at = known.iter().position(|known| *known == (&it.node, &it.address));
+            known.swap_remove(at.expect("it names only whom it knows, and each once"));
+        }
+    }
+
+    fn hears(&mut self, step: &mut Step<'_>, contacts: &[Contact]) {
+        for Contact { node, address } in contacts.iter().take(MAX_CONTACTS) {
+            if !(1..=MAX_ADDRESS).contains(&address.len()) || *node == step.cx.me {
+                continue;
+            }
+            match self.links.get_mut(node) {
+                Some(link) => link.address = Some(address.clone()),
+                None => self.spares.entry(*node).or_default().address.clone_from(address),
+            }
+        }
+        if self.spares.len() > SPARES {
+            self.makes_room(step);
+        }
+    }
+
+    /// The silent give way as long as they are more than a quarter; then the others do.
+    fn makes_room(&mut self, step: &mut Step<'_>) {
+        let silent = |it: &Model| it.spares.values().filter(|it| it.silences > 0).count();
+        let (before, too_many) = (silent(self), self.spares.len() - SPARES);
+        let first = self.spares.keys().next().copied();
+        // Whom it remembers shows in that there is one less once that is forgotten.
+        let mut copy = step.after.clone();
+        let mut done = Done { sent: Vec::new(), told: Vec::new() };
+        copy.handle(step.cx, Input::Command(Command::Large(false)), &mut done);
+        self.spares.retain(|node, _| {
+            let known = copy.spares();
+            copy.handle(step.cx, Input::Command(Command::Forget(*node)), &mut done);
+            copy.spares() < known
+        });
+        let due = too_many.min(before.saturating_sub(SPARES / 4));
+        assert_eq!((self.spares.len(), before - silent(self)), (SPARES, due), "who gives way");
+        step.draws.by_chance("the first gives way", self.spares.keys().next() != first.as_ref());
+        step.draws
+            .mark(if due > 0 { "a silent spare gives way" } else { "a spare gives way" }, true);
+    }
+
+    fn hopes(&self, now: Time) -> impl Iterator<Item = Time> {
+        self.dialled.values().map(|since| since.after_ms(HOPE_MS)).filter(move |until| *until > now)
+    }
+
+    fn lacks_links(&self, now: Time) -> bool {
+        let soon = self.links.len() + self.hopes(now).count();
+        self.large && soon < LINKS && self.dialled.len() < MAX_DIALLED
+    }
+
+    /// One that has rested, if there is one.
+    fn dials_a_spare(&mut self, step: &mut Step<'_>) -> Option<NodeId> {
+        let now = step.cx.now;
+        let mut ready = self.spares.iter().filter(|(_, it)| it.rests_until <= now);
+        let (first, _) = ready.next()?;
+        let node = step.done.told.iter().find_map(|event| match event {
+            Event::Dial(contact) => Some(contact.node),
+            _ => None,
+        });
+        let node = node.expect("somebody who has rested is dialled");
+        let spare = self.spares.get(&node).expect("only who is known is dialled");
+        assert!(spare.rests_until <= now, "somebody is dialled who rests");
+        if ready.nth(2).is_some() {
+            step.draws.by_chance("the first is dialled", node == *first);
+        }
+        self.dials(step, Contact { node, address: spare.address.clone() });
+        Some(node)
+    }
+
+    fn dials(&mut self, step: &mut Step<'_>, contact: Contact) {
+        let now = step.cx.now;
+        self.dialled.insert(contact.node, now);
+        self.spares.entry(contact.node).and_modify(|it| it.rests_until = now.after_ms(DIAL_MS));
+        step.done.tells(&Event::Dial(contact));
+    }
+
+    fn gives_up(&mut self, step: &mut Step<'_>, peer: NodeId) {
+        if self.dialled.remove(&peer).is_some() {
+            self.lets_rest(step, peer);
+        }
+    }
+
+    fn lets_rest(&mut self, step: &mut Step<'_>, peer: NodeId) {
+        step.done.tells(&Event::Undial(peer));
+        let Some(spare) = self.spares.get_mut(&peer) else { return };
+        let rest_ms = (0..spare.silences).fold(REST_MS[0], |ms, _| REST_MS[1].min(2 * ms));
+        (spare.rests_until, spare.silences) = (step.cx.now.after_ms(rest_ms), spare.silences + 1);
+        step.draws.mark("the longest rest", rest_ms == REST_MS[1]);
+    }
+
+    fn wakes(&self, deadline: Option<Time>, now: Time) {
+        let is_due = |what: &str, by: Option<Time>| {
+            assert!(by.is_none_or(|by| deadline.is_some_and(|at| at <= by)), "no timer for {what}");
+        };
+        is_due("a visit", self.visit.map(|it| it.latest));
+        is_due("asking to part", self.part.filter(|it| !it.may_be_over).map(|it| it.latest));
+        is_due("who is dialled", self.dialled.values().min().map(|at| at.after_ms(DIAL_MS)));
+        is_due("who has parted", self.parted.values().min().map(|at| at.after_ms(BACK_MS)));
+        is_due("dialling another", self.hopes(now).min().filter(|_| self.links.len() < LINKS));
+        if self.lacks_links(now) {
+            is_due("who rests", self.spares.values().map(|it| it.rests_until).min());
+        }
+        assert!(self.large || deadline.is_none(), "there is nothing to wait for in a small mesh");
+    }
+}
+
+/// Whether it is time for a visit. Where there is no neighbour to be asked that need not show, so a copy is given one.
+fn visits(overlay: &Overlay, cx: Cx) -> bool {
+    let mut copy = overlay.clone();
+    Done::by(&mut copy, cx, Input::Link { peer: NodeId([0; 32]), up: true });
+    !Done::by(&mut copy, cx, Input::Tick).sent.is_empty()
+}

@@ -1,0 +1,246 @@
+//! What a spread is told: of neighbours of every version, near and far, that bring entries, tell of them, invent them and want
+//! them pushed; and of authors that are busy, and fall silent.
+
+mod model;
+mod trees;
+
+use bytes::Bytes;
+use quorate_core::machine::NodeId;
+use quorate_core::spread::distance::MANY;
+use quorate_core::spread::tree::{IDLE_MS, MAX_TREES, Message};
+use quorate_core::spread::{
+    self, Due, Knows, LINGER_MS, MAX_AHEAD, MAX_NEWS, MAX_NEWS_BYTES, MAX_RELIED, MAX_WORD, News,
+    Plan, Push, Spread, Word,
+};
+
+use crate::crowd::drawn::{Draws, name};
+use model::Model;
+
+pub(in crate::crowd) const MARKS: &[&str] = &[
+    "a peer is doubted",
+    "a peer is believed again",
+    "too much is said to be there",
+    "a quicker way is found",
+    "who has failed stays out",
+    "who has failed is back",
+    "the longest patience",
+    "a tree is forgotten",
+    "an entry crosses",
+    "too much to push",
+    "as many trees as may be",
+];
+
+const STEPS: usize = 8_000;
+/// The numbers of authors that nobody is linked to begin here.
+const STRANGERS: usize = 100;
+
+#[derive(Clone, Copy)]
+enum Kind {
+    Brought,
+    Pushed,
+    Told,
+    Branch,
+    Synced,
+    InVain,
+    Invent,
+    Open,
+    Close,
+    Measured,
+    Counted,
+    Plan,
+}
+
+const KINDS: &[(Kind, usize)] = &[
+    (Kind::Brought, 30),
+    (Kind::Pushed, 60),
+    (Kind::Told, 100),
+    (Kind::Branch, 20),
+    (Kind::Synced, 5),
+    (Kind::InVain, 10),
+    (Kind::Invent, 1),
+    (Kind::Open, 8),
+    (Kind::Close, 2),
+    (Kind::Measured, 10),
+    (Kind::Counted, 2),
+    (Kind::Plan, 2),
+];
+
+struct Both {
+    spread: Spread,
+    model: Model,
+    me: NodeId,
+    peers: usize,
+    /// Each with how much of its chain is held. The first is a neighbour, or may be.
+    authors: Vec<(NodeId, u64)>,
+}
+
+pub(super) fn run(draws: &mut Draws) {
+    for _ in 0..2 {
+        let authors = [1, STRANGERS, 2, STRANGERS + 1].map(|number| (name(number), 0));
+        let mut both = Both {
+            spread: Spread::default(),
+            model: Model::default(),
+            me: name(50 + draws.below(20)),
+            peers: draws.of(&[3, 4, 6, MAX_RELIED + 2]),
+            authors: authors[..2 + draws.below(3)].to_vec(),
+        };
+        (0..STEPS / 2).for_each(|_| both.step(draws));
+    }
+    finds_authors(draws);
+    if draws.one_in(4) {
+        has_room(draws);
+    }
+}
+
+impl Both {
+    fn step(&mut self, draws: &mut Draws) {
+        let is_due = draws.is_due(self.spread.deadline());
+        if !is_due {
+            self.input(draws);
+        }
+        self.spread.check();
+        // Several things may happen in one step of a node.
+        if is_due || !draws.one_in(8) {
+            self.model.does(&self.spread.due(draws.now), draws);
+            self.model.wakes(self.spread.deadline(), draws.now);
+        }
+        let peer = name(1 + draws.below(self.peers));
+        let shown = (self.spread.standing(&peer), self.spread.relies_on(&peer));
+        assert_eq!(shown, self.model.standing(&peer), "how a peer takes part");
+    }
+
+    fn input(&mut self, draws: &mut Draws) {
+        let Both { spread, model, authors, .. } = self;
+        let (peer, now) = (name(1 + draws.below(self.peers)), draws.now);
+        let at = draws.below(authors.len());
+        let (author, held) = (authors[at].0, &mut authors[at].1);
+        match draws.kind(KINDS) {
+            kind @ (Kind::Brought | Kind::Pushed) => {
+                let parent = model.trees.parent(&author).filter(|_| matches!(kind, Kind::Pushed));
+                *held += draws.of(&[1, 1, 1, 3]);
+                let (from, few, cx) = (parent.unwrap_or(peer), !draws.one_in(8), draws.cx(self.me));
+                let pushed = spread.pass_on((author, *held), from, few, cx);
+                assert_eq!(pushed, model.came((author, *held), from, few, cx, draws), "pushed to");
+            }
+            Kind::Told => {
+                let word = (author, (*held + draws.of(&[0, 1, 2, 2, 2, 3, 5])).saturating_sub(1));
+                let asks = spread.told(peer, word, *held, now);
+                assert_eq!(asks, model.told(peer, word, *held, draws), "whether it asks at once");
+            }
+            Kind::Branch => {
+                let grafted = !draws.one_in(3);
+                spread.branch(peer, &author, grafted);
+                model.branch(peer, &author, grafted);
+            }
+            Kind::Synced => {
+                *held += draws.of(&[0, 1, 2]);
+                spread.holds(&author, *held);
+                model.holds(&author, *held);
+            }
+            Kind::InVain => {
+                spread.in_vain(&author, now);
+                model.in_vain(&author, draws);
+            }
+            Kind::Invent => self.invent(peer, draws),
+            Kind::Open => {
+                let knows = draws.of(&[Knows::Push, Knows::Word, Knows::Trees]);
+                let knows = if draws.one_in(2) { knows } else { Knows::Trees };
+                if !model.peers.contains_key(&peer) || draws.one_in(4) {
+                    spread.open(peer, knows);
+                    model.link(peer, Some(knows));
+                }
+            }
+            Kind::Close => {
+                spread.close(&peer);
+                model.link(peer, None);
+            }
+            Kind::Measured => {
+                let rtt_us = 1_000 * draws.of(&[1, 1, 5, 19, 20, 21, 25, 80, 150, 400, 3_000]);
+                spread.measured(&peer, rtt_us);
+                model.measured(&peer, rtt_us);
+            }
+            Kind::Counted => {
+                model.members = draws.around(MANY);
+                spread.counted(model.members);
+            }
+            Kind::Plan => self.plan(peer, draws),
+        }
+    }
+
+    /// A peer tells of chains that nobody has, and most of them have been asked for in vain.
+    fn invent(&mut self, peer: NodeId, draws: &mut Draws) {
+        let count = draws.of(&[1, 3, 3, 9, 9, MAX_AHEAD + 1]);
+        let invented = (0..count).chain([0]).map(|number| name(2 * STRANGERS + number));
+        for (height, author) in (1..).zip(invented.clone()) {
+            let asks = self.spread.told(peer, (author, height), 0, draws.now);
+            assert_eq!(asks, self.model.told(peer, (author, height), 0, draws), "whether it asks");
+        }
+        for author in invented.skip(draws.below(3)) {
+            self.spread.in_vain(&author, draws.now);
+            self.model.in_vain(&author, draws);
+        }
+    }
+
+    /// Up to so many entries and so many bytes are pushed, and one of any length.
+    fn plan(&self, from: NodeId, draws: &mut Draws) {
+        static BYTES: [u8; MAX_NEWS_BYTES + 1] = [0; MAX_NEWS_BYTES + 1];
+        let count = draws.of(&[0, 1, 2, MAX_NEWS, MAX_NEWS + 1]);
+        let bytes = draws.of(&[2 * MAX_NEWS, MAX_NEWS_BYTES, MAX_NEWS_BYTES + 1]);
+        let entry = |n: usize| Bytes::from_static(&BYTES[..(bytes + n) / count]);
+        let entries: Vec<Bytes> = (0..count).map(entry).collect();
+        let few = count <= 1 || count <= MAX_NEWS && bytes <= MAX_NEWS_BYTES;
+        assert_eq!(spread::is_few(&entries), few, "whether {count} of {bytes} bytes are few");
+        let push = draws.of(&[Push::ToAll, Push::ToOlder]);
+        let all = self.model.peers.iter();
+        let takers = all.filter(|(_, it)| push == Push::ToAll || it.knows == Knows::Push);
+        let to: Vec<NodeId> = takers.map(|(peer, _)| *peer).filter(|peer| *peer != from).collect();
+        let due = match (count == 0 || to.is_empty(), few) {
+            (true, _) => Plan::Nothing,
+            (false, true) => Plan::Push(to, News(entries.clone())),
+            (false, false) => Plan::Sync,
+        };
+        draws.mark("too much to push", due == Plan::Sync);
+        assert!(self.spread.plan(entries, from, push) == due, "news goes to others than it should");
+    }
+}
+
+/// The beginning of a key stands for that author, and for no other.
+fn finds_authors(draws: &mut Draws) {
+    let known: Vec<NodeId> = (0..20).filter(|_| draws.one_in(2)).map(name).collect();
+    for mut author in (0..20).map(name) {
+        author.0[7] ^= u8::from(draws.one_in(4));
+        let first = |from: &NodeId| known.iter().filter(|it| *it >= from).min().copied();
+        let found = spread::author_of(author.0.first_chunk().expect("it is longer"), first);
+        assert_eq!(found, known.contains(&author).then_some(author), "whose key begins so");
+    }
+}
+
+/// More authors write than have trees, or fit into a word; those that fall silent make room for others.
+fn has_room(draws: &mut Draws) {
+    let (mut spread, [me, parent, other]) = (Spread::default(), [0, 1, 2].map(name));
+    [parent, other].into_iter().for_each(|peer| spread.open(peer, Knows::Trees));
+    for (first, count) in [(STRANGERS, MAX_TREES + 1), (2 * MAX_TREES, 3)] {
+        let cx = draws.cx(me);
+        for (number, height) in (first..first + count).flat_map(|it| [(it, 1), (it, 2)]) {
+            assert_eq!(spread.pass_on((name(number), height), parent, true, cx), []);
+        }
+        let (mut grafts, mut told) = (0, 0);
+        for due in spread.due(draws.now.after_ms(LINGER_MS)) {
+            let chains = match due {
+                Due::Word(_, Word(heights)) => heights.len(),
+                Due::Tree(_, Message::Brief(heights)) => heights.len(),
+                Due::Tree(..) | Due::Ask { .. } => 0,
+            };
+            assert!(chains <= MAX_WORD, "a word of {chains} chains");
+            (grafts, told) = (grafts + usize::from(chains == 0), told + chains);
+        }
+        assert_eq!((grafts, told), (count.min(MAX_TREES), count), "trees, and chains told of");
+        draws.now = draws.now.after_ms(2 * IDLE_MS);
+    }
+    let cx = draws.cx(me);
+    for number in 0..=MAX_WORD {
+        assert_eq!(spread.pass_on((name(STRANGERS + number), 3), parent, true, cx), []);
+    }
+    assert_eq!(spread.due(draws.now).len(), 2, "words of one chain more than fits into one");
+    draws.mark("as many trees as may be", true);
+}

@@ -1,0 +1,256 @@
+//! What a spread has to do: whom it pushes an entry to, whom it tells and when, whom it believes, and whom it asks when.
+
+use std::collections::BTreeMap;
+
+use quorate_core::machine::{Cx, NodeId, Time};
+use quorate_core::spread::distance::{FAR_MS, MANY, MAX_RTT_MS};
+use quorate_core::spread::tree::Message;
+use quorate_core::spread::{
+    DOUBT_MS, Due, GATHER_MS, Knows, LINGER_MS, MAX_AHEAD, MAX_RELIED, MAX_UNKEPT, Standing, Word,
+};
+
+use super::trees::{Trees, Way};
+use crate::crowd::drawn::Draws;
+
+#[derive(Debug, Default)]
+pub(super) struct Model {
+    pub(super) members: usize,
+    pub(super) peers: BTreeMap<NodeId, Peer>,
+    pub(super) trees: Trees,
+    /// When those are asked that have told of each author.
+    asks: BTreeMap<NodeId, Time>,
+    gathers_until: Time,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Peer {
+    pub(super) knows: Knows,
+    rtt_us: Option<u64>,
+    /// What it is believed to hold beyond this node.
+    holds: BTreeMap<NodeId, u64>,
+    /// What it is to be told, and whether that is of a busy author; no sooner than the one, and by the other.
+    untold: BTreeMap<NodeId, (u64, bool)>,
+    tell: Option<(Time, Time)>,
+    in_vain: u64,
+    owes: u32,
+    doubted_until: Option<Time>,
+}
+
+impl Model {
+    pub(super) fn link(&mut self, peer: NodeId, knows: Option<Knows>) {
+        self.peers.remove(&peer);
+        self.peers.extend(knows.map(|knows| (peer, Peer { knows, ..Peer::default() })));
+        for tree in self.trees.of.values_mut() {
+            tree.children.remove(&peer);
+            tree.parent.take_if(|parent| *parent == peer);
+        }
+    }
+
+    pub(super) fn measured(&mut self, peer: &NodeId, rtt_us: u64) {
+        self.peers.entry(*peer).and_modify(|it| it.rtt_us = Some(rtt_us.min(1_000 * MAX_RTT_MS)));
+    }
+
+    /// How much farther it is than the nearest, if it is far.
+    fn detour_us(&self, peer: &NodeId) -> Option<u64> {
+        let rtt_us = self.peers.get(peer)?.rtt_us?;
+        let nearest_us = self.peers.values().filter_map(|it| it.rtt_us).min()?;
+        Some(rtt_us - nearest_us).filter(|us| *us >= 1_000 * FAR_MS)
+    }
+
+    /// Who has told of more of this chain than is here, and of how much.
+    fn tellers(&self, author: NodeId) -> impl Iterator<Item = (NodeId, u64)> {
+        self.peers.iter().filter_map(move |(peer, it)| Some((*peer, *it.holds.get(&author)?)))
+    }
+
+    /// To whom the entry is pushed.
+    pub(super) fn came(
+        &mut self,
+        (author, height): (NodeId, u64),
+        from: NodeId,
+        few: bool,
+        cx: Cx,
+        draws: &mut Draws,
+    ) -> Vec<NodeId> {
+        let (now, is_linked) = (cx.now, self.peers.contains_key(&from));
+        self.peers.entry(from).and_modify(|it| it.owes = it.owes.saturating_sub(1));
+        let way =
+            if is_linked { self.trees.came((author, height), from, draws) } else { Way::Rare };
+        let is_near_author = from == author && is_linked && self.detour_us(&from).is_none();
+        let crosses = is_near_author && self.members >= MANY && way != Way::Parent;
+        let (mut pushed, mut further) = (Vec::new(), None);
+        let all = self.peers.iter().filter(|(_, it)| it.knows != Knows::Push);
+        for id in all.map(|(id, _)| *id).collect::<Vec<_>>() {
+            let is_far = self.detour_us(&id).is_some();
+            let peer = self.peers.entry(id).or_default();
+            let has = peer.holds.get(&author).copied().unwrap_or(0);
+            if has > height {
+                further = further.max(Some((has, id)));
+                continue;
+            }
+            peer.holds.remove(&author);
+            if has == height || id == from {
+                continue;
+            }
+            let is_child = self.trees.of.get(&author).is_some_and(|it| it.children.contains(&id));
+            if few && id != author && (is_child || crosses && is_far) {
+                draws.mark("an entry crosses", !is_child);
+                pushed.push(id);
+                continue;
+            }
+            let may_be_late = from != author && (is_far || way == Way::Parent);
+            let is_long = |us: &u64| *us >= 1_000 * FAR_MS && is_late_end(cx.me, id);
+            let (soonest, latest) = match peer.rtt_us.filter(|us| may_be_late && is_long(us)) {
+                Some(us) => [now.after_us(us).after_ms(LINGER_MS); 2].into(),
+                None if way == Way::Parent => (now, now.after_ms(LINGER_MS)),
+                None => [now.max(self.gathers_until); 2].into(),
+            };
+            peer.untold.insert(author, (height, way != Way::Rare));
+            let before = peer.tell.unwrap_or((soonest, latest));
+            peer.tell = Some((before.0.min(soonest), before.1.min(latest)));
+        }
+        match further {
+            Some((has, by)) => drop(self.trees.waits((author, has), by, now)),
+            None => drop(self.asks.remove(&author)),
+        }
+        pushed
+    }
+
+    /// Whether `by` is asked at once.
+    pub(super) fn told(
+        &mut self,
+        by: NodeId,
+        (author, height): (NodeId, u64),
+        held: u64,
+        draws: &mut Draws,
+    ) -> bool {
+        let (Some(peer), now) = (self.peers.get_mut(&by), draws.now) else { return false };
+        peer.untold.retain(|of, (untold, _)| *of != author || *untold > height);
+        peer.tell.take_if(|_| peer.untold.is_empty());
+        let has_room = peer.holds.len() < MAX_AHEAD || peer.holds.contains_key(&author);
+        draws.mark("too much is said to be there", !has_room);
+        if height <= held || !has_room || peer.doubted_until.is_some_and(|until| now < until) {
+            return false;
+        }
+        draws.mark("a peer is believed again", peer.doubted_until.is_some());
+        let is_old = peer.holds.insert(author, height).is_some_and(|before| before >= height);
+        if is_old || self.trees.waits((author, height), by, now) {
+            return false;
+        }
+        let detour_us = self.detour_us(&by);
+        let is_first_and_far = detour_us.is_some() && self.tellers(author).count() == 1;
+        let waits = is_first_and_far || self.asks.contains_key(&author);
+        if waits {
+            self.ask(author, now.after_us(detour_us.unwrap_or(0) / 2));
+        }
+        !waits
+    }
+
+    fn ask(&mut self, author: NodeId, by: Time) {
+        let at = self.asks.entry(author).or_insert(by);
+        *at = by.min(*at);
+    }
+
+    pub(super) fn holds(&mut self, author: &NodeId, height: u64) {
+        for peer in self.peers.values_mut() {
+            peer.holds.retain(|of, has| of != author || *has > height);
+        }
+    }
+
+    pub(super) fn branch(&mut self, peer: NodeId, author: &NodeId, grafted: bool) {
+        if let Some(tree) = self.trees.of.get_mut(author) {
+            tree.children.remove(&peer);
+            tree.children.extend((grafted && self.peers.contains_key(&peer)).then_some(peer));
+        }
+    }
+
+    pub(super) fn in_vain(&mut self, author: &NodeId, draws: &mut Draws) {
+        self.trees.in_vain(author);
+        for peer in self.peers.values_mut().filter(|it| it.holds.contains_key(author)) {
+            peer.holds.remove(author);
+            (peer.in_vain, peer.owes) = (peer.in_vain + 1, MAX_UNKEPT.min(peer.owes + 1));
+            if peer.owes == MAX_UNKEPT {
+                peer.doubted_until = Some(draws.now.after_ms(DOUBT_MS));
+                draws.mark("a peer is doubted", true);
+            }
+        }
+    }
+
+    /// It has been asked what is due.
+    pub(super) fn does(&mut self, done: &[Due], draws: &mut Draws) {
+        let now = draws.now;
+        self.trees.forget_the_silent(draws);
+        let knows = |to: &NodeId| self.peers.get(to).is_some_and(|it| it.knows == Knows::Trees);
+        let branches = self.trees.unsent.drain(..).filter(|(to, _)| knows(to));
+        let mut due: Vec<Due> = branches.map(|(to, message)| Due::Tree(to, message)).collect();
+        let all = self.trees.of.iter_mut();
+        let late = all.filter_map(|(of, it)| it.waits.take_if(|at| *at <= now).map(|_| *of));
+        for author in late.collect::<Vec<_>>() {
+            let nearest = self.tellers(author).map(|(by, _)| self.detour_us(&by)).min();
+            self.ask(author, now.after_us(nearest.flatten().unwrap_or(0) / 2));
+        }
+        let mut asks: Vec<(NodeId, Time)> = self.asks.extract_if(.., |_, at| *at <= now).collect();
+        asks.sort_by_key(|(_, at)| *at);
+        for (author, _) in asks {
+            let mut tellers: Vec<(NodeId, u64)> = self.tellers(author).collect();
+            tellers.sort_by_key(|(by, _)| self.peers[by].rtt_us.unwrap_or(u64::MAX));
+            due.extend(tellers.into_iter().map(|(by, to)| Due::Ask { author, to, by }));
+        }
+        for (id, peer) in &mut self.peers {
+            let Some((soonest, latest)) = peer.tell else { continue };
+            let is_told = done.iter().any(
+                |it| matches!(it, Due::Word(to, _) | Due::Tree(to, Message::Brief(_)) if to == id),
+            );
+            if soonest == now && latest > now {
+                draws.by_chance("word of a pushed entry leaves at once", is_told);
+            }
+            if latest <= now || soonest <= now && is_told {
+                self.gathers_until = now.after_ms(GATHER_MS);
+                peer.tell(*id, &mut due);
+            }
+        }
+        assert_eq!(done, due, "what is due at {now:?}");
+    }
+
+    pub(super) fn wakes(&self, deadline: Option<Time>, now: Time) {
+        assert!(deadline.is_none_or(|at| at > now), "its timer fires for ever");
+        let is_due = |what: &str, by: Option<Time>| {
+            assert!(by.is_none_or(|by| deadline.is_some_and(|at| at <= by)), "no timer for {what}");
+        };
+        is_due("word", self.peers.values().filter_map(|it| Some(it.tell?.1)).min());
+        is_due("a question", self.asks.values().copied().min());
+        is_due("a push", self.trees.of.values().filter_map(|it| it.waits).min());
+        is_due("silent authors", (!self.trees.of.is_empty()).then_some(self.trees.forgets));
+    }
+
+    /// And whether its link is better kept.
+    pub(super) fn standing(&self, peer: &NodeId) -> (Standing, bool) {
+        let trees = || self.trees.of.values();
+        let parent_of = trees().filter(|it| it.parent == Some(*peer)).count();
+        let child_of = trees().filter(|it| it.children.contains(peer)).count();
+        let doubted = self.peers.get(peer).filter(|it| it.doubted_until.is_some());
+        let standing = Standing { parent_of, child_of, unkept: doubted.map_or(0, |it| it.in_vain) };
+        (standing, parent_of + child_of > 0 && self.peers.len() <= MAX_RELIED)
+    }
+}
+
+impl Peer {
+    fn tell(&mut self, id: NodeId, due: &mut Vec<Due>) {
+        self.tell = None;
+        let (mut words, mut briefs) = (Vec::new(), Vec::new());
+        for (author, (height, is_busy)) in std::mem::take(&mut self.untold) {
+            if is_busy && self.knows == Knows::Trees {
+                briefs.push((std::array::from_fn(|at| author.0[at]), height));
+            } else {
+                words.push((author, height));
+            }
+        }
+        due.extend((!words.is_empty()).then_some(Due::Word(id, Word(words))));
+        due.extend((!briefs.is_empty()).then_some(Due::Tree(id, Message::Brief(briefs))));
+    }
+}
+
+/// Of two whose names differ in an even number of bits the lower tells late; otherwise the higher.
+fn is_late_end(me: NodeId, peer: NodeId) -> bool {
+    let bits: u32 = me.0.iter().zip(peer.0).map(|(mine, its)| (mine ^ its).count_ones()).sum();
+    bits.is_multiple_of(2) == (me < peer)
+}

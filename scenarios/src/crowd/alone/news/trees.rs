@@ -1,0 +1,124 @@
+//! A node's place in each author's tree, case by case as [`quorate_core::spread::tree`] lists them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::machine::{NodeId, Time};
+use quorate_core::spread::tree::{
+    FAILED_MS, IDLE_MS, MAX_PATIENCE_MS, MIN_PATIENCE_MS, Message, SETTLE_MS,
+};
+
+use crate::crowd::drawn::Draws;
+
+#[derive(Debug, Default)]
+pub(super) struct Trees {
+    pub(super) of: BTreeMap<NodeId, Tree>,
+    /// Beyond the least.
+    patience_us: u64,
+    /// When those of silent authors go next.
+    pub(super) forgets: Time,
+    pub(super) unsent: Vec<(NodeId, Message)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Tree {
+    busy_until: Time,
+    pub(super) parent: Option<NodeId>,
+    settles: Time,
+    pub(super) children: BTreeSet<NodeId>,
+    /// Who has told of which entry before the parent has pushed it, and until when that is waited for.
+    early: Option<(NodeId, u64)>,
+    pub(super) waits: Option<Time>,
+    failed: Option<(NodeId, Time)>,
+}
+
+/// How an entry has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Way {
+    /// Its author is not busy.
+    Rare,
+    Parent,
+    Other,
+}
+
+impl Trees {
+    pub(super) fn parent(&self, author: &NodeId) -> Option<NodeId> {
+        self.of.get(author)?.parent
+    }
+
+    pub(super) fn forget_the_silent(&mut self, draws: &mut Draws) {
+        let (now, before) = (draws.now, self.of.len());
+        if self.forgets <= now {
+            self.forgets = now.after_ms(IDLE_MS);
+            self.of.retain(|_, it| now < it.busy_until || it.waits.is_some());
+            draws.mark("a tree is forgotten", self.of.len() < before);
+        }
+    }
+
+    pub(super) fn came(&mut self, entry: (NodeId, u64), from: NodeId, draws: &mut Draws) -> Way {
+        self.forget_the_silent(draws);
+        let ((author, height), now) = (entry, draws.now);
+        let (tree, busy_until) = (self.of.entry(author).or_default(), now.after_ms(IDLE_MS));
+        if std::mem::replace(&mut tree.busy_until, busy_until) <= now {
+            *tree = Tree { busy_until, ..Tree::default() };
+            return Way::Rare;
+        }
+        let early = tree.early.take_if(|(_, told)| *told <= height).map(|(by, _)| by);
+        let was_asked = early.is_some() && tree.waits.take().is_none();
+        let is_settled = tree.settles <= now;
+        if tree.parent != Some(from) {
+            if tree.parent.is_none() || is_settled {
+                tree.failed = tree.parent.map(|parent| (parent, now.after_ms(FAILED_MS)));
+                self.hang(author, from, now);
+            }
+            return Way::Other;
+        }
+        if was_asked {
+            let (least_us, most_us) = (1_000 * MIN_PATIENCE_MS, 1_000 * MAX_PATIENCE_MS);
+            self.patience_us = most_us.min(2 * (least_us + self.patience_us)) - least_us;
+            draws.mark("the longest patience", self.patience_us + least_us == most_us);
+        } else if let Some(by) = early.filter(|_| is_settled && from != author) {
+            if tree.failed.is_some_and(|(who, until)| who == by && now < until) {
+                draws.mark("who has failed stays out", true);
+            } else {
+                draws.mark("who has failed is back", tree.failed.is_some_and(|it| it.0 == by));
+                draws.mark("a quicker way is found", true);
+                self.hang(author, by, now);
+            }
+        } else {
+            self.patience_us = self.patience_us * 7 / 8;
+        }
+        Way::Parent
+    }
+
+    /// Whether an entry of which `by` has told is left to the parent.
+    pub(super) fn waits(&mut self, (author, height): (NodeId, u64), by: NodeId, now: Time) -> bool {
+        let Some(tree) = self.of.get_mut(&author) else { return false };
+        let was_asked = tree.early.is_some() && tree.waits.is_none();
+        if tree.busy_until <= now || tree.parent.is_none() || was_asked {
+            return false;
+        }
+        if tree.parent == Some(by) {
+            // It may have lost the graft.
+            if tree.settles <= now {
+                self.hang(author, by, now);
+            }
+            return false;
+        }
+        tree.early.get_or_insert((by, height));
+        tree.waits.get_or_insert(now.after_ms(MIN_PATIENCE_MS).after_us(self.patience_us));
+        true
+    }
+
+    pub(super) fn in_vain(&mut self, author: &NodeId) {
+        self.of.entry(*author).and_modify(|it| (it.early, it.waits) = (None, None));
+    }
+
+    /// The author itself pushes unasked.
+    fn hang(&mut self, author: NodeId, parent: NodeId, now: Time) {
+        let tree = self.of.entry(author).or_default();
+        tree.settles = now.after_ms(SETTLE_MS);
+        let before = tree.parent.replace(parent).filter(|it| ![parent, author].contains(it));
+        self.unsent.extend(before.map(|before| (before, Message::Prune(author))));
+        self.unsent.extend((parent != author).then_some((parent, Message::Graft(author))));
+    }
+}

@@ -1,0 +1,273 @@
+//! What one end of a connection is told: its host opens, writes, reads, ends and leaves streams in any order, and the other
+//! end says all that the rules allow, of streams that are there and of those that are gone here. What leaves is compared byte
+//! by byte. Breaches are tried on a copy.
+
+mod model;
+
+use quorate_core::mux::{
+    BATCH_BYTES, Change, Class, FIRST_BYTES, MOST_UNREAD_BYTES, Mux, StreamId, Violation,
+    WAITING_BYTES,
+};
+
+use crate::crowd::drawn::Draws;
+use crate::streams::rules::{ALIVE, CREDIT, DATA, END, HELD_UP, OPEN, RESET, data, frame};
+use model::{Model, Note, bytes_of};
+
+pub(super) const MARKS: &[&str] = &[
+    "data of a stream that is gone",
+    "a stream goes in the middle of a frame",
+    "a writer is held up",
+    "a window grows",
+    "a slow reader holds a writer up",
+    "who has left gives credit",
+    "a stream that was left is sent to its end",
+    "beyond a credit that has grown",
+    "a flood is refused",
+];
+
+const STEPS: usize = 2_500;
+const QUARTER_BYTES: usize = FIRST_BYTES as usize / 4;
+
+#[derive(Clone, Copy)]
+enum Kind {
+    Gather,
+    Open,
+    Write,
+    Read,
+    End,
+    Leave,
+    Opened,
+    Data,
+    Credit,
+    HeldUp,
+    Ended,
+    Reset,
+    Alive,
+    Breach,
+}
+
+const KINDS: &[(Kind, usize)] = &[
+    (Kind::Gather, 60),
+    (Kind::Open, 4),
+    (Kind::Write, 80),
+    (Kind::Read, 40),
+    (Kind::End, 2),
+    (Kind::Leave, 4),
+    (Kind::Opened, 4),
+    (Kind::Data, 40),
+    (Kind::Credit, 8),
+    (Kind::HeldUp, 6),
+    (Kind::Ended, 2),
+    (Kind::Reset, 1),
+    (Kind::Alive, 2),
+    (Kind::Breach, 2),
+];
+
+struct Both {
+    mux: Mux,
+    model: Model,
+    /// So many streams its host has at a time.
+    most: usize,
+    /// Frames that are to come in this step.
+    said: Vec<u8>,
+    /// What is still to come of a frame of data.
+    rest: Option<(StreamId, usize)>,
+    out: Vec<u8>,
+}
+
+pub(super) fn run(draws: &mut Draws) {
+    for dialled in [true, false] {
+        let (mux, model) = (Mux::new(dialled), Model::new(dialled));
+        let (most, out) = (draws.of(&[1, 2, 4, 9]), vec![0; 4 * QUARTER_BYTES + 1]);
+        let mut both = Both { mux, model, most, said: Vec::new(), rest: None, out };
+        for _ in 0..STEPS {
+            let kind = draws.kind(KINDS);
+            both.step(kind, draws);
+            both.compare(draws);
+        }
+    }
+    if draws.one_in(12) {
+        floods(draws);
+    }
+}
+
+/// Around the sizes at which credit is due.
+fn size(draws: &mut Draws) -> usize {
+    let quarters = draws.of(&[0, 0, 1, 1, 2, 4]);
+    let (few, around) = (draws.below(5_000), draws.around(quarters * QUARTER_BYTES));
+    draws.of(&[few, around, quarters * QUARTER_BYTES])
+}
+
+impl Both {
+    fn step(&mut self, kind: Kind, draws: &mut Draws) {
+        let Both { mux, model, .. } = self;
+        let held = || model.streams.iter().filter(|(_, it)| !it.is_left).map(|(id, _)| *id);
+        let (mine, has_room) = (draws.among(held()), held().count() < self.most);
+        // A host may still name one that was reset and has gone.
+        let gone = model.gone.filter(|_| draws.one_in(20));
+        match (kind, gone.or(mine)) {
+            (Kind::Gather, _) => {
+                let bytes = draws.of(&[0, 1, 512, 5_000, BATCH_BYTES]);
+                let only = draws.one_in(3).then(|| (draws.of(&Class::ALL), bytes));
+                let mut batch = vec![0; draws.of(&[0, 0, 3_000])];
+                let mut due = batch.clone();
+                match only {
+                    Some((class, bytes)) => mux.gather_of(class, bytes, &mut batch),
+                    None => mux.gather(&mut batch),
+                }
+                model.gather(only, &mut due, draws);
+                if batch != due {
+                    let at = batch.iter().zip(&due).take_while(|(it, due)| it == due).count();
+                    let from = |all: &[u8]| {
+                        all.iter().skip(at.saturating_sub(5)).take(20).copied().collect::<Vec<_>>()
+                    };
+                    panic!("around byte {at} leaves {:?}, and not {:?}", from(&batch), from(&due));
+                }
+            }
+            (Kind::Open, _) if has_room => assert_eq!(mux.open(), Some(model.open())),
+            (Kind::Write, Some(id)) => {
+                let class = draws.of(&[Class::Control, Class::Updates, Class::Bulk, Class::Bulk]);
+                let count = size(draws).min(WAITING_BYTES + 1);
+                let at = model.streams.get(&id).map_or(0, |it| it.written);
+                let taken = mux.write(id, class, bytes_of(id, at, count)).ok();
+                assert_eq!(taken, model.write(id, class, count, draws), "what a write takes");
+            }
+            (Kind::Read, Some(id)) => {
+                let out = &mut self.out[..size(draws).max(1)];
+                let at = model.streams.get(&id).map_or(0, |it| it.read);
+                let (due, count) = model.read(id, out.len(), draws);
+                assert_eq!(mux.read(id, out), due, "what comes of a read");
+                assert!(out[..count] == *bytes_of(id, at, count), "other bytes are read");
+            }
+            (Kind::End | Kind::Leave, Some(id)) => {
+                let leaves = matches!(kind, Kind::Leave);
+                if !leaves || draws.one_in(3) {
+                    mux.end(id);
+                    model.end(id);
+                }
+                if leaves {
+                    mux.leave(id);
+                    model.leave(id);
+                }
+            }
+            (Kind::Alive, _) if draws.one_in(2) => {
+                mux.keep_alive();
+                model.notes.push(ALIVE);
+            }
+            (Kind::Opened, _) if !has_room => {}
+            (Kind::Open | Kind::Write | Kind::Read | Kind::End | Kind::Leave, _) => {}
+            (Kind::Breach, _) => self.breach(draws),
+            _ => self.hear(kind, draws),
+        }
+    }
+
+    /// A frame or two come, in pieces that end anywhere.
+    fn hear(&mut self, kind: Kind, draws: &mut Draws) {
+        self.said.clear();
+        self.say(kind, draws);
+        if draws.one_in(4) {
+            let next = draws.of(&[Kind::Data, Kind::Credit, Kind::HeldUp, Kind::Alive]);
+            self.say(next, draws);
+        }
+        let (first, rest) = self.said.split_at(draws.below(self.said.len().min(15) + 1));
+        for piece in first.chunks(1 + draws.below(7)).chain([rest]) {
+            assert_eq!(self.mux.receive(piece), Ok(()), "the other end has kept the rules");
+        }
+    }
+
+    fn say(&mut self, kind: Kind, draws: &mut Draws) {
+        if let Some((id, count)) = self.rest.take() {
+            let is_gone = !self.model.streams.contains_key(&id);
+            draws.mark("a stream goes in the middle of a frame", is_gone);
+            self.said.extend_from_slice(self.model.data(id, count));
+        }
+        let Both { model, said, .. } = self;
+        let gone = model.gone.filter(|_| draws.one_in(8));
+        let (note, kind, id) = match (kind, gone.or(draws.among(model.streams.keys().copied()))) {
+            (Kind::Opened, _) => {
+                let id = model.opened(draws.of(&[0, 0, 0, 3]));
+                return said.extend(frame(OPEN, id, &[]));
+            }
+            (Kind::Data, Some(id)) => {
+                let may = model.may_come(id).unwrap_or(FIRST_BYTES);
+                let count = size(draws).min(may as usize).min(usize::from(u16::MAX));
+                let (class, now) =
+                    (draws.below(3), if draws.one_in(4) { count / 2 } else { count });
+                draws.mark("data of a stream that is gone", gone.is_some() && count > 0);
+                said.extend(frame(DATA + class as u8, id, &(count as u16).to_le_bytes()));
+                said.extend_from_slice(model.data(id, now));
+                model.carried.received[class] += count as u64;
+                self.rest = (now < count).then_some((id, count - now));
+                return;
+            }
+            (Kind::Credit, Some(id)) => {
+                let before = model.streams.get(&id).map_or(0, |it| it.credit);
+                let place = draws.of(&[0, before, before, before]) + size(draws) as u64;
+                said.extend(frame(CREDIT, id, &place.to_le_bytes()));
+                return model.hears(id, Note::Credit(place), draws);
+            }
+            (Kind::HeldUp, Some(id)) => (Note::HeldUp, HELD_UP, id),
+            (Kind::Ended, Some(id)) => (Note::End, END, id),
+            (Kind::Reset, Some(id)) => (Note::Reset, RESET, id),
+            _ => return said.push(ALIVE),
+        };
+        said.extend(frame(kind, id, &[]));
+        model.hears(id, note, draws);
+    }
+
+    fn breach(&self, draws: &mut Draws) {
+        let model = &self.model;
+        let Some(id) = draws.among(model.streams.keys().copied()) else { return };
+        let may = model.may_come(id).unwrap_or(0);
+        let (bytes, due) = match draws.below(4) {
+            _ if self.rest.is_some() => return,
+            0 => (frame(OPEN, id, &[]), Violation::Stray(id)),
+            1 => {
+                let id = draws.of(&[model.next, model.next_of_theirs]);
+                let kind = draws.of(&[DATA, DATA + 2, CREDIT, END, RESET, HELD_UP]);
+                (frame(kind, id, &[1; 8]), Violation::Stray(id))
+            }
+            _ if may > 4 * FIRST_BYTES => return,
+            _ => (data(id, may + 1), Violation::Beyond(id)),
+        };
+        draws.mark(
+            "beyond a credit that has grown",
+            due == Violation::Beyond(id) && may > FIRST_BYTES,
+        );
+        assert_eq!(self.mux.clone().receive(&bytes), Err(due), "what comes of a breach");
+    }
+
+    fn compare(&mut self, draws: &mut Draws) {
+        let Both { mux, model, .. } = self;
+        mux.check();
+        let (told, due) = (mux.changes(), std::mem::take(&mut model.changes));
+        assert!(due.iter().all(|it| told.contains(it)), "its host hears {told:?} of {due:?}");
+        let is_opened = |it: &&Change| matches!(it, Change::Opened(_));
+        assert!(told.iter().filter(is_opened).eq(due.iter().filter(is_opened)), "{told:?}");
+        assert_eq!(mux.carried(), std::mem::take(&mut model.carried), "what was carried");
+        let waits = model.waits();
+        assert_eq!((mux.waits(), mux.is_silent()), (waits, waits == [false; 3]), "what waits");
+        let unread = model.streams.values().map(|it| it.came - it.read).sum();
+        assert_eq!((mux.streams(), mux.all_unread_bytes()), (model.streams.len(), unread));
+        if let Some(id) = draws.among(model.streams.keys().copied().chain(model.gone)) {
+            let due =
+                model.streams.get(&id).map_or((true, 0), |it| (it.is_sent(), it.came - it.read));
+            assert_eq!((mux.is_sent(id), mux.unread_bytes(id)), due, "whether sent, and unread");
+        }
+    }
+}
+
+/// The first bytes of ever more streams are taken up to the limit, and not one more.
+fn floods(draws: &mut Draws) {
+    let (mut mux, full) = (Mux::new(true), (MOST_UNREAD_BYTES / FIRST_BYTES) as StreamId);
+    let half = vec![0; FIRST_BYTES as usize / 2];
+    let head = |id| frame(DATA, id, &(half.len() as u16).to_le_bytes());
+    for id in (1..=full).map(|number| 2 * number) {
+        for bytes in [&frame(OPEN, id, &[]), &head(id), &half, &head(id), &half] {
+            assert_eq!(mux.receive(bytes), Ok(()), "there is room for it");
+        }
+    }
+    let last = [frame(OPEN, 2 * full + 2, &[]), data(2 * full + 2, 1)].concat();
+    assert_eq!(mux.receive(&last), Err(Violation::Flood), "what comes of one byte more");
+    draws.mark("a flood is refused", true);
+}

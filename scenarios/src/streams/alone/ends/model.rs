@@ -1,0 +1,284 @@
+//! What one end of a connection has to do, with places in streams where the machine has bytes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use quorate_core::mux::{
+    ALL_BYTES, BATCH_BYTES, Carried, Change, Class, FIRST_BYTES, MOST_BYTES, Read, StreamId,
+    TURN_BYTES, WAITING_BYTES,
+};
+
+use crate::crowd::drawn::Draws;
+use crate::streams::alone::Shares;
+use crate::streams::rules::{CREDIT, DATA, END, HELD_UP, OPEN, RESET, frame};
+
+/// What stands in a stream from a place on, in either direction.
+pub(super) fn bytes_of(id: StreamId, at: u64, count: usize) -> &'static [u8] {
+    const PERIOD: u64 = 251;
+    static ALL: LazyLock<Vec<u8>> =
+        LazyLock::new(|| (0..2 * FIRST_BYTES).map(|at| (at % PERIOD) as u8).collect());
+    &ALL[((at + u64::from(id)) % PERIOD) as usize..][..count]
+}
+
+/// What the other end says about a stream.
+#[derive(Clone, Copy)]
+pub(super) enum Note {
+    Credit(u64),
+    HeldUp,
+    End,
+    Reset,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Model {
+    pub(super) streams: BTreeMap<StreamId, Stream>,
+    /// The last that has gone.
+    pub(super) gone: Option<StreamId>,
+    pub(super) next: StreamId,
+    pub(super) next_of_theirs: StreamId,
+    pub(super) notes: Vec<u8>,
+    credits: BTreeSet<StreamId>,
+    shares: Shares,
+    /// Who has had the last turn of each class.
+    last: [StreamId; 3],
+    pub(super) changes: Vec<Change>,
+    pub(super) carried: Carried,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Stream {
+    pub(super) written: u64,
+    /// Where the last write of each class ends.
+    ends: [u64; 3],
+    sent: u64,
+    pub(super) credit: u64,
+    /// The credit of which it has said that it is held up by it.
+    complained_of: u64,
+    /// Among which it waits for its turn.
+    waits_as: Option<Class>,
+    pub(super) came: u64,
+    pub(super) read: u64,
+    granted: u64,
+    window: u64,
+    holds_up: bool,
+    /// Its host writes no more, that was said, and the other end has said so.
+    is_closed: bool,
+    said_end: bool,
+    heard_end: bool,
+    is_reset: bool,
+    pub(super) is_left: bool,
+}
+
+impl Stream {
+    fn new() -> Stream {
+        Stream { credit: FIRST_BYTES, granted: FIRST_BYTES, window: FIRST_BYTES, ..Self::default() }
+    }
+
+    pub(super) fn is_sent(&self) -> bool {
+        self.is_reset || self.sent == self.written && self.is_closed == self.said_end
+    }
+}
+
+impl Model {
+    pub(super) fn new(dialled: bool) -> Model {
+        let (next, next_of_theirs) = if dialled { (1, 2) } else { (2, 1) };
+        Model { next, next_of_theirs, ..Model::default() }
+    }
+
+    pub(super) fn open(&mut self) -> StreamId {
+        let id = self.next;
+        self.next += 2;
+        self.streams.insert(id, Stream::new());
+        self.notes.extend(frame(OPEN, id, &[]));
+        id
+    }
+
+    /// The other end opens one, and leaves out so many numbers.
+    pub(super) fn opened(&mut self, left_out: u32) -> StreamId {
+        let id = self.next_of_theirs + 2 * left_out;
+        self.next_of_theirs = id + 2;
+        self.streams.insert(id, Stream::new());
+        self.changes.push(Change::Opened(id));
+        id
+    }
+
+    pub(super) fn write(
+        &mut self,
+        id: StreamId,
+        class: Class,
+        count: usize,
+        draws: &mut Draws,
+    ) -> Option<usize> {
+        let it = self.streams.get_mut(&id).filter(|it| !it.is_closed && !it.is_reset)?;
+        let taken = count.min(WAITING_BYTES - (it.written - it.sent) as usize);
+        it.written += taken as u64;
+        if taken > 0 {
+            it.ends[class as usize] = it.written;
+        }
+        self.queue(id, draws);
+        Some(taken)
+    }
+
+    /// And how many bytes that is.
+    pub(super) fn read(&mut self, id: StreamId, most: usize, draws: &mut Draws) -> (Read, usize) {
+        let Some(it) = self.streams.get_mut(&id) else { return (Read::Reset, 0) };
+        match most.min((it.came - it.read) as usize) {
+            0 if it.heard_end => (Read::End, 0),
+            0 if it.is_reset => (Read::Reset, 0),
+            0 => (Read::Wait, 0),
+            count => {
+                it.read += count as u64;
+                self.grant(id, draws);
+                (Read::Bytes(count), count)
+            }
+        }
+    }
+
+    pub(super) fn end(&mut self, id: StreamId) {
+        self.streams.entry(id).and_modify(|it| it.is_closed = true);
+        self.settle(id);
+    }
+
+    pub(super) fn leave(&mut self, id: StreamId) {
+        self.streams.entry(id).and_modify(|it| (it.is_left, it.read) = (true, it.came));
+        self.settle(id);
+    }
+
+    /// Its end is said once all has left. It goes once its host has left and nothing is to be sent any more; the other end
+    /// is told unless it knows.
+    fn settle(&mut self, id: StreamId) {
+        let Some(it) = self.streams.get_mut(&id) else { return };
+        if it.is_closed && !it.said_end && !it.is_reset && it.sent == it.written {
+            it.said_end = true;
+            self.notes.extend(frame(END, id, &[]));
+        }
+        if it.is_left && (it.is_reset || it.said_end || !it.is_closed) {
+            if !(it.is_reset || it.said_end && it.heard_end) {
+                self.notes.extend(frame(RESET, id, &[]));
+            }
+            self.streams.remove(&id);
+            self.credits.remove(&id);
+            self.gone = Some(id);
+        }
+    }
+
+    /// How much the other end may still write, if the stream is there.
+    pub(super) fn may_come(&self, id: StreamId) -> Option<u64> {
+        self.streams.get(&id).map(|it| if it.heard_end { 0 } else { it.granted - it.came })
+    }
+
+    /// So many bytes come: which.
+    pub(super) fn data(&mut self, id: StreamId, count: usize) -> &'static [u8] {
+        let Some(it) = self.streams.get_mut(&id) else { return bytes_of(id, 0, count) };
+        it.came += count as u64;
+        if it.is_left {
+            it.read = it.came;
+        } else if count > 0 {
+            self.changes.push(Change::Readable(id));
+        }
+        bytes_of(id, it.came - count as u64, count)
+    }
+
+    pub(super) fn hears(&mut self, id: StreamId, note: Note, draws: &mut Draws) {
+        let Some(it) = self.streams.get_mut(&id) else { return };
+        match note {
+            Note::Credit(place) => it.credit = it.credit.max(place),
+            Note::HeldUp => {
+                it.holds_up = true;
+                self.grant(id, draws);
+            }
+            Note::End => {
+                it.heard_end = true;
+                self.changes.push(Change::Readable(id));
+            }
+            Note::Reset => {
+                (it.is_reset, it.written) = (true, it.sent);
+                self.changes.extend([Change::Readable(id), Change::Writable(id)]);
+            }
+        }
+        self.queue(id, draws);
+        self.settle(id);
+    }
+
+    /// Credit is due once half of it is used up by what was read, or the other end is held up and not by the reader.
+    fn grant(&mut self, id: StreamId, draws: &mut Draws) {
+        let all: u64 = self.streams.values().map(|it| it.window - FIRST_BYTES).sum();
+        let Some(it) = self.streams.get_mut(&id).filter(|it| !it.heard_end && !it.is_reset) else {
+            return;
+        };
+        let half = it.window / 2;
+        draws.mark("a slow reader holds a writer up", it.holds_up && it.came - it.read > half);
+        draws.mark("who has left gives credit", it.holds_up && it.is_left);
+        if it.granted - it.read <= half || it.holds_up && it.came - it.read <= half {
+            let fits = 2 * it.window <= MOST_BYTES && all + it.window <= ALL_BYTES;
+            if std::mem::take(&mut it.holds_up) && fits {
+                it.window *= 2;
+                draws.mark("a window grows", true);
+            }
+            it.granted = it.read + it.window;
+            self.credits.insert(id);
+        }
+    }
+
+    /// What waits is as urgent as the most urgent that is behind it.
+    fn queue(&mut self, id: StreamId, draws: &mut Draws) {
+        let waited = Class::ALL.map(|class| self.is_waiting(class));
+        let Some(it) = self.streams.get_mut(&id) else { return };
+        let class = Class::ALL.into_iter().find(|class| it.ends[*class as usize] > it.sent);
+        it.waits_as = class.filter(|_| it.sent < it.written.min(it.credit));
+        if let Some(class) = it.waits_as.filter(|class| !waited[*class as usize]) {
+            self.shares.wakes(class);
+        }
+        if it.sent < it.written && it.sent == it.credit && it.complained_of != it.credit {
+            it.complained_of = it.credit;
+            self.notes.extend(frame(HELD_UP, id, &[]));
+            draws.mark("a writer is held up", true);
+        }
+    }
+
+    fn is_waiting(&self, class: Class) -> bool {
+        self.streams.values().any(|it| it.waits_as == Some(class))
+    }
+
+    pub(super) fn waits(&self) -> [bool; 3] {
+        let has_notes = !self.notes.is_empty() || !self.credits.is_empty();
+        Class::ALL.map(|class| self.is_waiting(class) || class == Class::Control && has_notes)
+    }
+
+    /// What leaves next: of all classes, or so many bytes of one.
+    pub(super) fn gather(
+        &mut self,
+        only: Option<(Class, usize)>,
+        batch: &mut Vec<u8>,
+        draws: &mut Draws,
+    ) {
+        batch.append(&mut self.notes);
+        for id in std::mem::take(&mut self.credits) {
+            batch.extend(frame(CREDIT, id, &self.streams[&id].granted.to_le_bytes()));
+        }
+        let end = batch.len() + only.map_or(BATCH_BYTES, |(_, bytes)| bytes);
+        let fits = |class: Class| only.is_none_or(|(only, _)| only == class);
+        while batch.len() < end
+            && let Some(class) = self.shares.next(|it| fits(*it) && self.is_waiting(*it))
+        {
+            let most = if only.is_some() { TURN_BYTES.min(end - batch.len()) } else { TURN_BYTES };
+            // Streams take turns by their numbers.
+            let last = &mut self.last[class as usize];
+            let waiting = self.streams.iter_mut().filter(|(_, it)| it.waits_as == Some(class));
+            let (&id, it) = waiting.min_by_key(|(id, _)| **id <= *last).expect("one waits");
+            let count = (it.ends[class as usize].min(it.credit) - it.sent).min(most as u64);
+            batch.extend(frame(DATA + class as u8, id, &(count as u16).to_le_bytes()));
+            batch.extend_from_slice(bytes_of(id, it.sent, count as usize));
+            (*last, it.sent) = (id, it.sent + count);
+            draws.mark(
+                "a stream that was left is sent to its end",
+                it.is_left && it.sent == it.written,
+            );
+            self.shares.went(class, count);
+            self.carried.sent[class as usize] += count;
+            self.changes.push(Change::Writable(id));
+            self.queue(id, draws);
+            self.settle(id);
+        }
+    }
+}
