@@ -14,15 +14,19 @@
 //!   before the ones before it are well;
 //! - what a node reports is what happened.
 //!
-//! What each node must make of what it has seen is judged by itself, at every step: see `reference.rs`.
+//! What each node must make of what it has seen is judged by itself, at every step: see `reference.rs`. One node by
+//! itself is held to more, and through far more: see `one.rs`.
 //!
 //! In the end every node counts the same votes, those that the maintainers cast last, what was meant to run has
 //! run, and a restart would change nothing.
 
+pub(crate) mod alone;
 pub(crate) mod everything;
+mod keys;
 mod kinds;
 mod long;
 mod odd;
+mod one;
 mod pairs;
 pub(crate) mod plans;
 mod reference;
@@ -36,7 +40,7 @@ use std::sync::Arc;
 
 use quorate_core::identity::Identity;
 use quorate_core::machine::NodeId;
-use quorate_core::quorum::nostr::{self, PublicKey, SecretKey};
+use quorate_core::quorum::nostr::{self, PublicKey};
 use quorate_core::quorum::report::Publication;
 use quorate_core::quorum::signal::{
     Action, Artifact, Genesis, Proposal, ProposalId, Signal, Version,
@@ -49,7 +53,8 @@ use quorate_sim::{HostCx, Loss, SimTime, System, View};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{version, version_if_any};
-use crate::memo::{check_what_was_signed, remembered, remembered_identity, remembered_maintainer};
+use crate::memo::{check_what_was_signed, remembered, remembered_identity};
+use keys::Key;
 use reference::{Reference, counts, newest};
 use station::claims;
 pub use station::{Carrier, Manners, Order, Station, Word, Written};
@@ -242,8 +247,8 @@ pub struct Fleet {
     retried: BTreeSet<(usize, ProposalId)>,
 }
 
-pub(crate) fn maintainer(n: u8) -> SecretKey {
-    SecretKey::from_bytes(&[n + 1; 32]).expect("a key")
+pub(crate) fn maintainer(n: u8) -> Key {
+    Key::of(n + 1)
 }
 
 fn keys(from: u8, to: u8) -> Vec<PublicKey> {
@@ -341,7 +346,7 @@ impl Fleet {
             // No run, and nothing that is put back, takes half as long.
             timeout_us: 10_000_000,
             verify: remembered,
-            verify_maintainer: remembered_maintainer,
+            verify_maintainer: keys::verify,
         }
     }
 
@@ -388,7 +393,7 @@ impl System for Fleet {
     }
 
     fn boot(&self, node: usize) -> Station {
-        let stranger = SecretKey::from_bytes(&[200 + node as u8; 32]).expect("a key");
+        let stranger = Key::of(200 + node as u8);
         if let Some(manners) = node.checked_sub(self.nodes) {
             return Station::carrier(self.carriers[manners], stranger);
         }

@@ -17,6 +17,7 @@ mod act;
 mod everything;
 mod host;
 mod kinds;
+mod one;
 mod owner;
 mod pairs;
 mod party;

@@ -369,9 +369,11 @@ impl Books {
         if account.is_none() && full && !bug!(quotas_are_not_reserved) {
             return Err(Refusal::Full);
         }
+        // Whose lease has ended has its place among the owners still.
+        let is_new = |held: &Held| !held.leases.contains_key(owner) || bug!(no_way_back_among_many);
         if account.is_some_and(|account| account.stores.len() >= MAX_LEASES)
             || held.is_none() && self.stores.len() >= MAX_STORES
-            || held.is_some_and(|held| held.leases.len() >= MAX_OWNERS)
+            || held.is_some_and(|held| held.leases.len() >= MAX_OWNERS && is_new(held))
         {
             return Err(Refusal::TooMany);
         }

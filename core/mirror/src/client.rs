@@ -205,7 +205,7 @@ impl Side {
             return;
         }
         if !self.is_held(step.cx.now) {
-            self.open = None;
+            self.open.take_if(|_| !bug!(a_challenge_outlasts_the_lease));
             return self.judge(step, Verdict::Unknown);
         }
         if !self.linked {

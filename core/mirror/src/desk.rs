@@ -272,10 +272,11 @@ impl Desk {
         others.into_iter().for_each(|store| self.tell_limit(step, store));
     }
 
-    /// Writes down what `owner` may have, now that no trust says so.
-    fn remember(&mut self, step: &mut Step<'_>, owner: NodeId) {
+    /// Writes down what `owner` may have, since the record that said so may go: its trust, or its lease of `ending`.
+    fn remember(&mut self, step: &mut Step<'_>, owner: NodeId, ending: Option<Hash>) {
         let Some(account) = self.books.account(&owner) else { return };
-        let (granted, store) = (Some(account.quota_bytes), account.stores.first().copied());
+        let store = account.stores.iter().copied().find(|store| Some(*store) != ending);
+        let granted = Some(account.quota_bytes);
         let lease = store.and_then(|store| self.books.get(&store)?.leases.get(&owner).copied());
         if let (Some(store), Some(lease)) = (store, lease) {
             self.record(step, Body::Lease { store, owner, lease, granted });
@@ -342,6 +343,9 @@ impl Desk {
         let lease = self.books.get(&store).and_then(|held| held.leases.get(&owner));
         if let Some(lease) = lease.filter(|lease| !lease.ended) {
             let lease = Lease { ended: true, ..*lease };
+            if !bug!(a_quota_ends_with_its_lease) {
+                self.remember(step, owner, Some(store));
+            }
             self.record(step, Body::Lease { store, owner, lease, granted: None });
             step.news(News::Ended { store, owner });
         }
@@ -411,10 +415,11 @@ impl Desk {
                 }
             }
             Command::Trust { node, trust: None } if self.books.trusted().contains_key(&node) => {
-                self.record(step, Body::Distrusted(node));
+                // In this order, so that no crash takes the quota away.
                 if !bug!(quotas_go_with_trust) {
-                    self.remember(step, node);
+                    self.remember(step, node, None);
                 }
+                self.record(step, Body::Distrusted(node));
             }
             Command::Members(members) => {
                 if !bug!(members_for_ever) {
@@ -455,6 +460,7 @@ impl Desk {
     fn tell_limit(&mut self, step: &mut Step<'_>, store: Hash) {
         let limit_bytes = self.books.limit_bytes(&store);
         let leaves = self.books.get(&store).is_none_or(|held| held.leaving.is_some());
+        let leaves = leaves && !bug!(what_leaves_is_told_its_limit);
         if !leaves && self.limits.insert(store, limit_bytes) != Some(limit_bytes) {
             step.fx.emit(Event::Limit { store, limit_bytes });
         }
@@ -529,12 +535,13 @@ impl Desk {
         let bytes = self.books.get(&store).map_or(0, |held| held.bytes);
         let (serial, at, told) = (self.next_eviction, step.cx.wall, owner.is_none());
         let eviction = Eviction { serial, store, owner, reason, bytes, at, told };
-        self.record(step, Body::Evicted(eviction));
-        if self.evictions.len() > MAX_EVICTIONS
+        // Room comes first: after a crash between the two there would be one too many for good.
+        if self.evictions.len() >= MAX_EVICTIONS
             && let Some(oldest) = self.evictions.keys().next().copied()
         {
             self.record(step, Body::Forgotten(oldest));
         }
+        self.record(step, Body::Evicted(eviction));
         step.news(News::Evicted(eviction));
         if let Some(owner) = owner.filter(|owner| self.linked.contains_key(owner)) {
             tell(step, owner, &eviction);

@@ -29,4 +29,8 @@ quorate_machine::bugs! {
     a_new_token_revives_the_old in mirrors: "tokens that were taken back count again once their owner is given a new one"
     a_broken_link_ends_the_challenge in mirrors: "a mirror whose link breaks before it has shown what it was asked is not asked the same again"
     deleting_needs_a_link in mirrors: "a store that is to be deleted at a mirror which is not there just now is never deleted there"
+    a_quota_ends_with_its_lease in mirrors: "when the lease ends with which an owner got more, a restart brings back the quota of an older one"
+    no_way_back_among_many in mirrors: "one of as many owners as a store may have gets no new lease once its own has ended"
+    a_challenge_outlasts_the_lease in mirrors: "a challenge stays open when an audit finds that the lease has ended"
+    what_leaves_is_told_its_limit in mirrors: "the host is told how far a store may grow that is put aside"
 }

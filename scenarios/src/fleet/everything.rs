@@ -4,12 +4,14 @@
 use quorate_core::quorum::Refusal;
 use quorate_sim::{Plan, Rng, SimTime, secs};
 
+use super::alone::Alone;
+use super::one::{One, fleet_node};
 use super::pairs::fleet_pairs;
 use super::plans::{bad_manners, patient, some};
 use super::{Act, Fate, Fleet, MAINTAINERS, Release, kinds};
 use crate::scenario::{Drawn, Named};
 
-pub(crate) static SCENARIOS: [Named; 2] = [
+pub(crate) static SCENARIOS: [Named; 3] = [
     Named {
         name: "fleet",
         system: "fleet",
@@ -23,6 +25,13 @@ pub(crate) static SCENARIOS: [Named; 2] = [
         about: "every fault, every lie and all that maintainers and operators do, two at a time",
         marks: kinds::PAIRED,
         trial: &(fleet_pairs as Drawn<Fleet>),
+    },
+    Named {
+        name: "fleet_node",
+        system: "fleet",
+        about: "one node is told anything at any time, field by field, and does in each step what its model does",
+        marks: kinds::ALONE,
+        trial: &(fleet_node as Drawn<Alone<One>>),
     },
 ];
 

@@ -93,5 +93,12 @@ const REFUSED: [&str; Refusal::ALL.len()] = {
 
 /// All of them.
 pub(crate) const EVERY: &[&str] = joined![ASKED, SAID, ENDED, &REFUSED];
+/// What one node by itself must reach.
+pub(crate) const ALONE: &[&str] = joined![
+    ASKED,
+    SAID,
+    ENDED,
+    &["checkpoint", "limit: runs", "limit: certificates", "limit: claims at once"]
+];
 /// All that has a move among the pairs.
 pub(crate) const PAIRED: &[&str] = joined![DONE, &REFUSED];

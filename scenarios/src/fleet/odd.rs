@@ -2,11 +2,12 @@
 //! one beyond; what is just within a limit is refused for something else.
 
 use bytes::Bytes;
-use quorate_core::quorum::nostr::{Draft, Event, MAX_EVENT_BYTES, SecretKey};
+use quorate_core::quorum::nostr::{Draft, Event, MAX_EVENT_BYTES};
 use quorate_core::quorum::report::{MAX_ERROR_BYTES, Report, SignedReport, Status};
 use quorate_core::quorum::signal::{MAX_NAME_BYTES, MAX_URL_BYTES, Signal};
 use quorate_core::quorum::{Command, Maintainers, Refusal, Succession};
 
+use super::keys::Key;
 use super::{Fleet, NETWORK, Release, heirs, keys, maintainer, maintainers};
 
 /// A maintainer of both sets.
@@ -32,7 +33,7 @@ pub(super) fn odd(fleet: &Fleet, node: usize, why: Refusal, now: u64) -> Vec<Com
     let told = |name, value: &str| {
         let mut draft = report(&upgrade, Fleet::identity(other)).draft(&maintainer(WHO).public());
         set(&mut draft, name, value);
-        carried(&key().sign(draft))
+        carried(&key().wrap(draft))
     };
     match why {
         Refusal::Giant => vec![raw(vec![b' '; MAX_EVENT_BYTES + 1])],
@@ -191,8 +192,8 @@ fn carried(event: &Event) -> Command {
 }
 
 /// Who brings reports may be anybody.
-fn key() -> SecretKey {
-    SecretKey::from_bytes(&[251; 32]).expect("a key")
+fn key() -> Key {
+    Key::of(251)
 }
 
 fn report(of: &Release, by: quorate_core::identity::Identity) -> SignedReport {

@@ -22,7 +22,7 @@ use quorate_core::quorum::tally::Standing;
 use quorate_core::quorum::{Command, Config, Maintainers, Outcome, Quorum, Record, Succession};
 
 use super::kinds;
-use crate::memo::remembered_maintainer;
+use crate::fleet::keys::verify;
 pub(super) use rules::{counts, newest};
 
 /// All that one node has seen and done, since it was made.
@@ -352,5 +352,5 @@ impl Reference {
 
 /// Whether an event's author has signed it.
 fn is_signed(event: &nostr::Event) -> bool {
-    event.id == event.hash() && remembered_maintainer(&event.pubkey, &event.id, &event.sig)
+    event.id == event.hash() && verify(&event.pubkey, &event.id, &event.sig)
 }

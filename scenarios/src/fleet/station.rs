@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorate_core::identity::Identity;
 use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
-use quorate_core::quorum::nostr::{self, Draft, PublicKey, SecretKey};
+use quorate_core::quorum::nostr::{self, Draft, PublicKey};
 use quorate_core::quorum::report::{Report, SignedReport, Status};
 use quorate_core::quorum::{self, Quorum, Refusal, signal};
 
+use super::keys::Key;
 use super::reference::Reference;
-use crate::memo::remembered_forgery;
+use crate::memo::{remembered_forgery, remembered_identity};
 
 /// A node asks its carriers this often.
 const ASK_EVERY_US: u64 = 2_000_000;
@@ -110,7 +110,7 @@ pub struct Node {
     asked: BTreeMap<NodeId, u32>,
     /// Carriers that may know what this node does not.
     unheard: BTreeSet<NodeId>,
-    envelope: SecretKey,
+    envelope: Key,
 }
 
 /// The carrier's half.
@@ -120,7 +120,7 @@ pub struct Carrier {
     signals: Vec<nostr::Event>,
     reports: Vec<Bytes>,
     /// For forgeries.
-    stranger: SecretKey,
+    stranger: Key,
 }
 
 impl Station {
@@ -128,7 +128,7 @@ impl Station {
         (quorum, seen): (Quorum, Reference),
         carriers: Vec<NodeId>,
         store: Option<NodeId>,
-        envelope: SecretKey,
+        envelope: Key,
     ) -> Station {
         let (next, asked) = (BTreeMap::new(), BTreeMap::new());
         let unheard = carriers.iter().copied().collect();
@@ -145,7 +145,7 @@ impl Station {
         }))
     }
 
-    pub(super) fn carrier(manners: Manners, stranger: SecretKey) -> Station {
+    pub(super) fn carrier(manners: Manners, stranger: Key) -> Station {
         let (signals, reports) = (Vec::new(), Vec::new());
         Station::Carrier(Box::new(Carrier { manners, signals, reports, stranger }))
     }
@@ -241,7 +241,7 @@ impl Node {
 /// A node's effects, which are its station's; what it publishes goes to every carrier.
 struct Through<'a> {
     fx: &'a mut dyn Effects<Station>,
-    node: (&'a [NodeId], &'a mut BTreeMap<NodeId, u32>, &'a SecretKey),
+    node: (&'a [NodeId], &'a mut BTreeMap<NodeId, u32>, &'a Key),
     seen: &'a mut Reference,
 }
 
@@ -262,7 +262,7 @@ impl Effects<Quorum> for Through<'_> {
         match &event {
             quorum::Event::Publish(publication) => {
                 let draft = publication.draft(publication.signed.report.at);
-                let text = Bytes::from(envelope.sign(draft).to_json());
+                let text = Bytes::from(envelope.wrap(draft).to_json());
                 carriers.iter().for_each(|to| self.fx.send(*to, Word::Put(text.clone())));
             }
             // Reports that came before were not kept.
@@ -332,7 +332,7 @@ impl Carrier {
 
     /// The same as if every maintainer had signed it, later.
     fn forged(&self, event: &nostr::Event, authors: &BTreeSet<PublicKey>) -> Vec<Bytes> {
-        let signed = remembered_forgery(&self.stranger, &event.id, || {
+        let signed = remembered_forgery(&self.stranger.secret, &event.id, || {
             let nostr::Event { created_at, kind, tags, content, .. } = event.clone();
             Draft { created_at: created_at + 1, kind, tags, content: content + "!" }
         });
@@ -350,7 +350,7 @@ impl Carrier {
     fn forged_report(&self, text: &Bytes) -> Option<Bytes> {
         let event = nostr::Event::from_json(text).ok()?;
         let SignedReport { report, signature } = SignedReport::parse(&event).ok()?;
-        let forged = remembered_forgery(&self.stranger, &event.id, || {
+        let forged = remembered_forgery(&self.stranger.secret, &event.id, || {
             let status = match report.status {
                 Status::Success => Status::Failure("forged".to_owned()),
                 Status::Failure(_) => Status::Success,
@@ -364,11 +364,11 @@ impl Carrier {
 
 /// Success in the name of nodes that have said nothing yet, by somebody else.
 pub(super) fn claims(proposal: &signal::Proposal, nodes: &[NodeId], at: u64) -> Vec<Bytes> {
-    let liar = Identity::from_seed([250; 32]);
-    let key = SecretKey::from_bytes(&[251; 32]).expect("a key");
+    let liar = remembered_identity([250; 32]);
+    let key = Key::of(251);
     let claim = |node: &NodeId| {
         let signed = Report::new(proposal, *node, Status::Success, at).sign(&liar);
-        Bytes::from(key.sign(signed.draft(&key.public())).to_json())
+        Bytes::from(key.wrap(signed.draft(&key.public())).to_json())
     };
     nodes.iter().map(claim).collect()
 }

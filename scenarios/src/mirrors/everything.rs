@@ -5,12 +5,14 @@
 use quorate_core::mirror::books::MAX_OWNERS;
 use quorate_sim::{Plan, Rng, SimTime};
 
+use super::one::{One, mirror_node};
 use super::pairs::mirror_pairs;
 use super::plans::{calm, keeps, patient};
 use super::{Act, Lie, Manner, Mirrors, kinds};
+use crate::fleet::alone::Alone;
 use crate::scenario::{Drawn, Named};
 
-pub(crate) static EVERYTHING: [Named; 2] = [
+pub(crate) static EVERYTHING: [Named; 3] = [
     Named {
         name: "mirrors",
         system: "mirrors",
@@ -24,6 +26,13 @@ pub(crate) static EVERYTHING: [Named; 2] = [
         about: "every fault, every lie and all that operators and owners do, two at a time",
         marks: kinds::DONE,
         trial: &(mirror_pairs as Drawn<Mirrors>),
+    },
+    Named {
+        name: "mirror_node",
+        system: "mirrors",
+        about: "one reception is told anything at any time, field by field, and does in each step what its model does",
+        marks: kinds::ALONE,
+        trial: &(mirror_node as Drawn<Alone<One>>),
     },
 ];
 

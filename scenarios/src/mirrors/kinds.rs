@@ -136,3 +136,5 @@ marks! {
 
 /// All of them.
 pub(super) const EVERY: &[&str] = joined![ASKED, HEARD, SAID, REFUSED, GOES, JUDGED];
+/// What one reception by itself must reach.
+pub(super) const ALONE: &[&str] = joined![EVERY, &["an eviction is forgotten", "limits hold"]];

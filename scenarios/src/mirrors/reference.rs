@@ -292,7 +292,9 @@ impl Reference {
             Err(Refusal::Full)
         } else if stores.len() >= MAX_LEASES
             || held.is_none() && self.held.len() >= MAX_STORES
-            || held.is_some_and(|held| held.leases.len() >= MAX_OWNERS)
+            || held.is_some_and(|held| {
+                held.leases.len() >= MAX_OWNERS && !held.leases.contains_key(owner)
+            })
         {
             Err(Refusal::TooMany)
         } else if held.is_none() && room < bytes {

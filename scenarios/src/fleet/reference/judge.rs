@@ -14,7 +14,7 @@ use quorate_sim::secs;
 use super::told::pause_us;
 use super::turns::HEARD_US;
 use super::{Deed, Reference, is_signed, kinds, rules};
-use crate::memo::remembered_maintainer;
+use crate::fleet::keys::verify;
 
 /// The node is looked at this often.
 const EVERY_US: u64 = secs(1);
@@ -292,8 +292,7 @@ impl Reference {
     /// too few signals does not. Whoever has followed them since may have signed it too.
     fn convinces(&self, certificate: &Certificate, proposal: &Proposal) -> bool {
         let (set, network) = (&self.config.maintainers, &self.config.network);
-        let check =
-            |certificate: &Certificate| certificate.check(set, network, remembered_maintainer).ok();
+        let check = |certificate: &Certificate| certificate.check(set, network, verify).ok();
         let few = set.threshold() as usize - 1;
         let few = certificate.signals.iter().take(few).cloned().collect();
         let fine = self.maintainers.sequence() > 0 || check(certificate).as_ref() == Some(proposal);
@@ -342,7 +341,8 @@ impl Reference {
         );
         self.late("it does not publish its report", self.is_unpublished(), 0);
         let Standing::Quorum(proposal) = standing else {
-            self.wanting.retain(|what, _| ![BEGINS, IN_VAIN, WAITS, COUNTS].contains(what));
+            self.wanting
+                .retain(|what, _| ![BEGINS, IN_VAIN, WAITS, COUNTS, GOES_ON].contains(what));
             return;
         };
         let id = proposal.id();
@@ -359,6 +359,8 @@ impl Reference {
         let counted = quorum.progress(id).map(|(_, well)| well.iter().sum::<u32>());
         let wrong = counted.is_some_and(|counted| counted != self.successes(id));
         self.late(COUNTS, wrong, 0);
+        let stale = quorum.stands_still_at(id).is_some() && !self.stands_still(id);
+        self.late(GOES_ON, stale, 0);
         let vain = !over && hindrance.is_none() && self.stands_still(id);
         self.late(
             IN_VAIN,
@@ -460,6 +462,7 @@ impl Reference {
 const BEGINS: &str = "a release that has its quorum does not begin, and nothing hinders it";
 const COUNTS: &str = "it counts other successes than were reported";
 const WAITS: &str = "it says that it waits for others, and need not";
+const GOES_ON: &str = "it says that the rollout stands still, which may go on";
 const IN_VAIN: &str = "a wave can never be well, and the node does not say so";
 
 /// Whether a record is what a node was asked for.

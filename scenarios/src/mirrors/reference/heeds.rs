@@ -5,7 +5,7 @@ use quorate_core::machine::{Input, NodeId};
 use quorate_core::mirror::books::Lease;
 use quorate_core::mirror::{Body, Command, Entitled, Eviction, Message, Mirror};
 
-use super::{Cause, Held, Reference};
+use super::{Cause, Held, Owed, Reference};
 
 /// Strangers are sent away after so long.
 const STRANGER_MS: u64 = 10_000;
@@ -58,7 +58,11 @@ impl Reference {
         match body {
             Body::Store { founding, .. } => !self.held.contains_key(&founding.store()),
             Body::Lease { store, owner, lease, granted } => {
+                // What it may have is written down again before another of its leases ends.
+                let outlasts =
+                    !lease.ended && self.stores_of(owner).len() > 1 && !self.is_leasing();
                 self.cause == Cause::Distrusts(*owner)
+                    || outlasts
                     || self.changes(store, owner, lease, *granted)
             }
             Body::Leaving { store, .. } => {
@@ -90,6 +94,10 @@ impl Reference {
         let longer =
             known.until_ms + self.terms.map_or(0, |terms| terms.lease_ms) / 100 < lease.until_ms;
         longer || known.priority != lease.priority || granted != self.promised.get(owner).copied()
+    }
+
+    fn is_leasing(&self) -> bool {
+        self.owed.iter().any(|owed| matches!(owed, Owed::Lease(..)))
     }
 
     fn needs_its_time(&self) -> bool {

@@ -101,7 +101,7 @@ impl Reference {
                 unless(leaving.is_some_and(|leaving| leaving.at_ms <= now), "it is not time yet")
             }
             Body::Evicted(eviction) => self.may_evict(eviction),
-            Body::Forgotten(_) => unless(self.evictions.len() > EVICTIONS, "there is room for it"),
+            Body::Forgotten(_) => unless(self.evictions.len() >= EVICTIONS, "there is room for it"),
             // A mirror may have its own store at others, and so use them.
             Body::Trusted { .. }
             | Body::Distrusted(_)

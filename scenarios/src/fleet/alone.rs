@@ -1,0 +1,162 @@
+//! One machine by itself, as a [`System`]: a *bench* plays its host, its disk, its clocks and all its peers, and knows
+//! what must come of each step. No network has to settle between two moves, so a seed makes a thousand of them, each
+//! drawn with a view to what the machine is doing just then, and comes by states that whole systems hardly ever see.
+
+use std::fmt::Debug;
+
+use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time};
+use quorate_sim::{HostCx, Plan, Rng, SimTime, System};
+
+/// A machine, and all that is around it.
+pub(crate) trait Bench: Clone + Debug {
+    /// Makes one move, and judges what comes of it.
+    fn play(&mut self, rng: &mut Rng) -> Result<(), String>;
+
+    /// What it came by since it was asked last.
+    fn marks(&mut self) -> Vec<&'static str>;
+}
+
+/// A bench in the simulator, where it is its own system and its only node. An operation is what a move is drawn from.
+#[derive(Clone, Debug)]
+pub(crate) struct Alone<B>(B);
+
+impl<B: Bench> Alone<B> {
+    pub(crate) fn plays(bench: B, moves: u64, rng: &mut Rng) -> (Alone<B>, Plan<u64>) {
+        let calm = Plan::calm(SimTime::ms(moves + 100));
+        let plan = (0..moves).fold(calm, |plan, n| plan.op(SimTime::ms(50 + n), 0, rng.next_u64()));
+        (Alone(bench), plan)
+    }
+}
+
+impl<B: Bench> Machine for Alone<B> {
+    type Message = Never;
+    type Record = Never;
+    type Command = u64;
+    type Event = Result<Vec<&'static str>, String>;
+
+    fn restore(&mut self, record: Never) {
+        match record {}
+    }
+
+    fn handle(&mut self, _: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
+        if let Input::Command(draw) = input {
+            let so = self.0.play(&mut Rng::new(draw));
+            fx.emit_now(so.map(|()| self.0.marks()));
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        None
+    }
+}
+
+impl<B: Bench> System for Alone<B> {
+    type Machine = Alone<B>;
+    type Op = u64;
+
+    fn nodes(&self) -> usize {
+        1
+    }
+
+    fn boot(&self, _: usize) -> Alone<B> {
+        self.clone()
+    }
+
+    fn op(&mut self, _: usize, draw: u64, cx: &mut HostCx<'_, Self>) {
+        cx.command(draw);
+    }
+
+    fn event(
+        &mut self,
+        _: usize,
+        so: Result<Vec<&'static str>, String>,
+        cx: &mut HostCx<'_, Self>,
+    ) {
+        match so {
+            Ok(marks) => marks.into_iter().for_each(|mark| cx.mark(mark)),
+            Err(why) => cx.fail(why),
+        }
+    }
+}
+
+/// What a machine does in a step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Did<R, M, E> {
+    Wrote(R),
+    Sent(NodeId, M),
+    Said(E),
+    /// Something did not wait for the disk.
+    Hurried,
+}
+
+/// All that it does, in its order.
+pub(crate) struct Doings<M: Machine>(pub(crate) Vec<Did<M::Record, M::Message, M::Event>>);
+
+impl<M: Machine> Effects<M> for Doings<M> {
+    fn persist(&mut self, record: M::Record) {
+        self.0.push(Did::Wrote(record));
+    }
+    fn send(&mut self, to: NodeId, message: M::Message) {
+        self.0.push(Did::Sent(to, message));
+    }
+    fn send_now(&mut self, to: NodeId, message: M::Message) {
+        self.0.extend([Did::Hurried, Did::Sent(to, message)]);
+    }
+    fn emit(&mut self, event: M::Event) {
+        self.0.push(Did::Said(event));
+    }
+    fn emit_now(&mut self, event: M::Event) {
+        self.0.extend([Did::Hurried, Did::Said(event)]);
+    }
+}
+
+/// Whether something is what it must be.
+pub(crate) fn same<T: PartialEq + Debug>(what: &str, is: T, due: T) -> Result<(), String> {
+    if is == due { Ok(()) } else { Err(format!("{what}: {is:?}, and not {due:?}")) }
+}
+
+/// The same of two lists; the first difference is told.
+pub(crate) fn all_same<T: PartialEq + Debug>(
+    what: &str,
+    is: impl IntoIterator<Item = T>,
+    due: impl IntoIterator<Item = T>,
+) -> Result<(), String> {
+    let (mut is, mut due) = (is.into_iter(), due.into_iter());
+    loop {
+        match (is.next(), due.next()) {
+            (None, None) => return Ok(()),
+            (is, due) => same(what, is, due)?,
+        }
+    }
+}
+
+/// Short ways to draw.
+pub(crate) trait Draws {
+    /// A number below this one.
+    fn index(&mut self, limit: usize) -> usize;
+
+    fn one_in(&mut self, so_many: usize) -> bool {
+        self.index(so_many) == 0
+    }
+
+    fn one_of<T: Clone>(&mut self, all: &[T]) -> T {
+        all[self.index(all.len())].clone()
+    }
+
+    fn any_of<T>(&mut self, all: impl IntoIterator<Item = T>) -> Option<T> {
+        let mut all: Vec<T> = all.into_iter().collect();
+        (!all.is_empty()).then(|| all.swap_remove(self.index(all.len())))
+    }
+
+    /// The numbers of moves, each as often as its weight says: in each seed some are rare, and some the rule.
+    fn deck(&mut self, weights: impl IntoIterator<Item = usize>) -> Vec<usize> {
+        let often = |(nth, weight)| vec![nth; weight * self.one_of(&[1, 4, 4, 8])];
+        weights.into_iter().enumerate().flat_map(often).collect()
+    }
+}
+
+impl Draws for Rng {
+    fn index(&mut self, limit: usize) -> usize {
+        self.below(limit as u64) as usize
+    }
+}

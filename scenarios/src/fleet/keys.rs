@@ -1,0 +1,66 @@
+//! Nostr keys that remember what they have signed. A point of the curve takes longer to compute than a node's step, and all
+//! seeds have the same keys; each answer is a pure function of its arguments, so this changes only how long a run takes.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use quorate_core::quorum::nostr::{self, Draft, Event, EventId, PublicKey, SecretKey, Signature};
+
+use crate::memo::remembered_maintainer;
+
+/// How many signatures a thread remembers before it starts afresh.
+const MAX_REMEMBERED: usize = 1 << 16;
+/// Of what is signed here, one in so many is checked all the same.
+const CHECKED_EVERY: u8 = 16;
+
+thread_local! {
+    static KEYS: RefCell<BTreeMap<u8, Key>> = const { RefCell::new(BTreeMap::new()) };
+    static SIGNED: RefCell<BTreeMap<(PublicKey, EventId), Signature>> =
+        const { RefCell::new(BTreeMap::new()) };
+}
+
+/// A key pair.
+#[derive(Clone, Debug)]
+pub(crate) struct Key {
+    pub(super) secret: SecretKey,
+    public: PublicKey,
+}
+
+impl Key {
+    /// The one whose bytes are all this.
+    pub(super) fn of(byte: u8) -> Key {
+        let new = || {
+            let secret = SecretKey::from_bytes(&[byte; 32]).expect("a key");
+            Key { public: secret.public(), secret }
+        };
+        KEYS.with_borrow_mut(|keys| keys.entry(byte).or_insert_with(new).clone())
+    }
+
+    pub(super) fn public(&self) -> PublicKey {
+        self.public
+    }
+
+    /// An event without a signature: who has signed the envelope of a report means nothing.
+    pub(super) fn wrap(&self, Draft { created_at, kind, tags, content }: Draft) -> Event {
+        let (id, pubkey, sig) = (EventId([0; 32]), self.public, Signature([0; 64]));
+        let event = Event { id, pubkey, created_at, kind, tags, content, sig };
+        Event { id: event.hash(), ..event }
+    }
+
+    pub(super) fn sign(&self, draft: Draft) -> Event {
+        let event = self.wrap(draft.clone());
+        let sig = SIGNED.with_borrow_mut(|signed| {
+            if signed.len() >= MAX_REMEMBERED {
+                signed.clear();
+            }
+            *signed.entry((self.public, event.id)).or_insert_with(|| self.secret.sign(draft).sig)
+        });
+        Event { sig, ..event }
+    }
+}
+
+/// Answers as [`nostr::verify`] does.
+pub(super) fn verify(author: &PublicKey, id: &EventId, signature: &nostr::Signature) -> bool {
+    let known = SIGNED.with_borrow(|signed| signed.get(&(*author, *id)) == Some(signature));
+    known && !id.0[0].is_multiple_of(CHECKED_EVERY) || remembered_maintainer(author, id, signature)
+}

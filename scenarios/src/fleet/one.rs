@@ -1,0 +1,315 @@
+//! The scenario `fleet_node`: one node [by itself](super::alone), through hundreds of releases and lives. Maintainers, the other
+//! nodes, its host and its operator say anything at any time, and its settings change between its starts.
+//!
+//! In each step it writes and says what `model.rs` does, in that order, and is to wake when that is. After each move it answers
+//! every question as that does: see `shows.rs`.
+
+mod carried;
+mod model;
+mod moves;
+mod past;
+mod rollout;
+mod shows;
+mod words;
+
+use std::sync::Arc;
+
+use quorate_core::identity::Identity;
+use quorate_core::machine::{Cx, Input, Machine as _, Time, WallTime};
+use quorate_core::quorum::signal::{Action, Artifact, Proposal, Version};
+use quorate_core::quorum::waves::Policy;
+use quorate_core::quorum::{
+    Certificate, Command, Config, Event, Maintainers, Outcome, Quorum, Record,
+};
+use quorate_sim::{Plan, Rng, secs};
+
+use super::alone::{Alone, Bench, Did, Doings, Draws as _, all_same, same};
+use super::{NETWORK, START_S, kinds};
+use crate::memo::{remembered, remembered_identity};
+use model::Model;
+use past::{CERTIFICATES, Note, RUNS};
+use words::{Meant, Vote, Wish};
+
+type So = Result<(), String>;
+
+/// So many moves a seed makes; fewer where each takes long.
+const MOVES: u64 = 800;
+
+/// A node, and the world around it.
+#[derive(Clone, Debug)]
+pub(super) struct One {
+    node: Quorum,
+    model: Model,
+    log: Vec<Record>,
+    /// How much of the log was there before the last step that wrote.
+    durable: usize,
+    /// All nodes, this one first.
+    nodes: Arc<Vec<Identity>>,
+    now: Time,
+    wall_ms: u64,
+    /// The number of the newest version, and what was proposed and signed lately.
+    newest: u64,
+    wishes: Vec<Arc<Wish>>,
+    votes: Vec<Arc<Vote>>,
+    deck: Vec<usize>,
+    /// Of so many runs, here and elsewhere, one fails.
+    luck: usize,
+    /// How many releases it has seen before its first start here, until that start.
+    age: Option<usize>,
+    marks: Vec<&'static str>,
+}
+
+pub(super) fn fleet_node(seed: u64) -> (Alone<One>, Plan<u64>) {
+    let rng = &mut Rng::stream(seed, "fleet node", 0);
+    let (nodes, age, moves) = match seed % 32 {
+        // More than a page of reports, and more than are checked at once.
+        3 | 19 => (rng.one_of(&[256, 257, 300]), 0, MOVES / 10),
+        6 => (1_300, 0, MOVES / 20),
+        5 | 21 => (3, RUNS - 2, MOVES / 6),
+        n if n % 4 == 0 => (2 + rng.index(6), CERTIFICATES - 2, MOVES / 2),
+        _ => (rng.one_of(&[1, 2, 3, 4, 5, 6, 8, 10, 14]), 0, MOVES),
+    };
+    let identity =
+        |n: usize| remembered_identity(std::array::from_fn(|at| (n >> (at % 2 * 8)) as u8));
+    let nodes: Vec<Identity> = (0..nodes).map(identity).collect();
+    let config = settings(&nodes, rng);
+    let one = One {
+        node: Quorum::new(config.clone()),
+        model: Model::new(Arc::new(config), Vec::new()),
+        log: Vec::new(),
+        durable: 0,
+        nodes: Arc::new(nodes),
+        now: Time::ZERO,
+        wall_ms: START_S * 1_000,
+        newest: 2,
+        wishes: Vec::new(),
+        votes: Vec::new(),
+        deck: rng.deck(moves::MOVES.iter().map(|(weight, ..)| *weight)),
+        luck: rng.one_of(&[2, 3, 6, 12]),
+        age: Some(age),
+        marks: Vec::new(),
+    };
+    Alone::plays(one, moves, rng)
+}
+
+/// Versions rise with their numbers; every second one is the candidate for the next.
+fn version(n: u64) -> Version {
+    let candidate = if n.is_multiple_of(2) { "-rc.1" } else { "" };
+    let text = format!("{}.{}.{}{candidate}", n / 48, n / 4 % 12, n / 2 % 2);
+    let version = Version::parse(&text).expect("a version");
+    assert_eq!(version.to_string(), text, "a version is read as another");
+    version
+}
+
+fn maintainers(rng: &mut Rng) -> Maintainers {
+    let (first, count) = (rng.index(3), rng.one_of(&[1, 2, 3, 4, 5, 5, 7]));
+    let keys = (first..first + count).map(words::key);
+    Maintainers::new(keys, 1 + rng.index(count.min(4)) as u32).expect("a set that can be")
+}
+
+fn settings(nodes: &[Identity], rng: &mut Rng) -> Config {
+    let many = nodes.len() > 100;
+    let clusters = if many { nodes.len() / 3 } else { 1 + rng.index(3) };
+    let listed = nodes.iter().filter(|_| nodes.len() > 1 || clusters > 1);
+    let waves: [&[u8]; 6] = [
+        &[100],
+        &[50, 100],
+        &[10, 50, 100],
+        &[30, 60, 100],
+        &[0, 34, 99, 100],
+        &[1, 2, 40, 70, 100],
+    ];
+    let mut policy = Policy {
+        until_percent: rng.one_of(&waves).to_vec(),
+        enough_percent: rng.one_of(&[0, 34, 50, 90, 100]),
+        failures_max: rng.one_of(&[0, 1, 1, 2, 3, u32::MAX]),
+        at_a_time: rng.one_of(&[1, 1, 2, 3]),
+        soak_us: rng.one_of(&[0, 0, secs(4), secs(70)]),
+    };
+    if nodes.len() > rollout::BATCH {
+        (policy.until_percent, policy.enough_percent) = (vec![1, 85, 100], 100);
+    }
+    Config {
+        identity: nodes[0].clone(),
+        network: NETWORK.to_owned(),
+        maintainers: maintainers(rng),
+        nodes: listed.map(|node| (node.id(), rng.index(clusters) as u32)).collect(),
+        policy,
+        installed: rng.one_in(2).then(|| (version(3), Artifact([0; 32]))),
+        lifetime_s: rng.one_of(&[600, 20_000, 90 * 86_400, u64::MAX]),
+        frozen_after_s: rng.one_of(&[100, 3_000, u64::MAX]),
+        timeout_us: rng.one_of(&[secs(1), secs(20), secs(600)]),
+        verify: remembered,
+        verify_maintainer: words::is_sealed,
+    }
+}
+
+impl One {
+    fn wall_s(&self) -> u64 {
+        self.wall_ms / 1_000
+    }
+
+    fn tell(&mut self, command: Command, meant: Meant) -> So {
+        self.marks.push(kinds::asked(&command));
+        self.step(Input::Command(command), meant)
+    }
+
+    fn step(&mut self, input: Input<Quorum>, meant: Meant) -> So {
+        let (me, wall) = (self.nodes[0].id(), WallTime(self.wall_ms));
+        let (cx, mut did) = (Cx { me, now: self.now, wall, entropy: 0 }, Doings(Vec::new()));
+        self.model.step(cx, &input, meant);
+        self.node.handle(cx, input.clone(), &mut did);
+        self.judge(did).map_err(|why| format!("{why}; it was told {input:?}"))
+    }
+
+    fn judge(&mut self, Doings(mut did): Doings<Quorum>) -> So {
+        let before = self.log.len();
+        for done in &did {
+            match done {
+                Did::Wrote(record) => self.log.push(record.clone()),
+                Did::Said(event) => self.marks.push(kinds::said(event)),
+                _ => {}
+            }
+            match done {
+                Did::Said(Event::Ended(_, outcome)) => self.marks.push(kinds::ended(outcome)),
+                Did::Wrote(Record::Checkpoint(_)) => self.marks.push("checkpoint"),
+                _ => {}
+            }
+        }
+        if self.log.len() > before {
+            self.durable = before;
+        }
+        did.retain(|done| !matches!(done, Did::Wrote(Record::Checkpoint(_))));
+        all_same("it does", did, self.model.due.drain(..))?;
+        same("records, with checkpoints", self.log.len(), self.model.notes.len())?;
+        same("it is", self.node.stage(), &self.model.stage)?;
+        same("it wakes at", self.node.deadline(), self.model.deadline())
+    }
+
+    /// Time passes, and the host wakes the node whenever it wants that, unless it is held up itself.
+    fn pass(&mut self, us: u64, held_up: bool) -> So {
+        let until = self.now.after_us(us);
+        loop {
+            let wakes = self.model.deadline().filter(|at| *at <= until && !held_up);
+            let at = wakes.unwrap_or(until).max(self.now);
+            self.wall_ms += at.0 / 1_000 - self.now.0 / 1_000;
+            self.now = at;
+            self.step(Input::Tick, Meant::Plain)?;
+            if wakes.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The node starts from its log, of which a host keeps the last checkpoint and what follows.
+    fn start(&mut self, config: Config) -> So {
+        let mut notes = std::mem::take(&mut self.model.notes);
+        let from = notes.iter().rposition(|note| matches!(note, Note::Checkpoint(_))).unwrap_or(0);
+        notes.drain(..from);
+        self.log.drain(..from);
+        self.node = Quorum::new(config.clone());
+        for record in &self.log {
+            self.node.restore(match record {
+                Record::Checkpoint(_) => postcard::from_bytes(&words::encoded(record))
+                    .map_err(|why| format!("a checkpoint cannot be read: {why}"))?,
+                record => record.clone(),
+            });
+        }
+        (self.model, self.durable) = (Model::new(Arc::new(config), notes), self.log.len());
+        self.step(Input::Start, Meant::Plain)
+    }
+
+    /// Something was written in an earlier life.
+    fn find(&mut self, record: Record) {
+        self.model.notes.push(Note::Plain(record.clone()));
+        self.log.push(record);
+    }
+
+    /// The log has a checkpoint, and what is before it is not read any more.
+    fn compact(&mut self) {
+        self.log.push(Record::Checkpoint(Arc::new(self.node.kept().clone())));
+        self.model.notes.push(Note::Checkpoint(Box::new(self.model.past.clone())));
+    }
+
+    /// The first start here, after nearly as many releases as a node remembers the end or the certificate of.
+    fn begin(&mut self, age: usize, rng: &mut Rng) -> So {
+        let (runs, luck) = (age > CERTIFICATES || rng.one_in(3), rng.one_of(&[1, 2, 50]));
+        for n in 0..age as u64 {
+            // What never ran stays above the floor.
+            let number = if runs || rng.one_in(30) { 4 + n } else { 9_000 + n };
+            let wish = Wish::new(Proposal {
+                action: Action::Upgrade,
+                network: NETWORK.to_owned(),
+                version: version(number),
+                artifact: Artifact(*blake3::hash(&n.to_le_bytes()).as_bytes()),
+                genesis: None,
+                rollback_of: None,
+            });
+            let signal = words::sealed(words::key(0), START_S - 1, 33_321, wish.tags(None));
+            let (proposal, certificate) = (wish.id, Certificate { signals: vec![signal] });
+            self.log.push(Record::Quorum(certificate.clone()));
+            self.model.notes.push(Note::Quorum(Arc::clone(&wish), certificate));
+            if runs {
+                let outcome = if rng.one_in(luck) { Outcome::TimedOut } else { Outcome::Success };
+                self.find(Record::Begun(proposal));
+                self.find(Record::Ended { proposal, outcome, at: START_S - rng.below(9_000) });
+                self.find(Record::IsBack(proposal));
+                self.newest = number;
+            } else if rng.one_in(luck) {
+                self.find(Record::Halted { proposal, failures: 2 });
+            }
+        }
+        self.start((*self.model.config).clone())?;
+        if age > 0 {
+            self.compact();
+            self.start((*self.model.config).clone())?;
+        }
+        shows::settings_are_judged(&self.model.config)?;
+        self.propose(rng)?;
+        if self.nodes.len() > 100 { self.comes_last(rng) } else { Ok(()) }
+    }
+
+    /// Among very many nodes moves are few. So one release is seen to for which the node has to hear from most of them.
+    fn comes_last(&mut self, rng: &mut Rng) -> So {
+        for _ in 0..40 {
+            let rollout = self.wanted().and_then(|id| self.model.rollout(id));
+            if rollout.is_some_and(|rollout| rollout.my_wave + 1 == rollout.waves) {
+                break;
+            }
+            self.propose(rng)?;
+        }
+        (0..10).try_for_each(|_| self.help_on(rng).and_then(|()| self.shows(false)))
+    }
+
+    /// Which limits the node is at.
+    fn limits(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let Model { past, rollouts, .. } = &self.model;
+        let checked = rollouts.iter().map(|it| it.count(|seat| seat.checked) as usize).max();
+        let limits = [
+            (past.runs.len() == RUNS, "limit: runs"),
+            (past.certified.len() == CERTIFICATES, "limit: certificates"),
+            (checked > Some(rollout::BATCH), "limit: claims at once"),
+        ];
+        limits.into_iter().filter_map(|(reached, mark)| reached.then_some(mark))
+    }
+}
+
+impl Bench for One {
+    fn play(&mut self, rng: &mut Rng) -> So {
+        let (_, name, play) = moves::MOVES[rng.one_of(&self.deck)];
+        let written = self.log.len();
+        let so = match self.age.take() {
+            Some(age) => self.begin(age, rng),
+            None => play(self, rng),
+        };
+        self.node.check();
+        let so = so.and_then(|()| self.shows(self.log.len() != written));
+        self.marks.extend(self.limits().chain([name]));
+        self.marks.dedup();
+        so.map_err(|why| format!("when {name}: {why}"))
+    }
+
+    fn marks(&mut self) -> Vec<&'static str> {
+        std::mem::take(&mut self.marks)
+    }
+}

@@ -1,0 +1,202 @@
+//! What hosts, operators and clocks do to a node. Mostly it is what lets the node go on, so that all else meets it at
+//! every stage; what comes from afar is in `carried.rs`.
+
+use quorate_core::machine::NodeId;
+use quorate_core::quorum::signal::{Artifact, ProposalId};
+use quorate_core::quorum::tally::Standing;
+use quorate_core::quorum::{Command, Record, RunError, Stage};
+use quorate_sim::{Rng, ms, secs};
+
+use super::model::{CHECKPOINT_EVERY, Model};
+use super::past::{Note, has_failed};
+use super::words::Meant;
+use super::{One, So, maintainers, settings, version};
+use crate::fleet::alone::Draws as _;
+
+/// How often, what, and how.
+type Move = (usize, &'static str, fn(&mut One, &mut Rng) -> So);
+
+pub(super) static MOVES: [Move; 19] = [
+    (100, "it is helped on", |one, rng| (0..=rng.below(5)).try_for_each(|_| one.help_on(rng))),
+    (15, "a release is proposed", One::propose),
+    (25, "a maintainer signs", One::sign),
+    (1, "signals come in a burst", One::burst),
+    (70, "nodes report", One::report),
+    (12, "others fail", One::others_fail),
+    (8, "others are through with the one before", One::others_went),
+    (8, "a report brings signals", One::bring_along),
+    (8, "maintainers are to change", One::succeed),
+    (40, "its host answers", One::answer),
+    (45, "its operator speaks", One::operate),
+    (60, "time passes", One::wait),
+    (10, "its clock is set", One::set_clock),
+    (8, "carriers have more", One::listen),
+    (1, "a carrier never ends", One::drone),
+    (1, "hours pass", |one, rng| one.pass(secs(rng.below(9_000)), false)),
+    (10, "it starts", One::restart),
+    (8, "a certificate is shown", One::show_certificate),
+    (4, "a report is published", One::show_report),
+];
+
+fn words(rng: &mut Rng) -> String {
+    let long = format!("{}{}", "a".repeat(rng.index(2)), "é".repeat(110 + rng.index(20)));
+    rng.one_of(&[String::new(), "exit 1".to_owned(), long])
+}
+
+impl One {
+    fn order(&mut self, command: Command) -> So {
+        self.tell(command, Meant::Plain)
+    }
+
+    /// What has a quorum.
+    pub(super) fn wanted(&self) -> Option<ProposalId> {
+        let Standing::Quorum(proposal) = &self.model.standing else { return None };
+        let mut known = self.model.past.certified.iter().rev().map(|(wish, _)| wish);
+        known.find(|wish| wish.proposal == *proposal).map(|wish| wish.id)
+    }
+
+    /// What the node waits for happens.
+    pub(super) fn help_on(&mut self, rng: &mut Rng) -> So {
+        let past = &self.model.past;
+        if self.model.listens.is_some() {
+            return self.order(Command::HeardOut);
+        }
+        if !matches!(self.model.stage, Stage::Waiting | Stage::Fetched(_)) {
+            return self.answer(rng);
+        }
+        match self.wanted().filter(|id| !past.is_taken(*id)) {
+            Some(id) if past.held || past.is_halted(id) => self.order(Command::Resume),
+            Some(id) if rng.one_in(2) => self.others_go(id, rng),
+            Some(_) => self.pass(secs(rng.one_of(&[4, 31, 61, 600])), false),
+            None => match past.last.filter(|id| past.runs.get(id).is_some_and(has_failed)) {
+                Some(id) if rng.one_in(2) => self.order(Command::Retry(id)),
+                _ => self.propose(rng),
+            },
+        }
+    }
+
+    /// Mostly it is what was asked; else it is late, or about something else.
+    fn answer(&mut self, rng: &mut Rng) -> So {
+        let other = (rng.one_of(&self.wishes).id, rng.below(3));
+        let (proposal, kind) = match self.model.stage {
+            Stage::Waiting => other,
+            Stage::Fetching(id) | Stage::Fetched(id) => (id, 0),
+            Stage::Running(id) => (id, 1),
+            Stage::PuttingBack(id) => (id, 2),
+        };
+        let proposal = if rng.one_in(10) { other.0 } else { proposal };
+        let kind = if rng.one_in(10) { other.1 } else { kind };
+        let wish = self.model.past.certificate(proposal).map(|(wish, _)| wish.proposal.artifact);
+        let mut hash = wish.unwrap_or(Artifact([0; 32]));
+        // What has stopped its node once is likely to do so again.
+        let stops = self.model.past.before.0 > 0 && !rng.one_in(4);
+        let ran = |result| Command::Ran { proposal, result };
+        let command = match kind {
+            0 if !rng.one_in(2 * self.luck) => Command::Fetched { proposal, result: Ok(hash) },
+            0 => {
+                hash.0[rng.index(32)] ^= 1;
+                let result = if rng.one_in(2) { Ok(hash) } else { Err(words(rng)) };
+                Command::Fetched { proposal, result }
+            }
+            1 if stops || rng.one_in(8) => ran(Err(RunError::Interrupted)),
+            1 if !rng.one_in(self.luck) => ran(Ok(())),
+            1 => {
+                let why = words(rng);
+                let all =
+                    [RunError::Failed(why.clone()), RunError::NotStarted(why), RunError::TimedOut];
+                ran(Err(rng.one_of(&all)))
+            }
+            _ => Command::IsBack(proposal),
+        };
+        self.order(command)
+    }
+
+    fn operate(&mut self, rng: &mut Rng) -> So {
+        let (past, anybody) = (&self.model.past, self.nodes[rng.index(self.nodes.len())].id());
+        let command = match rng.below(12) {
+            0 | 1 => Command::Hold,
+            2..=4 => Command::Resume,
+            5 => Command::Retry(rng.one_of(&self.wishes).id),
+            6 => Command::Retry(past.last.unwrap_or(ProposalId([0; 32]))),
+            7 => {
+                Command::Away { node: rng.one_of(&[anybody, NodeId([7; 32])]), away: rng.one_in(2) }
+            }
+            8 | 9 => Command::Away { node: anybody, away: true },
+            _ => {
+                let node = rng.any_of(past.away.iter().copied()).unwrap_or(anybody);
+                Command::Away { node, away: false }
+            }
+        };
+        self.order(command)
+    }
+
+    fn wait(&mut self, rng: &mut Rng) -> So {
+        let left_us = self.model.deadline().map_or(0, |at| at.since_us(self.now));
+        let spans =
+            [ms(20), ms(50), secs(1), secs(5), secs(30), secs(61), left_us, left_us.max(1) - 1];
+        self.pass(rng.one_of(&spans), rng.one_in(6))
+    }
+
+    /// To the very second at which something ends, or anywhere.
+    fn set_clock(&mut self, rng: &mut Rng) -> So {
+        let (config, now) = (&self.model.config, self.wall_s());
+        let ends = self.model.past.votes.values().flat_map(|vote| {
+            let after = |span_s: u64| vote.event.created_at.checked_add(span_s);
+            let deadline = vote.wish.proposal.genesis.as_ref().map(|genesis| genesis.required_by);
+            [vote.until, deadline, after(config.lifetime_s), after(config.frozen_after_s)]
+        });
+        let end = rng.any_of(ends.flatten().filter(|at| at.abs_diff(now) < 30_000));
+        let at = end.filter(|_| !rng.one_in(4)).unwrap_or(now + rng.below(200) - 80);
+        self.wall_ms = (at + rng.below(3) - 1) * 1_000 + rng.below(1_000);
+        if rng.one_in(2) { self.order(Command::Resume) } else { Ok(()) }
+    }
+
+    fn listen(&mut self, rng: &mut Rng) -> So {
+        self.order(if rng.one_in(3) { Command::HeardOut } else { Command::Listen })
+    }
+
+    fn drone(&mut self, _: &mut Rng) -> So {
+        (0..126)
+            .try_for_each(|_| self.order(Command::Listen).and_then(|()| self.pass(secs(29), false)))
+    }
+
+    /// It may have died in the middle of its last step, and its operator may have changed its settings.
+    fn restart(&mut self, rng: &mut Rng) -> So {
+        let mut config = (*self.model.config).clone();
+        match rng.below(8) {
+            0..=2 => {
+                let kept = self.durable + rng.index(self.log.len() - self.durable + 1);
+                self.log.truncate(kept);
+                self.model.notes.truncate(kept);
+            }
+            3 | 4 => self.compact(),
+            5 if rng.one_in(3) => self.age_the_log(rng),
+            _ => {}
+        }
+        match rng.below(10) {
+            0 => config.maintainers = maintainers(rng),
+            1 => {
+                let number = (self.newest + rng.below(4)).saturating_sub(2);
+                config.installed = Some((version(number), Artifact([rng.below(4) as u8; 32])));
+            }
+            2 => {
+                let new = settings(&self.nodes, rng);
+                (config.nodes, config.policy) = (new.nodes, new.policy);
+            }
+            _ => {}
+        }
+        self.now.0 = rng.below(secs(100));
+        self.wall_ms += rng.one_of(&[100, 5_000, 200_000]);
+        self.start(config)?;
+        self.shows(true)
+    }
+
+    /// So much was written that the next checkpoint comes in the middle of something.
+    fn age_the_log(&mut self, rng: &mut Rng) {
+        let Model { notes, .. } = &self.model;
+        let since = notes.iter().rev().take_while(|it| !matches!(it, Note::Checkpoint(_))).count();
+        for _ in since..CHECKPOINT_EVERY - 1 - rng.index(6) {
+            self.find(Record::Away { node: NodeId([7; 32]), away: false });
+        }
+    }
+}

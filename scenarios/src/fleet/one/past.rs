@@ -1,0 +1,301 @@
+//! What a node must know from its records alone, whenever it was started last.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_core::machine::NodeId;
+use quorate_core::quorum::kept::Run;
+use quorate_core::quorum::nostr::{EventId, PublicKey};
+use quorate_core::quorum::report::Status;
+use quorate_core::quorum::signal::{Action, Artifact, Proposal, ProposalId, Version};
+use quorate_core::quorum::{Certificate, Config, Maintainers, Outcome, Record};
+
+use super::words::{Vote, Wish, fields, name_of};
+
+/// So many proposals and certificates are remembered.
+pub(super) const RUNS: usize = 1_024;
+pub(super) const CERTIFICATES: usize = 64;
+/// A run that was cut short runs again, three times at most.
+const STOPS: u32 = 3;
+
+/// A record, and what it means.
+#[derive(Clone, Debug)]
+pub(super) enum Note {
+    Plain(Record),
+    Vote(Arc<Vote>),
+    Quorum(Arc<Wish>, Certificate),
+    Checkpoint(Box<Past>),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Past {
+    pub(super) began: Option<u64>,
+    root: Maintainers,
+    pub(super) maintainers: Maintainers,
+    pub(super) votes: BTreeMap<PublicKey, Arc<Vote>>,
+    /// Whose signal was replaced by another of the same second.
+    pub(super) two_faced: BTreeMap<PublicKey, (EventId, EventId)>,
+    pub(super) certified: Vec<(Arc<Wish>, Certificate)>,
+    pub(super) floor: Option<Version>,
+    pub(super) installed: Option<Artifact>,
+    pub(super) runs: BTreeMap<ProposalId, Run>,
+    pub(super) last: Option<ProposalId>,
+    pub(super) held: bool,
+    /// How many had failed, and whether nobody has resumed it since.
+    pub(super) halts: BTreeMap<ProposalId, (u32, bool)>,
+    pub(super) away: BTreeSet<NodeId>,
+    /// Of what runs: how often it was cut short before, and whether it had been reported.
+    pub(super) before: (u32, bool),
+}
+
+/// Whether the file must come back that was there before.
+pub(super) fn goes_back(outcome: &Outcome) -> bool {
+    match outcome {
+        Outcome::Failed(_) | Outcome::TimedOut | Outcome::NotStarted(_) | Outcome::Unknown => true,
+        Outcome::Interrupted { times, .. } => *times > 0,
+        _ => false,
+    }
+}
+
+pub(super) fn is_through(run: &Run) -> bool {
+    run.outcome.as_ref().is_some_and(|outcome| run.is_back || !goes_back(outcome))
+}
+
+pub(super) fn has_failed(run: &Run) -> bool {
+    is_through(run) && run.outcome != Some(Outcome::Success)
+}
+
+fn runs_again(run: &Run) -> bool {
+    is_through(run) && matches!(run.outcome, Some(Outcome::Interrupted { times: ..STOPS, .. }))
+}
+
+fn blames_the_bytes(run: &Run) -> bool {
+    matches!(run.outcome, Some(Outcome::Failed(_) | Outcome::TimedOut))
+}
+
+/// What others are told of a run, once that is settled.
+pub(super) fn status(run: &Run) -> Option<Status> {
+    let mut why = match run.outcome.as_ref().filter(|_| is_through(run) && !runs_again(run))? {
+        Outcome::Success => return Some(Status::Success),
+        Outcome::Interrupted { times, .. } => {
+            format!("the node was stopped during the run, {times} times")
+        }
+        Outcome::NotFetched(why) => format!("the artifact was not fetched: {why}"),
+        Outcome::WrongHash(hash) => format!("the artifact's hash is {hash}"),
+        Outcome::Failed(why) => format!("the run failed: {why}"),
+        Outcome::NotStarted(why) => format!("the run could not begin: {why}"),
+        Outcome::TimedOut => "the run took too long".to_owned(),
+        Outcome::Unknown => "unknown: the node died during the run; not retried".to_owned(),
+        Outcome::Quarantined => "the artifact failed here before".to_owned(),
+        Outcome::TooLate => "the deadline had passed".to_owned(),
+    };
+    while why.len() > 256 {
+        why.pop();
+    }
+    Some(Status::Failure(why))
+}
+
+impl Past {
+    pub(super) fn new(config: &Config) -> Past {
+        let (floor, installed) = config.installed.clone().unzip();
+        Past {
+            began: None,
+            root: config.maintainers.clone(),
+            maintainers: config.maintainers.clone(),
+            votes: BTreeMap::new(),
+            two_faced: BTreeMap::new(),
+            certified: Vec::new(),
+            floor,
+            installed,
+            runs: BTreeMap::new(),
+            last: None,
+            held: false,
+            halts: BTreeMap::new(),
+            away: BTreeSet::new(),
+            before: (0, false),
+        }
+    }
+
+    pub(super) fn certificate(&self, id: ProposalId) -> Option<&(Arc<Wish>, Certificate)> {
+        self.certified.iter().find(|(wish, _)| wish.id == id)
+    }
+
+    /// Whether a set names the present one as that before it.
+    pub(super) fn is_next(&self, next: &Maintainers) -> bool {
+        let (.., sequence, previous) = fields(next);
+        (sequence, previous) == (self.maintainers.sequence() + 1, name_of(&self.maintainers))
+    }
+
+    fn is_above_the_floor(&self, proposal: &Proposal) -> bool {
+        self.floor.as_ref().is_none_or(|floor| match (&proposal.rollback_of, proposal.action) {
+            (Some(taken_back), _) => taken_back >= floor && proposal.version != *floor,
+            (None, Action::Reboot) => proposal.version >= *floor,
+            (None, Action::Upgrade) => proposal.version > *floor,
+        })
+    }
+
+    pub(super) fn admits(&self, id: ProposalId, proposal: &Proposal) -> bool {
+        let newest = self.floor.as_ref() == Some(&proposal.version);
+        self.is_above_the_floor(proposal) || newest && self.runs.get(&id).is_some_and(runs_again)
+    }
+
+    /// Whether it runs, or is over for good.
+    pub(super) fn is_taken(&self, id: ProposalId) -> bool {
+        self.runs.get(&id).is_some_and(|run| !runs_again(run))
+    }
+
+    pub(super) fn is_halted(&self, id: ProposalId) -> bool {
+        self.halts.get(&id).is_some_and(|(_, stands)| *stands)
+    }
+
+    pub(super) fn borne(&self, id: ProposalId) -> u32 {
+        self.halts.get(&id).map_or(0, |(failures, _)| *failures)
+    }
+
+    pub(super) fn is_to_blame(&self, artifact: &Artifact) -> bool {
+        self.runs.values().any(|run| blames_the_bytes(run) && run.proposal.artifact == *artifact)
+    }
+
+    /// What can never run again, and did not fail.
+    fn forgettable(&self) -> impl Iterator<Item = (&ProposalId, &Run)> {
+        let all = self.runs.iter().filter(|(_, run)| is_through(run) && !blames_the_bytes(run));
+        all.filter(|(id, run)| !self.admits(**id, &run.proposal))
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.runs.len() < RUNS || self.forgettable().next().is_some()
+    }
+
+    pub(super) fn note(&mut self, note: &Note) {
+        match note {
+            Note::Plain(record) => self.record(record),
+            Note::Vote(vote) if self.maintainers.keys().contains(&vote.event.pubkey) => {
+                let new = &vote.event;
+                let old = self.votes.insert(new.pubkey, Arc::clone(vote));
+                if let Some(old) = old.filter(|old| old.event.created_at == new.created_at) {
+                    self.two_faced.insert(new.pubkey, (new.id, old.event.id));
+                }
+            }
+            Note::Vote(_) => {}
+            Note::Quorum(wish, certificate) => {
+                if self.certified.len() >= CERTIFICATES {
+                    // The oldest goes that is over; else the oldest that failures have never stopped.
+                    let all = || self.certified.iter().map(|(wish, _)| wish);
+                    let over = all().position(|wish| !self.is_above_the_floor(&wish.proposal));
+                    let fine = all().position(|wish| !self.halts.contains_key(&wish.id));
+                    let (gone, _) = self.certified.remove(over.or(fine).unwrap_or(0));
+                    self.halts.remove(&gone.id);
+                }
+                self.certified.push((Arc::clone(wish), certificate.clone()));
+            }
+            // What the operator has said in the settings since then counts.
+            Note::Checkpoint(then) => {
+                let settings = std::mem::replace(self, (**then).clone());
+                if settings.root != self.root {
+                    self.follow(&settings.root);
+                    self.root = settings.root;
+                }
+                if settings.floor > self.floor {
+                    (self.floor, self.installed) = (settings.floor, settings.installed);
+                }
+            }
+        }
+    }
+
+    fn record(&mut self, record: &Record) {
+        match record {
+            Record::Began(at) => self.began = Some(*at),
+            Record::Succeeded(it) if self.is_next(&it.next) => self.follow(&it.next),
+            Record::Begun(id) => {
+                self.before = match self.runs.get(id).and_then(|run| run.outcome.as_ref()) {
+                    Some(Outcome::Interrupted { times, reported }) => (*times, *reported),
+                    _ => (0, false),
+                };
+                let Some((wish, _)) = self.certificate(*id) else { return };
+                let highest = wish.proposal.rollback_of.as_ref().unwrap_or(&wish.proposal.version);
+                self.floor = Some(highest.clone()).max(self.floor.clone());
+                self.remember(*id, true);
+            }
+            Record::Ended { proposal, outcome, at } => {
+                if !self.runs.contains_key(proposal) {
+                    self.remember(*proposal, false);
+                }
+                let Some(run) = self.runs.get_mut(proposal) else { return };
+                (run.outcome, run.at, self.last) = (Some(outcome.clone()), *at, Some(*proposal));
+                if *outcome == Outcome::Success {
+                    self.installed = Some(run.proposal.artifact);
+                }
+            }
+            Record::IsBack(id) => {
+                self.runs.get_mut(id).into_iter().for_each(|it| it.is_back = true)
+            }
+            Record::Halted { proposal, failures } => {
+                self.halts.insert(*proposal, (*failures, true));
+            }
+            Record::Held => self.held = true,
+            Record::Resumed => {
+                self.held = false;
+                self.halts.values_mut().for_each(|(_, stands)| *stands = false);
+            }
+            Record::Away { node, away: true } => drop(self.away.insert(*node)),
+            Record::Away { node, away: false } => drop(self.away.remove(node)),
+            Record::Retried(id) => {
+                let artifact = self.runs.get(id).map(|run| run.proposal.artifact);
+                let all = self.runs.values_mut().filter(|run| has_failed(run));
+                for run in all.filter(|run| Some(run.proposal.artifact) == artifact) {
+                    run.outcome = Some(Outcome::Interrupted { times: 0, reported: true });
+                }
+            }
+            // One of another line; and those that have notes of their own.
+            _ => {}
+        }
+    }
+
+    fn follow(&mut self, set: &Maintainers) {
+        self.maintainers = set.clone();
+        self.votes.retain(|author, _| set.keys().contains(author));
+        self.two_faced.retain(|author, _| set.keys().contains(author));
+    }
+
+    fn remember(&mut self, id: ProposalId, begun: bool) {
+        let Some((wish, _)) = self.certificate(id) else { return };
+        let proposal = wish.proposal.clone();
+        if self.runs.len() >= RUNS {
+            let oldest = self.forgettable().map(|(id, run)| (run.at, *id)).min();
+            oldest.map(|(_, id)| self.runs.remove(&id));
+        }
+        self.runs.insert(id, Run { proposal, begun, outcome: None, at: 0, is_back: false });
+    }
+
+    /// What ran well before the latest release, and was never taken back.
+    pub(super) fn falls_back_to(&self, config: &Config) -> Option<(Version, Artifact)> {
+        let floor = self.floor.as_ref()?;
+        let ended = self.runs.values().filter_map(|run| {
+            Some((&run.proposal, run.at, *run.outcome.as_ref()? == Outcome::Success))
+        });
+        let missed = self.certified.iter().map(|(wish, _)| wish);
+        let missed = missed.filter(|it| it.proposal.rollback_of.is_some());
+        let missed = missed.filter(|wish| !self.runs.contains_key(&wish.id));
+        let all = ended.chain(missed.map(|wish| (&wish.proposal, u64::MAX, false)));
+        // What takes a version back comes after it, and before the next.
+        let all = all.map(|(Proposal { version, artifact, rollback_of: of, .. }, at, well)| {
+            ((of.as_ref().unwrap_or(version), of.is_some(), at), (version, *artifact), well)
+        });
+        let by_hand = config.installed.iter().map(|it| ((&it.0, false, 0), (&it.0, it.1), true));
+        let mut all: Vec<_> = by_hand.chain(all).collect();
+        all.sort_by_key(|(order, ..)| *order);
+        let (mut stood, mut runs, mut taken_back) = (BTreeMap::new(), None, false);
+        for ((highest, takes_back, _), (version, artifact), well) in all {
+            if takes_back {
+                taken_back = highest == floor;
+                stood.retain(|stood, _| *stood <= version);
+            }
+            if well {
+                stood.insert(version, artifact);
+                runs = Some(version);
+            }
+        }
+        runs.filter(|runs| *runs == floor || taken_back).map(|runs| stood.remove(runs));
+        stood.pop_last().map(|(version, artifact)| (version.clone(), artifact))
+    }
+}

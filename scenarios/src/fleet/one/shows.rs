@@ -1,0 +1,162 @@
+//! What operators are shown of a node is what its model knows; and what it hands to others convinces them, as nothing
+//! else does.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::machine::NodeId;
+use quorate_core::quorum::nostr::MAX_EVENT_BYTES;
+use quorate_core::quorum::report::{Publication, SignedReport};
+use quorate_core::quorum::waves::{Policy, order};
+use quorate_core::quorum::{Certificate, Config};
+use quorate_sim::Rng;
+
+use super::rollout::{BATCH, Rollout, Seat};
+use super::words::{self, is_sealed, key};
+use super::{NETWORK, One, So};
+use crate::fleet::alone::{Draws as _, all_same, same};
+
+/// A page has so many reports.
+const PAGE: usize = 256;
+
+impl One {
+    pub(super) fn shows(&mut self, has_written: bool) -> So {
+        let (node, model) = (&self.node, &self.model);
+        same("what has a quorum is", node.standing(), &model.standing)?;
+        same("frozen", node.is_frozen(), model.frozen)?;
+        same("listening", node.is_listening(), model.listens.is_some())?;
+        let refusals = model.refusals.iter().map(|(why, count)| (*why, *count));
+        all_same("it has refused", node.refusals().iter(), refusals)?;
+        let claims = |it: &Rollout| (it.id, it.count(|seat| seat.claim.is_some()) as usize);
+        all_same("it has reports", node.reports(), model.rollouts.iter().map(claims))?;
+        // One rollout after the other: to show a claim is to check it.
+        let nth = (self.wall_ms as usize + self.log.len()) % model.rollouts.len().max(1);
+        model.rollouts.get(nth).map_or(Ok(()), |rollout| self.shows_reports(rollout))?;
+        if has_written { self.shows_its_past() } else { Ok(()) }
+    }
+
+    fn shows_reports(&self, rollout: &Rollout) -> So {
+        let (node, id, config) = (&self.node, rollout.id, &self.model.config);
+        same("it stands still at", node.stands_still_at(id), rollout.stands_still_at())?;
+        let few = rollout.count(Seat::is_unchecked) as usize <= BATCH;
+        let counts =
+            |seat: &Seat| seat.checked || few && seat.claim.as_ref().is_some_and(|it| it.genuine);
+        let well =
+            |wave| rollout.count(|seat| seat.wave == wave && seat.claims_success() && counts(seat));
+        let progress = (rollout.my_wave, (0..rollout.waves).map(well).collect::<Vec<u32>>());
+        same("its wave and the successes are", node.progress(id), Some(progress))?;
+        let (well, busy) = (rollout.is_well_so_far(), rollout.busy() >= config.policy.at_a_time);
+        let begun = self.model.past.runs.contains_key(&id);
+        let awaited = rollout.present(|seat| {
+            let before = !well && seat.wave < rollout.my_wave || busy && seat.first;
+            before && !begun && !seat.claims_success()
+        });
+        all_same("it waits for", node.waits_for(id), awaited)?;
+        let (mut after, mut listed) = (None::<NodeId>, Vec::new());
+        for _ in 0..=rollout.seats.len() / PAGE {
+            let (page, next) = node.page(id, after);
+            same("a page is short enough", page.len() <= PAGE, true)?;
+            listed.extend(page);
+            after = next;
+            if after.is_none() {
+                break;
+            }
+        }
+        same("the list goes on after", after, None)?;
+        let claims = rollout.seats.values().filter_map(|seat| seat.claim.as_ref());
+        let genuine = claims.filter(|claim| claim.genuine).map(|claim| &claim.signed);
+        all_same("it lists", listed.iter().map(|signed| &**signed), genuine)?;
+        let waves = order(config.nodes.keys(), &id).into_iter().map(|it| rollout.seats[&it].wave);
+        same("nodes are listed by their waves", waves.is_sorted(), true)
+    }
+
+    fn shows_its_past(&self) -> So {
+        let (kept, past) = (self.node.kept(), &self.model.past);
+        same("its maintainers are", kept.maintainers(), &past.maintainers)?;
+        let votes = kept.tally().votes().values().map(|it| (&*it.event, &it.signal.proposal));
+        let due = past.votes.values().map(|vote| (&vote.event, &vote.wish.proposal));
+        all_same("a vote is", votes, due)?;
+        same("two things for one moment", kept.tally().contradictions(), &past.two_faced)?;
+        let mut conflicts: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for wish in past.votes.values().map(|vote| &vote.wish) {
+            let what = (wish.proposal.action, wish.proposal.version.clone());
+            conflicts.entry(what).or_default().insert(wish.id);
+        }
+        conflicts.retain(|_, all| all.len() > 1);
+        same("conflicts are", kept.tally().conflicts(), conflicts)?;
+        same("its floor is", kept.floor().version(), past.floor.as_ref())?;
+        same("installed is", kept.installed(), past.installed.as_ref())?;
+        same("held, and away", (kept.is_held(), kept.away()), (past.held, &past.away))?;
+        all_same("it has run", kept.runs(), &past.runs)?;
+        let certified = past.certified.iter().map(|(wish, _)| &wish.proposal);
+        all_same("it has a certificate of", kept.certificates().iter().map(|it| &it.0), certified)?;
+        for wish in self.wishes.iter().chain(past.certified.iter().take(4).map(|it| &it.0)) {
+            let (id, of) = (wish.id, &wish.proposal);
+            same("halted", kept.is_halted(id), past.is_halted(id))?;
+            same("it may run", (kept.admits(of).is_ok(), of), (past.admits(id, of), of))?;
+        }
+        same("it falls back to", self.node.falls_back_to(), past.falls_back_to(&self.model.config))
+    }
+
+    /// Anybody can check why something ran.
+    pub(super) fn show_certificate(&mut self, rng: &mut Rng) -> So {
+        let (set, wish) = (self.model.past.maintainers.clone(), rng.one_of(&self.wishes));
+        let mut signers = Self::signers(&set, rng);
+        signers.extend(rng.any_of([key(100)].into_iter().chain(signers.first().copied())));
+        if rng.one_in(16) {
+            signers.resize(64 + rng.index(2), key(100));
+        }
+        rng.shuffle(&mut signers);
+        let mut votes = Vec::new();
+        for by in &signers {
+            let of =
+                if rng.one_in(4 * signers.len()) { rng.one_of(&self.wishes) } else { wish.clone() };
+            votes.push(self.vote(*by, &of, rng.one_in(signers.len()), rng));
+        }
+        let wish = &votes[0].wish;
+        let sound = votes.iter().all(|it| it.ill.or(it.forged).is_none() && it.wish.id == wish.id);
+        let signed = set.keys().iter().filter(|key| signers.contains(*key)).count();
+        let enough = signed >= set.threshold() as usize && votes.len() <= 64;
+        let proves =
+            (sound && enough && wish.proposal.network == NETWORK).then_some(&wish.proposal);
+        let certificate =
+            Certificate { signals: votes.iter().map(|it| it.event.clone()).collect() };
+        same("it proves", certificate.check(&set, NETWORK, is_sealed).ok().as_ref(), proves)
+    }
+
+    /// A report goes to relays with its tags; and with all its signals, if an event has room for them, or with none.
+    pub(super) fn show_report(&mut self, rng: &mut Rng) -> So {
+        let wish = rng.one_of(&self.wishes);
+        let signed = self.claim(0, &wish, rng.one_in(2), true, rng).signed;
+        let signal = words::sealed(key(1), 7, 33_321, wish.tags(None));
+        same("an event is", signal.id, words::id_of(&signal))?;
+        let signals = vec![signal.clone(); rng.index(40)];
+        let (count, mut tags) = (signals.len(), words::report_tags(&signed, &key(1)));
+        let draft = Publication { signed: signed.clone(), author: key(1), signals }.draft(9);
+        if draft.tags.len() > tags.len() || count * signal.to_json().len() < MAX_EVENT_BYTES / 2 {
+            tags.extend(vec![words::tag("signal", &signal.to_json()); count]);
+        }
+        same("a report is", (draft.kind, draft.created_at, &draft.tags), (3_333, 9, &tags))?;
+        let event = words::sealed(key(200), 9, draft.kind, draft.tags);
+        same("nodes look at it", event.to_json().len() <= MAX_EVENT_BYTES, true)?;
+        same("it is read as", SignedReport::parse(&event), Ok(signed))
+    }
+}
+
+/// Waves that make no sense are refused, and the usual ones are the manual's.
+pub(super) fn settings_are_judged(Config { policy, .. }: &Config) -> So {
+    let waves = |ends: &[u8]| Policy { until_percent: ends.to_vec(), ..policy.clone() };
+    let (most, more): (Vec<u8>, Vec<u8>) = ((85..=100).collect(), (84..=100).collect());
+    same("sixteen waves can be", waves(&most).is_valid(), true)?;
+    let ends: [&[u8]; 6] = [&[], &[50], &[50, 50, 100], &[60, 50, 100], &[100, 101], &more];
+    let others =
+        [Policy { enough_percent: 101, ..waves(&[100]) }, Policy { at_a_time: 0, ..waves(&[100]) }];
+    same("it takes", ends.map(waves).into_iter().chain(others).find(Policy::is_valid), None)?;
+    let usual = Policy {
+        enough_percent: 90,
+        failures_max: 1,
+        at_a_time: 1,
+        soak_us: 0,
+        ..waves(&[10, 50, 100])
+    };
+    same("the usual is", Policy::default(), usual)
+}
