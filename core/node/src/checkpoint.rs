@@ -8,7 +8,7 @@
 //! proposal passes over nobody. It goes from peer to peer, and so do the signatures: who signs is there. After
 //! [`ROLL_MS`] the proposer proposes anew, without those who have neither signed nor written for too long.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use quorate_machine::{NodeId, Time, WallTime, earliest};
@@ -43,6 +43,10 @@ pub(super) struct Checkpoints {
     roll: Option<(Time, Option<WallTime>, u64)>,
     /// What is on its way here.
     pub(super) snapshot: Option<Snapshot>,
+    /// Who has been asked for a page, and has sent none since.
+    pub(super) asked: BTreeSet<NodeId>,
+    /// Whether one of these was asked again for what is on its way. A page does not say which question it answers.
+    pub(super) mixed: bool,
     /// What the log said this node rests on, until all of that has been read.
     pub(super) reading: Option<RestRead>,
     /// Whether some of what lasts is lost: no checkpoint is rested on then, whatever the store says.

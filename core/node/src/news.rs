@@ -13,6 +13,7 @@ use quorate_mesh::spread::{
 };
 use quorate_mesh::transfer::Range;
 use quorate_store::entry::Link;
+use quorate_store::store::Store;
 
 use super::data::Summary;
 use super::{Disconnect, Message, Node, Reading, Step};
@@ -138,7 +139,10 @@ impl Node {
         for (author, to) in heights {
             let tip = self.tip(&author);
             let is_near = !tip.closed && to <= tip.height.saturating_add(MAX_NEWS as u64);
-            if !is_near && !tip.closed && tip.height > 0 {
+            // The first that a member writes may be much.
+            let members = self.store.as_ref().map(Store::membership);
+            let is_known = tip.height > 0 || members.is_some_and(|it| it.is_active(&author));
+            if !is_near && !tip.closed && is_known {
                 self.sync_soon(step);
             } else if is_near
                 && self.exchange.spread.told(from, (author, to), tip.height, step.cx.now)

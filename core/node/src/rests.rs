@@ -102,9 +102,11 @@ impl Node {
     pub(super) fn say_rest(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let on = self.rests_on();
         let Some(store) = &self.store else { return };
-        if self.peers.open.contains_key(&peer) {
-            self.checkpoints.told.insert(peer, on);
+        // It may have gone while a page was read for it.
+        if !self.peers.open.contains_key(&peer) {
+            return;
         }
+        self.checkpoints.told.insert(peer, on);
         if store.rest().certificates.is_empty() || self.checkpoints.lacking {
             let rests = checkpoint::Message::Rests(Hash::ZERO);
             return step.fx.send(peer, Message::Checkpoint(rests));
@@ -142,6 +144,7 @@ impl Node {
     pub(super) fn checkpoint_peer_closed(&mut self, step: &mut Step<'_>, peer: NodeId) {
         self.checkpoints.peers.remove(&peer);
         self.checkpoints.told.remove(&peer);
+        self.checkpoints.asked.remove(&peer);
         if self.checkpoints.snapshot.as_ref().is_some_and(|snapshot| snapshot.from == peer) {
             self.ask_another(step);
         }
@@ -180,6 +183,7 @@ impl Node {
             step.fx.emit(Event::Replace(record));
         }
         self.checkpoints.lacking = false;
+        self.drop_overtaken_snapshot();
         step.notice(Notice::Pruned { checkpoint: digest, absent });
         self.outcomes(step, outcomes, me);
         // Pages and reads under way name places that are gone.

@@ -52,6 +52,7 @@ impl Node {
         }
         let until = step.cx.now.after_ms(RETRY_MS);
         self.checkpoints.snapshot = Some(Snapshot::new(certificate, from, until));
+        self.checkpoints.mixed = false;
         self.want_page(step);
     }
 
@@ -90,9 +91,10 @@ impl Node {
         self.tell_others(step, but, &checkpoint::Message::Rests(self.rests_on()));
     }
 
-    fn want_page(&self, step: &mut Step<'_>) {
+    fn want_page(&mut self, step: &mut Step<'_>) {
         let Some(snapshot) = &self.checkpoints.snapshot else { return };
         let (root, after) = (snapshot.certificate.checkpoint.root, snapshot.after());
+        self.checkpoints.mixed |= !self.checkpoints.asked.insert(snapshot.from);
         // It reveals nothing that a crash could take back, and need not wait for the disk.
         let want = checkpoint::Message::Want { root, after };
         step.fx.send_now(snapshot.from, Message::Checkpoint(want));
@@ -102,6 +104,16 @@ impl Node {
     fn drop_snapshot(&mut self) {
         let dropped = self.checkpoints.snapshot.take();
         self.log.forgotten.extend(dropped.into_iter().flat_map(|snapshot| snapshot.staged));
+    }
+
+    /// The store has come to rest by itself on all that a snapshot would bring, and may have forgotten what that lists.
+    pub(super) fn drop_overtaken_snapshot(&mut self) {
+        let (Some(snapshot), Some(store)) = (&self.checkpoints.snapshot, &self.store) else {
+            return;
+        };
+        if covers(&store.rest().marks, &snapshot.certificate.checkpoint.marks) {
+            self.drop_snapshot();
+        }
     }
 
     /// Every peer was asked, and none goes on.
@@ -177,7 +189,8 @@ impl Node {
 
     /// A part of a snapshot has come.
     pub(super) fn take_page(&mut self, step: &mut Step<'_>, from: NodeId, page: Page) {
-        if !self.expects(from, &page.root) {
+        self.checkpoints.asked.remove(&from);
+        if !self.expects(from, &page.root) || self.checkpoints.mixed && self.is_past(&page) {
             return;
         }
         if page.entries.is_empty() {
@@ -188,6 +201,17 @@ impl Node {
             Ok(false) => self.want_page(step),
             Err(error) => self.refuse_snapshot(step, error),
         }
+    }
+
+    /// Whether a page begins with what the snapshot has got beyond.
+    fn is_past(&self, page: &Page) -> bool {
+        let first = page.entries.first().and_then(|(bytes, _)| Entry::decode(bytes.clone()).ok());
+        let (Some(snapshot), Some(first)) = (&self.checkpoints.snapshot, first) else {
+            return false;
+        };
+        let (link, marks) = (first.link(), &snapshot.certificate.checkpoint.marks);
+        let at = marks.binary_search_by(|mark| mark.author.cmp(&link.author));
+        at.is_ok_and(|at| Some((at as u32, link.seq)) <= snapshot.after())
     }
 
     /// Takes a part of a snapshot that comes by hand.
@@ -326,6 +350,10 @@ impl Node {
         };
         self.drop_snapshot();
         step.notice(Notice::SnapshotRefused { from, error });
+        // The late answer to an earlier question may have left a hole, for which nobody is to blame.
+        if self.checkpoints.mixed {
+            return self.ask_rests(step, None);
+        }
         self.disconnect(step, from, Disconnect::Malformed);
         self.ask_rests(step, Some(from));
     }
