@@ -60,7 +60,7 @@ impl Actor {
     pub(crate) fn keeper(mut node: Node) -> Actor {
         node.keep_only();
         let mut actor = Actor::new(node);
-        actor.conduct.keeps = true;
+        actor.conduct.setup.keeps = true;
         actor
     }
 
@@ -102,6 +102,7 @@ impl Machine for Actor {
     type Event = Event;
 
     fn restore(&mut self, record: Record) {
+        self.conduct.restores(&record);
         self.node.restore(record);
     }
 
@@ -146,7 +147,9 @@ impl Machine for Actor {
             Input::Command(Ask::Receive { from, count }) => {
                 let mut fx = Overheard::new(fx, false);
                 let numbers = from..from + u64::from(count);
-                return numbers.for_each(|number| visit(&mut self.node, cx, &mut fx, number));
+                numbers.for_each(|number| visit(&mut self.node, cx, &mut fx, number));
+                let waits = self.unanswered.len();
+                return self.conduct.judge(&self.node, cx, &Cause::Other, &fx.step, waits);
             }
             Input::Link { peer, up } => Input::Link { peer, up },
             Input::Tick => Input::Tick,
@@ -204,6 +207,7 @@ impl Effects<Node> for Overheard<'_> {
     }
 
     fn send_now(&mut self, to: NodeId, message: Message) {
+        self.step.sends_at_once(&message);
         let message = self.message(to, message);
         self.fx.send_now(to, message);
     }
@@ -214,6 +218,7 @@ impl Effects<Node> for Overheard<'_> {
     }
 
     fn emit_now(&mut self, event: Event) {
+        self.step.tells_at_once(&event);
         self.hear(&event);
         self.fx.emit_now(event);
     }

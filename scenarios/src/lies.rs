@@ -1,5 +1,7 @@
 //! What a dishonest member says: entries that no honest node would write, made with its real key.
 
+mod garbled;
+
 use bytes::Bytes;
 use quorate_core::entry::{Draft, Entry, Header, Link, Op};
 use quorate_core::hash::Hash;
@@ -14,6 +16,7 @@ use quorate_sim::Rng;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{ENTRIES_MAX, at_most};
+pub(crate) use garbled::{GARBLED, garbled};
 
 /// A way to lie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

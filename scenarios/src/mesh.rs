@@ -17,6 +17,7 @@ mod deadlines;
 mod deeds;
 mod dialling;
 mod draw;
+mod files;
 mod first_reads;
 mod holds;
 mod hosts;
@@ -26,6 +27,7 @@ mod left;
 mod long;
 mod marks;
 mod model;
+mod probe;
 mod promises;
 mod prompt;
 mod readers;
@@ -55,6 +57,8 @@ pub use beside::Call;
 use deadlines::Deadlines;
 pub use deeds::Deed;
 pub(crate) use draw::operation as drawn_write;
+use files::Files;
+pub(crate) use files::Flaw;
 use first_reads::FirstReads;
 use images::Images;
 use ledger::Ledger;
@@ -87,6 +91,8 @@ pub struct Mesh {
     pub fills: u32,
     /// How many things operators and hosts do besides.
     pub deeds: u32,
+    /// How many things that change nothing of who may write: files are carried, history is kept, and so on.
+    pub chores: u32,
     /// From when on they come.
     pub ops_from: SimTime,
     /// Whether a restart makes the host suspect its disk.
@@ -152,6 +158,9 @@ pub struct Mesh {
     first_reads: FirstReads,
     deadlines: Deadlines,
     images: Images,
+    files: Files,
+    /// For up to how many milliseconds each host reads its log, where that is slow.
+    crawls: BTreeMap<usize, u16>,
     long: Long,
     quiet: Quiet,
     /// The cluster that the nodes also are, if they are one.
@@ -170,6 +179,7 @@ impl Mesh {
             keys: 8,
             fills: 1,
             deeds: 0,
+            chores: 0,
             ops_from: SimTime::secs(3),
             suspicious: false,
             torn_is_damage: false,
@@ -208,6 +218,8 @@ impl Mesh {
             first_reads: FirstReads::default(),
             deadlines: Deadlines::default(),
             images: Images::default(),
+            files: Files::default(),
+            crawls: BTreeMap::new(),
             long: Long::default(),
             quiet: Quiet::default(),
             beside: None,
@@ -293,14 +305,19 @@ impl System for Mesh {
         if self.beside.is_some() {
             node.configure_cluster(beside::config(number));
         }
-        if self.older.contains(&number) {
-            return Actor::older(node);
-        }
-        if let Some((small, speakers)) = self.few {
+        let few = self.few.filter(|_| !self.older.contains(&number));
+        if let Some((small, speakers)) = few {
             node.count_few(small, speakers);
         }
         let keeps = self.keepers.contains(&number) || self.expect.mirrors.contains(&number);
-        if keeps { Actor::keeper(node) } else { Actor::new(node) }
+        let mut actor = match (self.older.contains(&number), keeps) {
+            (true, _) => Actor::older(node),
+            (false, true) => Actor::keeper(node),
+            (false, false) => Actor::new(node),
+        };
+        let setup = &mut actor.conduct.setup;
+        (setup.suspect, setup.few) = (suspect, few.unwrap_or(setup.few));
+        actor
     }
 
     fn ops(&self, rng: &mut Rng, active: SimTime) -> Vec<(SimTime, usize, Op)> {
@@ -309,12 +326,13 @@ impl System for Mesh {
         let keys = if rng.below(4) == 0 { 1 + rng.below(2) } else { self.keys };
         let nodes = self.nodes;
         let clients = if self.ops > 0 { [self.fills, WATCHES, READS] } else { [0; 3] };
-        let kinds: [(u32, Draw<'_>); 5] = [
+        let kinds: [(u32, Draw<'_>); 6] = [
             (self.ops, &|rng| draw::operation(keys, rng)),
             (clients[0], &draw::filling),
             (clients[1], &|rng| draw::watch(keys, rng)),
             (clients[2], &draw::reading),
             (self.deeds, &|rng| Op::Operate(Deed::drawn(nodes, rng))),
+            (self.chores, &|rng| Op::Operate(Deed::chore(nodes, rng))),
         ];
         let mut ops = Vec::new();
         for (count, draw) in kinds {

@@ -1,7 +1,7 @@
 //! What clients do in a mesh, and what liars say there.
 
 use bytes::Bytes;
-use quorate_core::entry::{self, Entry, Link};
+use quorate_core::entry::{self, Entry, Link, MAX_OPS};
 use quorate_core::frontier::Tip;
 use quorate_core::hash::Hash;
 use quorate_core::invitation::Invitation;
@@ -13,7 +13,7 @@ use quorate_sim::{HostCx, Log, ms};
 
 use super::{Mesh, Op};
 use crate::actor::{Actor, Ask};
-use crate::lies::{Lie, Pen, Place};
+use crate::lies::{Lie, Pen, Place, garbled};
 use crate::numbers::extreme;
 
 /// After so many strangers a node's list of the last few is full,
@@ -24,7 +24,10 @@ const STRANGERS_BYTES: usize = 1_000;
 impl Mesh {
     /// Does what a scenario, or chance, asks for at `node`.
     pub(super) fn act(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
-        let writes = matches!(op, Op::Write(_) | Op::Swap { .. } | Op::Fill { .. } | Op::Crowd(_));
+        let writes = matches!(
+            op,
+            Op::Write(_) | Op::Swap { .. } | Op::Fill { .. } | Op::Crowd(_) | Op::Spray
+        );
         match op {
             // No client gets there.
             _ if writes && self.keepers.contains(&node) => {}
@@ -41,14 +44,11 @@ impl Mesh {
                 };
                 self.write(cx, (0..count).map(add).collect());
             }
-            Op::Import(count) => {
-                for _ in 0..count {
-                    self.imported += 1;
-                    let key = Bytes::from(format!("import/{}", self.imported));
-                    let value = Bytes::from(vec![b'v'; 100]);
-                    self.write(cx, vec![Change::Put { key, value }]);
-                }
+            Op::Spray => {
+                let put = |n| Change::Put { key: format!("w{n}").into(), value: Bytes::new() };
+                self.write(cx, (0..MAX_OPS).map(put).collect());
             }
+            Op::Import(count) => self.import(count, cx),
             Op::Invite(guest) => {
                 let guest = self.identities[guest].id();
                 self.write(cx, vec![Change::Invite { node: guest }]);
@@ -83,6 +83,8 @@ impl Mesh {
             Op::ReadOn { reader, most } => self.read_on(reader, most, cx),
             Op::Operate(deed) => self.operate(deed, cx),
             Op::Exaggerate => self.exaggerate(node, cx),
+            Op::Garble(kind) => self.garble(node, kind, cx),
+            Op::Throng => Self::throng(cx),
             Op::Visitors(count) => self.receive(node, count, cx),
         }
     }
@@ -93,6 +95,15 @@ impl Mesh {
         self.removes |= changes.iter().any(|change| matches!(change, Change::Remove { .. }));
         if Self::ask(Command::Write { ticket, changes: changes.clone() }, cx) {
             self.ledger.ask(ticket, changes);
+        }
+    }
+
+    fn import(&mut self, count: u32, cx: &mut HostCx<'_, Self>) {
+        for _ in 0..count {
+            self.imported += 1;
+            let key = Bytes::from(format!("import/{}", self.imported));
+            let value = Bytes::from(vec![b'v'; 100]);
+            self.write(cx, vec![Change::Put { key, value }]);
         }
     }
 
@@ -171,6 +182,19 @@ impl Mesh {
             }
         }
         cx.mark("exaggerated");
+    }
+
+    fn garble(&self, node: usize, kind: u8, cx: &mut HostCx<'_, Self>) {
+        let view = cx.view();
+        let store = view.machine(node).and_then(|actor| actor.node.store());
+        let first = view.log(node).iter().find_map(|(_, record)| record.entry());
+        let Some((store, entry)) = store.zip(first) else { return };
+        let messages = garbled(kind, (&self.identities[node], view.wall(node)), store, &entry);
+        for other in (0..self.nodes).filter(|other| *other != node) {
+            for message in &messages {
+                cx.command(Ask::Say(self.identities[other].id(), message.clone()));
+            }
+        }
     }
 
     /// Strangers come to a node, which must not remember ever more of them.

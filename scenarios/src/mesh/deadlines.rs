@@ -1,7 +1,8 @@
 //! What must be so soon where nothing is wrong with the network: that in the end all is well hides what was late.
 //!
 //! - What a node acknowledged is with every peer that it has a link to within seconds, however long it is.
-//! - Once two have met, each has what the other held, as soon as so much can be sent.
+//! - Once two have met, each has what the other held, as soon as so much can be sent. Where not all are linked, so it is
+//!   with whatever one of them comes to hold.
 //! - What a node says of its peers' clocks is true, but for the time that its last samples take.
 //! - When all has been quiet for a while, everybody says that all are in sync, and may write.
 
@@ -36,6 +37,8 @@ pub(super) struct Deadlines {
     due: BTreeMap<(usize, SimTime, usize), Due>,
     /// Since when a node has been wrong about a peer's clock.
     off: BTreeMap<(usize, usize), SimTime>,
+    /// How long each log was when it was last looked at.
+    logged: BTreeMap<usize, u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -139,6 +142,13 @@ impl Mesh {
         if !self.expect.sound {
             return Ok(());
         }
+        let next =
+            view.machine(node).filter(|_| self.expect.relays).map(|it| it.node.next_record());
+        if next.is_some_and(|next| self.deadlines.logged.insert(node, next) != Some(next)) {
+            (0..self.nodes)
+                .filter(|peer| view.linked(node, *peer))
+                .for_each(|peer| self.owe_all(node, peer, view));
+        }
         let (first, last) = ((node, SimTime(0), 0), (node, view.now(), usize::MAX));
         let past = self.deadlines.due.extract_if(first..=last, |_, _| true);
         let past: Vec<_> = past.collect();
@@ -195,7 +205,10 @@ impl Mesh {
             if !actor.node.status().writable {
                 return Err(format!("node {node} may not write"));
             }
-            for peer in actor.node.peers().into_iter().filter(|peer| honest.contains(&peer.node)) {
+            let is_near =
+                |id| !self.expect.relays || view.index(id).is_some_and(|it| view.linked(node, it));
+            let peers = actor.node.peers().into_iter();
+            for peer in peers.filter(|peer| honest.contains(&peer.node) && is_near(peer.node)) {
                 let last = peer.sync.and_then(|sync| sync.last);
                 let recent = |at: quorate_core::machine::Time| {
                     view.monotonic(node) <= at.after_ms(2 * ANTI_ENTROPY_MS)

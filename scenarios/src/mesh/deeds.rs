@@ -1,13 +1,13 @@
 //! What operators and hosts do besides writing, at any time and in any order: whoever runs a mesh does so while it fails.
 
-use quorate_core::checkpoint::{Page, Part};
+use quorate_core::invitation::Invitation;
 use quorate_core::machine::NodeId;
-use quorate_core::node::{Command, Contact, next_page};
-use quorate_core::store::Change;
+use quorate_core::node::{Command, Contact};
+use quorate_core::store::{Change, Founding};
 use quorate_sim::{HostCx, Rng, ms};
 use serde::{Deserialize, Serialize};
 
-use super::{Ask, Mesh};
+use super::{Ask, Flaw, Mesh};
 
 /// Something that is asked of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -47,6 +47,23 @@ pub enum Deed {
     Load(usize),
     /// Admit a node as a mirror.
     Mirror(usize),
+    /// Take what a node rests on out of a file, each part when the one before is taken.
+    Carry {
+        /// Which node.
+        from: usize,
+        /// After how many milliseconds.
+        pace_ms: u16,
+        /// What is wrong with the file.
+        flaw: Option<Flaw>,
+    },
+    /// To read the log takes up to so many milliseconds, until all is well again.
+    Crawl(u16),
+    /// Keep history for so many seconds; or for ever.
+    Keep(Option<u16>),
+    /// Join another store, though this one has entries.
+    Stray,
+    /// The long value of this number is not on the disk any more.
+    Drop(u8),
 }
 
 impl Deed {
@@ -61,12 +78,17 @@ impl Deed {
             | Deed::Meet(node)
             | Deed::Part(node)
             | Deed::Load(node)
+            | Deed::Carry { from: node, .. }
             | Deed::Mirror(node) => Some(*node),
             Deed::Found
             | Deed::Move(_)
             | Deed::Suspect
             | Deed::Trusts
             | Deed::Full { .. }
+            | Deed::Crawl(_)
+            | Deed::Keep(_)
+            | Deed::Stray
+            | Deed::Drop(_)
             | Deed::Plan => None,
         }
     }
@@ -89,6 +111,22 @@ impl Deed {
             11 => Deed::Full { for_ms: rng.below(8_000) as u16, room: 1 << rng.below(20) },
             12 => Deed::Plan,
             _ => Deed::Load(other),
+        }
+    }
+
+    /// Any of those after which everybody writes as before.
+    pub(super) fn chore(nodes: usize, rng: &mut Rng) -> Deed {
+        let from = rng.below(nodes as u64) as usize;
+        match rng.below(8) {
+            0 => Deed::Stray,
+            1 => Deed::Keep(Some(rng.below(12) as u16)),
+            2 => Deed::Keep(None),
+            3 => Deed::Plan,
+            4 => Deed::Full { for_ms: rng.below(3_000) as u16, room: 1 << rng.below(20) },
+            _ => {
+                let flaw = (rng.below(2) == 0).then(|| Flaw::drawn(rng));
+                Deed::Carry { from, pace_ms: rng.below(2_000) as u16, flaw }
+            }
         }
     }
 }
@@ -127,6 +165,22 @@ impl Mesh {
                 Command::Prune { ticket: 0, older_than_ms, absent_after_ms, propose: false }
             }
             Deed::Load(from) => return self.load(from, cx),
+            Deed::Carry { from, pace_ms, flaw } => return self.carry(from, pace_ms, flaw, cx),
+            Deed::Crawl(read_ms) => {
+                self.crawls.insert(cx.node(), read_ms);
+                return;
+            }
+            Deed::Keep(seconds) => Command::KeepHistory(seconds.map(|it| 1_000 * u64::from(it))),
+            Deed::Stray => {
+                let store = cx.view().machine(cx.node()).and_then(|actor| actor.node.store());
+                if store.is_none_or(|store| store.held() == 0) {
+                    return;
+                }
+                let founding = Founding { nonce: [8; 16], ..self.founding };
+                let (contacts, invitation) = (Vec::new(), Invitation::default());
+                Command::Join { ticket: 0, founding, contacts, invitation }
+            }
+            Deed::Drop(value) => return self.drop_long(value, cx),
             Deed::Mirror(node) => {
                 let change = Change::Mirror { node: id(node) };
                 self.mirrored.insert(node);
@@ -134,33 +188,5 @@ impl Mesh {
             }
         };
         Self::ask(command, cx);
-    }
-
-    /// Carries what `from` rests on to the node, as a file would.
-    fn load(&mut self, from: usize, cx: &mut HostCx<'_, Self>) {
-        let parts = self.saved(from, cx).unwrap_or_default();
-        for part in parts {
-            Self::ask(Command::Load { ticket: 0, part }, cx);
-        }
-    }
-
-    fn saved(&self, from: usize, cx: &HostCx<'_, Self>) -> Option<Vec<Part>> {
-        let view = cx.view();
-        let (store, log) = (view.machine(from)?.node.store()?, view.log(from));
-        let certificate = store.rest().single()?.clone();
-        let root = certificate.checkpoint.root;
-        let mut parts = vec![Part::Of(certificate)];
-        let mut left = store.retained(None);
-        loop {
-            let (positions, lasting) = next_page(&mut left);
-            if positions.is_empty() {
-                parts.push(Part::End);
-                return Some(parts);
-            }
-            let entry = |position| log.get(self.place(position, log)?)?.entry();
-            let entries: Option<Vec<_>> = positions.into_iter().map(entry).collect();
-            let entries = entries?.into_iter().zip(lasting).collect();
-            parts.push(Part::Page(Page { root, entries }));
-        }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_core::frontier::Tip;
 use quorate_core::machine::Time;
-use quorate_core::node::{CATCH_UP_WAIT_MAX_MS, CATCH_UP_WAIT_MS};
+use quorate_core::node::CATCH_UP_WAIT_MS;
 use quorate_core::store::Store;
 use quorate_sim::{System, View, ms};
 
@@ -48,8 +48,7 @@ impl Mesh {
         // Its clock may be slow.
         let waited_us = view.monotonic(node).since_us(*since);
         if !actor.node.awaited_mirrors().is_empty() {
-            let late = waited_us > ms(CATCH_UP_WAIT_MAX_MS);
-            return if late { Err(format!("node {node} is still not read")) } else { Ok(()) };
+            return Ok(());
         }
         let has = |tips: &Vec<Tip>| {
             let store = actor.node.store();

@@ -67,6 +67,9 @@ impl Mesh {
     /// Holds a while after the last fault.
     pub(super) fn check_end(&mut self, view: &View<'_, Self>) -> Result<(), String> {
         self.check_equal(view)?;
+        if self.files.are_loaded() {
+            return Err("a file is still being loaded".to_owned());
+        }
         let filled = |actor: &Actor| actor.node.status().gaps_filled > 0;
         if view.machines().any(|(_, actor)| filled(actor)) {
             view.mark("gap filled");

@@ -7,7 +7,7 @@ use quorate_core::invitation::Invitation;
 use quorate_core::machine::NodeId;
 use quorate_core::node::{Command, Contact, Disconnect, Event, Notice, Record};
 use quorate_core::store::WriteError;
-use quorate_sim::{HostCx, Loss, Tail, View};
+use quorate_sim::{HostCx, Loss, Tail, View, ms};
 
 use super::{Mesh, marks};
 use crate::actor::{Actor, Ask};
@@ -29,15 +29,7 @@ impl Mesh {
                 }
                 cx.mark(marks::refused(&error));
             }
-            Event::Read { ticket, positions } => {
-                if self.expect.quiet_from.is_some_and(|from| from <= cx.view().now()) {
-                    cx.fail("a log was read for nothing");
-                }
-                let body =
-                    |position: u64| cx.read(self.place(position, cx.view().log(node))?)?.entry();
-                let bodies: Vec<Option<Bytes>> = positions.into_iter().map(body).collect();
-                cx.command_after(20, Ask::Node(Command::Bodies { ticket, bodies }));
-            }
+            Event::Read { ticket, positions } => self.read_log(ticket, positions, cx),
             Event::Forget(position) => {
                 if let Some(place) = self.place(position, cx.view().log(node)) {
                     self.check_forgets(place, cx);
@@ -52,7 +44,7 @@ impl Mesh {
             }
             Event::Pruning { result, .. } => cx.mark(marks::pruned(&result)),
             Event::Joined { result, .. } => cx.mark(marks::joined(&result)),
-            Event::Loaded { result, .. } => cx.mark(marks::loaded(&result)),
+            Event::Loaded { ticket, result } => self.loaded(ticket, result, cx),
             Event::Disconnect { peer, reason } => self.closes(peer, reason, cx),
             Event::Watched { watch, update } => {
                 cx.mark(marks::told(&update));
@@ -65,6 +57,21 @@ impl Mesh {
             Event::Release(gone) => self.release(node, gone, cx),
             Event::Content(event) => self.told_of_long(event, cx),
         }
+    }
+
+    /// A node has its log read.
+    fn read_log(&self, ticket: u64, positions: Vec<u64>, cx: &mut HostCx<'_, Self>) {
+        let node = cx.node();
+        if self.expect.quiet_from.is_some_and(|from| from <= cx.view().now()) {
+            cx.fail("a log was read for nothing");
+        }
+        let record = |position: u64| cx.read(self.place(position, cx.view().log(node))?);
+        let bodies: Option<Vec<Option<Bytes>>> =
+            positions.into_iter().map(|position| record(position).map(Record::entry)).collect();
+        let Some(bodies) = bodies else { return cx.fail("a record is read that was forgotten") };
+        let crawls = self.crawls.get(&node).filter(|it| **it > 0 && cx.view().healed().is_none());
+        let after_us = 20 + crawls.map_or(0, |most_ms| cx.rng().below(ms((*most_ms).into())));
+        cx.command_after(after_us, Ask::Node(Command::Bodies { ticket, bodies }));
     }
 
     /// A node has a link closed.
@@ -115,7 +122,7 @@ impl Mesh {
     }
 
     /// Whether anybody may have been removed, or have gone with an inviter that forked.
-    fn may_be_removed(&self) -> bool {
+    pub(super) fn may_be_removed(&self) -> bool {
         let forks = !self.liars.is_empty() || !self.lossy.is_empty();
         self.removes || forks || !self.expelled.is_empty()
     }
@@ -126,6 +133,7 @@ impl Mesh {
             cx.mark(if torn.tail == Tail::Cut { "torn tail cut" } else { "torn record found" });
         }
         self.prompt.forget(node);
+        self.files.forget(node);
         self.deadlines.forget(node);
         // Its disk may keep less than was found durable.
         self.revealed.iter_mut().skip(node).step_by(self.nodes).for_each(|seq| *seq = 0);

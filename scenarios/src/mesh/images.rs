@@ -8,13 +8,14 @@ use bytes::Bytes;
 use quorate_core::frontier::Tip;
 use quorate_core::hash::Hash;
 use quorate_core::machine::Machine as _;
-use quorate_core::node::{Body, Node, Record, StoreRecord};
+use quorate_core::node::{Body, Image, Node, Record, StoreRecord};
 use quorate_core::store::Sealing;
 use quorate_sim::{System as _, View};
 
 use super::Mesh;
 use super::checks::check_indexes;
 use super::left::Sizes;
+use super::probe::Probe;
 
 /// So many records come between two images of a node: enough for something to reach back behind one.
 const EVERY: u64 = 40;
@@ -45,6 +46,7 @@ struct Outcome {
     sealing: Option<Sealing>,
     addresses: usize,
     parked: usize,
+    rests_on: Hash,
 }
 
 impl Outcome {
@@ -65,6 +67,7 @@ impl Outcome {
             sealing: status.sealing,
             addresses: node.contacts().count(),
             parked: status.parked,
+            rests_on: node.rests_on(),
         })
     }
 }
@@ -80,12 +83,7 @@ impl Mesh {
         }
         let settled = self.images.forgot.get(&node).is_none_or(|at| view.durable(node) > *at);
         if let Some(image) = actor.node.image().filter(|_| settled) {
-            let mut bytes = Vec::new();
-            assert!(image.draw(&mut |page| {
-                bytes.extend_from_slice(page);
-                true
-            }));
-            self.images.taken.insert(node, (next, bytes.into()));
+            self.images.taken.insert(node, (next, drawn(&image)));
         }
     }
 
@@ -104,35 +102,61 @@ impl Mesh {
         if repairs || records.values().any(damaged) {
             return Ok(());
         }
-        let mut again = self.boot(node).node;
-        let mut recall =
-            |positions: &[u64]| positions.iter().map(|at| records.get(at).cloned()).collect();
-        let Some(next) = again.resume(image, &mut recall) else {
+        let Some(again) = self.resumed(node, image, &records) else {
             view.mark("image refused");
             return Ok(());
         };
+        view.mark("image taken up");
+        again.check();
+        again.store().map_or(Ok(()), |store| check_indexes(node, store))?;
+        // Who has started from an image writes the next one.
+        let next = again.image().map(|image| self.resumed(node, &drawn(&image), &records));
+        let next = next.map(|next| next.ok_or(format!("node {node} refuses its newest image")));
         let mut whole = self.boot(node).node;
-        for (position, record) in &records {
-            whole.restore(Record::Store(record.clone()));
-            if *position >= next {
-                again.restore(Record::Store(record.clone()));
+        records.into_values().for_each(|record| whole.restore(Record::Store(record)));
+        let all: Vec<Node> = [whole, again].into_iter().chain(next.transpose()?).collect();
+        // Who reads the whole log opens what is sealed later.
+        let late = all.iter().any(Node::is_opening);
+        let mut whole = None;
+        for one in all {
+            let mut outcome = Outcome::of(&one);
+            outcome.iter_mut().filter(|_| late).for_each(Outcome::leave_out_what_is_read);
+            let bearing = Probe::start(self, node, one, view).bearing();
+            let it = (outcome, bearing.map_err(|wrong| format!("node {node} {wrong}"))?);
+            match &whole {
+                Some(whole) if it != *whole => {
+                    return Err(format!(
+                        "node {node} starts with {it:?} from an image, else {whole:?}"
+                    ));
+                }
+                Some(_) => {}
+                None => whole = Some(it),
             }
         }
-        again.check();
-        view.mark("image taken up");
-        again.store().map_or(Ok(()), |store| check_indexes(node, store))?;
-        // Who reads the whole log opens what is sealed later.
-        let late = [&again, &whole].iter().any(|node| node.is_opening());
-        let (mut again, mut whole) = (Outcome::of(&again), Outcome::of(&whole));
-        if late {
-            [&mut again, &mut whole]
-                .into_iter()
-                .flatten()
-                .for_each(Outcome::leave_out_what_is_read);
-        }
-        if again == whole {
-            return Ok(());
-        }
-        Err(format!("node {node} starts with {again:?} from its image, and without with {whole:?}"))
+        Ok(())
     }
+
+    /// Another process of `node` that has read an image and the records since, if it takes that.
+    fn resumed(
+        &self,
+        node: usize,
+        image: &Bytes,
+        records: &BTreeMap<u64, StoreRecord>,
+    ) -> Option<Node> {
+        let mut again = self.boot(node).node;
+        let mut recall =
+            |positions: &[u64]| positions.iter().map(|at| records.get(at).cloned()).collect();
+        let next = again.resume(image, &mut recall)?;
+        records.range(next..).for_each(|(_, record)| again.restore(Record::Store(record.clone())));
+        Some(again)
+    }
+}
+
+fn drawn(image: &Image) -> Bytes {
+    let mut bytes = Vec::new();
+    assert!(image.draw(&mut |page| {
+        bytes.extend_from_slice(page);
+        true
+    }));
+    bytes.into()
 }

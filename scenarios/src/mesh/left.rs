@@ -2,13 +2,14 @@
 //! the same as the one that has run all the time, and that one holds no more than it.
 
 use quorate_core::dag::{SlotName, Write};
-use quorate_core::machine::{Cx, Effects, Input, Machine as _, NodeId};
-use quorate_core::node::{Body, Command, Contact, Event, Message, Node, Record};
+use quorate_core::machine::Machine as _;
+use quorate_core::node::{Body, Contact, Node, Record};
 use quorate_core::sigchain::Chain;
 use quorate_core::store::Store;
 use quorate_sim::{System, View};
 
 use super::Mesh;
+use super::probe::Probe;
 
 /// What takes room in a store, for comparison. What lies above the end of a chain has no effect, and goes with a restart.
 #[derive(Debug, PartialEq, Eq)]
@@ -49,8 +50,12 @@ impl Mesh {
         let status = actor.node.status();
         // What is damaged takes more than the log, and two checkpoints keep what each of them lists.
         let is_damaged = view.log(node).iter().any(|(_, record)| super::is_rotten(record));
-        if is_damaged || store.rest().certificates.len() > 1 {
+        if is_damaged {
             return Ok(());
+        }
+        if store.rest().certificates.len() > 1 {
+            let bearing = self.started_again(node, view).bearing();
+            return bearing.map(drop).map_err(|wrong| format!("node {node} {wrong}"));
         }
         let count = |is: &dyn Fn(&Body) -> bool| {
             let records = view.log(node).iter().map(|(_, record)| record);
@@ -69,8 +74,8 @@ impl Mesh {
                 "the log of node {node} has {entries} entries, and needs {needed}"
             ));
         }
-        let fresh = self.started_again(node, view);
-        let (now, then) = (addresses(&actor.node), addresses(&fresh));
+        let fresh = self.started_again(node, view).node;
+        let (now, then) = (self.addresses(&actor.node), self.addresses(&fresh));
         if now != then && status.damaged == 0 {
             return Err(format!("node {node} knows {now:?}, and after a restart {then:?}"));
         }
@@ -99,45 +104,19 @@ impl Mesh {
     }
 
     /// Another process on the log of `node`, once it has read what is sealed.
-    fn started_again(&self, node: usize, view: &View<'_, Self>) -> Node {
-        let (mut fresh, log) = (self.boot(node).node, view.log(node));
-        log.iter().for_each(|(_, record)| fresh.restore(record.clone()));
-        let (now, wall) = (view.monotonic(node), view.wall(node));
-        let (cx, mut reads) = (Cx { me: fresh.id(), now, wall, entropy: 0 }, Reads::default());
-        fresh.handle(cx, Input::Start, &mut reads);
-        while let Some((ticket, positions)) = reads.0.pop() {
-            let body = |position| log.get(self.place(position, log)?)?.entry();
-            let bodies = positions.into_iter().map(body).collect();
-            fresh.handle(cx, Input::Command(Command::Bodies { ticket, bodies }), &mut reads);
-        }
-        fresh
-    }
-}
-
-/// Where members listen, as far as `node` knows.
-fn addresses(node: &Node) -> Vec<&Contact> {
-    let belongs = |id| node.store().is_some_and(|store| store.membership().may_hold(id));
-    node.contacts().filter(|it| !it.address.is_empty() && belongs(&it.node)).collect()
-}
-
-/// A host that does nothing but read the log: what it was asked for.
-#[derive(Default)]
-struct Reads(Vec<(u64, Vec<u64>)>);
-
-impl Effects<Node> for Reads {
-    fn persist(&mut self, _: Record) {}
-
-    fn send(&mut self, _: NodeId, _: Message) {}
-
-    fn send_now(&mut self, _: NodeId, _: Message) {}
-
-    fn emit(&mut self, event: Event) {
-        if let Event::Read { ticket, positions } = event {
-            self.0.push((ticket, positions));
-        }
+    fn started_again<'a>(&'a self, node: usize, view: &View<'a, Self>) -> Probe<'a> {
+        let mut fresh = self.boot(node).node;
+        view.log(node).iter().for_each(|(_, record)| fresh.restore(record.clone()));
+        let mut probe = Probe::start(self, node, fresh, view);
+        probe.read();
+        probe
     }
 
-    fn emit_now(&mut self, event: Event) {
-        self.emit(event);
+    /// Where members listen, as far as `node` knows. Whom its ticket has named without an address it knows again after a restart,
+    /// if that one was removed and is back.
+    fn addresses<'a>(&self, node: &'a Node) -> Vec<&'a Contact> {
+        let belongs = |id| node.store().is_some_and(|store| store.membership().may_hold(id));
+        let counts = |it: &Contact| !it.address.is_empty() || !self.may_be_removed();
+        node.contacts().filter(|it| counts(it) && belongs(&it.node)).collect()
     }
 }

@@ -37,6 +37,12 @@ impl Mesh {
         }
     }
 
+    pub(super) fn drop_long(&mut self, value: u8, cx: &mut HostCx<'_, Self>) {
+        self.long.kept.remove(&(cx.node(), value));
+        let content = Hash::of(&bytes(value));
+        Self::ask(Command::Content(Order::Keeps { content, keeps: false }), cx);
+    }
+
     pub(super) fn read_long(&mut self, value: u8, cx: &mut HostCx<'_, Self>) {
         self.long.last += 1;
         let (reader, all) = (self.long.last, bytes(value));
@@ -77,7 +83,7 @@ impl Mesh {
             let Some((_, value)) = self.long.readers.remove(&reader) else { continue };
             Self::ask(Command::Content(Order::Leave(reader)), cx);
             let is_kept = self.long.kept.iter().any(|(_, kept)| *kept == value);
-            if got != is_kept.then(|| bytes(value)) && (got.is_some() || self.expect.finds_long) {
+            if got.as_ref().map_or(is_kept && self.expect.finds_long, |got| *got != bytes(value)) {
                 cx.fail(format!("who reads the long value {value} gets {got:?}"));
             }
         }

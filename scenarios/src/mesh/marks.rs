@@ -56,9 +56,9 @@ quorate_sim::marks! {
         WriteError::RemovedForGood(_) => "write refused: removed for good",
         WriteError::NotSealed => "write refused: not sealed",
         WriteError::Lost { .. } => "write refused: lost",
-        ;
-        // Of 1,024 writes that wait, and of a counter that its author cannot read: tests of the node and of sealed stores.
         WriteError::Busy => "write refused: busy",
+        ;
+        // Of a counter that its author cannot read: tests of sealed stores.
         WriteError::Unread { .. } => "write refused: unread",
     }
 
@@ -90,8 +90,6 @@ quorate_sim::marks! {
         Command::Part(_) => "parted from a peer",
         Command::Expel { .. } => "expelled",
         Command::Full(_) => "room changed",
-        ;
-        // Of a watch that has lagged.
         Command::Resync(_) => "watch begun anew",
     }
 
@@ -152,18 +150,16 @@ quorate_sim::marks! {
         Err(PruneError::TooManyAbsent) => "pruning refused: too many absent",
         Err(PruneError::NothingNew) => "pruning refused: nothing new",
         Err(PruneError::Sealed) => "pruning refused: sealed",
-        ;
-        // Of 16,384 authors; and of the microseconds in which a host reads its log.
-        Err(PruneError::TooManyChains) => "pruning refused: too many chains",
         Err(PruneError::Opening) => "pruning refused: opening",
+        ;
+        // Of 16,384 authors.
+        Err(PruneError::TooManyChains) => "pruning refused: too many chains",
     }
 
     /// What came of a ticket.
     joined(Result<Hash, JoinError>) in JOINED {
         Ok(_) => "ticket taken",
         Err(JoinError::AlreadyJoined) => "ticket refused: joined already",
-        ;
-        // Of a second store, which these meshes lack.
         Err(JoinError::HasEntries { .. }) => "ticket refused: has entries",
     }
 
@@ -171,8 +167,6 @@ quorate_sim::marks! {
     loaded(Result<(u64, u64), LoadError>) in LOADED {
         Ok(_) => "file taken",
         Err(LoadError::NothingNew) => "file refused: nothing new",
-        ;
-        // Of files that are damaged or come slowly, and those of a second store.
         Err(LoadError::OtherStore(_)) => "file refused: other store",
         Err(LoadError::Overtaken) => "file refused: overtaken",
         Err(LoadError::Busy) => "file refused: busy",
@@ -199,6 +193,7 @@ quorate_sim::marks! {
         Op::PruneOld(..) => "op: prune old",
         Op::Falsify => "op: falsify",
         Op::Exaggerate => "op: exaggerate",
+        Op::Garble(_) => "op: garble",
         Op::Visitors(_) => "op: visitors",
         Op::Fill { .. } => "op: fill",
         Op::Operate(Deed::Found) => "deed: found",
@@ -216,6 +211,11 @@ quorate_sim::marks! {
         Op::Operate(Deed::Plan) => "deed: plan",
         Op::Operate(Deed::Load(_)) => "deed: load",
         Op::Operate(Deed::Mirror(_)) => "deed: mirror",
+        Op::Operate(Deed::Carry { .. }) => "deed: carry",
+        Op::Operate(Deed::Crawl(_)) => "deed: crawl",
+        Op::Operate(Deed::Keep(_)) => "deed: keep",
+        Op::Operate(Deed::Stray) => "deed: stray",
+        Op::Operate(Deed::Drop(_)) => "deed: drop",
         Op::Lie(Lie::Equivocate) => "lie: equivocate",
         Op::Lie(Lie::Orphans(_)) => "lie: orphans",
         Op::Lie(Lie::Future(_)) => "lie: future",
@@ -237,6 +237,8 @@ quorate_sim::marks! {
         Op::Call(_) => "op: call",
         Op::Lie(Lie::Chorus { .. }) => "lie: chorus",
         Op::Crowd(_) => "op: crowd",
+        Op::Spray => "op: spray",
+        Op::Throng => "op: throng",
         Op::ExpelLower(_) => "op: expel lower",
     }
 
@@ -245,8 +247,6 @@ quorate_sim::marks! {
         WatchUpdate::Now(_) => "watch begins",
         WatchUpdate::Live => "watch live",
         WatchUpdate::Changed(_) => "watch tells",
-        ;
-        // Of 8,192 updates that wait, and of 1,024 watches: tests of watches.
         WatchUpdate::Lagged => "watch lagged",
         WatchUpdate::Refused => "watch refused",
     }

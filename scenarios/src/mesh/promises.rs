@@ -73,6 +73,9 @@ impl Mesh {
         if let Some(contact) = actor.node.contacts().find(|it| is_whole && gone(&it.node)) {
             return Err(format!("node {node} keeps {contact:?}, who was removed"));
         }
+        if actor.node.awaits_snapshot() {
+            return Err(format!("node {node} still waits for a snapshot"));
+        }
         if actor.node.is_said_to_be_removed() && !self.dials && self.few.is_none() {
             return Err(format!("node {node} belongs, and says that it was removed"));
         }

@@ -82,6 +82,12 @@ pub enum Op {
     Falsify,
     /// Tells everybody the largest numbers that there are.
     Exaggerate,
+    /// Sends everybody a message of this kind, as no honest node does.
+    Garble(u8),
+    /// Puts as many keys as one write may have.
+    Spray,
+    /// Begins one watch more than a node may have, and ends them.
+    Throng,
     /// So many strangers come and go.
     Visitors(#[serde(deserialize_with = "at_most::<ENTRIES_MAX, _, _>")] u16),
 }
@@ -126,6 +132,8 @@ pub struct Expect {
     pub heard_from: Option<SimTime>,
     /// Nothing is wrong with the network but what a scenario cuts, so that all has its deadline.
     pub sound: bool,
+    /// And nodes are not linked to all, so that each owes its peers whatever it holds.
+    pub relays: bool,
     /// Only this node's clock is wrong, so no other is refused a write for its own.
     pub wrong_clock: Option<usize>,
     /// Nobody owes anything to these, for they are slow.

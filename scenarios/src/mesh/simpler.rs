@@ -39,6 +39,9 @@ pub(crate) fn simpler(op: &Op) -> Vec<Op> {
         | Op::Deaf(_)
         | Op::Call(_)
         | Op::Falsify
+        | Op::Garble(_)
+        | Op::Spray
+        | Op::Throng
         | Op::Exaggerate => Vec::new(),
         Op::Visitors(count) => smaller((*count).into()).map(|n| Op::Visitors(n as u16)).collect(),
         Op::PruneOld(absent_after, _) => vec![Op::Prune(*absent_after)],

@@ -2,12 +2,12 @@
 //! two seconds.
 //!
 //! - It is linked to members alone, and to guests whose tickets count.
-//! - Its status names the peers that it has said to be there, and those that are full.
+//! - Its status names the peers that it has said to be there, and those that are full; and counts what it has told.
 //! - No entry waits for longer than orphans may.
 
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
-use quorate_core::node::PARTING_MS;
+use quorate_core::node::{PARTING_MS, Status};
 use quorate_core::orphans::ORPHAN_TTL_MS;
 use quorate_core::store::Store;
 use quorate_sim::{View, ms};
@@ -40,6 +40,10 @@ impl Mesh {
             return Err(format!("node {node} talks to {stranger}, who does not belong"));
         }
         check_lacking(node, actor, store)?;
+        let status = actor.node.status();
+        let counts =
+            actor.conduct.tally.check(&status).and_then(|()| check_status(&status, actor, store));
+        counts.map_err(|wrong| format!("node {node} {wrong}"))?;
         let now = view.monotonic(node);
         let orphans = store.orphans();
         let all = orphans.authors().into_iter().flat_map(|author| orphans.of(author, 0));
@@ -71,6 +75,21 @@ impl Mesh {
         };
         !self.redeemed.iter().filter(|(guest, ..)| view.id(*guest) == *peer).any(counts)
     }
+}
+
+/// What the status says of the store is so.
+fn check_status(status: &Status, actor: &Actor, store: &Store) -> Result<(), String> {
+    let (orphans, me) = (store.orphans(), actor.node.id());
+    let all = store.rest().certificates.iter().map(|it| &it.checkpoint);
+    let passed_over = all.filter(|it| it.absent.contains(&me)).map(|it| it.at).max();
+    let waits = (orphans.len(), orphans.bytes(), orphans.parked(), orphans.dropped());
+    let is_so = (status.held, status.next_position) == (store.held(), store.next_position())
+        && (status.orphans, status.orphan_bytes, status.parked, status.orphans_dropped) == waits
+        && (status.passed_over, &status.lost) == (passed_over, &store.lost())
+        && status.awaits == actor.node.awaited_mirrors()
+        && status.announcements.0 == actor.node.announcements().count()
+        && !(status.writable && status.lost.is_some());
+    if is_so { Ok(()) } else { Err(format!("says what is not so: {status:?}")) }
 }
 
 /// Hosts look for members on the LAN while some are lacking.

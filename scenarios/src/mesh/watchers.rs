@@ -8,7 +8,7 @@ use quorate_core::entry::Link;
 use quorate_core::node::{Command, Holds, Shown, WatchUpdate};
 use quorate_core::store::{Change, Store};
 use quorate_core::value::{Found, read, scan};
-use quorate_core::watch::{Pattern, WINDOW};
+use quorate_core::watch::{MAX_WATCHES, Pattern, WINDOW};
 use quorate_sim::{HostCx, Rng, ms};
 use serde::{Deserialize, Serialize};
 
@@ -115,6 +115,15 @@ impl Mesh {
             let watcher = Watcher { node, keys, known, live: false, untaken: 0, owed, after };
             self.watchers.all.insert(watch, watcher);
         }
+    }
+
+    /// Begins more watches than a node may have, of a key that nobody writes, and ends them.
+    pub(super) fn throng(cx: &mut HostCx<'_, Self>) {
+        let watches = u64::MAX - MAX_WATCHES as u64..=u64::MAX;
+        for watch in watches.clone() {
+            Self::ask(Command::Watch { watch, pattern: Pattern::Key("none".into()) }, cx);
+        }
+        watches.for_each(|watch| _ = Self::ask(Command::Unwatch(watch), cx));
     }
 
     /// Ends the first watch of a node.

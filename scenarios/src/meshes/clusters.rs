@@ -94,6 +94,47 @@ pub(super) fn mesh_cluster_removed(seed: u64) -> (Mesh, Plan<Op>) {
 /// The disk of a node goes back in time, and its host cannot tell: the node votes with what it has, until
 /// another gives it back what it had written itself. Whoever looks after the cluster has it begin anew.
 pub(super) fn mesh_cluster_rolled_back(seed: u64) -> (Mesh, Plan<Op>) {
+    let (plan, ..) = rolled_back(seed);
+    called(seed, 3, plan)
+}
+
+/// The same while it is cut off, so that it writes over what it has forgotten.
+pub(super) fn mesh_cluster_forked(seed: u64) -> (Mesh, Plan<Op>) {
+    let (plan, victim, restored) = rolled_back(seed);
+    let plan = plan.fault(restored, Fault::split(&[victim], &[0, 3 - victim]).lasting(secs(5))).op(
+        restored.after_us(secs(4)),
+        victim,
+        put("k0", "anew"),
+    );
+    let (mut mesh, plan) = called(seed, 3, plan);
+    mesh.expect.cut.insert(victim);
+    mesh.expect.forked = Some(victim);
+    (mesh, plan)
+}
+
+/// The nodes of a cluster have to hear each other, though the mesh leaves it to chance who is linked to whom. They die and are
+/// parted, also while the cluster grows.
+pub(super) fn mesh_cluster_large(seed: u64) -> (Mesh, Plan<Op>) {
+    const NODES: u64 = 4;
+    let mut rng = Rng::stream(seed, "large cluster", 0);
+    let (_, mut plan) = mesh(NODES as usize, Plan::calm(at(16)));
+    for from_ms in [500, 500, 6_000, 9_000] {
+        let (one, other) = (1 + rng.below(NODES - 1) as usize, rng.below(NODES) as usize);
+        let apart = if one == other || rng.below(2) == 0 {
+            Fault::crash(one)
+        } else {
+            Fault::cut_pairs(&[(one, other)])
+        };
+        plan = plan
+            .fault(SimTime::ms(from_ms + rng.below(2_000)), apart.lasting(ms(rng.below(12_000))));
+    }
+    let (mut mesh, plan) = called(seed, NODES as usize, plan);
+    (mesh.ops, mesh.few, mesh.dials) = (10, Some((2, 2)), true);
+    (mesh, plan)
+}
+
+/// Whose disk goes back, and when.
+fn rolled_back(seed: u64) -> (Plan<Op>, usize, SimTime) {
     let mut rng = Rng::stream(seed, "rolled back", 0);
     let (_, mut plan) = mesh(3, Plan::calm(at(35)));
     let victim = 1 + rng.below(2) as usize;
@@ -109,5 +150,5 @@ pub(super) fn mesh_cluster_rolled_back(seed: u64) -> (Mesh, Plan<Op>) {
     for when in (18_000..60_000).step_by(700) {
         plan = plan.op(SimTime::ms(when), 0, Op::Call(Call::LookAfter(victim)));
     }
-    called(seed, 3, plan)
+    (plan, victim, restored)
 }

@@ -1,6 +1,6 @@
 //! Everything at once, and nothing at all.
 
-use quorate_sim::{Fault, Plan, Regions, Rng, SimTime, System as _, ms, secs};
+use quorate_sim::{Fault, Plan, Regions, Rng, SimTime, System as _, Topology, ms, secs};
 
 use super::{at, mesh};
 use crate::lies::Lie;
@@ -87,6 +87,28 @@ pub(super) fn soon(seed: u64) -> (Mesh, Plan<Op>) {
         plan = plan.fault(SimTime::ms(6_000 + rng.below(20_000)), Fault::WallJump { node, by_us });
     }
     (mesh, plan)
+}
+
+/// Nothing is wrong, but each is linked to its neighbours in a line alone. The mesh may count as large, and have a node of the
+/// first version then.
+pub(super) fn relayed(seed: u64) -> (Mesh, Plan<Op>) {
+    const NODES: u64 = 4;
+    let (mut mesh, mut plan) = mesh(NODES as usize, Plan::calm(at(24)));
+    let mut rng = Rng::stream(seed, "relayed", 0);
+    (plan.topology, plan.poll_us, mesh.ops_from) = (Topology::Line, secs(1), at(8));
+    (mesh.ops, mesh.expect.sound, mesh.expect.relays) = (20, true, true);
+    mesh.few = (seed % 2 == 1).then_some((2, 2));
+    mesh.older.extend((seed % 6 == 3).then(|| rng.below(NODES) as usize));
+    let by = rng.below(NODES) as usize;
+    // Nothing else is written afterwards that would show a gap.
+    plan = plan.op(at(23), by, Op::Import(rng.below(140) as u32));
+    let moves = Op::Operate(Deed::Move(1));
+    for (seconds, op) in [(9, Op::KeepLong(0, true)), (13, moves), (18, Op::Operate(Deed::Drop(0)))]
+    {
+        plan = plan.op(at(seconds), by, op);
+    }
+    let away = 1 + rng.below(NODES - 1) as usize;
+    (mesh, plan.fault(at(12), Fault::crash(away).lasting(ms(rng.below(6_000)))))
 }
 
 /// One is cut off from all the others, and back, and nothing else is wrong.

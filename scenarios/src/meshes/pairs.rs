@@ -7,8 +7,8 @@ use quorate_sim::pairs::{Move, paired};
 use quorate_sim::{Fault, Plan, Ratio, Rng, SimTime, ms, secs};
 
 use super::{at, mesh, watched};
-use crate::lies::Lie;
-use crate::mesh::{Deed, Mesh, Op};
+use crate::lies::{GARBLED, Lie};
+use crate::mesh::{Deed, Flaw, Mesh, Op};
 
 type Turn<'a> = quorate_sim::pairs::Turn<'a, Op>;
 
@@ -37,6 +37,10 @@ static MOVES: &[Move<Mesh>] = &[
     |mesh, turn| lie_that_waits(mesh, turn, Lie::CiteNothing),
     |mesh, turn| as_liar(mesh, turn, Op::Falsify),
     |mesh, turn| as_liar(mesh, turn, Op::Exaggerate),
+    |mesh, turn| {
+        let kind = turn.rng.below(GARBLED.into()) as u8;
+        as_liar(mesh, turn, Op::Garble(kind));
+    },
     |_, turn| deed(turn, |_| Deed::Found),
     |_, turn| deed(turn, |peer| Deed::Sync(Some(peer))),
     |_, turn| deed(turn, Deed::Trust),
@@ -51,6 +55,14 @@ static MOVES: &[Move<Mesh>] = &[
     |_, turn| deed(turn, |peer| Deed::Full { for_ms: 3_000, room: 1 << (5 * peer) }),
     |_, turn| deed(turn, |_| Deed::Plan),
     |_, turn| deed(turn, Deed::Load),
+    |_, turn| {
+        let flaw = (turn.rng.below(2) == 0).then(|| Flaw::drawn(turn.rng));
+        here(turn, Op::Operate(Deed::Carry { from: 0, pace_ms: 700, flaw }));
+    },
+    |_, turn| deed(turn, |_| Deed::Crawl(2_000)),
+    |_, turn| deed(turn, |seconds| Deed::Keep(Some(seconds as u16))),
+    |_, turn| deed(turn, |_| Deed::Stray),
+    |_, turn| deed(turn, |_| Deed::Drop(0)),
     |_, turn| deed(turn, |_| Deed::Mirror(GUEST)),
     |_, turn| here(turn, Op::Invite(GUEST)),
     |_, turn| {

@@ -1,0 +1,115 @@
+//! When reads wait: by "Reading after an absence" in `docs/protocols/node.md`.
+//!
+//! - They wait for the mirrors that are known after a start, for one that is back after a long cut, and never else.
+//! - They go on as soon as all has come that one of these holds and is readable, none can be reached, or the time is up; and no
+//!   sooner.
+
+use std::collections::BTreeSet;
+
+use quorate_core::machine::{NodeId, Time};
+use quorate_core::node::{
+    CATCH_UP_WAIT_MAX_MS, CATCH_UP_WAIT_MS, Command, LONG_CUT_MS, Message, Notice,
+};
+use quorate_core::transfer;
+
+use super::{Cause, Seen, Verdict};
+
+/// What reads wait for, and since when no mirror has been there.
+#[derive(Clone, Debug, Default)]
+pub(super) struct CatchUp {
+    wait: Option<Wait>,
+    cut_since: Option<Time>,
+}
+
+#[derive(Clone, Debug)]
+struct Wait {
+    mirrors: BTreeSet<NodeId>,
+    until: Time,
+    at_most: Time,
+    /// Whether one of them has told all for sure, and whether one may have.
+    is_told: bool,
+    may_be_told: bool,
+}
+
+impl CatchUp {
+    pub(super) fn judge(&mut self, seen: &Seen<'_>) -> Verdict {
+        let awaited = self.follow_mirrors(seen);
+        let must_wait = !awaited.is_empty() && !seen.setup.keeps;
+        if seen.step.has(&Notice::CatchingUp(true)) != must_wait {
+            return Err(format!("is to have reads wait for {awaited:?}, and says otherwise"));
+        }
+        if must_wait {
+            let after = |ms| seen.cx.now.after_ms(ms);
+            let (until, at_most) = (after(CATCH_UP_WAIT_MS), after(CATCH_UP_WAIT_MAX_MS));
+            let (is_told, may_be_told) = (false, false);
+            self.wait = Some(Wait { mirrors: awaited, until, at_most, is_told, may_be_told });
+        }
+        let Some(wait) = &mut self.wait else { return Ok(()) };
+        let must_end = wait.is_over(seen) | (wait.is_told && !seen.now.opens);
+        let may_end = must_end || wait.may_be_told && !seen.now.opens;
+        let ends = seen.step.has(&Notice::CatchingUp(false));
+        if ends && !may_end || must_end && !ends {
+            return Err(format!("lets reads go on: {ends}; opens: {}; {wait:?}", seen.now.opens));
+        }
+        let until = wait.until;
+        self.wait.take_if(|_| ends);
+        let awaited = self.wait.iter().flat_map(|wait| &wait.mirrors);
+        if !awaited.eq(&seen.node.awaited_mirrors()) {
+            return Err(format!("names other mirrors than those of {:?}", self.wait));
+        }
+        if ends { Ok(()) } else { seen.wakes_by(until, "to let reads go on") }
+    }
+
+    /// The mirrors for which reads begin to wait.
+    fn follow_mirrors(&mut self, seen: &Seen<'_>) -> BTreeSet<NodeId> {
+        let (now, held) = (seen.cx.now, &seen.now.held);
+        if let Cause::Start = seen.cause {
+            self.cut_since = Some(now);
+            let known = seen.node.contacts().map(|contact| contact.node);
+            return known.filter(|it| *it != seen.cx.me && held.is_mirror(it)).collect();
+        }
+        let mut awaited = BTreeSet::new();
+        for notice in seen.step.notices() {
+            match notice {
+                Notice::Opened(peer) if seen.was.held.is_mirror(peer) => {
+                    let since = self.cut_since.take();
+                    if let Some(wait) = &mut self.wait {
+                        wait.mirrors.insert(*peer);
+                    } else if since.is_some_and(|it| it.after_ms(LONG_CUT_MS) <= now) {
+                        awaited.insert(*peer);
+                    }
+                }
+                Notice::Closed(peer)
+                    if held.is_mirror(peer) && !seen.staying().any(|it| held.is_mirror(&it)) =>
+                {
+                    self.cut_since = Some(now);
+                }
+                _ => {}
+            }
+        }
+        awaited
+    }
+}
+
+impl Wait {
+    /// Takes in a step; whether it is no use to wait any longer.
+    fn is_over(&mut self, seen: &Seen<'_>) -> bool {
+        self.is_told |= self.mirrors.iter().any(|it| seen.step.has(&Notice::InSync(*it)));
+        match seen.cause {
+            Cause::Synced(peer)
+            | Cause::Told(peer, Message::Transfer(transfer::Message::Page { last: true, .. })) => {
+                self.may_be_told |= self.mirrors.contains(peer);
+                false
+            }
+            Cause::Asked(Command::Unreachable(peer)) if !seen.open.contains_key(peer) => {
+                self.mirrors.remove(peer);
+                self.mirrors.is_empty()
+            }
+            Cause::Tick if self.until <= seen.cx.now => {
+                self.until = self.at_most;
+                self.at_most <= seen.cx.now || !seen.there().any(|it| self.mirrors.contains(&it))
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Whom a node stays linked to, and what it announces: by `docs/protocols/overlay.md` and `providers.md`.
+//!
+//! - In a small mesh it dials all whom it has met. In a large one it dials the nodes of its cluster, and lets go of none of them,
+//!   nor of one that knows no overlay. It dials nobody by itself who was removed.
+//! - A mirror is told no announcement, and tells none.
+//! - Its own says soon what it has put, and where it listens now; and not what it keeps no more.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::cluster::Role;
+use quorate_core::content;
+use quorate_core::handshake::{self, feature};
+use quorate_core::hash::Hash;
+use quorate_core::machine::{NodeId, Time};
+use quorate_core::membership::State;
+use quorate_core::node::{Command, Event, Message};
+use quorate_core::providers::{self, PACE_MS, Topic};
+use quorate_core::store::Store;
+
+use super::{Cause, Seen, Verdict};
+
+/// So soon a node of its cluster is dialled, and an announcement is made, in milliseconds.
+const SOON_MS: u64 = 4 * PACE_MS;
+
+/// What it has asked of its host, and was asked to announce.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Neighbours {
+    dialled: BTreeSet<NodeId>,
+    /// Who knows no overlay.
+    older: BTreeSet<NodeId>,
+    /// Since when a node of its cluster is neither there nor dialled.
+    neglected: Option<(NodeId, Time)>,
+    /// Whether it is to provide a content, and by when.
+    provides: BTreeMap<Hash, (bool, Time)>,
+    /// Where it has moved, and by when it says so.
+    moved: Option<(String, Time)>,
+}
+
+impl Neighbours {
+    pub(super) fn judge(&mut self, seen: &Seen<'_>, store: &Store) -> Verdict {
+        self.judge_choice(seen, store)?;
+        self.judge_dialling(seen)?;
+        let is_mirror = |peer| seen.was.held.is_mirror(peer) && seen.now.held.is_mirror(peer);
+        let announces = |it: &&(NodeId, Message)| matches!(it.1, Message::Providers(_));
+        let mut told = seen.step.sent.iter().filter(announces).map(|(to, _)| to);
+        if let Some(peer) = told.find(|peer| seen.setup.keeps || is_mirror(peer)) {
+            return Err(format!("speaks of announcements with {peer:?}, and one is a mirror"));
+        }
+        if store.membership().is_active(&seen.cx.me) && !seen.setup.keeps {
+            return self.judge_announcement(seen);
+        }
+        (self.provides, self.moved) = Default::default();
+        Ok(())
+    }
+
+    fn judge_choice(&mut self, seen: &Seen<'_>, store: &Store) -> Verdict {
+        match seen.cause {
+            Cause::Told(
+                peer,
+                Message::Handshake(handshake::Message::Welcome { introduction, .. }),
+            ) => {
+                self.older.extend((introduction.features & feature::OVERLAY == 0).then_some(*peer));
+            }
+            Cause::Asked(Command::Meet(contact)) => {
+                let dial = Event::Dial { contact: contact.clone(), told_by: None };
+                let is_owed = !seen.is_large(seen.now) || seen.node.cluster().counts(&contact.node);
+                if is_owed && !seen.step.told.contains(&dial) {
+                    return Err(format!("hears of {contact:?}, and does not dial it"));
+                }
+                return Ok(());
+            }
+            _ => {}
+        }
+        let is_removed =
+            |id| store.membership().get(id).is_some_and(|it| it.state == State::Removed);
+        for event in &seen.step.told {
+            match event {
+                Event::Release(peer) if self.older.contains(peer) => {
+                    return Err(format!("lets go of {peer:?}, who knows no overlay"));
+                }
+                Event::Dial { contact, .. }
+                    if seen.is_tick() && !seen.has_moved() && is_removed(&contact.node) =>
+                {
+                    return Err(format!("dials {contact:?}, who was removed"));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn judge_dialling(&mut self, seen: &Seen<'_>) -> Verdict {
+        let cluster = seen.node.cluster();
+        let known = || seen.node.contacts().map(|it| it.node).filter(|it| *it != seen.cx.me);
+        for event in &seen.step.told {
+            match event {
+                Event::Dial { contact, told_by: None } => drop(self.dialled.insert(contact.node)),
+                Event::Undial(peer) | Event::Release(peer) => {
+                    self.dialled.remove(peer);
+                    if cluster.counts(peer) && known().any(|it| it == *peer) {
+                        return Err(format!("lets go of {peer:?}, who is of its cluster"));
+                    }
+                    if matches!(event, Event::Release(_)) && seen.stays(peer) {
+                        return Err(format!("has a link ended, and talks on to {peer:?}"));
+                    }
+                }
+                _ => {}
+            }
+        }
+        let (is_large, starts) = (seen.is_large(seen.now), matches!(seen.cause, Cause::Start));
+        let grows = is_large && (starts || !seen.is_large(seen.was));
+        if starts || grows || !is_large && seen.has_moved() {
+            let is_owed =
+                |it: &NodeId| !is_large || seen.now.held.is_mirror(it) || cluster.counts(it);
+            if let Some(peer) = known().filter(is_owed).find(|it| !self.dialled.contains(it)) {
+                return Err(format!("does not dial {peer:?}"));
+            }
+        }
+        if is_large && seen.is_tick() && cluster.role() != Role::Outside {
+            let is_near = |it: &NodeId| seen.open.contains_key(it) || self.dialled.contains(it);
+            let voter = known().find(|it| cluster.counts(it) && !is_near(it));
+            let before = self.neglected.filter(|(it, _)| Some(*it) == voter);
+            self.neglected = before.or(voter.map(|it| (it, seen.cx.now)));
+            if let Some((voter, _)) = before.filter(|it| it.1.after_ms(SOON_MS) <= seen.cx.now) {
+                return Err(format!("does not dial {voter:?}, who is of its cluster"));
+            }
+        }
+        Ok(())
+    }
+
+    fn judge_announcement(&mut self, seen: &Seen<'_>) -> Verdict {
+        let (now, soon) = (seen.cx.now, seen.cx.now.after_ms(SOON_MS));
+        match seen.cause {
+            Cause::Asked(Command::Providers(providers::Command::Provide(content))) => {
+                self.provides.extend(seen.is_large(seen.now).then_some((*content, (true, soon))));
+            }
+            Cause::Asked(Command::Content(content::Command::Keeps { content, keeps })) => {
+                self.provides.remove(content);
+                self.provides.extend((!keeps).then_some((*content, (false, soon))));
+            }
+            Cause::Asked(Command::Address(address)) => {
+                self.moved = Some((address.clone().unwrap_or_default(), soon));
+            }
+            Cause::Tick => {
+                let own = || seen.node.announcements().find(|it| it.node == seen.cx.me);
+                for (content, (must, _)) in self.provides.extract_if(.., |_, it| it.1 <= now) {
+                    if own().is_some_and(|it| it.provides.contains(&Topic::Content(content)))
+                        != must
+                    {
+                        return Err(format!("is to announce {content:?}: {must}, and errs"));
+                    }
+                }
+                if let Some((address, _)) = self.moved.take_if(|(_, by)| *by <= now)
+                    && own().is_some_and(|it| !it.provides.is_empty() && it.address != address)
+                {
+                    return Err("announces an address that it has no more".to_owned());
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

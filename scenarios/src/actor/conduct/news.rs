@@ -1,0 +1,181 @@
+//! How a node passes on what is new: by `docs/protocols/transfer.md` and `overlay.md`.
+//!
+//! - What it writes itself it pushes to all its peers at once, also to one that it removes by it.
+//! - In a small mesh it pushes what was pushed to it, if that is new and little, to all others; and nothing else.
+//! - In a large one each of them is pushed it or told of it within a second, unless it has said that it has it.
+//! - What it is told of and lacks it asks for.
+
+use std::collections::BTreeMap;
+
+use quorate_core::gap;
+use quorate_core::machine::{NodeId, Time};
+use quorate_core::node::{Event, Message, Notice};
+use quorate_core::spread::tree::{self, Prefix};
+use quorate_core::spread::{MAX_NEWS, MAX_NEWS_BYTES, News, Word};
+use quorate_core::store::Store;
+
+use super::{Cause, Seen, Verdict};
+
+/// So soon a peer is told, in milliseconds: word is gathered, and over a long link one end waits for the other's.
+const TOLD_MS: u64 = 1_000;
+/// So soon it asks, in milliseconds: it waits for its parent in a tree first, and for who is near.
+const ASKED_MS: u64 = 3_000;
+
+/// What it owes its peers in a large mesh, and they it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Spreading {
+    /// Up to where each peer has said that it holds each chain.
+    said: BTreeMap<(NodeId, Prefix), u64>,
+    /// Of which entry each is to be told, and by when.
+    untold: BTreeMap<(NodeId, Prefix), (u64, Time)>,
+    /// For which entry of an author it is to ask, who has told of that, and by when.
+    unasked: BTreeMap<NodeId, (u64, NodeId, Time)>,
+    /// Up to where it has asked for each chain: it does not do so again at each word.
+    asked: BTreeMap<NodeId, u64>,
+}
+
+impl Spreading {
+    pub(super) fn judge(&mut self, seen: &Seen<'_>, store: &Store) -> Verdict {
+        for peer in seen.gone() {
+            self.said.retain(|(by, _), _| *by != peer);
+            self.untold.retain(|(to, _), _| *to != peer);
+            self.unasked.retain(|_, (_, by, _)| *by != peer);
+        }
+        if seen.has_moved() && !seen.step.prunes() {
+            judge_own(seen)?;
+            self.judge_relay(seen, store)?;
+        }
+        self.hear(seen);
+        self.judge_words(seen)
+    }
+
+    fn judge_relay(&mut self, seen: &Seen<'_>, store: &Store) -> Verdict {
+        let Some((from, Message::News(_))) = seen.told() else { return Ok(()) };
+        let is_cut = seen.step.notices().any(|it| matches!(it, Notice::Cut { .. }));
+        let (mut count, mut bytes, mut tips) = (0, 0, Vec::new());
+        for (author, now) in &seen.now.held.chains {
+            let before = seen.was.held.chain(author).held;
+            let Some(chain) = store.chains().of(author).filter(|_| now.held > before) else {
+                continue;
+            };
+            count += (now.held - before) as usize;
+            bytes += chain.from(before + 1).map(|meta| meta.bytes as usize).sum::<usize>();
+            tips.extend((now.height > before).then_some((prefix(author), now.height)));
+        }
+        let is_few = count <= 1 || count <= MAX_NEWS && bytes <= MAX_NEWS_BYTES;
+        for peer in seen.staying().filter(|_| seen.stays(&from)) {
+            let (pushed, is_owed) = (pushed(seen, peer), is_few && peer != from);
+            if pushed > if is_owed { count } else { 0 } && !is_cut {
+                return Err(format!(
+                    "pushes {pushed} entries to {peer:?}, of {count} that are new"
+                ));
+            }
+            if !is_owed || tips.is_empty() {
+                continue;
+            }
+            if !seen.is_large(seen.now) && (pushed == 0 || pushed < count && !is_cut) {
+                return Err(format!("does not pass on to {peer:?} what is new"));
+            }
+            for (author, height) in tips.iter().filter(|_| pushed == 0) {
+                let due = (*height, seen.cx.now.after_ms(TOLD_MS));
+                self.untold.entry((peer, *author)).or_insert(due);
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes in what a peer says that it holds.
+    fn hear(&mut self, seen: &Seen<'_>) {
+        let Some((from, message)) = seen.told().filter(|(from, _)| seen.stays(from)) else {
+            return;
+        };
+        let held = &seen.now.held;
+        for (of, height) in words(message) {
+            let said = self.said.entry((from, of)).or_default();
+            *said = height.max(*said);
+            let mut members = held.members.iter().map(|(id, ..)| id);
+            let Some(author) = members.find(|id| prefix(id) == of) else { continue };
+            let chain = held.chain(author);
+            let is_near = (chain.height + 1..=chain.height + MAX_NEWS as u64).contains(&height);
+            if is_near && self.asked.get(author).is_none_or(|to| *to <= chain.height) {
+                self.unasked.entry(*author).or_insert((
+                    height,
+                    from,
+                    seen.cx.now.after_ms(ASKED_MS),
+                ));
+            }
+        }
+    }
+
+    fn judge_words(&mut self, seen: &Seen<'_>) -> Verdict {
+        let now = seen.cx.now;
+        for (peer, message) in &seen.step.sent {
+            for (author, height) in words(message) {
+                if self.untold.get(&(*peer, author)).is_some_and(|(owed, _)| *owed <= height) {
+                    self.untold.remove(&(*peer, author));
+                }
+            }
+            if let Message::Gap(gap::Message::Want { author, to, .. }) = message {
+                let told = self.unasked.remove(author).map_or(0, |(height, ..)| height);
+                let asked = self.asked.entry(*author).or_default();
+                *asked = told.max(*to).max(*asked);
+            }
+        }
+        self.untold.retain(|of, (height, _)| self.said.get(of).is_none_or(|said| said < height));
+        if let Some(((peer, _), (height, by))) = self.untold.iter().min_by_key(|(_, it)| it.1) {
+            if *by <= now {
+                return Err(format!("does not tell {peer:?} of an entry at {height}"));
+            }
+            seen.wakes_by(*by, "to tell of an entry")?;
+        }
+        let is_busy = seen.now.room.is_some() || seen.now.awaits_snapshot;
+        self.unasked.retain(|author, (height, ..)| {
+            let chain = seen.now.held.chain(author);
+            !is_busy && chain.height < *height && chain.cut.is_none()
+        });
+        for (author, (height, by, _)) in self.unasked.extract_if(.., |_, it| it.2 <= now) {
+            let is_doubted = seen.node.peers().iter().any(|it| it.node == by && it.news.unkept > 0);
+            if !is_doubted {
+                return Err(format!("does not ask for entry {height} of {author:?}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn judge_own(seen: &Seen<'_>) -> Verdict {
+    let is_written = |event: &&Event| matches!(event, Event::Written { result: Ok(_), .. });
+    let written = match seen.cause {
+        // Keys are handed out unasked.
+        Cause::Tick => seen.step.stored.len(),
+        _ => seen.step.told.iter().filter(is_written).count(),
+    };
+    // Much that had waited for it is left to a sync.
+    if seen.now.held.entries > seen.was.held.entries + written as u64 {
+        return Ok(());
+    }
+    let is_owed = |peer: &NodeId| seen.stays(peer) || matches!(seen.cause, Cause::Write);
+    match seen.there().filter(is_owed).find(|peer| pushed(seen, *peer) < written) {
+        Some(peer) => Err(format!("does not push to {peer:?} what it writes")),
+        None => Ok(()),
+    }
+}
+
+/// How many entries go to `peer`.
+fn pushed(seen: &Seen<'_>, peer: NodeId) -> usize {
+    let count = |it: &Message| if let Message::News(News(it)) = it { it.len() } else { 0 };
+    seen.sent_to(peer).map(count).sum()
+}
+
+/// Up to where a message says that chains are held.
+pub(super) fn words(message: &Message) -> Vec<(Prefix, u64)> {
+    match message {
+        Message::Word(Word(all)) => all.iter().map(|(of, height)| (prefix(of), *height)).collect(),
+        Message::Tree(tree::Message::Brief(all)) => all.clone(),
+        _ => Vec::new(),
+    }
+}
+
+pub(super) fn prefix(author: &NodeId) -> Prefix {
+    author.0.first_chunk().copied().unwrap_or_default()
+}

@@ -1,0 +1,121 @@
+//! What a node says of what it rests on: by "Who says what" in `docs/protocols/checkpoint.md`.
+//!
+//! - It rests on nothing that not all have signed who had to, nor on what another checkpoint of its own covers.
+//! - It names that to all when it changes, or when there is other room; and to a peer that is not known to rest on the same, when
+//!   that comes and after each sync.
+//! - Who names something else is told it whole. Who only seems to rest on less is, once for each link and each change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::checkpoint::{self, Message as Said, covers};
+use quorate_core::gap;
+use quorate_core::hash::Hash;
+use quorate_core::machine::NodeId;
+use quorate_core::node::{Message, Notice};
+use quorate_core::store::Store;
+
+use super::signing::electorate;
+use super::{Seen, Verdict};
+use crate::memo::remembered;
+
+/// What each peer has said that it rests on, and who has been told all that the node does.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Rests {
+    theirs: BTreeMap<NodeId, Hash>,
+    told: BTreeSet<NodeId>,
+}
+
+impl Rests {
+    pub(super) fn judge(&mut self, seen: &Seen<'_>, store: &Store) -> Verdict {
+        let (held, prunes) = (&seen.now.held, seen.step.prunes());
+        for peer in seen.gone() {
+            self.theirs.remove(&peer);
+            self.told.remove(&peer);
+        }
+        if prunes {
+            judge_pruning(seen, store)?;
+            self.told.retain(|_| held.rests_on == seen.was.held.rests_on);
+        } else if let Some((peer, message)) = seen.told().filter(|(peer, _)| seen.stays(peer)) {
+            self.judge_answer(seen, store, peer, message)?;
+        }
+        if let Some((peer, Message::Checkpoint(Said::Rests(on)))) = seen.told() {
+            self.theirs.insert(peer, *on);
+        }
+        let told = seen.step.of_checkpoints().filter(|(_, it)| matches!(it, Said::Stable(_)));
+        self.told.extend(told.map(|(peer, _)| peer));
+        let is_news = prunes || seen.was.room.is_some() && seen.was.room != seen.now.room;
+        let synced = seen.step.notices().filter_map(|notice| match notice {
+            Notice::InSync(peer) | Notice::SyncFailed { peer, .. } => Some(*peer),
+            _ => None,
+        });
+        let differs = |peer: &NodeId| {
+            let theirs = self.theirs.get(peer).copied().unwrap_or(Hash::ZERO);
+            !prunes && (theirs != held.rests_on || held.lacks())
+        };
+        let met = seen.come().chain(synced.filter(|peer| seen.stays(peer))).filter(differs);
+        let mut owed = met.chain(seen.staying().filter(|_| is_news));
+        match owed.find(|peer| !says(seen, *peer, &Said::Rests(held.rests_on))) {
+            Some(peer) => Err(format!("does not tell {peer:?} what it rests on")),
+            None => Ok(()),
+        }
+    }
+
+    fn judge_answer(
+        &self,
+        seen: &Seen<'_>,
+        store: &Store,
+        peer: NodeId,
+        message: &Message,
+    ) -> Verdict {
+        let (held, all) = (&seen.now.held, &store.rest().certificates);
+        let is_first = held.rests_on != Hash::ZERO && !self.told.contains(&peer);
+        let is_owed = match message {
+            Message::Checkpoint(Said::Rests(theirs)) => *theirs != held.rests_on,
+            _ if !is_first => false,
+            Message::Checkpoint(Said::Proposed(it)) => {
+                covers(&held.marks, &it.checkpoint.marks)
+                    || !covers(&it.checkpoint.marks, &held.marks)
+            }
+            Message::Checkpoint(Said::Stable(it)) => {
+                covers(&held.marks, &it.checkpoint.marks)
+                    && !covers(&it.checkpoint.marks, &held.marks)
+            }
+            Message::Checkpoint(Said::Want { root, .. }) => {
+                all.iter().all(|it| it.checkpoint.root != *root)
+            }
+            Message::Gap(gap::Message::Want { author, from, to }) => {
+                (1..=*to).contains(from) && store.is_settled(author, *from)
+            }
+            _ => false,
+        };
+        let is_answered = || match held.rests_on {
+            Hash::ZERO => says(seen, peer, &Said::Rests(Hash::ZERO)),
+            _ => all.iter().all(|it| says(seen, peer, &Said::Stable(it.clone()))),
+        };
+        if is_owed && !is_answered() {
+            return Err(format!("does not answer {peer:?}, who rests on something else"));
+        }
+        Ok(())
+    }
+}
+
+fn says(seen: &Seen<'_>, peer: NodeId, said: &Said) -> bool {
+    seen.step.of_checkpoints().any(|it| it == (peer, said))
+}
+
+fn judge_pruning(seen: &Seen<'_>, store: &Store) -> Verdict {
+    let all = || store.rest().certificates.iter().map(|it| &it.checkpoint.marks);
+    if all().any(|marks| all().filter(|other| covers(other, marks)).count() > 1) {
+        return Err("rests on a checkpoint, and on an older one".to_owned());
+    }
+    let (held, Some(it)) = (&seen.now.held, store.rest().single()) else { return Ok(()) };
+    let absent = it.checkpoint.absent.contains(&seen.cx.me);
+    let notice = Notice::Pruned { checkpoint: it.checkpoint.digest(), absent };
+    if !it.is_signed(remembered) || !it.is_stable(&electorate(store, it)) {
+        return Err("rests on a checkpoint that not all have signed".to_owned());
+    }
+    if !seen.step.has(&notice) || held.rests_on != checkpoint::name(&held.marks) {
+        return Err("rests on another checkpoint than it says".to_owned());
+    }
+    Ok(())
+}

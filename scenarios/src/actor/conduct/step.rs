@@ -1,0 +1,144 @@
+//! A step of a node, taken down: why it is made, and what comes of it. What children alone say to each other is left out.
+
+use bytes::Bytes;
+use quorate_core::machine::{Input, NodeId};
+use quorate_core::node::{Body, Command, Event, Message, Node, Notice, Record};
+use quorate_core::{checkpoint, transfer};
+
+/// Why a node makes a step.
+#[derive(Debug)]
+pub(crate) enum Cause {
+    Start,
+    Tick,
+    Write,
+    Asked(Command),
+    Told(NodeId, Message),
+    /// A peer compares stores with it.
+    Synced(NodeId),
+    Other,
+}
+
+/// What it does in one, as far as that is judged.
+#[derive(Debug, Default)]
+pub(crate) struct Step {
+    /// Whom it has told more than a greeting.
+    pub(super) talks_to: Vec<NodeId>,
+    pub(super) syncs_with: Vec<NodeId>,
+    pub(super) sent: Vec<(NodeId, Message)>,
+    pub(super) told: Vec<Event>,
+    /// How many records of its store it has written, and the entries among them.
+    pub(super) records: usize,
+    pub(super) stored: Vec<Bytes>,
+    /// How many entries it had written down when it acknowledged a page.
+    pub(super) acknowledged_at: Option<usize>,
+    /// What has not waited for the disk, though a crash could take it back.
+    pub(super) hurried: Option<String>,
+}
+
+impl Cause {
+    pub(crate) fn of(input: &Input<Node>) -> Cause {
+        match input {
+            Input::Start => Cause::Start,
+            Input::Tick => Cause::Tick,
+            Input::Command(Command::Write { .. }) => Cause::Write,
+            Input::Command(Command::Cluster(_)) | Input::Link { .. } => Cause::Other,
+            Input::Command(command) => Cause::Asked(command.clone()),
+            Input::Message { from, message } => match message {
+                Message::Detector(_) | Message::Cluster(_) => Cause::Other,
+                Message::Sync(_) => Cause::Synced(*from),
+                message => Cause::Told(*from, message.clone()),
+            },
+        }
+    }
+
+    /// Who has said something.
+    pub(super) fn peer(&self) -> Option<NodeId> {
+        match self {
+            Cause::Told(peer, _) | Cause::Synced(peer) => Some(*peer),
+            _ => None,
+        }
+    }
+}
+
+impl Step {
+    pub(crate) fn sends(&mut self, to: NodeId, message: &Message) {
+        // A cluster speaks to its own members, and leaves it to the host whether they are there.
+        if !matches!(message, Message::Handshake(_) | Message::Cluster(_)) {
+            self.talks_to.push(to);
+        }
+        if let Message::Transfer(transfer::Message::Ack { .. }) = message {
+            self.acknowledged_at = Some(self.stored.len());
+        }
+        self.syncs_with.extend(matches!(message, Message::Sync(_)).then_some(to));
+        if !matches!(message, Message::Detector(_) | Message::Sync(_) | Message::Cluster(_)) {
+            self.sent.push((to, message.clone()));
+        }
+    }
+
+    /// It does not let a message wait for the disk.
+    pub(crate) fn sends_at_once(&mut self, message: &Message) {
+        let shows_the_log = match message {
+            Message::Checkpoint(it) => !matches!(it, checkpoint::Message::Want { .. }),
+            Message::News(_) | Message::Transfer(_) | Message::Proof(_) | Message::Hunt(_) => true,
+            Message::Word(_) | Message::Tree(_) => true,
+            _ => false,
+        };
+        if shows_the_log {
+            self.hurried = Some(format!("{message:?}"));
+        }
+    }
+
+    pub(crate) fn tells(&mut self, event: &Event) {
+        if !matches!(event, Event::Cluster(_) | Event::Content(_)) {
+            self.told.push(event.clone());
+        }
+    }
+
+    /// It does not let an event wait for the disk.
+    pub(crate) fn tells_at_once(&mut self, event: &Event) {
+        let may = match event {
+            Event::Cluster(event) => event.at_once(),
+            event => matches!(event, Event::Content(_)),
+        };
+        if !may {
+            self.hurried = Some(format!("{event:?}"));
+        }
+    }
+
+    pub(crate) fn stores(&mut self, record: &Record) {
+        let Record::Store(record) = record else { return };
+        self.records += 1;
+        if let Body::Entry(entry) = &record.body {
+            self.stored.push(entry.clone());
+        }
+    }
+
+    pub(super) fn notices(&self) -> impl Iterator<Item = &Notice> {
+        self.told.iter().filter_map(|it| if let Event::Notice(it) = it { Some(it) } else { None })
+    }
+
+    pub(super) fn has(&self, notice: &Notice) -> bool {
+        self.notices().any(|it| it == notice)
+    }
+
+    /// Whether the store comes to rest on a checkpoint.
+    pub(super) fn prunes(&self) -> bool {
+        self.notices().any(|it| matches!(it, Notice::Pruned { .. }))
+    }
+
+    /// The tickets of what it has its host read.
+    pub(super) fn reads(&self) -> impl Iterator<Item = u64> {
+        self.told.iter().filter_map(|event| match event {
+            Event::Read { ticket, .. } => Some(*ticket),
+            _ => None,
+        })
+    }
+
+    /// What it says of checkpoints, and to whom.
+    pub(super) fn of_checkpoints(&self) -> impl Iterator<Item = (NodeId, &checkpoint::Message)> {
+        self.sent.iter().filter_map(|(to, message)| match message {
+            Message::Checkpoint(message) => Some((*to, message)),
+            _ => None,
+        })
+    }
+}

@@ -1,0 +1,66 @@
+//! What a node's status counts is what it has told its host since its start; and it has as many watches as were begun, up to
+//! their limit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::node::{Command, Disconnect, Event, Notice, Status, WatchUpdate};
+use quorate_core::store::Refusal;
+use quorate_core::watch::MAX_WATCHES;
+
+use super::{Cause, Seen, Verdict};
+
+/// What was told.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Tally {
+    refused: BTreeMap<Refusal, u64>,
+    closed: BTreeMap<Disconnect, u64>,
+    stalled: u64,
+    damaged: u64,
+    watches: BTreeSet<u64>,
+    is_large: bool,
+}
+
+impl Tally {
+    pub(super) fn count(&mut self, seen: &Seen<'_>) -> Verdict {
+        self.is_large = seen.is_large(seen.now);
+        for event in &seen.step.told {
+            match event {
+                Event::Notice(Notice::Refused { reason, .. }) => {
+                    *self.refused.entry(*reason).or_default() += 1;
+                }
+                Event::Disconnect { reason, .. } => *self.closed.entry(*reason).or_default() += 1,
+                Event::Notice(Notice::Stalled(_)) => self.stalled += 1,
+                Event::Notice(Notice::Damaged(_)) => self.damaged += 1,
+                _ => {}
+            }
+        }
+        match seen.cause {
+            Cause::Start => self.damaged = seen.node.status().damaged,
+            Cause::Asked(Command::Unwatch(watch)) => drop(self.watches.remove(watch)),
+            Cause::Asked(Command::Watch { watch, .. }) => {
+                let refusal = Event::Watched { watch: *watch, update: WatchUpdate::Refused };
+                let has_room = self.watches.len() < MAX_WATCHES || self.watches.contains(watch);
+                if seen.step.told.contains(&refusal) == has_room {
+                    return Err(format!("has room for a watch: {has_room}, and says otherwise"));
+                }
+                self.watches.extend(has_room.then_some(*watch));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Whether `status` says the same.
+    pub(crate) fn check(&self, status: &Status) -> Verdict {
+        let Status { refused, disconnected, transfers_stalled, damaged, watches, large, .. } =
+            status;
+        let said = (refused, disconnected, *transfers_stalled, *damaged, *watches, *large);
+        let Tally { refused, closed, stalled, damaged, watches, is_large } = self;
+        let told = (refused, closed, *stalled, *damaged, watches.len(), *is_large);
+        if said == told {
+            Ok(())
+        } else {
+            Err(format!("counts {said:?}, and has told of {told:?}"))
+        }
+    }
+}

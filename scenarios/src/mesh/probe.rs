@@ -1,0 +1,149 @@
+//! A second process on a node's log, beside the run: it is started, greeted by a member and asked for snapshots, to see what it
+//! would do. What it writes is dropped.
+
+use std::collections::BTreeSet;
+
+use quorate_core::checkpoint::{self, Certificate, Snapshot};
+use quorate_core::entry::Entry;
+use quorate_core::handshake::{self, Introduction};
+use quorate_core::machine::{Cx, Effects, Input, Machine as _, NodeId};
+use quorate_core::node::{Command, Contact, Event, Message, Node, Record};
+use quorate_sim::{Log, View};
+
+use super::Mesh;
+use crate::memo::remembered;
+
+/// It, with its host.
+pub(super) struct Probe<'a> {
+    pub(super) node: Node,
+    mesh: &'a Mesh,
+    log: &'a Log<Record>,
+    cx: Cx,
+    host: Host,
+}
+
+/// What it does after its start that depends on more than its store.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Bearing {
+    dials: BTreeSet<Contact>,
+    /// The invitation that it shows.
+    shows: Vec<u8>,
+    /// Of each of several checkpoints on which it rests, whether it has the list.
+    serves: Vec<bool>,
+}
+
+#[derive(Default)]
+struct Host {
+    reads: Vec<(u64, Vec<u64>)>,
+    dials: BTreeSet<Contact>,
+    sent: Vec<Message>,
+}
+
+impl<'a> Probe<'a> {
+    /// Starts `node`, which has read the log of the node with this `number`.
+    pub(super) fn start(
+        mesh: &'a Mesh,
+        number: usize,
+        node: Node,
+        view: &View<'a, Mesh>,
+    ) -> Probe<'a> {
+        let (now, wall) = (view.monotonic(number), view.wall(number));
+        let cx = Cx { me: node.id(), now, wall, entropy: 0 };
+        let mut probe = Probe { node, mesh, log: view.log(number), cx, host: Host::default() };
+        probe.handle(Input::Start);
+        probe
+    }
+
+    fn handle(&mut self, input: Input<Node>) {
+        self.cx.entropy += 1;
+        self.node.handle(self.cx, input, &mut self.host);
+    }
+
+    /// Reads the log for it, until it asks for no more.
+    pub(super) fn read(&mut self) {
+        while let Some((ticket, positions)) = self.host.reads.pop() {
+            let body = |position| self.log.get(self.mesh.place(position, self.log)?)?.entry();
+            let bodies = positions.into_iter().map(body).collect();
+            self.handle(Input::Command(Command::Bodies { ticket, bodies }));
+        }
+    }
+
+    /// What it does when a member comes. Whatever it sends of a snapshot has to be all that was signed.
+    pub(super) fn bearing(mut self) -> Result<Bearing, String> {
+        let mut bearing =
+            Bearing { dials: std::mem::take(&mut self.host.dials), ..Bearing::default() };
+        let Some(store) = self.node.store() else { return Ok(bearing) };
+        let (members, certificates) = (store.membership(), store.rest().certificates.clone());
+        let mut others = members.iter().map(|(id, _)| *id).filter(|id| *id != self.cx.me);
+        let peer = others.find(|id| members.is_active(id)).unwrap_or(NodeId([0xab; 32]));
+        drop(others);
+        self.handle(Input::Link { peer, up: true });
+        let greeting = self.host.sent.drain(..).find_map(|said| match said {
+            Message::Handshake(handshake::Message::Hello { nonce, introduction }) => {
+                Some((nonce, introduction))
+            }
+            _ => None,
+        });
+        let Some((nonce, own)) = greeting else { return Ok(bearing) };
+        bearing.shows = own.extension.to_vec();
+        let introduction = Introduction { session: 1, address: None, ..own };
+        let message = Message::Handshake(handshake::Message::Welcome { nonce, introduction });
+        self.handle(Input::Message { from: peer, message });
+        for certificate in certificates.iter().filter(|_| certificates.len() > 1) {
+            bearing.serves.push(self.serves(peer, certificate)?);
+        }
+        Ok(bearing)
+    }
+
+    fn serves(&mut self, peer: NodeId, certificate: &Certificate) -> Result<bool, String> {
+        let mut snapshot = Snapshot::new(certificate.clone(), self.cx.me, self.cx.now);
+        let root = certificate.checkpoint.root;
+        let wrong =
+            |what: &dyn std::fmt::Display| format!("would serve one of its snapshots, and {what}");
+        while !snapshot.is_whole() {
+            self.host = Host::default();
+            let want = checkpoint::Message::Want { root, after: snapshot.after() };
+            self.handle(Input::Message { from: peer, message: Message::Checkpoint(want) });
+            if self.host.reads.is_empty() {
+                return Ok(false);
+            }
+            self.read();
+            let page = self.host.sent.drain(..).find_map(|said| match said {
+                Message::Checkpoint(checkpoint::Message::Page(page)) => Some(page.entries),
+                _ => None,
+            });
+            for (bytes, lasting) in
+                page.filter(|it| !it.is_empty()).ok_or_else(|| wrong(&"lacks a part"))?
+            {
+                let entry = Entry::decode(bytes).map_err(|_| wrong(&"has no entry there"))?;
+                snapshot.take(&entry, &lasting, 0, remembered).map_err(|error| wrong(&error))?;
+            }
+        }
+        snapshot.check(self.mesh.founding.founder).map(|()| true).map_err(|error| wrong(&error))
+    }
+}
+
+impl Effects<Node> for Host {
+    fn persist(&mut self, _: Record) {}
+
+    fn send(&mut self, _: NodeId, message: Message) {
+        self.sent.push(message);
+    }
+
+    fn send_now(&mut self, to: NodeId, message: Message) {
+        self.send(to, message);
+    }
+
+    fn emit(&mut self, event: Event) {
+        match event {
+            Event::Read { ticket, positions } => self.reads.push((ticket, positions)),
+            Event::Dial { contact, .. } => drop(self.dials.insert(contact)),
+            Event::Undial(gone) => self.dials.retain(|contact| contact.node != gone),
+            _ => {}
+        }
+    }
+
+    fn emit_now(&mut self, event: Event) {
+        self.emit(event);
+    }
+}
