@@ -98,6 +98,26 @@ const OFTEN: [(Kind, usize, u64); 21] = [
     (Kind::Show, 2, 2),
 ];
 
+/// What is done much more often, in every fourth run each: states that take several steps of a kind are rare otherwise.
+const THEMES: [&[(Kind, usize)]; 4] = [
+    &[(Kind::Write, 20), (Kind::Bulk, 4), (Kind::Follow, 6)],
+    &[(Kind::State, 40), (Kind::Forge, 10), (Kind::Expel, 2)],
+    &[
+        (Kind::Seal, 12),
+        (Kind::HandOut, 12),
+        (Kind::Invite, 8),
+        (Kind::State, 8),
+        (Kind::Write, 20),
+        (Kind::Prune, 3),
+        (Kind::Restart, 4),
+    ],
+    &[(Kind::Forge, 40), (Kind::Follow, 10)],
+];
+
+fn is_about_keys(seed: u64) -> bool {
+    THEMES[seed as usize % THEMES.len()][0].0 == Kind::Seal
+}
+
 /// Something that is done, and what its particulars are drawn from.
 #[derive(Clone, Copy, Hash, Serialize, Deserialize)]
 struct Op {
@@ -220,18 +240,25 @@ impl Script {
     /// Stores of which nearly all have been invited, each by one before it; and so has somebody without a store.
     fn begun(seed: u64) -> (Stores, Script) {
         let mut rng = Rng::stream(seed, "stores", 0);
-        let (nodes, keys) = (2 + rng.below(3) as usize, rng.among(&[1, 2, 3, 5, KEYS.len()]));
+        let (nodes, keys) = (
+            (2 + rng.below(3) as usize).max(3 * usize::from(is_about_keys(seed))),
+            rng.among(&[1, 2, 3, 5, KEYS.len()]),
+        );
         let mut identities: Vec<Identity> = (1..=6).map(|n| remembered_identity([n; 32])).collect();
         rng.shuffle(&mut identities);
         identities.truncate(nodes + 2);
         let ids = identities.iter().map(Identity::id).collect();
         let mut script = Script { ops: Vec::new(), at: SimTime::secs(1), rng };
+        let mut invited = vec![0];
         for guest in 1..=nodes {
-            let by = script.rng.below(guest as u64) as usize;
-            if !script.rng.one_in(8) {
+            let by = script.rng.among(&invited);
+            let comes_late = is_about_keys(seed) && guest == nodes - 1;
+            if !comes_late && !script.rng.one_in(10) {
+                invited.push(guest);
                 script.then(by, Kind::Gather);
                 script.at = script.at.after_us(ms(1));
-                script.ops.push((script.at, by, Op { kind: Kind::Invite, seed: guest as u64 }));
+                let seed = 2 * guest as u64 + u64::from(guest == nodes - 1 && script.rng.one_in(8));
+                script.ops.push((script.at, by, Op { kind: Kind::Invite, seed }));
             }
         }
         (0..nodes).for_each(|node| script.then(node, Kind::Gather));
@@ -266,9 +293,20 @@ impl Script {
 fn stores(seed: u64) -> (Stores, Plan<Op>) {
     let (system, mut script) = Script::begun(seed);
     let done = OFTEN.iter().filter(|(.., runs)| script.rng.below(4) < *runs);
+    let theme = THEMES[seed as usize % THEMES.len()].iter().copied();
+    let often = done.map(|(kind, often, _)| (*kind, *often)).chain(theme);
     let kinds: Vec<Kind> =
-        done.flat_map(|(kind, often, _)| std::iter::repeat_n(*kind, *often)).collect();
-    script.goes_on(160, system.nodes(), &kinds, true);
+        often.flat_map(|(kind, often)| std::iter::repeat_n(kind, often)).collect();
+    // Who comes late to a sealed store has a past to read.
+    let waits = |kind: &Kind| {
+        is_about_keys(seed) && matches!(kind, Kind::Invite | Kind::State | Kind::Prune)
+    };
+    let early: Vec<Kind> = kinds.iter().copied().filter(|kind| !waits(kind)).collect();
+    script.goes_on(40, system.nodes(), &early, true);
+    script.goes_on(100, system.nodes(), &kinds, true);
+    // Whatever still waits is looked at.
+    script.at = script.at.after_us(secs(600));
+    script.goes_on(10, system.nodes(), &kinds, false);
     (system, script.plan(Plan::calm))
 }
 

@@ -84,11 +84,7 @@ pub(super) fn pattern(rng: &mut Rng) -> Pattern {
 impl Keeper {
     pub(super) fn changes(&mut self, kind: Kind, seed: u64) -> Vec<Change> {
         let mut changes = match kind {
-            Kind::Invite => {
-                return vec![Change::Invite {
-                    node: self.habits.ids[seed as usize % self.habits.ids.len()],
-                }];
-            }
+            Kind::Invite => return vec![self.invitation(seed)],
             Kind::Bulk => return self.bulk(),
             Kind::State => vec![self.statement()],
             Kind::Seal => {
@@ -113,6 +109,21 @@ impl Keeper {
             changes.push(self.change(again));
         }
         changes
+    }
+
+    /// Scripts name their guests: by twice the number, and one more for a mirror. Else it is the first who is no member.
+    fn invitation(&self, seed: u64) -> Change {
+        let ids = &self.habits.ids;
+        match ids.get(seed as usize / 2) {
+            Some(&node) if seed % 2 == 1 => Change::Mirror { node },
+            Some(&node) => Change::Invite { node },
+            None => Change::Invite {
+                node: *ids
+                    .iter()
+                    .find(|it| !self.reference.members.contains_key(it))
+                    .unwrap_or(&ids[0]),
+            },
+        }
     }
 
     fn key(&mut self) -> Bytes {
@@ -167,7 +178,7 @@ impl Keeper {
         match rng.below(8) {
             0 | 1 => Change::Invite { node },
             2 => Change::Mirror { node },
-            3 | 4 if node != self.reference.me || rng.one_in(3) => Change::Remove { node },
+            3 | 4 if node != self.reference.me || rng.one_in(2) => Change::Remove { node },
             _ if self.store.membership().may_hold(&mirror) => Change::Remove { node: mirror },
             _ => Change::Mirror { node: mirror },
         }
@@ -214,14 +225,14 @@ impl Keeper {
         if let Some(late) = self.withheld.take() {
             return self.take(from, &[late]);
         }
-        let by = if self.rng.one_in(6) {
-            self.rng.below(self.habits.ids.len() as u64) as usize
-        } else {
-            self.habits.nodes
-        };
+        let ids = &self.habits.ids;
+        let member = (self.habits.nodes..ids.len()).find(|by| self.reference.is_active(&ids[*by]));
+        let anybody = self.rng.below(ids.len() as u64) as usize;
+        let own = ids.iter().position(|it| *it == self.reference.me).filter(|_| self.rng.one_in(5));
+        let by = own.or(member).filter(|_| !self.rng.one_in(12)).unwrap_or(anybody);
         let author = self.habits.ids[by];
         let mut seq = self.reference.top(author) + 1;
-        seq -= if self.rng.one_in(12) { self.rng.below(seq) } else { 0 };
+        seq -= if self.rng.one_in(20) { self.rng.below(seq) } else { 0 };
         let (prev, before) =
             self.reference.stamp((author, seq - 1)).unwrap_or((Hash([1; 32]), Hlc::ZERO));
         let hlc = Hlc((self.wall.0 << 16).max(before.0 + 1));
@@ -235,7 +246,7 @@ impl Keeper {
                 draft.hlc =
                     Hlc((self.wall.0 + DRIFT_MS + self.rng.among(&[0, 1, 5_000, 700_000])) << 16)
             }
-            3 => draft.hlc = Hlc(self.reference.clock.0.max(before.0 + 1)),
+            3 | 8 | 9 => draft.hlc = Hlc(self.reference.clock.0.max(before.0 + 1)),
             4 => (draft.seq, draft.prev) = (seq + DISTANCE_MAX - self.rng.below(2), Hash([3; 32])),
             5 if seq > 1 => draft.prev = Hash([4; 32]),
             6 | 7 => (is_signed, has_next) = (false, !self.rng.one_in(3)),
@@ -244,11 +255,9 @@ impl Keeper {
         let mut made = vec![self.made(by, draft.clone(), is_signed)];
         if has_next {
             let hlc = Hlc(draft.hlc.0 + self.rng.below(6).min(1));
-            made.push(self.made(
-                by,
-                Draft { seq: draft.seq + 1, prev: made[0].entry.hash(), hlc, ..draft },
-                true,
-            ));
+            // It may name another entry than the one that it comes with.
+            let prev = if self.rng.one_in(4) { Hash([6; 32]) } else { made[0].entry.hash() };
+            made.push(self.made(by, Draft { seq: draft.seq + 1, prev, hlc, ..draft }, true));
             self.withheld = self.rng.one_in(2).then(|| made.remove(0));
         }
         self.take(from, &made);
@@ -257,6 +266,10 @@ impl Keeper {
     /// An entry that does anything, and cites anything.
     fn made(&mut self, by: usize, draft: Draft<'_>, is_signed: bool) -> Arc<Known> {
         let (key, node) = (self.key(), self.rng.among(&self.habits.ids));
+        // What is said of one whose chain has ended may move that end.
+        let ended =
+            self.reference.members.iter().find(|(_, it)| it.limit.is_some_and(|end| end > 0));
+        let node = ended.filter(|_| self.rng.one_in(2)).map_or(node, |(node, _)| *node);
         let (rng, reference) = (&mut self.rng, &self.reference);
         let mut parents = Vec::new();
         for &author in self.habits.ids.iter().filter(|it| **it != self.habits.ids[by]) {
@@ -264,7 +277,7 @@ impl Keeper {
                 .saturating_sub(rng.below(3) / 2)
                 .max(1);
             let hash = reference.hash((author, seq));
-            parents.extend(rng.one_in(if hash.is_some() { 3 } else { 16 }).then_some(Link {
+            parents.extend(rng.one_in(if hash.is_some() { 3 } else { 5 }).then_some(Link {
                 author,
                 seq,
                 hash: hash.unwrap_or(Hash([5; 32])),
@@ -277,14 +290,14 @@ impl Keeper {
             .map(|held| held.known.entry.ops());
         let height = (reference.top(node) + 1).saturating_sub(rng.below(4));
         let (key, member) = (&key[..], rng.among(&MEMBERS));
-        let op = match rng.below(if is_signed { 10 } else { 5 }) {
+        let op = match rng.below(if is_signed { 11 } else { 5 }) {
             0 => Op::Delete { key },
             1 => Op::Add { key, delta: 1, total: rng.among(&NUMBERS) },
             2 => Op::SetAdd { key, member },
             3 => Op::SetRemove { key, member },
             5 | 6 => Op::Invite { node },
             7 => Op::Mirror { node },
-            8 => Op::Remove {
+            8 | 10 => Op::Remove {
                 node,
                 height,
                 hash: reference.hash((node, height)).unwrap_or(Hash::ZERO),

@@ -11,10 +11,10 @@ use quorate_core::entry::{Entry, Link};
 use quorate_core::identity::Identity;
 use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, WallTime};
 use quorate_core::sigchain::ForkProof;
-use quorate_core::store::{Founding, Sink, Source, Store};
+use quorate_core::store::{Change, Founding, Sink, Source, Store};
 use quorate_sim::Rng;
 
-use super::draw::{Dice, Habits};
+use super::draw::{Dice, Habits, KEYS};
 use super::pruning::Stable;
 use super::reads::Seen;
 use super::reference::{Held, Known, Reference, Waiting};
@@ -151,6 +151,13 @@ impl Keeper {
             Order::Expire => self.expire(),
         }
         self.judge();
+        // What it has added to a counter may be among what it has not read.
+        if self.reference.chain(self.reference.me).any(|(_, held)| !held.is_read)
+            && self.rng.one_in(2)
+        {
+            self.write(&[Change::Add { key: Bytes::from_static(KEYS[0]), delta: 1 }]);
+            self.judge();
+        }
         // A node reads its log when it gets to it, and is asked for other things meanwhile.
         while self.store.is_opening() && !self.rng.one_in(3) {
             self.open();

@@ -298,7 +298,7 @@ impl Keeper {
         if !settled.is_empty() {
             let (mut other, mut wrong) = (certificate.clone(), settled.to_vec());
             let at = self.rng.below(wrong.len() as u64) as usize;
-            let error = match self.rng.below(6) {
+            let error = match self.rng.below(8) {
                 0 => {
                     wrong.insert(at, settled[at].clone());
                     SnapshotError::Malformed
@@ -315,7 +315,7 @@ impl Keeper {
                     other.checkpoint.store.0[0] ^= 1;
                     SnapshotError::Malformed
                 }
-                4 if other.signatures.len() > 1 => {
+                4 | 5 if other.signatures.len() > 1 => {
                     other.signatures.clear();
                     SnapshotError::NotStable
                 }

@@ -79,6 +79,10 @@ impl Keeper {
         for at in 0..rng.below(wanted.len() as u64 + 1) as usize {
             view.mark("a reader goes on from its bookmark");
             told.pass(&found[at], chains);
+            if at < 3 {
+                let left = changes(self.store.dag(), chains, &told, &reader.pattern);
+                assert_eq!(left.as_deref(), Some(&found[at + 1..]), "what is left after a change");
+            }
             let ((clock, author, seq, op), _) = wanted[at];
             for (&(by, place), held) in &reference.held {
                 if place <= reference.end(by)
