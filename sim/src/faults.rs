@@ -285,7 +285,16 @@ impl<S: System> Sim<S> {
 
     /// What a clogged lane held arrives, in order.
     fn release(&mut self, from: usize, to: usize) {
-        for due in self.world.clogged.remove(&(from, to)).unwrap_or_default() {
+        let held = self.world.clogged.remove(&(from, to)).unwrap_or_default();
+        // What waits for the receiver has not come to the clog yet, and was sent later.
+        let backlog = &mut self.world.nodes[to].backlog;
+        let of_lane =
+            |due: &Due| matches!(due, Due::Deliver { from: of, .. } if usize::from(*of) == from);
+        if let Some(first) = backlog.iter().position(of_lane) {
+            let later = backlog.split_off(first);
+            return backlog.extend(held.into_iter().chain(later));
+        }
+        for due in held {
             if !self.done() {
                 self.input_or_backlog(to, due);
             }

@@ -218,6 +218,7 @@ impl Overlay {
             let linked: Vec<NodeId> = self.links.keys().copied().collect();
             linked.into_iter().for_each(|peer| self.shuffle(scope, peer));
             self.stir(scope);
+            self.part_soon_if_full(scope);
         } else {
             self.dialled.clear();
             self.parted.clear();
@@ -238,9 +239,13 @@ impl Overlay {
         self.changes += 1;
         if self.large {
             self.shuffle(scope, peer);
-            if self.links.len() > MAX_LINKS && self.part_at.is_none() {
-                self.part_at = Some(scope.after_about(PART_MS));
-            }
+            self.part_soon_if_full(scope);
+        }
+    }
+
+    fn part_soon_if_full(&mut self, scope: &mut Scope<'_>) {
+        if self.links.len() > MAX_LINKS && self.part_at.is_none() {
+            self.part_at = Some(scope.after_about(PART_MS));
         }
     }
 

@@ -392,10 +392,12 @@ impl Kept {
         }
         let Some(run) = self.runs.get_mut(&id) else { return };
         (run.outcome, run.at) = (Some(outcome.clone()), at);
-        let artifact = run.proposal.artifact;
+        let Proposal { artifact, version, rollback_of, .. } = &run.proposal;
         self.last = Some(id);
-        if *outcome == Outcome::Success {
-            self.installed = Some(artifact);
+        // The floor is above a run only where the log is read again, and something newer was installed by hand since.
+        let overtaken = self.floor.version() > rollback_of.as_ref().max(Some(version));
+        if *outcome == Outcome::Success && (!overtaken || bug!(old_runs_count_as_installed)) {
+            self.installed = Some(*artifact);
         }
     }
 

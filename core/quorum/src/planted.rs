@@ -61,4 +61,5 @@ quorate_machine::bugs! {
     learning_stops_at_a_known_signal in rollouts: "of the signals that come along with a report, those after one that is known are not looked at"
     a_fetch_outruns_the_hold in rollouts: "a hold or a halt does not stop a node that has begun to fetch the artifact"
     signatures_fit_any_succession in rollouts: "signatures under one change of maintainers count for any other"
+    old_runs_count_as_installed in rollouts: "after a start, what last ran well is put back, though something newer was installed by hand"
 }

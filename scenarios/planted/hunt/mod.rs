@@ -40,7 +40,7 @@ pub(crate) fn scenarios(bug: &Bug) -> Vec<&'static str> {
         "capture" => "log",
         "content" => "content",
         "lan" => "lan",
-        "overlay" => "crowd",
+        "overlay" | "providers" => "crowd",
         "streams" => "streams",
         "events" => "events",
         "zones" => "zones",

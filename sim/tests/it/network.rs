@@ -26,6 +26,14 @@ fn a_clogged_lane_holds_everything_and_lets_it_go_in_order() {
 }
 
 #[test]
+fn what_a_clog_held_comes_before_what_waited_for_a_paused_receiver() {
+    let pause = Fault::Pause { node: 1, lasts_us: secs(1) };
+    let seen = watch(sim(Watch::new(2), vec![(1_000, clog(1_000)), (1_500, pause)]));
+    assert!(seen.heard(0, 1, 2_500..2_600) >= 140);
+    assert!(seen.pings(0, 1).is_sorted_by_key(|(_, n)| *n));
+}
+
+#[test]
 fn a_lane_is_clogged_until_its_last_clog_ends_and_what_its_link_outlived_is_lost() {
     let clogs = vec![(1_000, clog(1_000)), (1_500, clog(1_500))];
     let seen = watch(sim(Watch::new(2), clogs));

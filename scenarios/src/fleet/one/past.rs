@@ -222,7 +222,8 @@ impl Past {
                 }
                 let Some(run) = self.runs.get_mut(proposal) else { return };
                 (run.outcome, run.at, self.last) = (Some(outcome.clone()), *at, Some(*proposal));
-                if *outcome == Outcome::Success {
+                let highest = run.proposal.rollback_of.as_ref().unwrap_or(&run.proposal.version);
+                if *outcome == Outcome::Success && self.floor.as_ref() <= Some(highest) {
                     self.installed = Some(run.proposal.artifact);
                 }
             }

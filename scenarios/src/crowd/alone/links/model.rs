@@ -122,6 +122,8 @@ impl Model {
                 let linked: Vec<NodeId> = self.links.keys().copied().collect();
                 linked.into_iter().for_each(|peer| self.asks(step, peer));
                 self.stir(step.cx.now);
+                let full = self.links.len() > MAX_LINKS;
+                self.part = full.then(|| About::after(step.cx.now, PART_MS));
             }
             Command::Large(false) => {
                 (self.large, self.visit, self.part) = (false, None, None);
