@@ -38,6 +38,7 @@ mod pairs;
 pub(crate) mod plans;
 pub(crate) mod requests;
 mod rest;
+mod several;
 mod soon;
 mod state;
 mod sure;
@@ -121,8 +122,8 @@ pub struct Coordination {
     soon: Option<Soon>,
     /// Journals drop what a snapshot covers.
     trims: bool,
-    /// In the end a node is asked for one more than it has room for.
-    fills_up: bool,
+    /// In the end a copy of a node is taken to the limits that this number names.
+    limits: Option<u64>,
     /// Who may be out of the cluster in the end.
     pub leaves: BTreeSet<usize>,
     wishes: Vec<Vec<Wish>>,
@@ -179,7 +180,7 @@ impl Coordination {
             learns: None,
             soon: None,
             trims: false,
-            fills_up: false,
+            limits: None,
             leaves: BTreeSet::new(),
             wishes: vec![Vec::new(); nodes],
             founded: false,
@@ -359,7 +360,11 @@ impl System for Coordination {
                 self.used.insert(lease, self.led.0);
             }
         }
-        if self.true_clocks {
+        // Time alone ends a hold, and begins none: only this node's contenders can have become a second.
+        let holds = |(of, one): (usize, &Contender)| {
+            of == node && one.holds(view.monotonic(node)).is_some()
+        };
+        if self.true_clocks && contenders(view).any(holds) {
             two_hold(view)?;
         }
         self.outside.arrive(view, self.true_clocks)
@@ -417,9 +422,12 @@ impl System for Coordination {
             if rest::rests(leader, node, view) {
                 self.at_rest(node, view)?;
             }
-            if self.fills_up && member.cluster.role() == Role::Follower {
-                self.fills_up = false;
-                limits::fill_up(node, &member.cluster, view)?;
+            let follows = member.cluster.role() == Role::Follower
+                && member.cluster.stands_aside().is_none()
+                && rest::rests(leader, node, view);
+            if let Some(seed) = self.limits.take_if(|_| follows) {
+                let tried = limits::try_out(seed, node, &member.cluster, view);
+                tried.map_err(|why| format!("a copy of node {node}: {why}"))?;
             }
         }
         let checked = self.client.check(&self.truth, view);

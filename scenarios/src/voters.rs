@@ -214,12 +214,13 @@ impl System for Voters {
     }
 
     fn boot(&self, node: usize) -> Voter {
-        let log = Log::new(self.timing, node as u8 * 40);
+        let priority = node as u8 * 40;
+        let log = Log::new(self.timing, priority);
         let log = match self.alive_within_us {
             Some(within_us) => log.watched(within_us),
             None => log,
         };
-        Voter::new(log, Reference::new(self.timing, self.alive_within_us, self.id(node)))
+        Voter::new(log, Reference::new(self.timing, self.alive_within_us, self.id(node), priority))
     }
 
     fn ops(&self, rng: &mut Rng, active: SimTime) -> Vec<(SimTime, usize, Act)> {

@@ -101,4 +101,8 @@ quorate_machine::bugs! {
     half_a_recovery_stands in recovery: "a node that died between the two records of a recovery keeps the new cluster's id with the old log"
     leader_stands_aside_in_office in cluster: "a leader that learns that its disk is an old copy stands aside without giving up the lead"
     witnesses_keep_every_position in cluster: "a node without data makes no snapshot, so its log and its journal never shrink"
+    who_was_willing_is_not_asked_again in membership: "a node that has once answered a leader's call is made a witness later without being asked, though it is in another cluster by then"
+    pause_doubles_beyond_all_numbers in cluster: "the pause before a request is repeated doubles with each link that comes back, until it overflows"
+    proposals_beyond_a_snapshot_wait_on in cluster: "what a former leader had proposed beyond the next one's snapshot is not asked for again until the log has come that far"
+    watches_outlast_a_halt in cluster: "a node halts at a snapshot that it cannot read, and its watches wait for ever without a word"
 }

@@ -12,7 +12,7 @@ use quorate_core::cluster::{Cluster, Error, Read, Request, Seat};
 use quorate_core::cow::CowMap;
 use quorate_core::log::{Members, Payload};
 use quorate_core::machine::NodeId;
-use quorate_core::registry::{Act, Command, Op, Proposal, Refusal, Reply};
+use quorate_core::registry::{Act, Command, Op, Proposal, Refusal, Registry, Reply};
 
 use super::truth::Truth;
 use crate::registry::{Reference, by_subject};
@@ -291,4 +291,20 @@ fn is_clients(command: &Command) -> bool {
         | Command::Release { name, .. }
         | Command::StepDown { name, .. } => name.len() != 1,
     }
+}
+
+/// The registry, as the entries up to `commit` make it.
+pub(super) fn replayed(cluster: &Cluster, commit: u64) -> Registry {
+    let mut registry = cluster.registry().clone();
+    for index in registry.revision() + 1..=commit {
+        match cluster.log().get(index).map(|entry| &entry.payload) {
+            Some(Payload::Members(members)) => registry.members(index, members),
+            Some(Payload::Data(data)) => match postcard::from_bytes(data) {
+                Ok(proposal) => drop(registry.apply(index, &proposal)),
+                Err(_) => registry.pass(index),
+            },
+            Some(Payload::Noop | Payload::Blank) | None => registry.pass(index),
+        }
+    }
+    registry
 }

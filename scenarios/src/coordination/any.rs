@@ -43,16 +43,10 @@ quorate_sim::marks! {
         Error::OthersTakePart => "others take part",
         Error::InCluster(_) => "in a cluster",
         Error::NotLost(_) => "not lost",
-        ;
-        // Of several clusters, of more nodes, and of a lost majority: `core/cluster/src/cluster/tests`.
-
         Error::Elsewhere(_) => "elsewhere",
-
         Error::Halted => "halted",
-        // Clients reach it.
         Error::Busy => "busy",
         Error::TooManyMembers => "too many members",
-
         Error::GivesUp(_) => "gives up others",
     }
     update(WatchUpdate) in UPDATES {
@@ -60,7 +54,6 @@ quorate_sim::marks! {
         WatchUpdate::Changed { .. } => "watched",
         WatchUpdate::Compacted { .. } => "compacted",
         WatchUpdate::Ended(WatchEnd::NoData) => "watch ended",
-
         WatchUpdate::Ended(WatchEnd::TooMany) => "too many watches",
     }
 }
@@ -72,11 +65,11 @@ pub(super) const OF_CLIENTS: &[&str] = joined![
     marks::QUERIES,
     marks::REPLIES,
     marks::TARGETS,
-    UPDATES,
-    &["busy"]
+    &["watch began", "watched", "compacted"]
 ];
 /// What operators ask, and what goes wrong.
-pub(super) const OF_OPERATORS: &[&str] = joined![REQUESTS, ERRORS, kinds::ASKED, kinds::SAID];
+pub(super) const OF_OPERATORS: &[&str] =
+    joined![REQUESTS, ERRORS, UPDATES, kinds::ASKED, kinds::SAID];
 
 impl Coordination {
     /// Something that any client may ask, drawn from this number and from what there is.

@@ -43,10 +43,12 @@ impl Coordination {
     }
 
     /// Whether a node has told its host what it should. Where no disk hangs and nobody is removed, it hands over to whom
-    /// it was asked to, and to nobody else.
+    /// it was asked to, and to nobody else, and leaves nothing lying.
     pub(super) fn has_told(&self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
         let Some(Member { seen, .. }) = view.machine(node) else { return Ok(()) };
-        match (&seen.wrong, seen.unnamed.filter(|_| self.soon.is_some())) {
+        seen.verdict(node)?;
+        match (&seen.slow, seen.unnamed) {
+            _ if self.soon.is_none() => Ok(()),
             (Some(why), _) => Err(format!("node {node}: {why}")),
             (None, Some(to)) => Err(format!("node {node} hands over to {to:?}, whom nobody named")),
             (None, None) => Ok(()),
@@ -181,9 +183,7 @@ pub(super) fn leaders(view: &View<'_, Coordination>) -> Vec<usize> {
 
 pub(super) fn contenders<'a>(
     view: &View<'a, Coordination>,
-) -> impl Iterator<Item = (usize, &'a Contender)> + use<'a> {
-    let members: Vec<(usize, &Member)> = view.machines().collect();
-    members
-        .into_iter()
+) -> impl Iterator<Item = (usize, &'a Contender)> {
+    view.machines()
         .flat_map(|(node, member)| member.contenders.iter().map(move |contender| (node, contender)))
 }

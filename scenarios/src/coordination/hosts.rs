@@ -126,7 +126,11 @@ impl Coordination {
         if let Ok(Reply::Granted { lease, .. }) = result {
             self.leases.push(*lease);
         }
-        if let Some(by) = self.in_time(node, asked) {
+        let own = matches!(
+            asking.request,
+            Request::Change(_) | Request::Query { .. } | Request::KeepAlive { .. }
+        );
+        if let Some(by) = self.in_time(node, asked, own) {
             let request = format!("{:?}", asking.request);
             if by < now {
                 let late = format!("asked at {asked:?}, came at {now:?} to {result:?}");

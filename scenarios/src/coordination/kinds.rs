@@ -72,8 +72,6 @@ marks! {
         Event::TakesPart => "takes part again",
         Event::Encode { .. } => "said: encode",
         Event::Covered => "covered",
-        ;
-        // Of a snapshot that a later version has written: `core/cluster/src/cluster/tests`.
         Event::Halted(_) => "halted",
     }
 }

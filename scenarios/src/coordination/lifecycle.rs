@@ -50,9 +50,27 @@ pub(crate) struct Lifecycle {
     active: Option<u64>,
     /// What the application owes its end to.
     owed: Option<Event>,
+    /// When what runs will end by itself, whether well, and whether it was cancelled.
+    ends: (SimTime, bool, bool),
+    /// When something last happened.
+    last: SimTime,
 }
 
 impl Lifecycle {
+    /// Whether all was done at once that could be, by the time that something else happens.
+    fn has_settled(&mut self, now: SimTime) -> Result<(), String> {
+        let passive = self.open.iter().find(|open| matches!(open, Hook::BecamePassive { .. }));
+        let waits = match self.running {
+            None => !self.open.is_empty(),
+            Some((_, hook, _)) => passive.is_some_and(|passive| *passive != hook),
+        };
+        let stays = self.active.is_some() && self.active != self.leads;
+        if std::mem::replace(&mut self.last, now) < now && (waits || stays || self.owed.is_some()) {
+            return Err(format!("something waits without need: {self:?}"));
+        }
+        Ok(())
+    }
+
     fn happened(&mut self, hook: Hook, cx: &mut HostCx<'_, Self>) {
         self.open.push(hook);
         cx.command(Command::Happened(hook));
@@ -87,6 +105,7 @@ impl Lifecycle {
             _ => ms(cx.rng().below(60)),
         };
         let success = cx.rng().below(5) > 0;
+        self.ends = (cx.now().after_us(takes_us), success, false);
         cx.command_after(takes_us, Command::Ended { run, success });
         Ok(())
     }
@@ -106,7 +125,15 @@ impl Lifecycle {
                     Hook::LeaderChanged { .. } | Hook::HealthChanged(_) => TIMEOUTS.other_ms,
                 };
                 let (took, most) = (now.0 - since.0, ms(most_ms));
-                if took > most || outcome == Outcome::TimedOut && took < most {
+                let (ends, success, cancelled) = self.ends;
+                let so = match outcome {
+                    Outcome::Done | Outcome::Failed => {
+                        (ends, success, cancelled) == (now, outcome == Outcome::Done, false)
+                    }
+                    Outcome::Interrupted => cancelled && self.active != self.leads,
+                    _ => cancelled && now <= ends,
+                };
+                if !so || took > most || outcome == Outcome::TimedOut && took < most {
                     return Err(format!("{hook:?} came to {outcome:?} after {took} us"));
                 }
             }
@@ -135,15 +162,19 @@ impl Lifecycle {
     }
 
     fn heard(&mut self, event: Event, cx: &mut HostCx<'_, Self>) -> Result<(), String> {
-        if let Some(owed) = self.owed.take()
-            && owed != event
-        {
+        self.has_settled(cx.now())?;
+        let (owed, follows) =
+            (self.owed.take(), matches!(event, Event::StepDown { .. } | Event::Halt { .. }));
+        if owed != follows.then_some(event) {
             return Err(format!("{owed:?} must follow, and {event:?} does"));
         }
         match event {
             Event::Run { run, hook } => self.runs(run, hook, cx),
             Event::Cancel { run } => match self.running {
-                Some((running, ..)) if running == run => Ok(()),
+                Some((running, ..)) if running == run => {
+                    self.ends.2 = true;
+                    Ok(())
+                }
                 other => Err(format!("{run} is to be stopped, and {other:?} runs")),
             },
             Event::Over { hook, outcome } => {
@@ -186,6 +217,9 @@ impl System for Lifecycle {
     }
 
     fn op(&mut self, _: usize, turn: Turn, cx: &mut HostCx<'_, Self>) {
+        if let Err(reason) = self.has_settled(cx.now()) {
+            return cx.fail(reason);
+        }
         let hook = match turn {
             Turn::Leads if self.leads.is_none() => {
                 self.epochs += 1;

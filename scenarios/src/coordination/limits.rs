@@ -1,36 +1,76 @@
-//! A node takes as many requests and watches as `docs/protocols/cluster.md` says, and refuses the next. A copy of it is asked,
-//! so that no run has to see them all answered.
+//! What no run has the time or the nodes for is tried in its end, on a copy of a node: the limits of
+//! `docs/protocols/cluster.md`, and what only a liar or a later version would send.
+
+mod bench;
+mod follower;
+mod leader;
 
 use bytes::Bytes;
 use quorate_core::cluster::{
-    Asked, Cluster, Command, Error, Event, Message, Record, Request, WatchEnd, WatchUpdate,
+    Asked, Cluster, Command, Error, Event, Request, WatchEnd, WatchUpdate,
 };
-use quorate_core::machine::{Cx, Effects, Input, Machine as _, NodeId};
-use quorate_core::registry::Target;
+use quorate_core::machine::Cx;
+use quorate_core::registry::{self, Target};
 use quorate_sim::View;
 
 use super::Coordination;
 use super::member::OURS;
+use bench::Bench;
 
 const REQUESTS_MAX: u64 = 16_384;
 const WATCHES_MAX: u64 = 1_024;
 /// Tickets and watches from here on are nobody else's.
 const FIRST: u64 = 2 * OURS;
 
-/// What the copy refuses.
-#[derive(Default)]
-struct Refused(Vec<u64>);
-
-/// Fills up a copy of a follower at which nobody waits.
-pub(super) fn fill_up(
+/// Tries what is quick, and the one of the rest that `seed` names; `cluster` follows, and nobody waits there.
+pub(super) fn try_out(
+    seed: u64,
     node: usize,
     cluster: &Cluster,
     view: &View<'_, Coordination>,
 ) -> Result<(), String> {
     let cx = Cx { me: view.id(node), now: view.monotonic(node), wall: view.wall(node), entropy: 0 };
-    let (mut copy, mut refused) = (cluster.clone(), Refused::default());
-    let mut ask = |command| copy.handle(cx, Input::Command(command), &mut refused);
-    let room = WATCHES_MAX - cluster.status().watches as u64;
+    let linked = |ballot: &quorate_core::log::Ballot| {
+        let members = cluster.status().members;
+        members.iter().any(|it| it.node == ballot.node && it.reachable)
+    };
+    let copy = || Bench::new(cluster.clone(), cx);
+    if let Some(ballot) = cluster.log().leader().filter(linked) {
+        follower::heeds_no_lies(copy(), ballot)?;
+        follower::halts(copy(), ballot, seed.is_multiple_of(2))?;
+        follower::answers_within_an_hour(copy(), ballot)?;
+        view.mark("halted");
+        if seed % 12 == 5 {
+            follower::forwards(copy())?;
+        }
+    }
+    leader::witnesses(leader::alone(cx)?.0)?;
+    view.mark("elsewhere");
+    view.mark("gives up others");
+    let (alone, ballot) = leader::alone(cx)?;
+    match seed % 24 {
+        1 | 7 | 11 | 19 => {
+            fill_up(copy())?;
+            view.mark("busy");
+            view.mark("too many watches");
+        }
+        2 | 14 => {
+            leader::seats(alone)?;
+            view.mark("too many members");
+        }
+        3 | 15 => leader::waits(alone, ballot)?,
+        4 | 16 => leader::serves(alone, ballot)?,
+        0 | 6 | 12 | 18 => leader::counts(alone, ballot)?,
+        20 => leader::compacts(alone)?,
+        _ => {}
+    }
+    Ok(())
+}
+
+/// A node takes as many requests and watches as there may be, and refuses the next.
+fn fill_up(mut bench: Bench) -> Result<(), String> {
+    let room = WATCHES_MAX - bench.cluster.status().watches as u64;
+    let mut ask = |command| bench.command(command);
     let watch =
         |nth| Command::Watch { watch: FIRST + nth, target: Target::Key(Bytes::new()), from: None };
     // One that is there may begin anew, and one that ends makes room.
@@ -43,32 +83,23 @@ pub(super) fn fill_up(
         request: Request::KeepAlive { lease: 1 },
     };
     ask(Command::Ask((0..=REQUESTS_MAX).map(asked).collect()));
-    if refused.0 != [room, REQUESTS_MAX] {
-        refused.0.truncate(4);
-        return Err(format!(
-            "node {node} has room for {room} watches, and refuses {:?}",
-            refused.0
-        ));
+    let refused = bench.did.said.iter().filter_map(|event| match event {
+        Event::Answer { ticket: of, result: Err(Error::Busy) }
+        | Event::Watched { watch: of, update: WatchUpdate::Ended(WatchEnd::TooMany) } => {
+            Some(of - FIRST)
+        }
+        _ => None,
+    });
+    let refused: Vec<u64> = refused.take(4).collect();
+    if refused != [room, REQUESTS_MAX] {
+        return Err(format!("it has room for {room} watches, and refuses {refused:?}"));
     }
-    view.mark("busy");
-    view.mark("too many watches");
     Ok(())
 }
 
-impl Effects<Cluster> for Refused {
-    fn persist(&mut self, _: Record) {}
-    fn send(&mut self, _: NodeId, _: Message) {}
-    fn send_now(&mut self, _: NodeId, _: Message) {}
-
-    fn emit(&mut self, event: Event) {
-        if let Event::Answer { ticket: of, result: Err(Error::Busy) }
-        | Event::Watched { watch: of, update: WatchUpdate::Ended(WatchEnd::TooMany) } = event
-        {
-            self.0.push(of - FIRST);
-        }
-    }
-
-    fn emit_now(&mut self, event: Event) {
-        self.emit(event);
-    }
+/// A write of so many bytes.
+fn put(bytes: usize) -> Request {
+    let (key, value) = (Bytes::from_static(b"k"), Bytes::from(vec![0; bytes]));
+    let (lease, previous, fence) = (None, None, None);
+    Request::Change(registry::Command::Put { key, value, lease, previous, fence })
 }

@@ -17,10 +17,17 @@ use quorate_core::registry::{self, Query, Reply};
 use quorate_sim::{Fault, HostCx, Loses, Loss, Plan, Rng, SimTime, System, View, When, ms, secs};
 use serde::{Deserialize, Serialize};
 
+use super::several::{self, Several, cluster_several};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "cluster", Lost;
-    cluster_lost "a majority dies or is cut off, one node goes on without it, and it comes back" ["recovered", "gone on elsewhere", "left"];
+pub(crate) static SCENARIOS: [Named; 2] = {
+    let [lost] = scenarios! { "cluster", Lost;
+        cluster_lost "a majority dies or is cut off, one node goes on without it, and it comes back" ["recovered", "gone on elsewhere", "left"];
+    };
+    let [several] = scenarios! { "cluster", Several;
+        cluster_several "operators who do not know of each other found, add, remove, dissolve and go on alone" [];
+    };
+    [lost, several.reaching(several::MARKS)]
 };
 
 /// What a client or an operator does.
@@ -224,13 +231,7 @@ impl System for Lost {
     }
 
     fn describe(&self, node: usize, view: &View<'_, Self>) -> Vec<(&'static str, String)> {
-        let Some(cluster) = view.machine(node) else { return Vec::new() };
-        let status = cluster.status();
-        vec![
-            ("cluster", format!("{:?}", status.cluster)),
-            ("role", format!("{:?}", status.role)),
-            ("log", format!("{} of {}", status.commit, status.last)),
-        ]
+        view.machine(node).map_or(Vec::new(), super::state::lines)
     }
 
     fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {

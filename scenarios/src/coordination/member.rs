@@ -67,7 +67,7 @@ impl Member {
     pub fn new(config: cluster::Config, known: u64) -> Member {
         Member {
             cluster: Cluster::new(config),
-            seen: Reference::new(config.timing.election_us),
+            seen: Reference::new(config),
             contenders: Vec::new(),
             waiting: BTreeMap::new(),
             asked: BTreeMap::new(),
@@ -236,10 +236,11 @@ struct Through<'a> {
 }
 
 impl Through<'_> {
-    fn told(&mut self, event: &Event) {
-        self.seen.says(event);
+    fn told(&mut self, event: &Event, waits: bool) {
+        self.seen.says(event, waits);
         if let Event::Answer { ticket, .. } = event {
-            let asked = self.waiting.remove(ticket).is_some() || matches!(*ticket, INIT | REFUSED);
+            let asked =
+                self.waiting.remove(ticket).is_some() || matches!(*ticket, INIT | FOUNDERS..OURS);
             assert!(asked, "what was not asked, or was answered before, is answered");
         }
     }
@@ -247,6 +248,8 @@ impl Through<'_> {
 
 /// The ticket of whoever makes the cluster.
 pub(super) const INIT: u64 = 0;
+/// From here on are the tickets of others who found a cluster, or go on alone.
+pub(super) const FOUNDERS: u64 = OURS / 2;
 /// The ticket of whoever would make another, or go on alone, where that must be refused.
 pub(super) const REFUSED: u64 = OURS - 1;
 
@@ -256,19 +259,19 @@ impl Effects<Cluster> for Through<'_> {
         self.fx.persist(record);
     }
     fn send(&mut self, to: NodeId, message: Message) {
-        self.seen.sends(to, &message);
+        self.seen.sends(to, &message, true);
         self.fx.send(to, message);
     }
     fn send_now(&mut self, to: NodeId, message: Message) {
-        self.seen.sends(to, &message);
+        self.seen.sends(to, &message, false);
         self.fx.send_now(to, message);
     }
     fn emit(&mut self, event: Event) {
-        self.told(&event);
+        self.told(&event, true);
         self.fx.emit(Told::Cluster(event));
     }
     fn emit_now(&mut self, event: Event) {
-        self.told(&event);
+        self.told(&event, false);
         self.fx.emit_now(Told::Cluster(event));
     }
 }

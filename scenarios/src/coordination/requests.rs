@@ -49,7 +49,6 @@ fn cluster_requests(seed: u64) -> (Coordination, Plan<Errand>) {
     plan.poll_us = ms(50);
     let mut cluster = Coordination::new(nodes);
     (cluster.ops, cluster.trims) = (20, !seed.is_multiple_of(3));
-    cluster.fills_up = seed % 8 == 1;
     if seed.is_multiple_of(5) {
         cluster = cluster.with_witness(1);
     }
@@ -85,7 +84,7 @@ fn cluster_operators(seed: u64) -> (Coordination, Plan<Errand>) {
     let mut cluster = Coordination::new(nodes);
     (cluster.ops, cluster.trims) = (30, !seed.is_multiple_of(2));
     cluster.seats.truncate(2 + (seed % 3) as usize);
-    cluster.leaves = (0..nodes).collect();
+    (cluster.leaves, cluster.limits) = ((0..nodes).collect(), Some(seed));
     (cluster, contended(seed, nodes, plan))
 }
 

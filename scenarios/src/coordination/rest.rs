@@ -1,12 +1,13 @@
 //! What a node keeps in the end is what it would have if it started again now, and nothing else.
 
-use quorate_core::cluster::{Cluster, Event, Message, Record};
-use quorate_core::log::{Log, Payload};
+use quorate_core::cluster::{Cluster, Message, Record};
+use quorate_core::log::Log;
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId};
-use quorate_core::registry::Registry;
+
 use quorate_sim::{HostCx, System, View};
 
-use super::Coordination;
+use super::agreed::replayed;
+use super::{Coordination, Member};
 
 impl Coordination {
     /// Drops what a journal holds before the last record that is durable and holds all.
@@ -32,20 +33,60 @@ impl Coordination {
         if watches > known {
             return Err(format!("{node} has {watches} watches, of which {known} are somebody's"));
         }
-        let mut again = self.boot(node).cluster;
-        view.log(node).iter().for_each(|(_, record)| again.restore(record.clone()));
-        let (me, now, wall) = (view.id(node), view.monotonic(node), view.wall(node));
-        again.handle(Cx { me, now, wall, entropy: 0 }, Input::Start, &mut Unheard);
-        same_log(again.log(), cluster.log()).map_err(|what| format!("{node}: {what}"))?;
-        if cluster.log().is_blank() {
-            return Ok(());
-        }
-        let registry = replayed(&again, cluster.log().commit());
-        if registry != *cluster.registry() {
-            return Err(format!("{node} would have another registry if it started again"));
-        }
-        Ok(())
+        would_restart(node, cluster, self.boot(node).cluster, view)
     }
+}
+
+/// Whether a node that knows nothing would come to be `cluster` by that one's journal.
+pub(super) fn would_restart<S: System<Machine = Member>>(
+    node: usize,
+    cluster: &Cluster,
+    mut again: Cluster,
+    view: &View<'_, S>,
+) -> Result<(), String> {
+    view.log(node).iter().for_each(|(_, record)| again.restore(record.clone()));
+    let (me, now, wall) = (view.id(node), view.monotonic(node), view.wall(node));
+    again.handle(Cx { me, now, wall, entropy: 0 }, Input::Start, &mut Unheard::default());
+    if again.id() != cluster.id() {
+        return Err(format!("{node} would be in {:?} if it started again", again.id()));
+    }
+    same_log(again.log(), cluster.log()).map_err(|what| format!("{node}: {what}"))?;
+    if cluster.log().is_blank() {
+        return Ok(());
+    }
+    let registry = replayed(&again, cluster.log().commit());
+    if registry != *cluster.registry() {
+        return Err(format!("{node} would have another registry if it started again"));
+    }
+    Ok(())
+}
+
+/// Whether a node that knows nothing would start well if its journal ended anywhere around a change of its cluster; and once
+/// more, with what it writes then.
+pub(super) fn could_die_anywhere<S: System<Machine = Member>>(
+    node: usize,
+    fresh: &Member,
+    view: &View<'_, S>,
+) -> Result<(), String> {
+    let cx = Cx { me: view.id(node), now: view.monotonic(node), wall: view.wall(node), entropy: 0 };
+    let records: Vec<&Record> = view.log(node).iter().map(|(_, record)| record).collect();
+    let mut restored = fresh.clone();
+    for (nth, record) in records.iter().enumerate() {
+        restored.restore((*record).clone());
+        if records[nth.saturating_sub(1)..=nth].iter().all(|it| matches!(it, Record::Log(_))) {
+            continue;
+        }
+        let (mut first, mut second, mut wrote) =
+            (restored.clone(), restored.clone(), Unheard::default());
+        first.handle(cx, Input::Start, &mut wrote);
+        wrote.0.into_iter().for_each(|record| second.restore(record));
+        second.handle(cx, Input::Start, &mut Unheard::default());
+        let same = first.cluster.status() == second.cluster.status();
+        let same = same.then_some(()).ok_or_else(|| format!("node {node} differs at each start"));
+        let verdict = first.seen.verdict(node).and(second.seen.verdict(node)).and(same);
+        verdict.map_err(|why| format!("{why}, if its journal ends with record {nth}"))?;
+    }
+    Ok(())
 }
 
 /// Whether a node takes part and is to be at rest: who does not may not have heard of that.
@@ -66,29 +107,16 @@ fn same_log(again: &Log, log: &Log) -> Result<(), String> {
     }
 }
 
-/// The registry, as the entries up to `commit` make it.
-fn replayed(again: &Cluster, commit: u64) -> Registry {
-    let mut registry = again.registry().clone();
-    for index in registry.revision() + 1..=commit {
-        match again.log().get(index).map(|entry| &entry.payload) {
-            Some(Payload::Members(members)) => registry.members(index, members),
-            Some(Payload::Data(data)) => match postcard::from_bytes(data) {
-                Ok(proposal) => drop(registry.apply(index, &proposal)),
-                Err(_) => registry.pass(index),
-            },
-            Some(Payload::Noop | Payload::Blank) | None => registry.pass(index),
-        }
+/// What the node writes at its start. Whatever it says, nobody hears.
+#[derive(Default)]
+struct Unheard(Vec<Record>);
+
+impl<M: Machine<Record = Record, Message = Message>> Effects<M> for Unheard {
+    fn persist(&mut self, record: Record) {
+        self.0.push(record);
     }
-    registry
-}
-
-/// Whatever the node says at its start.
-struct Unheard;
-
-impl Effects<Cluster> for Unheard {
-    fn persist(&mut self, _: Record) {}
     fn send(&mut self, _: NodeId, _: Message) {}
     fn send_now(&mut self, _: NodeId, _: Message) {}
-    fn emit(&mut self, _: Event) {}
-    fn emit_now(&mut self, _: Event) {}
+    fn emit(&mut self, _: M::Event) {}
+    fn emit_now(&mut self, _: M::Event) {}
 }

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::cluster::BEAT_MS;
+use quorate_core::cluster::{BEAT_MS, REPEAT_MS};
 use quorate_core::log::Members;
 use quorate_sim::{SimTime, View, ms};
 
@@ -107,11 +107,15 @@ impl Coordination {
     }
 
     /// Whether something that was asked at `asked`, and is answered now, should have been done, and by when.
-    pub(super) fn in_time(&self, node: usize, asked: SimTime) -> Option<SimTime> {
+    /// Of a client's `own` requests, as against an operator's, also those that were asked before a majority was there.
+    pub(super) fn in_time(&self, node: usize, asked: SimTime, own: bool) -> Option<SimTime> {
         let soon = self.soon.as_ref()?;
         let (election_us, settled) = (self.timing.election_us, self.settled()?);
         let here = soon.group.iter().any(|(member, _)| *member == node);
-        (here && settled <= asked).then(|| asked.after_us(TIMEOUTS * election_us))
+        // What was lost before is sent again after as long as it has waited by then.
+        let waited_us = settled.0.checked_sub(asked.0).map(|us| 2 * us + ms(REPEAT_MS));
+        let by = asked.after_us(waited_us.unwrap_or(0) + TIMEOUTS * election_us);
+        (here && (own || settled <= asked)).then_some(by)
     }
 }
 

@@ -1,6 +1,6 @@
 //! A member's state in lines, for replays and pictures.
 
-use quorate_core::cluster::Status;
+use quorate_core::cluster::{Cluster, Status};
 use quorate_core::log::Ballot;
 use quorate_sim::View;
 
@@ -40,4 +40,14 @@ pub(super) fn state(node: usize, view: &View<'_, Coordination>) -> Vec<(&'static
 
 fn promised(ballot: Ballot, view: &View<'_, Coordination>) -> String {
     format!("ballot {}", short(ballot, view))
+}
+
+/// The same in short, of a node that may be in any cluster.
+pub(super) fn lines(cluster: &Cluster) -> Vec<(&'static str, String)> {
+    let status = cluster.status();
+    vec![
+        ("cluster", format!("{:?}", status.cluster)),
+        ("role", format!("{:?}", status.role)),
+        ("log", format!("{} of {}", status.commit, status.last)),
+    ]
 }

@@ -1,19 +1,33 @@
 //! What a cluster's node tells its host besides answers, by `docs/protocols/cluster.md`: who leads, how the cluster is,
 //! what its journal may drop, and what `status` says. Applications become active by that, and operators act on it.
 //!
-//! Each is told in the step in which it changes, and only then. An error says what is so at the node that gives it.
+//! Each is told in the step in which it changes, and only then. An error says what is so at the node that gives it. The
+//! modules below judge the rest of each step: requests, belonging, what a leader does, snapshots and watches.
+
+mod asking;
+mod belonging;
+mod governing;
+mod keeping;
+mod step;
 
 use std::collections::BTreeMap;
 
 use quorate_core::cluster::{
-    Asked, Body, Cluster, ClusterId, Command, Error, Event, Health, Message, Read, Record, Request,
-    Role,
+    Asked, Body, Cluster, ClusterId, Command, Config, Error, Event, Health, Message, Read, Record,
+    Request, Role, Seat,
 };
 use quorate_core::log::{self, Ballot, Members};
 use quorate_core::machine::{Cx, Input, NodeId, Time};
 
 use super::agreed::sits;
+use asking::Asking;
+use belonging::Belonging;
+use governing::{Governing, MEMBERS_MAX, errors_sent, errors_told};
+use keeping::{Keeping, Watches};
+use step::{Before, Step, keeps_data};
 
+/// No request waits for longer.
+const TIMEOUT_MAX_MS: u64 = 3_600_000;
 /// Who has no leader asks this often whether it still is a member.
 const HELLO_MS: u64 = 5_000;
 /// Who is silent for so many election timeouts, though it is asked, is not reached.
@@ -35,14 +49,14 @@ pub(super) struct Reference {
     links: BTreeMap<NodeId, Time>,
     cluster: Option<ClusterId>,
     is_aside: bool,
+    is_halted: bool,
     leads: Option<Ballot>,
     /// Who leads, and since when.
     leader: (Option<Ballot>, Time),
     health: Option<Health>,
     /// Whether a record was written that stands for all before it, and the host does not know yet.
     uncovered: bool,
-    /// As of where it left last, and whether it has campaigned in this step.
-    left: u64,
+    /// Whether it has campaigned in this step.
     campaigns: bool,
     /// Since when it knows no leader, and has asked nobody.
     lonely: Time,
@@ -52,8 +66,13 @@ pub(super) struct Reference {
     patience: BTreeMap<u64, Time>,
     /// What must be answered in this step.
     at_once: Vec<u64>,
-    /// The errors of this step, unless they are another node's word.
-    errors: Option<Vec<Error>>,
+    /// The step that it is making.
+    step: Option<Step>,
+    asking: Asking,
+    belonging: Belonging,
+    governing: Governing,
+    keeping: Keeping,
+    watches: Watches,
     /// From where on the members are what they were before this step.
     members: (u64, Members),
     /// To whom it was asked to hand over, and until when that may count.
@@ -61,12 +80,19 @@ pub(super) struct Reference {
     /// Whom it has told to take over though nobody had named it.
     pub(super) unnamed: Option<NodeId>,
     /// The first thing that it has done wrong.
-    pub(super) wrong: Option<String>,
+    wrong: Option<String>,
+    /// The first that it has left undone as the leader, for which a disk that hangs is an excuse.
+    pub(super) slow: Option<String>,
 }
 
 impl Reference {
-    pub(super) fn new(election_us: u64) -> Reference {
-        Reference { election_us, ..Reference::default() }
+    pub(super) fn new(config: Config) -> Reference {
+        let (election_us, keeping) = (config.timing.election_us, Keeping::new(config));
+        Reference { election_us, keeping, ..Reference::default() }
+    }
+
+    pub(super) fn verdict(&self, node: usize) -> Result<(), String> {
+        self.wrong.as_ref().map_or(Ok(()), |why| Err(format!("node {node}: {why}")))
     }
 
     fn holds(&mut self, fine: bool, why: impl FnOnce() -> String) {
@@ -77,7 +103,7 @@ impl Reference {
 
     /// The node is about to be told this.
     pub(super) fn hears(&mut self, cx: Cx, input: &Input<Cluster>, cluster: &Cluster) {
-        (self.now, self.errors) = (cx.now, Some(Vec::new()));
+        self.now = cx.now;
         self.named.retain(|(_, until)| *until > cx.now);
         if !self.is_lonely(cluster) {
             self.lonely = cx.now;
@@ -91,19 +117,30 @@ impl Reference {
             Input::Link { peer, up: false } => drop(self.links.remove(peer)),
             Input::Message { from, message } => {
                 self.links.entry(*from).and_modify(|heard| *heard = cx.now);
-                match &message.body {
-                    Body::Answers { .. } => self.errors = None,
-                    Body::Requests { requests, .. } => {
-                        requests.iter().for_each(|it| self.names(&it.request, it.timeout_ms));
-                    }
-                    _ => {}
+                if let Body::Requests { requests, .. } = &message.body {
+                    requests.iter().for_each(|it| self.names(&it.request, it.timeout_ms));
                 }
             }
             Input::Command(Command::Ask(asked)) => {
                 asked.iter().for_each(|asked| self.is_asked(asked));
             }
-            Input::Command(_) | Input::Tick => {}
+            Input::Command(command) => self.may_found(cx.me, command, cluster),
+            Input::Tick => {}
         }
+        let before = Before {
+            cluster: self.cluster,
+            aside: cluster.stands_aside(),
+            halted: self.is_halted,
+            leads: self.leads,
+            keeps_data: keeps_data(cluster),
+            revision: cluster.registry().revision(),
+            base: cluster.log().base().index,
+            last: cluster.log().last().index,
+            accepted: cluster.log().last().ballot,
+            promised: cluster.log().promised(),
+            since: self.belonging.joined.map_or(0, |(_, since)| since),
+        };
+        self.step = Some(Step::new(cx.me, input.clone(), before));
     }
 
     fn is_asked(&mut self, Asked { ticket, timeout_ms, request }: &Asked) {
@@ -135,23 +172,54 @@ impl Reference {
 
     /// A record is in its journal.
     pub(super) fn has(&mut self, record: &Record) {
-        if let Record::Left { at, .. } = record {
-            self.left = *at;
+        self.belonging.has(record);
+        match record {
+            Record::Log(log::Record::Entries { entries, .. }) => self.keeping.has(entries),
+            Record::Log(log::Record::Snapshot(checkpoint)) => {
+                checkpoint.tail.iter().for_each(|entries| self.keeping.has(entries));
+            }
+            _ => {}
         }
     }
 
     pub(super) fn writes(&mut self, record: &Record) {
         self.has(record);
+        let Some(step) = &mut self.step else { return };
+        step.wrote = true;
         self.uncovered |= match record {
             Record::Log(log::Record::Snapshot(checkpoint)) => {
-                checkpoint.snapshot.at.index >= self.left.max(1)
+                step.snapshot = Some((checkpoint.snapshot.at, checkpoint.snapshot.data.len()));
+                checkpoint.snapshot.at.index >= self.belonging.left_at().max(1)
             }
             Record::Left { .. } => true,
+            // It takes back a recovery of which half was written, and nobody was told.
+            Record::Joined { cluster, .. }
+                if self.cluster.is_some_and(|it| it.succeeds(cluster)) =>
+            {
+                self.cluster = Some(*cluster);
+                false
+            }
             Record::Log(_) | Record::Joined { .. } => false,
         };
     }
 
-    pub(super) fn sends(&mut self, to: NodeId, message: &Message) {
+    /// It sends this, once its disk has what it has written if it `waits`.
+    pub(super) fn sends(&mut self, to: NodeId, message: &Message, waits: bool) {
+        use log::Message::{Append, Appended, Durable, Prepare, Promise};
+        let so = match &message.body {
+            Body::Log(Prepare { .. } | Promise { .. } | Appended { .. } | Durable { .. }) => waits,
+            Body::Log(Append { .. }) | Body::Requests { .. } | Body::Answers { .. } => !waits,
+            _ => true,
+        };
+        self.holds(so, || format!("it is wrong about whether {message:?} waits for its disk"));
+        match (&mut self.step, &message.body) {
+            (Some(step), Body::Log(message)) => {
+                step.takes_part = true;
+                step.promises |= matches!(message, log::Message::Promise { .. });
+            }
+            (Some(step), _) => step.sent.push((to, message.clone())),
+            (None, _) => {}
+        }
         match &message.body {
             Body::Hello => self.lonely = self.now,
             Body::Log(log::Message::Ask { .. } | log::Message::Prepare { .. }) => {
@@ -165,7 +233,19 @@ impl Reference {
         }
     }
 
-    pub(super) fn says(&mut self, event: &Event) {
+    pub(super) fn says(&mut self, event: &Event, waits: bool) {
+        let rests_on_records = matches!(
+            event,
+            Event::Joined(_)
+                | Event::Left(_)
+                | Event::Halted(_)
+                | Event::TakesPart
+                | Event::Encode { .. }
+                | Event::Covered
+        );
+        let so = waits == rests_on_records && waits != event.at_once();
+        self.holds(so, || format!("it is wrong about whether {event:?} waits for its disk"));
+        self.step.iter_mut().for_each(|step| step.said.push(event.clone()));
         let news = match event {
             Event::Leading(ballot) => {
                 self.counted.1 += 1;
@@ -177,7 +257,9 @@ impl Reference {
                 std::mem::replace(&mut self.leader, (*leader, self.now)).0 != *leader
             }
             Event::HealthChanged(health) => self.health.replace(*health) != Some(*health),
-            Event::Joined(cluster) => self.cluster.replace(*cluster).is_none(),
+            Event::Joined(cluster) => {
+                self.cluster.replace(*cluster).is_none_or(|lost| cluster.succeeds(&lost))
+            }
             Event::Left(cluster) => self.cluster.take() == Some(*cluster),
             Event::StandsAside => !std::mem::replace(&mut self.is_aside, true),
             Event::TakesPart => std::mem::take(&mut self.is_aside),
@@ -185,10 +267,10 @@ impl Reference {
             Event::Answer { ticket, result } => {
                 self.at_once.retain(|it| it != ticket);
                 let early = self.patience.remove(ticket).is_some_and(|until| self.now < until);
-                self.errors.iter_mut().for_each(|errors| errors.extend(result.clone().err()));
                 !(early && matches!(result, Err(Error::Unavailable(_))))
             }
-            Event::Watched { .. } | Event::Encode { .. } | Event::Halted(_) => true,
+            Event::Halted(_) => !std::mem::replace(&mut self.is_halted, true),
+            Event::Watched { .. } | Event::Encode { .. } => true,
         };
         self.holds(news, || format!("it says {event:?}, which is no news, or too early"));
     }
@@ -215,16 +297,18 @@ impl Reference {
             "its host does not hear what the journal may drop".to_owned()
         });
         self.holds(self.at_once.is_empty(), || "it lets wait what it knows at once".to_owned());
-        let outdated = std::mem::take(&mut self.campaigns) && log.last().index < self.left;
+        let outdated =
+            std::mem::take(&mut self.campaigns) && self.belonging.is_outdated(log.last(), log);
         self.holds(!outdated, || "it campaigns in a seat that it has lost since".to_owned());
         let silent = woken && self.is_lonely(cluster) && self.lonely.after_ms(HELLO_MS) < self.now;
         self.holds(!silent, || {
             "it has no leader, and does not ask whether it is a member".to_owned()
         });
-        for error in self.errors.take().unwrap_or_default() {
-            let so = [&self.members.1, log.members(), log.settled_members()];
-            let so = so.into_iter().any(|members| self.is_so(me, &error, members, cluster));
-            self.holds(so, || format!("it answers {error:?}, which is not so"));
+        if let Some(step) = self.step.take()
+            && let Err(why) = self.judge(&step, cluster)
+        {
+            let input = format!("{:?}", step.input);
+            self.holds(false, || format!("{why}, when it is told {input:.200}"));
         }
         if self.members.0 != log.members_since() || self.members.1 != *log.members() {
             self.promotes(cluster);
@@ -233,12 +317,50 @@ impl Reference {
         if self.steps.is_multiple_of(STATUS_EVERY) {
             let so = self.is_its_status(me, cluster, waiting);
             self.holds(so, || format!("its status is not {:?}", cluster.status()));
+            let others = log.members().voters.iter().copied().filter(|it| *it != me).collect();
+            let (due, is) = (self.not_lost(me, &others, cluster), cluster.is_lost(&others).err());
+            let so = belonging::is_same(due.as_ref(), is.as_ref());
+            self.holds(so, || format!("against going on alone it has {is:?}, and not {due:?}"));
+            if let Err(why) = self.does_its_chores(me, cluster) {
+                self.holds(false, || why);
+            }
         }
     }
 
+    fn judge(&mut self, step: &Step, cluster: &Cluster) -> Result<(), String> {
+        let log = cluster.log();
+        // Most steps are such, and there is little to judge in them.
+        if step.is_routine(cluster) {
+            self.asks(step, cluster)?;
+            return if self.leads.is_some() { self.governs(step, cluster) } else { Ok(()) };
+        }
+        for error in errors_told(step).chain(errors_sent(step)) {
+            let so = [&self.members.1, log.members(), log.settled_members()];
+            if !so.into_iter().any(|members| self.is_so(step, error, members, cluster)) {
+                return Err(format!("it answers {error:?}, which is not so"));
+            }
+        }
+        self.belongs(step, cluster)?;
+        self.asks(step, cluster)?;
+        self.governs(step, cluster)?;
+        self.keeping.judge(step, cluster)?;
+        self.watches(step, cluster)
+    }
+
     /// Whether an error is true where these are the members.
-    fn is_so(&self, me: NodeId, error: &Error, members: &Members, cluster: &Cluster) -> bool {
+    fn is_so(&self, step: &Step, error: &Error, members: &Members, cluster: &Cluster) -> bool {
+        let (me, log) = (step.me, cluster.log());
         match error {
+            Error::Removed => step.ceases(),
+            Error::Halted => self.is_halted,
+            Error::Elsewhere(node) => step.heard() == Some((*node, &Body::Elsewhere)),
+            Error::TooManyMembers => members.all().count() == MEMBERS_MAX,
+            Error::Behind { entries } => members.learners.iter().any(|node| {
+                let matched = log.matched(node).filter(|_| self.links.contains_key(node));
+                let lacks = log.last().index - matched.unwrap_or(0);
+                // The step may have gone on to propose more.
+                *entries <= lacks && (lacks > CAUGHT_UP || matched.unwrap_or(0) == 0)
+            }),
             Error::NoCluster => self.cluster.is_none(),
             Error::OldCopy => self.is_aside,
             Error::NotAMember(node) => !members.has(node),
@@ -268,28 +390,53 @@ impl Reference {
         }
     }
 
-    fn is_its_status(&self, me: NodeId, cluster: &Cluster, waiting: usize) -> bool {
-        let (status, log) = (cluster.status(), cluster.log());
-        let members = log.members();
-        let reached = |node: &NodeId| {
-            let Some(heard) = self.links.get(node) else { return *node == me };
-            let asks = match self.leader.0 {
-                Some(leader) => leader.node == me,
-                None => members.leads(&me) && members.voters.contains(node),
-            };
-            let silent_us = self.now.since_us(self.leader.1.max(*heard));
-            !asks || silent_us < SILENT_TIMEOUTS * self.election_us
+    /// Whether a member counts as reached.
+    fn reaches(&self, me: NodeId, node: &NodeId, members: &Members) -> bool {
+        let Some(heard) = self.links.get(node) else { return *node == me };
+        let asks = match self.leader.0 {
+            Some(leader) => leader.node == me,
+            None => members.leads(&me) && members.voters.contains(node),
         };
+        let silent_us = self.now.since_us(self.leader.1.max(*heard));
+        !asks || silent_us < SILENT_TIMEOUTS * self.election_us
+    }
+
+    fn is_its_status(&self, me: NodeId, cluster: &Cluster, waiting: usize) -> bool {
+        let (status, log, registry) = (cluster.status(), cluster.log(), cluster.registry());
+        let members = log.members();
         let listed = status.members.iter().all(|it| {
-            let known = self.is_aside || it.reachable == reached(&it.node);
+            let own = self.leads.filter(|_| it.node == me).map(|_| log.last().index);
+            let known = it.reachable == self.reaches(me, &it.node, members)
+                && it.matched == own.or(log.matched(&it.node))
+                && it.aspires == registry.aspirants().contains(&it.node)
+                && (self.cluster.is_none() || cluster.counts(&it.node));
             known && Some(it.seat) == sits(members, &it.node)
         });
         let counters = status.counters;
+        let role = match sits(members, &me) {
+            _ if self.cluster.is_none() => Role::Outside,
+            _ if self.leads.is_some() => Role::Leader,
+            Some(Seat::Voter) => Role::Follower,
+            Some(Seat::Witness) => Role::Witness,
+            Some(Seat::Learner) | None => Role::Learner,
+        };
         listed
+            && (status.role, status.ballot, status.entries) == (role, log.promised(), log.len())
+            && (status.health, status.stands_aside)
+                == (self.health.unwrap_or(Health::Outside), cluster.stands_aside())
+            && (status.oldest_revision, status.clock_ms) == (registry.oldest(), registry.clock_ms())
+            && counters.compactions == self.keeping.made
+            && (status.keys, status.bytes) == registry.size()
+            && (status.leases, status.names) == (registry.leases(), registry.names())
+            && (status.watches, counters.forwarded) == (self.watches.len(), self.asking.forwarded)
             && status.members.len() == members.all().count()
             && (status.cluster, status.leader) == (self.cluster, self.leader.0.map(|it| it.node))
             && (status.last, status.commit) == (log.last().index, log.commit())
             && (status.applied, status.pending) == (cluster.registry().revision(), waiting)
             && (counters.asked, counters.led, counters.leader_changes) == self.counted
     }
+}
+
+pub(super) fn unless(fine: bool, why: &str) -> Result<(), String> {
+    if fine { Ok(()) } else { Err(why.to_owned()) }
 }

@@ -96,7 +96,7 @@ marks! {
         Refusal::TooManyCandidates => "too many candidates",
         Refusal::TooManyPerLease => "too many per lease",
         ;
-        // Of entries that are no command, see `core/cluster/src/cluster/applying.rs`.
+        // Nobody is told: such an entry names no asker. That it is passed over: `coordination/limits/follower.rs`.
         Refusal::Undecodable => "undecodable",
     }
     change(Change) in CHANGES {

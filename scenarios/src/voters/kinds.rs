@@ -54,7 +54,7 @@ marks! {
         Event::Readable { .. } => "read",
         Event::Transferred { outcome: Outcome::Done(_), .. } => "transferred",
         Event::Transferred { outcome: Outcome::Kept, .. } => "transfer given up",
-
+        Event::Transferred { outcome: Outcome::Elsewhere(_), .. } => "transfer went astray",
         Event::Transferred { outcome: Outcome::Nobody, .. } => "transfer to nobody",
         Event::Refused { refusal: Refusal::NotLeader { .. }, .. } => "not the leader",
         Event::Refused { refusal: Refusal::Busy, .. } => "busy",
@@ -62,9 +62,6 @@ marks! {
         Event::Refused { refusal: Refusal::BadChange, .. } => "bad change",
         Event::Committed { .. } => "committed",
         Event::Restore(_) => "restored",
-        ;
-        // The successor has to be lost at the right moment: the scenario `transfers`.
-        Event::Transferred { outcome: Outcome::Elsewhere(_), .. } => "transfer went astray",
     }
 }
 

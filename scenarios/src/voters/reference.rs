@@ -28,6 +28,7 @@ pub(super) struct Reference {
     timing: Timing,
     alive_within_us: Option<u64>,
     me: NodeId,
+    priority: u8,
     now: Time,
     kept: Kept,
     /// Up to where its host knows what is committed.
@@ -177,13 +178,19 @@ impl Office {
 }
 
 impl Reference {
-    pub(super) fn new(timing: Timing, alive_within_us: Option<u64>, me: NodeId) -> Reference {
+    pub(super) fn new(
+        timing: Timing,
+        alive_within_us: Option<u64>,
+        me: NodeId,
+        priority: u8,
+    ) -> Reference {
         let (promised, base) = (Ballot::ZERO, Position::ZERO);
         let members = vec![(0, Members::default())];
         Reference {
             timing,
             alive_within_us,
             me,
+            priority,
             now: Time::ZERO,
             kept: Kept { promised, base, entries: Vec::new(), members },
             told: 0,
@@ -220,7 +227,7 @@ impl Reference {
         self.time_passes(did);
         let stays = self.office.as_ref().is_some_and(|office| log.leader() == Some(office.ballot));
         let further = self.answered(input);
-        let so = self.must(input, did, log, stays);
+        let so = self.must(input, did, log, (stays, further));
         so.map_err(|why| format!("{why}, when it is told {:.300}", format!("{input:?}")))?;
         self.hears(input, did);
         for done in did {
@@ -238,7 +245,8 @@ impl Reference {
             let until = since.map(|since| since.after_us(self.timing.election_us / 10 * 9));
             office.lease_until = office.lease_until.max(until.unwrap_or_default());
         }
-        self.is(log)
+        self.is(log)?;
+        self.must_have(input, did, log)
     }
 
     /// What comes before anything that it is told.
@@ -366,7 +374,11 @@ impl Reference {
         let wakes = |by: Time| log.deadline().is_some_and(|at| at <= by);
         if let Some((.., since)) = self.transfer {
             let by = since.after_us(timing.election_us / 2 * 5);
+            // Who still leads gives up after half a lease.
+            let by = if self.office.is_some() { since.after_us(timing.lease_us() / 2) } else { by };
             unless(wakes(by), "a transfer is not answered in time")?;
+            let over = log.leader().is_some_and(|leader| leader.node != self.me);
+            unless(!over, "another leads, and a transfer is not answered")?;
         }
         let Some(office) = &self.office else {
             unless(self.leads.is_none(), "it leads, and does not know who does")?;

@@ -94,12 +94,17 @@ impl Cluster {
     /// An entry under a later ballot than that of the one before was applied: no entry under an earlier
     /// one follows it.
     fn supersede(&mut self, step: &mut Step<'_>, ballot: Ballot) {
+        self.give_up_proposals(step, ballot);
+        self.superseded(step, ballot);
+    }
+
+    /// What this node proposed under an earlier ballot than `ballot`, and has not seen applied, never will be.
+    fn give_up_proposals(&mut self, step: &mut Step<'_>, ballot: Ballot) {
         let never = self.due.extract_if(.., |_, due| due.ballot < ballot);
         let never: Vec<What> = never.map(|(_, due)| due.what).collect();
         for what in never {
             self.came_to_be(step, what, None);
         }
-        self.superseded(step, ballot);
     }
 
     /// The state jumps to that of a snapshot.
@@ -137,6 +142,9 @@ impl Cluster {
                 self.came_to_be(step, what, None);
             }
         }
+        if !bug!(proposals_beyond_a_snapshot_wait_on) {
+            self.give_up_proposals(step, at.ballot);
+        }
         self.lost_sight(step, at.ballot);
     }
 
@@ -148,6 +156,9 @@ impl Cluster {
             self.stop_leading(step, leading.ballot);
         }
         self.answer_all(step, &Error::Halted);
+        if !bug!(watches_outlast_a_halt) {
+            self.watches.end_all(step);
+        }
         step.fx.emit(Event::Halted(error));
     }
 

@@ -106,7 +106,7 @@ impl Cluster {
     pub(super) fn reach_aside(&mut self, step: &mut Step<'_>, input: Input<Cluster>) {
         match input {
             Input::Start => {
-                (self.started, self.me) = (true, step.cx.me);
+                (self.started, self.me, self.led_since) = (true, step.cx.me, step.cx.now);
                 self.requests.start(step.cx);
                 self.hello_at = Some(step.cx.now.after_ms(HELLO_MS));
             }

@@ -130,6 +130,12 @@ impl Leading {
         calls
     }
 
+    /// The change at the front is over. Who was willing then may be in another cluster by the next.
+    pub(super) fn forget_call(&mut self) {
+        bug!(who_was_willing_is_not_asked_again => return);
+        self.called = None;
+    }
+
     /// `node` says something in this cluster's name.
     pub(super) fn answers_call(&mut self, node: NodeId) {
         let called = self.called.as_mut().filter(|call| call.node == node);

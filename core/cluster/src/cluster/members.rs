@@ -286,6 +286,7 @@ impl Cluster {
         if let Some((asker, ..)) = leading.changes.pop_front_if(|(_, request, _)| is_added(request))
         {
             leading.begun = false;
+            leading.forget_call();
             askers.push(asker);
         }
         if learns && !bug!(learner_of_another_cluster_stays) || !askers.is_empty() {
@@ -378,6 +379,7 @@ impl Cluster {
                 leading.begun = false;
                 // Whoever asks again asks about then.
                 leading.next_voters = None;
+                leading.forget_call();
             }
             if let Some(result) = result {
                 self.answer(step, asker, Some(result));

@@ -251,7 +251,11 @@ impl Cluster {
         let now = step.cx.now;
         let Some(waiting) = self.requests.waiting.get_mut(&serial) else { return };
         let again = now.after_ms(waiting.repeat_ms);
-        waiting.repeat_ms *= 2;
+        // Each link that comes back doubles it too, so no deadline bounds it.
+        waiting.repeat_ms = match bug!(pause_doubles_beyond_all_numbers) {
+            true => waiting.repeat_ms * 2,
+            false => waiting.repeat_ms.saturating_mul(2),
+        };
         let timeout_ms = waiting.deadline.since_us(now) / 1_000;
         let forwarded = Forwarded { serial, timeout_ms, request: waiting.request.clone() };
         self.requests.set_timer(serial, Some(again));

@@ -129,6 +129,7 @@ impl Reference {
                 |node: &NodeId| self.promises.get(node).is_some_and(|last| Some(*last) <= before);
             let elected = self.kept.majority(behind) == Some(true) && ballot == self.kept.promised;
             unless(elected && self.kept.may_lead(&self.me), "it was not elected")?;
+            unless(self.transfer.is_none(), "it leads again, and a transfer is not answered")?;
             self.office = Some(Office {
                 ballot,
                 first: index,

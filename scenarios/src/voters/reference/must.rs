@@ -2,9 +2,9 @@
 //! most of it, so whoever looks at the end alone sees nothing but a slow group.
 
 use quorate_core::log::{
-    Ballot, Command, Event, Log, Members, Message, Payload, Position, Record, Refusal,
+    Ballot, Command, Event, Log, Members, Message, Payload, Position, Record, Refusal, Timing,
 };
-use quorate_core::machine::{Input, NodeId};
+use quorate_core::machine::{Input, Machine as _, NodeId};
 
 use super::{Did, Office, Reference, events, refusal, unless};
 
@@ -14,13 +14,13 @@ const MEMBERS_MAX: usize = 64;
 const UNCOMMITTED_MAX: u64 = 65_536;
 
 impl Reference {
-    /// `stays` says that it was in office, and still is.
+    /// `stays` says that it was in office, and still is; `further`, that a follower says it has more.
     pub(super) fn must(
         &self,
         input: &Input<Log>,
         did: &[Did],
         log: &Log,
-        stays: bool,
+        (stays, further): (bool, bool),
     ) -> Result<(), String> {
         let office = self.office.as_ref().filter(|_| stays);
         let leaves = self.office.is_some() && !stays;
@@ -30,10 +30,60 @@ impl Reference {
             Input::Command(command) if !leaves => self.must_heed(command, did, log, office),
             Input::Message { from, message: Message::Appended { ballot, matched, .. } } => {
                 let office = office.filter(|office| office.ballot == *ballot);
-                office.map_or(Ok(()), |office| self.must_go_on(office, from, *matched, did))
+                office.map_or(Ok(()), |office| {
+                    self.must_go_on(office, from, (*matched, further), did)
+                })
             }
             Input::Message { from, message } if self.kept.members().1.has(from) => {
                 self.must_answer(from, message, did, log)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// What must be so once the step is over, and all that it did is noted.
+    pub(super) fn must_have(
+        &self,
+        input: &Input<Log>,
+        did: &[Did],
+        log: &Log,
+    ) -> Result<(), String> {
+        let Input::Message { from, message } = input else { return Ok(()) };
+        let Timing { heartbeat_us, election_us } = self.timing;
+        let wakes = log.deadline().map(|at| at.since_us(self.now));
+        let own = |ballot: &Ballot| self.office.as_ref().is_some_and(|it| it.ballot == *ballot);
+        let mut answers = sent(did, from);
+        match message {
+            Message::Appended { ballot, matched: Ok(_), .. }
+                if own(ballot) && self.leads.is_some() && self.kept.members().1.has(from) =>
+            {
+                let waits = self.reads.values().any(|read| Some(read.since) <= self.confirmed());
+                unless(!waits, "a quorum has answered, and a read waits on")
+            }
+            Message::Refuse { ballot, promised } => {
+                unless(!own(ballot) || promised <= ballot, "it leads on under an old ballot")
+            }
+            Message::Pull { ballot, at, offset } if own(ballot) => {
+                let due = if **at == self.kept.base { *offset } else { 0 };
+                let piece = |it: &Message| matches!(it, Message::Chunk { piece, .. } if piece.offset == due);
+                unless(answers.any(piece), "it does not send the piece that is asked for")
+            }
+            Message::Fetch { ballot, after } if *ballot == self.kept.promised => {
+                let able = *after <= self.kept.last().index && !log.is_blank();
+                let more =
+                    |it: &Message| matches!(it, Message::Tail { .. } | Message::Chunk { .. });
+                unless(!able || answers.any(more), "it keeps its log from whom it has promised")
+            }
+            Message::Append { .. }
+                if self.transfer.is_none()
+                    && answers.any(|it| matches!(it, Message::Appended { .. })) =>
+            {
+                // Of half an election timeout, one half is by priority and the other is drawn.
+                let handicap_us = election_us / 4 * u64::from(u8::MAX - self.priority) / 255;
+                let least_us = election_us + heartbeat_us + handicap_us;
+                let so =
+                    wakes.is_some_and(|us| (least_us..=least_us + election_us / 4).contains(&us));
+                unless(so, "it would not campaign when its priority says")
             }
             _ => Ok(()),
         }
@@ -77,6 +127,9 @@ impl Reference {
         if let Command::Read { by_lease, .. } = command {
             let at_once = events(did).any(|event| matches!(event, Event::Readable { .. }));
             unless(refused.is_none(), "it refuses a read")?;
+            let mut others = self.kept.members().1.all().filter(|node| *node != self.me);
+            let asks = at_once || others.all(|node| sent(did, &node).next().is_some());
+            unless(asks || !self.reads.is_empty(), "a read waits for the next heartbeat")?;
             return unless(at_once || !by_lease || self.leads.is_none(), "a read by lease waits");
         }
         if refused == elsewhere {
@@ -147,7 +200,7 @@ impl Reference {
         &self,
         office: &Office,
         from: &NodeId,
-        matched: Result<u64, u64>,
+        (matched, further): (Result<u64, u64>, bool),
         did: &[Did],
     ) -> Result<(), String> {
         let (members, follower) = (self.kept.members().1, office.follower(from));
@@ -155,6 +208,13 @@ impl Reference {
             Err(end) => end,
             Ok(_) if follower.matched >= follower.sent.max(self.kept.base.index) => {
                 follower.matched
+            }
+            // One of those that were on their way has arrived, which makes room for the next.
+            Ok(to) if further && to >= self.kept.base.index => {
+                let lacks = to.max(follower.sent) < self.kept.last().index;
+                let served = !lacks || !members.has(from) || members.witnesses.contains(from);
+                let more = |it: &Message| matches!(it, Message::Append { entries, .. } if !entries.is_empty());
+                return unless(served || sent(did, from).any(more), "it leaves a line half empty");
             }
             Ok(_) => return Ok(()),
         };
@@ -214,7 +274,11 @@ impl Reference {
                 let able = self.kept.may_lead(&self.me) && self.is_alive() && !log.is_blank();
                 let heeds = able || matches!(message, Message::Released { .. });
                 let stays = follows && heeds && log.leader() == Some(*ballot);
-                unless(!stays, "it goes on following a leader that has stopped")
+                unless(!stays, "it goes on following a leader that has stopped")?;
+                let soon = log.deadline() <= Some(self.now.after_us(self.timing.election_us / 2));
+                let frees =
+                    follows && self.is_bound() && matches!(message, Message::Released { .. });
+                unless(soon || !frees, "it is released, and waits as if it were not")
             }
             _ => Ok(()),
         }

@@ -1,0 +1,192 @@
+//! What a follower makes of what no leader of a run would send, by `docs/protocols/cluster.md`: it heeds no stranger, passes
+//! over an entry that it cannot read, halts at such a snapshot, and answers within an hour whatever its links do.
+
+use bytes::Bytes;
+use quorate_core::cluster::{
+    Asked, Body, Cluster, Command, Config, Error, Event, Read, Request, WatchEnd, WatchUpdate,
+};
+use quorate_core::log::{Ballot, Beside, Entry, Message, Page, Payload, Piece, Position};
+use quorate_core::machine::{Input, Machine as _, Time};
+use quorate_core::registry::{self, Fence, Op, Query, SnapshotError, Target};
+
+use super::bench::{BATCH_MAX, Bench, fits, stranger};
+use super::{FIRST, put};
+use crate::coordination::told::unless;
+
+/// A ballot that is higher by more is a lie.
+const JUMP_MAX: u64 = 1 << 28;
+const REQUEST_BYTES: usize = 1 << 20;
+const HOUR_MS: u64 = 3_600_000;
+
+/// What `ballot` would append to the end of the node's log, as committed.
+fn append(bench: &Bench, ballot: Ballot, entries: Page) -> Body {
+    let last = bench.cluster.log().last();
+    let (after, commit) = (Beside::new(last, ballot), last.index + entries.len() as u64);
+    Body::Log(Message::Append { ballot, after, entries, commit, sent: Time::ZERO })
+}
+
+pub(super) fn heeds_no_lies(mut bench: Bench, leader: Ballot) -> Result<(), String> {
+    bench.hears(leader.node, append(&bench, leader, Page::EMPTY));
+    let (before, liar) = (bench.cluster.clone(), stranger(0));
+    let (last, commit) = (Box::new(before.log().last()), before.log().commit());
+    let higher = Ballot { number: leader.number + 1, node: liar };
+    let higher_own = Ballot { number: leader.number + 1, ..leader };
+    let released = Some(Box::new(leader));
+    let highest = Ballot { number: leader.number + 2 * JUMP_MAX, node: leader.node };
+    let lies = [
+        (liar, Body::Removed { at: u64::MAX }),
+        (liar, Body::Join { since: u64::MAX }),
+        (liar, append(&bench, higher, Page::EMPTY)),
+        (liar, append(&bench, leader, Page::EMPTY)),
+        (liar, Body::Log(Message::Prepare { ballot: higher, last, commit, released })),
+        (liar, Body::Log(Message::Released { ballot: leader })),
+        (liar, Body::Log(Message::TakeOver { ballot: leader })),
+        (liar, snapshot(&bench, leader, Bytes::from_static(b"?"))),
+        (leader.node, append(&bench, highest, Page::EMPTY)),
+        (leader.node, append(&bench, leader, unreadable(higher))),
+        (leader.node, Body::Removed { at: 0 }),
+        (leader.node, snapshot(&bench, higher_own, Bytes::from_static(b"?"))),
+    ];
+    for (from, lie) in lies {
+        bench.hears(from, lie.clone());
+        let is = (bench.cluster.id(), bench.cluster.log().leader());
+        if !bench.did.wrote.is_empty() || is != (before.id(), Some(leader)) {
+            return Err(format!("it believes {lie:?}"));
+        }
+    }
+    bench.hears(leader.node, append(&bench, leader, unreadable(leader)));
+    let mut due = before.registry().clone();
+    due.pass(commit + 1);
+    unless(*bench.cluster.registry() == due, "an entry that cannot be read is not passed over")
+}
+
+fn unreadable(ballot: Ballot) -> Page {
+    vec![Entry { ballot, payload: Payload::Data(Bytes::from_static(&[0xff])) }].into()
+}
+
+/// A snapshot in one piece, of more than the node has.
+fn snapshot(bench: &Bench, ballot: Ballot, data: Bytes) -> Body {
+    let log = bench.cluster.log();
+    let (at, members) = (Position { ballot, index: log.last().index + 9 }, log.members().clone());
+    let piece = Box::new(Piece { at, members, offset: 0, total: data.len() as u64, data });
+    Body::Log(Message::Chunk { ballot, piece })
+}
+
+/// The snapshot is of a later version, or it is cut short.
+pub(super) fn halts(mut bench: Bench, leader: Ballot, later: bool) -> Result<(), String> {
+    let mut data = bench.cluster.registry().encode().to_vec();
+    let why = if later {
+        data[0] += 1;
+        SnapshotError::Version(data[0])
+    } else {
+        data.truncate(2);
+        SnapshotError::Malformed
+    };
+    let query = |read| Request::Query { query: Query::Get { key: "k".into() }, read };
+    let (write, read) = (bench.asks(9_000, put(1)), bench.asks(9_000, query(Read::ByLease)));
+    let watch = |watch| Command::Watch { watch, target: Target::Key("k".into()), from: None };
+    let ended = |watch| Event::Watched { watch, update: WatchUpdate::Ended(WatchEnd::NoData) };
+    bench.command(watch(FIRST));
+    bench.hears(leader.node, snapshot(&bench, leader, data.into()));
+    let told = matches!(bench.answer(write), Some(Err(Error::Unknown(_))))
+        && bench.answer(read) == Some(Err(Error::Halted));
+    unless(told && bench.did.said.contains(&ended(FIRST)), "it halts, and lets somebody wait")?;
+    let mut again = Bench::new(Cluster::new(Config::default()), bench.cx);
+    bench.did.wrote.iter().for_each(|record| again.cluster.restore(record.clone()));
+    again.step(Input::Start);
+    for mut bench in [bench, again] {
+        unless(bench.did.said.contains(&Event::Halted(why)), "it does not say why it halts")?;
+        bench.did = Default::default();
+        bench.waits(10_000);
+        bench.step(Input::Tick);
+        bench.hears(leader.node, append(&bench, leader, unreadable(leader)));
+        let ballot = Ballot { number: leader.number + 1, ..leader };
+        bench.hears(leader.node, Body::Log(Message::Ask { ballot }));
+        bench.command(watch(FIRST + 1));
+        let halted = Some(Err(Error::Halted));
+        let refuses = bench.asked(query(Read::Local)) == halted
+            && bench.asked(put(1)) == halted
+            && bench.cluster.is_lost(&[].into()) == Err(Error::Halted)
+            && bench.did.said.contains(&ended(FIRST + 1));
+        let silent = bench.did.sent.is_empty() && bench.did.wrote.is_empty();
+        unless(refuses && silent, "it has halted, and takes part")?;
+    }
+    Ok(())
+}
+
+/// A request has all the time there is, and the link to its leader comes and goes.
+pub(super) fn answers_within_an_hour(mut bench: Bench, leader: Ballot) -> Result<(), String> {
+    let ticket = bench.asks(u64::MAX, put(1));
+    for up in [false, true].repeat(100) {
+        bench.step(Input::Link { peer: leader.node, up });
+    }
+    let asks =
+        |(_, it): &&(_, quorate_core::cluster::Message)| matches!(it.body, Body::Requests { .. });
+    unless(bench.did.sent.iter().filter(asks).count() == 101, "it does not ask at each link")?;
+    let answers = [HOUR_MS - 1, 1].map(|ms| {
+        bench.cx.now = bench.cx.now.after_ms(ms);
+        bench.step(Input::Tick);
+        bench.answer(ticket)
+    });
+    unless(matches!(answers, [None, Some(Err(Error::Unknown(_)))]), "it is not over in an hour")
+}
+
+/// A request has a mebibyte at most, wherever that is; and many together go in as many messages as they need.
+pub(super) fn forwards(mut bench: Bench) -> Result<(), String> {
+    let too_long = Bytes::from(vec![7; REQUEST_BYTES + 1]);
+    let mut fit = 0;
+    for long in [too_long.slice(1..), too_long] {
+        for request in long_requests(&long) {
+            let refused = bench.asked(request.clone()) == Some(Err(Error::TooLarge));
+            if refused != (long.len() > REQUEST_BYTES) {
+                return Err(format!(
+                    "it is wrong about the size of {:.60}",
+                    format!("{request:?}")
+                ));
+            }
+            fit += usize::from(!refused);
+        }
+    }
+    let large = std::iter::repeat_n(put(REQUEST_BYTES / 2), 10);
+    let requests = large.chain(std::iter::repeat_n(put(0), 5_000));
+    let ask = |(ticket, request)| Asked { ticket, timeout_ms: 1_000, request };
+    bench.command(Command::Ask((2 * FIRST..).zip(requests).map(ask).collect()));
+    let mut sent = 0;
+    for (_, message) in &bench.did.sent {
+        let Body::Requests { requests, .. } = &message.body else { continue };
+        sent += requests.len();
+        unless(requests.len() <= BATCH_MAX && fits(message), "it sends too much at once")?;
+    }
+    unless(sent == fit + 5_010, "it does not pass on all that it is asked")
+}
+
+/// A request for each place in which a client can put much.
+fn long_requests(long: &Bytes) -> Vec<Request> {
+    use registry::Command::{Campaign, Delete, Put, Release, StepDown, Txn, Withdraw};
+    let (all, none) = (|| long.clone(), Bytes::new);
+    let (lease, previous, fence) = (None, None, || Some(Fence { name: all(), token: 1 }));
+    // A step counts for a byte.
+    let step = || vec![Op::Put { key: long.slice(..1), value: long.slice(2..), lease }];
+    let changes = [
+        Put { key: long.slice(..1), value: long.slice(1..), lease, previous, fence: None },
+        Put { key: none(), value: none(), lease, previous, fence: fence() },
+        Delete { key: all(), previous, fence: None },
+        Delete { key: none(), previous, fence: fence() },
+        Txn { compare: Vec::new(), then: step(), otherwise: Vec::new(), fence: None },
+        Txn { compare: Vec::new(), then: Vec::new(), otherwise: step(), fence: None },
+        Txn { compare: Vec::new(), then: Vec::new(), otherwise: Vec::new(), fence: fence() },
+        Campaign { name: long.slice(..1), value: long.slice(1..), lease: 1, priority: 0 },
+        Withdraw { name: all(), lease: 1 },
+        Release { name: all(), token: 1 },
+        StepDown { name: all(), to: None },
+    ];
+    let (prefix, after) = (|| long.slice(..1), || Some(long.slice(1..)));
+    let queries = [
+        Query::Get { key: all() },
+        Query::Name { name: all() },
+        Query::List { prefix: prefix(), after: after(), limit: 1, keys_only: true },
+        Query::Names { prefix: prefix(), after: after(), limit: 1 },
+    ];
+    let queries = queries.map(|query| Request::Query { query, read: Read::Linearizable });
+    changes.map(Request::Change).into_iter().chain(queries).collect()
+}

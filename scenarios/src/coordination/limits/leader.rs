@@ -1,0 +1,207 @@
+//! The limits of a leader, by `docs/protocols/cluster.md`: members, what waits there, what it remembers of other nodes'
+//! requests, and the bytes of its entries. It is the only voter of a cluster of its own, so that nobody has to answer it.
+
+use quorate_core::cluster::{
+    Answer, Body, Cluster, Command, Config, Error, Event, Forwarded, Read, Request, Seat,
+};
+use quorate_core::log::{Ballot, Message};
+use quorate_core::machine::{Cx, Input, NodeId};
+use quorate_core::registry::Query;
+
+use super::bench::{BATCH_MAX, Bench, fits, stranger};
+use super::{REQUESTS_MAX, put};
+use crate::coordination::told::unless;
+
+const MEMBERS_MAX: u8 = 64;
+/// A learner that lacks more entries does not vote.
+const CAUGHT_UP: u64 = 64;
+/// So many requests of a node are told apart, and so many of its lives.
+const REMEMBERED: u64 = 4_096;
+const LIVES: u64 = 4;
+/// A snapshot is due after so many of the largest values, and made after so many more.
+const VALUE_BYTES: usize = 512 * 1024;
+const COMPACT_VALUES: u64 = 128;
+const KEEP_VALUES: u64 = 32;
+
+/// A node that has founded a cluster, and leads it.
+pub(super) fn alone(cx: Cx) -> Result<(Bench, Ballot), String> {
+    let mut bench = Bench::new(Cluster::new(Config::default()), cx);
+    bench.step(Input::Start);
+    bench.command(Command::Init { ticket: 0 });
+    bench.waits(1_000);
+    let ballot = bench.cluster.leads(bench.cx.now).ok_or("it does not lead what it has founded")?;
+    Ok((bench, ballot))
+}
+
+fn add(bench: &mut Bench, node: NodeId, seat: Seat) -> u64 {
+    bench.step(Input::Link { peer: node, up: true });
+    let ticket = bench.asks(1_000, Request::Add { node, seat });
+    // Members are looked after in the step that follows.
+    bench.step(Input::Tick);
+    ticket
+}
+
+/// All that other nodes were answered since the last look.
+fn answers(bench: &mut Bench) -> Result<Vec<Answer>, String> {
+    let mut all = Vec::new();
+    for (_, message) in bench.did.sent.drain(..) {
+        unless(fits(&message), "its answers are too long for one message")?;
+        if let Body::Answers { answers, .. } = message.body {
+            unless(answers.len() <= BATCH_MAX, "its answers are too many for one message")?;
+            all.extend(answers);
+        }
+    }
+    Ok(all)
+}
+
+/// There is room for 64, and again when one has turned out to be in another cluster.
+pub(super) fn seats(mut bench: Bench) -> Result<(), String> {
+    let mut added = |nth| add(&mut bench, stranger(nth), Seat::Learner);
+    let tickets: Vec<u64> = (1..=MEMBERS_MAX).map(&mut added).collect();
+    let refused: Vec<_> = tickets.iter().filter_map(|ticket| bench.answer(*ticket)).collect();
+    unless(refused == [Err(Error::TooManyMembers)], "it has no room for 64 members, or for more")?;
+    bench.hears(stranger(1), Body::Elsewhere);
+    let told = bench.answer(tickets[0]) == Some(Err(Error::Elsewhere(stranger(1))));
+    add(&mut bench, stranger(MEMBERS_MAX), Seat::Learner);
+    let members = bench.cluster.log().members();
+    let so = members.has(&stranger(MEMBERS_MAX)) && !members.has(&stranger(1));
+    unless(told && so, "who is in another cluster keeps its seat")
+}
+
+/// A witness is asked each time, and once it is lost the other goes on alone, if that one is named.
+pub(super) fn witnesses(mut bench: Bench) -> Result<(), String> {
+    let (other, witness) = (stranger(1), stranger(2));
+    let refused = add(&mut bench, other, Seat::Witness);
+    bench.hears(other, Body::Elsewhere);
+    let again = add(&mut bench, other, Seat::Witness);
+    bench.waits(600);
+    bench.hears(other, Body::Elsewhere);
+    let told = [refused, again].map(|it| bench.answer(it) == Some(Err(Error::Elsewhere(other))));
+    let alone = bench.cluster.log().members().all().count() == 1;
+    unless(told == [true; 2] && alone, "who is in another cluster is made a witness")?;
+    add(&mut bench, witness, Seat::Witness);
+    bench.hears(witness, Body::Stranger);
+    bench.waits(4_000);
+    let gives_up = Err(Error::GivesUp(vec![witness]));
+    let named = [vec![], vec![other], vec![other, witness]];
+    let refuses =
+        named.iter().all(|it| bench.cluster.is_lost(&it.iter().copied().collect()) == gives_up);
+    unless(
+        refuses && bench.cluster.is_lost(&[witness].into()).is_ok(),
+        "it gives up the wrong ones",
+    )
+}
+
+/// So many renewals of another node's wait, the next is refused, and all are answered with the next beat. Long
+/// answers go in as many messages as they need.
+pub(super) fn waits(mut bench: Bench, ballot: Ballot) -> Result<(), String> {
+    let guest = stranger(1);
+    add(&mut bench, guest, Seat::Learner);
+    bench.waits(1_100);
+    let renewal =
+        |serial| Forwarded { serial, timeout_ms: 1_000, request: Request::KeepAlive { lease: 1 } };
+    let requests = (0..=REQUESTS_MAX).map(renewal).collect();
+    bench.hears(guest, Body::Requests { life: 1, ballot, requests });
+    let busy = Answer { serial: REQUESTS_MAX, result: Some(Err(Error::Busy)) };
+    unless(answers(&mut bench)? == [busy], "it does not let 16,384 wait, or more")?;
+    bench.waits(20);
+    unless(answers(&mut bench)?.len() as u64 == REQUESTS_MAX, "it leaves renewals unanswered")?;
+    bench.asks(1_000, put(VALUE_BYTES));
+    let (prefix, after) = ("k".into(), None);
+    for query in
+        [Query::Get { key: "k".into() }, Query::List { prefix, after, limit: 9, keys_only: false }]
+    {
+        let request = Request::Query { query, read: Read::ByLease };
+        let read = |serial| Forwarded { serial, timeout_ms: 1_000, request: request.clone() };
+        bench
+            .hears(guest, Body::Requests { life: 1, ballot, requests: (0..9).map(read).collect() });
+        unless(answers(&mut bench)?.len() == 9, "it leaves reads unanswered")?;
+    }
+    Ok(())
+}
+
+/// A request happens once however late it comes again, and only for a member that names the right ballot.
+pub(super) fn serves(mut bench: Bench, ballot: Ballot) -> Result<(), String> {
+    let guest = stranger(1);
+    add(&mut bench, guest, Seat::Learner);
+    let mut happen = |from, life, ballot, serials: std::ops::RangeInclusive<u64>| {
+        let before = bench.cluster.registry().revision();
+        let write = |serial| Forwarded { serial, timeout_ms: 1_000, request: put(1) };
+        bench.hears(from, Body::Requests { life, ballot, requests: serials.map(write).collect() });
+        bench.cluster.registry().revision() - before
+    };
+    let other = Ballot { number: ballot.number + 1, ..ballot };
+    let none = happen(stranger(2), 1, ballot, 1..=1) + happen(guest, 1, other, 1..=1);
+    unless(none == 0, "it serves a stranger, or under a ballot that is not its own")?;
+    let most = REMEMBERED + 2;
+    let first = [2..=REMEMBERED, 1..=most].map(|serials| happen(guest, 1, ballot, serials));
+    let lives: u64 = (2..=LIVES).map(|life| happen(guest, life, ballot, 1..=1)).sum();
+    let again: u64 = (2..=LIVES).map(|life| happen(guest, life, ballot, 1..=1)).sum();
+    let again = again + happen(guest, 1, ballot, 1..=most);
+    let once = (first, lives, again) == ([REMEMBERED - 1, 3], LIVES - 1, 0);
+    unless(once, "a request that comes again does not happen once")
+}
+
+/// Few entries give way to a snapshot if they are large; and so the next time.
+pub(super) fn compacts(mut bench: Bench) -> Result<(), String> {
+    let write = put(VALUE_BYTES);
+    let mut made = Vec::new();
+    for nth in 1..=2 * COMPACT_VALUES + KEEP_VALUES {
+        bench.asks(1_000, write.clone());
+        for event in std::mem::take(&mut bench.did).said {
+            if let Event::Encode { ticket, state } = event {
+                bench.command(Command::Encoded { ticket, data: state.encode() });
+                made.push((nth, bench.cluster.log().len() as u64));
+            }
+        }
+    }
+    let due = [1, 2].map(|nth| (nth * COMPACT_VALUES + KEEP_VALUES, KEEP_VALUES));
+    if made != due {
+        return Err(format!("it makes snapshots after, and keeps, so many values: {made:?}"));
+    }
+    Ok(())
+}
+
+/// A follower says that it lacks so many entries.
+fn acknowledges(bench: &mut Bench, ballot: Ballot, node: NodeId, lacks: u64) {
+    bench.waits(1);
+    let (matched, sent) = (Ok(bench.cluster.log().last().index - lacks), bench.cx.now);
+    bench.hears(node, Body::Log(Message::Appended { ballot, matched, sent }));
+}
+
+/// A learner may vote once it lacks no more than 64 entries; and however many vote, it takes more than half of them.
+pub(super) fn counts(mut bench: Bench, ballot: Ballot) -> Result<(), String> {
+    (0..2 * CAUGHT_UP).for_each(|_| _ = bench.asks(1_000, put(0)));
+    for voters in 2..=13 {
+        let (node, others) = (stranger(voters), (2..=voters).map(stranger));
+        let all_answer = |bench: &mut Bench| {
+            (2..voters).for_each(|nth| acknowledges(bench, ballot, stranger(nth), 0));
+        };
+        add(&mut bench, node, Seat::Learner);
+        all_answer(&mut bench);
+        let promoted = [CAUGHT_UP + 1, CAUGHT_UP].map(|lacks| {
+            acknowledges(&mut bench, ballot, node, lacks);
+            let ticket = bench.asks(1_000, Request::Promote { node });
+            bench.step(Input::Tick);
+            ticket
+        });
+        for _ in 0..2 {
+            all_answer(&mut bench);
+            acknowledges(&mut bench, ballot, node, 0);
+        }
+        let behind = Some(Err(Error::Behind { entries: CAUGHT_UP + 1 }));
+        let [refused, done] = promoted.map(|ticket| bench.answer(ticket));
+        unless(
+            refused == behind && matches!(done, Some(Ok(_))),
+            "it is wrong about who has caught up",
+        )?;
+        let ticket = bench.asks(1_000, put(0));
+        for (holders, node) in (2..).zip(others.rev()) {
+            acknowledges(&mut bench, ballot, node, 0);
+            if bench.answer(ticket).is_some() != (2 * holders > voters) {
+                return Err(format!("it is wrong about what {holders} of {voters} voters hold"));
+            }
+        }
+    }
+    Ok(())
+}

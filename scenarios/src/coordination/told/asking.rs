@@ -1,0 +1,309 @@
+//! With whom each request of a node's clients is, by the essay in `core/cluster/src/cluster.rs`.
+//!
+//! - It goes to whoever leads in the step in which that is known, with the time that it has left.
+//! - It goes to the same leader again when its link is back, or after half a second and then twice as long each time.
+//! - It goes under another number only once it certainly was not proposed, and then within a twentieth of a second.
+//! - What the leader answers the client hears at once. An error says whether it may have happened.
+
+use std::collections::BTreeMap;
+
+use quorate_core::cluster::{
+    Answer, Asked, Body, Cluster, Command, Error, Event, Forwarded, Request,
+};
+use quorate_core::log::Ballot;
+use quorate_core::machine::{Input, Machine as _, NodeId, Time};
+use quorate_core::registry::{self, Reply};
+
+use super::step::{Step, keeps_data};
+use super::unless;
+use super::{Reference, TIMEOUT_MAX_MS};
+
+/// What certainly was not proposed is asked for again after so long.
+const RETRY_MS: u64 = 50;
+/// What a leader has not answered is sent again after so long.
+const REPEAT_MS: u64 = 500;
+/// A renewal waits so long for others.
+const COLLECT_MS: u64 = 20;
+
+/// The requests that wait, by ticket.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Asking {
+    waiting: BTreeMap<u64, Waiting>,
+    life: Option<u64>,
+    /// How many it has sent to leaders.
+    pub(super) forwarded: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Waiting {
+    request: Request,
+    until: Time,
+    with: With,
+    /// Whether an attempt has come to no answer.
+    again: bool,
+    /// Whether this node has had it as the leader: what its log took cannot be seen from outside.
+    was_here: bool,
+    /// Whether it is to be sent to its leader again in this step.
+    repeats: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum With {
+    Nobody,
+    /// Nobody until then, or until another leads.
+    Paused(Time),
+    /// This node, as the leader, since then.
+    Here(Ballot, Time),
+    There {
+        ballot: Ballot,
+        serial: u64,
+        sent: Time,
+        gap_ms: u64,
+    },
+    /// The client is to be told this, in this step.
+    Over(Box<Result<Reply, Error>>),
+    /// A snapshot may hold it: the client is to be told so, in this step.
+    Hidden,
+    /// It cannot be told from another, or the node cannot see what became of it.
+    Unseen,
+}
+
+impl Waiting {
+    fn is_harmless(&self) -> bool {
+        matches!(self.request, Request::Query { .. } | Request::KeepAlive { .. })
+    }
+
+    fn put_back(&mut self, with: With) {
+        (self.with, self.again) = (with, true);
+    }
+
+    /// Time has passed, or a link has come or gone.
+    fn hears(&mut self, input: &Input<Cluster>, now: Time) {
+        let (harmless, tick) = (self.is_harmless(), matches!(input, Input::Tick));
+        if tick && self.until <= now {
+            return;
+        }
+        match &mut self.with {
+            With::Paused(until) if tick && *until <= now => self.with = With::Nobody,
+            With::There { ballot, sent, gap_ms, .. } => {
+                let link = match input {
+                    Input::Link { peer, up } if *peer == ballot.node => Some(*up),
+                    _ => None,
+                };
+                let late = tick && sent.after_ms(*gap_ms) <= now;
+                if harmless && (late || link == Some(false)) {
+                    self.put_back(With::Nobody);
+                } else if late || link == Some(true) {
+                    (*sent, *gap_ms, self.repeats) = (now, gap_ms.saturating_mul(2), true);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The node has applied what was proposed under `applied`, entry by entry unless it `jumps`.
+    fn passes(&mut self, applied: Ballot, jumps: bool, sees: bool, now: Time) {
+        let changes = matches!(self.request, Request::Change(_));
+        match self.with {
+            With::There { ballot, .. } if jumps && changes && ballot <= applied => {
+                self.with = With::Hidden;
+            }
+            With::There { ballot, .. } if ballot < applied || jumps && ballot == applied => {
+                self.put_back(if changes && !sees { With::Unseen } else { With::Nobody });
+            }
+            With::Here(ballot, _) if ballot < applied => {
+                self.put_back(With::Paused(now.after_ms(RETRY_MS)));
+            }
+            _ => {}
+        }
+    }
+
+    /// Who leads has changed.
+    fn observes(&mut self, event: &Event, now: Time) {
+        let proposed = matches!(self.request, Request::Change(_) | Request::KeepAlive { .. });
+        match (event, &self.with) {
+            (Event::Stopped(_), With::Here(..)) if !proposed => self.put_back(With::Nobody),
+            (Event::Leading(ballot), With::Nobody | With::Paused(_)) => {
+                (self.with, self.was_here) = (With::Here(*ballot, now), true);
+            }
+            (Event::LeaderChanged(_), With::Paused(_)) => self.with = With::Nobody,
+            _ => {}
+        }
+    }
+
+    /// Whether the client may be told this.
+    fn may_hear(&self, result: &Result<Reply, Error>, step: &Step, now: Time) -> bool {
+        let removed_before = matches!(self.request, Request::Remove { .. }) && self.again;
+        let sudden = step.ceases() || step.jump().is_some();
+        match (&self.with, result) {
+            (_, Err(Error::NotAMember(_))) if removed_before => false,
+            (_, Err(Error::Unknown(_))) if self.is_harmless() => false,
+            (With::Over(told), _) if matches!(**told, Err(Error::NotAMember(_))) => {
+                removed_before || **told == *result
+            }
+            (With::Over(told), _) => **told == *result,
+            (With::Unseen, _) => true,
+            (With::Hidden, _) => matches!(result, Err(Error::Unknown(_))),
+            (With::Nobody | With::Paused(_), Err(Error::Unknown(_))) if !self.was_here => false,
+            (_, Err(Error::Unknown(_))) => sudden || self.until <= now,
+            (
+                With::There { .. },
+                Err(Error::Unavailable(_) | Error::Removed | Error::OldCopy | Error::Halted),
+            ) => self.is_harmless(),
+            _ => true,
+        }
+    }
+}
+
+impl Asking {
+    fn takes(&mut self, asked: &Asked, step: &Step, now: Time) {
+        let mut request = asked.request.clone();
+        if let Request::Change(registry::Command::Grant { node, .. }) = &mut request {
+            *node = step.me;
+        }
+        let until = now.after_ms(asked.timeout_ms.min(TIMEOUT_MAX_MS));
+        let mut with = step.before.leads.map_or(With::Nobody, |ballot| With::Here(ballot, now));
+        let near = |other: &&mut Waiting| other.until.0.abs_diff(until.0) < 1_000;
+        for twin in self.waiting.values_mut().filter(near).filter(|it| it.request == request) {
+            (twin.with, with) = (With::Unseen, With::Unseen);
+        }
+        let (was_here, again, repeats) = (step.before.leads.is_some(), false, false);
+        self.waiting
+            .insert(asked.ticket, Waiting { request, until, with, again, was_here, repeats });
+    }
+
+    fn is_answered(&mut self, under: Ballot, answer: &Answer, now: Time) {
+        let of = (under, answer.serial);
+        let is_it = |it: &&mut Waiting| matches!(it.with, With::There { ballot, serial, .. } if (ballot, serial) == of);
+        let Some(waiting) = self.waiting.values_mut().find(is_it) else { return };
+        match &answer.result {
+            Some(result) => waiting.with = With::Over(Box::new(result.clone())),
+            None => waiting.put_back(With::Paused(now.after_ms(RETRY_MS))),
+        }
+    }
+
+    fn forwards(&mut self, under: Ballot, one: &Forwarded, now: Time) -> Result<(), String> {
+        self.forwarded += 1;
+        let is_it = |it: &&mut Waiting| {
+            it.until.since_us(now) / 1_000 == one.timeout_ms && it.request == one.request
+        };
+        let mut found = false;
+        for waiting in self.waiting.values_mut().filter(is_it) {
+            found = true;
+            match waiting.with {
+                With::Unseen => {}
+                // All whose time is over look the same.
+                _ if one.timeout_ms == 0 => waiting.with = With::Unseen,
+                With::There { ballot, serial, .. } if (ballot, serial) == (under, one.serial) => {
+                    unless(std::mem::take(&mut waiting.repeats), "it repeats a request too soon")?;
+                }
+                With::There { .. } | With::Over(_) | With::Hidden => {
+                    return Err("it asks once more for what may have happened".to_owned());
+                }
+                With::Nobody | With::Paused(_) | With::Here(..) => {
+                    let (ballot, serial) = (under, one.serial);
+                    waiting.with = With::There { ballot, serial, sent: now, gap_ms: REPEAT_MS };
+                }
+            }
+        }
+        unless(found, "it asks the leader for what nobody waits for, or not for so long")
+    }
+
+    /// All that the step has changed for those who wait, before anything is sent or answered.
+    fn follows(&mut self, step: &Step, cluster: &Cluster, now: Time) {
+        if let Some(Command::Ask(asked)) = step.command() {
+            asked.iter().for_each(|asked| self.takes(asked, step, now));
+        }
+        if let Some((_, Body::Answers { life, ballot, answers })) = step.heard()
+            && self.life == Some(*life)
+        {
+            answers.iter().for_each(|answer| self.is_answered(*ballot, answer, now));
+        }
+        let (log, revision) = (cluster.log(), cluster.registry().revision());
+        let applied = log.get(revision).map_or(log.base().ballot, |entry| entry.ballot);
+        let sees = step.before.keeps_data && keeps_data(cluster);
+        for (of, waiting) in &mut self.waiting {
+            waiting.hears(&step.input, now);
+            if step.ceases() && step.heard().is_some() {
+                // What it applied last is gone with its log.
+                waiting.with = With::Unseen;
+            } else if revision > step.before.revision {
+                waiting.passes(applied, step.jump().is_some(), sees, now);
+            }
+            let waits = |it: &&Event| !matches!(it, Event::Answer { ticket, .. } if ticket == of);
+            step.said.iter().take_while(waits).for_each(|event| waiting.observes(event, now));
+        }
+    }
+}
+
+impl Reference {
+    pub(super) fn asks(&mut self, step: &Step, cluster: &Cluster) -> Result<(), String> {
+        let (now, asking) = (self.now, &mut self.asking);
+        if asking.waiting.is_empty() && step.command().is_none() {
+            return Ok(());
+        }
+        asking.follows(step, cluster, now);
+        for (to, message) in &step.sent {
+            let Body::Requests { life, ballot, requests } = &message.body else { continue };
+            unless(
+                *to == ballot.node && *asking.life.get_or_insert(*life) == *life,
+                "misdirected",
+            )?;
+            requests.iter().try_for_each(|one| asking.forwards(*ballot, one, now))?;
+        }
+        for event in &step.said {
+            let Event::Answer { ticket, result } = event else { continue };
+            let Some(waiting) = asking.waiting.remove(ticket) else { continue };
+            let stays = self.leads.is_some() && self.leads == step.before.leads;
+            let gone = matches!(waiting.request, Request::HandOver { to } if to != Some(step.me));
+            if !waiting.may_hear(result, step, now) || stays && gone && result.is_ok() {
+                return Err(format!("it answers {result:?} to {}", brief(&waiting)));
+            }
+        }
+        self.lets_wait(step.me, cluster)
+    }
+
+    /// Whether all that still wait have a reason to.
+    fn lets_wait(&mut self, me: NodeId, cluster: &Cluster) -> Result<(), String> {
+        let (now, wakes) = (self.now, cluster.deadline());
+        let wakes = |by: Time| wakes.is_some_and(|at| at <= by);
+        let leader = self.leader.0.filter(|it| it.node != me && self.links.contains_key(&it.node));
+        let is_free = self.is_free(cluster);
+        for waiting in self.asking.waiting.values_mut() {
+            let repeats = std::mem::take(&mut waiting.repeats);
+            if let (Some(ballot), With::Nobody | With::Paused(_)) = (self.leads, &waiting.with) {
+                (waiting.with, waiting.was_here) = (With::Here(ballot, now), true);
+            }
+            let fine = match waiting.with {
+                With::Nobody => leader.is_none(),
+                With::Paused(until) => leader.is_none() || wakes(until),
+                With::There { ballot, sent, gap_ms, .. } => {
+                    wakes(sent.after_ms(gap_ms))
+                        && !(repeats && self.links.contains_key(&ballot.node))
+                }
+                With::Here(ballot, since) if is_free && self.leads == Some(ballot) => {
+                    let by = since.after_ms(COLLECT_MS);
+                    let idles = match waiting.request {
+                        Request::Change(_) => true,
+                        Request::KeepAlive { .. } => by <= now || !wakes(by),
+                        _ => false,
+                    };
+                    if idles {
+                        self.slow.get_or_insert_with(|| format!("it sits on {}", brief(waiting)));
+                    }
+                    true
+                }
+                With::Here(..) | With::Unseen => true,
+                With::Over(_) | With::Hidden => false,
+            };
+            if !fine {
+                return Err(format!("{leader:?} leads, and it lets wait {}", brief(waiting)));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn brief(Waiting { request, with, .. }: &Waiting) -> String {
+    format!("{:.120}, which is with {with:?}", format!("{request:?}"))
+}

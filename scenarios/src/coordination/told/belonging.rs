@@ -1,0 +1,316 @@
+//! To which cluster a node belongs, by "Members" and "Standing aside" in `docs/protocols/cluster.md`: what it answers to
+//! strangers, to other clusters and to who was removed; when it joins, leaves, founds and goes on alone; and that it takes
+//! no part while it stands aside or has halted.
+
+use std::collections::BTreeSet;
+
+use quorate_core::cluster::{Body, Cluster, ClusterId, Command, Error, Event, Record, Standing};
+use quorate_core::log::{self, Ballot, Log, Members, Position};
+use quorate_core::machine::{Input, NodeId, Time};
+use quorate_core::registry::Registry;
+
+use super::super::agreed::replayed;
+use super::step::{Step, keeps_data};
+use super::unless;
+use super::{HELLO_MS, Reference};
+
+/// No cluster is lost before nobody has led for so long.
+const LOST_AFTER_MS: u64 = 3_000;
+/// The revisions of a cluster that went on without its majority begin at a multiple of this.
+const GENERATION: u64 = 1_000_000_000_000;
+
+/// What a node's journal says, and what it waits for.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Belonging {
+    /// In which cluster it is, and since which index.
+    pub(super) joined: Option<(ClusterId, u64)>,
+    /// The same of before, while the journal names a cluster that goes on from that and has no snapshot of it.
+    given_up: Option<(ClusterId, u64)>,
+    /// The last that it has left, and as of where.
+    left: Option<(ClusterId, u64)>,
+    /// The latest ballot of which it had accepted an entry there.
+    accepted: Option<Ballot>,
+    /// What all entries of its log come to, while it is asked to go on alone.
+    held: Option<Registry>,
+    /// Why it must refuse to found or to go on alone in this step.
+    refuses: Option<Error>,
+    /// Who waits for it to lead what it has founded.
+    founder: Option<u64>,
+    /// While it stands aside: the cluster whose leader counts on it, the most that was said to be committed, and when
+    /// it last asked whether it is a member.
+    counted: Option<(ClusterId, u64)>,
+    asked: Time,
+}
+
+impl Belonging {
+    pub(super) fn has(&mut self, record: &Record) {
+        match *record {
+            Record::Joined { cluster, since } => {
+                let before = self.joined.replace((cluster, since));
+                self.given_up = before.filter(|(before, _)| cluster.succeeds(before));
+            }
+            Record::Left { cluster, at } => {
+                (self.joined, self.given_up, self.left) = (None, None, Some((cluster, at)));
+                self.accepted = None;
+            }
+            Record::Log(log::Record::Snapshot(_)) => self.given_up = None,
+            Record::Log(log::Record::Promised(ballot)) if self.joined.is_none() => {
+                self.accepted.get_or_insert(ballot);
+            }
+            Record::Log(_) => {}
+        }
+    }
+
+    /// Whether a log that ends at `last` may give it a seat whose entries it has forgotten.
+    pub(super) fn is_outdated(&self, last: Position, own: &Log) -> bool {
+        let at = self.left_at();
+        own.commit() < at && (last.index < at || Some(last.ballot) < self.accepted)
+    }
+
+    /// What it has promised and accepted binds it for as long as it is in no other cluster, and in no other.
+    fn keeps_its_word(&self, step: &Step, log: &Log) -> Result<(), String> {
+        let joins = step.before.cluster.is_none() && step.before.aside.is_none() && step.wrote;
+        let (left, joined) = (self.left.map(|it| it.0), self.joined.map(|it| it.0));
+        if joins && left != joined {
+            return unless(
+                log.promised() == Ballot::ZERO,
+                "it is bound by its word to another cluster",
+            );
+        }
+        if step.before.aside.is_some() {
+            return Ok(());
+        }
+        let kept = self.accepted >= Some(step.before.accepted);
+        unless(kept || joined.is_some() || !step.wrote, "it forgets what it has accepted")?;
+        if let Some((_, Body::Log(log::Message::Prepare { last, .. }))) = step.heard() {
+            let outdated = self.is_outdated(log.last().max(**last), log);
+            unless(!(outdated && step.promises), "it votes in a seat that it has lost since")?;
+        }
+        unless(log.promised() >= step.before.promised, "it forgets what it has promised")
+    }
+
+    /// As of where it has left the cluster that it is in again.
+    pub(super) fn left_at(&self) -> u64 {
+        let joined = self.joined.map(|(cluster, _)| cluster);
+        self.left.filter(|(left, _)| Some(*left) == joined).map_or(0, |(_, at)| at)
+    }
+}
+
+impl Reference {
+    /// Why the node may not go on without these.
+    pub(super) fn not_lost(
+        &self,
+        me: NodeId,
+        without: &BTreeSet<NodeId>,
+        cluster: &Cluster,
+    ) -> Option<Error> {
+        let members = cluster.log().members();
+        let reached = members.voters.iter().filter(|node| self.reaches(me, node, members)).count();
+        let lately = self.leader.0.is_some() || self.now < self.leader.1.after_ms(LOST_AFTER_MS);
+        let others: Vec<NodeId> = members.voters.iter().copied().filter(|it| *it != me).collect();
+        Some(match () {
+            () if self.cluster.is_none() => Error::NoCluster,
+            () if self.is_aside => Error::OldCopy,
+            () if self.is_halted => Error::Halted,
+            () if !keeps_data(cluster) => Error::WrongSeat(me),
+            () if lately || 2 * reached > members.voters.len() => {
+                Error::NotLost(quorate_core::cluster::Reach::default())
+            }
+            () if !others.iter().eq(without) => Error::GivesUp(others),
+            () => return None,
+        })
+    }
+
+    /// The node is about to be asked this.
+    pub(super) fn may_found(&mut self, me: NodeId, command: &Command, cluster: &Cluster) {
+        self.belonging.refuses = match command {
+            Command::Init { .. } if self.is_aside => Some(Error::OldCopy),
+            Command::Init { .. } => self.cluster.map(Error::InCluster),
+            Command::Recover { without, .. } => {
+                let refuses = self.not_lost(me, without, cluster);
+                let held = || replayed(cluster, cluster.log().last().index);
+                self.belonging.held = refuses.is_none().then(held);
+                refuses
+            }
+            _ => None,
+        };
+    }
+
+    pub(super) fn belongs(&mut self, step: &Step, cluster: &Cluster) -> Result<(), String> {
+        let Belonging { joined, given_up, .. } = &self.belonging;
+        let whole = given_up.is_none() || self.is_aside;
+        unless(whole, "it is in a cluster of which its journal has nothing but the name")?;
+        unless(joined.map(|(id, _)| id) == self.cluster, "its journal is of another cluster")?;
+        let silent = self.is_aside || self.is_halted || self.cluster.is_none();
+        unless(!silent || self.leads.is_none(), "it takes no part, and has not stopped to lead")?;
+        self.belonging.keeps_its_word(step, cluster.log())?;
+        self.founds(step, cluster)?;
+        if step.before.aside.is_some() {
+            return self.stays_aside(step, cluster);
+        }
+        self.belonging.counted = None;
+        if step.before.halted {
+            return unless(!step.takes_part && !step.wrote, "it has halted, and takes part");
+        }
+        let (log, since) = (cluster.log(), cluster.log().members_since());
+        let learns = (step.before.revision + 1..=cluster.registry().revision()).contains(&since);
+        let out = learns && since >= step.before.since && !log.members().has(&step.me);
+        unless(!out || self.leads.is_some(), "its log says that it is removed, and it stays")?;
+        match (&step.input, step.before.cluster) {
+            (Input::Link { peer, up: true }, Some(own)) => {
+                unless(step.tells(*peer, own, &Body::Hello), "it does not greet a new link")
+            }
+            (Input::Message { from, message }, Some(own)) if own == message.cluster => {
+                self.hears_its_own(step, (*from, own, &message.body), cluster)
+            }
+            (Input::Message { from, message }, _) => {
+                self.hears_another(step, (*from, message.cluster, &message.body), cluster)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn founds(&mut self, step: &Step, cluster: &Cluster) -> Result<(), String> {
+        if let Some(Command::Init { ticket } | Command::Recover { ticket, .. }) = step.command() {
+            let (due, answer) = (self.belonging.refuses.take(), step.answer(*ticket));
+            if !is_same(due.as_ref(), answer.and_then(|it| it.as_ref().err())) {
+                return Err(format!("it answers {answer:?} instead of {due:?}"));
+            }
+            if due.is_some() {
+                return unless(step.stays_in(self.cluster), "it refuses, and does it");
+            }
+            let alone = *cluster.log().members() == Members::of([step.me]);
+            let (revision, last) = (cluster.registry().revision(), step.before.last);
+            let new = match (self.cluster, step.before.cluster) {
+                (Some(new), Some(lost)) => {
+                    let mut held = self.belonging.held.take().unwrap_or_default();
+                    held.members((last / GENERATION + 1) * GENERATION, cluster.log().members());
+                    new.succeeds(&lost) && held == *cluster.registry()
+                }
+                (new, _) => new.is_some() && revision == 0 && cluster.log().last().index == 0,
+            };
+            unless(alone && new, "that is no new cluster of this node alone")?;
+            self.belonging.founder = Some(*ticket);
+        } else if let Some(ticket) = self.belonging.founder {
+            let leads = step.says(|event| matches!(event, Event::Leading(_)));
+            let (due, answer) = (leads || step.ceases(), step.answer(ticket));
+            let so = answer.is_none_or(|it| it.is_ok() == leads);
+            unless(due == answer.is_some() && so, "its founder is not answered when it leads")?;
+            self.belonging.founder.take_if(|_| due);
+        }
+        Ok(())
+    }
+
+    /// Somebody speaks in the name of the node's own cluster.
+    fn hears_its_own(
+        &self,
+        step: &Step,
+        (from, own, body): (NodeId, ClusterId, &Body),
+        cluster: &Cluster,
+    ) -> Result<(), String> {
+        let (log, (since, members)) = (cluster.log(), &self.members);
+        if let Body::Removed { at } = *body {
+            let (known, left) = (members.has(&from), self.cluster.is_none());
+            let stale = at < step.before.since || *since > at && members.has(&step.me);
+            let due = known && !stale && at > step.before.last;
+            // A leader that was removed leaves whenever its lead is over.
+            let may = !stale || step.before.leads.is_some();
+            return unless(if left { may } else { !due }, "it is wrong about its removal");
+        }
+        if self.cluster.is_none() || self.is_halted {
+            return Ok(());
+        }
+        let asks = matches!(
+            body,
+            Body::Hello
+                | Body::Stranger
+                | Body::Requests { .. }
+                | Body::Log(log::Message::Ask { .. } | log::Message::Prepare { .. })
+        );
+        let due = match body {
+            Body::Call => Body::Hello,
+            Body::Stranger if members.has(&from) => Body::Join { since: *since },
+            _ if asks && !cluster.counts(&from) => Body::Removed { at: log.commit() },
+            _ => return Ok(()),
+        };
+        unless(step.tells(from, own, &due), "it does not tell a node whether it is a member")
+    }
+
+    /// Somebody speaks for a cluster in which the node is not.
+    fn hears_another(
+        &self,
+        step: &Step,
+        (from, other, body): (NodeId, ClusterId, &Body),
+        cluster: &Cluster,
+    ) -> Result<(), String> {
+        let due = match (step.before.cluster, body) {
+            (_, Body::Removed { .. }) => None,
+            (Some(own), _) if own.succeeds(&other) => {
+                Some(Body::Removed { at: cluster.registry().revision() })
+            }
+            (Some(_), Body::Log(log::Message::Append { .. }) | Body::Call) => Some(Body::Elsewhere),
+            (None, Body::Log(_) | Body::Call) => Some(Body::Stranger),
+            (None, Body::Join { since }) => {
+                let stale = self.belonging.left.is_some_and(|it| it.0 == other && *since <= it.1);
+                let due = (!stale).then_some((other, *since));
+                return unless(self.belonging.joined == due, "it is wrong about an invitation");
+            }
+            _ => None,
+        };
+        let mut told = step.sent.iter().filter(|(_, message)| message.cluster == other);
+        let so = told.next().map(|(to, it)| (*to, &it.body)) == due.as_ref().map(|it| (from, it));
+        unless(so && step.stays_in(self.cluster), "it is wrong about another cluster")
+    }
+
+    /// It only asks whether it is a member, and begins anew once it was removed and added again.
+    fn stays_aside(&mut self, step: &Step, cluster: &Cluster) -> Result<(), String> {
+        let Some(standing) = cluster.stands_aside() else {
+            let trusted = step.command() == Some(&Command::TakePart);
+            let anew = step.before.aside == Some(Standing::Removed) && cluster.log().is_empty();
+            return unless(trusted || anew, "it takes part with what it had");
+        };
+        let modest =
+            step.sent.iter().all(|(_, it)| matches!(it.body, Body::Hello | Body::Stranger));
+        unless(modest && !step.takes_part && !step.wrote, "it stands aside, and takes part")?;
+        unless(step.command() != Some(&Command::TakePart), "it does not believe its owner")?;
+        let Belonging { counted, asked, .. } = &mut self.belonging;
+        let asks = step.sent.iter().any(|(_, it)| it.body == Body::Hello);
+        if asks || standing == Standing::Unheard || self.links.is_empty() {
+            *asked = self.now;
+        }
+        let silent = step.is_tick() && asked.after_ms(HELLO_MS) < self.now;
+        unless(!silent, "it stands aside, and does not ask whether it is a member")?;
+        let Input::Message { from, message } = &step.input else {
+            return unless(step.before.aside == Some(standing), "nobody has told it so");
+        };
+        let known = counted.filter(|(id, _)| *id == message.cluster).map(|(_, commit)| commit);
+        match (&message.body, step.before.aside) {
+            (Body::Log(log::Message::Append { .. }) | Body::Call, Some(Standing::Removed))
+                if known.is_some() =>
+            {
+                unless(step.tells(*from, message.cluster, &Body::Stranger), "it stays outside")
+            }
+            (Body::Log(log::Message::Append { ballot, after, entries, commit, .. }), _) => {
+                let last = (after.index + entries.len() as u64).min(*commit);
+                let of_last = match last.checked_sub(after.index) {
+                    Some(0) => Some(after.position(*ballot).ballot),
+                    nth => nth.map(|nth| entries[nth as usize - 1].ballot),
+                };
+                if of_last != Some(*ballot) || ballot.node != *from {
+                    return unless(step.before.aside == Some(standing), "that leader knows little");
+                }
+                *counted = Some((message.cluster, known.unwrap_or(0).max(*commit)));
+                unless(standing == Standing::Member, "a leader counts on it")
+            }
+            (Body::Removed { at }, _) if known.is_some_and(|commit| *at > commit) => {
+                unless(standing == Standing::Removed, "it was removed since")
+            }
+            _ => unless(step.before.aside == Some(standing), "that says nothing of its seat"),
+        }
+    }
+}
+
+/// Whether these are the same refusal, whomever they name as reached.
+pub(super) fn is_same(due: Option<&Error>, is: Option<&Error>) -> bool {
+    due == is || matches!((due, is), (Some(Error::NotLost(_)), Some(Error::NotLost(_))))
+}

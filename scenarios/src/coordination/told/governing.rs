@@ -1,0 +1,379 @@
+//! What a leader does about members and the log's clock, by `docs/protocols/cluster.md`.
+//!
+//! - Each change of members is one that somebody still waits for, or a chore: to take out who is in another cluster or was
+//!   removed from the mesh, to let vote who has caught up. A witness has said that it would come; a majority is there.
+//! - What must be refused is refused at once. Where all answer, no request and no chore is left undone for long.
+//! - The log's clock runs as the leader's does, and is told every half second and when a lease is over.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::cluster::{Body, Cluster, Command, Error, Event, Request, Seat};
+use quorate_core::log::{Ballot, Members};
+use quorate_core::machine::{Input, NodeId, Time};
+
+use super::super::agreed::sits;
+use super::step::Step;
+use super::unless;
+use super::{Reference, TIMEOUT_MAX_MS};
+
+/// Members of a cluster, at most.
+pub(super) const MEMBERS_MAX: usize = 64;
+/// While there are leases, the log's clock is told this often.
+const BEAT_MS: u64 = 500;
+/// A chore is done within so many election timeouts, and so many looks at the node.
+const CHORE_TIMEOUTS: u64 = 3;
+const CHORE_LOOKS: u32 = 6;
+
+/// What a node was asked about members, and has heard as the leader.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Governing {
+    wishes: Vec<Wish>,
+    expelled: BTreeSet<NodeId>,
+    /// The members as committed.
+    settled: Members,
+    office: Option<Office>,
+}
+
+/// An operator's request that is not answered.
+#[derive(Clone, Debug)]
+struct Wish {
+    /// The node that passed it on, if one did, and its ticket or number.
+    of: (Option<NodeId>, u64),
+    request: Request,
+    since: Time,
+    until: Time,
+    /// Under which ballot a node was added for it, and for nobody else.
+    added: Option<Ballot>,
+}
+
+#[derive(Clone, Debug)]
+struct Office {
+    ballot: Ballot,
+    /// The log's clock when it began, and its own.
+    clock: (u64, Time),
+    /// Who was asked whether it would take part, when, and whether it has answered.
+    called: BTreeMap<NodeId, (Time, bool)>,
+    /// Who may be taken out because it is in another cluster, and who must.
+    elsewhere: BTreeSet<NodeId>,
+    strays: BTreeSet<NodeId>,
+    /// Since when, and for how many looks, it has a chore and nothing keeps it from that; and where its log ended.
+    idle: (Time, u32, u64),
+    /// Which ticket is to be answered in the next step, unless its time is over by then, and with which error.
+    owes: Option<(u64, Time, Option<Error>)>,
+}
+
+impl Governing {
+    fn wishes(&mut self, of: (Option<NodeId>, u64), request: &Request, now: Time, ms: u64) {
+        if let Request::Add { .. } | Request::Remove { .. } | Request::Promote { .. } = request {
+            let until = now.after_ms(ms.min(TIMEOUT_MAX_MS));
+            self.wishes.push(Wish { of, request: request.clone(), since: now, until, added: None });
+        }
+    }
+
+    fn hears(&mut self, step: &Step, members: &Members, now: Time) {
+        self.wishes.retain(|wish| wish.until > now);
+        match step.command() {
+            Some(Command::Expel(expelled)) => self.expelled.clone_from(expelled),
+            Some(Command::Ask(asked)) => {
+                for it in asked {
+                    self.wishes((None, it.ticket), &it.request, now, it.timeout_ms);
+                }
+            }
+            _ => {}
+        }
+        let Some((from, body)) = step.heard() else { return };
+        if let Body::Requests { requests, .. } = body {
+            for it in requests {
+                self.wishes((Some(from), it.serial), &it.request, now, it.timeout_ms);
+            }
+        }
+        let Some(office) = &mut self.office else { return };
+        office.called.entry(from).and_modify(|(_, answered)| *answered = true);
+        if *body == Body::Elsewhere {
+            office.called.remove(&from);
+            office.elsewhere.insert(from);
+            office.strays.extend(members.learners.get(&from));
+        }
+    }
+
+    /// Whoever is answered waits no more.
+    fn answers(&mut self, step: &Step, now: Time) {
+        let before = self.wishes.len();
+        self.wishes.retain(|wish| wish.of.0.is_some() || step.answer(wish.of.1).is_none());
+        for (to, message) in &step.sent {
+            match (&message.body, &mut self.office) {
+                (Body::Answers { answers, .. }, _) => {
+                    let answered = |of| answers.iter().any(|it| (Some(*to), it.serial) == of);
+                    self.wishes.retain(|wish| !answered(wish.of));
+                }
+                (Body::Call, Some(office)) => drop(office.called.insert(*to, (now, false))),
+                _ => {}
+            }
+        }
+        if let Some(office) = self.office.as_mut().filter(|_| self.wishes.len() < before) {
+            office.idle.1 = 0;
+        }
+    }
+
+    /// Whether there is a reason for `node` to have another seat.
+    fn may_seat(&mut self, node: NodeId, seats: [Option<Seat>; 2], cluster: &Cluster) -> bool {
+        let Some(office) = &mut self.office else { return true };
+        let names =
+            |it: &&mut Wish| matches!(it.request, Request::Add { node: of, .. } if of == node);
+        if let ([only], None) =
+            (&mut self.wishes.iter_mut().filter(names).collect::<Vec<_>>()[..], seats[0])
+        {
+            only.added = Some(office.ballot);
+        }
+        let wished = |request: Request| {
+            self.wishes.iter().filter(|it| it.request == request).map(|it| it.since).min()
+        };
+        let added = |seat| wished(Request::Add { node, seat });
+        office.idle.1 = 0;
+        office.strays.remove(&node);
+        match seats {
+            [None, Some(Seat::Learner)] => added(Seat::Learner).or(added(Seat::Voter)).is_some(),
+            [None, Some(Seat::Witness)] => {
+                let called = office.called.remove(&node).filter(|(_, answered)| *answered);
+                called.zip(added(Seat::Witness)).is_some_and(|((at, _), since)| since <= at)
+            }
+            [Some(Seat::Learner), Some(Seat::Voter)] => {
+                wished(Request::Promote { node }).is_some()
+                    || cluster.registry().aspirants().contains(&node)
+            }
+            [Some(_), None] => {
+                wished(Request::Remove { node }).is_some()
+                    || self.expelled.contains(&node)
+                    || office.elsewhere.contains(&node)
+            }
+            _ => false,
+        }
+    }
+}
+
+impl Reference {
+    pub(super) fn governs(&mut self, step: &Step, cluster: &Cluster) -> Result<(), String> {
+        let (now, governing) = (self.now, &mut self.governing);
+        governing.office.take_if(|office| Some(office.ballot) != self.leads);
+        governing.hears(step, &self.members.1, now);
+        let stays = governing.office.is_some();
+        if stays {
+            self.refuses(step, cluster)?;
+            self.changes(step, cluster)?;
+            self.welcomes(step, cluster)?;
+        }
+        self.tells_the_removed(step, cluster, stays)?;
+        if let (Some(ballot), false) = (self.leads, stays) {
+            let (clock, idle) = ((cluster.registry().clock_ms(), now), (now, 0, 0));
+            let (called, elsewhere, strays, owes) = Default::default();
+            self.governing.office =
+                Some(Office { ballot, clock, called, elsewhere, strays, idle, owes });
+        }
+        self.governing.answers(step, now);
+        self.keeps_time(cluster)
+    }
+
+    /// Whether it leads, has nothing on its way, and was not asked to hand over.
+    pub(super) fn is_free(&self, cluster: &Cluster) -> bool {
+        let log = cluster.log();
+        self.leads.is_some() && log.commit() == log.last().index && self.named.is_empty()
+    }
+
+    /// A leader that has nothing else to do says by its next step what cannot be done, and what is so already.
+    fn refuses(&mut self, step: &Step, cluster: &Cluster) -> Result<(), String> {
+        let owes = self.verdict_on(step).filter(|_| cluster.log().last().index == step.before.last);
+        let Some(office) = &mut self.governing.office else { return Ok(()) };
+        let linked = matches!(step.input, Input::Link { .. });
+        let same = !linked && !matches!(step.heard(), Some((_, Body::Elsewhere)));
+        let owed = office.owes.take().filter(|(_, until, _)| same && self.now < *until);
+        let (answered, owes) = match owes {
+            Some(it) if step.answer(it.0).is_some() => (Some(it), None),
+            owes => (None, owes),
+        };
+        office.owes = owes;
+        for (ticket, _, due) in owed.into_iter().chain(answered) {
+            let answer = step.answer(ticket);
+            if answer.is_none_or(|answer| answer.as_ref().err() != due.as_ref()) {
+                return Err(format!("it answers {ticket} with {answer:?}, not {due:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// What the request of this step must come to, if that is certain.
+    fn verdict_on(&self, step: &Step) -> Option<(u64, Time, Option<Error>)> {
+        let Some(Command::Ask(asked)) = step.command() else { return None };
+        let [asked] = &asked[..] else { return None };
+        let alone = self.governing.wishes.iter().all(|it| it.of == (None, asked.ticket));
+        if !alone || step.before.revision < step.before.last || asked.timeout_ms == 0 {
+            return None;
+        }
+        let (members, me) = (&self.members.1, step.me);
+        let able = members.voters.iter().filter(|node| members.leads(node));
+        let but = |node: NodeId| able.clone().any(|other| *other != node);
+        let due = match asked.request {
+            Request::Remove { node }
+            | Request::Promote { node }
+            | Request::HandOver { to: Some(node) }
+                if !members.has(&node) && node != me =>
+            {
+                Some(Error::NotAMember(node))
+            }
+            Request::Remove { node } if !but(node) => Some(Error::LastVoter),
+            Request::Promote { node } | Request::HandOver { to: Some(node) }
+                if members.witnesses.contains(&node) =>
+            {
+                Some(Error::WrongSeat(node))
+            }
+            Request::Promote { node } if members.voters.contains(&node) => None,
+            Request::HandOver { to: Some(node) } if node == me => None,
+            Request::HandOver { to: Some(node) } if !members.leads(&node) => {
+                Some(Error::WrongSeat(node))
+            }
+            Request::HandOver { .. } if !but(me) => Some(Error::LastVoter),
+            Request::Dissolve => Some(Error::OthersTakePart),
+            Request::Add { node, seat } => match sits(members, &node) {
+                Some(has) if has == seat => None,
+                Some(Seat::Learner) if seat == Seat::Voter => return None,
+                Some(_) => Some(Error::OtherSeat(node)),
+                None if members.all().count() == MEMBERS_MAX => Some(Error::TooManyMembers),
+                None if node == me || self.links.contains_key(&node) => return None,
+                None => Some(Error::Unreachable(node)),
+            },
+            _ => return None,
+        };
+        Some((asked.ticket, self.now.after_ms(asked.timeout_ms), due))
+    }
+
+    /// Whether it has a reason for the change of members that it has proposed, if it has.
+    fn changes(&mut self, step: &Step, cluster: &Cluster) -> Result<(), String> {
+        if cluster.log().members_since() <= step.before.last {
+            return Ok(());
+        }
+        let (before, members) = (&self.members.1, cluster.log().members());
+        let all: BTreeSet<NodeId> = before.all().chain(members.all()).collect();
+        for node in all {
+            let seats = [sits(before, &node), sits(members, &node)];
+            if seats[0] != seats[1] && !self.governing.may_seat(node, seats, cluster) {
+                return Err(format!("it has no reason to take {node:?} from and to {seats:?}"));
+            }
+        }
+        let here =
+            members.voters.iter().filter(|it| **it == step.me || self.links.contains_key(it));
+        let decides = members.voters == before.voters || 2 * here.count() > members.voters.len();
+        let forced = self.governing.office.as_ref().is_some_and(|it| !it.elsewhere.is_empty());
+        unless(decides || forced, "it reaches no majority of those who are to vote")
+    }
+
+    /// Who adds a node is told that it is done when that node has said something of the log.
+    fn welcomes(&self, step: &Step, cluster: &Cluster) -> Result<(), String> {
+        for wish in self.governing.wishes.iter().filter(|wish| wish.added == self.leads) {
+            if let (Request::Add { node, .. }, (None, ticket)) = (&wish.request, wish.of)
+                && step.answer(ticket).is_some_and(Result::is_ok)
+            {
+                let heard = cluster.log().matched(node).is_none_or(|matched| matched > 0);
+                unless(heard, "it says that a node takes part of which it has heard nothing")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Who is removed hears of it from the leader; who is a member hears so from nobody.
+    fn tells_the_removed(
+        &mut self,
+        step: &Step,
+        cluster: &Cluster,
+        stays: bool,
+    ) -> Result<(), String> {
+        let (Some(id), log) = (self.cluster, cluster.log()) else { return Ok(()) };
+        let before = &mut self.governing.settled;
+        for (to, message) in step.sent.iter().filter(|(_, message)| message.cluster == id) {
+            if let Body::Removed { at } = message.body {
+                let so = at <= log.commit() && (at < log.members_since() || !log.members().has(to));
+                unless(so, "it tells a member that it is none")?;
+            }
+        }
+        if cluster.registry().revision() == step.before.revision && step.snapshot.is_none() {
+            return Ok(());
+        }
+        let settled = log.settled_members();
+        if before != settled {
+            let removed = |node: NodeId| {
+                let told = |body: &Body| matches!(body, Body::Removed { .. });
+                step.sent.iter().any(|(to, message)| *to == node && told(&message.body))
+            };
+            let all = before.all().filter(|it| *it != step.me && !settled.has(it)).all(removed);
+            before.clone_from(settled);
+            unless(all || !stays, "it does not tell whom it has removed")?;
+        }
+        Ok(())
+    }
+
+    fn keeps_time(&mut self, cluster: &Cluster) -> Result<(), String> {
+        let Some(Office { clock: (clock_ms, since), .. }) = self.governing.office else {
+            return Ok(());
+        };
+        let (registry, now_ms) = (cluster.registry(), clock_ms + self.now.since_us(since) / 1_000);
+        if let Some(ends_ms) = registry.next_deadline_ms().filter(|_| self.is_free(cluster))
+            && (ends_ms <= now_ms || registry.clock_ms() + BEAT_MS < now_ms)
+        {
+            let told_ms = registry.clock_ms();
+            let why =
+                || format!("at {now_ms} its log says {told_ms}, and a lease ends at {ends_ms}");
+            self.slow.get_or_insert_with(why);
+        }
+        unless(registry.clock_ms() <= now_ms, "the log's clock runs faster than the leader's")
+    }
+
+    /// Looked at now and then: whether something is left undone though all members answer and keep up.
+    pub(super) fn does_its_chores(&mut self, me: NodeId, cluster: &Cluster) -> Result<(), String> {
+        let Governing { wishes, expelled, office: Some(office), .. } = &mut self.governing else {
+            return Ok(());
+        };
+        let (log, now, election_us) = (cluster.log(), self.now, self.election_us);
+        let members = log.members();
+        let out = members.all().find(|it| expelled.contains(it));
+        let out = out.filter(|out| members.voters.iter().any(|it| it != out && members.leads(it)));
+        let answers = |node: NodeId| {
+            let lately = log.last_answered(&node).is_some_and(|at| now.since_us(at) < election_us);
+            let near = log.matched(&node) >= Some(office.idle.2.max(1));
+            lately && near && self.links.contains_key(&node)
+        };
+        let excused = |it: &NodeId| *it == me || office.strays.contains(it);
+        let well = members.all().filter(|it| !excused(it)).all(answers);
+        // Who is to be a witness may be silent, and all wait behind it.
+        let calls = |it: &Wish| matches!(it.request, Request::Add { seat: Seat::Witness, .. });
+        let chore = wishes.iter().any(|it| it.of.0.is_none())
+            || !office.strays.is_empty()
+            || out.is_some()
+            || cluster.registry().aspirants().iter().any(|it| members.learners.contains(it));
+        let idles = chore && well && log.commit() >= office.idle.2 && !wishes.iter().any(calls);
+        let (since, looks, _) = office.idle;
+        let (since, looks) =
+            if idles && looks > 0 { (since, looks + 1) } else { (now, idles.into()) };
+        office.idle = (since, looks, log.last().index);
+        if looks > CHORE_LOOKS && now.since_us(since) > CHORE_TIMEOUTS * election_us {
+            let strays = &office.strays;
+            return Err(format!("it leaves undone {wishes:?}, {strays:?}, {out:?} or a promotion"));
+        }
+        Ok(())
+    }
+}
+
+/// The errors that a step has given to other nodes' clients.
+pub(super) fn errors_sent(step: &Step) -> impl Iterator<Item = &Error> {
+    let answers = step.sent.iter().flat_map(|(_, message)| match &message.body {
+        Body::Answers { answers, .. } => &answers[..],
+        _ => &[],
+    });
+    answers.filter_map(|answer| answer.result.as_ref()?.as_ref().err())
+}
+
+/// And to its own, unless they are another node's word.
+pub(super) fn errors_told(step: &Step) -> impl Iterator<Item = &Error> {
+    let own = !matches!(step.heard(), Some((_, Body::Answers { .. })));
+    step.said.iter().filter(move |_| own).filter_map(|event| match event {
+        Event::Answer { result, .. } => result.as_ref().err(),
+        _ => None,
+    })
+}

@@ -1,0 +1,148 @@
+//! What a node keeps, and tells its watches, by the limits of `docs/protocols/cluster.md`.
+//!
+//! - A snapshot takes the place of entries once they are many and worth it, in every seat, and not before; the last ones
+//!   stay for who is a little behind. The host encodes one at a time.
+//! - A watch is told all that is applied in the same step, as far as its window goes, and no farther. It ends when the
+//!   node has no data any more, and after its end it is told nothing.
+
+use std::collections::BTreeMap;
+
+use quorate_core::cluster::{Cluster, Command, Config, Event, Role, WatchEnd, WatchUpdate};
+use quorate_core::log::{Entry, Payload};
+use quorate_core::registry::Target;
+
+use super::Reference;
+use super::step::{Step, keeps_data};
+use super::unless;
+
+/// Updates on their way to a reader, at most.
+const WINDOW: usize = 256;
+/// From so many bytes of entries on, it may be for them that a snapshot is made sooner.
+const HEAVY_BYTES: usize = 16 << 20;
+
+/// The way to a node's next snapshot.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Keeping {
+    config: Config,
+    /// At which revision one became due.
+    due: Option<u64>,
+    /// The ticket of what the host encodes.
+    encodes: Option<u64>,
+    /// Of all entries that its journal has held.
+    bytes: usize,
+    /// How many it has made.
+    pub(super) made: u64,
+}
+
+/// A watch that has begun.
+#[derive(Clone, Debug)]
+pub(super) struct Watch {
+    target: Target,
+    /// The first revision that it may have missed.
+    next: u64,
+    untaken: usize,
+}
+
+/// The watches of a node.
+pub(super) type Watches = BTreeMap<u64, Watch>;
+
+impl Keeping {
+    pub(super) fn new(config: Config) -> Keeping {
+        Keeping { config, ..Keeping::default() }
+    }
+
+    pub(super) fn has(&mut self, entries: &[Entry]) {
+        for entry in entries {
+            if let Payload::Data(data) = &entry.payload {
+                self.bytes += data.len();
+            }
+        }
+    }
+
+    pub(super) fn judge(&mut self, step: &Step, cluster: &Cluster) -> Result<(), String> {
+        let Config { compact_entries: most, keep_entries: keep, .. } = self.config;
+        let (revision, base) = (cluster.registry().revision(), cluster.log().base().index);
+        let own = step.snapshot.is_some_and(|(at, _)| at.index > 0) && step.jump().is_none();
+        self.made += u64::from(own);
+        if step.ceases() || step.jump().is_some() {
+            (self.due, self.encodes) = (None, None);
+        } else if let Some((at, bytes)) = step.snapshot.filter(|(at, _)| at.index > 0) {
+            let ripe = step.before.base + most <= at.index && at.index + keep <= revision;
+            unless(ripe || self.bytes >= HEAVY_BYTES, "it drops entries that it is to keep")?;
+            unless(bytes > 0 || !keeps_data(cluster), "its snapshot has no data")?;
+        }
+        if let Some(Command::Encoded { ticket, .. }) = step.command() {
+            let wanted = self.encodes.take_if(|wanted| wanted == ticket).is_some();
+            let data = step.snapshot.is_some_and(|(_, bytes)| bytes > 0);
+            unless(wanted == data || step.ceases(), "it is wrong about which state it waits for")?;
+        }
+        for event in &step.said {
+            if let Event::Encode { ticket, .. } = event {
+                unless(self.encodes.replace(*ticket).is_none(), "it has two states encoded")?;
+            }
+        }
+        if self.encodes.is_some() || base != step.before.base {
+            self.due = None;
+        } else if revision > step.before.revision {
+            let (entries, state) = (revision - base, cluster.registry().size().1);
+            if entries >= 16 * most || entries >= most && 64 * entries >= state / 2 {
+                let due = *self.due.get_or_insert(revision);
+                return unless(revision < due + keep.max(1), "it makes no snapshot");
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Reference {
+    pub(super) fn watches(&mut self, step: &Step, cluster: &Cluster) -> Result<(), String> {
+        let silent = self.is_aside || self.is_halted;
+        match step.command() {
+            Some(Command::Watch { watch, target, from }) => {
+                let next = from.unwrap_or(step.before.revision + 1);
+                let oldest = cluster.registry().oldest();
+                let due = match () {
+                    () if silent || !step.before.keeps_data => WatchUpdate::Ended(WatchEnd::NoData),
+                    () if next < oldest => WatchUpdate::Compacted { oldest },
+                    () => WatchUpdate::Began { from: next },
+                };
+                let due = Event::Watched { watch: *watch, update: due };
+                unless(step.said.contains(&due), "a watch does not begin as it should")?;
+                self.watches.insert(*watch, Watch { target: target.clone(), next, untaken: 0 });
+            }
+            Some(Command::Taken { watch, count }) => {
+                let watch = self.watches.get_mut(watch).into_iter();
+                watch.for_each(|watch| watch.untaken = watch.untaken.saturating_sub(*count));
+            }
+            Some(Command::Unwatch(watch)) => drop(self.watches.remove(watch)),
+            _ => {}
+        }
+        let blank = cluster.role() == Role::Witness
+            && cluster.log().settled_members().witnesses.contains(&step.me);
+        for event in &step.said {
+            let Event::Watched { watch: name, update } = event else { continue };
+            let watch = self.watches.get_mut(name).ok_or("a watch is told more after its end")?;
+            match update {
+                WatchUpdate::Began { .. } => {}
+                WatchUpdate::Changed { revision, .. } => {
+                    (watch.next, watch.untaken) = (revision + 1, watch.untaken + 1);
+                    unless(watch.untaken <= WINDOW, "a reader is told more than it may take")?;
+                }
+                WatchUpdate::Compacted { .. } | WatchUpdate::Ended(_) => {
+                    self.watches.remove(name);
+                }
+            }
+        }
+        let none = silent || blank || self.cluster.is_none();
+        unless(self.watches.is_empty() || !none, "it has no data, and its watches do not hear so")?;
+        let registry = cluster.registry();
+        let behind = |it: &&mut Watch| it.untaken < WINDOW && it.next <= registry.revision();
+        for watch in self.watches.values_mut().filter(behind) {
+            let since = registry.changes(watch.next.max(registry.oldest())).into_iter().flatten();
+            let missed = since.flat_map(|(_, all)| all).any(|it| watch.target.matches(it));
+            unless(!missed, "a reader has room, and is not told what was applied")?;
+            watch.next = registry.revision() + 1;
+        }
+        Ok(())
+    }
+}
