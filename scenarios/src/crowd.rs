@@ -13,7 +13,6 @@
 //! [`alone`], against a model of all that it does.
 
 mod alone;
-pub(crate) mod drawn;
 mod figures;
 mod member;
 mod plans;

@@ -20,7 +20,6 @@
 //! In the end every node counts the same votes, those that the maintainers cast last, what was meant to run has
 //! run, and a restart would change nothing.
 
-pub(crate) mod alone;
 pub(crate) mod everything;
 mod keys;
 mod kinds;

@@ -10,6 +10,7 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod actor;
+mod alone;
 mod burdens;
 mod catalogue;
 mod contents;
@@ -50,7 +51,7 @@ pub use fleet::{
 };
 pub use lans::{Caller, Lans};
 pub use lies::Lie;
-pub use mesh::{Call, Deed, Expect, Keys, Mesh, Op};
+pub use mesh::{Call, Deed, Expect, Flaw, Keys, Mesh, Op};
 pub use mirrors::{Act as MirrorAct, Lie as MirrorLie, Mirrors, Order as PartyOrder, Party, Told};
 pub use planted::{Planted, planted};
 pub use quorate_app_scenarios::{

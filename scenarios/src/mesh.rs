@@ -58,7 +58,7 @@ use deadlines::Deadlines;
 pub use deeds::Deed;
 pub(crate) use draw::operation as drawn_write;
 use files::Files;
-pub(crate) use files::Flaw;
+pub use files::Flaw;
 use first_reads::FirstReads;
 use images::Images;
 use ledger::Ledger;

@@ -359,8 +359,8 @@ fn streams_pairs(seed: u64) -> (Streams, Plan<Speech>) {
     (system.vote_us, system.pages_any_time, system.is_sound) = (u64::MAX, false, false);
     system.upload_bytes_per_s = seed.is_multiple_of(5).then_some(200_000);
     let mut plan = system.plan(SimTime::secs(12));
-    // A connection loses nothing unless it ends, and keeps the order, which a clog that ends during a pause does not.
-    let kinds = [Kind::SlowLink, Kind::Reset, Kind::Crash, Kind::Pause, Kind::SlowNode];
+    // A connection loses nothing unless it ends, and keeps the order.
+    let kinds = [Kind::SlowLink, Kind::Clog, Kind::Reset, Kind::Crash, Kind::Pause, Kind::SlowNode];
     plan.swarm.timed = Plan::<Speech>::new(plan.active).swarm.timed;
     plan.swarm.timed.retain(|timed| kinds.contains(&timed.kind));
     plan.swarm.on = Ratio::NEVER;

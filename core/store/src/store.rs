@@ -46,9 +46,6 @@ use crate::sigchain::{Chains, Fork, ForkProof, MAX_PROOF_RUN, Meta, ProofError, 
 use sealing::Unread;
 use settle::Incoming;
 
-// What `draw` and `drawn` take, for whoever has this module through `quorate-core`.
-#[doc(hidden)]
-pub use crate::image::{Sink, Source};
 pub use change::{Change, TooMuch, WriteError};
 pub use rest::{Readers, Rest};
 pub use sealing::Sealing;

@@ -1,4 +1,4 @@
-//! One node alone, with [drawn](crate::crowd::drawn) input: readers that want and leave at any moment, and peers that answer
+//! One node alone, with [drawn](crate::alone::drawn) input: readers that want and leave at any moment, and peers that answer
 //! soon, late, wrongly, unasked or never. Each step is held against a [model](mod@model). So are [readings](ways) of content of
 //! any length.
 
@@ -15,7 +15,7 @@ use quorate_sim::{HostCx, Plan, SimTime};
 
 use super::material::{USUAL, material};
 use super::{Act, Contents};
-use crate::crowd::drawn::{Done, Draws, name};
+use crate::alone::drawn::{Done, Draws, name};
 use model::{Model, Said};
 
 pub(super) const MARKS: &[&str] = &[

@@ -11,8 +11,8 @@ mod wares;
 use quorate_sim::{HostCx, Plan, SimTime};
 use serde::{Deserialize, Serialize};
 
-use super::drawn::Draws;
 use super::{Crowd, Op};
+use crate::alone::drawn::Draws;
 
 pub(super) use links::MARKS as LINKS;
 pub(super) use news::MARKS as NEWS;

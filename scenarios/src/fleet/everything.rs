@@ -4,11 +4,11 @@
 use quorate_core::quorum::Refusal;
 use quorate_sim::{Plan, Rng, SimTime, secs};
 
-use super::alone::Alone;
 use super::one::{One, fleet_node};
 use super::pairs::fleet_pairs;
 use super::plans::{bad_manners, patient, some};
 use super::{Act, Fate, Fleet, MAINTAINERS, Release, kinds};
+use crate::alone::Alone;
 use crate::scenario::{Drawn, Named};
 
 pub(crate) static SCENARIOS: [Named; 3] = [

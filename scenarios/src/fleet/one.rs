@@ -23,8 +23,8 @@ use quorate_core::quorum::{
 };
 use quorate_sim::{Plan, Rng, secs};
 
-use super::alone::{Alone, Bench, Did, Doings, Draws as _, all_same, same};
 use super::{NETWORK, START_S, kinds};
+use crate::alone::{Alone, Bench, Did, Doings, Draws as _, all_same, same};
 use crate::memo::{remembered, remembered_identity};
 use model::Model;
 use past::{CERTIFICATES, Note, RUNS};

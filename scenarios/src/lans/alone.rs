@@ -8,7 +8,7 @@ use quorate_core::lan::{self, FIRST_MS, Lan, SPREAD_MS, Say};
 use quorate_core::machine::{Time, WallTime};
 
 use super::reference::Reference;
-use crate::crowd::drawn::Draws;
+use crate::alone::drawn::Draws;
 
 const STEPS: usize = 5_000;
 const DAY_MS: u64 = 86_400_000;

@@ -9,7 +9,7 @@ use super::one::{One, mirror_node};
 use super::pairs::mirror_pairs;
 use super::plans::{calm, keeps, patient};
 use super::{Act, Lie, Manner, Mirrors, kinds};
-use crate::fleet::alone::Alone;
+use crate::alone::Alone;
 use crate::scenario::{Drawn, Named};
 
 pub(crate) static EVERYTHING: [Named; 3] = [

@@ -1,4 +1,4 @@
-//! The scenario `mirror_node`: one reception [by itself](crate::fleet::alone), which keeps stores for others and has its own kept,
+//! The scenario `mirror_node`: one reception [by itself](crate::alone), which keeps stores for others and has its own kept,
 //! through months and many lives. Owners, mirrors, its host and its operator say anything at any time.
 //!
 //! In each step it writes, sends and says what `desk.rs` and `client.rs` do, in that order, and is to wake when they are. Its log
@@ -29,7 +29,7 @@ use quorate_core::store::Founding;
 use quorate_sim::{Plan, Rng, ms, secs};
 
 use super::kinds;
-use crate::fleet::alone::{Alone, Bench, Did, Doings, Draws as _, all_same, same};
+use crate::alone::{Alone, Bench, Did, Doings, Draws as _, all_same, same};
 use crate::memo::{remembered, remembered_identity};
 use books::Given;
 use client::Client;

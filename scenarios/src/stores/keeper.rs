@@ -9,9 +9,10 @@ use bytes::Bytes;
 use quorate_core::checkpoint::{Certificate, Retained};
 use quorate_core::entry::{Entry, Link};
 use quorate_core::identity::Identity;
+use quorate_core::image::{Sink, Source};
 use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, WallTime};
 use quorate_core::sigchain::ForkProof;
-use quorate_core::store::{Change, Founding, Sink, Source, Store};
+use quorate_core::store::{Change, Founding, Store};
 use quorate_sim::Rng;
 
 use super::draw::{Dice, Habits, KEYS};

@@ -1,4 +1,4 @@
-//! One end of a connection alone, and one upload limit, with [drawn](crate::crowd::drawn) input: whatever a host may do with a
+//! One end of a connection alone, and one upload limit, with [drawn](crate::alone::drawn) input: whatever a host may do with a
 //! stream at any moment, and whatever the other end may say. Each step is held against a model.
 
 mod ends;
@@ -8,7 +8,7 @@ use quorate_core::mux::Class;
 use quorate_sim::{HostCx, Plan, SimTime, Span};
 
 use super::{Speech, Streams};
-use crate::crowd::drawn::Draws;
+use crate::alone::drawn::Draws;
 
 pub(super) const MARKS: &[&str] = quorate_sim::joined![ends::MARKS, turns::MARKS];
 

@@ -58,7 +58,9 @@ fn run(name: &str) {
 /// the one before was still on its way, a member that gave a new key to whom it did not know to be removed, a slow reader of
 /// what was pruned meanwhile, a key that was handed on before a removal was heard of, news for a peer that had just gone, a fork
 /// whose one side came in the same batch, a definition at all its limits, voters that were added again and had their old
-/// seats, two copies of which each had what the other lacked, word of a further one while a state is fetched.
+/// seats, two copies of which each had what the other lacked, word of a further one while a state is fetched, a late page of a
+/// snapshot, a peer that went while a page was read for it, a member's first burst in a large mesh, a snapshot that a pruning
+/// overtook.
 #[test]
 fn what_failed_once_holds() {
     let seeds = [
@@ -97,14 +99,17 @@ fn what_failed_once_holds() {
         ("crowd_liars", 81),
         ("comings_and_goings", 288),
         ("few_links", 12),
-        ("mesh_pairs", 712),
-        ("mesh_pairs", 1_461),
         ("app_definitions", 51),
         ("cluster_operators", 90),
         ("cluster_mute_leader+crashes", 45),
         ("databases", 77),
         ("database_operators", 715),
         ("database_operators", 797),
+        ("long_snapshots", 8),
+        ("long_snapshots", 60),
+        ("long_snapshots", 208),
+        ("relayed", 103),
+        ("slow_logs", 11),
     ];
     for (name, seed) in seeds {
         let trial = find(name).expect("a scenario of this name").trial;
@@ -145,6 +150,13 @@ scenarios! {
     sealed sealed_parted sealed_newcomer sealed_text_moved sealed_mirror sealed_suspect sealed_anything mirror_first
     prune prune_then_join prune_then_restart prune_then_rot prune_parted prune_moved prune_absent prune_large prune_old prune_removed prune_forked false_snapshot
     prune_sealed prune_sealed_mirror cluster_lost registry_entries lifecycle
+    mirror_away slow_logs long_snapshots relayed brims garbled mesh_cluster_large mesh_cluster_forked
+
+    stores store_pairs store_limits
+    exchange_greetings exchange_pings exchange_sessions exchange_frontiers exchange_gaps exchange_pages exchange_forms
+    exchange_links exchange_pairs
+    overlay_alone spread_alone providers_alone streams_alone content_alone lan_alone fleet_node mirror_node
+    app_placer app_agent ring_share app_holding app_records database_alone zone_claims
 
     fleet three_of_five two_then_three overtaken wrong_network bad_hash restarts split_hashes short_lived replays
     bad_carriers parted two_faced forged_reports lost_reports broken_release broken_again

@@ -13,8 +13,8 @@ use quorate_core::content::{
 use quorate_core::hash::Hash;
 use quorate_core::machine::{Input, Machine, NodeId, Time};
 
+use crate::alone::drawn::{Done, Draws, name};
 use crate::contents::material::{USUAL, material};
-use crate::crowd::drawn::{Done, Draws, name};
 
 #[derive(Debug, Default)]
 pub(super) struct Model {

@@ -12,8 +12,8 @@ use quorate_core::content::shape::{
 };
 use quorate_core::hash::Hash;
 
+use crate::alone::drawn::Draws;
 use crate::contents::material::{BLOCK_BYTES, LONG, material};
-use crate::crowd::drawn::Draws;
 
 const RUN_BYTES: u64 = RUN_GROUPS as u64 * GROUP_BYTES;
 const CONTENT: Hash = Hash([7; 32]);

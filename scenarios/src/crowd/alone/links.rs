@@ -7,7 +7,7 @@ use quorate_core::handshake::MAX_ADDRESS;
 use quorate_core::machine::{Input, Machine, NodeId};
 use quorate_core::overlay::{Command, MAX_CONTACTS, Message, Overlay};
 
-use crate::crowd::drawn::{Draws, name};
+use crate::alone::drawn::{Draws, name};
 use crate::crowd::plans::pairs::{STEERED, steered};
 use model::Model;
 

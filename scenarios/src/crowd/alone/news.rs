@@ -13,7 +13,7 @@ use quorate_core::spread::{
     Plan, Push, Spread, Word,
 };
 
-use crate::crowd::drawn::{Draws, name};
+use crate::alone::drawn::{Draws, name};
 use model::Model;
 
 pub(in crate::crowd) const MARKS: &[&str] = &[

@@ -14,7 +14,7 @@ use quorate_core::providers::{
     MAX_SUBJECTS, Message, Providers, Topic,
 };
 
-use crate::crowd::drawn::{Done, Draws, name};
+use crate::alone::drawn::{Done, Draws, name};
 use crate::crowd::plans::pairs::{OFFERED, offered};
 use crate::crowd::providing::{NETWORK, content, identity, light, subjects};
 use model::{BUCKETS, MAX_ANSWERS, Model, bucket};

@@ -13,7 +13,7 @@ use super::model::AHEAD_S;
 use super::rollout::Seat;
 use super::words::{self, Claim, Meant, Vote, Wish, key, name_of, sealed, tag, text};
 use super::{NETWORK, One, So, version};
-use crate::fleet::alone::{Draws as _, all_same, same};
+use crate::alone::{Draws as _, all_same, same};
 use crate::memo::remembered_identity;
 
 /// So many proposals and signals are remembered, to be said again.

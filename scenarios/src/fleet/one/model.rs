@@ -19,7 +19,7 @@ use quorate_sim::{ms, secs};
 use super::past::{Note, Past, has_failed, is_through};
 use super::rollout::Rollout;
 use super::words::{Claim, Meant, Vote};
-use crate::fleet::alone::Did;
+use crate::alone::Did;
 
 /// Signals from further ahead are refused.
 pub(super) const AHEAD_S: u64 = 15 * 60;

@@ -11,7 +11,7 @@ use super::model::{CHECKPOINT_EVERY, Model};
 use super::past::{Note, has_failed};
 use super::words::Meant;
 use super::{One, So, maintainers, settings, version};
-use crate::fleet::alone::Draws as _;
+use crate::alone::Draws as _;
 
 /// How often, what, and how.
 type Move = (usize, &'static str, fn(&mut One, &mut Rng) -> So);

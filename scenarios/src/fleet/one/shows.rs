@@ -13,7 +13,7 @@ use quorate_sim::Rng;
 use super::rollout::{BATCH, Rollout, Seat};
 use super::words::{self, is_sealed, key};
 use super::{NETWORK, One, So};
-use crate::fleet::alone::{Draws as _, all_same, same};
+use crate::alone::{Draws as _, all_same, same};
 
 /// A page has so many reports.
 const PAGE: usize = 256;

@@ -12,7 +12,7 @@ use quorate_core::quorum::{Maintainers, Refusal};
 use quorate_sim::Rng;
 use sha2::{Digest as _, Sha256};
 
-use crate::fleet::alone::Draws as _;
+use crate::alone::Draws as _;
 
 pub(super) type Tags = Vec<Vec<String>>;
 

@@ -6,7 +6,7 @@ use quorate_core::hlc::Hlc;
 use quorate_core::mirror::audit::Proof;
 use quorate_sim::Rng;
 
-use crate::fleet::alone::{Draws as _, same};
+use crate::alone::{Draws as _, same};
 use crate::memo::remembered_identity;
 
 const CHUNK_BYTES: usize = 1_024;

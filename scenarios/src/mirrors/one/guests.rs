@@ -15,7 +15,7 @@ use quorate_sim::Rng;
 use super::books::{NEW_BYTES, OWNERS, owners};
 use super::desk::MOST;
 use super::{MIB, One, PEERS, So, entries, founding, peer};
-use crate::fleet::alone::{Draws as _, all_same, same};
+use crate::alone::{Draws as _, all_same, same};
 
 /// So many tokens owners keep.
 const CARRIED: usize = 6;

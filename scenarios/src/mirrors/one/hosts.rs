@@ -13,7 +13,7 @@ use quorate_sim::{Rng, secs};
 use super::client::{MIRRORS, Side};
 use super::guests::contacts;
 use super::{One, PEERS, So, entries, founding, peer};
-use crate::fleet::alone::Draws as _;
+use crate::alone::Draws as _;
 
 /// So many mirrors an owner mostly uses.
 const USED: usize = 3;

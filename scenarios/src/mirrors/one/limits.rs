@@ -11,7 +11,7 @@ use quorate_core::mirror::{Command, Config, Mirror};
 
 use super::books::NEW_BYTES;
 use super::{So, founding, peer};
-use crate::fleet::alone::{Doings, same};
+use crate::alone::{Doings, same};
 use crate::memo::remembered;
 
 const STORES: usize = 100_000;

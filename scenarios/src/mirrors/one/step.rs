@@ -7,7 +7,7 @@ use quorate_core::machine::{NodeId, Time, WallTime};
 use quorate_core::mirror::audit::Place;
 use quorate_core::mirror::{Body, Event, Message, News, Record};
 
-use crate::fleet::alone::Did;
+use crate::alone::Did;
 
 /// From when to when something is due that is left to chance.
 pub(super) type Window = (Time, Time);

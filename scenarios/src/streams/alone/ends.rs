@@ -9,7 +9,7 @@ use quorate_core::mux::{
     WAITING_BYTES,
 };
 
-use crate::crowd::drawn::Draws;
+use crate::alone::drawn::Draws;
 use crate::streams::rules::{ALIVE, CREDIT, DATA, END, HELD_UP, OPEN, RESET, data, frame};
 use model::{Model, Note, bytes_of};
 

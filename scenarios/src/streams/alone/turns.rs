@@ -10,7 +10,7 @@ use quorate_core::mux::upload::{
 use quorate_core::mux::{BATCH_BYTES, Class};
 
 use super::Shares;
-use crate::crowd::drawn::{Draws, name};
+use crate::alone::drawn::{Draws, name};
 
 pub(super) const MARKS: &[&str] =
     &["a connection ends in its turn", "a quiet peer is owed no more", "peers are forgotten"];

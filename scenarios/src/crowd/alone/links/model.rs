@@ -12,7 +12,7 @@ use quorate_core::overlay::{
     ROUND_MS, SPARES,
 };
 
-use crate::crowd::drawn::{Done, Draws};
+use crate::alone::drawn::{Done, Draws};
 
 /// Who was silent rests for so long, twice as long each time, and no longer than that.
 const REST_MS: [u64; 2] = [1_000, 30_000];

@@ -10,7 +10,7 @@ use quorate_core::spread::{
 };
 
 use super::trees::{Trees, Way};
-use crate::crowd::drawn::Draws;
+use crate::alone::drawn::Draws;
 
 #[derive(Debug, Default)]
 pub(super) struct Model {

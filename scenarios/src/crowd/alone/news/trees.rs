@@ -7,7 +7,7 @@ use quorate_core::spread::tree::{
     FAILED_MS, IDLE_MS, MAX_PATIENCE_MS, MIN_PATIENCE_MS, Message, SETTLE_MS,
 };
 
-use crate::crowd::drawn::Draws;
+use crate::alone::drawn::Draws;
 
 #[derive(Debug, Default)]
 pub(super) struct Trees {

@@ -12,7 +12,7 @@ use quorate_core::providers::{
     REFRESH_MS, Topic,
 };
 
-use crate::crowd::drawn::{Done, Draws};
+use crate::alone::drawn::{Done, Draws};
 use crate::crowd::providing::{NETWORK, content};
 
 pub(super) const BUCKETS: usize = 16;

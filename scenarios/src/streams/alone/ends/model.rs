@@ -8,7 +8,7 @@ use quorate_core::mux::{
     TURN_BYTES, WAITING_BYTES,
 };
 
-use crate::crowd::drawn::Draws;
+use crate::alone::drawn::Draws;
 use crate::streams::alone::Shares;
 use crate::streams::rules::{CREDIT, DATA, END, HELD_UP, OPEN, RESET, frame};
 

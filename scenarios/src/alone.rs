@@ -2,6 +2,8 @@
 //! what must come of each step. No network has to settle between two moves, so a seed makes a thousand of them, each
 //! drawn with a view to what the machine is doing just then, and comes by states that whole systems hardly ever see.
 
+pub(crate) mod drawn;
+
 use std::fmt::Debug;
 
 use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time};
