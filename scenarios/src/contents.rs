@@ -33,7 +33,6 @@ use crate::scenario::{Named, scenarios};
 
 pub use acts::Act;
 use acts::Ill;
-use alone::content_alone;
 use judged::Judged;
 use material::{BLOCK_BYTES, USUAL, material};
 use pairs::content_pairs;
@@ -393,4 +392,8 @@ fn content_providers(seed: u64) -> (Contents, Plan<Act>) {
     plan = plan.fault(SimTime::ms(2_000 + rng.below(3_000)), fault);
     plan = plan.fault(SimTime::ms(56_000), Fault::crash(other).lasting(ms(500)));
     (system, plan)
+}
+
+fn content_alone(_: u64) -> (Contents, Plan<Act>) {
+    (Contents::new(1, 0), Plan::calm(SimTime::ms(200)).op(SimTime::ms(100), 0, Act::Alone))
 }

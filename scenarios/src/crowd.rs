@@ -14,6 +14,7 @@
 
 mod alone;
 mod figures;
+mod kinds;
 mod member;
 mod plans;
 mod providing;
@@ -297,8 +298,8 @@ impl System for Crowd {
 
     fn commanded(command: &Ask, view: &View<'_, Self>) {
         match command {
-            Ask::Overlay(command) => view.mark(plans::pairs::steered(command)),
-            Ask::Providers(command) => view.mark(plans::pairs::offered(command)),
+            Ask::Overlay(command) => view.mark(kinds::steered(command)),
+            Ask::Providers(command) => view.mark(kinds::offered(command)),
             _ => {}
         }
     }

@@ -10,12 +10,14 @@
 //! - [Checkpoints](pruning), [watches](watchers), [bookmarks and invitations](visits) are what the manual says, and so are its
 //!   [limits].
 
+mod changes;
 mod draw;
 mod forks;
 mod intake;
 mod keeper;
 mod limits;
 mod marks;
+mod notes;
 mod pruning;
 mod reads;
 mod reference;
@@ -37,7 +39,7 @@ use crate::scenario::{Named, scenarios};
 
 use draw::{Dice, Habits, KEYS};
 use keeper::{Keeper, Order, Record};
-use pruning::Stable;
+use notes::Stable;
 use visits::Reader;
 
 pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "store", Stores;
@@ -211,7 +213,7 @@ fn handed(peer: &Keeper, keeper: &Keeper, is_all: bool, rng: &mut Rng) -> Option
             Record::Entry(known)
                 if !keeper.store.has(&known.entry) || (!is_all && rng.one_in(16)) =>
             {
-                entries.push(Arc::clone(known))
+                entries.push(Arc::clone(known));
             }
             Record::Proof(proof) => proofs.push(proof.clone()),
             _ => {}

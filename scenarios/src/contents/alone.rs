@@ -11,10 +11,10 @@ use quorate_core::content::{
 };
 use quorate_core::hash::Hash;
 use quorate_core::machine::{Input, Machine, NodeId};
-use quorate_sim::{HostCx, Plan, SimTime};
+use quorate_sim::HostCx;
 
+use super::Contents;
 use super::material::{USUAL, material};
-use super::{Act, Contents};
 use crate::alone::drawn::{Done, Draws, name};
 use model::{Model, Said};
 
@@ -63,10 +63,6 @@ const KINDS: &[(Kind, usize)] = &[
     (Kind::Read, 10),
     (Kind::Many, 1),
 ];
-
-pub(super) fn content_alone(_: u64) -> (Contents, Plan<Act>) {
-    (Contents::new(1, 0), Plan::calm(SimTime::ms(200)).op(SimTime::ms(100), 0, Act::Alone))
-}
 
 pub(super) fn run(cx: &mut HostCx<'_, Contents>) {
     let draws = &mut Draws::new(cx.rng().next_u64());

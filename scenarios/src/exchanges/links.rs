@@ -112,7 +112,7 @@ impl Links {
             match event {
                 Event::Forget(position) => drop(self.log.remove(position)),
                 Event::Disconnect { peer, .. } => {
-                    inputs.push_front(Input::Link { peer: *peer, up: false })
+                    inputs.push_front(Input::Link { peer: *peer, up: false });
                 }
                 Event::Read { ticket, positions } => {
                     let bodies = positions.iter().map(|at| self.log.get(at)?.entry()).collect();

@@ -10,7 +10,20 @@ use quorate_core::node::{Command, next_page};
 use quorate_sim::{HostCx, Rng, ms};
 use serde::{Deserialize, Serialize};
 
-use super::{Ask, Mesh, marks};
+use super::{Ask, Mesh};
+
+quorate_sim::marks! {
+    /// What came of a snapshot in a file.
+    loaded(Result<(u64, u64), LoadError>) in LOADED {
+        Ok(_) => "file taken",
+        Err(LoadError::NothingNew) => "file refused: nothing new",
+        Err(LoadError::OtherStore(_)) => "file refused: other store",
+        Err(LoadError::Overtaken) => "file refused: overtaken",
+        Err(LoadError::Busy) => "file refused: busy",
+        Err(LoadError::Damaged) => "file refused: damaged",
+        Err(LoadError::Bad(_)) => "file refused: bad",
+    }
+}
 
 /// What is wrong with a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -126,7 +139,7 @@ impl Mesh {
         result: Result<(u64, u64), LoadError>,
         cx: &mut HostCx<'_, Self>,
     ) {
-        cx.mark(marks::loaded(&result));
+        cx.mark(loaded(&result));
         let Some(file) = self.files.all.remove(&ticket) else { return };
         let is_true = file.flaw.is_none() && self.liars.is_empty() && self.lossy.is_empty();
         match result {

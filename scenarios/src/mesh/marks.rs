@@ -3,12 +3,13 @@
 //! Whatever a node can be asked, answers, tells or refuses has one. A further variant does not compile without its mark,
 //! and a mark that no scenario says to reach fails a test: so nothing is added that no seed tries.
 
-use quorate_core::checkpoint::{LoadError, PruneError};
+use quorate_core::checkpoint::PruneError;
 use quorate_core::hash::Hash;
 use quorate_core::node::{Command, Disconnect, JoinError, Notice, Plan, WatchUpdate};
 use quorate_core::store::{Change, Refusal, TooMuch, WriteError};
 use quorate_sim::joined;
 
+use super::files::LOADED;
 use super::{Deed, Mesh, Op};
 use crate::lies::Lie;
 
@@ -163,16 +164,6 @@ quorate_sim::marks! {
         Err(JoinError::HasEntries { .. }) => "ticket refused: has entries",
     }
 
-    /// What came of a snapshot in a file.
-    loaded(Result<(u64, u64), LoadError>) in LOADED {
-        Ok(_) => "file taken",
-        Err(LoadError::NothingNew) => "file refused: nothing new",
-        Err(LoadError::OtherStore(_)) => "file refused: other store",
-        Err(LoadError::Overtaken) => "file refused: overtaken",
-        Err(LoadError::Busy) => "file refused: busy",
-        Err(LoadError::Damaged) => "file refused: damaged",
-        Err(LoadError::Bad(_)) => "file refused: bad",
-    }
 
     /// What clients, operators and liars do: `mesh_pairs` has a move for each, or does it all the time.
     done(Op) in DONE {

@@ -85,7 +85,7 @@ impl<'a> Probe<'a> {
             _ => None,
         });
         let Some((nonce, own)) = greeting else { return Ok(bearing) };
-        bearing.shows = own.extension.to_vec();
+        bearing.shows = own.extension.clone();
         let introduction = Introduction { session: 1, address: None, ..own };
         let message = Message::Handshake(handshake::Message::Welcome { nonce, introduction });
         self.handle(Input::Message { from: peer, message });

@@ -204,7 +204,7 @@ impl One {
         for done in &did {
             match done {
                 Did::Wrote(it) => {
-                    changes.push((it.position, self.log.insert(it.position, it.clone())))
+                    changes.push((it.position, self.log.insert(it.position, it.clone())));
                 }
                 Did::Said(Event::Forget(at)) => {
                     same("it forgets a record that is there", self.log.contains_key(at), true)?;

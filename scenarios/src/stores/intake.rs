@@ -199,10 +199,10 @@ impl Keeper {
                     }
                 }
                 Outcome::Refused { link, reason, .. } => {
-                    self.judge_refusal(*link, *reason, authentic(*link))
+                    self.judge_refusal(*link, *reason, authentic(*link));
                 }
                 Outcome::Forked { position, proof, .. } if offered.is_some() => {
-                    self.place(*position, Record::Proof(proof.clone()))
+                    self.place(*position, Record::Proof(proof.clone()));
                 }
                 Outcome::Cut { author, cut } => drop(self.seen.cuts.insert(*author, *cut)),
                 Outcome::Parked(link) => self.seen.parked.push(*link),

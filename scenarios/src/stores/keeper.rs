@@ -16,10 +16,8 @@ use quorate_core::store::{Change, Founding, Store};
 use quorate_sim::Rng;
 
 use super::draw::{Dice, Habits, KEYS};
-use super::pruning::Stable;
-use super::reads::Seen;
+use super::notes::{Seen, Stable, Watchers};
 use super::reference::{Held, Known, Reference, Waiting};
-use super::watchers::Watchers;
 use super::{Kind, Op};
 use crate::memo::remembered;
 
@@ -320,7 +318,7 @@ impl Keeper {
         let mut out = Vec::new();
         match record {
             Record::Entry(known) if self.store.has(&known.entry) => {
-                self.store.restore_keys(&known.entry)
+                self.store.restore_keys(&known.entry);
             }
             Record::Entry(known) => {
                 let recalled = Entry::recalled(known.entry.bytes().clone(), known.entry.hash());

@@ -14,16 +14,10 @@ use super::Stores;
 use super::draw::Dice;
 use super::keeper::{Keeper, Record};
 use super::marks::unfit;
+use super::notes::Stable;
+use super::reference::Held;
 use super::reference::checkpoints::{Lasting, Marks, can_spare, covers, height};
-use super::reference::{Held, Known};
 use crate::memo::remembered;
-
-/// A checkpoint that enough have signed, and its snapshot.
-#[derive(Debug, Hash)]
-pub(super) struct Stable {
-    certificate: Certificate,
-    entries: Vec<(Arc<Known>, Vec<u16>)>,
-}
 
 fn by_author(marks: &[Mark]) -> Marks {
     marks.iter().map(|mark| (mark.author, *mark)).collect()

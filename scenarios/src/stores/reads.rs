@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_core::bookmark::{Told, changes_since};
-use quorate_core::dag::{Dag, Kind, SlotName};
-use quorate_core::entry::Link;
-use quorate_core::frontier::{Frontier, Tip};
+use quorate_core::dag::{Kind, SlotName};
+use quorate_core::frontier::Tip;
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
 use quorate_core::membership::{Member, State};
@@ -20,22 +19,6 @@ use super::reference::{Act, Head, Heads};
 
 /// What a reference to a long value begins with.
 const REFERS: &[u8] = b"quorate-content-1:";
-
-/// What was found at the last look, and what the store has told since.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Seen {
-    pub(super) heads: Heads,
-    members: BTreeMap<NodeId, Member>,
-    gifts: usize,
-    frontier: Frontier,
-    /// The merge, how much of the chains that was, and its digest; none after a start.
-    before: Option<(Dag, Told, Hash)>,
-    pub(super) is_stale: bool,
-    pub(super) changed: BTreeSet<Bytes>,
-    pub(super) cuts: BTreeMap<NodeId, Option<u64>>,
-    pub(super) members_moved: bool,
-    pub(super) parked: Vec<Link>,
-}
 
 impl Keeper {
     pub(super) fn judge(&mut self) {

@@ -1,6 +1,6 @@
 //! Watches beside queues that do what `docs/protocols/watch.md` says: each is told the same, update for update.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_core::value::Found;
@@ -9,6 +9,7 @@ use quorate_core::watch::{Pattern, Update, Watches};
 use super::draw::{Dice, KEYS, pattern};
 use super::keeper::Keeper;
 use super::marks::told;
+use super::notes::{Queue, Watchers};
 
 /// The manual's limits: updates on their way, updates that wait, watches.
 const WINDOW: usize = 256;
@@ -16,22 +17,6 @@ const PENDING_MAX: usize = 8_192;
 const WATCHES_MAX: u64 = 1_024;
 /// The watches that come and go have ids below this.
 const IDS: u64 = 3;
-
-#[derive(Clone, Debug)]
-struct Queue {
-    pattern: Pattern,
-    /// What is left to tell of the beginning, and the changes since.
-    first: VecDeque<Update>,
-    pending: VecDeque<Update>,
-    on_their_way: usize,
-    lags: bool,
-}
-
-#[derive(Clone, Debug, Default)]
-pub(super) struct Watchers {
-    watches: Watches,
-    queues: BTreeMap<u64, Queue>,
-}
 
 pub(super) fn matches(pattern: &Pattern, key: &[u8]) -> bool {
     match pattern {

@@ -88,10 +88,10 @@ impl Keeper {
         for op in known.entry.ops() {
             match op {
                 Op::Remove { node, height, hash } => {
-                    assert_eq!(Some(hash), self.reference.hash((node, height)))
+                    assert_eq!(Some(hash), self.reference.hash((node, height)));
                 }
                 Op::Sealed { text, .. } => {
-                    assert!(text.len() >= PADDED_BYTES, "a short text is not padded")
+                    assert!(text.len() >= PADDED_BYTES, "a short text is not padded");
                 }
                 Op::Invite { .. } | Op::Mirror { .. } | Op::Keys { .. } => {}
                 _ => assert_eq!(draft.under, Under::Nothing, "something is written in the clear"),

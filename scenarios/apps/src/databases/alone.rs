@@ -136,7 +136,7 @@ impl Desk {
             match it {
                 Did::Kept(record) => self.log.push(record),
                 Did::Told(Event::Write { revision, in_sync }) => {
-                    self.write = Some((revision, in_sync))
+                    self.write = Some((revision, in_sync));
                 }
                 Did::Told(Event::Fetch { ticket, .. }) => self.ticket = ticket,
                 Did::Told(Event::Ready(_)) => mark("leads"),

@@ -365,7 +365,7 @@ impl Reference {
     fn told(&mut self, cx: Cx, input: &Input<Replication>, event: &Event, copy: &Replication) {
         match event {
             Event::Write { revision, in_sync } => {
-                self.write(cx, input, (*revision, in_sync), copy.is_lost())
+                self.write(cx, input, (*revision, in_sync), copy.is_lost());
             }
             Event::Fetch { ticket, from } => {
                 self.has_waited(cx);

@@ -236,7 +236,7 @@ impl Desk {
             Event::Report { app, report } => {
                 match &report {
                     Some(it) if it.state == State::Failed && it.failures > 11 => {
-                        mark("rests for an hour")
+                        mark("rests for an hour");
                     }
                     Some(it) if it.why.contains("in vain") => mark("does not answer"),
                     _ => {}

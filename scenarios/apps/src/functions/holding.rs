@@ -217,7 +217,7 @@ impl Reference {
         match (self.stage, seen) {
             (Stage::Apart | Stage::Barred | Stage::Gone, _) => {}
             (Stage::Leaves, Some(Seen { there: false, .. })) => {
-                self.comes_to(Stage::Gone, Event::Gone)
+                self.comes_to(Stage::Gone, Event::Gone);
             }
             (Stage::Leaves, _) if self.lent.map(|at| at.after_ms(SECOND_MS)) <= Some(self.now) => {
                 mark("left to the system");

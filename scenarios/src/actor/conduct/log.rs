@@ -84,13 +84,13 @@ impl Log {
         let mut is_written = !seen.step.prunes();
         for event in &seen.step.told {
             match event {
-                Event::Read { ticket, positions } => {
-                    if self.reads.insert(*ticket, positions.clone()).is_some() {
-                        return Err(format!("has two reads under the ticket {ticket}"));
-                    }
+                Event::Read { ticket, positions }
+                    if self.reads.insert(*ticket, positions.clone()).is_some() =>
+                {
+                    return Err(format!("has two reads under the ticket {ticket}"));
                 }
                 Event::Notice(Notice::Pruned { .. }) => {
-                    self.reads.values_mut().for_each(Vec::clear)
+                    self.reads.values_mut().for_each(Vec::clear);
                 }
                 Event::Notice(Notice::Damaged(_)) => self.is_damaged = true,
                 Event::Replace(record) => is_written = matches!(record.body, Body::Rest(_)),

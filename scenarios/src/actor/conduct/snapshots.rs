@@ -191,13 +191,12 @@ impl Snapshots {
             return Err(format!("answers {answer:?} to a part of a file, and was to: {refusal:?}"));
         }
         let awaits = match (part, answer) {
-            (Part::End, _) => was_fetching,
+            (Part::End, _) | (Part::Page(_), Err(_)) => was_fetching,
             (_, Ok((here, all))) if (here == all) != is_taken(seen) => {
                 return Err(format!("has {here} of {all} entries of a file, and errs"));
             }
             (_, Ok((here, all))) => here < all,
             (Part::Of(_), Err(_)) => !is_bad && seen.was.awaits_snapshot,
-            (Part::Page(_), Err(_)) => was_fetching,
         };
         if awaits != seen.now.awaits_snapshot {
             return Err(format!("answers {answer:?}, and is to await a snapshot: {awaits}"));

@@ -79,8 +79,12 @@ impl Step {
     pub(crate) fn sends_at_once(&mut self, message: &Message) {
         let shows_the_log = match message {
             Message::Checkpoint(it) => !matches!(it, checkpoint::Message::Want { .. }),
-            Message::News(_) | Message::Transfer(_) | Message::Proof(_) | Message::Hunt(_) => true,
-            Message::Word(_) | Message::Tree(_) => true,
+            Message::News(_)
+            | Message::Transfer(_)
+            | Message::Proof(_)
+            | Message::Hunt(_)
+            | Message::Word(_)
+            | Message::Tree(_) => true,
             _ => false,
         };
         if shows_the_log {

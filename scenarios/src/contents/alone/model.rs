@@ -239,7 +239,7 @@ impl Model {
                 return true;
             }
             Command::Hears(peer) => {
-                drop(self.peers.entry(*peer).and_modify(|it| it.trickled = now))
+                self.peers.entry(*peer).and_modify(|it| it.trickled = now);
             }
             Command::Read { peer, content, part, bytes } => {
                 let Some(it) = self.peers.get_mut(peer) else { return false };

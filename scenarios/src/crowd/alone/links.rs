@@ -8,7 +8,7 @@ use quorate_core::machine::{Input, Machine, NodeId};
 use quorate_core::overlay::{Command, MAX_CONTACTS, Message, Overlay};
 
 use crate::alone::drawn::{Draws, name};
-use crate::crowd::plans::pairs::{STEERED, steered};
+use crate::crowd::kinds::{STEERED, steered};
 use model::Model;
 
 pub(in crate::crowd) const MARKS: &[&str] = quorate_sim::joined![

@@ -15,7 +15,7 @@ use quorate_core::providers::{
 };
 
 use crate::alone::drawn::{Done, Draws, name};
-use crate::crowd::plans::pairs::{OFFERED, offered};
+use crate::crowd::kinds::{OFFERED, offered};
 use crate::crowd::providing::{NETWORK, content, identity, light, subjects};
 use model::{BUCKETS, MAX_ANSWERS, Model, bucket};
 

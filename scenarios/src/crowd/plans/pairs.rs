@@ -1,11 +1,12 @@
 //! What [`quorate_sim::pairs`] pairs in a crowd, besides the faults: every lie, and all that a parent asks of overlay and
 //! providers.
 
-use quorate_core::{overlay, providers};
+use quorate_core::providers;
 use quorate_sim::pairs::{Move, paired};
 use quorate_sim::{Kind, Plan, Ratio, Rng, joined, marks, secs};
 
 use super::{at, quiet, writes};
+use crate::crowd::kinds::{OFFERED, STEERED};
 use crate::crowd::{Crowd, Offer, Op};
 
 type Turn<'a> = quorate_sim::pairs::Turn<'a, Op>;
@@ -41,27 +42,6 @@ marks! {
         Op::Flood | Op::Count => "only measures",
         Op::Everywhere | Op::Left | Op::Linked => "only judges",
         Op::Offer(Offer::Found(..) | Offer::Known | Offer::Quiet(_)) => "only judges providers",
-    }
-    /// What an overlay is told. Light nodes have no handshake, so only one that is driven alone hears of a mere connection.
-    steered(overlay::Command) in STEERED {
-        overlay::Command::Large(_) => "overlay: large",
-        overlay::Command::Address(_) => "overlay: address",
-        overlay::Command::Met(_) => "overlay: met",
-        overlay::Command::Visit(_) => "overlay: visit",
-        overlay::Command::Forget(_) => "overlay: forget",
-        overlay::Command::Unreached(_) => "overlay: unreached",
-        ;
-        overlay::Command::Comes(_) => "overlay: comes",
-    }
-    /// What providers are told.
-    offered(providers::Command) in OFFERED {
-        providers::Command::Place(..) => "providers: place",
-        providers::Command::Provide(_) => "providers: provide",
-        providers::Command::Withdraw(_) => "providers: withdraw",
-        providers::Command::Says(_) => "providers: says",
-        providers::Command::Seek(_) => "providers: seek",
-        providers::Command::Has(..) => "providers: has",
-        providers::Command::Forget(_) => "providers: forget",
     }
 }
 

@@ -123,7 +123,7 @@ impl Reference {
                 self.missing(author, (from.max(1), to), shown_by, true);
             }
             Command::Told { author, from, to, by } => {
-                self.missing(author, (from.max(1), to), by, false)
+                self.missing(author, (from.max(1), to), by, false);
             }
             Command::Filled { author, through } => self.filled(author, through),
             Command::Nothing { peer, author } => {

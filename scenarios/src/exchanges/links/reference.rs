@@ -165,7 +165,7 @@ impl Reference {
             }
             Input::Command(command) => self.command(desk, command, did, node),
             Input::Message { from, message: Message::Handshake(message) } => {
-                self.shake(desk, *from, message, did)
+                self.shake(desk, *from, message, did);
             }
             Input::Message { from, message } => self.hear(desk, *from, message, node),
             Input::Tick => self.tick(desk, did),
@@ -313,7 +313,7 @@ impl Reference {
         match message {
             handshake::Message::Hello { .. } => {}
             handshake::Message::Welcome { introduction, .. } => {
-                self.admit(desk, peer, introduction, did)
+                self.admit(desk, peer, introduction, did);
             }
             handshake::Message::Refuse { reason, .. } => {
                 self.life.say_removed.extend((*reason == Reason::Removed).then_some(peer));

@@ -258,9 +258,9 @@ impl Peer {
             session.found.get_or_insert_default().extend(found);
         }
         if body.is_request() {
-            self.answer(step, session, body)
+            self.answer(step, session, body);
         } else {
-            self.ask(step, session, body)
+            self.ask(step, session, body);
         }
     }
 

@@ -228,7 +228,7 @@ impl Past {
                 }
             }
             Record::IsBack(id) => {
-                self.runs.get_mut(id).into_iter().for_each(|it| it.is_back = true)
+                self.runs.get_mut(id).into_iter().for_each(|it| it.is_back = true);
             }
             Record::Halted { proposal, failures } => {
                 self.halts.insert(*proposal, (*failures, true));

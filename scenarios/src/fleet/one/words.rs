@@ -44,6 +44,7 @@ pub(super) struct Claim {
 
 /// What is in a command.
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "there is one at a time")]
 pub(super) enum Meant {
     /// What it says.
     Plain,

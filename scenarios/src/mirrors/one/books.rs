@@ -90,7 +90,7 @@ impl Books {
                 }
             }
             Body::Leaving { store, leaving } => {
-                self.change(&store, |it| it.leaving = Some(leaving))
+                self.change(&store, |it| it.leaving = Some(leaving));
             }
             Body::Spared(store) => self.change(&store, |held| held.leaving = None),
             Body::Gone(store) => drop(self.held.remove(&store)),

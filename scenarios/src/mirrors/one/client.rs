@@ -350,7 +350,7 @@ impl Client {
         let store = founding.store();
         match (message, side.asked) {
             (Message::Receipt(_), Some(_)) if !step.genuine => {
-                side.refuses(step, Refusal::ReceiptForged)
+                side.refuses(step, Refusal::ReceiptForged);
             }
             (Message::Receipt(signed), Some((serial, asked_at))) => {
                 let Statement::Receipt(it) = &signed.statement else { return };

@@ -49,6 +49,7 @@ impl Step {
         self.began.0.after_ms(at_ms.saturating_sub(self.began.1))
     }
 
+    #[allow(clippy::unnecessary_wraps, reason = "every timer that it sets may be unset")]
     pub(super) fn within(&self, from_ms: u64, to_ms: u64) -> Option<Window> {
         Some((self.now.after_ms(from_ms), self.now.after_ms(to_ms)))
     }

@@ -120,7 +120,7 @@ impl<'a> Draft<'a> {
                 }
             }
             Change::Invite { node } | Change::Mirror { node } | Change::Remove { node } => {
-                self.state(change, *node)?
+                self.state(change, *node)?;
             }
             Change::Seal { .. } | Change::RotateKey => {}
         }

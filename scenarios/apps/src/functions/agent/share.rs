@@ -112,7 +112,7 @@ impl Share {
         match command {
             Some(Command::Stop) => self.is_stopping = true,
             Some(Command::Office { news: Office::Ending { .. }, .. }) => {
-                self.grant.is_ending = true
+                self.grant.is_ending = true;
             }
             _ => {}
         }
@@ -148,7 +148,7 @@ impl Share {
                     )?;
                 }
                 Event::Ring { order: Order::Tell(tell), .. } => {
-                    self.tells(tell, view, registry, served.is_some(), mark)?
+                    self.tells(tell, view, registry, served.is_some(), mark)?;
                 }
                 _ => {}
             }

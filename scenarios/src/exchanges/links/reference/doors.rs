@@ -93,7 +93,7 @@ impl Reference {
             match *notice {
                 Notice::Refused { from, reason, .. } => self.strike(desk, from, reason),
                 Notice::Suspect(peer) => {
-                    self.life.open.get_mut(&peer).expect("it is open").is_suspect = true
+                    self.life.open.get_mut(&peer).expect("it is open").is_suspect = true;
                 }
                 Notice::Stalled(peer) => assert!(self.life.open.contains_key(&peer), "it has gone"),
                 Notice::InSync(peer) => {
