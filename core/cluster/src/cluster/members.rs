@@ -82,6 +82,10 @@ impl Cluster {
     /// Is in this cluster.
     pub(super) fn enter(&mut self, cluster: ClusterId, since: u64) {
         self.turn_to(cluster);
+        // A crash may have cut the journal off behind `Left`. It has accepted nothing beyond what it has promised.
+        if let Some(left) = &mut self.left {
+            left.accepted.get_or_insert(self.log.promised());
+        }
         let before = self.id.filter(|own| cluster.succeeds(own));
         self.recovering = before.map(|own| (own, self.since));
         (self.id, self.since) = (Some(cluster), since);

@@ -78,7 +78,7 @@ fn a_former_witness_is_given_the_state_as_of_when_it_was_one() {
 /// A deposed leader's log is longer than the one in which a voter was removed, and still has that voter's old seat.
 #[test]
 fn who_was_added_again_elects_no_deposed_leader_by_its_old_seat() {
-    for restarts in [false, true] {
+    for (is_torn, restarts) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut net = Net::cluster(3);
         let deposed = net.leader();
         net.cut.extend((0..3).flat_map(|n| [(n, deposed), (deposed, n)]));
@@ -99,6 +99,11 @@ fn who_was_added_again_elects_no_deposed_leader_by_its_old_seat() {
         assert!(net.hosts[deposed].cluster.log().last().index > since);
         // It hears that it is a member again, and nothing more.
         net.crash(leader);
+        if is_torn {
+            let host = &mut net.hosts[back];
+            host.records.truncate(core::mem::take(&mut host.begins) + 1);
+            net.restart(back);
+        }
         let message = Message { cluster: cluster.unwrap(), body: Body::Join { since } };
         net.step(back, Input::Message { from: id(leader), message });
         if restarts {
