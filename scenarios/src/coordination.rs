@@ -267,7 +267,8 @@ impl System for Coordination {
                 }
                 Event::Answer { ticket, result } => self.answered(*ticket, result.clone(), cx),
                 Event::Watched { watch, update } => self.watched(*watch, update, cx),
-                Event::Covered => self.trim(cx),
+                Event::Covered if self.trims => rest::trim(cx),
+                Event::Covered => {}
                 Event::Halted(error) => cx.fail(format!("a snapshot cannot be read: {error}")),
                 Event::TakesPart => self.takes_part(node, cx),
                 Event::Encode { ticket, state } => {

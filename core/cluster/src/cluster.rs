@@ -56,6 +56,7 @@ use crate::registry::Registry;
 mod applying;
 mod aside;
 mod due;
+mod former;
 mod guard;
 mod leading;
 mod members;
@@ -73,6 +74,7 @@ mod watches;
 use applying::Compacting;
 use aside::Aside;
 use due::Due;
+pub use former::FormerSeat;
 pub use guard::{Guard, Loss};
 use leading::Leading;
 pub use message::{
@@ -96,6 +98,8 @@ pub const MAX_WAITING: usize = 1 << 14;
 pub const MAX_REQUEST_BYTES: usize = 1 << 20;
 /// The most watches on a node.
 pub const MAX_WATCHES: usize = 1_024;
+/// The most clusters of which a node remembers that it has left them, besides the last.
+pub const MAX_FORMER: usize = 256;
 /// The most updates on their way to a watch's reader.
 pub const WINDOW: usize = 256;
 /// A learner that lacks no more entries than this may vote.
@@ -163,7 +167,9 @@ pub struct Cluster {
     founding: Option<u64>,
     /// The index of its log since which it is a member.
     since: u64,
-    left: Option<members::Left>,
+    left: Option<former::Left>,
+    /// Its seats in other clusters than that, oldest first.
+    former: Vec<FormerSeat>,
     /// The state cannot be read: no part is taken.
     halted: bool,
     /// The journal may be an old copy: no part is taken.
@@ -238,6 +244,7 @@ impl Cluster {
             founding: None,
             since: 0,
             left: None,
+            former: Vec::new(),
             halted: false,
             aside: None,
             log: Log::new(config.timing, config.priority),
@@ -456,6 +463,7 @@ impl Machine for Cluster {
             Record::Log(record) => self.restore_log(record),
             Record::Joined { cluster, since } => self.enter(cluster, since),
             Record::Left { cluster, at } => self.forget(cluster, at),
+            Record::Former(seats) => self.former = seats,
         }
     }
 
@@ -502,6 +510,10 @@ impl Machine for Cluster {
         self.requests.check();
         assert!(self.halted || self.registry.revision() <= self.log.commit());
         assert!(self.id.is_some() || self.leading.is_none(), "who is in no cluster leads none");
+        assert!(
+            self.former.iter().all(|seat| Some(seat.cluster) != self.id),
+            "a seat is held or former"
+        );
         let past = self.due.first_key_value().map(|(index, _)| *index);
         assert!(past.is_none_or(|index| index > self.registry.revision()), "answered at once");
     }

@@ -321,7 +321,8 @@ pub fn root(retained: &[Retained]) -> Hash {
 
 /// What lasts of two checkpoints together: what is among what lasts of both, or lies above the marks of the
 /// other. This is how sets with causal contexts are merged (Bieniusa and others 2012, figure 3: "elements
-/// in both, or in one and not covered by the other's version vector").
+/// in both, or in one and not covered by the other's version vector"). Where they list different entries at one
+/// place of a forked chain, that one stays whose mark does.
 #[must_use]
 pub fn merge(
     (marks, retained): (&[Mark], Vec<Retained>),
@@ -333,8 +334,19 @@ pub fn merge(
         more.into_iter().map(|one| (place(others, &one), one)).collect();
     let mut merged: BTreeMap<(NodeId, u64), Retained> =
         retained.into_iter().map(|one| (place(marks, &one), one)).collect();
+    let is_higher = |author: &NodeId| {
+        let of = |marks: &[Mark]| {
+            let at = marks.binary_search_by(|mark| mark.author.cmp(author));
+            at.ok().map(|at| (marks[at].height, marks[at].hash))
+        };
+        of(others) > of(marks)
+    };
     for (at, one) in &mut merged {
-        if at.1 <= height(others, &at.0) && !bug!(merged_checkpoints_bring_back) {
+        if let Some(there) = more.get(at).filter(|there| there.meta.hash != one.meta.hash) {
+            if is_higher(&at.0) {
+                *one = there.clone();
+            }
+        } else if at.1 <= height(others, &at.0) && !bug!(merged_checkpoints_bring_back) {
             let lasts = |op: &u16| {
                 let there = more.get(at).map_or(&[][..], |one| &one.effects);
                 there.iter().any(|(other, _)| other == op)

@@ -361,7 +361,7 @@ impl Dag {
         }
         for (name, write) in standing {
             let is_mixed = self.slots.change(&name, |slot| match slot.heads {
-                Heads::None => {
+                Heads::None if chains.counts(write.place) => {
                     slot.heads = Heads::One(write);
                     false
                 }

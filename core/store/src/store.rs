@@ -496,7 +496,13 @@ impl Store {
         let mut out = Vec::new();
         self.next_position = position;
         // A proof that was superseded later is in the log before its successor, so this order is right.
-        let _ = self.prove(proof, wall, &mut out);
+        // Its author was a member when it was written down, and may be one again.
+        if let Ok(fork) = proof.check(self.id, self.verify)
+            && (self.membership.get(&fork.author).is_some()
+                || !bug!(proofs_against_strangers_lapse))
+        {
+            self.take_proof(fork, proof, wall, &mut out);
+        }
         self.next_position = position + 1;
         out
     }
@@ -580,10 +586,17 @@ impl Store {
         out: &mut Vec<Outcome>,
     ) -> Result<(), ProofError> {
         let fork = proof.check(self.id, self.verify)?;
+        if self.membership.get(&fork.author).is_some() {
+            self.take_proof(fork, proof, wall, out);
+        }
+        Ok(())
+    }
+
+    /// Keeps a proof that holds, unless one of an earlier place is known.
+    fn take_proof(&mut self, fork: Fork, proof: ForkProof, wall: WallTime, out: &mut Vec<Outcome>) {
         let known = self.forks.get(&fork.author);
-        let known = known.is_some_and(|of| of.fork.seq <= fork.seq || bug!(first_fork_stays));
-        if known || self.membership.get(&fork.author).is_none() {
-            return Ok(());
+        if known.is_some_and(|of| of.fork.seq <= fork.seq || bug!(first_fork_stays)) {
+            return;
         }
         let position = self.take_position();
         let proven = Proven { fork, proof: proof.clone(), position };
@@ -594,7 +607,6 @@ impl Store {
         let mut queue = VecDeque::new();
         self.recount_members(&mut queue, out);
         self.settle(queue, wall, out);
-        Ok(())
     }
 
     /// Ends the chain of `node`, which is no member elsewhere any more, at `height`.

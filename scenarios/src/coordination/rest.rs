@@ -10,19 +10,6 @@ use super::agreed::replayed;
 use super::{Coordination, Member};
 
 impl Coordination {
-    /// Drops what a journal holds before the last record that is durable and holds all.
-    pub(super) fn trim(&self, cx: &mut HostCx<'_, Self>) {
-        if !self.trims {
-            return;
-        }
-        let durable = cx.view().durable(cx.node());
-        let begins = |at: &u64| cx.read(*at).is_some_and(Record::begins);
-        if let Some(last) = (0..durable).rev().find(begins) {
-            let old: Vec<u64> = (0..last).filter(|at| cx.read(*at).is_some()).collect();
-            old.into_iter().for_each(|at| cx.forget(at));
-        }
-    }
-
     /// Looks at a member, once nobody waits for anything.
     pub(super) fn at_rest(&self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
         let Some(member) = view.machine(node) else { return Ok(()) };
@@ -34,6 +21,16 @@ impl Coordination {
             return Err(format!("{node} has {watches} watches, of which {known} are somebody's"));
         }
         would_restart(node, cluster, self.boot(node).cluster, view)
+    }
+}
+
+/// Drops what a journal holds before the last record that is durable and holds all.
+pub(super) fn trim<S: System<Machine = Member>>(cx: &mut HostCx<'_, S>) {
+    let durable = cx.view().durable(cx.node());
+    let begins = |at: &u64| cx.read(*at).is_some_and(Record::begins);
+    if let Some(last) = (0..durable).rev().find(begins) {
+        let old: Vec<u64> = (0..last).filter(|at| cx.read(*at).is_some()).collect();
+        old.into_iter().for_each(|at| cx.forget(at));
     }
 }
 

@@ -3,14 +3,11 @@
 //!
 //! What must hold: each step of each node is as `told` says; under each cluster's id at most one leads; its members have
 //! the same registry at the same revision, with nothing in it that was written to a cluster from which it does not stem;
-//! and what it has acknowledged stays. Clusters may be left without a majority here, so in the end nobody need lead; but
+//! what it has acknowledged stays; and no node takes a seat again that has ended, in however many clusters it has been since.
+//! Clusters may be left without a majority here, so in the end nobody need lead; but
 //! everybody is answered, and has what a restart would give it.
-//!
-//! A node remembers the last cluster that it has left, and no other. If it was in a second one since, a member of the first
-//! that has not heard of its going can call it back into its old seat, without the entries that it had acknowledged there.
-//! That is a known fault, and of such a cluster only the steps of its nodes are judged from then on.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_core::cluster::{
@@ -70,8 +67,10 @@ marks! {
 }
 
 /// What the scenario must reach.
-pub(super) const MARKS: &[&str] =
-    quorate_sim::joined![DONE, &["elsewhere", "gives up others", "recovered", "left", "written"]];
+pub(super) const MARKS: &[&str] = quorate_sim::joined![
+    DONE,
+    &["elsewhere", "gives up others", "recovered", "left", "is back", "written"]
+];
 
 /// The nodes under test.
 #[derive(Clone, Debug, Default)]
@@ -86,8 +85,10 @@ pub(crate) struct Several {
     seen: [Option<(ClusterId, u64)>; NODES],
     /// Whose hosts take their disks for old copies.
     doubted: [bool; NODES],
-    /// Clusters in which somebody has a seat again that it has forgotten.
-    forgetful: BTreeSet<ClusterId>,
+    /// Where each node's seat ended in each cluster that it has left, whatever has become of its journal since.
+    ended: BTreeMap<(usize, ClusterId), u64>,
+    /// Where its log ended when it was last asked to go on alone.
+    giving_up: [Option<(ClusterId, u64)>; NODES],
 }
 
 const NODES: usize = 4;
@@ -95,6 +96,11 @@ const ACTIVE_S: u64 = 20;
 
 fn key(ticket: u64) -> Bytes {
     Bytes::copy_from_slice(&ticket.to_be_bytes())
+}
+
+/// Whether a node's host drops what its journal need not keep.
+fn trims(node: usize) -> bool {
+    node.is_multiple_of(2)
 }
 
 impl Several {
@@ -116,22 +122,30 @@ impl Several {
         self.ask(4_000, Request::Query { query, read: Read::Linearizable }, cx);
     }
 
-    /// The node is a member of `id`: perhaps by an invitation of before it went, to be in another.
-    fn joins(&mut self, id: ClusterId, cx: &HostCx<'_, Self>) {
-        let (mut gone, mut was_elsewhere) = (None, false);
-        for (_, record) in cx.view().log(cx.node()).iter() {
-            match *record {
-                Record::Left { cluster, at } if cluster == id => gone = gone.max(Some(at)),
-                Record::Left { .. } => was_elsewhere = gone.is_some(),
-                Record::Joined { cluster, .. } if cluster.succeeds(&id) => gone = Some(u64::MAX),
-                Record::Joined { cluster, since }
-                    if cluster == id && was_elsewhere && gone >= Some(since) =>
-                {
-                    cx.mark("back in a forgotten seat");
-                    self.forgetful.insert(id);
-                }
-                Record::Joined { .. } | Record::Log(_) => {}
-            }
+    /// Notes where a node's seat has ended, by the last record that says so.
+    fn leaves(&mut self, id: ClusterId, cx: &HostCx<'_, Self>) {
+        let at = cx.view().log(cx.node()).iter().filter_map(|(_, record)| match *record {
+            Record::Left { cluster, at } if cluster == id => Some(at),
+            _ => None,
+        });
+        self.ended.extend(at.min().map(|at| ((cx.node(), id), at)));
+    }
+
+    /// A seat that has ended is never taken again.
+    fn joins(&mut self, id: ClusterId, cx: &mut HostCx<'_, Self>) {
+        let node = cx.node();
+        if let Some((lost, at)) = self.giving_up[node].take().filter(|it| id.succeeds(&it.0)) {
+            cx.mark("recovered");
+            self.ended.insert((node, lost), at);
+        }
+        let Some(at) = self.ended.get(&(node, id)) else { return };
+        cx.mark("is back");
+        let since = cx.view().log(node).iter().filter_map(|(_, record)| match *record {
+            Record::Joined { cluster, since } if cluster == id => Some(since),
+            _ => None,
+        });
+        if let Some(since) = since.max().filter(|since| since <= at) {
+            cx.fail(format!("it is back as of {since} in {id:?}, where its seat ended at {at}"));
         }
     }
 
@@ -191,6 +205,7 @@ impl System for Several {
             Venture::HandOver => return self.ask(1_000, Request::HandOver { to: None }, cx),
             Venture::Dissolve => return self.ask(1_000, Request::Dissolve, cx),
             Venture::Recover { rightly } => {
+                self.giving_up[node] = cluster.id().map(|id| (id, cluster.log().last().index));
                 let voters = cluster.log().members().voters.iter().copied();
                 let others = voters.filter(|voter| *voter != self.id(node));
                 Command::Recover { ticket, without: others.skip((!rightly).into()).collect() }
@@ -220,11 +235,9 @@ impl System for Several {
                 let (data, after_us) = (state.encode(), cx.rng().below(ms(400)));
                 cx.command_after(after_us, Ask::Cluster(Command::Encoded { ticket, data }));
             }
-            Event::Joined(new) if self.registries.keys().any(|(id, _)| new.succeeds(id)) => {
-                cx.mark("recovered");
-                self.joins(new, cx);
-            }
             Event::Joined(id) => self.joins(id, cx),
+            Event::Left(id) => self.leaves(id, cx),
+            Event::Covered if trims(node) => rest::trim(cx),
             Event::StandsAside => self.doubted[node] = true,
             Event::TakesPart => self.doubted[node] = false,
             Event::Halted(error) => cx.fail(format!("a snapshot cannot be read: {error}")),
@@ -253,9 +266,7 @@ impl System for Several {
     fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
         let Some(Member { cluster, seen, .. }) = view.machine(node) else { return Ok(()) };
         seen.verdict(node)?;
-        let Some(id) = cluster.id().filter(|id| !self.forgetful.contains(id)) else {
-            return Ok(());
-        };
+        let Some(id) = cluster.id() else { return Ok(()) };
         let leads = |(node, it): &(usize, &Member)| {
             it.cluster.id() == Some(id) && it.cluster.leads(view.monotonic(*node)).is_some()
         };
@@ -280,7 +291,9 @@ impl System for Several {
     fn finished(&mut self, view: &View<'_, Self>) -> Result<(), String> {
         let takes_part = |(_, it): &(usize, &Member)| it.cluster.stands_aside().is_none();
         view.machines().filter(takes_part).try_for_each(|(node, member)| {
-            rest::could_die_anywhere(node, &self.boot(node), view)?;
+            if !trims(node) {
+                rest::could_die_anywhere(node, &self.boot(node), view)?;
+            }
             rest::would_restart(node, &member.cluster, self.boot(node).cluster, view)
         })
     }

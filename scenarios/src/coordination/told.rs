@@ -199,7 +199,7 @@ impl Reference {
                 self.cluster = Some(*cluster);
                 false
             }
-            Record::Log(_) | Record::Joined { .. } => false,
+            Record::Log(_) | Record::Joined { .. } | Record::Former(_) => false,
         };
     }
 

@@ -59,7 +59,7 @@ quorate_sim::marks! {
         WriteError::Lost { .. } => "write refused: lost",
         WriteError::Busy => "write refused: busy",
         ;
-        // Of a counter that its author cannot read: tests of sealed stores.
+        // Of a counter that its author cannot read: `stores` reaches it.
         WriteError::Unread { .. } => "write refused: unread",
     }
 
@@ -139,7 +139,7 @@ quorate_sim::marks! {
         Disconnect::Malformed => "peer misbehaved",
         Disconnect::Refusals(_) => "peer shown the door",
         ;
-        // Of 1,024 peers: tests of the detector.
+        // No node comes to it: the handshake has no more places than the detector, and refuses first.
         Disconnect::Full => "too many peers",
     }
 
@@ -153,7 +153,7 @@ quorate_sim::marks! {
         Err(PruneError::Sealed) => "pruning refused: sealed",
         Err(PruneError::Opening) => "pruning refused: opening",
         ;
-        // Of 16,384 authors.
+        // Of 16,384 authors: `store_limits` reaches it.
         Err(PruneError::TooManyChains) => "pruning refused: too many chains",
     }
 

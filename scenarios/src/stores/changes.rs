@@ -179,7 +179,7 @@ impl Keeper {
         let (mut is_signed, mut has_next) = (true, self.rng.one_in(3));
         match self.rng.below(16) {
             0 => (draft.store, has_next) = (Hash([2; 32]), false),
-            1 => draft.hlc = Hlc(before.0.saturating_sub(self.rng.below(2))),
+            1 => draft.hlc = Hlc(before.0.saturating_sub(self.rng.below(2)).max(1)),
             2 => {
                 draft.hlc =
                     Hlc((self.wall.0 + DRIFT_MS + self.rng.among(&[0, 1, 5_000, 700_000])) << 16);

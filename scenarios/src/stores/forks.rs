@@ -65,11 +65,11 @@ impl Keeper {
         self.prove(proof);
     }
 
-    /// The lowest fork of each member counts; whether this is one.
-    pub(super) fn expect_fork(&mut self, proof: &ForkProof) -> bool {
+    /// The lowest fork of each member counts, and of who was one when it was logged; whether this is one.
+    pub(super) fn expect_fork(&mut self, proof: &ForkProof, is_logged: bool) -> bool {
         let Header { author, seq, .. } =
             SignedHeader::decode(proof.left[0].clone()).expect("a header").header;
-        let is_new = self.reference.members.contains_key(&author)
+        let is_new = (is_logged || self.reference.members.contains_key(&author))
             && self.reference.forks.get(&author).is_none_or(|known| seq < *known);
         if is_new {
             self.reference.forks.insert(author, seq);
@@ -79,7 +79,7 @@ impl Keeper {
     }
 
     pub(super) fn prove(&mut self, proof: ForkProof) {
-        let (is_new, mut out) = (self.expect_fork(&proof), Vec::new());
+        let (is_new, mut out) = (self.expect_fork(&proof, false), Vec::new());
         let before: Vec<u64> = self.store.forks().values().map(|it| it.position).collect();
         assert_eq!(self.store.prove(proof, self.wall, &mut out), Ok(()));
         assert_eq!(

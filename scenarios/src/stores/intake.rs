@@ -27,7 +27,11 @@ impl Keeper {
     /// Takes entries from a peer.
     pub(super) fn take(&mut self, from: NodeId, entries: &[Arc<Known>]) {
         let is_new = |known: &&Arc<Known>| {
-            self.reference.found(known.at()).is_none_or(|it| it.entry.hash() != known.entry.hash())
+            let ((author, seq), hash) = (known.at(), known.entry.hash());
+            // What waited when its author turned out to be no member waits on.
+            let waits = !self.reference.members.contains_key(&author)
+                && self.store.orphans().get(&author, seq).is_some_and(|it| it.entry.hash() == hash);
+            !waits && self.reference.found(known.at()).is_none_or(|it| it.entry.hash() != hash)
         };
         let new: Vec<Arc<Known>> = entries.iter().filter(is_new).cloned().collect();
         for known in entries {
@@ -175,8 +179,13 @@ impl Keeper {
                     );
                 }
                 Outcome::Missing { author, from, to, .. } => {
+                    let is_member = self.reference.members.contains_key(author);
+                    assert!(is_member, "{outcome:?}, which has no effect");
                     let top = self.reference.top(*author);
-                    let is_near = offered.is_none() || *to <= top + DISTANCE_MAX;
+                    let mut waiting = self.reference.waiting.values();
+                    let is_logged =
+                        waiting.any(|it| it.is_sheltered && it.known.at() == (*author, to + 1));
+                    let is_near = offered.is_none() || is_logged || *to <= top + DISTANCE_MAX;
                     assert!(
                         *from == top + 1 && from <= to && is_near,
                         "{outcome:?}, and {top} are held"

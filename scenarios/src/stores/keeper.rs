@@ -249,7 +249,9 @@ impl Keeper {
 
     fn restart(&mut self, has_hole: bool) {
         let (before, wall, next) = (self.reference.clone(), self.wall, self.store.next_position());
-        let positions = match self.image.clone().filter(|_| !self.rng.one_in(4)) {
+        // An image that is passed over is so for good.
+        self.image.take_if(|_| self.rng.one_in(4));
+        let positions = match self.image.clone() {
             Some(image) => self.start_from_image(image),
             None => self.start_from_rest(&before),
         };
@@ -331,7 +333,7 @@ impl Keeper {
                 );
             }
             Record::Proof(proof) => {
-                self.expect_fork(&proof);
+                self.expect_fork(&proof, true);
                 out = self.store.restore_proof(proof, position, wall);
                 assert_eq!(self.store.next_position(), position + 1, "the position after a proof");
             }

@@ -2,21 +2,21 @@
 //!
 //! Thousands of entries are signed here, so a signature is one byte that says whether it is good.
 
+mod node;
+
 use bytes::Bytes;
 use quorate_core::entry::{Draft, Entry, EntryError, Header, Link, Newcomers, Op};
 use quorate_core::hash::Hash;
 use quorate_core::hlc::Hlc;
 use quorate_core::identity::{Claim, Identity, Signature};
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime};
+use quorate_core::machine::{NodeId, Time, WallTime};
 use quorate_core::membership::{Act, Membership};
-use quorate_core::node::{Command, Config, Event, Node, WatchUpdate};
 use quorate_core::reference::{GROUP_BYTES, Reference};
 use quorate_core::sigchain::{ForkProof, ProofError};
 use quorate_core::store::{
     Arrival, Change, Founding, Outcome, Refusal, Store, TooMuch, WriteError,
 };
 use quorate_core::value::{self, Found};
-use quorate_core::watch::Pattern;
 use quorate_sim::Rng;
 
 use super::draw::Dice;
@@ -25,7 +25,7 @@ use crate::memo::remembered_identity;
 /// A limit's mark, and what tries it.
 type Limit = (&'static str, fn(&mut Rng));
 
-pub(super) const LIMITS: [Limit; 13] = [
+pub(super) const LIMITS: [Limit; 14] = [
     ("orphans of an author", |rng| orphans(rng, 2_048, (1, 1), 0)),
     ("orphans from a peer", |rng| orphans(rng, 4_096, (4, 1), 0)),
     ("orphans in all", |rng| orphans(rng, 8_192, (8, 4), 0)),
@@ -38,7 +38,8 @@ pub(super) const LIMITS: [Limit; 13] = [
     ("members of a set", sets),
     ("forms of an entry", entries),
     ("forms of a reference", references),
-    ("watches of a node", watches),
+    ("watches of a node", node::watches),
+    ("pruning refused: too many chains", node::chains),
 ];
 
 pub(super) const MARKS: [&str; LIMITS.len()] = {
@@ -416,64 +417,4 @@ fn references(rng: &mut Rng) {
     assert_ne!(bytes[..group], bytes[group..2 * group], "two groups are encrypted alike");
     reference.cipher(1, &mut bytes[group..]);
     assert!(bytes[group..].iter().all(|byte| *byte == 0), "a group is read by itself");
-}
-
-/// What a node without peers tells its watchers.
-struct Heard(Vec<(u64, WatchUpdate)>);
-
-impl Effects<Node> for Heard {
-    fn persist(&mut self, _: <Node as Machine>::Record) {}
-    fn send(&mut self, _: NodeId, _: <Node as Machine>::Message) {}
-    fn send_now(&mut self, _: NodeId, _: <Node as Machine>::Message) {}
-
-    fn emit(&mut self, event: Event) {
-        if let Event::Watched { watch, update } = event {
-            self.0.push((watch, update));
-        }
-    }
-
-    fn emit_now(&mut self, event: Event) {
-        self.emit(event);
-    }
-}
-
-/// A node tells a reader that it has fallen behind, and then goes on with it; and refuses the 1,025th.
-fn watches(_: &mut Rng) {
-    let cx = Cx { me: author(0).id(), now: Time::ZERO, wall: WALL, entropy: 0 };
-    let mut node =
-        Node::new(Config { identity: author(0), verify: are_good, address: None, suspect: false });
-    node.handle(cx, Input::Start, &mut Heard(Vec::new()));
-    let mut tells = |command| {
-        let mut heard = Heard(Vec::new());
-        node.handle(cx, Input::Command(command), &mut heard);
-        heard.0
-    };
-    let write = |keys: usize| {
-        let changes = (0..keys).map(|key| Change::Add { key: key.to_string().into(), delta: 1 });
-        Command::Write { ticket: 0, changes: changes.collect() }
-    };
-    tells(Command::Found);
-    assert!(matches!(
-        tells(Command::Watch { watch: 0, pattern: Pattern::Prefix(Bytes::new()) })[..],
-        [(0, WatchUpdate::Live)]
-    ));
-    let told: usize = [128; 65].into_iter().chain([127]).map(|keys| tells(write(keys)).len()).sum();
-    assert_eq!(
-        (told, tells(Command::Taken { watch: 0, count: 1 }).len()),
-        (255, 1),
-        "how many are on their way"
-    );
-    assert!(tells(write(1)).is_empty(), "8,192 wait");
-    assert!(
-        matches!(tells(write(1))[..], [(0, WatchUpdate::Lagged)]) && tells(write(1)).is_empty()
-    );
-    assert_eq!(tells(Command::Resync(0)).len(), 129, "what there is, and that changes follow");
-    assert!(
-        matches!(tells(write(1))[..], [(0, WatchUpdate::Changed(_))]),
-        "a change after a resync"
-    );
-    for watch in 1..=1_024 {
-        let told = tells(Command::Watch { watch, pattern: Pattern::Key("none".into()) });
-        assert_eq!(matches!(told[..], [(_, WatchUpdate::Refused)]), watch == 1_024, "{told:?}");
-    }
 }

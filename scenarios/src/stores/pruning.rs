@@ -221,7 +221,8 @@ impl Keeper {
             (false, false) => "rests on two checkpoints",
         });
         let settled = if covers(&theirs, &own) { settled } else { self.merged(&theirs, settled) };
-        let mut together: Vec<Mark> = own.values().chain(theirs.values()).copied().collect();
+        let stay = own.values().filter(|_| !covers(&theirs, &own));
+        let mut together: Vec<Mark> = stay.chain(theirs.values()).copied().collect();
         together.sort_by_key(|mark| (mark.height, mark.hash));
         for position in
             staged.into_iter().filter(|at| settled.iter().all(|held| held.position != *at))
@@ -249,7 +250,7 @@ impl Keeper {
         self.judge_pages();
     }
 
-    /// What both list stays, and what one lists above the other's marks.
+    /// What both list stays, and what one lists above the other's marks; of two stories, that of the higher mark.
     fn merged(&self, theirs: &Marks, more: Vec<Held>) -> Vec<Held> {
         let own = &self.reference.marks;
         let mut settled: Vec<Held> =
@@ -257,10 +258,17 @@ impl Keeper {
         for held in
             settled.iter_mut().filter(|it| it.known.at().1 <= height(theirs, it.known.at().0))
         {
-            let there = more
-                .iter()
-                .find(|it| it.known.at() == held.known.at())
-                .and_then(|it| it.lasting.as_ref());
+            let (author, _) = held.known.at();
+            let there = more.iter().find(|it| it.known.at() == held.known.at());
+            if let Some(there) = there.filter(|it| it.known.entry.hash() != held.known.entry.hash())
+            {
+                let [own, theirs] = [own, theirs].map(|it| (it[&author].height, it[&author].hash));
+                if theirs > own {
+                    *held = there.clone();
+                }
+                continue;
+            }
+            let there = there.and_then(|it| it.lasting.as_ref());
             held.lasting
                 .iter_mut()
                 .for_each(|ops| ops.retain(|op| there.is_some_and(|there| there.contains(op))));

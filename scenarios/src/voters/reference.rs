@@ -64,6 +64,7 @@ struct Kept {
 #[derive(Clone, Debug)]
 struct Office {
     ballot: Ballot,
+    since: Time,
     /// The index of its first entry.
     first: u64,
     followers: BTreeMap<NodeId, Follower>,

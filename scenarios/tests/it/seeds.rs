@@ -60,7 +60,8 @@ fn run(name: &str) {
 /// whose one side came in the same batch, a definition at all its limits, voters that were added again and had their old
 /// seats, two copies of which each had what the other lacked, word of a further one while a state is fetched, a late page of a
 /// snapshot, a peer that went while a page was read for it, a member's first burst in a large mesh, a snapshot that a pruning
-/// overtook.
+/// overtook, a node that was in another cluster meanwhile, a newcomer that went on alone, checkpoints of two stories, a proof
+/// against who was no member just then, a guest that was settled before its invitation.
 #[test]
 fn what_failed_once_holds() {
     let seeds = [
@@ -110,6 +111,16 @@ fn what_failed_once_holds() {
         ("long_snapshots", 208),
         ("relayed", 103),
         ("slow_logs", 11),
+        ("cluster_several", 122),
+        ("cluster_several", 294),
+        ("cluster_several", 1_328),
+        ("cluster_several", 2_201),
+        ("stores", 763),
+        ("stores", 2_529),
+        ("stores", 2_900),
+        ("stores", 6_454),
+        ("stores", 8_555),
+        ("stores", 11_033),
     ];
     for (name, seed) in seeds {
         let trial = find(name).expect("a scenario of this name").trial;

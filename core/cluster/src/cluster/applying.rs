@@ -215,15 +215,21 @@ impl Cluster {
     }
 
     /// A snapshot was written, and with it all that the log must remember. Besides that only which
-    /// cluster it is must be known: then whatever came before may go.
+    /// cluster it is, and which it was, must be known: then whatever came before may go.
     pub(super) fn write_behind_snapshot(&mut self, step: &mut Step<'_>) {
-        let Some(cluster) = self.id else { return };
-        step.fx.persist(Record::Joined { cluster, since: self.since });
+        self.write_belonging(step);
         bug!(journal_outlives_its_snapshots => return);
         // That it had left is not written again, and is needed until the log has come that far.
         if self.log.base().index >= self.forgotten().index {
             step.fx.emit(Event::Covered);
         }
+    }
+
+    /// Stands behind every snapshot: a [`Event::Covered`] that is still on its way counts for that one too.
+    pub(super) fn write_belonging(&self, step: &mut Step<'_>) {
+        let Some(cluster) = self.id else { return };
+        step.fx.persist(Record::Joined { cluster, since: self.since });
+        self.write_former(step);
     }
 }
 

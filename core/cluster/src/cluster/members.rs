@@ -8,19 +8,8 @@ use super::due::Asker;
 use super::leading::{Newcomer, Ticket};
 use super::message::{Body, ClusterId, Error, Event, Message, Record, Request, Seat};
 use super::{CAUGHT_UP, Cluster, HELLO_MS, Health, Role, Step};
-use crate::log::{self, Ballot, Log, MAX_MEMBERS, Members, Position};
+use crate::log::{self, Log, MAX_MEMBERS, Members};
 use crate::registry::{Act, Registry, Reply};
-
-/// The last cluster that a node has left.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Left {
-    cluster: ClusterId,
-    /// As of this index it was no member.
-    at: u64,
-    /// No entry that it had acknowledged there has a later ballot. In the journal this is the first promise after
-    /// [`Record::Left`]: so the released version reads it too, and what that one wrote there errs on the safe side.
-    accepted: Option<Ballot>,
-}
 
 /// What is to be done next about a request to change the members.
 enum Plan {
@@ -66,6 +55,9 @@ impl Cluster {
         self.join(step, id, 0);
         let members = Members::of([step.cx.me]);
         self.feed(step, Input::Command(log::Command::Found(members.clone())));
+        if !bug!(founding_may_be_trimmed_away) {
+            self.write_belonging(step);
+        }
         self.members = (0, members);
         self.founding = Some(ticket);
     }
@@ -82,20 +74,9 @@ impl Cluster {
     /// Is in this cluster.
     pub(super) fn enter(&mut self, cluster: ClusterId, since: u64) {
         self.turn_to(cluster);
-        // A crash may have cut the journal off behind `Left`. It has accepted nothing beyond what it has promised.
-        if let Some(left) = &mut self.left {
-            left.accepted.get_or_insert(self.log.promised());
-        }
         let before = self.id.filter(|own| cluster.succeeds(own));
         self.recovering = before.map(|own| (own, self.since));
         (self.id, self.since) = (Some(cluster), since);
-    }
-
-    /// What was promised to another cluster binds nobody in this one.
-    fn turn_to(&mut self, cluster: ClusterId) {
-        if self.id.is_none() && self.left.is_some_and(|left| left.cluster != cluster) {
-            self.log = Log::new(self.config.timing, self.config.priority);
-        }
     }
 
     /// Is none from here on.
@@ -113,43 +94,11 @@ impl Cluster {
         step.fx.emit(Event::Covered);
     }
 
-    /// Writes down that it was no member of `cluster` any more as of `at`, and had `accepted` no later ballot.
-    pub(super) fn write_left(
-        &mut self,
-        step: &mut Step<'_>,
-        cluster: ClusterId,
-        at: u64,
-        accepted: Ballot,
-    ) {
-        let before = self.left.filter(|left| left.cluster == cluster).and_then(|it| it.accepted);
-        let accepted = before.map_or(accepted, |before| before.max(accepted));
-        step.fx.persist(Record::Left { cluster, at });
-        self.forget(cluster, at);
-        for ballot in [accepted, self.log.promised()] {
-            let promised = log::Record::Promised(ballot);
-            step.fx.persist(Record::Log(promised.clone()));
-            self.restore_log(promised);
-        }
-    }
-
-    /// Takes back a record of the log's.
-    pub(super) fn restore_log(&mut self, record: log::Record) {
-        match (&record, &mut self.left) {
-            (log::Record::Snapshot(_), _) => self.recovering = None,
-            (log::Record::Promised(ballot), Some(left)) if self.id.is_none() => {
-                left.accepted.get_or_insert(*ballot);
-            }
-            _ => {}
-        }
-        self.log.restore(record);
-    }
-
     /// Nothing of the cluster is left but that it was left, and what was promised there: perhaps by who was
     /// a member again already, and had not heard of it.
     pub(super) fn forget(&mut self, cluster: ClusterId, at: u64) {
-        self.turn_to(cluster);
+        self.note_left(cluster, at);
         self.id = None;
-        self.left = Some(Left { cluster, at, accepted: None });
         let promised = log::Record::Promised(self.log.promised());
         self.log = Log::new(self.config.timing, self.config.priority);
         self.log.restore(promised);
@@ -160,15 +109,6 @@ impl Cluster {
         (self.compacting, self.bytes) = (None, 0);
         self.leading = None;
         self.hello_at = None;
-    }
-
-    /// Up to where this node may have had a seat in this cluster before its present one.
-    pub(super) fn forgotten(&self) -> Position {
-        let left = self.left.filter(|left| Some(left.cluster) == self.id);
-        left.map_or(Position::ZERO, |left| Position {
-            ballot: left.accepted.unwrap_or(Ballot::ZERO),
-            index: left.at,
-        })
     }
 
     /// These are the members, as committed.
@@ -222,10 +162,10 @@ impl Cluster {
             }
             return;
         }
-        let removed =
-            |since: u64| self.left.is_some_and(|left| left.cluster == cluster && since <= left.at);
         match body {
-            Body::Join { since } if !removed(*since) => self.join(step, cluster, *since),
+            Body::Join { since } if !self.has_left(cluster, *since) => {
+                self.join(step, cluster, *since)
+            }
             Body::Log(_) | Body::Call => {
                 step.fx.send(from, Message { cluster, body: Body::Stranger });
             }

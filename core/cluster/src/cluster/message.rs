@@ -558,6 +558,8 @@ pub enum Record {
         /// As of this index of its log.
         at: u64,
     },
+    /// All seats that it had in other clusters than the present or the last one, oldest first.
+    Former(Vec<super::FormerSeat>),
 }
 
 impl Record {

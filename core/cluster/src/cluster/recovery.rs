@@ -15,6 +15,9 @@
 //! **Those who come back** speak in the old cluster's name. The new one's id shows that it succeeds that one, so that
 //! each of its members can tell them, without having been told, that they are members no more; also an older
 //! version believes that of who was a voter with it. They forget what they hold, and may be added.
+//!
+//! **A newcomer that has got no log yet** knows of no voter that its operator could name, and has nothing to go on with. As a
+//! successor it would have the others drop the only registry that there is. It leaves, and founds a cluster like any other.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -99,6 +102,10 @@ impl Cluster {
             (Err(error), _) => return step.tell(Event::Answer { ticket, result: Err(error) }),
             (Ok(()), None) => return,
         };
+        if self.log.members().voters.is_empty() && !bug!(newcomers_succeed_their_cluster) {
+            self.leave(step, self.since);
+            return self.init(step, ticket);
+        }
         let mut registry = self.all_that_is_held();
         let last = registry.revision();
         let since = match bug!(tokens_go_on_from_the_lost_log) {
@@ -117,6 +124,7 @@ impl Cluster {
         let checkpoint = Checkpoint { snapshot, promised, tail: Vec::new() };
         let record = log::Record::Snapshot(Box::new(checkpoint));
         step.fx.persist(Record::Log(record.clone()));
+        self.give_up(lost);
         self.log = Log::new(self.config.timing, self.config.priority);
         self.log.restore(record);
         (self.id, self.since, self.gone) = (Some(cluster), since, None);

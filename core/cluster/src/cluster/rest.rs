@@ -26,6 +26,7 @@ impl Cluster {
             started: _,
             since: _,
             left: _,
+            former: _,
             halted: _,
             aside: _,
             members: _,

@@ -61,6 +61,7 @@ impl Cluster {
         let data = self.keeps_data() && !self.halted && self.aside.is_none();
         let mut tell = |update| step.tell(Event::Watched { watch, update });
         if !data {
+            self.watches.end(watch);
             return tell(WatchUpdate::Ended(WatchEnd::NoData));
         }
         let watches = &mut self.watches.watches;

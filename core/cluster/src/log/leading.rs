@@ -137,7 +137,7 @@ impl Leading {
     fn told_to_witnesses(&self, now: Time, last: u64, patience_us: u64) -> u64 {
         let waited_for = |follower: &&Follower| {
             let heard = follower.answered.unwrap_or(Time::ZERO).max(self.since);
-            let silent = now.since_us(heard) > patience_us;
+            let silent = now.since_us(heard) > patience_us && !bug!(witnesses_wait_for_the_silent);
             follower.votes && !follower.blank && !follower.behind && !silent
         };
         let data = self.followers.iter().filter(waited_for).map(|follower| follower.matched);

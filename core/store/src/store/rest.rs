@@ -39,8 +39,10 @@ impl Rest {
     pub fn add(&mut self, certificate: Certificate) {
         let marks = &certificate.checkpoint.marks;
         self.certificates.retain(|known| !covers(marks, &known.checkpoint.marks));
-        self.marks = checkpoint::together(&self.marks, marks);
         self.certificates.push(certificate);
+        // Of those that stay, as after a restart: one that goes may have told another story of a chain.
+        let all = self.certificates.iter().map(|one| &one.checkpoint.marks);
+        self.marks = all.fold(Vec::new(), |all, marks| checkpoint::together(&all, marks));
     }
 
     /// The checkpoint, if it is one.
@@ -72,7 +74,8 @@ impl Store {
 
     /// Up to where a checkpoint could settle each chain now: all that is held and counts, but for entries
     /// that cite what is not there, and those that cite these. What an entry replaces must be settled with
-    /// it, or it would go on replacing where it was kept, and no more where it was forgotten.
+    /// it, or it would go on replacing where it was kept, and no more where it was forgotten. So must its author's
+    /// invitation, or a snapshot would show entries of a stranger.
     #[must_use]
     pub fn marks(&self) -> Vec<Mark> {
         self.marks_until(None)
@@ -95,7 +98,7 @@ impl Store {
         marks.collect()
     }
 
-    /// Lowers `heights` to below the entries that cite what lies above them; whether there were any.
+    /// Lowers `heights` to below the entries that cite what lies above them, or whose invitation does; whether there were any.
     fn lower(&self, heights: &mut [u64]) -> bool {
         let mut lowered = false;
         for (at, chain) in self.chains.iter().enumerate() {
@@ -106,7 +109,13 @@ impl Store {
                     self.chains.counts(*parent) && parent.seq > heights[parent.author.0 as usize]
                 })
             };
-            if let Some(seq) = (chain.mark() + 1..=heights[at]).find(open) {
+            let is_first = chain.mark() == 0 && !bug!(guests_are_settled_before_their_invitation);
+            let invitation =
+                is_first.then(|| self.membership.invitation(&chain.author())).flatten();
+            let is_early = invitation.is_some_and(|(by, seq)| {
+                self.chains.find(&by).is_some_and(|by| seq > heights[by.0 as usize])
+            });
+            if let Some(seq) = (chain.mark() + 1..=heights[at]).find(|seq| is_early || open(seq)) {
                 heights[at] = seq - 1;
                 lowered = true;
             }

@@ -131,8 +131,8 @@ impl Store {
         }
         let above = |chain: &Chain| chain.cut().map(|cut| cut.saturating_add(1));
         let chains = self.chains.by_author();
-        let void = chains.filter_map(|chain| Some(chain.from(above(chain)?))).flatten();
-        for no in void.filter_map(|meta| meta.sealed) {
+        let void = chains.filter_map(|chain| Some(chain.held_from(above(chain)?))).flatten();
+        for no in void.filter_map(|(_, meta)| meta.sealed) {
             *missed.get_mut(&no).expect("what is marked is counted") -= 1;
         }
         missed

@@ -167,7 +167,9 @@ impl Store {
     fn is_met(&self, parent: &Link) -> bool {
         // Who is no member has no effect, now or any more. Should it become one, what it wrote is found
         // to have been overtaken.
-        let Some(member) = self.membership.get(&parent.author) else { return true };
+        let Some(member) = self.membership.get(&parent.author) else {
+            return !bug!(citations_of_strangers_are_waited_for);
+        };
         if member.limit.is_some_and(|limit| parent.seq > limit) {
             return true;
         }

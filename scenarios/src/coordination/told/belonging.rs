@@ -2,9 +2,11 @@
 //! strangers, to other clusters and to who was removed; when it joins, leaves, founds and goes on alone; and that it takes
 //! no part while it stands aside or has halted.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::cluster::{Body, Cluster, ClusterId, Command, Error, Event, Record, Standing};
+use quorate_core::cluster::{
+    Body, Cluster, ClusterId, Command, Error, Event, FormerSeat, Record, Standing,
+};
 use quorate_core::log::{self, Ballot, Log, Members, Position};
 use quorate_core::machine::{Input, NodeId, Time};
 use quorate_core::registry::Registry;
@@ -26,10 +28,10 @@ pub(super) struct Belonging {
     pub(super) joined: Option<(ClusterId, u64)>,
     /// The same of before, while the journal names a cluster that goes on from that and has no snapshot of it.
     given_up: Option<(ClusterId, u64)>,
-    /// The last that it has left, and as of where.
-    left: Option<(ClusterId, u64)>,
-    /// The latest ballot of which it had accepted an entry there.
-    accepted: Option<Ballot>,
+    /// The last that it has left.
+    left: Option<ClusterId>,
+    /// How its seat ended in each that it has left.
+    seats: BTreeMap<ClusterId, Ended>,
     /// What all entries of its log come to, while it is asked to go on alone.
     held: Option<Registry>,
     /// Why it must refuse to found or to go on alone in this step.
@@ -42,6 +44,14 @@ pub(super) struct Belonging {
     asked: Time,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct Ended {
+    at: u64,
+    /// The latest ballot of which it had accepted an entry.
+    accepted: Option<Ballot>,
+    promised: Ballot,
+}
+
 impl Belonging {
     pub(super) fn has(&mut self, record: &Record) {
         match *record {
@@ -50,37 +60,59 @@ impl Belonging {
                 self.given_up = before.filter(|(before, _)| cluster.succeeds(before));
             }
             Record::Left { cluster, at } => {
-                (self.joined, self.given_up, self.left) = (None, None, Some((cluster, at)));
-                self.accepted = None;
+                (self.joined, self.given_up, self.left) = (None, None, Some(cluster));
+                self.seats.insert(cluster, Ended { at, accepted: None, promised: Ballot::ZERO });
             }
-            Record::Log(log::Record::Snapshot(_)) => self.given_up = None,
+            // Where its seat ended in a cluster that it went on from is taken from the node; `several` judges that.
+            Record::Log(log::Record::Snapshot(_)) => {
+                self.given_up.take().map(|(lost, _)| self.seats.remove(&lost));
+            }
+            Record::Former(ref seats) => {
+                for &FormerSeat { cluster, at, accepted, promised } in seats {
+                    let ended = Ended { at, accepted: Some(accepted), promised };
+                    self.seats.entry(cluster).or_insert(ended);
+                }
+            }
             Record::Log(log::Record::Promised(ballot)) if self.joined.is_none() => {
-                self.accepted.get_or_insert(ballot);
+                if let Some(ended) = self.left.and_then(|left| self.seats.get_mut(&left)) {
+                    ended.accepted.get_or_insert(ballot);
+                    ended.promised = ballot;
+                }
             }
             Record::Log(_) => {}
         }
     }
 
-    /// Whether a log that ends at `last` may give it a seat whose entries it has forgotten.
-    pub(super) fn is_outdated(&self, last: Position, own: &Log) -> bool {
-        let at = self.left_at();
-        own.commit() < at && (last.index < at || Some(last.ballot) < self.accepted)
+    /// How its seat ended in the cluster that it is in again.
+    fn earlier_seat(&self) -> Option<&Ended> {
+        self.seats.get(&self.joined?.0)
     }
 
-    /// What it has promised and accepted binds it for as long as it is in no other cluster, and in no other.
+    /// Whether a log that ends at `last` may give it a seat whose entries it has forgotten.
+    pub(super) fn is_outdated(&self, last: Position, own: &Log) -> bool {
+        self.earlier_seat().is_some_and(|&Ended { at, accepted, .. }| {
+            own.commit() < at && (last.index < at || Some(last.ballot) < accepted)
+        })
+    }
+
+    /// What it has promised and accepted binds it whenever it is in that cluster, and in no other.
     fn keeps_its_word(&self, step: &Step, log: &Log) -> Result<(), String> {
-        let joins = step.before.cluster.is_none() && step.before.aside.is_none() && step.wrote;
-        let (left, joined) = (self.left.map(|it| it.0), self.joined.map(|it| it.0));
-        if joins && left != joined {
-            return unless(
-                log.promised() == Ballot::ZERO,
-                "it is bound by its word to another cluster",
-            );
+        let was_outside =
+            step.before.cluster.is_none() || step.says(|it| matches!(it, Event::Left(_)));
+        let joins =
+            was_outside && step.before.aside.is_none() && self.joined.is_some() && step.wrote;
+        let joined = self.joined.map(|it| it.0);
+        if joins && self.left != joined {
+            return match self.earlier_seat() {
+                Some(seat) => unless(log.promised() >= seat.promised, "it has forgotten its word"),
+                None => unless(log.promised() == Ballot::ZERO, "another cluster binds it"),
+            };
         }
         if step.before.aside.is_some() {
             return Ok(());
         }
-        let kept = self.accepted >= Some(step.before.accepted);
+        let accepted = self.left.and_then(|left| self.seats.get(&left)?.accepted);
+        let kept = accepted >= Some(step.before.accepted);
         unless(kept || joined.is_some() || !step.wrote, "it forgets what it has accepted")?;
         if let Some((_, Body::Log(log::Message::Prepare { last, .. }))) = step.heard() {
             let outdated = self.is_outdated(log.last().max(**last), log);
@@ -91,8 +123,7 @@ impl Belonging {
 
     /// As of where it has left the cluster that it is in again.
     pub(super) fn left_at(&self) -> u64 {
-        let joined = self.joined.map(|(cluster, _)| cluster);
-        self.left.filter(|(left, _)| Some(*left) == joined).map_or(0, |(_, at)| at)
+        self.earlier_seat().map_or(0, |seat| seat.at)
     }
 }
 
@@ -129,7 +160,8 @@ impl Reference {
             Command::Recover { without, .. } => {
                 let refuses = self.not_lost(me, without, cluster);
                 let held = || replayed(cluster, cluster.log().last().index);
-                self.belonging.held = refuses.is_none().then(held);
+                let has_log = !cluster.log().members().voters.is_empty();
+                self.belonging.held = (refuses.is_none() && has_log).then(held);
                 refuses
             }
             _ => None,
@@ -181,13 +213,13 @@ impl Reference {
             }
             let alone = *cluster.log().members() == Members::of([step.me]);
             let (revision, last) = (cluster.registry().revision(), step.before.last);
-            let new = match (self.cluster, step.before.cluster) {
-                (Some(new), Some(lost)) => {
-                    let mut held = self.belonging.held.take().unwrap_or_default();
+            let new = match (self.cluster, step.before.cluster, self.belonging.held.take()) {
+                (Some(new), Some(lost), Some(mut held)) => {
                     held.members((last / GENERATION + 1) * GENERATION, cluster.log().members());
                     new.succeeds(&lost) && held == *cluster.registry()
                 }
-                (new, _) => new.is_some() && revision == 0 && cluster.log().last().index == 0,
+                (Some(new), Some(lost), None) if new.succeeds(&lost) => false,
+                (new, ..) => new.is_some() && revision == 0 && cluster.log().last().index == 0,
             };
             unless(alone && new, "that is no new cluster of this node alone")?;
             self.belonging.founder = Some(*ticket);
@@ -251,7 +283,7 @@ impl Reference {
             (Some(_), Body::Log(log::Message::Append { .. }) | Body::Call) => Some(Body::Elsewhere),
             (None, Body::Log(_) | Body::Call) => Some(Body::Stranger),
             (None, Body::Join { since }) => {
-                let stale = self.belonging.left.is_some_and(|it| it.0 == other && *since <= it.1);
+                let stale = self.belonging.seats.get(&other).is_some_and(|it| *since <= it.at);
                 let due = (!stale).then_some((other, *since));
                 return unless(self.belonging.joined == due, "it is wrong about an invitation");
             }
@@ -259,7 +291,9 @@ impl Reference {
         };
         let mut told = step.sent.iter().filter(|(_, message)| message.cluster == other);
         let so = told.next().map(|(to, it)| (*to, &it.body)) == due.as_ref().map(|it| (from, it));
-        unless(so && step.stays_in(self.cluster), "it is wrong about another cluster")
+        // A leader that was removed leaves whenever its lead is over.
+        let is_over = step.before.leads.is_some() && self.cluster.is_none();
+        unless(so && (step.stays_in(self.cluster) || is_over), "it is wrong about another cluster")
     }
 
     /// It only asks whether it is a member, and begins anew once it was removed and added again.

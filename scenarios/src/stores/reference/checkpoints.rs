@@ -22,9 +22,10 @@ pub(in crate::stores) fn covers(marks: &Marks, others: &Marks) -> bool {
 }
 
 impl Reference {
-    /// All that counts and was written `until` then; but an entry goes in only with all that it cites.
+    /// All that counts and was written `until` then; but an entry goes in only with all that it cites, and with its
+    /// author's invitation.
     pub(in crate::stores) fn settles(&self, until: Option<WallTime>) -> Marks {
-        let mut heights = BTreeMap::new();
+        let (mut heights, stated) = (BTreeMap::new(), self.stated());
         for author in self.held.keys().map(|(author, _)| author).chain(self.marks.keys()).copied() {
             heights.entry(author).or_insert_with(|| {
                 let is_old =
@@ -38,10 +39,19 @@ impl Reference {
         }
         loop {
             let is_in = |(author, seq): At| seq <= heights.get(&author).copied().unwrap_or(0);
+            let is_early = |author: NodeId| {
+                let by = self.members.get(&author).map(|it| it.invited_by);
+                let said =
+                    stated.iter().find(|it| Some(it.by) == by && it.act == Act::Invite(author));
+                let is_first = author != self.founder && self.mark(author) == 0;
+                is_first && said.is_some_and(|it| !is_in((it.by, it.seq)))
+            };
             let is_open = |held: &Held| {
-                held.cites()
-                    .iter()
-                    .any(|it| it.seq <= self.end(it.author) && !is_in((it.author, it.seq)))
+                is_early(held.known.at().0)
+                    || held
+                        .cites()
+                        .iter()
+                        .any(|it| it.seq <= self.end(it.author) && !is_in((it.author, it.seq)))
             };
             let Some((&(author, seq), _)) =
                 self.held.iter().find(|(at, held)| is_in(**at) && is_open(held))

@@ -132,6 +132,7 @@ impl Reference {
             unless(self.transfer.is_none(), "it leads again, and a transfer is not answered")?;
             self.office = Some(Office {
                 ballot,
+                since: self.now,
                 first: index,
                 followers: BTreeMap::new(),
                 durable: 0,

@@ -4,9 +4,9 @@
 use quorate_core::log::{
     Ballot, Command, Event, Log, Members, Message, Payload, Position, Record, Refusal, Timing,
 };
-use quorate_core::machine::{Input, Machine as _, NodeId};
+use quorate_core::machine::{Input, Machine as _, NodeId, Time};
 
-use super::{Did, Office, Reference, events, refusal, unless};
+use super::{Did, Follower, Office, Reference, events, refusal, unless};
 
 /// Members of a log, at most.
 const MEMBERS_MAX: usize = 64;
@@ -213,8 +213,10 @@ impl Reference {
             Ok(to) if further && to >= self.kept.base.index => {
                 let lacks = to.max(follower.sent) < self.kept.last().index;
                 let served = !lacks || !members.has(from) || members.witnesses.contains(from);
-                let more = |it: &Message| matches!(it, Message::Append { entries, .. } if !entries.is_empty());
-                return unless(served || sent(did, from).any(more), "it leaves a line half empty");
+                return unless(
+                    served || sent(did, from).any(has_entries),
+                    "it leaves a line half empty",
+                );
             }
             Ok(_) => return Ok(()),
         };
@@ -227,8 +229,29 @@ impl Reference {
             let fed = sent(did, from).any(|message| matches!(message, Message::Chunk { .. }));
             return unless(fed || lately, "a follower needs the snapshot, and is not sent it");
         }
-        let served = members.witnesses.contains(from) || is_sent(did, from, end);
+        // A witness is first sent what the leader has written itself.
+        let served = match members.witnesses.contains(from) {
+            true => {
+                self.witnesses_may_wait(office, office.first.max(end + 1))
+                    || sent(did, from).any(has_entries)
+            }
+            false => is_sent(did, from, end),
+        };
         unless(served, "it does not go on where a follower's log ends")
+    }
+
+    /// Whether an entry is on no disk yet, or a voter with data lacks it that has not been silent for an election timeout.
+    fn witnesses_may_wait(&self, office: &Office, index: u64) -> bool {
+        let voters = self.kept.members().1.voters.iter();
+        let others = voters.filter(|node| **node != self.me && self.kept.may_lead(node));
+        let mut others = others.map(|node| office.follower(node));
+        let is_kept = self.kept.may_lead(&self.me) && office.durable >= index
+            || others.clone().any(|it| it.matched >= index);
+        let is_heard = |it: &Follower| {
+            let heard = it.answered.unwrap_or(Time::ZERO).max(office.since);
+            self.now.since_us(heard) <= self.timing.election_us
+        };
+        !is_kept || others.any(|it| it.matched < index && is_heard(&it))
     }
 
     fn must_answer(
@@ -306,4 +329,8 @@ fn is_sent(did: &[Did], node: &NodeId, index: u64) -> bool {
         Message::Append { after, entries, .. } => after.index == index && !entries.is_empty(),
         _ => false,
     })
+}
+
+fn has_entries(message: &Message) -> bool {
+    matches!(message, Message::Append { entries, .. } if !entries.is_empty())
 }

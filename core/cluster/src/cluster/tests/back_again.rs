@@ -115,3 +115,29 @@ fn who_was_added_again_elects_no_deposed_leader_by_its_old_seat() {
         assert_eq!(net.hosts[deposed].cluster.leads(net.now), None);
     }
 }
+
+/// Found by the simulator: a member that had not heard of the removal called it back, and the two undid what was committed.
+#[test]
+fn who_was_in_other_clusters_since_is_not_called_back_into_its_old_seat() {
+    for others in [1, 2, MAX_FORMER, MAX_FORMER + 1] {
+        let mut net = Net::cluster(3);
+        let (leader, cluster) = (net.leader(), net.hosts[0].cluster.id().unwrap());
+        let (gone, stale) = ((leader + 1) % 3, (leader + 2) % 3);
+        let since = net.hosts[stale].cluster.log().members_since();
+        assert!(net.ask(leader, 5_000, Request::Remove { node: id(gone) }).is_ok());
+        net.run_ms(500);
+        for _ in 0..others {
+            net.tickets += 1;
+            net.step(gone, Input::Command(Command::Init { ticket: net.tickets }));
+            assert!(net.ask(gone, 5_000, Request::Dissolve).is_ok());
+        }
+        let host = &mut net.hosts[gone];
+        let begins = host.records.iter().rposition(Record::begins).unwrap();
+        host.records.drain(..begins);
+        host.begins = 0;
+        net.restart(gone);
+        let message = Message { cluster, body: Body::Join { since } };
+        net.step(gone, Input::Message { from: id(stale), message });
+        assert_eq!(net.hosts[gone].cluster.id().is_some(), others > MAX_FORMER);
+    }
+}

@@ -131,3 +131,23 @@ fn who_is_expelled_has_no_vote_to_wait_for() {
     assert!(net.put(leader, "k").is_ok());
     assert!(!net.hosts[leader].cluster.log().members().has(&id(other)));
 }
+
+#[test]
+fn a_newcomer_without_a_log_founds_anew_and_turns_nobody_away() {
+    let mut net = Net::new(2, Config::default());
+    net.found(1);
+    net.put(0, "early").unwrap();
+    let cluster = net.hosts[0].cluster.id().unwrap();
+    net.cut.extend([(0, 1), (1, 0)]);
+    net.send(0, 5_000, Request::Add { node: id(1), seat: Seat::Learner });
+    net.run_ms(100);
+    let since = net.hosts[0].cluster.log().members_since();
+    let message = Message { cluster, body: Body::Join { since } };
+    net.step(1, Input::Message { from: id(0), message });
+    net.run_ms(4_000);
+    assert!(recover(&mut net, 1, &[]).is_ok());
+    net.cut.clear();
+    net.run_ms(2_000);
+    assert!(!net.hosts[1].cluster.id().unwrap().succeeds(&cluster));
+    assert_eq!(net.get(0, "early", Read::Linearizable), Ok(Some(b("v"))));
+}

@@ -1,0 +1,117 @@
+//! The limits that take a node around the store, and no peer.
+
+use bytes::Bytes;
+use quorate_core::checkpoint::PruneError;
+use quorate_core::entry::{Draft, Entry, Op};
+use quorate_core::hash::Hash;
+use quorate_core::hlc::Hlc;
+use quorate_core::identity::{Identity, Signature};
+use quorate_core::machine::{Cx, Input, Machine, NodeId, Time};
+use quorate_core::node::{Body, Command, Config, Event, Node, Record, StoreRecord, WatchUpdate};
+use quorate_core::store::Change;
+use quorate_core::watch::Pattern;
+use quorate_sim::Rng;
+
+use super::{Bench, WALL, are_good, author};
+use crate::alone::{Did, Doings};
+
+/// A node tells a reader that it has fallen behind, and then goes on with it; and refuses the 1,025th.
+pub(super) fn watches(_: &mut Rng) {
+    let mut node = started(&[]);
+    let mut tells = |command| -> Vec<(u64, WatchUpdate)> {
+        let watched = |event| match event {
+            Event::Watched { watch, update } => Some((watch, update)),
+            _ => None,
+        };
+        told(&mut node, Input::Command(command)).filter_map(watched).collect()
+    };
+    let write = |keys: usize| {
+        let changes = (0..keys).map(|key| Change::Add { key: key.to_string().into(), delta: 1 });
+        Command::Write { ticket: 0, changes: changes.collect() }
+    };
+    tells(Command::Found);
+    assert!(matches!(
+        tells(Command::Watch { watch: 0, pattern: Pattern::Prefix(Bytes::new()) })[..],
+        [(0, WatchUpdate::Live)]
+    ));
+    let sent: usize = [128; 65].into_iter().chain([127]).map(|keys| tells(write(keys)).len()).sum();
+    assert_eq!(
+        (sent, tells(Command::Taken { watch: 0, count: 1 }).len()),
+        (255, 1),
+        "how many are on their way"
+    );
+    assert!(tells(write(1)).is_empty(), "8,192 wait");
+    assert!(
+        matches!(tells(write(1))[..], [(0, WatchUpdate::Lagged)]) && tells(write(1)).is_empty()
+    );
+    assert_eq!(tells(Command::Resync(0)).len(), 129, "what there is, and that changes follow");
+    assert!(
+        matches!(tells(write(1))[..], [(0, WatchUpdate::Changed(_))]),
+        "a change after a resync"
+    );
+    for watch in 1..=1_024 {
+        let said = tells(Command::Watch { watch, pattern: Pattern::Key("none".into()) });
+        assert_eq!(matches!(said[..], [(_, WatchUpdate::Refused)]), watch == 1_024, "{said:?}");
+    }
+}
+
+/// A checkpoint settles 16,384 chains, and no more.
+pub(super) fn chains(rng: &mut Rng) {
+    let guest = |number: u32| {
+        let mut seed = [0xff; 32];
+        seed[..4].copy_from_slice(&number.to_le_bytes());
+        Identity::from_seed(seed).signing_with(|_, _| Signature::from_bytes(&[1; 64]))
+    };
+    let mut members = vec![author(0)];
+    members.extend((0..16_384).map(guest));
+    let ids: Vec<NodeId> = members.iter().map(Identity::id).collect();
+    let store = Bench::new(0, 0).store;
+    let (id, each) = (store.id(), 100 + rng.below(900) as usize);
+    let mut log = vec![Body::Founding { founding: store.founding(), contacts: Vec::new() }];
+    for (nth, member) in members.iter().enumerate() {
+        let guests = ids.iter().skip(1 + nth * each).take(each);
+        let mut ops: Vec<Op<'_>> = guests.map(|node| Op::Invite { node: *node }).collect();
+        ops.push(Op::Delete { key: &ids[nth].0 });
+        let (prev, parents, hlc) = (Hash::ZERO, Vec::new(), Hlc(1 + nth as u64));
+        let entry = Entry::sign(member, Draft { store: id, seq: 1, prev, parents, hlc, ops: &ops });
+        log.push(Body::Entry(entry.expect("an entry").bytes().clone()));
+    }
+    for (log, refusal) in
+        [(&log[..], Some(PruneError::TooManyChains)), (&log[..log.len() - 1], None)]
+    {
+        let prune = Command::Prune {
+            ticket: 0,
+            older_than_ms: None,
+            absent_after_ms: None,
+            propose: false,
+        };
+        let mut node = started(log);
+        let answer = told(&mut node, Input::Command(prune)).find_map(|event| match event {
+            Event::Pruning { result, .. } => Some(result.err()),
+            _ => None,
+        });
+        assert_eq!(answer, Some(refusal));
+    }
+}
+
+/// The first author's node, with this in its log, when it has waited for peers in vain.
+fn started(log: &[Body]) -> Node {
+    let mut node =
+        Node::new(Config { identity: author(0), verify: are_good, address: None, suspect: false });
+    for (position, body) in (0..).zip(log.iter().cloned()) {
+        node.restore(Record::Store(StoreRecord { position, wall: WALL, body }));
+    }
+    let cx = Cx { me: node.id(), now: Time::ZERO, wall: WALL, entropy: 0 };
+    node.handle(cx, Input::Start, &mut Doings(Vec::new()));
+    told(&mut node, Input::Tick).for_each(drop);
+    node
+}
+
+fn told(node: &mut Node, input: Input<Node>) -> impl Iterator<Item = Event> + use<> {
+    let (cx, mut did) = (
+        Cx { me: node.id(), now: Time::ZERO.after_ms(60_000), wall: WALL, entropy: 0 },
+        Doings(Vec::new()),
+    );
+    node.handle(cx, input, &mut did);
+    did.0.into_iter().filter_map(|did| if let Did::Said(event) = did { Some(event) } else { None })
+}
