@@ -62,7 +62,7 @@ quorate_machine::bugs! {
     removed_without_a_majority in membership: "a member is taken out where those that are left cannot decide it, and when it is back its vote is lacking"
     tokens_go_on_from_the_lost_log in recovery: "a cluster that goes on without its lost majority grants the next tokens that it knows of, which the others may have granted too"
     only_the_committed_is_recovered in recovery: "what a node had acknowledged, and did not know to be committed, is dropped when it goes on alone"
-    newcomers_succeed_their_cluster in recovery: "a node without a log goes on alone, and turns away those who have the registry"
+    newcomers_go_on_without_a_name in recovery: "a node whose log names no voter yet asks its operator for no name, and drops what it holds"
     lost_majority_goes_on in recovery: "a lost majority that comes back is not told that the cluster went on without it"
     served_as_often_as_it_comes in cluster: "a request whose message comes twice happens twice"
     compaction_passed_over_in_silence in cluster: "a watch whose place is not known any more goes on where it can"

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::member::FOUNDERS;
 use super::plans::others;
+use super::told::to_be_named;
 use super::{Ask, Member, Told, any, kinds, rest};
 
 /// What an operator or a client does.
@@ -206,8 +207,7 @@ impl System for Several {
             Venture::Dissolve => return self.ask(1_000, Request::Dissolve, cx),
             Venture::Recover { rightly } => {
                 self.giving_up[node] = cluster.id().map(|id| (id, cluster.log().last().index));
-                let voters = cluster.log().members().voters.iter().copied();
-                let others = voters.filter(|voter| *voter != self.id(node));
+                let others = to_be_named(self.id(node), cluster.log()).into_iter();
                 Command::Recover { ticket, without: others.skip((!rightly).into()).collect() }
             }
             // Who is nearly a member again is left to that.

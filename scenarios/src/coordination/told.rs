@@ -22,6 +22,7 @@ use quorate_core::machine::{Cx, Input, NodeId, Time};
 use super::agreed::sits;
 use asking::Asking;
 use belonging::Belonging;
+pub(super) use belonging::to_be_named;
 use governing::{Governing, MEMBERS_MAX, errors_sent, errors_told};
 use keeping::{Keeping, Watches};
 use step::{Before, Step, keeps_data};
@@ -317,7 +318,7 @@ impl Reference {
         if self.steps.is_multiple_of(STATUS_EVERY) {
             let so = self.is_its_status(me, cluster, waiting);
             self.holds(so, || format!("its status is not {:?}", cluster.status()));
-            let others = log.members().voters.iter().copied().filter(|it| *it != me).collect();
+            let others = to_be_named(me, log);
             let (due, is) = (self.not_lost(me, &others, cluster), cluster.is_lost(&others).err());
             let so = belonging::is_same(due.as_ref(), is.as_ref());
             self.holds(so, || format!("against going on alone it has {is:?}, and not {due:?}"));

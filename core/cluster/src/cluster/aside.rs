@@ -172,7 +172,8 @@ impl Cluster {
         let aside = self.aside.take().unwrap_or_default();
         let removed = aside.removed_from(cluster);
         if self.id.is_some() {
-            self.leave(step, removed.filter(|_| self.id == Some(cluster)).unwrap_or(self.since));
+            let held = self.since.max(self.log.last().index);
+            self.leave(step, removed.filter(|_| self.id == Some(cluster)).unwrap_or(held));
         }
         // The copy may be from before it had the seat that it has lost, and knows not of all that it accepted there.
         if let Some(at) = removed {

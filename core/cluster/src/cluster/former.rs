@@ -78,8 +78,8 @@ impl Cluster {
     }
 
     /// It goes on without the majority of `lost`, whose log it still has: its seat there ends with that.
-    pub(super) fn give_up(&mut self, lost: ClusterId) {
-        let Position { ballot, index } = self.log.last();
+    pub(super) fn give_up(&mut self, (lost, since): (ClusterId, u64)) {
+        let (ballot, index) = (self.log.last().ballot, self.log.last().index.max(since));
         let before = self.left.take().filter(|left| left.cluster == lost);
         bug!(lost_clusters_are_forgotten => return);
         self.remember(FormerSeat {
@@ -92,7 +92,7 @@ impl Cluster {
 
     /// It was no member of `cluster` any more as of `at`.
     pub(super) fn note_left(&mut self, cluster: ClusterId, at: u64) {
-        if let Some((lost, _)) = self.recovering.take() {
+        if let Some(lost) = self.recovering.take() {
             self.give_up(lost);
         }
         self.turn_to(cluster);
@@ -131,7 +131,7 @@ impl Cluster {
     pub(super) fn restore_log(&mut self, record: log::Record) {
         match (&record, &mut self.left) {
             (log::Record::Snapshot(_), _) => {
-                if let Some((lost, _)) = self.recovering.take() {
+                if let Some(lost) = self.recovering.take() {
                     self.give_up(lost);
                 }
             }

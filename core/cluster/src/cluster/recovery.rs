@@ -16,8 +16,8 @@
 //! each of its members can tell them, without having been told, that they are members no more; also an older
 //! version believes that of who was a voter with it. They forget what they hold, and may be added.
 //!
-//! **A newcomer that has got no log yet** knows of no voter that its operator could name, and has nothing to go on with. As a
-//! successor it would have the others drop the only registry that there is. It leaves, and founds a cluster like any other.
+//! **A newcomer** whose log names no voter yet has heard of one all the same, its leader: that one is to be named, for it will
+//! be turned away like any other. One that has heard of none has nothing to go on with, and only leaves.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -28,7 +28,7 @@ use quorate_machine::{Input, Machine, NodeId};
 use super::applying::apply;
 use super::message::{Body, ClusterId, Error, Event, Message, Record};
 use super::{Cluster, Step};
-use crate::log::{self, Checkpoint, Log, Members, Position, Snapshot};
+use crate::log::{self, Ballot, Checkpoint, Log, Members, Position, Snapshot};
 use crate::registry::Registry;
 
 /// A cluster that goes on without its lost majority begins its revisions at the next multiple of this. At a hundred
@@ -88,11 +88,19 @@ impl Cluster {
         if majority || lately || self.told_leader.is_some() {
             return Err(Error::NotLost(reach));
         }
-        let others = members.voters.iter().filter(|node| **node != self.me);
-        if !others.clone().eq(without) {
-            return Err(Error::GivesUp(others.copied().collect()));
+        let others = self.other_voters();
+        if !others.iter().eq(without) {
+            return Err(Error::GivesUp(others));
         }
         Ok(())
+    }
+
+    /// The voters besides itself of which this node knows.
+    fn other_voters(&self) -> Vec<NodeId> {
+        let (voters, promised) = (&self.log.members().voters, self.log.promised());
+        let is_new = voters.is_empty() && !bug!(newcomers_go_on_without_a_name);
+        let leader = (is_new && promised != Ballot::ZERO).then_some(promised.node);
+        voters.iter().copied().chain(leader).filter(|node| *node != self.me).collect()
     }
 
     /// Goes on alone.
@@ -102,15 +110,15 @@ impl Cluster {
             (Err(error), _) => return step.tell(Event::Answer { ticket, result: Err(error) }),
             (Ok(()), None) => return,
         };
-        if self.log.members().voters.is_empty() && !bug!(newcomers_succeed_their_cluster) {
+        if self.log.members().voters.is_empty() && without.is_empty() {
             self.leave(step, self.since);
-            return self.init(step, ticket);
+            return step.tell(Event::Answer { ticket, result: Err(Error::NoCluster) });
         }
         let mut registry = self.all_that_is_held();
         let last = registry.revision();
         let since = match bug!(tokens_go_on_from_the_lost_log) {
             true => last + 1,
-            false => (last / GENERATION + 1) * GENERATION,
+            false => (last.max(self.since) / GENERATION + 1) * GENERATION,
         };
         let members = Members::of([step.cx.me]);
         registry.members(since, &members);
@@ -124,7 +132,7 @@ impl Cluster {
         let checkpoint = Checkpoint { snapshot, promised, tail: Vec::new() };
         let record = log::Record::Snapshot(Box::new(checkpoint));
         step.fx.persist(Record::Log(record.clone()));
-        self.give_up(lost);
+        self.give_up((lost, self.since));
         self.log = Log::new(self.config.timing, self.config.priority);
         self.log.restore(record);
         (self.id, self.since, self.gone) = (Some(cluster), since, None);

@@ -89,7 +89,8 @@ impl Store {
             None => chain.height(),
         };
         let mut heights: Vec<u64> = self.chains.iter().map(height).collect();
-        while self.lower(&mut heights) {}
+        let invitations = self.open_invitations();
+        while self.lower(&mut heights, &invitations) {}
         let marks = self.chains.by_author().filter_map(|chain| {
             let height = heights[self.chains.find(&chain.author())?.0 as usize];
             let (hash, hlc) = (chain.hash_at(height)?, chain.hlc_at(height)?);
@@ -98,8 +99,24 @@ impl Store {
         marks.collect()
     }
 
+    /// Where those were invited of whom nothing is settled yet; chains go by their numbers.
+    fn open_invitations(&self) -> BTreeMap<usize, (usize, u64)> {
+        let mut invitations = BTreeMap::new();
+        bug!(guests_are_settled_before_their_invitation => return invitations);
+        for ((by, seq, _), act) in self.membership.acts() {
+            if let Act::Invite(guest) = act
+                && self.membership.get(&guest).is_some_and(|it| it.depth > 0 && it.invited_by == by)
+                && let (Some(guest), Some(by)) = (self.chains.find(&guest), self.chains.find(&by))
+                && self.chains.chain(guest).mark() == 0
+            {
+                invitations.entry(guest.0 as usize).or_insert((by.0 as usize, seq));
+            }
+        }
+        invitations
+    }
+
     /// Lowers `heights` to below the entries that cite what lies above them, or whose invitation does; whether there were any.
-    fn lower(&self, heights: &mut [u64]) -> bool {
+    fn lower(&self, heights: &mut [u64], invitations: &BTreeMap<usize, (usize, u64)>) -> bool {
         let mut lowered = false;
         for (at, chain) in self.chains.iter().enumerate() {
             let open = |seq: &u64| {
@@ -109,12 +126,7 @@ impl Store {
                     self.chains.counts(*parent) && parent.seq > heights[parent.author.0 as usize]
                 })
             };
-            let is_first = chain.mark() == 0 && !bug!(guests_are_settled_before_their_invitation);
-            let invitation =
-                is_first.then(|| self.membership.invitation(&chain.author())).flatten();
-            let is_early = invitation.is_some_and(|(by, seq)| {
-                self.chains.find(&by).is_some_and(|by| seq > heights[by.0 as usize])
-            });
+            let is_early = invitations.get(&at).is_some_and(|(by, seq)| *seq > heights[*by]);
             if let Some(seq) = (chain.mark() + 1..=heights[at]).find(|seq| is_early || open(seq)) {
                 heights[at] = seq - 1;
                 lowered = true;

@@ -36,6 +36,8 @@ pub(super) struct Belonging {
     held: Option<Registry>,
     /// Why it must refuse to found or to go on alone in this step.
     refuses: Option<Error>,
+    /// Whether it is asked to go on alone, and has heard of nobody.
+    only_leaves: bool,
     /// Who waits for it to lead what it has founded.
     founder: Option<u64>,
     /// While it stands aside: the cluster whose leader counts on it, the most that was said to be committed, and when
@@ -97,10 +99,7 @@ impl Belonging {
 
     /// What it has promised and accepted binds it whenever it is in that cluster, and in no other.
     fn keeps_its_word(&self, step: &Step, log: &Log) -> Result<(), String> {
-        let was_outside =
-            step.before.cluster.is_none() || step.says(|it| matches!(it, Event::Left(_)));
-        let joins =
-            was_outside && step.before.aside.is_none() && self.joined.is_some() && step.wrote;
+        let joins = step.before.cluster.is_none() && step.before.aside.is_none() && step.wrote;
         let joined = self.joined.map(|it| it.0);
         if joins && self.left != joined {
             return match self.earlier_seat() {
@@ -138,7 +137,7 @@ impl Reference {
         let members = cluster.log().members();
         let reached = members.voters.iter().filter(|node| self.reaches(me, node, members)).count();
         let lately = self.leader.0.is_some() || self.now < self.leader.1.after_ms(LOST_AFTER_MS);
-        let others: Vec<NodeId> = members.voters.iter().copied().filter(|it| *it != me).collect();
+        let others = Vec::from_iter(to_be_named(me, cluster.log()));
         Some(match () {
             () if self.cluster.is_none() => Error::NoCluster,
             () if self.is_aside => Error::OldCopy,
@@ -160,9 +159,10 @@ impl Reference {
             Command::Recover { without, .. } => {
                 let refuses = self.not_lost(me, without, cluster);
                 let held = || replayed(cluster, cluster.log().last().index);
-                let has_log = !cluster.log().members().voters.is_empty();
-                self.belonging.held = (refuses.is_none() && has_log).then(held);
-                refuses
+                let knows_nobody = cluster.log().members().voters.is_empty() && without.is_empty();
+                self.belonging.only_leaves = refuses.is_none() && knows_nobody;
+                self.belonging.held = refuses.is_none().then(held);
+                refuses.or(knows_nobody.then_some(Error::NoCluster))
             }
             _ => None,
         };
@@ -208,17 +208,19 @@ impl Reference {
             if !is_same(due.as_ref(), answer.and_then(|it| it.as_ref().err())) {
                 return Err(format!("it answers {answer:?} instead of {due:?}"));
             }
+            if std::mem::take(&mut self.belonging.only_leaves) {
+                return unless(self.cluster.is_none(), "it has nothing to go on with, and stays");
+            }
             if due.is_some() {
                 return unless(step.stays_in(self.cluster), "it refuses, and does it");
             }
             let alone = *cluster.log().members() == Members::of([step.me]);
-            let (revision, last) = (cluster.registry().revision(), step.before.last);
+            let (revision, last) = (cluster.registry().revision(), step.before.last.max(step.before.since));
             let new = match (self.cluster, step.before.cluster, self.belonging.held.take()) {
                 (Some(new), Some(lost), Some(mut held)) => {
                     held.members((last / GENERATION + 1) * GENERATION, cluster.log().members());
                     new.succeeds(&lost) && held == *cluster.registry()
                 }
-                (Some(new), Some(lost), None) if new.succeeds(&lost) => false,
                 (new, ..) => new.is_some() && revision == 0 && cluster.log().last().index == 0,
             };
             unless(alone && new, "that is no new cluster of this node alone")?;
@@ -342,6 +344,14 @@ impl Reference {
             _ => unless(step.before.aside == Some(standing), "that says nothing of its seat"),
         }
     }
+}
+
+/// Without whom a node would go on: the other voters, or its leader while its log names none.
+pub(in crate::coordination) fn to_be_named(me: NodeId, log: &Log) -> BTreeSet<NodeId> {
+    let mut voters = log.members().voters.clone();
+    voters.extend((voters.is_empty() && log.promised() != Ballot::ZERO).then(|| log.promised().node));
+    voters.remove(&me);
+    voters
 }
 
 /// Whether these are the same refusal, whomever they name as reached.

@@ -203,7 +203,7 @@ impl Reference {
         (matched, further): (Result<u64, u64>, bool),
         did: &[Did],
     ) -> Result<(), String> {
-        let (members, follower) = (self.kept.members().1, office.follower(from));
+        let ((since, members), follower) = (self.kept.members(), office.follower(from));
         let end = match matched {
             Err(end) => end,
             Ok(_) if follower.matched >= follower.sent.max(self.kept.base.index) => {
@@ -229,10 +229,10 @@ impl Reference {
             let fed = sent(did, from).any(|message| matches!(message, Message::Chunk { .. }));
             return unless(fed || lately, "a follower needs the snapshot, and is not sent it");
         }
-        // A witness is first sent what the leader has written itself.
+        // A witness is first sent what the leader has written itself, and since it was added.
         let served = match members.witnesses.contains(from) {
             true => {
-                self.witnesses_may_wait(office, office.first.max(end + 1))
+                self.witnesses_may_wait(office, office.first.max(since).max(end + 1))
                     || sent(did, from).any(has_entries)
             }
             false => is_sent(did, from, end),

@@ -132,8 +132,8 @@ fn who_is_expelled_has_no_vote_to_wait_for() {
     assert!(!net.hosts[leader].cluster.log().members().has(&id(other)));
 }
 
-#[test]
-fn a_newcomer_without_a_log_founds_anew_and_turns_nobody_away() {
+/// A node that has been told that it is a member, and is cut off; and the cluster of one that has added it.
+fn newcomer() -> (Net, ClusterId) {
     let mut net = Net::new(2, Config::default());
     net.found(1);
     net.put(0, "early").unwrap();
@@ -144,10 +144,31 @@ fn a_newcomer_without_a_log_founds_anew_and_turns_nobody_away() {
     let since = net.hosts[0].cluster.log().members_since();
     let message = Message { cluster, body: Body::Join { since } };
     net.step(1, Input::Message { from: id(0), message });
+    (net, cluster)
+}
+
+#[test]
+fn a_newcomer_that_has_heard_of_no_voter_only_leaves() {
+    let (mut net, _) = newcomer();
     net.run_ms(4_000);
-    assert!(recover(&mut net, 1, &[]).is_ok());
+    assert_eq!(recover(&mut net, 1, &[]), Err(Error::NoCluster));
     net.cut.clear();
     net.run_ms(2_000);
-    assert!(!net.hosts[1].cluster.id().unwrap().succeeds(&cluster));
+    assert_eq!(net.hosts[1].cluster.id(), None);
     assert_eq!(net.get(0, "early", Read::Linearizable), Ok(Some(b("v"))));
+}
+
+#[test]
+fn a_newcomer_with_a_part_of_the_log_goes_on_with_that_once_its_leader_is_named() {
+    let (mut net, cluster) = newcomer();
+    let log = net.hosts[0].cluster.log();
+    let entries = (1..log.members_since()).filter_map(|index| log.get(index).cloned()).collect();
+    net.hosts[1].records.push(Record::Log(log::Record::Entries { from: 1, entries }));
+    net.crash(0);
+    net.restart(1);
+    net.run_ms(4_000);
+    assert_eq!(recover(&mut net, 1, &[]), Err(Error::GivesUp(alloc::vec![id(0)])));
+    assert!(recover(&mut net, 1, &[0]).is_ok());
+    assert!(net.hosts[1].cluster.id().unwrap().succeeds(&cluster));
+    assert_eq!(net.get(1, "early", Read::Linearizable), Ok(Some(b("v"))));
 }
