@@ -106,7 +106,8 @@ pub(super) fn test_modules(source: &str) -> Vec<(String, Option<String>)> {
 
 /// Whether something in this file implements `Machine`.
 pub(super) fn has_machine(source: &str) -> bool {
-    let Ok(file) = syn::parse_file(source) else { return false };
+    // What is wrong with a file that seems to have one is said when it is to be changed.
+    let Ok(file) = syn::parse_file(source) else { return source.contains("Machine for ") };
     file.items.iter().any(|item| match item {
         syn::Item::Impl(item) => {
             let of = item.trait_.as_ref().and_then(|(.., path, _)| path.segments.last());

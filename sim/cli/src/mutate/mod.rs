@@ -15,7 +15,7 @@ mod worker;
 mod workspace;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -64,7 +64,7 @@ pub struct MutateArgs {
     /// Try no change: only list, by file and line, the code that none of the --listen seeds enters
     #[arg(long, conflicts_with_all = ["sample", "again", "tests", "html"])]
     unreached: bool,
-    /// With --unreached: go on until so many seeds have run in all, and give each scenario as much time as any other, or --seeds
+    /// With --unreached: go on until so many seeds have run in all, and give each scenario as much time as any other
     #[arg(long, value_name = "N", requires = "unreached")]
     runs: Option<u64>,
     /// Also run the changed packages' own tests
@@ -84,6 +84,7 @@ pub struct MutateArgs {
 
 pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result<(), Failure> {
     let scenarios = chosen(program, &args.scenarios)?;
+    args.html.as_deref().map_or(Ok(()), has_folder)?;
     let workspace = Workspace::find()?;
     let sources = workspace.sources(&args.paths)?;
     let reasons = args.reasons.clone().or_else(|| workspace.reasons());
@@ -113,7 +114,7 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
     let verdicts = Mutex::new(vec![None; all.len()]);
     let (done, found) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let told = |at: usize, verdict: Verdict| {
-        let is_found = matches!(verdict, Verdict::Found { .. });
+        let is_found = matches!(verdict, Verdict::Found { .. } | Verdict::Tested { .. });
         let found = found.fetch_add(usize::from(is_found), Ordering::Relaxed);
         let done = done.fetch_add(1, Ordering::Relaxed) + 1;
         verdicts.lock().unwrap_or_else(PoisonError::into_inner)[at] = Some(verdict);
@@ -121,7 +122,7 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
         bar.tick();
     };
     let tries = Tries { program: &built.program, listened: &listened, tests: &built.tests };
-    hunt::hunt(tries, &all, effort, &stop, &told).map_err(lost)?;
+    let failed = listened.failed + hunt::hunt(tries, &all, effort, &stop, &told).map_err(lost)?;
     bar.finish_and_clear();
     let verdicts = verdicts.into_inner().unwrap_or_else(PoisonError::into_inner);
     let mut verdicts: BTreeMap<u32, Verdict> = all
@@ -140,14 +141,28 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
     });
     let files = files.collect();
     let report = Report { files, names: program.scenarios().iter().map(|it| it.name).collect() };
-    if let Some(file) = &args.html {
-        crate::write(file, &report.page())?;
-    }
     if as_json {
-        return report.lines().iter().try_for_each(|line| print(line));
+        report.lines().iter().try_for_each(|line| print(line))?;
+    } else {
+        print(&report.to_string())?;
+        if args.again {
+            print("these are only the changes that the last call had left unseen")?;
+        }
+        tell_left_out((built.refused, failed), &stale, &built.tests.failed)?;
     }
-    print(&report.to_string())?;
-    tell_left_out((built.refused, listened.failed), &stale, &built.tests.failed)
+    args.html.iter().try_for_each(|file| crate::write(file, &report.page()))
+}
+
+/// Refuses a page that could not be written, before the work for it is done.
+fn has_folder(page: &Path) -> Result<(), Failure> {
+    match page.parent().filter(|folder| !folder.as_os_str().is_empty() && !folder.is_dir()) {
+        Some(folder) => {
+            let text =
+                format!("cannot write {}: there is no folder {}", page.display(), folder.display());
+            Err(Failure::new(Code::NotFound, text))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Says what had no part in the figures.

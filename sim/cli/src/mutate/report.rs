@@ -10,6 +10,9 @@ use super::derive::Mutant;
 use super::hunt::Verdict;
 
 const STYLE: &str = include_str!("page.css");
+const LEGEND: &str = "<ul class=\"legend\"><li class=\"unseen\">a change goes unseen<li class=\"same\">one makes no difference\
+    <li class=\"unreached\">no run comes by one<li class=\"found\">all are found</ul>\
+    <p>A line with a colour opens on a click, and shows what was tried there.</p>";
 
 /// What was found out about a program's source.
 #[derive(Clone, Debug)]
@@ -82,9 +85,9 @@ impl Report {
                 format!("found by seed {seed} of {}: {how}", name(scenario))
             }
             Verdict::Tested { how } => format!("found by {how}"),
-            Verdict::Unseen { scenario, seed, runs } => {
+            Verdict::Unseen { scenario, seed, runs, instead } => {
                 let scenario = name(scenario);
-                format!("not found in {runs} runs; seed {seed} of {scenario} goes otherwise")
+                format!("not found in {runs} runs; seed {seed} of {scenario} has {instead}")
             }
             Verdict::Excused { why } => format!("nobody has to notice: {why}"),
             Verdict::Same { runs } => format!("{runs} runs go as without it"),
@@ -111,10 +114,14 @@ impl Report {
                     Verdict::Found { how, .. } | Verdict::Tested { how } => Some(how),
                     _ => None,
                 };
+                let instead = match verdict {
+                    Verdict::Unseen { instead, .. } => Some(instead),
+                    _ => None,
+                };
                 json!({
                     "file": file.path, "line": mutant.line, "column": mutant.column,
                     "change": mutant.change, "verdict": word(verdict), "scenario": scenario,
-                    "seed": seed, "failure": failure,
+                    "seed": seed, "failure": failure, "instead": instead,
                 })
                 .to_string()
             })
@@ -135,7 +142,7 @@ impl Report {
             "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\">\
              <meta name=\"viewport\" content=\"width=device-width\">\
              <title>What the scenarios see</title><style>{STYLE}</style>\
-             <h1>What the scenarios see</h1><p>{}</p><table><tr><th>file<th>found<th>unseen\
+             <h1>What the scenarios see</h1><p>{}</p>{LEGEND}<table><tr><th>file<th>found<th>unseen\
              <th>same<th>not reached<th></tr>",
             escaped(&all.to_string())
         );
@@ -174,9 +181,9 @@ impl Report {
         let count = Count::of(here.iter().copied());
         let (class, opened) = match count {
             Count { unseen: 1.., .. } => ("unseen", " open"),
-            Count { found: 1.., .. } => ("found", ""),
             Count { excused: 1.., .. } | Count { same: 1.., .. } => ("same", ""),
-            _ => ("unreached", ""),
+            Count { unreached: 1.., .. } => ("unreached", ""),
+            _ => ("found", ""),
         };
         let _ = write!(
             page,
@@ -201,14 +208,14 @@ impl fmt::Display for Count {
         let Count { found, unseen, excused, same, unreached } = self;
         write!(
             f,
-            "{found} of {} changes that make a difference were found ({}); {same} make none, and no \
-             run came by {unreached}",
+            "{found} of {} changes that make a difference were found ({}); without a difference: {same}; \
+             not reached: {unreached}",
             found + unseen,
             self.share()
         )?;
         match excused {
             0 => Ok(()),
-            _ => write!(f, "; {excused} more make none to anybody, each for its reason"),
+            _ => write!(f, "; excused, each for its reason: {excused}"),
         }
     }
 }
@@ -229,8 +236,11 @@ impl fmt::Display for Report {
             )?;
         }
         writeln!(f)?;
-        for (file, Tried { mutant, verdict }) in self.tried() {
-            if let Verdict::Unseen { .. } = verdict {
+        // What matters most stands last, where a terminal leaves it in view.
+        for kind in ["unreached", "same", "unseen"] {
+            for (file, Tried { mutant, verdict }) in
+                self.tried().filter(|(_, it)| word(&it.verdict) == kind)
+            {
                 let Mutant { line, column, change, .. } = mutant;
                 let path = file.path.display();
                 writeln!(f, "{path}:{line}:{column}: {change}: {}", self.told(verdict))?;

@@ -11,7 +11,7 @@ use indicatif::ProgressBar;
 use serde_json::json;
 
 use super::hunt::{Effort, LISTEN_MAX, side_by_side};
-use super::worker::{Answer, Order, Worker};
+use super::worker::{Answer, Order, Tell, Worker};
 use super::workspace::Source;
 use crate::failure::Failure;
 use crate::{Program, print};
@@ -100,19 +100,26 @@ impl Survey {
         }
         let runs = self.begun;
         print(&format!(
-            "none of {runs} runs entered {unreached} of {all} lines that can be changed"
+            "{unreached} of {all} lines that can be changed were never entered, in {runs} runs"
         ))
     }
 
     /// The next seed: of a scenario that has not had its first ones, or else of the one that has taken the least time.
     fn next(&mut self) -> Option<Order> {
         let Effort { listened, runs, .. } = self.effort;
-        let most = if self.begun < self.wanted { runs.max(listened) } else { listened };
+        // The quickest would get nearly all, so none gets more than any mutant would, unless too few are there for that.
+        let share = self.wanted.div_ceil(self.spent.len().max(1) as u64);
+        let most = if self.begun < self.wanted { runs.max(listened).max(share) } else { listened };
         let open = self.spent.iter_mut().filter(|(_, (seeds, _))| *seeds < most);
         let (scenario, (seeds, _)) =
             open.min_by_key(|(_, (seeds, us))| (listened.min(*seeds), *us))?;
         (*seeds, self.begun) = (*seeds + 1, self.begun + 1);
-        Some(Order { scenario: *scenario, seed: *seeds - 1, mutant: None, only_new: true })
+        Some(Order {
+            scenario: *scenario,
+            seed: *seeds - 1,
+            mutant: None,
+            tell: Tell::NewlyReached,
+        })
     }
 
     fn learn(&mut self, Order { scenario, seed, .. }: Order, answer: Answer) {
@@ -155,7 +162,7 @@ mod tests {
         assert_eq!(seeds(0, 1_000), [2, 2, 2]);
         assert_eq!(seeds(112, 1_000), [100, 10, 2]);
         assert_eq!(seeds(112, 50), [50, 50, 12]);
-        assert_eq!(seeds(1_000, 5), [5, 5, 5]);
+        assert_eq!(seeds(1_000, 5), [334, 334, 332]);
     }
 
     #[test]

@@ -20,6 +20,8 @@ use crate::Program;
 
 /// Makes a program a worker.
 const WORKER: &str = "QUORATE_MUTATE_WORKER";
+/// How a run fails that is not waited for any longer.
+const LATE: &str = "it did not end";
 /// A run that takes more memory than this has failed.
 pub(super) const MEMORY_MAX: u64 = 2 << 30;
 /// How often a run's memory is looked at.
@@ -33,9 +35,21 @@ pub(super) struct Order {
     pub(super) seed: u64,
     /// Which mutant is awake; with none, those that the run comes by are noted.
     pub(super) mutant: Option<u32>,
-    /// Whether only those of them are told that this process has not told before.
+    /// What is told of the run besides how it ends.
     #[serde(default)]
-    pub(super) only_new: bool,
+    pub(super) tell: Tell,
+}
+
+/// What somebody wants to know of a run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Tell {
+    /// The mutants that it came by.
+    #[default]
+    Reached,
+    /// Those of them that this process has not told before.
+    NewlyReached,
+    /// Its events.
+    Trace,
 }
 
 /// What came of it.
@@ -47,6 +61,14 @@ pub(super) struct Answer {
     pub(super) took_us: u64,
     /// The mutants that it came by, if none was awake.
     pub(super) reached: Vec<u32>,
+    /// Its events, if they were asked for.
+    pub(super) trace: Vec<String>,
+}
+
+impl Answer {
+    pub(super) fn is_late(&self) -> bool {
+        self.failure.as_deref() == Some(LATE)
+    }
 }
 
 /// Does what it is told until nobody tells it anything, if this process was started for that.
@@ -58,7 +80,7 @@ pub(crate) fn serve(program: &Program) -> Option<ExitCode> {
         let Ok(order) = serde_json::from_str::<Order>(&line) else { break };
         let Some(scenario) = program.scenarios().get(order.scenario) else { break };
         let mut answer = run(&origin, scenario, order);
-        if order.only_new {
+        if order.tell == Tell::NewlyReached {
             answer.reached.retain(|id| !std::mem::replace(&mut told[*id as usize], true));
         }
         let answer = serde_json::to_string(&answer).unwrap_or_default();
@@ -75,7 +97,8 @@ fn run(origin: &Origin, scenario: &Named, order: Order) -> Answer {
         None => mutant::listen(),
     }
     let begun = processor_time();
-    let replay = scenario.trial.replay(origin, &Start::Seed(order.seed), Keep::Outcome);
+    let keep = if order.tell == Tell::Trace { Keep::Events } else { Keep::Outcome };
+    let replay = scenario.trial.replay(origin, &Start::Seed(order.seed), keep);
     let took_us = u64::try_from((processor_time() - begun).as_micros()).unwrap_or(u64::MAX);
     mutant::wake(0);
     let reached = if order.mutant.is_none() { mutant::reached().collect() } else { Vec::new() };
@@ -85,6 +108,7 @@ fn run(origin: &Origin, scenario: &Named, order: Order) -> Answer {
             failure: replay.outcome.result.err().map(|failure| failure.to_string()),
             took_us,
             reached,
+            trace: replay.outcome.trace.iter().flatten().map(ToString::to_string).collect(),
         },
         Err(why) => {
             Answer { failure: Some(why.to_string()), took_us, reached, ..Answer::default() }
@@ -129,7 +153,7 @@ impl Worker<'_> {
                     }
                     Err(RecvTimeoutError::Disconnected) => break,
                     Err(RecvTimeoutError::Timeout) if begun.elapsed() >= limit => {
-                        why = "it did not end";
+                        why = LATE;
                         break;
                     }
                     Err(RecvTimeoutError::Timeout) => {

@@ -86,7 +86,10 @@ impl Source {
     /// Writes its switches, numbered from `first` on: the first number after them.
     fn weave(&mut self, first: u32, refused: &BTreeSet<u32>) -> Result<u32, Failure> {
         let woven = derive::weave(&self.text, &self.switch, first, refused);
-        self.woven = woven.map_err(|error| failed(format!("{}: {error}", self.path.display())))?;
+        self.woven = woven.map_err(|error| {
+            let (path, line) = (self.path.display(), error.span().start().line);
+            failed(format!("{path}:{line}: this is not Rust ({error}); `cargo check` says more"))
+        })?;
         self.first = first;
         self.mutants.clone_from(&self.woven.mutants);
         Ok(self.woven.next)
@@ -244,7 +247,10 @@ impl Workspace {
             }
         }
         let log = self.folder().join("build.log");
-        Err(failed(format!("cannot build the changed program: see {}", log.display())))
+        Err(failed(format!(
+            "cannot build the program: if `cargo check` finds nothing in its own source, see {}",
+            log.display()
+        )))
     }
 
     fn package(&self, file: &Path) -> Option<&Package> {
