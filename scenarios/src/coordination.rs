@@ -118,6 +118,8 @@ pub struct Coordination {
     pub is_one_way: bool,
     /// Who was added in the end to learn only.
     pub learns: Option<usize>,
+    /// Whether operators try to dissolve it, or to remove all; nothing until one has.
+    dissolves: Option<bool>,
     /// What must happen soon does: nothing goes wrong but crashes and cuts.
     soon: Option<Soon>,
     /// Journals drop what a snapshot covers.
@@ -178,6 +180,7 @@ impl Coordination {
             must_lead_at: Vec::new(),
             is_one_way: false,
             learns: None,
+            dissolves: None,
             soon: None,
             trims: false,
             limits: None,

@@ -99,8 +99,16 @@ impl Coordination {
                     Request::Promote { node },
                 ]
             }
-            Errand::RemoveAll => (0..self.nodes).map(remove).collect(),
-            Errand::Dissolve if members > 3 => vec![Request::Dissolve],
+            // The one after the other would end it.
+            Errand::RemoveAll if self.dissolves != Some(true) => {
+                let requests = (0..self.nodes).map(remove).collect();
+                self.dissolves = Some(false);
+                requests
+            }
+            Errand::Dissolve if members > 3 && self.dissolves != Some(false) => {
+                self.dissolves = Some(true);
+                vec![Request::Dissolve]
+            }
             Errand::StandAside => {
                 (self.known[node], self.stood[node]) = (u64::MAX, self.truth.upto);
                 cx.command(Ask::Cluster(Command::StandAside));

@@ -2,6 +2,7 @@
 //! and their errors are in `any.rs`.
 
 use quorate_core::cluster::{Command, Event, Health, Seat};
+use quorate_core::registry::SnapshotError;
 use quorate_sim::marks;
 
 use super::Errand;
@@ -72,6 +73,7 @@ marks! {
         Event::TakesPart => "takes part again",
         Event::Encode { .. } => "said: encode",
         Event::Covered => "covered",
-        Event::Halted(_) => "halted",
+        Event::Halted(SnapshotError::Version(_)) => "halted by a later version",
+        Event::Halted(SnapshotError::Malformed) => "halted by damage",
     }
 }

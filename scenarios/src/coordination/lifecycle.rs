@@ -11,14 +11,38 @@ use std::mem::discriminant;
 use quorate_core::cluster::Health;
 use quorate_core::hooks::{Command, Event, Hook, Hooks, Outcome, Timeouts};
 use quorate_core::machine::NodeId;
-use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, ms};
+use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, marks, ms};
 use serde::{Deserialize, Serialize};
 
 use crate::scenario::{Named, scenarios};
 
 pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "cluster", Lifecycle;
-    lifecycle "an application becomes active and passive, and its hooks take long, fail and hang" ["done", "failed", "timed out", "interrupted", "superseded", "stepped down", "halted"];
+    lifecycle "an application becomes active and passive, and its hooks take long, fail and hang" *joined![ASKED, SAID];
 };
+
+marks! {
+    /// What the hooks are told.
+    asked(Command) in ASKED {
+        Command::Happened(Hook::BecameActive { .. }) => "became active",
+        Command::Happened(Hook::BecamePassive { .. }) => "became passive",
+        Command::Happened(Hook::LeaderChanged { .. }) => "leader changed",
+        Command::Happened(Hook::HealthChanged(_)) => "health changed",
+        Command::Ended { success: true, .. } => "ended well",
+        Command::Ended { success: false, .. } => "ended badly",
+    }
+    /// What they tell their host.
+    said(Event) in SAID {
+        Event::Run { .. } => "run",
+        Event::Cancel { .. } => "cancelled",
+        Event::Over { outcome: Outcome::Done, .. } => "done",
+        Event::Over { outcome: Outcome::Failed, .. } => "failed",
+        Event::Over { outcome: Outcome::TimedOut, .. } => "timed out",
+        Event::Over { outcome: Outcome::Interrupted, .. } => "interrupted",
+        Event::Over { outcome: Outcome::Superseded, .. } => "superseded",
+        Event::StepDown { .. } => "stepped down",
+        Event::Halt { .. } => "halted",
+    }
+}
 
 /// How long hooks may run.
 const TIMEOUTS: Timeouts = Timeouts { active_ms: 700, passive_ms: 200, other_ms: 400 };
@@ -177,18 +201,8 @@ impl Lifecycle {
                 }
                 other => Err(format!("{run} is to be stopped, and {other:?} runs")),
             },
-            Event::Over { hook, outcome } => {
-                cx.mark(match outcome {
-                    Outcome::Done => "done",
-                    Outcome::Failed => "failed",
-                    Outcome::TimedOut => "timed out",
-                    Outcome::Interrupted => "interrupted",
-                    Outcome::Superseded => "superseded",
-                });
-                self.over(hook, outcome, cx.now())
-            }
+            Event::Over { hook, outcome } => self.over(hook, outcome, cx.now()),
             Event::StepDown { epoch } => {
-                cx.mark("stepped down");
                 // The node hands over, and is told that it leads no longer.
                 if self.leads == Some(epoch) {
                     self.leads = None;
@@ -196,10 +210,7 @@ impl Lifecycle {
                 }
                 Ok(())
             }
-            Event::Halt { .. } => {
-                cx.mark("halted");
-                Ok(())
-            }
+            Event::Halt { .. } => Ok(()),
         }
     }
 }
@@ -245,7 +256,12 @@ impl System for Lifecycle {
         self.happened(hook, cx);
     }
 
+    fn commanded(command: &Command, view: &View<'_, Self>) {
+        view.mark(asked(command));
+    }
+
     fn event(&mut self, _: usize, event: Event, cx: &mut HostCx<'_, Self>) {
+        cx.mark(said(&event));
         if let Err(reason) = self.heard(event, cx) {
             cx.fail(reason);
         }

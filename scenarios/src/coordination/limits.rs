@@ -13,8 +13,8 @@ use quorate_core::machine::Cx;
 use quorate_core::registry::{self, Target};
 use quorate_sim::View;
 
-use super::Coordination;
 use super::member::OURS;
+use super::{Coordination, kinds};
 use bench::Bench;
 
 const REQUESTS_MAX: u64 = 16_384;
@@ -37,7 +37,8 @@ pub(super) fn try_out(
     let copy = || Bench::new(cluster.clone(), cx);
     if let Some(ballot) = cluster.log().leader().filter(linked) {
         follower::heeds_no_lies(copy(), ballot)?;
-        follower::halts(copy(), ballot, seed.is_multiple_of(2))?;
+        let why = follower::halts(copy(), ballot, seed.is_multiple_of(2))?;
+        view.mark(kinds::said(&Event::Halted(why)));
         follower::answers_within_an_hour(copy(), ballot)?;
         view.mark("halted");
         if seed % 12 == 5 {

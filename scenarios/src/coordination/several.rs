@@ -79,6 +79,8 @@ pub(crate) struct Several {
     tickets: u64,
     /// Where each write was asked for, by its ticket, which is its key too.
     asked: BTreeMap<u64, ClusterId>,
+    /// Those that have no answer yet, with their nodes.
+    open: BTreeMap<u64, usize>,
     /// What was acknowledged in each cluster, by revision.
     written: BTreeMap<(ClusterId, u64), u64>,
     registries: BTreeMap<(ClusterId, u64), Registry>,
@@ -116,6 +118,7 @@ impl Several {
             let (ticket, value) = (self.tickets + 1, Bytes::new());
             let (key, lease, previous, fence) = (key(ticket), None, None, None);
             self.asked.extend(id.map(|id| (ticket, id)));
+            self.open.insert(ticket, cx.node());
             let put = registry::Command::Put { key, value, lease, previous, fence };
             self.ask(4_000, Request::Change(put), cx);
         }
@@ -135,6 +138,10 @@ impl Several {
     /// A seat that has ended is never taken again.
     fn joins(&mut self, id: ClusterId, cx: &mut HostCx<'_, Self>) {
         let node = cx.node();
+        // A node that was paused may have heard of these only now.
+        for (ticket, _) in self.open.extract_if(.., |_, at| *at == node) {
+            self.asked.remove(&ticket);
+        }
         if let Some((lost, at)) = self.giving_up[node].take().filter(|it| id.succeeds(&it.0)) {
             cx.mark("recovered");
             self.ended.insert((node, lost), at);
@@ -225,6 +232,9 @@ impl System for Several {
     fn event(&mut self, node: usize, told: Told, cx: &mut HostCx<'_, Self>) {
         let Told::Cluster(event) = told else { return };
         cx.mark(kinds::said(&event));
+        if let Event::Answer { ticket, .. } = &event {
+            self.open.remove(ticket);
+        }
         match event {
             Event::Answer { ticket, result: Ok(Reply::Written { revision, .. }) } => {
                 cx.mark("written");

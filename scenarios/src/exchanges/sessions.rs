@@ -166,7 +166,11 @@ impl Sessions {
         let (mut session, mut turn, is_ours) = open.unwrap_or((Nonce([7; 8]), 0, desk.one_in(2)));
         match desk.below(10) {
             0 => session.0[0] ^= 1,
-            1 => turn ^= 1,
+            // It may come again when its turn has.
+            1 => {
+                turn ^= 1;
+                self.findings.spoil(session);
+            }
             _ => self.findings.spoil(session),
         }
         let body = if is_ours { words::answer(desk) } else { words::question(desk) };

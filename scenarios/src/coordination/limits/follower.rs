@@ -72,8 +72,8 @@ fn snapshot(bench: &Bench, ballot: Ballot, data: Bytes) -> Body {
     Body::Log(Message::Chunk { ballot, piece })
 }
 
-/// The snapshot is of a later version, or it is cut short.
-pub(super) fn halts(mut bench: Bench, leader: Ballot, later: bool) -> Result<(), String> {
+/// The snapshot is of a later version, or it is cut short; why the node has halted.
+pub(super) fn halts(mut bench: Bench, leader: Ballot, later: bool) -> Result<SnapshotError, String> {
     let mut data = bench.cluster.registry().encode().to_vec();
     let why = if later {
         data[0] += 1;
@@ -111,7 +111,7 @@ pub(super) fn halts(mut bench: Bench, leader: Ballot, later: bool) -> Result<(),
         let silent = bench.did.sent.is_empty() && bench.did.wrote.is_empty();
         unless(refuses && silent, "it has halted, and takes part")?;
     }
-    Ok(())
+    Ok(why)
 }
 
 /// A request has all the time there is, and the link to its leader comes and goes.

@@ -196,7 +196,7 @@ impl Reference {
                 self.hears_its_own(step, (*from, own, &message.body), cluster)
             }
             (Input::Message { from, message }, _) => {
-                self.hears_another(step, (*from, message.cluster, &message.body), cluster)
+                self.hears_another(step, (*from, message.cluster, &message.body))
             }
             _ => Ok(()),
         }
@@ -215,7 +215,8 @@ impl Reference {
                 return unless(step.stays_in(self.cluster), "it refuses, and does it");
             }
             let alone = *cluster.log().members() == Members::of([step.me]);
-            let (revision, last) = (cluster.registry().revision(), step.before.last.max(step.before.since));
+            let (revision, last) =
+                (cluster.registry().revision(), step.before.last.max(step.before.since));
             let new = match (self.cluster, step.before.cluster, self.belonging.held.take()) {
                 (Some(new), Some(lost), Some(mut held)) => {
                     held.members((last / GENERATION + 1) * GENERATION, cluster.log().members());
@@ -275,12 +276,11 @@ impl Reference {
         &self,
         step: &Step,
         (from, other, body): (NodeId, ClusterId, &Body),
-        cluster: &Cluster,
     ) -> Result<(), String> {
         let due = match (step.before.cluster, body) {
             (_, Body::Removed { .. }) => None,
             (Some(own), _) if own.succeeds(&other) => {
-                Some(Body::Removed { at: cluster.registry().revision() })
+                Some(Body::Removed { at: step.before.revision })
             }
             (Some(_), Body::Log(log::Message::Append { .. }) | Body::Call) => Some(Body::Elsewhere),
             (None, Body::Log(_) | Body::Call) => Some(Body::Stranger),
@@ -293,9 +293,7 @@ impl Reference {
         };
         let mut told = step.sent.iter().filter(|(_, message)| message.cluster == other);
         let so = told.next().map(|(to, it)| (*to, &it.body)) == due.as_ref().map(|it| (from, it));
-        // A leader that was removed leaves whenever its lead is over.
-        let is_over = step.before.leads.is_some() && self.cluster.is_none();
-        unless(so && (step.stays_in(self.cluster) || is_over), "it is wrong about another cluster")
+        unless(so && step.stays_in(self.cluster), "it is wrong about another cluster")
     }
 
     /// It only asks whether it is a member, and begins anew once it was removed and added again.
@@ -349,7 +347,8 @@ impl Reference {
 /// Without whom a node would go on: the other voters, or its leader while its log names none.
 pub(in crate::coordination) fn to_be_named(me: NodeId, log: &Log) -> BTreeSet<NodeId> {
     let mut voters = log.members().voters.clone();
-    voters.extend((voters.is_empty() && log.promised() != Ballot::ZERO).then(|| log.promised().node));
+    voters
+        .extend((voters.is_empty() && log.promised() != Ballot::ZERO).then(|| log.promised().node));
     voters.remove(&me);
     voters
 }
