@@ -8,7 +8,7 @@
 //! - what was committed is never another entry, on any node, after any crash;
 //! - a read that began after a write was acknowledged sees it.
 //!
-//! In the end somebody leads and every member has all that was committed.
+//! In the end somebody leads and every member has all that was committed, and no more than its journal: see `rest.rs`.
 //!
 //! What each voter must make of what it has seen is judged by itself, at every step: see `reference.rs`.
 
@@ -16,6 +16,7 @@ mod act;
 pub(crate) mod kinds;
 pub(crate) mod pairs;
 mod reference;
+mod rest;
 mod voter;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -388,8 +389,7 @@ impl System for Voters {
     }
 
     fn finished(&mut self, view: &View<'_, Self>) -> Result<(), String> {
-        view.machines().for_each(|(_, log)| log.check_at_rest());
-        Ok(())
+        (0..self.nodes).try_for_each(|node| self.at_rest(node, view))
     }
 
     fn describe(&self, node: usize, view: &View<'_, Self>) -> Vec<(&'static str, String)> {

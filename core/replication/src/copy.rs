@@ -44,14 +44,15 @@ pub struct Replication {
     pub(crate) kept: Kept,
     /// What it had is lost, or may be: until it has all of another copy nobody may count on it.
     pub(crate) lost: bool,
-    records: u32,
+    /// Since all was written down last, in this life or an earlier one.
+    pub(crate) records: u32,
     pub(crate) window: Window,
     pub(crate) registered: Registered,
     pub(crate) role: Role,
     pub(crate) peers: BTreeMap<NodeId, Peer>,
     /// Pages are being fetched: the number of the request, and from whom.
     pub(crate) fetching: Option<(u64, NodeId)>,
-    tickets: u64,
+    pub(crate) tickets: u64,
     /// When a primary has last had something for this copy.
     pub(crate) fed: Option<Time>,
 }
@@ -87,9 +88,15 @@ impl Replication {
         self.kept.history.stand()
     }
 
-    /// How it came to be as it is.
+    /// How it came to be as it is, for a peer that compares pages. A lost copy has nothing to give, whatever was written to it since.
     #[must_use]
     pub fn history(&self) -> &History {
+        if self.lost { History::NONE } else { &self.kept.history }
+    }
+
+    /// How it came to be as it is, whether that counts or not.
+    #[must_use]
+    pub fn own_history(&self) -> &History {
         &self.kept.history
     }
 
@@ -213,8 +220,7 @@ impl Replication {
 
     /// Says where this copy stands, once that is durable.
     fn tell(&self, step: &mut Step<'_>, to: NodeId) {
-        let stand = if self.lost { Stand::default() } else { self.stand() };
-        let stands = Message::Stands { token: self.kept.promised, stand };
+        let stands = Message::Stands { token: self.kept.promised, stand: self.history().stand() };
         if bug!(acknowledged_before_it_is_durable) {
             return step.fx.send_now(to, stands);
         }
@@ -297,8 +303,8 @@ impl Replication {
         if let Role::Leading(_) = &self.role {
             return self.member_fetched(step, from, found);
         }
-        // Whoever asked for it asks again if nothing came of it.
-        if let Some((change, history)) = found {
+        // The primary may have lost everything since it asked, and commits may be here alone. If not, it asks again.
+        if let Some((change, history)) = found.filter(|(_, history)| history != History::NONE) {
             self.replace(step, change, history);
             self.tell(step, from);
         }
@@ -356,6 +362,7 @@ impl Machine for Replication {
 
     fn restore(&mut self, record: Record) {
         let kept = &mut self.kept;
+        self.records = RECORDS.min(self.records + 1);
         match record {
             Record::Promised(token) => kept.promised = token,
             Record::Change(change) => {
@@ -368,7 +375,7 @@ impl Machine for Replication {
                 // It is kept that there is nothing where all was lost. That the next record says so is not sure: the power may have
                 // failed in between.
                 self.lost = all.history == History::default();
-                *kept = *all;
+                (*kept, self.records) = (*all, 0);
             }
             Record::Lost => self.lost = true,
         }
@@ -411,6 +418,11 @@ impl Machine for Replication {
 
 /// Copies that are known by name, for tests and pictures.
 impl Replication {
+    /// Each peer of which it remembers something.
+    pub fn peers(&self) -> impl Iterator<Item = &NodeId> {
+        self.peers.keys()
+    }
+
     /// Each peer that this primary has heard, and its last change.
     #[must_use]
     pub fn copies(&self) -> Vec<(NodeId, u64)> {
@@ -439,19 +451,60 @@ mod tests {
         fn emit_now(&mut self, _: Event) {}
     }
 
+    const CX: Cx = Cx { me: NodeId([1; 32]), now: Time::ZERO, wall: WallTime::ZERO, entropy: 0 };
+
+    fn restored(records: &[Record]) -> Replication {
+        let mut copy = Replication::new(Config::default());
+        records.iter().for_each(|record| copy.restore(record.clone()));
+        copy
+    }
+
+    fn written_without_leave(copy: &mut Replication, records: &mut Records) {
+        let txid = copy.stand().position.txid + 1;
+        let (position, body) = (Position { txid, checksum: 100 + txid }, Bytes::new());
+        copy.handle(CX, Input::Command(Command::Changed { position, body }), records);
+    }
+
+    #[test]
+    fn a_copy_keeps_what_it_has_if_the_primary_is_lost_before_pages_are_compared() {
+        let stand = Stand { token: 1, position: Position { txid: 1, checksum: 7 } };
+        let both = [Record::Promised(1), Record::Change(Change { stand, body: Bytes::new() })];
+        // Its file is gone, or somebody has put another one there.
+        for has_another in [false, true] {
+            let (mut primary, mut copy) = (restored(&both), restored(&both));
+            let records = &mut Records::default();
+            written_without_leave(&mut copy, records);
+            let (from, message) = (NodeId([2; 32]), Message::Fetch { token: 1 });
+            copy.handle(CX, Input::Message { from, message }, records);
+            primary.handle(CX, Input::Command(Command::Lost), records);
+            if has_another {
+                written_without_leave(&mut primary, records);
+            }
+            let history = primary.history().clone();
+            let found = Some((Change { stand: history.stand(), body: Bytes::new() }, history));
+            copy.handle(CX, Input::Command(Command::Fetched { ticket: 1, found }), records);
+            assert!(copy.history().has(stand), "{:?}", copy.history());
+            assert_eq!(copy.waits_for(), None);
+        }
+    }
+
+    #[test]
+    fn all_is_written_down_anew_however_short_its_lives_are() {
+        let mut log = Records::default();
+        for _ in 0..5 {
+            let mut copy = restored(&log.0);
+            (0..RECORDS / 2).for_each(|_| written_without_leave(&mut copy, &mut log));
+        }
+        assert_eq!(log.0.iter().filter(|record| matches!(record, Record::Kept(_))).count(), 2);
+    }
+
     #[test]
     fn a_copy_that_is_lost_stays_so_whatever_the_disk_has_of_that() {
         let position = Position { txid: 1, checksum: 7 };
         let had = Change { stand: Stand { token: 1, position }, body: Bytes::new() };
-        let restored = |records: &[Record]| {
-            let mut copy = Replication::new(Config::default());
-            records.iter().for_each(|record| copy.restore(record.clone()));
-            copy
-        };
         let before = vec![Record::Promised(1), Record::Change(had)];
         let (mut copy, mut written) = (restored(&before), Records::default());
-        let cx = Cx { me: NodeId([1; 32]), now: Time::ZERO, wall: WallTime::ZERO, entropy: 0 };
-        copy.handle(cx, Input::Command(Command::Lost), &mut written);
+        copy.handle(CX, Input::Command(Command::Lost), &mut written);
         for some in 1..=written.0.len() {
             let copy = restored(&[&before[..], &written.0[..some]].concat());
             assert!(copy.is_lost(), "{:?}", &written.0[..some]);

@@ -43,6 +43,10 @@ pub struct History {
 }
 
 impl History {
+    /// That of a copy without anything.
+    pub(crate) const NONE: &History =
+        &History { turns: Vec::new(), last: Position { txid: 0, checksum: 0 } };
+
     /// The last change.
     #[must_use]
     pub fn stand(&self) -> Stand {

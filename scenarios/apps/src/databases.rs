@@ -8,7 +8,8 @@
 //! - What an overtaken primary acknowledges is at the new one, too.
 //! - No commit is overwritten that nobody else has, unless it was set aside.
 //!
-//! In the end one program writes, and all copies are in sync. Each step of each copy is judged by the [reference](mod@reference).
+//! In the end one program writes, all copies are in sync, none waits for anything, and each is what its log makes of a new one.
+//! Each step of each copy is judged by the [reference](mod@reference).
 
 mod acts;
 pub(crate) mod alone;
@@ -21,8 +22,9 @@ mod reference;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_core::machine::Machine;
 use quorate_core::replication::{
-    Change, Command, Config, Event, InSync, Position, Record, Registered, Stand,
+    Change, Command, Config, Event, InSync, Position, Record, Registered, Replication, Stand,
 };
 use quorate_sim::{HostCx, Loss, Ratio, Rng, SimTime, Span, System, View, ms};
 
@@ -425,6 +427,10 @@ impl System for Databases {
         if copies < self.config.copies {
             return Err(format!("with {copies} copies no program would begin"));
         }
+        let waits = |(node, keeper): (usize, &Keeper)| Some((node, keeper.copy.waits_for()?));
+        if let Some((node, what)) = view.machines().find_map(waits) {
+            return Err(format!("node {node} waits for {what}"));
+        }
         let stand = |node: usize| view.machine(node).map(|keeper| keeper.copy.stand().position);
         match (0..self.nodes).find(|node| stand(*node) != stand(writer)) {
             Some(node) => Err(format!(
@@ -441,6 +447,13 @@ impl System for Databases {
             let there: BTreeSet<u64> = content(log_of(view, node)).into_iter().collect();
             if let Some(lost) = self.acknowledged.difference(&there).next() {
                 return Err(format!("commit {lost} was acknowledged, and is not at node {node}"));
+            }
+        }
+        for (node, Keeper { copy, .. }) in view.machines() {
+            let mut again = Replication::new(self.config);
+            log_of(view, node).for_each(|record| again.restore(record.clone()));
+            if (again.promised(), again.history()) != (copy.promised(), copy.history()) {
+                return Err(format!("node {node} would be another copy if it started again"));
             }
         }
         Ok(())

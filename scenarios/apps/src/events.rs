@@ -8,7 +8,7 @@
 //!
 //! What must hold, by the words of `docs/guides/events.md`: whoever is told that it hears everything from now on hears each event
 //! once, those of one node in their order; or it is told that it may have missed something. It is told so only where that may be: a node has
-//! died, more was said than one remembers, or it was away for long.
+//! died, more was said than one remembers, or it was away for long. In the end a node keeps nothing of who has left, and no more events than it may.
 
 mod ear;
 mod plans;
@@ -304,5 +304,11 @@ impl System for Events {
             }
         }
         Ok(())
+    }
+
+    fn finished(&mut self, view: &View<'_, Self>) -> Result<(), String> {
+        view.machines().try_for_each(|(node, ear)| {
+            ear.rests(view.monotonic(node)).map_err(|what| format!("node {node} keeps {what}"))
+        })
     }
 }

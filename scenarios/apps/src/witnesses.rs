@@ -10,6 +10,7 @@
 //! - who takes over lacks no more than the terms allow;
 //! - a program is not disturbed while only one of the other places is away from it;
 //! - when the owner is lost another zone goes on in time;
+//! - in the end nobody waits to take over, and each place is what its records make of a new one;
 //! - each answer, and each lease, is as the [`reference`](mod@reference) has it.
 
 mod plans;
@@ -21,6 +22,8 @@ use quorate_core::apps::zone::{Gate, Said, Zone, ZoneId};
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};
 use quorate_sim::{HostCx, SimTime, System, View};
 use serde::{Deserialize, Serialize};
+
+use crate::zones::rest;
 
 pub(crate) use plans::SCENARIOS;
 use reference::{Asking, Timed};
@@ -387,6 +390,7 @@ impl System for Witnessed {
         let [owner] = Witnessed::running(view)[..] else {
             return Err("the program runs nowhere".to_owned());
         };
+        view.machines().try_for_each(|(_, desk)| rest::rests(&desk.zone, self.places))?;
         let witness = view.machine(owner).and_then(|desk| desk.zone.witnessed());
         let agrees = |(_, desk): (usize, &Desk)| desk.zone.witnessed() == witness;
         match witness.is_some() && view.machines().all(agrees) {
@@ -396,6 +400,16 @@ impl System for Witnessed {
                     .to_owned())
             }
         }
+    }
+
+    fn finished(&mut self, view: &View<'_, Self>) -> Result<(), String> {
+        for (node, desk) in view.machines() {
+            let Desk { zone, database, .. } = &rest::restored(self, node, view);
+            if (zone, database) != (&desk.zone, &desk.database) {
+                return Err(format!("place {node} would be another one if it started again"));
+            }
+        }
+        Ok(())
     }
 
     fn mentions(&self, act: &Act) -> Vec<usize> {

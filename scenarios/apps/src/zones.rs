@@ -7,10 +7,12 @@
 //! What must hold: whatever a program was told is committed is in the owner's database in the end, or in a file that was set aside.
 //! Where zones are only ever moved, nothing has to be set aside. A place that returns does not run what another one that it reaches has
 //! by now. In the end one zone runs the program, all agree which, and have what
-//! it has, and nobody waits for it any more. Each step is also judged by a [`reference`](mod@reference).
+//! it has, nobody waits for it any more, and each is what its records make of a new one.
+//! Each step is also judged by a [`reference`](mod@reference).
 
 mod plans;
 mod reference;
+pub(crate) mod rest;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -397,8 +399,9 @@ impl System for Places {
         if let Some(node) = self.taken_back.filter(|node| owner.zone.own != zone_id(*node)) {
             return Err(format!("zone {node} has taken it back, and {} has it", owner.zone.own));
         }
-        if desks.iter().any(|desk| desk.zone.wish().is_some()) {
-            return Err("it is being given still".to_owned());
+        desks.iter().try_for_each(|desk| rest::rests(&desk.zone, PLACES))?;
+        if desks.iter().any(|desk| desk.inquiry.is_some()) {
+            return Err("a place still asks whose it is".to_owned());
         }
         if desks.iter().any(|desk| desk.runs.is_some() != desk.zone.owns()) {
             return Err("the program runs nowhere, or where it is not to".to_owned());
@@ -415,6 +418,18 @@ impl System for Places {
             Some(commit) => Err(format!("the commit {commit} is nowhere")),
             None => Ok(()),
         }
+    }
+
+    fn finished(&mut self, view: &View<'_, Self>) -> Result<(), String> {
+        for (node, desk) in view.machines() {
+            let Desk { zone, database, is_own, aside, .. } = &rest::restored(self, node, view);
+            if (zone, database, is_own, aside)
+                != (&desk.zone, &desk.database, &desk.is_own, &desk.aside)
+            {
+                return Err(format!("place {node} would be another one if it started again"));
+            }
+        }
+        Ok(())
     }
 
     fn describe(&self, node: usize, view: &View<'_, Self>) -> Vec<(&'static str, String)> {

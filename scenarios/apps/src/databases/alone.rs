@@ -149,8 +149,8 @@ impl Desk {
                 Did::Told(_) | Did::Sent(..) => {}
             }
         }
-        if self.had.last() != Some(self.copy.history()) {
-            self.had.push(self.copy.history().clone());
+        if self.had.last() != Some(self.copy.own_history()) {
+            self.had.push(self.copy.own_history().clone());
             self.had.drain(..self.had.len().saturating_sub(8));
         }
     }
@@ -178,7 +178,7 @@ impl Desk {
     /// What a peer may have: what this copy has or had, or more, by another's hand.
     fn state(&mut self, rng: &mut Rng) -> History {
         let mut it =
-            if rng.below(3) == 0 { any(rng, &self.had) } else { self.copy.history().clone() };
+            if rng.below(3) == 0 { any(rng, &self.had) } else { self.copy.own_history().clone() };
         if rng.below(if self.copy.writes_under().is_some() { 12 } else { 3 }) == 0 {
             let stand = next(rng, &it, 0);
             it.push(stand);
@@ -250,7 +250,7 @@ impl Desk {
             }
             9..=11 if self.copy.writes_under().is_some() || rng.below(20) == 0 => {
                 Command::Changed {
-                    position: next(rng, self.copy.history(), 0).position,
+                    position: next(rng, self.copy.own_history(), 0).position,
                     body: self.body(rng),
                 }
             }

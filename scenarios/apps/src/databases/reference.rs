@@ -2,6 +2,7 @@
 //!
 //! - It refuses tokens below the highest that it has heard of, says so, and leads under none of them.
 //! - Its records since the last that holds everything are few, and come to what it remembers.
+//! - It gives nothing while it is lost, and takes no state in which there is nothing.
 //! - Who takes over writes its token until the registry has it, waits for the members and no longer than its patience,
 //!   fetches what one of them has beyond it, once, and takes nothing less.
 //! - What a primary does: [`primary`].
@@ -39,7 +40,7 @@ pub(super) enum Did {
 pub(super) struct Reference {
     known: Known,
     promised: u64,
-    /// What a start would find, and how many records this life has added to it.
+    /// What a start would find, and in how many records.
     written: Replication,
     records: usize,
     /// The request for pages that is not answered yet.
@@ -105,6 +106,7 @@ impl Reference {
     }
 
     pub(super) fn restore(&mut self, record: Record) {
+        self.records += 1;
         if matches!(record, Record::Kept(_)) {
             (self.written, self.records) = (Replication::new(self.known.config), 0);
         }
@@ -120,12 +122,12 @@ impl Reference {
         copy: &Replication,
     ) {
         self.hear(cx, input, did, copy);
+        let has = if copy.is_lost() { Stand::default() } else { copy.stand() };
         for it in did {
             match it {
                 Did::Kept(record) => self.kept(record),
                 Did::Told(event) => self.told(cx, input, event, copy),
                 Did::Sent(_, Message::Stands { token, stand }) => {
-                    let has = if copy.is_lost() { Stand::default() } else { copy.stand() };
                     assert_eq!((*token, *stand), (self.promised, has), "it says something else");
                 }
                 Did::Sent(to, message) => match &mut self.primary {
@@ -138,7 +140,9 @@ impl Reference {
         assert_eq!(copy.writes_under(), self.primary.as_ref().map(|_| self.promised));
         assert_eq!(copy.is_leading(), self.primary.is_some() || self.takeover.is_some());
         if did.iter().any(|it| matches!(it, Did::Kept(_))) {
-            let of = |copy: &'_ Replication| (copy.promised(), copy.history().clone());
+            assert!(self.records <= RECORDS, "the log grows, and is not written down anew");
+            assert_eq!(copy.history().stand(), has, "it would give others something else");
+            let of = |copy: &'_ Replication| (copy.promised(), copy.own_history().clone());
             assert_eq!(of(&self.written), of(copy), "a start would find something else");
             // Nothing is as good as lost.
             let is_moot = !copy.is_lost() && copy.stand().token == 0;
@@ -180,6 +184,7 @@ impl Reference {
                 self.known.linked.remove(peer);
                 let up = *up && self.known.linked.len() < PEERS;
                 self.known.linked.extend(up.then_some(*peer));
+                assert!(copy.peers().eq(&self.known.linked), "it remembers who is gone");
                 self.primary.iter_mut().for_each(|it| it.forget(peer));
                 let greets = did.iter().any(|it| matches!(it, Did::Sent(_, Message::Seal { .. })));
                 assert_eq!(greets, up && copy.is_leading(), "who leads greets who comes");
@@ -211,7 +216,8 @@ impl Reference {
                 let is_taken = did.iter().any(|it| matches!(it, Did::Told(Event::Replaced { .. })));
                 let wanted = self.takeover.as_ref().and_then(|it| it.wanted);
                 let will_do = found.as_ref().is_some_and(|(_, history)| {
-                    from.is_some() && wanted.is_none_or(|stand| history.has(stand))
+                    let is_something = history.stand() != Stand::default();
+                    from.is_some() && is_something && wanted.is_none_or(|stand| history.has(stand))
                 });
                 assert_eq!(is_taken, will_do, "a state is taken if it is what was asked for");
                 if let (Some((_, history)), true) = (found, is_taken) {
@@ -346,7 +352,7 @@ impl Reference {
         match record {
             Record::Change(change) => self.known.push(change),
             Record::Replaced { change, history, aside } => {
-                let had = self.written.history();
+                let had = self.written.own_history();
                 assert_eq!(*aside, !history.has(had.stand()), "set aside is what others lack");
                 if let Some(it) = &mut self.takeover {
                     // After one state only a further one is taken.
@@ -357,8 +363,6 @@ impl Reference {
             }
             Record::Promised(_) | Record::Kept(_) | Record::Lost => {}
         }
-        self.records += 1;
-        assert!(self.records <= RECORDS + 2, "the log grows, and is not written down anew");
         self.restore(record.clone());
     }
 
@@ -370,7 +374,7 @@ impl Reference {
             Event::Fetch { ticket, from } => {
                 self.has_waited(cx);
                 if let Some(it) = &mut self.takeover {
-                    let lacks = |stand: &&Stand| !copy.history().has(**stand);
+                    let lacks = |stand: &&Stand| !copy.own_history().has(**stand);
                     let stand =
                         *it.answers.get(from).filter(lacks).expect("a member that has more");
                     let furthest = it.answers.values().filter(lacks).max();

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_core::apps::event::{
-    Age, Event, Following, Heard, Interest, Pattern, Place, Question, Recent, Saying, Speakers,
-    Telling, Word,
+    Age, Event, Following, Heard, Interest, MAX_RECENT, MAX_RECENT_BYTES, Pattern, Place, Question,
+    Recent, SPOKEN_MS, Saying, Speakers, Telling, Word,
 };
 use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
 
@@ -77,6 +77,38 @@ impl Ear {
             next: Time::ZERO,
             crowded: announces.then(Crowded::default),
         }
+    }
+
+    /// Whether it keeps only what its listeners need, once all has lingered for its time; and nothing once they have left.
+    pub(super) fn rests(&self, now: Time) -> Result<(), String> {
+        let (mut interest, mut needed) = (self.interest.clone(), Interest::default());
+        for listener in &self.listeners {
+            needed.listen(&listener.subjects, None, &mut Recent::new(0));
+        }
+        interest.forget(now);
+        if interest.subjects() != needed.subjects() {
+            return Err(format!("asking for {:?}", interest.subjects()));
+        }
+        self.listeners.iter().for_each(|listener| interest.leave(&listener.subjects, now));
+        interest.forget(now);
+        if !interest.is_empty() {
+            return Err(format!("{interest:?} when all have left"));
+        }
+        let bytes = |heard: &Heard| if let Heard::Event(it) = heard { it.value.len() } else { 0 };
+        let (_, all) = self.recent.from(Place { next: 0, ..self.recent.end() });
+        let (count, bytes) = all.fold((0, 0), |(count, sum), it| (count + 1, sum + bytes(it)));
+        if count > MAX_RECENT || bytes > MAX_RECENT_BYTES {
+            return Err(format!("{count} events of {bytes} bytes"));
+        }
+        let Some(Crowded { mut saying, mut speakers, .. }) = self.crowded.clone() else {
+            return Ok(());
+        };
+        speakers.want(&[], now);
+        saying.forget(now.after_ms(SPOKEN_MS));
+        if speakers != Speakers::default() || saying.subjects().next().is_some() {
+            return Err(format!("{speakers:?} and {saying:?} when all is over"));
+        }
+        Ok(())
     }
 
     /// Asks those whom it follows, but for those whose answer it waits for.

@@ -1,0 +1,38 @@
+//! What a voter keeps in the end is what it would have if it started again now, and nothing else.
+
+use quorate_core::log::Log;
+use quorate_core::machine::Machine;
+use quorate_sim::View;
+
+use super::Voters;
+
+impl Voters {
+    /// Looks at a voter, once nobody waits for anything.
+    pub(super) fn at_rest(&self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
+        let Some(log) = view.machine(node) else { return Ok(()) };
+        log.check_at_rest();
+        let is_gone = |other: &usize| !log.members().has(&view.id(*other));
+        let is_kept = |other: &usize| *other != node && log.matched(&view.id(*other)).is_some();
+        if let Some(gone) = (0..self.nodes).filter(is_gone).find(is_kept) {
+            return Err(format!("node {node} keeps a book for {gone}, which is no member"));
+        }
+        let mut again = Log::new(self.timing, 0);
+        view.log(node).iter().for_each(|(_, record)| again.restore(record.clone()));
+        let told = |log: &Log| (log.base(), log.last(), log.promised(), log.members().clone());
+        if told(&again) != told(log) {
+            return Err(format!(
+                "node {node} has {:?}, and would have {:?}",
+                told(log),
+                told(&again)
+            ));
+        }
+        // What a snapshot covers is at hand no more, and all else is.
+        let mut all = 1..=log.last().index;
+        match all.find(|index| again.get(*index) != log.get(*index)) {
+            Some(index) => {
+                Err(format!("entry {index} of node {node} is not what it has written down"))
+            }
+            None => Ok(()),
+        }
+    }
+}
