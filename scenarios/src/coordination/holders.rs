@@ -11,7 +11,7 @@ pub(crate) static SCENARIOS: [Named; 16] = scenarios! { "cluster", Coordination,
     step_downs "holders are asked to give back what they hold all the time" ["held", "stepped down"];
     many_candidates "many want one name, with priorities, and each has its turn" ["held", "released"];
     leases_at_the_bound "clocks drift as far as they may" ["held", "released"];
-    leases_beyond_the_bound "clocks drift farther than they may: tokens still protect" ["held", "old token refused"];
+    leases_beyond_the_bound "clocks drift farther than they may: tokens still protect" *quorate_sim::joined![super::kinds::LOST, &["held", "old token refused"]];
     paused_holders "whoever holds is paused, and wakes when it holds no longer" ["held", "lease expired", "old token refused"];
     late_releases "what expired is given back, when another has it" ["held", "lease expired"];
     hung_holders "the applications of a node hang, while its network side goes on" ["held", "zombie"];

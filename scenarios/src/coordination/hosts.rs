@@ -8,7 +8,7 @@ use super::agreed::Asking;
 use super::contender::Said;
 use super::member::{INIT, REFUSED};
 use super::watcher::{Next, Watcher};
-use super::{Ask, Awaited, Coordination, Waiting, any};
+use super::{Ask, Awaited, Coordination, Waiting, any, kinds};
 use crate::registry::marks;
 
 impl Coordination {
@@ -207,15 +207,8 @@ impl Coordination {
         match said {
             Said::Holds { .. } => cx.mark("held"),
             Said::Lost { loss } => {
-                use cluster::Loss::{Expired, Released, SteppedDown, Taken, Zombie};
-                cx.mark(match loss {
-                    Expired => "lease expired",
-                    Zombie => "zombie",
-                    Released => "released",
-                    SteppedDown => "stepped down",
-                    Taken => "taken",
-                });
-                if self.steadfast && matches!(loss, Expired | Taken) {
+                cx.mark(kinds::lost(&loss));
+                if self.steadfast && matches!(loss, cluster::Loss::Expired | cluster::Loss::Taken) {
                     cx.fail(format!("a lease that was kept alive is lost: {loss}"));
                 }
             }

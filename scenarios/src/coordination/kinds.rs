@@ -1,7 +1,7 @@
 //! What the scenarios of clusters must reach: each thing that is done to one, and that a node is asked and says. Requests
 //! and their errors are in `any.rs`.
 
-use quorate_core::cluster::{Command, Event, Health, Seat};
+use quorate_core::cluster::{Command, Event, Health, Loss, Seat};
 use quorate_core::registry::SnapshotError;
 use quorate_sim::marks;
 
@@ -75,5 +75,15 @@ marks! {
         Event::Covered => "covered",
         Event::Halted(SnapshotError::Version(_)) => "halted by a later version",
         Event::Halted(SnapshotError::Malformed) => "halted by damage",
+    }
+    /// Why a holder holds no longer.
+    lost(Loss) in LOST {
+        Loss::Expired => "lease expired",
+        Loss::Released => "released",
+        Loss::Taken => "taken",
+        ;
+        // `hung_holders` and `step_downs` reach these.
+        Loss::Zombie => "zombie",
+        Loss::SteppedDown => "stepped down",
     }
 }

@@ -1,4 +1,4 @@
-//! A mark for each thing that a parent asks of overlay and providers.
+//! A mark for each thing that a parent asks of overlay and providers, and that they tell it.
 
 use quorate_core::{overlay, providers};
 use quorate_sim::marks;
@@ -13,7 +13,15 @@ marks! {
         overlay::Command::Forget(_) => "overlay: forget",
         overlay::Command::Unreached(_) => "overlay: unreached",
         ;
+        // `overlay_alone` reaches it.
         overlay::Command::Comes(_) => "overlay: comes",
+    }
+    /// What an overlay tells.
+    linked(overlay::Event) in LINKED {
+        overlay::Event::Dial(_) => "overlay: dial",
+        overlay::Event::Undial(_) => "overlay: undial",
+        overlay::Event::Release(_) => "overlay: release",
+        overlay::Event::Measured(..) => "overlay: measured",
     }
     /// What providers are told.
     offered(providers::Command) in OFFERED {
@@ -24,5 +32,10 @@ marks! {
         providers::Command::Seek(_) => "providers: seek",
         providers::Command::Has(..) => "providers: has",
         providers::Command::Forget(_) => "providers: forget",
+    }
+    /// What providers tell.
+    found(providers::Event) in FOUND {
+        providers::Event::Provided(..) => "providers: provided",
+        providers::Event::Sought(_) => "providers: sought",
     }
 }

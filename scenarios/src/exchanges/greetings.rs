@@ -4,8 +4,8 @@
 mod reference;
 
 use quorate_core::handshake::{
-    Command, Config, Event, Handshake, Introduction, MAX_ADDRESS, MAX_EXTENSION, MAX_PEERS,
-    Message, RETRY_MS, Reason,
+    Command, Config, Event, Failure, Handshake, Introduction, MAX_ADDRESS, MAX_EXTENSION,
+    MAX_PEERS, Message, RETRY_MS, Reason,
 };
 use quorate_core::hash::Hash;
 use quorate_core::machine::{Input, Machine, NodeId};
@@ -44,9 +44,14 @@ marks! {
         Event::Refused { reason: Reason::TooOld, .. } => "refused as too old",
         Event::Refused { reason: Reason::TooNew, .. } => "refused as too new",
         Event::Refused { reason: Reason::OtherNetwork, .. } => "refused as of another mesh",
-        Event::Refused { .. } => "refused",
+        Event::Refused { reason: Reason::NotAMember, .. } => "refused as no member",
+        Event::Refused { reason: Reason::Removed, .. } => "refused as removed",
+        Event::Refused { reason: Reason::Full, .. } => "refused for want of room",
+        Event::Refused { reason: Reason::Misbehaved, .. } => "refused as ill-behaved",
+        Event::Refused { reason: Reason::Unknown(_), .. }
+        | Event::RefusedBy { reason: Reason::Unknown(_), .. } => "a reason of a later version",
         Event::RefusedBy { .. } => "was refused",
-        Event::Failed { .. } => "gave up a silent peer",
+        Event::Failed { reason: Failure::Silent, .. } => "gave up a silent peer",
     }
 }
 

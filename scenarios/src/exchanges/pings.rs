@@ -9,20 +9,25 @@ use quorate_core::detector::{
     PAUSE_MS, SUSPECT_INTERVALS, Status,
 };
 use quorate_core::machine::{Input, Machine, NodeId, Time, WallTime, earliest};
-use quorate_sim::marks;
+use quorate_sim::{joined, marks};
 
 use super::desk::{Desk, Did, Window, name, wakes};
 
 const PEERS: u64 = 3;
 
 marks! {
-    told(Event) in MARKS {
+    asked(Command) in ASKED {
+        Command::Heard(_) => "heard otherwise",
+    }
+    told(Event) in TOLD {
         Event::Alive { .. } => "alive",
         Event::Suspect { .. } => "suspect",
         Event::Dead { .. } => "dead",
         Event::Unwatched { .. } => "unwatched",
     }
 }
+
+pub(super) const MARKS: &[&str] = joined![ASKED, TOLD];
 
 #[derive(Clone, Debug)]
 pub(super) struct Pings {
@@ -175,6 +180,9 @@ impl Pings {
     }
 
     fn step(&mut self, desk: &mut Desk, input: Input<Detector>) {
+        if let Input::Command(command) = &input {
+            desk.mark(asked(command));
+        }
         self.wake(desk.now);
         let did = desk.step(name(PEERS), &mut self.machine, input.clone());
         let should = self.takes(desk, &input);

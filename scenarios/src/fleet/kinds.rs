@@ -1,6 +1,9 @@
 //! What the scenario `fleet` must reach: each thing that a node is asked, says and refuses, and each way in which
 //! an action ends.
 
+use quorate_core::quorum::certificate::BadCertificate;
+use quorate_core::quorum::floor::Below;
+use quorate_core::quorum::maintainers::BadMaintainers;
 use quorate_core::quorum::{Command, Event, Outcome, Refusal, RunError};
 use quorate_sim::{joined, marks};
 
@@ -79,6 +82,24 @@ marks! {
         Outcome::NotStarted(_) => "ended: not started",
         Outcome::Interrupted { .. } => "ended: interrupted",
     }
+    /// Why a certificate proves nothing.
+    unproven(BadCertificate) in UNPROVEN {
+        BadCertificate::Number(_) => "certificate: too many signals, or none",
+        BadCertificate::Signal(_) => "certificate: a signal does not count",
+        BadCertificate::Different => "certificate: different proposals",
+        BadCertificate::WrongNetwork => "certificate: another network",
+        BadCertificate::NoQuorum { .. } => "certificate: no quorum",
+    }
+    /// Why a release may not run.
+    below(Below) in BELOW {
+        Below::NotNewer => "floor: not newer",
+        Below::NothingToTakeBack => "floor: nothing to take back",
+    }
+    /// Why a set of maintainers cannot be.
+    unfit(BadMaintainers) in UNFIT {
+        BadMaintainers::Number(_) => "maintainers: too many, or none",
+        BadMaintainers::Threshold(_) => "maintainers: no such quorum",
+    }
 }
 
 /// A refusal's own words are its mark.
@@ -98,6 +119,9 @@ pub(crate) const ALONE: &[&str] = joined![
     ASKED,
     SAID,
     ENDED,
+    UNPROVEN,
+    BELOW,
+    UNFIT,
     &["checkpoint", "limit: runs", "limit: certificates", "limit: claims at once"]
 ];
 /// All that has a move among the pairs.

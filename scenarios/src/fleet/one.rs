@@ -265,6 +265,7 @@ impl One {
             self.start((*self.model.config).clone())?;
         }
         shows::settings_are_judged(&self.model.config)?;
+        self.sets_are_judged()?;
         self.propose(rng)?;
         if self.nodes.len() > 100 { self.comes_last(rng) } else { Ok(()) }
     }

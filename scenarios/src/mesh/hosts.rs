@@ -15,6 +15,7 @@ use crate::actor::{Actor, Ask};
 impl Mesh {
     /// A node tells its host something.
     pub(super) fn told_host(&mut self, node: usize, event: Event, cx: &mut HostCx<'_, Self>) {
+        cx.mark(marks::said(&event));
         match event {
             Event::Written { result: Ok(link), .. } => {
                 self.last[node] = Some(link);

@@ -3,9 +3,9 @@
 //! Whatever a node can be asked, answers, tells or refuses has one. A further variant does not compile without its mark,
 //! and a mark that no scenario says to reach fails a test: so nothing is added that no seed tries.
 
-use quorate_core::checkpoint::PruneError;
+use quorate_core::checkpoint::{PruneError, SnapshotError};
 use quorate_core::hash::Hash;
-use quorate_core::node::{Command, Disconnect, JoinError, Notice, Plan, WatchUpdate};
+use quorate_core::node::{Command, Disconnect, Event, JoinError, Notice, Plan, WatchUpdate};
 use quorate_core::store::{Change, Refusal, TooMuch, WriteError};
 use quorate_sim::joined;
 
@@ -16,7 +16,7 @@ use crate::lies::Lie;
 impl Mesh {
     /// The marks of all that its nodes are asked, tell and refuse: some scenario of meshes has to reach each.
     pub const MARKS: &[&str] =
-        joined![CHANGED, REFUSED, ASKED, NOTICED, CLOSED, PRUNED, JOINED, LOADED, TOLD];
+        joined![CHANGED, REFUSED, ASKED, SAID, NOTICED, CLOSED, PRUNED, JOINED, LOADED, TOLD];
 }
 
 quorate_sim::marks! {
@@ -94,6 +94,25 @@ quorate_sim::marks! {
         Command::Resync(_) => "watch begun anew",
     }
 
+    /// What a node tells its host.
+    said(Event) in SAID {
+        Event::Written { .. } => "said: written",
+        Event::Joined { .. } => "said: joined",
+        Event::Read { .. } => "said: read the log",
+        Event::Forget(_) => "said: forget",
+        Event::Replace(_) => "said: replace",
+        Event::Pruning { .. } => "said: pruning",
+        Event::Loaded { .. } => "said: loaded",
+        Event::Disconnect { .. } => "said: disconnect",
+        Event::Dial { .. } => "said: dial",
+        Event::Undial(_) => "said: undial",
+        Event::Release(_) => "said: release",
+        Event::Watched { .. } => "said: watched",
+        Event::Notice(_) => "said: notice",
+        Event::Cluster(_) => "said: of its cluster",
+        Event::Content(_) => "said: of content",
+    }
+
     /// What a node has noticed.
     noticed(Notice) in NOTICED {
         Notice::Opened(_) => "peer opened",
@@ -124,6 +143,8 @@ quorate_sim::marks! {
         Notice::Pruned { absent: false, .. } => "pruned",
         Notice::Pruned { absent: true, .. } => "pruned while absent",
         Notice::SnapshotTaken { .. } => "snapshot taken",
+        Notice::SnapshotRefused { error: SnapshotError::Silent, .. } => "snapshot does not go on",
+        // Each of the other reasons has its mark in `stores`, or is tried in `store_limits`.
         Notice::SnapshotRefused { .. } => "snapshot refused",
         ;
         // Fails the run.

@@ -4,8 +4,13 @@
 
 mod node;
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
-use quorate_core::entry::{Draft, Entry, EntryError, Header, Link, Newcomers, Op};
+use quorate_core::entry::{
+    Draft, Entry, EntryError, Header, Link, MAX_BODY_BYTES, MAX_ENTRY_BYTES, Newcomers, Op,
+};
 use quorate_core::hash::Hash;
 use quorate_core::hlc::Hlc;
 use quorate_core::identity::{Claim, Identity, Signature};
@@ -20,12 +25,13 @@ use quorate_core::value::{self, Found};
 use quorate_sim::Rng;
 
 use super::draw::Dice;
+use super::marks::{UNFORMED, unformed};
 use crate::memo::remembered_identity;
 
 /// A limit's mark, and what tries it.
 type Limit = (&'static str, fn(&mut Rng));
 
-pub(super) const LIMITS: [Limit; 14] = [
+pub(super) const LIMITS: [Limit; 15] = [
     ("orphans of an author", |rng| orphans(rng, 2_048, (1, 1), 0)),
     ("orphans from a peer", |rng| orphans(rng, 4_096, (4, 1), 0)),
     ("orphans in all", |rng| orphans(rng, 8_192, (8, 4), 0)),
@@ -40,6 +46,7 @@ pub(super) const LIMITS: [Limit; 14] = [
     ("forms of a reference", references),
     ("watches of a node", node::watches),
     ("pruning refused: too many chains", node::chains),
+    ("snapshots that leave something out", node::snapshots),
 ];
 
 pub(super) const MARKS: [&str; LIMITS.len()] = {
@@ -334,8 +341,42 @@ fn sets(rng: &mut Rng) {
     }
 }
 
-/// There is one encoding, and anything else is refused.
+/// Why an entry is none.
+type Refused<'a> = &'a dyn Fn(Result<Entry, EntryError>) -> Option<EntryError>;
+
+/// Entries are refused for every reason that there is.
 fn entries(_: &mut Rng) {
+    let untried = RefCell::new(UNFORMED.iter().copied().collect::<BTreeSet<_>>());
+    let refused = |made: Result<Entry, EntryError>| {
+        made.err().inspect(|error| {
+            untried.borrow_mut().remove(unformed(error));
+        })
+    };
+    encodings(&refused);
+    lengths(&refused);
+    assert_eq!(untried.into_inner(), BTreeSet::new(), "no entry is refused for that");
+}
+
+/// The longest body is written and read, and no longer one; what is longer than any entry is not looked at.
+fn lengths(refused: Refused<'_>) {
+    let zeros = vec![0; MAX_ENTRY_BYTES + 1];
+    let signed = |bytes: usize| {
+        let (ops, parents) = (&[Op::Put { key: b"k", value: &zeros[..bytes] }], Vec::new());
+        let draft =
+            Draft { store: Hash::ZERO, seq: 1, prev: Hash::ZERO, parents, hlc: Hlc(1), ops };
+        Entry::sign(&author(0), draft)
+    };
+    // The number of operations, the kind, the key with its length, and the length of the value.
+    let most = MAX_BODY_BYTES - (1 + 1 + 2 + 3);
+    assert_eq!(refused(signed(most).and_then(|it| Entry::decode(it.bytes().clone()))), None);
+    assert_eq!(refused(signed(most + 1)), Some(EntryError::BodyTooLong));
+    let zeros = Bytes::from(zeros);
+    assert_ne!(refused(Entry::decode(zeros.slice(1..))), Some(EntryError::TooLong));
+    assert_eq!(refused(Entry::decode(zeros)), Some(EntryError::TooLong));
+}
+
+/// There is one encoding, and anything else is refused.
+fn encodings(refused: Refused<'_>) {
     let good = Bench::new(0, 0).chain(1, 2, b"v", |_| true).remove(1);
     let body = &good.bytes()[good.head().len()..];
     let decoded = |change: &dyn Fn(&mut Header), body: &[u8]| {
@@ -344,7 +385,7 @@ fn entries(_: &mut Rng) {
         change(&mut header);
         let bytes =
             [&postcard::to_allocvec(&header).expect("a header")[..], &[1; 64], body].concat();
-        Entry::decode(bytes.into()).err()
+        refused(Entry::decode(bytes.into()))
     };
     let link = |by: u8, seq| Link { author: NodeId([by; 32]), seq, hash: Hash::ZERO };
     let headers: [&dyn Fn(&mut Header); 9] = [

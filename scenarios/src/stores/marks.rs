@@ -2,6 +2,7 @@
 
 use quorate_core::bookmark::Lost;
 use quorate_core::checkpoint::SnapshotError;
+use quorate_core::entry::EntryError;
 use quorate_core::sigchain::ProofError;
 use quorate_core::store::{Change, Outcome, Refusal, TooMuch, WriteError};
 use quorate_core::watch::Update;
@@ -116,6 +117,16 @@ marks! {
         Outcome::Members => "Members",
         Outcome::Forgotten(_) => "Forgotten",
     }
+    /// Why an entry is none. "forms of an entry" in `store_limits` fails unless it has come by each.
+    unformed(EntryError) in UNFORMED {
+        EntryError::Malformed => "form: Malformed",
+        EntryError::UnknownFormat => "form: UnknownFormat",
+        EntryError::TooLong => "form: TooLong",
+        EntryError::WrongBody => "form: WrongBody",
+        EntryError::BodyTooLong => "form: BodyTooLong",
+        EntryError::OpCount => "form: OpCount",
+        EntryError::KeyLength => "form: KeyLength",
+    }
     /// Why a proof is none.
     unproven(ProofError) in UNPROVEN {
         ProofError::Malformed => "proof: Malformed",
@@ -131,6 +142,7 @@ marks! {
         SnapshotError::WrongRoot => "snapshot: WrongRoot",
         SnapshotError::NotStable => "snapshot: NotStable",
         ;
+        // `store_limits` reaches the first two, and `long_snapshots` the last.
         SnapshotError::CutShort | SnapshotError::OmitsMembers | SnapshotError::Silent => "only a node says so",
     }
     /// What a watcher hears.

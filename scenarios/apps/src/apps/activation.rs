@@ -5,12 +5,33 @@
 
 use quorate_core::apps::activation::{Activation, Command, Event, Planned, Step};
 use quorate_sim::trial::Named;
-use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, ms, scenarios};
+use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, marks, ms, scenarios};
 use serde::{Deserialize, Serialize};
 
 pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "apps", Way;
-    activation "a program comes up and goes down, and steps take long, fail and hang" ["up", "down", "failed", "cancelled", "halted"];
+    activation "a program comes up and goes down, and steps take long, fail and hang" *joined![ASKED, SAID];
 };
+
+marks! {
+    /// What the machine is told.
+    asked(Command) in ASKED {
+        Command::Up { .. } => "is to come up",
+        Command::Down { by: None } => "is to go down",
+        Command::Down { by: Some(_) } => "is to go down in time",
+        Command::Ended { result: Ok(()), .. } => "step done",
+        Command::Ended { result: Err(_), .. } => "step failed",
+    }
+    /// What it tells its host.
+    said(Event) in SAID {
+        Event::Do { .. } => "does",
+        Event::Undo { .. } => "undoes",
+        Event::Cancel { .. } => "cancelled",
+        Event::Halt { .. } => "halted",
+        Event::Risen { .. } => "up",
+        Event::Failed { .. } => "failed",
+        Event::Fallen { .. } => "down",
+    }
+}
 
 const STEPS: [Step; 7] = [
     Step::Seal,
@@ -72,14 +93,12 @@ impl Way {
                 cx.command_after(takes_us, Command::Ended { run: *run, result });
             }
             Event::Cancel { run } => {
-                cx.mark("cancelled");
                 let running = self.running.take();
                 if !running.is_some_and(|(this, _, down, _)| this == *run && !down) {
                     return Err(format!("{run} is cancelled, and {running:?} runs"));
                 }
             }
             Event::Halt { run } => {
-                cx.mark("halted");
                 if !self.running.is_some_and(|(this, _, down, _)| this == *run && down) {
                     return Err(format!("{run} is ended by force, and {:?} runs", self.running));
                 }
@@ -90,16 +109,13 @@ impl Way {
                 cx.command_after(takes_us, Command::Ended { run: *run, result: Ok(()) });
             }
             Event::Failed { .. } => {
-                cx.mark("failed");
                 // Either it said so itself, or it was cancelled for its time.
                 self.running = None;
             }
             Event::Risen { .. } => {
-                cx.mark("up");
                 self.running = None;
             }
             Event::Fallen { .. } => {
-                cx.mark("down");
                 self.ends(cx.now())?;
                 self.there.retain(|step| step.leaves());
                 if !self.there.is_empty() {
@@ -166,7 +182,12 @@ impl System for Way {
         }
     }
 
+    fn commanded(command: &Command, view: &View<'_, Self>) {
+        view.mark(asked(command));
+    }
+
     fn event(&mut self, _: usize, event: Event, cx: &mut HostCx<'_, Self>) {
+        cx.mark(said(&event));
         if let Err(reason) = self.heard(&event, cx) {
             cx.fail(reason);
         }

@@ -7,18 +7,32 @@
 
 use quorate_core::apps::holding::{Command, Event, Holding, Seen};
 use quorate_core::machine::{Cx, Events, Input, Machine, Time, WallTime, earliest};
-use quorate_sim::Rng;
+use quorate_sim::{Rng, joined, marks};
 
 use super::drawn::{node, one_in};
 use super::{Mark, any, same};
 
-pub(super) const MARKS: &[&str] = &[
-    "taken off again",
-    "left to the system",
-    "cannot be had",
-    "cannot be kept",
-    "claimed by another",
-    "lapsed",
+marks! {
+    /// What the machine is told. What it asks for has its marks in `app_address`.
+    told(Command) in TOLD {
+        Command::Until(_) => "told how long",
+        Command::Done(Ok(_)) => "the system answers",
+        Command::Done(Err(_)) => "the system fails",
+        Command::Claimed(_) => "told of a claim",
+        Command::Leave => "told to leave",
+    }
+}
+
+pub(super) const MARKS: &[&str] = joined![
+    TOLD,
+    &[
+        "taken off again",
+        "left to the system",
+        "cannot be had",
+        "cannot be kept",
+        "claimed by another",
+        "lapsed",
+    ]
 ];
 
 const SECOND_MS: u64 = 1_000;
@@ -88,6 +102,7 @@ pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
                 None
             }
         };
+        command.iter().map(told).for_each(mark);
         it.hears(command.as_ref(), mark);
         let (cx, mut events) = (
             Cx { me: node(0), now: it.now, wall: WallTime::ZERO, entropy: 0 },

@@ -73,7 +73,11 @@ fn snapshot(bench: &Bench, ballot: Ballot, data: Bytes) -> Body {
 }
 
 /// The snapshot is of a later version, or it is cut short; why the node has halted.
-pub(super) fn halts(mut bench: Bench, leader: Ballot, later: bool) -> Result<SnapshotError, String> {
+pub(super) fn halts(
+    mut bench: Bench,
+    leader: Ballot,
+    later: bool,
+) -> Result<SnapshotError, String> {
     let mut data = bench.cluster.registry().encode().to_vec();
     let why = if later {
         data[0] += 1;

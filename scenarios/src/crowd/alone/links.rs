@@ -8,11 +8,12 @@ use quorate_core::machine::{Input, Machine, NodeId};
 use quorate_core::overlay::{Command, MAX_CONTACTS, Message, Overlay};
 
 use crate::alone::drawn::{Draws, name};
-use crate::crowd::kinds::{STEERED, steered};
+use crate::crowd::kinds::{LINKED, STEERED, steered};
 use model::Model;
 
 pub(in crate::crowd) const MARKS: &[&str] = quorate_sim::joined![
     STEERED,
+    LINKED,
     &[
         "overlay: comes",
         "a spare gives way",

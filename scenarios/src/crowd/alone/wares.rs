@@ -15,12 +15,13 @@ use quorate_core::providers::{
 };
 
 use crate::alone::drawn::{Done, Draws, name};
-use crate::crowd::kinds::{OFFERED, offered};
+use crate::crowd::kinds::{FOUND, OFFERED, offered};
 use crate::crowd::providing::{NETWORK, content, identity, light, subjects};
 use model::{BUCKETS, MAX_ANSWERS, Model, bucket};
 
 pub(in crate::crowd) const MARKS: &[&str] = quorate_sim::joined![
     OFFERED,
+    FOUND,
     &[
         "an announcement is refused",
         "an announcement expires",

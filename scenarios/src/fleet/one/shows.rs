@@ -4,15 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::machine::NodeId;
+use quorate_core::quorum::maintainers::BadMaintainers;
 use quorate_core::quorum::nostr::MAX_EVENT_BYTES;
 use quorate_core::quorum::report::{Publication, SignedReport};
 use quorate_core::quorum::waves::{Policy, order};
-use quorate_core::quorum::{Certificate, Config};
+use quorate_core::quorum::{Certificate, Config, Maintainers};
 use quorate_sim::Rng;
 
 use super::rollout::{BATCH, Rollout, Seat};
 use super::words::{self, is_sealed, key};
-use super::{NETWORK, One, So};
+use super::{NETWORK, One, So, kinds};
 use crate::alone::{Draws as _, all_same, same};
 
 /// A page has so many reports.
@@ -69,7 +70,7 @@ impl One {
         same("nodes are listed by their waves", waves.is_sorted(), true)
     }
 
-    fn shows_its_past(&self) -> So {
+    fn shows_its_past(&mut self) -> So {
         let (kept, past) = (self.node.kept(), &self.model.past);
         same("its maintainers are", kept.maintainers(), &past.maintainers)?;
         let votes = kept.tally().votes().values().map(|it| (&*it.event, &it.signal.proposal));
@@ -92,7 +93,9 @@ impl One {
         for wish in self.wishes.iter().chain(past.certified.iter().take(4).map(|it| &it.0)) {
             let (id, of) = (wish.id, &wish.proposal);
             same("halted", kept.is_halted(id), past.is_halted(id))?;
-            same("it may run", (kept.admits(of).is_ok(), of), (past.admits(id, of), of))?;
+            let below = kept.admits(of).err();
+            self.marks.extend(below.as_ref().map(kinds::below));
+            same("it may run", (below.is_none(), of), (past.admits(id, of), of))?;
         }
         same("it falls back to", self.node.falls_back_to(), past.falls_back_to(&self.model.config))
     }
@@ -120,7 +123,26 @@ impl One {
             (sound && enough && wish.proposal.network == NETWORK).then_some(&wish.proposal);
         let certificate =
             Certificate { signals: votes.iter().map(|it| it.event.clone()).collect() };
-        same("it proves", certificate.check(&set, NETWORK, is_sealed).ok().as_ref(), proves)
+        let checked = certificate.check(&set, NETWORK, is_sealed);
+        self.marks.extend(checked.as_ref().err().map(kinds::unproven));
+        same("it proves", checked.ok().as_ref(), proves)
+    }
+
+    /// There are 1 to 64 maintainers, of whom one to all make a quorum.
+    pub(super) fn sets_are_judged(&mut self) -> So {
+        let sets = [
+            (0, 1, Some(BadMaintainers::Number(0))),
+            (1, 1, None),
+            (64, 64, None),
+            (65, 1, Some(BadMaintainers::Number(65))),
+            (3, 0, Some(BadMaintainers::Threshold(0))),
+            (3, 4, Some(BadMaintainers::Threshold(4))),
+        ];
+        sets.into_iter().try_for_each(|(count, quorum, due)| {
+            let refused = Maintainers::new((0..count).map(key), quorum).err();
+            self.marks.extend(refused.as_ref().map(kinds::unfit));
+            same("a set is refused for", refused, due)
+        })
     }
 
     /// A report goes to relays with its tags; and with all its signals, if an event has room for them, or with none.

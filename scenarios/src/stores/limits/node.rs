@@ -1,13 +1,16 @@
-//! The limits that take a node around the store, and no peer.
+//! The limits that take a node around the store, and no peer but one that is played by hand.
 
 use bytes::Bytes;
-use quorate_core::checkpoint::PruneError;
+use quorate_core::checkpoint::{self, Certificate, Checkpoint, Page, PruneError, SnapshotError};
 use quorate_core::entry::{Draft, Entry, Op};
+use quorate_core::handshake::{self, Introduction};
 use quorate_core::hash::Hash;
 use quorate_core::hlc::Hlc;
 use quorate_core::identity::{Identity, Signature};
 use quorate_core::machine::{Cx, Input, Machine, NodeId, Time};
-use quorate_core::node::{Body, Command, Config, Event, Node, Record, StoreRecord, WatchUpdate};
+use quorate_core::node::{
+    Body, Command, Config, Event, Message, Node, Notice, Record, StoreRecord, WatchUpdate,
+};
 use quorate_core::store::Change;
 use quorate_core::watch::Pattern;
 use quorate_sim::Rng;
@@ -94,6 +97,63 @@ pub(super) fn chains(rng: &mut Rng) {
     }
 }
 
+/// A snapshot is refused that ends too soon, and one that all have signed, but which leaves an invitation out.
+pub(super) fn snapshots(_: &mut Rng) {
+    let mut bench = Bench::new(0, 1);
+    let put = Change::Put { key: "k".into(), value: "v".into() };
+    for change in [Change::Invite { node: author(2).id() }, put] {
+        bench.write(&[change]).expect("the founder writes");
+    }
+    let (stored, store, peer) = (bench.stored(), &bench.store, author(1).id());
+    let mut log = vec![Body::Founding { founding: store.founding(), contacts: Vec::new() }];
+    log.extend(stored.iter().map(|entry| Body::Entry(entry.bytes().clone())));
+    let marks = store.marks();
+    let mut lasting = store.lasting(&marks);
+    lasting.retain(|it| it.seq != 2);
+    let (entries, bytes) =
+        (lasting.len() as u64, lasting.iter().map(|it| u64::from(it.meta.bytes)).sum());
+    let (absent, root) = (Vec::new(), checkpoint::root(&lasting));
+    let checkpoint =
+        Checkpoint { store: store.id(), at: WALL, marks, absent, entries, bytes, root };
+    let signed = |by: Identity| (by.id(), checkpoint::sign(&by, &checkpoint.digest()));
+    let mut signatures: Vec<_> = (0..3).map(author).map(signed).collect();
+    signatures.sort_by_key(|(by, _)| *by);
+    let certificate = Certificate { checkpoint, signatures };
+    let page = lasting.iter().map(|it| {
+        let ops = it.effects.iter().map(|(op, _)| *op).collect();
+        (stored[it.seq as usize - 1].bytes().clone(), ops)
+    });
+    for (entries, error) in
+        [(Vec::new(), SnapshotError::CutShort), (page.collect(), SnapshotError::OmitsMembers)]
+    {
+        let mut node = started(&log);
+        greet(&mut node, peer);
+        let mut hears = |said| -> Vec<Event> {
+            let message = Message::Checkpoint(said);
+            told(&mut node, Input::Message { from: peer, message }).collect()
+        };
+        hears(checkpoint::Message::Stable(certificate.clone()));
+        let said = hears(checkpoint::Message::Page(Page { root, entries }));
+        let refused = Event::Notice(Notice::SnapshotRefused { from: peer, error });
+        assert!(said.contains(&refused), "not refused as {error:?}: {said:?}");
+    }
+}
+
+/// A member comes, and answers the node's greeting.
+fn greet(node: &mut Node, peer: NodeId) {
+    let hello =
+        step(node, Input::Link { peer, up: true }).0.into_iter().find_map(|did| match did {
+            Did::Sent(_, Message::Handshake(handshake::Message::Hello { nonce, introduction })) => {
+                Some((nonce, introduction))
+            }
+            _ => None,
+        });
+    let (nonce, own) = hello.expect("it greets");
+    let introduction = Introduction { session: 1, ..own };
+    let message = Message::Handshake(handshake::Message::Welcome { nonce, introduction });
+    step(node, Input::Message { from: peer, message });
+}
+
 /// The first author's node, with this in its log, when it has waited for peers in vain.
 fn started(log: &[Body]) -> Node {
     let mut node =
@@ -108,10 +168,15 @@ fn started(log: &[Body]) -> Node {
 }
 
 fn told(node: &mut Node, input: Input<Node>) -> impl Iterator<Item = Event> + use<> {
+    let did = step(node, input);
+    did.0.into_iter().filter_map(|did| if let Did::Said(event) = did { Some(event) } else { None })
+}
+
+fn step(node: &mut Node, input: Input<Node>) -> Doings<Node> {
     let (cx, mut did) = (
         Cx { me: node.id(), now: Time::ZERO.after_ms(60_000), wall: WALL, entropy: 0 },
         Doings(Vec::new()),
     );
     node.handle(cx, input, &mut did);
-    did.0.into_iter().filter_map(|did| if let Did::Said(event) = did { Some(event) } else { None })
+    did
 }

@@ -5,24 +5,38 @@
 mod model;
 
 use quorate_core::mux::{
-    BATCH_BYTES, Change, Class, FIRST_BYTES, MOST_UNREAD_BYTES, Mux, StreamId, Violation,
-    WAITING_BYTES,
+    BATCH_BYTES, Change, Class, FIRST_BYTES, MAX_NOTES_BYTES, MAX_STREAMS, MOST_UNREAD_BYTES, Mux,
+    StreamId, Violation, WAITING_BYTES,
 };
+use quorate_sim::{joined, marks};
 
 use crate::alone::drawn::Draws;
 use crate::streams::rules::{ALIVE, CREDIT, DATA, END, HELD_UP, OPEN, RESET, data, frame};
 use model::{Model, Note, bytes_of};
 
-pub(super) const MARKS: &[&str] = &[
-    "data of a stream that is gone",
-    "a stream goes in the middle of a frame",
-    "a writer is held up",
-    "a window grows",
-    "a slow reader holds a writer up",
-    "who has left gives credit",
-    "a stream that was left is sent to its end",
-    "beyond a credit that has grown",
-    "a flood is refused",
+marks! {
+    /// Why the other end loses the connection.
+    broken(Violation) in BROKEN {
+        Violation::Unknown(_) => "an unknown frame is refused",
+        Violation::Stray(_) => "a stray stream is refused",
+        Violation::Beyond(_) => "what is beyond a credit is refused",
+        Violation::Deaf => "who reads no answers is refused",
+        Violation::Flood => "a flood is refused",
+    }
+}
+
+pub(super) const MARKS: &[&str] = joined![
+    BROKEN,
+    &[
+        "data of a stream that is gone",
+        "a stream goes in the middle of a frame",
+        "a writer is held up",
+        "a window grows",
+        "a slow reader holds a writer up",
+        "who has left gives credit",
+        "a stream that was left is sent to its end",
+        "beyond a credit that has grown",
+    ]
 ];
 
 const STEPS: usize = 2_500;
@@ -88,6 +102,7 @@ pub(super) fn run(draws: &mut Draws) {
     }
     if draws.one_in(12) {
         floods(draws);
+        babbles(draws);
     }
 }
 
@@ -234,7 +249,7 @@ impl Both {
             "beyond a credit that has grown",
             due == Violation::Beyond(id) && may > FIRST_BYTES,
         );
-        assert_eq!(self.mux.clone().receive(&bytes), Err(due), "what comes of a breach");
+        refuses(self.mux.clone(), &bytes, due, draws);
     }
 
     fn compare(&mut self, draws: &mut Draws) {
@@ -268,6 +283,19 @@ fn floods(draws: &mut Draws) {
         }
     }
     let last = [frame(OPEN, 2 * full + 2, &[]), data(2 * full + 2, 1)].concat();
-    assert_eq!(mux.receive(&last), Err(Violation::Flood), "what comes of one byte more");
-    draws.mark("a flood is refused", true);
+    refuses(mux, &last, Violation::Flood, draws);
+}
+
+/// The other end says what has no meaning, or opens ever more streams and does not read that they are refused.
+fn babbles(draws: &mut Draws) {
+    refuses(Mux::new(true), &[HELD_UP + 1], Violation::Unknown(HELD_UP + 1), draws);
+    let count = MAX_STREAMS + MAX_NOTES_BYTES / frame(RESET, 0, &[]).len() + 1;
+    let opens: Vec<u8> = (1..=count as StreamId).flat_map(|n| frame(OPEN, 2 * n, &[])).collect();
+    refuses(Mux::new(true), &opens, Violation::Deaf, draws);
+}
+
+#[track_caller]
+fn refuses(mut mux: Mux, bytes: &[u8], due: Violation, draws: &mut Draws) {
+    draws.mark(broken(&due), true);
+    assert_eq!(mux.receive(bytes), Err(due), "what comes of a breach");
 }

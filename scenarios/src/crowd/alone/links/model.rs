@@ -13,6 +13,7 @@ use quorate_core::overlay::{
 };
 
 use crate::alone::drawn::{Done, Draws};
+use crate::crowd::kinds::linked;
 
 /// Who was silent rests for so long, twice as long each time, and no longer than that.
 const REST_MS: [u64; 2] = [1_000, 30_000];
@@ -94,6 +95,7 @@ impl Model {
     ) {
         let visits = matches!(input, Input::Tick) && self.links.is_empty() && visits(overlay, cx);
         let done = Done::by(overlay, cx, input.clone());
+        draws.marks.extend(done.told.iter().map(linked));
         let step = &mut Step { cx, done, after: overlay, draws };
         match input {
             Input::Start => {}

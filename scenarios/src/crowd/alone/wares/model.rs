@@ -13,6 +13,7 @@ use quorate_core::providers::{
 };
 
 use crate::alone::drawn::{Done, Draws};
+use crate::crowd::kinds::found;
 use crate::crowd::providing::{NETWORK, content};
 
 pub(super) const BUCKETS: usize = 16;
@@ -86,7 +87,9 @@ impl Model {
         (input, is_sound): (&Input<Providers>, bool),
         draws: &mut Draws,
     ) {
-        let step = &mut Step { cx, done: Done::by(providers, cx, input.clone()), draws };
+        let done = Done::by(providers, cx, input.clone());
+        draws.marks.extend(done.told.iter().map(found));
+        let step = &mut Step { cx, done, draws };
         match input {
             Input::Start | Input::Tick => {}
             Input::Command(command) => self.command(step, command),
