@@ -88,10 +88,11 @@ impl Replication {
         self.kept.history.stand()
     }
 
-    /// How it came to be as it is, for a peer that compares pages. A lost copy has nothing to give, whatever was written to it since.
+    /// How it came to be as it is, for a peer that compares pages. A lost copy gives [`History::LOST`], whatever was written
+    /// to it since.
     #[must_use]
     pub fn history(&self) -> &History {
-        if self.lost { History::NONE } else { &self.kept.history }
+        if self.lost { History::LOST } else { &self.kept.history }
     }
 
     /// How it came to be as it is, whether that counts or not.
@@ -220,7 +221,8 @@ impl Replication {
 
     /// Says where this copy stands, once that is durable.
     fn tell(&self, step: &mut Step<'_>, to: NodeId) {
-        let stands = Message::Stands { token: self.kept.promised, stand: self.history().stand() };
+        let stand = if self.lost { Stand::default() } else { self.stand() };
+        let stands = Message::Stands { token: self.kept.promised, stand };
         if bug!(acknowledged_before_it_is_durable) {
             return step.fx.send_now(to, stands);
         }
@@ -304,7 +306,7 @@ impl Replication {
             return self.member_fetched(step, from, found);
         }
         // The primary may have lost everything since it asked, and commits may be here alone. If not, it asks again.
-        if let Some((change, history)) = found.filter(|(_, history)| history != History::NONE) {
+        if let Some((change, history)) = found.filter(|(_, history)| history != History::LOST) {
             self.replace(step, change, history);
             self.tell(step, from);
         }

@@ -43,9 +43,9 @@ pub struct History {
 }
 
 impl History {
-    /// That of a copy without anything.
-    pub(crate) const NONE: &History =
-        &History { turns: Vec::new(), last: Position { txid: 0, checksum: 0 } };
+    /// What a lost copy gives in place of its own. No database stands there, not even an empty one, so it is never taken.
+    pub const LOST: &History =
+        &History { turns: Vec::new(), last: Position { txid: 0, checksum: u64::MAX } };
 
     /// The last change.
     #[must_use]

@@ -29,7 +29,7 @@
 //! **A copy that is lost.** Somebody overwrites a file, or a disk does, and the registry still counts on that copy. Its host says so
 //! ([`Command::Lost`]), and from then on it counts for nothing: it tells others that it has nothing, takes no single changes, since it could not
 //! know whether they are all, and gets the whole of another copy. It may even lead, but only with what another member has.
-//! Who was told to compare pages with it just before finds nothing there, and nothing never takes the place of what a copy has.
+//! Who was told to compare pages with it just before is given none, and keeps what it has.
 //!
 //! **Where we depart.** PacificA's primary and secondaries watch each other by leases, and a secondary that hears nothing takes over.
 //! Here the name is held by a lease of the registry's, and this protocol is only told of it; its safety needs the

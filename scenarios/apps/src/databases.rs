@@ -452,7 +452,7 @@ impl System for Databases {
         for (node, Keeper { copy, .. }) in view.machines() {
             let mut again = Replication::new(self.config);
             log_of(view, node).for_each(|record| again.restore(record.clone()));
-            if (again.promised(), again.history()) != (copy.promised(), copy.history()) {
+            if (again.promised(), again.own_history()) != (copy.promised(), copy.own_history()) {
                 return Err(format!("node {node} would be another copy if it started again"));
             }
         }

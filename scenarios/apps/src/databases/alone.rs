@@ -244,6 +244,7 @@ impl Desk {
             7 | 8 => {
                 let history = rng.pick(&self.theirs).cloned().filter(|_| rng.below(3) > 0);
                 let history = history.unwrap_or_else(|| self.state(rng));
+                let history = if rng.below(20) == 0 { History::LOST.clone() } else { history };
                 let found = (Change { stand: history.stand(), body: Bytes::new() }, history);
                 let ticket = self.ticket.saturating_sub(rng.below(6) / 5);
                 Command::Fetched { ticket, found: Some(found).filter(|_| rng.below(6) > 0) }

@@ -2,7 +2,7 @@
 //!
 //! - It refuses tokens below the highest that it has heard of, says so, and leads under none of them.
 //! - Its records since the last that holds everything are few, and come to what it remembers.
-//! - It gives nothing while it is lost, and takes no state in which there is nothing.
+//! - It gives nothing while it is lost, and takes nothing of one that is.
 //! - Who takes over writes its token until the registry has it, waits for the members and no longer than its patience,
 //!   fetches what one of them has beyond it, once, and takes nothing less.
 //! - What a primary does: [`primary`].
@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_core::machine::{Cx, Input, Machine, NodeId, Time};
 use quorate_core::replication::{
-    Change, Command, Config, Event, InSync, Message, Record, Registered, Replication, Stand, Why,
+    Change, Command, Config, Event, History, InSync, Message, Record, Registered, Replication,
+    Stand, Why,
 };
 
 use primary::Primary;
@@ -122,12 +123,12 @@ impl Reference {
         copy: &Replication,
     ) {
         self.hear(cx, input, did, copy);
-        let has = if copy.is_lost() { Stand::default() } else { copy.stand() };
         for it in did {
             match it {
                 Did::Kept(record) => self.kept(record),
                 Did::Told(event) => self.told(cx, input, event, copy),
                 Did::Sent(_, Message::Stands { token, stand }) => {
+                    let has = if copy.is_lost() { Stand::default() } else { copy.stand() };
                     assert_eq!((*token, *stand), (self.promised, has), "it says something else");
                 }
                 Did::Sent(to, message) => match &mut self.primary {
@@ -141,7 +142,8 @@ impl Reference {
         assert_eq!(copy.is_leading(), self.primary.is_some() || self.takeover.is_some());
         if did.iter().any(|it| matches!(it, Did::Kept(_))) {
             assert!(self.records <= RECORDS, "the log grows, and is not written down anew");
-            assert_eq!(copy.history().stand(), has, "it would give others something else");
+            let gives = if copy.is_lost() { History::LOST } else { copy.own_history() };
+            assert_eq!(copy.history(), gives, "it would give others something else");
             let of = |copy: &'_ Replication| (copy.promised(), copy.own_history().clone());
             assert_eq!(of(&self.written), of(copy), "a start would find something else");
             // Nothing is as good as lost.
@@ -216,8 +218,8 @@ impl Reference {
                 let is_taken = did.iter().any(|it| matches!(it, Did::Told(Event::Replaced { .. })));
                 let wanted = self.takeover.as_ref().and_then(|it| it.wanted);
                 let will_do = found.as_ref().is_some_and(|(_, history)| {
-                    let is_something = history.stand() != Stand::default();
-                    from.is_some() && is_something && wanted.is_none_or(|stand| history.has(stand))
+                    let counts = history != History::LOST;
+                    from.is_some() && counts && wanted.is_none_or(|stand| history.has(stand))
                 });
                 assert_eq!(is_taken, will_do, "a state is taken if it is what was asked for");
                 if let (Some((_, history)), true) = (found, is_taken) {
