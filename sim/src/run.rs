@@ -88,7 +88,8 @@ impl<S: System> Sim<S> {
             world.queue.push(at.0, Due::Action { index: index as u32 });
         }
         for node in 0..world.nodes.len() {
-            let at = world.nodes[node].rng.within(FIRST_START_US);
+            // What a plan does at the very end of that time comes after every start.
+            let at = world.nodes[node].rng.within(FIRST_START_US).min(FIRST_START_US.max - 1);
             world.queue.push(at, Due::Start { node: node as u16, life: 0 });
         }
         world.queue.push(run.active.0, Due::Heal);

@@ -249,6 +249,13 @@ impl Node {
         self.store.as_ref()
     }
 
+    /// Whether all that its chains stand for has had its effect: nothing is sealed and unread, and nothing that lasts of a
+    /// checkpoint is lost. Only then can a reader be given a [bookmark](quorate_store::bookmark).
+    #[must_use]
+    pub fn reads_all(&self) -> bool {
+        self.store.as_ref().is_some_and(Store::is_all_read) && !self.checkpoints.lacking
+    }
+
     fn start(&mut self, step: &mut Step<'_>) {
         let Cx { now, .. } = step.cx;
         self.restore_if_read(true);

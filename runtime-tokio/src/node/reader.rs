@@ -171,13 +171,14 @@ impl Moment {
         node.caught_up().await?;
         let parts = |store: &Store| {
             let (dag, chains) = (store.dag().clone(), store.chains().clone());
-            (store.id(), store.is_all_read(), dag, chains, Arc::clone(store.keyring()))
+            (store.id(), dag, chains, Arc::clone(store.keyring()))
         };
-        let look =
-            node.handle.query(move |machine, edge| (edge.moves(), machine.store().map(parts)));
-        let (number, parts) = look.await?;
-        let (store, is_all_read, dag, chains, keyring) = parts.unwrap_or_default();
-        let bookmark = if is_all_read { Bookmark::of(&Told::all(&chains), &chains) } else { None };
+        let look = node.handle.query(move |machine, edge| {
+            (edge.moves(), machine.reads_all(), machine.store().map(parts))
+        });
+        let (number, reads_all, parts) = look.await?;
+        let (store, dag, chains, keyring) = parts.unwrap_or_default();
+        let bookmark = if reads_all { Bookmark::of(&Told::all(&chains), &chains) } else { None };
         let snapshot = Snapshot { node: node.clone(), dag, chains: Arc::new(chains), keyring };
         let mut moment = Moment { number, store, snapshot, bookmark, since: None };
         if let Some(last) = last.filter(|last| last.store == store)

@@ -301,11 +301,15 @@ impl Mesh {
 
     /// Where in the node's log the record stands that has this place in its store.
     pub(super) fn place(&self, position: u64, log: &Log<Record>) -> Option<u64> {
-        if self.beside.is_none() {
-            return Some(position);
+        // After a sync that lied the last record may be gone, and its place is given out again.
+        let last = log.len().checked_sub(1).and_then(|at| log.get(at));
+        let has_moved = matches!(last, Some(Record::Store(it)) if it.position + 1 < log.len());
+        let own = self.beside.is_none().then_some(position);
+        if own.is_some() && !has_moved {
+            return own;
         }
         let is = |record: &Record| matches!(record, Record::Store(it) if it.position == position);
-        (position..log.len()).find(|at| log.get(*at).is_some_and(is))
+        (position..log.len()).find(|at| log.get(*at).is_some_and(is)).or(own)
     }
 
     /// What must hold after every step of `node`.

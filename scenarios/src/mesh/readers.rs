@@ -37,9 +37,11 @@ impl Mesh {
     /// The client number `reader` is told of so many changes, or of all if there are no more.
     pub(super) fn read_on(&mut self, reader: u8, most: u16, cx: &mut HostCx<'_, Self>) {
         let view = cx.view();
-        let store = view.machine(cx.node()).and_then(|actor| actor.node.store());
+        let node = view.machine(cx.node()).map(|actor| &actor.node);
         // Who cannot read all of it can tell nobody where he is.
-        let Some(store) = store.filter(|store| store.is_all_read()) else { return };
+        let Some(store) = node.filter(|node| node.reads_all()).and_then(|node| node.store()) else {
+            return;
+        };
         let keys = match reader % 4 {
             0 => Keys::all(),
             1 => Keys::From("k".to_owned()),

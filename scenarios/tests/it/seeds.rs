@@ -61,7 +61,8 @@ fn run(name: &str) {
 /// seats, two copies of which each had what the other lacked, word of a further one while a state is fetched, a late page of a
 /// snapshot, a peer that went while a page was read for it, a member's first burst in a large mesh, a snapshot that a pruning
 /// overtook, a node that was in another cluster meanwhile, a newcomer that went on alone, checkpoints of two stories, a proof
-/// against who was no member just then, a guest that was settled before its invitation.
+/// against who was no member just then, a guest that was settled before its invitation, a reader at a node that has lost what lasts, a
+/// primary that lost its copy while a member compared pages.
 #[test]
 fn what_failed_once_holds() {
     let seeds = [
@@ -111,6 +112,8 @@ fn what_failed_once_holds() {
         ("long_snapshots", 208),
         ("relayed", 103),
         ("slow_logs", 11),
+        ("mesh_pairs", 1_733),
+        ("database_operators", 5_997),
         ("cluster_several", 122),
         ("cluster_several", 294),
         ("cluster_several", 1_328),

@@ -409,6 +409,11 @@ impl Keeping {
         let history = self.keeper.handle.query(|machine, _| machine.copy.history().clone());
         let history: Result<History, Stopped> = self.keeper.runtime.block_on(history);
         let history = history.map_err(said)?;
+        if history == *History::LOST {
+            return Err(
+                "this copy is lost, and counts for nothing until it has another's".to_owned()
+            );
+        }
         let position = history.stand().position;
         let completed = match &self.has {
             Has::Copy(replica) if replica.checksum() == position.checksum => {
