@@ -271,7 +271,6 @@ impl System for Coordination {
                 Event::Answer { ticket, result } => self.answered(*ticket, result.clone(), cx),
                 Event::Watched { watch, update } => self.watched(*watch, update, cx),
                 Event::Covered if self.trims => rest::trim(cx),
-                Event::Covered => {}
                 Event::Halted(error) => cx.fail(format!("a snapshot cannot be read: {error}")),
                 Event::TakesPart => self.takes_part(node, cx),
                 Event::Encode { ticket, state } => {
@@ -281,7 +280,8 @@ impl System for Coordination {
                     cx.command_after(after_us, Ask::Cluster(Command::Encoded { ticket, data }));
                 }
                 // They are judged where they are said.
-                Event::Leading(_)
+                Event::Covered
+                | Event::Leading(_)
                 | Event::Stopped(_)
                 | Event::Joined(_)
                 | Event::Left(_)

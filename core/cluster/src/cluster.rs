@@ -74,12 +74,11 @@ mod watches;
 use applying::Compacting;
 use aside::Aside;
 use due::Due;
-pub use former::FormerSeat;
 pub use guard::{Guard, Loss};
 use leading::Leading;
 pub use message::{
-    Answer, Asked, Body, ClusterId, Command, Error, Event, Forwarded, Health, Message, Reach, Read,
-    Record, Request, Seat, State, WatchEnd, WatchUpdate,
+    Answer, Asked, Body, ClusterId, Command, Error, Event, FormerSeat, Forwarded, Health, Message,
+    Reach, Read, Record, Request, Seat, State, WatchEnd, WatchUpdate,
 };
 pub use recovery::{GENERATION, LOST_AFTER_MS};
 pub use report::{Counters, MemberStatus, Role, Standing, Status};

@@ -179,17 +179,7 @@ impl Keeper {
                     );
                 }
                 Outcome::Missing { author, from, to, .. } => {
-                    let is_member = self.reference.members.contains_key(author);
-                    assert!(is_member, "{outcome:?}, which has no effect");
-                    let top = self.reference.top(*author);
-                    let mut waiting = self.reference.waiting.values();
-                    let is_logged =
-                        waiting.any(|it| it.is_sheltered && it.known.at() == (*author, to + 1));
-                    let is_near = offered.is_none() || is_logged || *to <= top + DISTANCE_MAX;
-                    assert!(
-                        *from == top + 1 && from <= to && is_near,
-                        "{outcome:?}, and {top} are held"
-                    );
+                    self.judge_missing(*author, (*from, *to), offered.is_none());
                 }
                 Outcome::Released(_) if offered.is_some() => drop(self.note(Record::Released)),
                 Outcome::Waived(link) => {
@@ -223,6 +213,22 @@ impl Keeper {
                 | Outcome::Forked { .. } => {}
             }
         }
+    }
+
+    /// What is asked for is a member's, goes on from what is held, and could be kept; all can that a log needs.
+    fn judge_missing(&self, author: NodeId, (from, to): (u64, u64), is_read_again: bool) {
+        let (reference, top) = (&self.reference, self.reference.top(author));
+        assert!(
+            reference.members.contains_key(&author),
+            "{author:?} is waited for, and has no effect"
+        );
+        let mut waiting = reference.waiting.values();
+        let is_logged = waiting.any(|it| it.is_sheltered && it.known.at() == (author, to + 1));
+        let is_near = is_read_again || is_logged || to <= top + DISTANCE_MAX;
+        assert!(
+            from == top + 1 && from <= to && is_near,
+            "{from} to {to} of {author:?} are missed, and {top} held"
+        );
     }
 
     fn judge_refusal(&self, link: Link, reason: Refusal, authentic: Option<&Arc<Known>>) {

@@ -9,24 +9,10 @@
 //! known only one cluster writes none.
 
 use quorate_machine::Machine;
-use serde::{Deserialize, Serialize};
 
-use super::message::{ClusterId, Record};
+use super::message::{ClusterId, FormerSeat, Record};
 use super::{Cluster, MAX_FORMER, Step};
 use crate::log::{self, Ballot, Log, Position};
-
-/// A seat that a node had in a cluster before it came to be in another.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct FormerSeat {
-    /// In which.
-    pub cluster: ClusterId,
-    /// As of this index of its log the node was no member, or went on without it.
-    pub at: u64,
-    /// No entry that it had acknowledged there has a later ballot.
-    pub accepted: Ballot,
-    /// The highest that it had promised there.
-    pub promised: Ballot,
-}
 
 /// That a node has left the cluster in which it was last, or is again.
 #[derive(Clone, Copy, Debug)]

@@ -164,7 +164,7 @@ impl Cluster {
         }
         match body {
             Body::Join { since } if !self.has_left(cluster, *since) => {
-                self.join(step, cluster, *since)
+                self.join(step, cluster, *since);
             }
             Body::Log(_) | Body::Call => {
                 step.fx.send(from, Message { cluster, body: Body::Stranger });

@@ -559,7 +559,20 @@ pub enum Record {
         at: u64,
     },
     /// All seats that it had in other clusters than the present or the last one, oldest first.
-    Former(Vec<super::FormerSeat>),
+    Former(Vec<FormerSeat>),
+}
+
+/// A seat that a node had in a cluster before it came to be in another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct FormerSeat {
+    /// In which.
+    pub cluster: ClusterId,
+    /// As of this index of its log the node was no member, or went on without it.
+    pub at: u64,
+    /// No entry that it had acknowledged there has a later ballot.
+    pub accepted: Ballot,
+    /// The highest that it had promised there.
+    pub promised: Ballot,
 }
 
 impl Record {
