@@ -339,7 +339,14 @@ pub(super) fn cluster_several(seed: u64) -> (Several, Plan<Venture>) {
     let node = |rng: &mut Rng| rng.below(NODES as u64) as usize;
     let when = |rng: &mut Rng| SimTime(rng.within(Span::new(secs(1), active.0)));
     for _ in 0..220 {
-        plan = plan.op(when(&mut rng), node(&mut rng), venture(&mut rng));
+        let (at, node, venture) = (when(&mut rng), node(&mut rng), venture(&mut rng));
+        plan = plan.op(at, node, venture);
+        // The disk is busy, and hears at once that one cluster is over and the next founded.
+        if venture == Venture::Dissolve && seed % 16 == 11 {
+            plan = plan.op(SimTime(at.0 - 100), node, Venture::Write);
+            plan = plan.op(at.after_us(100), node, Venture::Write);
+            plan = plan.op(at.after_us(200), node, Venture::Found);
+        }
     }
     for _ in 0..rng.below(3) {
         let (at, alone) = (when(&mut rng), node(&mut rng));

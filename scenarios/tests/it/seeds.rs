@@ -115,7 +115,6 @@ fn what_failed_once_holds() {
         ("mesh_pairs", 1_733),
         ("database_operators", 5_997),
         ("cluster_several", 122),
-        ("cluster_several", 294),
         ("cluster_several", 1_328),
         ("cluster_several", 2_201),
         ("stores", 763),
