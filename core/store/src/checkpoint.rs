@@ -322,7 +322,7 @@ pub fn root(retained: &[Retained]) -> Hash {
 /// What lasts of two checkpoints together: what is among what lasts of both, or lies above the marks of the
 /// other. This is how sets with causal contexts are merged (Bieniusa and others 2012, figure 3: "elements
 /// in both, or in one and not covered by the other's version vector"). Where they list different entries at one
-/// place of a forked chain, that one stays whose mark does.
+/// place of a forked chain, that of the higher mark stays.
 #[must_use]
 pub fn merge(
     (marks, retained): (&[Mark], Vec<Retained>),

@@ -496,7 +496,7 @@ impl Store {
         let mut out = Vec::new();
         self.next_position = position;
         // A proof that was superseded later is in the log before its successor, so this order is right.
-        // Its author was a member when it was written down, and may be one again.
+        // It counts even if its author is no member now: that was one then, and may be again.
         if let Ok(fork) = proof.check(self.id, self.verify)
             && (self.membership.get(&fork.author).is_some()
                 || !bug!(proofs_against_strangers_lapse))

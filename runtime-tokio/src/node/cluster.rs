@@ -280,7 +280,7 @@ impl Cluster {
     /// # Errors
     ///
     /// [`Error::NotLost`] where the cluster may yet elect a leader; [`Error::GivesUp`], with all other voters, unless
-    /// `without` is just these.
+    /// `without` is just these; [`Error::NoCluster`] also from a newcomer that has heard of no voter, and has left now.
     pub async fn recover(
         &self,
         without: impl IntoIterator<Item = NodeId>,
