@@ -123,7 +123,7 @@ pub(super) async fn examine(hosted: &Hosted) -> Option<CheckDoc> {
         (false, 0) => format!("{}; what helps: quorate app status", named.join("; ")),
         (false, more) => format!("{}; and {more} more: quorate app status", named.join("; ")),
     };
-    let check = CheckDoc { check: "apps".to_owned(), ok: named.is_empty(), finding };
+    let check = CheckDoc::new("apps", named.is_empty(), finding);
     (!all.is_empty()).then_some(check)
 }
 

@@ -87,7 +87,7 @@ async fn accept_disk(hosted: &Hosted) -> Result<(), Failure> {
 }
 
 fn check(name: &str, ok: bool, finding: String) -> CheckDoc {
-    CheckDoc { check: name.into(), ok, finding }
+    CheckDoc::new(name, ok, finding)
 }
 
 /// What was replaced and is still there: nothing is wrong with that.
@@ -293,7 +293,7 @@ fn checks(
 ) -> Vec<CheckDoc> {
     let mut checks = Vec::new();
     let mut check = |name: &str, ok: bool, finding: String| {
-        checks.push(CheckDoc { check: name.into(), ok, finding });
+        checks.push(CheckDoc::new(name, ok, finding));
     };
     let node = &status.node;
     let records = node.next_position;
@@ -314,10 +314,6 @@ fn checks(
     check("journal", ok, finding);
     if status.in_cluster {
         check("cluster", status.cut_off.is_empty(), voters(&status.cut_off));
-        if hosted.running && status.stands_aside.is_none() {
-            let (majority, finding) = quorum(status, called);
-            check("quorum", majority, finding);
-        }
     }
     let (member, finding) = membership(hosted, status);
     check("membership", member, finding.into());
@@ -353,6 +349,9 @@ fn checks(
         let (ok, finding) = connected(hosted.node.id(), status, peers, called);
         check("peers", ok, finding);
     }
+    if status.in_cluster && hosted.running && status.stands_aside.is_none() {
+        checks.push(quorum(status, called));
+    }
     checks
 }
 
@@ -372,12 +371,19 @@ fn connected(
     (open > 0 || others == 0, format!("{open} of {others} other members are connected{rest}"))
 }
 
-fn quorum(status: &Status, called: &BTreeMap<String, String>) -> (bool, String) {
+/// Fails without a majority, and warns while any voter is unreachable.
+fn quorum(status: &Status, called: &BTreeMap<String, String>) -> CheckDoc {
     let (voters, reached) = status.voters;
-    let majority = reached > voters / 2;
-    let lack = if majority { "" } else { ", which is no majority: quorate cluster status" };
-    let but = but(&status.voters_away, called);
-    (majority, format!("{reached} of {voters} voters are reached{but}{lack}"))
+    let finding =
+        format!("{reached} of {voters} voters are reached{}", but(&status.voters_away, called));
+    if reached <= voters / 2 {
+        CheckDoc::fail("quorum", format!("{finding}, which is no majority: quorate cluster status"))
+    } else if reached < voters {
+        let advice = "start each unreachable voter, or replace it (`quorate cluster remove`, `quorate cluster add`)";
+        CheckDoc::warn("quorum", format!("{finding}: {advice}"))
+    } else {
+        CheckDoc::pass("quorum", finding)
+    }
 }
 
 fn clock_is_right(peers: &[PeerStatus]) -> bool {

@@ -58,11 +58,18 @@ pub(super) async fn metrics(
 
 /// What `quorate doctor` finds, so that one alert is enough for all of it.
 async fn checks(out: &mut Exposition, front: &Front) -> Result<(), Problem> {
+    let replies = front.ask(Request::Doctor { trust_disk: false }).await?;
+    let checks = replies.iter().filter_map(|reply| match reply {
+        Reply::Check(check) => Some(check),
+        _ => None,
+    });
     out.gauge("quorate_check_failed", "Whether a check of `quorate doctor` fails");
-    for reply in front.ask(Request::Doctor { trust_disk: false }).await? {
-        if let Reply::Check(check) = reply {
-            out.sample(&[("reason", &check.check)], u8::from(!check.ok));
-        }
+    for check in checks.clone() {
+        out.sample(&[("reason", &check.check)], u8::from(!check.ok));
+    }
+    out.gauge("quorate_check_warning", "Whether a check of `quorate doctor` warns");
+    for check in checks {
+        out.sample(&[("reason", &check.check)], u8::from(check.warning));
     }
     Ok(())
 }

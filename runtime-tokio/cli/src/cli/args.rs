@@ -102,6 +102,9 @@ pub(super) enum Command {
         /// Write on although the data directory looks like an old copy: what it lacks is lost
         #[arg(long)]
         trust_disk: bool,
+        /// Exit with 1 on warnings too, such as an unreachable voter
+        #[arg(long)]
+        strict: bool,
     },
     /// Set a key's value, of any length; a counter is set to a number, and stays one
     Put {

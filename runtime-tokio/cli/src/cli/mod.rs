@@ -173,7 +173,9 @@ async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
         output.end_after_a_change();
     }
     match &command {
-        Command::App(app::AppCommand::Status { .. }) => output.judge(),
+        Command::App(app::AppCommand::Status { .. }) | Command::Doctor { strict: true, .. } => {
+            output.judge();
+        }
         Command::App(app::AppCommand::Logs { times: true, .. }) => output.show_times(),
         _ => {}
     }
@@ -218,7 +220,7 @@ fn request(command: Command) -> Result<Request, Failure> {
         Command::Name { who, name, .. } => Request::Names { ask: name_ask(who, name) },
         Command::Status => Request::Status { quick: false },
         Command::Peers => Request::Peers,
-        Command::Doctor { trust_disk } => Request::Doctor { trust_disk },
+        Command::Doctor { trust_disk, .. } => Request::Doctor { trust_disk },
         Command::Put { key, value } => Request::Put { key: blob(key), value: blob(value) },
         Command::Delete { key } => Request::Delete { key: blob(key) },
         Command::List { prefix, from, to, limit } => Request::List {

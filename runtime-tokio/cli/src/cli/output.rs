@@ -41,7 +41,7 @@ pub(super) struct Output {
     /// Of the writes that stand at a key, those that exclude each other.
     rivals: Rivals,
     failed: usize,
-    /// Whether applications that do not run as they are to are failures.
+    /// Whether warnings, and applications that need attention, count as failures.
     judges: bool,
     /// Whether lines have their times.
     times: bool,
@@ -90,7 +90,7 @@ impl Output {
         self.once = true;
     }
 
-    /// An application that does not run as it is to is a failure, as of a check.
+    /// Counts warnings, and applications that need attention, as failures.
     pub(super) fn judge(&mut self) {
         self.judges = true;
     }
@@ -171,7 +171,9 @@ impl Output {
             self.rivals.count(version);
         }
         match reply {
-            Reply::Check(check) => self.failed += usize::from(!check.ok),
+            Reply::Check(check) => {
+                self.failed += usize::from(!check.ok || (self.judges && check.warning));
+            }
             Reply::App(AppAnswer::App(app)) if self.judges => {
                 self.failed += usize::from(app.needs_attention());
             }

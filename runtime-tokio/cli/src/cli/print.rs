@@ -306,7 +306,11 @@ impl Show for PeerDoc {
 
 impl Show for CheckDoc {
     fn show(&self, output: &mut Output) -> io::Result<()> {
-        let mark = if self.ok { "ok" } else { "!!" };
+        let mark = match (self.ok, self.warning) {
+            (false, _) => "!!",
+            (true, true) => "??",
+            (true, false) => "ok",
+        };
         writeln!(output, "{mark}  {:<12}{}", self.check, self.finding)
     }
 }

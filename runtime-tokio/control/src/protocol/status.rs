@@ -193,10 +193,40 @@ impl CarriedDoc {
     }
 }
 
-/// What the doctor found.
+/// The result of one check of `quorate doctor`: passed, passed with a warning, or failed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CheckDoc {
     pub check: String,
+    /// False only for a failure: a warning leaves it true.
     pub ok: bool,
+    /// The node works, but with less redundancy than intended. `doctor --strict` fails on it.
+    #[serde(default)]
+    pub warning: bool,
     pub finding: String,
+}
+
+impl CheckDoc {
+    /// A check that passed if `ok`, and failed otherwise.
+    #[must_use]
+    pub fn new(check: &str, ok: bool, finding: impl Into<String>) -> CheckDoc {
+        CheckDoc { check: check.to_owned(), ok, warning: false, finding: finding.into() }
+    }
+
+    /// A check that passed.
+    #[must_use]
+    pub fn pass(check: &str, finding: impl Into<String>) -> CheckDoc {
+        CheckDoc::new(check, true, finding)
+    }
+
+    /// A check that passed with a warning.
+    #[must_use]
+    pub fn warn(check: &str, finding: impl Into<String>) -> CheckDoc {
+        CheckDoc { warning: true, ..CheckDoc::pass(check, finding) }
+    }
+
+    /// A check that failed.
+    #[must_use]
+    pub fn fail(check: &str, finding: impl Into<String>) -> CheckDoc {
+        CheckDoc::new(check, false, finding)
+    }
 }

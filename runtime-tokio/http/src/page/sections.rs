@@ -40,15 +40,17 @@ pub(super) fn all(view: &View) -> (String, String) {
 fn well(html: &mut Html, checks: &[CheckDoc], conflicts: usize, near: &str) -> String {
     let mut wrong = checks.iter().filter(|check| !check.ok);
     let count = wrong.clone().count();
+    let warnings: Vec<&CheckDoc> = checks.iter().filter(|check| check.warning).collect();
     let title = match count {
-        0 => "All is well".to_owned(),
+        0 if warnings.is_empty() => "All is well".to_owned(),
+        0 => "Working, with warnings".to_owned(),
         1 => "1 thing is not well".to_owned(),
         _ => format!("{count} things are not well"),
     };
     html.raw("<section id=\"well\" data-title=\"").text(&title);
     match wrong.next() {
         None => {
-            html.raw("\" class=\"good\"><h1>All is well.</h1>");
+            html.raw("\" class=\"good\"><h1>").text(&title).raw(".</h1>");
         }
         Some(first) => {
             html.raw("\" class=\"bad\"><h1>");
@@ -64,6 +66,11 @@ fn well(html: &mut Html, checks: &[CheckDoc], conflicts: usize, near: &str) -> S
             html.raw("</li>");
         }
         html.raw("</ul>");
+    }
+    for warning in warnings {
+        html.raw("<p>");
+        finding(html, warning);
+        html.raw("</p>");
     }
     if !near.is_empty() {
         html.raw("<p>").text(near).raw(" <code>quorate cluster status</code></p>");
@@ -437,11 +444,7 @@ mod tests {
 
     #[test]
     fn the_first_sentence_says_what_is_wrong_and_what_helps() {
-        let check = |name: &str, ok, finding: &str| CheckDoc {
-            check: name.into(),
-            ok,
-            finding: finding.into(),
-        };
+        let check = |name: &str, ok, finding: &str| CheckDoc::new(name, ok, finding);
         let said = |checks: &[CheckDoc]| {
             let mut html = Html::default();
             let title = well(&mut html, checks, 0, "");
