@@ -20,6 +20,7 @@ use super::protocol::cluster::{
     Answer, Ask, ChangeDoc, ClusterDoc, FenceDoc, GivenDoc, KeyDoc, OpDoc, ReadDoc, TargetDoc,
     TxnDoc,
 };
+use super::protocol::properties::KeyChange;
 use super::protocol::{Blob, Code, Failure, Reply};
 use super::refusals::{failure, gives_up};
 use super::token::is_reserved;
@@ -33,10 +34,10 @@ const SHOWN: usize = 60;
 
 /// Answers what has one answer.
 pub async fn answer(hosted: &Hosted, timeout_ms: u64, ask: Ask) -> Reply {
-    let change = audit::Change::of_cluster(&ask);
+    let audited = ask.properties().audit;
     let done = one(hosted, Duration::from_millis(timeout_ms), ask).await;
-    if let Some(change) = change {
-        change.log(done.as_ref().err());
+    if let Some(audited) = audited {
+        audit::log(audited, done.as_ref().err());
     }
     match done {
         Ok(answer) => Reply::Cluster(answer),
@@ -81,7 +82,12 @@ pub async fn of_program(hosted: &Hosted, timeout_ms: u64, ask: Ask) -> Result<An
 }
 
 async fn one(hosted: &Hosted, timeout: Duration, ask: Ask) -> Result<Answer, Failure> {
-    match changed(&ask).into_iter().find(|(key, change)| is_own(&key.0, *change)) {
+    match ask
+        .properties()
+        .registry_changes
+        .into_iter()
+        .find(|(key, change)| is_own(&key.0, *change))
+    {
         Some((own, _)) => Err(refused(own)),
         None => carry_out(hosted, timeout, ask).await,
     }
@@ -423,40 +429,12 @@ impl Stream<'_> {
     }
 }
 
-/// What would become of a key or a name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Change {
-    Taken,
-    GivenUp,
-}
-
-/// The keys and names that an ask would change.
-fn changed(ask: &Ask) -> Vec<(&Blob, Change)> {
-    match ask {
-        Ask::Put { key, .. } | Ask::Cas { key, .. } => vec![(key, Change::Taken)],
-        Ask::Delete { key, .. } => vec![(key, Change::GivenUp)],
-        Ask::Txn(TxnDoc { then, otherwise, .. }) => {
-            let written = then.iter().chain(otherwise).filter_map(|op| match op {
-                OpDoc::Put { key, .. } => Some((key, Change::Taken)),
-                OpDoc::Delete { key } => Some((key, Change::GivenUp)),
-                OpDoc::Get { .. } => None,
-            });
-            written.collect()
-        }
-        Ask::Campaign { name, .. } => vec![(name, Change::Taken)],
-        Ask::Release { name, .. } | Ask::Withdraw { name, .. } | Ask::StepDown { name, .. } => {
-            vec![(name, Change::GivenUp)]
-        }
-        _ => Vec::new(),
-    }
-}
-
 /// Whether only the program itself may do that. What earlier versions let others put where nothing of its own is can still
 /// be removed.
-fn is_own(key: &[u8], change: Change) -> bool {
+fn is_own(key: &[u8], change: KeyChange) -> bool {
     let is_known = |own: &str| key.starts_with(own.as_bytes());
     [APPS, NODES, PLACER, SERVICES, LEASES].into_iter().any(is_known)
-        || (change == Change::Taken && is_reserved(key))
+        || (change == KeyChange::Set && is_reserved(key))
 }
 
 fn refused(key: &Blob) -> Failure {

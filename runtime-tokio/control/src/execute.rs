@@ -44,10 +44,10 @@ pub fn execute(hosted: Arc<Hosted>, request: Request, replies: Replies) -> Execu
 }
 
 async fn carry_out(hosted: Arc<Hosted>, request: Request, replies: Replies) {
-    let change = audit::Change::asked(&request);
+    let audited = request.properties().audit;
     let done = perform(&hosted, request, &replies).await;
-    if let Some(change) = change {
-        change.log(done.as_ref().err());
+    if let Some(audited) = audited {
+        audit::log(audited, done.as_ref().err());
     }
     let last = match done {
         Ok(()) => Reply::End,

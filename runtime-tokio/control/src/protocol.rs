@@ -13,6 +13,7 @@ pub mod event;
 mod failure;
 mod item;
 pub mod mirror;
+pub mod properties;
 pub mod rollout;
 pub mod service;
 pub mod snapshot;
@@ -209,46 +210,6 @@ tagged! { "request"
         Zone {
             ask: ZoneAsk,
         },
-    }
-}
-
-impl Request {
-    /// Whether anything stands otherwise in the store after it.
-    pub fn writes(&self) -> bool {
-        match self {
-            Request::Import { dry_run, .. }
-            | Request::ImportPage { dry_run, .. }
-            | Request::Store { ask: StoreAsk::Prune { dry_run, .. } } => !dry_run,
-            Request::Store { ask: StoreAsk::Seal { .. } | StoreAsk::RotateKey }
-            | Request::Invite { .. }
-            | Request::Join { .. }
-            | Request::Remove { .. } => true,
-            other => other.changes(),
-        }
-    }
-
-    /// Whether it is of consequence that it may have been carried out although nobody answered.
-    pub fn changes(&self) -> bool {
-        match self {
-            Request::Cluster { ask, .. } => ask.changes(),
-            Request::App { ask, .. } => ask.changes(),
-            Request::Service { ask, .. } => {
-                matches!(ask, ServiceAsk::Register { .. } | ServiceAsk::Deregister { .. })
-            }
-            Request::Zone { ask } => {
-                !matches!(ask, ZoneAsk::Status { .. } | ZoneAsk::Promote { yes: false, .. })
-            }
-            Request::Token { ask } => !matches!(ask, TokenAsk::List),
-            Request::Put { .. }
-            | Request::PutLong { .. }
-            | Request::Delete { .. }
-            | Request::CounterAdd { .. }
-            | Request::CounterSet { .. }
-            | Request::SetAdd { .. }
-            | Request::SetRemove { .. }
-            | Request::SetChange { .. } => true,
-            _ => false,
-        }
     }
 }
 

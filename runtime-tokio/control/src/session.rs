@@ -26,6 +26,8 @@ use super::{lines, long, socket};
 
 /// How long a command waits for another one that has the data directory open.
 const LOCK_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a command waits for a node that was started just before it, as in `quorate up & quorate cluster init`.
+const STARTUP_GRACE: Duration = Duration::from_secs(1);
 /// How often it looks.
 const LOCK_POLL: Duration = Duration::from_millis(20);
 /// A node that has not begun to answer for so long is asked whether it is there,
@@ -50,6 +52,8 @@ pub struct Remote {
     heard: bool,
     /// How often it has said that it is still starting, and how far it was last.
     starting: Option<(u32, u64)>,
+    /// Whether the current request changes anything.
+    changing: bool,
 }
 
 impl Remote {
@@ -95,20 +99,23 @@ pub struct Local {
     hosted: Arc<Hosted>,
     running: RunningNode,
     replies: mpsc::Receiver<Reply>,
+    /// Whether the current request changes anything.
+    changing: bool,
 }
 
 impl Session {
     /// Reaches the node that runs on `data`, or opens the directory. Where `must_run`, only a running
     /// node will do.
     pub async fn open(data: &Path, must_run: bool) -> Result<Session, Failure> {
-        let patience = Instant::now() + LOCK_PATIENCE;
+        let (grace, patience) = (Instant::now() + STARTUP_GRACE, Instant::now() + LOCK_PATIENCE);
         loop {
             if let Some(stream) = socket::connect(data).map_err(|e| unreachable(data, &e))? {
                 let (data, stream) = (data.to_owned(), Box::new(BufReader::new(stream)));
-                return Ok(Session::Remote(Remote { data, stream, heard: false, starting: None }));
+                let remote = Remote { data, stream, heard: false, starting: None, changing: false };
+                return Ok(Session::Remote(remote));
             }
             if must_run {
-                if !is_in_use(data) || Instant::now() >= patience {
+                if Instant::now() >= if is_in_use(data) { patience } else { grace } {
                     return Err(not_running(data));
                 }
                 // By a node that is about to listen, or another command.
@@ -135,7 +142,12 @@ impl Session {
         let hosted =
             Hosted { running: false, closed, ..Hosted::further(node, data.to_owned(), None) };
         let (_, replies) = mpsc::channel(1);
-        Ok(Session::Local(Box::new(Local { hosted: Arc::new(hosted), running, replies })))
+        Ok(Session::Local(Box::new(Local {
+            hosted: Arc::new(hosted),
+            running,
+            replies,
+            changing: false,
+        })))
     }
 
     /// Begins anew with the running node, if it is one: that hangs up on who asks what it does not understand.
@@ -148,6 +160,27 @@ impl Session {
 
     /// Sends a request. Its replies are to be read to the end before the next one.
     pub async fn ask(&mut self, request: Request) -> Result<(), Failure> {
+        *self.changing() = request.changes();
+        self.send(request).await.map_err(|failure| self.with_outcome(failure))
+    }
+
+    fn changing(&mut self) -> &mut bool {
+        match self {
+            Session::Remote(remote) => &mut remote.changing,
+            Session::Local(local) => &mut local.changing,
+        }
+    }
+
+    /// Marks the outcome of an unanswered change as unknown. It is done here so that no command can forget it.
+    fn with_outcome(&self, failure: Failure) -> Failure {
+        let changing = match self {
+            Session::Remote(remote) => remote.changing,
+            Session::Local(local) => local.changing,
+        };
+        if changing { failure.of_a_change() } else { failure }
+    }
+
+    async fn send(&mut self, request: Request) -> Result<(), Failure> {
         match self {
             Session::Remote(remote) => {
                 // What is asked of a cluster has a limit of its own.
@@ -190,6 +223,10 @@ impl Session {
 
     /// The next reply; `None` after the last.
     pub async fn next(&mut self) -> Result<Option<Reply>, Failure> {
+        self.receive().await.map_err(|failure| self.with_outcome(failure))
+    }
+
+    async fn receive(&mut self) -> Result<Option<Reply>, Failure> {
         let reply = match self {
             Session::Remote(remote) => {
                 let reply = remote.next().await?;
@@ -208,13 +245,14 @@ impl Session {
 
     /// Why an answer has not come in time: of a node that was still starting when it was last heard, that.
     pub fn explained(&self, late: Failure) -> Failure {
-        match self {
+        let late = match self {
             Session::Remote(Remote { starting: Some((_, percent)), .. }) if late.unanswered => {
                 let message = format!("the node is still starting: {percent} % of its log is read");
-                Failure { message, ..late }
+                Failure::new(late.code, message).unanswered()
             }
             _ => late,
-        }
+        };
+        self.with_outcome(late)
     }
 
     /// Of a node in this process that stopped, the reason.
@@ -222,7 +260,7 @@ impl Session {
         match self {
             Session::Local(local) if local.hosted.node.has_stopped() => {
                 match local.running.stopped().await {
-                    Err(error) => Failure::new(host_code(&error), error.to_string()),
+                    Err(error) => Failure::new(host_code(&error), error.to_string()).unanswered(),
                     Ok(()) => failure,
                 }
             }

@@ -20,6 +20,7 @@ use super::audit;
 use super::date::{now_ms, utc};
 use super::failures::{node_failure, write_failure};
 use super::hosted::{Hosted, Replies, send};
+use super::protocol::properties::Audit;
 use super::protocol::token::{TokenAnswer, TokenAsk, TokenDoc};
 use super::protocol::{Code, Failure, Reply};
 
@@ -53,10 +54,11 @@ pub(super) async fn answer(
             let created_ms = now_ms();
             let expires_ms = lifetime_ms.map(|lifetime_ms| created_ms.saturating_add(lifetime_ms));
             let id = free_id(hosted).await?;
-            let change = audit::Change::new("create token", &format!("{id} {name}"));
+            let subject = format!("{id} {name}");
+            let audited = Audit { action: "create token", subject, frequent: false };
             let token = TokenDoc { id, name, prefix, read_only, created_ms, expires_ms, rate };
             let created = create(hosted, token).await;
-            change.log(created.as_ref().err());
+            audit::log(audited, created.as_ref().err());
             send(replies, Reply::Token(created?)).await
         }
         TokenAsk::List => {

@@ -9,7 +9,6 @@ use super::consent::consent;
 use super::output::{Output, unread};
 use super::text::{has_id, show_names};
 use quorate_control::protocol::cluster::Ask;
-use quorate_control::protocol::store::StoreAsk;
 use quorate_control::protocol::{Code, Failure, NameAsk, Reply, Request};
 use quorate_control::session::Session;
 
@@ -22,21 +21,7 @@ pub(super) async fn ask(
     mut request: Request,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let must_run = matches!(
-        request,
-        Request::Watch { .. }
-            | Request::Sync { .. }
-            | Request::Cluster { .. }
-            | Request::Rollout { .. }
-            | Request::Mirror { .. }
-            | Request::App { .. }
-            | Request::Service { .. }
-            | Request::Event { .. }
-            | Request::Zone { .. }
-            | Request::Store {
-                ask: StoreAsk::Create { .. } | StoreAsk::List | StoreAsk::Archive { .. }
-            }
-    );
+    let must_run = request.properties().needs_running_node;
     // A node that is stopped or overloaded would not keep it. Each page of a list has as much.
     let limit = match &request {
         Request::Cluster { ask, .. } if matches!(**ask, Ask::Watch { .. }) => None,
@@ -48,12 +33,10 @@ pub(super) async fn ask(
     if names {
         learn_names(data, &mut session).await?;
     }
-    let changes = request.changes();
     let shown = match consent(&mut session, &mut request).await {
         Ok(()) => show(&mut session, request, limit, output).await,
         Err(failure) => Err(failure),
     };
-    let shown = shown.map_err(|why| if changes { why.of_a_change() } else { why });
     if let Err(why) = &shown
         && !(names || output.is_json())
         && why.code != Code::Unreachable
@@ -146,7 +129,8 @@ async fn show_once(
     output: &mut Output,
 ) -> Result<(), Failure> {
     output.begin(&request);
-    within(limit, session.ask(request)).await?;
+    let sent = within(limit, session.ask(request)).await;
+    sent.map_err(|late| session.explained(late))?;
     let mut unread = std::pin::pin!(unread());
     loop {
         let reply = tokio::select! {

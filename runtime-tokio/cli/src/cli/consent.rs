@@ -9,8 +9,7 @@ use nix::unistd::{getpgrp, getpid};
 use super::app::print::would_be;
 use super::zones;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
-use quorate_control::protocol::cluster::Ask;
-use quorate_control::protocol::mirror::MirrorAsk;
+use quorate_control::protocol::properties::Confirmation;
 use quorate_control::protocol::zone::{ZoneAnswer, ZoneAsk};
 use quorate_control::protocol::{Code, Failure, Reply, Request};
 use quorate_control::session::Session;
@@ -20,56 +19,22 @@ const WHOLE_ID: usize = 64;
 
 /// Asks whether `request` is meant, if it takes something away for good and a person asks for it.
 pub(super) async fn consent(session: &mut Session, request: &mut Request) -> Result<(), Failure> {
-    if let Request::App { ask, .. } = &*request
-        && let AppAsk::Restore { yes: false, .. } = **ask
-    {
-        return restores(session, request).await;
-    }
-    if let Request::Zone { ask: ZoneAsk::Promote { yes: false, .. } } = &*request {
-        return promotes(session, request).await;
-    }
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return Ok(());
-    }
-    let request = &*request;
-    let named = match request {
-        Request::Remove { node, .. } => Some(node),
-        Request::Cluster { ask, .. } => match &**ask {
-            Ask::Remove { node } => Some(node),
-            _ => None,
-        },
-        Request::Mirror { ask: MirrorAsk::Delete { store, .. } } => Some(store),
-        _ => None,
-    };
-    let is_partly_named = named.is_some_and(|id| id.len() < WHOLE_ID);
-    if !is_partly_named && !was_typed() {
-        return Ok(());
-    }
-    let question = match request {
-        Request::Remove { node, .. } => {
-            let node = whole(session, node).await?;
-            format!(
-                "Remove {node} from the mesh for good? What it writes from now on has no effect."
-            )
+    let Some(confirmation) = request.properties().confirmation else { return Ok(()) };
+    let at_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
+    let question = match confirmation {
+        Confirmation::Preview => {
+            return match request {
+                Request::Zone { .. } => promotes(session, request).await,
+                _ => restores(session, request).await,
+            };
         }
-        Request::Doctor { trust_disk: true } => {
-            "Write on from what this disk has? Whatever it lacks is lost.".to_owned()
+        Confirmation::Question(question) if at_terminal && was_typed() => question.to_owned(),
+        Confirmation::AboutId(question, id)
+            if at_terminal && (id.len() < WHOLE_ID || was_typed()) =>
+        {
+            question.replace("{}", &whole(session, id).await?)
         }
-        Request::Cluster { ask, .. } => match &**ask {
-            Ask::Remove { node } => {
-                let node = whole(session, node).await?;
-                format!("Take {node} out of the cluster?")
-            }
-            Ask::Dissolve => "End the cluster? Its keys, leases and names are lost.".to_owned(),
-            _ => return Ok(()),
-        },
-        Request::Mirror { ask: MirrorAsk::Delete { store, .. } } => {
-            format!("Have the store {store} deleted?")
-        }
-        Request::Mirror { ask: MirrorAsk::Collect { .. } } => {
-            "Delete the stores that `quorate gc plan` shows?".to_owned()
-        }
-        _ => return Ok(()),
+        Confirmation::Question(_) | Confirmation::AboutId(..) => return Ok(()),
     };
     if is_meant(&question) {
         return Ok(());
@@ -113,7 +78,7 @@ async fn promotes(session: &mut Session, request: &mut Request) -> Result<(), Fa
 }
 
 /// Whether a person wants what was told. Who cannot be asked has to say so before.
-fn goes_on(told: &str) -> Result<(), Failure> {
+pub(super) fn goes_on(told: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Err(Failure::new(Code::Refused, format!("{told} `--yes` does it")));
     }

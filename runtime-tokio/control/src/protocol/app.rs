@@ -104,21 +104,6 @@ pub enum NodeChange {
     },
 }
 
-impl AppAsk {
-    /// Whether it changes anything.
-    pub fn changes(&self) -> bool {
-        !matches!(
-            self,
-            AppAsk::Restore { yes: false, .. }
-                | AppAsk::Status { .. }
-                | AppAsk::Explain { .. }
-                | AppAsk::Owner { .. }
-                | AppAsk::Logs { .. }
-                | AppAsk::Nodes
-        )
-    }
-}
-
 tagged! { "answer"
     /// What is answered.
     pub enum AppAnswer {

@@ -111,15 +111,6 @@ impl Ask {
     pub fn streams(&self) -> bool {
         matches!(self, Ask::List { .. } | Ask::Watch { .. })
     }
-
-    /// Whether it changes anything.
-    pub fn changes(&self) -> bool {
-        let reads = matches!(
-            self,
-            Ask::Status | Ask::Get { .. } | Ask::Name { .. } | Ask::WaitLeader { .. }
-        );
-        !reads && !self.streams()
-    }
 }
 
 /// As what a node takes part.

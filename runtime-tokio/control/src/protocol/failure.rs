@@ -30,7 +30,7 @@ impl Failure {
 
     /// What is to be said of it to whoever has asked for a change, which may have happened, and may yet.
     pub fn of_a_change(mut self) -> Failure {
-        if !self.unanswered {
+        if !self.unanswered || self.detail.contains_key("outcome") {
             return self;
         }
         self.message.push_str("; whether the change was made is not known");

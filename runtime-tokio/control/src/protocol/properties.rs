@@ -1,0 +1,394 @@
+//! What each request does and needs, declared in one exhaustive match.
+//!
+//! No arm here may be a wildcard: a new request must not compile until its properties are stated.
+#![deny(clippy::wildcard_enum_match_arm)]
+
+use super::app::{AppAsk, NodeChange};
+use super::cluster::{Ask, OpDoc, TxnDoc};
+use super::event::EventAsk;
+use super::mirror::MirrorAsk;
+use super::rollout::RolloutAsk;
+use super::service::ServiceAsk;
+use super::snapshot::SnapshotAsk;
+use super::store::StoreAsk;
+use super::token::TokenAsk;
+use super::zone::ZoneAsk;
+use super::{Blob, NameAsk, Request};
+
+/// How front ends and the node must treat a request.
+#[derive(Clone, Debug)]
+pub struct Properties<'a> {
+    pub effect: Effect,
+    /// Whether only a running node can answer it, as opposed to a command that opens the data directory.
+    pub needs_running_node: bool,
+    /// Its line in the audit log.
+    pub audit: Option<Audit>,
+    /// What a person at a terminal is asked first.
+    pub confirmation: Option<Confirmation<'a>>,
+    /// The registry keys and lock names that it changes.
+    pub registry_changes: Vec<(&'a Blob, KeyChange)>,
+}
+
+/// What a request changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Nothing, so a missing answer leaves no doubt.
+    Read,
+    /// The store that it is sent to, so a closed store refuses it.
+    StoreWrite,
+    /// Other state: the cluster, the node, a mirror.
+    Change,
+}
+
+/// The description of a request in the audit log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Audit {
+    pub action: &'static str,
+    /// The object of the action, as the caller named it. Never a ticket or a token.
+    pub subject: String,
+    /// Programs may send it thousands of times a second, so its lines are rate-limited.
+    pub frequent: bool,
+}
+
+/// How a destructive request is confirmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Confirmation<'a> {
+    /// The node describes the consequences, and the request is then repeated with `yes`.
+    Preview,
+    /// A fixed question.
+    Question(&'static str),
+    /// A question in which `{}` stands for a node or store id, which the caller may have abbreviated.
+    AboutId(&'static str, &'a str),
+}
+
+/// What happens to a registry key or a lock name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyChange {
+    /// It is written or acquired.
+    Set,
+    /// It is deleted or released.
+    Clear,
+}
+
+impl<'a> Properties<'a> {
+    fn new(effect: Effect) -> Properties<'a> {
+        Properties {
+            effect,
+            needs_running_node: false,
+            audit: None,
+            confirmation: None,
+            registry_changes: Vec::new(),
+        }
+    }
+
+    fn online(self) -> Properties<'a> {
+        Properties { needs_running_node: true, ..self }
+    }
+
+    fn audited(self, action: &'static str, subject: &str) -> Properties<'a> {
+        let audit = Audit { action, subject: subject.to_owned(), frequent: false };
+        Properties { audit: Some(audit), ..self }
+    }
+
+    fn audited_frequent(self, action: &'static str, subject: String) -> Properties<'a> {
+        Properties { audit: Some(Audit { action, subject, frequent: true }), ..self }
+    }
+
+    fn confirmed(self, confirmation: Confirmation<'a>) -> Properties<'a> {
+        Properties { confirmation: Some(confirmation), ..self }
+    }
+
+    fn of_key(self, key: &'a Blob, change: KeyChange) -> Properties<'a> {
+        Properties { registry_changes: vec![(key, change)], ..self }
+    }
+}
+
+fn read<'a>() -> Properties<'a> {
+    Properties::new(Effect::Read)
+}
+
+fn store_write<'a>() -> Properties<'a> {
+    Properties::new(Effect::StoreWrite)
+}
+
+fn change<'a>() -> Properties<'a> {
+    Properties::new(Effect::Change)
+}
+
+impl Request {
+    /// How this request must be treated.
+    pub fn properties(&self) -> Properties<'_> {
+        match self {
+            Request::Get { .. }
+            | Request::GetLong { .. }
+            | Request::List { .. }
+            | Request::History { .. }
+            | Request::Heads { .. }
+            | Request::Ping
+            | Request::Status { .. }
+            | Request::Peers
+            | Request::Doctor { trust_disk: false }
+            | Request::Import { dry_run: true, .. }
+            | Request::ImportPage { dry_run: true, .. }
+            | Request::Names { ask: NameAsk::List }
+            | Request::Snapshot { ask: SnapshotAsk::Save } => read(),
+            Request::Watch { .. }
+            | Request::Sync { .. }
+            | Request::Event { ask: EventAsk::Listen { .. } } => read().online(),
+            Request::Put { .. }
+            | Request::PutLong { .. }
+            | Request::Delete { .. }
+            | Request::CounterAdd { .. }
+            | Request::CounterSet { .. }
+            | Request::SetAdd { .. }
+            | Request::SetRemove { .. }
+            | Request::SetChange { .. }
+            | Request::Import { dry_run: false, .. }
+            | Request::ImportPage { dry_run: false, .. } => store_write(),
+            Request::Snapshot { ask: SnapshotAsk::Load { .. } | SnapshotAsk::End } => change(),
+            Request::Event { ask: EventAsk::Publish { .. } } => change().online(),
+            Request::Invite { node, mirror: false } => store_write().audited("invite", node),
+            Request::Invite { node, mirror: true } => store_write().audited("invite mirror", node),
+            Request::Join { .. } => store_write().audited("join", ""),
+            Request::Remove { node, .. } => {
+                let question =
+                    "Remove {} from the mesh for good? What it writes from now on has no effect.";
+                let confirmation = Confirmation::AboutId(question, node);
+                store_write().audited("remove", node).confirmed(confirmation)
+            }
+            Request::Names { ask: NameAsk::Give { who, name } } => {
+                store_write().audited("name", &format!("{who} {name}"))
+            }
+            Request::Names { ask: NameAsk::Take { who } } => {
+                store_write().audited("take name", who)
+            }
+            Request::Doctor { trust_disk: true } => {
+                let question = "Write on from what this disk has? Whatever it lacks is lost.";
+                change().audited("trust disk", "").confirmed(Confirmation::Question(question))
+            }
+            Request::Store { ask } => of_store(ask),
+            Request::Token { ask } => of_token(ask),
+            Request::Cluster { ask, .. } => ask.properties(),
+            Request::Rollout { ask } => of_rollout(ask).online(),
+            Request::Mirror { ask } => of_mirror(ask).online(),
+            Request::App { ask, .. } => of_app(ask).online(),
+            Request::Service { ask, .. } => of_service(ask).online(),
+            Request::Zone { ask } => of_zone(ask).online(),
+        }
+    }
+
+    /// Whether it writes to the store that it is sent to.
+    pub fn writes(&self) -> bool {
+        self.properties().effect == Effect::StoreWrite
+    }
+
+    /// Whether it changes anything, so that its outcome is unknown when no answer arrives.
+    pub fn changes(&self) -> bool {
+        self.properties().effect != Effect::Read
+    }
+}
+
+impl Ask {
+    /// How this cluster request must be treated.
+    pub fn properties(&self) -> Properties<'_> {
+        let lock = |action, name, what| {
+            let Blob(text): &Blob = name;
+            let subject = String::from_utf8_lossy(text).into_owned();
+            change().audited_frequent(action, subject).of_key(name, what)
+        };
+        let properties = match self {
+            Ask::Status
+            | Ask::Get { .. }
+            | Ask::List { .. }
+            | Ask::Watch { .. }
+            | Ask::Name { .. }
+            | Ask::WaitLeader { .. } => read(),
+            Ask::Init => change().audited("make cluster", ""),
+            Ask::Add { node, .. } => change().audited("add to cluster", node),
+            Ask::Remove { node } => change()
+                .audited("remove from cluster", node)
+                .confirmed(Confirmation::AboutId("Take {} out of the cluster?", node)),
+            Ask::Promote { node } => change().audited("promote in cluster", node),
+            Ask::Dissolve => {
+                let question = "End the cluster? Its keys, leases and names are lost.";
+                change().audited("dissolve cluster", "").confirmed(Confirmation::Question(question))
+            }
+            Ask::Recover { without } => {
+                change().audited("recover cluster without", &without.join(", "))
+            }
+            Ask::Put { key, .. } | Ask::Cas { key, .. } => change().of_key(key, KeyChange::Set),
+            Ask::Delete { key, .. } => change().of_key(key, KeyChange::Clear),
+            Ask::Txn(TxnDoc { then, otherwise, .. }) => {
+                let changes = then.iter().chain(otherwise).filter_map(|op| match op {
+                    OpDoc::Put { key, .. } => Some((key, KeyChange::Set)),
+                    OpDoc::Delete { key } => Some((key, KeyChange::Clear)),
+                    OpDoc::Get { .. } => None,
+                });
+                Properties { registry_changes: changes.collect(), ..change() }
+            }
+            Ask::Grant { .. } | Ask::KeepAlive { .. } => change(),
+            Ask::Revoke { lease } => change().audited_frequent("revoke lease", lease.to_string()),
+            Ask::Campaign { name, .. } => lock("campaign for name", name, KeyChange::Set),
+            Ask::Release { name, .. } => lock("release name", name, KeyChange::Clear),
+            Ask::Withdraw { name, .. } => lock("withdraw from name", name, KeyChange::Clear),
+            Ask::StepDown { name, .. } => lock("step down from name", name, KeyChange::Clear),
+        };
+        properties.online()
+    }
+
+    /// Whether it changes anything.
+    pub fn changes(&self) -> bool {
+        self.properties().effect != Effect::Read
+    }
+}
+
+impl AppAsk {
+    /// Whether it changes anything.
+    pub fn changes(&self) -> bool {
+        of_app(self).effect != Effect::Read
+    }
+}
+
+fn of_store(ask: &StoreAsk) -> Properties<'_> {
+    match ask {
+        StoreAsk::Status | StoreAsk::Prune { dry_run: true, .. } => read(),
+        StoreAsk::List => read().online(),
+        StoreAsk::Prune { dry_run: false, .. } => store_write().audited("prune store", ""),
+        StoreAsk::Seal { .. } => store_write().audited("seal store", ""),
+        StoreAsk::RotateKey => store_write().audited("rotate key", ""),
+        StoreAsk::Create { name, .. } => store_write().online().audited("create store", name),
+        StoreAsk::Archive { name } => store_write().online().audited("archive store", name),
+    }
+}
+
+fn of_token(ask: &TokenAsk) -> Properties<'_> {
+    match ask {
+        TokenAsk::List => read(),
+        // Its handler writes the audit line, which names the new token's id.
+        TokenAsk::Create { .. } => store_write(),
+        TokenAsk::Revoke { id } => {
+            // The caller may have given the whole token.
+            let id = id.trim_start_matches("qrt_").split('_').next().unwrap_or_default();
+            store_write().audited("revoke token", id)
+        }
+    }
+}
+
+fn of_rollout(ask: &RolloutAsk) -> Properties<'_> {
+    match ask {
+        RolloutAsk::Status { .. }
+        | RolloutAsk::Watch
+        | RolloutAsk::Certificate { .. }
+        | RolloutAsk::Maintainers => read(),
+        RolloutAsk::Adopt { .. } => change().audited("adopt maintainers", ""),
+        RolloutAsk::Hold => change().audited("hold rollouts", ""),
+        RolloutAsk::Resume => change().audited("resume rollouts", ""),
+        RolloutAsk::Retry { version } => {
+            change().audited("retry rollout", version.as_deref().unwrap_or_default())
+        }
+        RolloutAsk::Away { node, away: true } => change().audited("note as away", node),
+        RolloutAsk::Away { node, away: false } => change().audited("note as back", node),
+    }
+}
+
+fn of_mirror(ask: &MirrorAsk) -> Properties<'_> {
+    match ask {
+        MirrorAsk::Status { .. }
+        | MirrorAsk::Tokens
+        | MirrorAsk::List
+        | MirrorAsk::Audit { .. }
+        | MirrorAsk::Plan { .. }
+        | MirrorAsk::History => read(),
+        MirrorAsk::Renew { .. } => change(),
+        MirrorAsk::Trust { node, trusted: true, .. } => change().audited("trust owner", node),
+        MirrorAsk::Trust { node, trusted: false, .. } => change().audited("distrust owner", node),
+        MirrorAsk::Token { node, .. } => change().audited("give mirror token", node),
+        MirrorAsk::TakeBack { node } => change().audited("take mirror tokens back", node),
+        // The caller may have given a mirror token instead of an address.
+        MirrorAsk::Use { mirror, .. } => {
+            change().audited("use mirror", mirror.split_once('@').map_or("", |(id, _)| id))
+        }
+        MirrorAsk::Delete { store, .. } => change()
+            .audited("delete mirrored store", store)
+            .confirmed(Confirmation::AboutId("Have the store {} deleted?", store)),
+        MirrorAsk::Collect { .. } => change()
+            .audited("collect mirrored stores", "")
+            .confirmed(Confirmation::Question("Delete the stores that `quorate gc plan` shows?")),
+    }
+}
+
+fn of_app(ask: &AppAsk) -> Properties<'_> {
+    match ask {
+        AppAsk::Status { .. }
+        | AppAsk::Explain { .. }
+        | AppAsk::Owner { .. }
+        | AppAsk::Logs { .. }
+        | AppAsk::Nodes => read(),
+        AppAsk::Apply { definition } => {
+            change().audited("define application", definition.name.as_str())
+        }
+        AppAsk::Move { name, node } => {
+            change().audited("move application", &format!("{name} {node}"))
+        }
+        AppAsk::Restart { name } => change().audited("restart application", name.as_str()),
+        AppAsk::Stop { name } => change().audited("stop application", name.as_str()),
+        AppAsk::Start { name } => change().audited("start application", name.as_str()),
+        AppAsk::Remove { name } => change().audited("remove application", name.as_str()),
+        AppAsk::Restore { yes: false, .. } => read().confirmed(Confirmation::Preview),
+        AppAsk::Restore { name, yes: true, .. } => {
+            change().audited("restore database of", name.as_str())
+        }
+        AppAsk::Node { node, change: what } => {
+            let action = match what {
+                NodeChange::Drain => "drain node",
+                NodeChange::Cordon => "cordon node",
+                NodeChange::Uncordon => "uncordon node",
+                NodeChange::Label { .. } => "label node",
+                NodeChange::Window { .. } => "give node a window",
+            };
+            change().audited(action, node)
+        }
+    }
+}
+
+fn of_service(ask: &ServiceAsk) -> Properties<'_> {
+    match ask {
+        ServiceAsk::List | ServiceAsk::Find { .. } | ServiceAsk::Watch { .. } => read(),
+        // Registering again is the heartbeat of a service with a TTL.
+        ServiceAsk::Register { .. } => change(),
+        ServiceAsk::Deregister { service, id } => {
+            change().audited_frequent("deregister service", format!("{service} {id}"))
+        }
+    }
+}
+
+fn of_zone(ask: &ZoneAsk) -> Properties<'_> {
+    match ask {
+        ZoneAsk::Status { .. } => read(),
+        ZoneAsk::Invite { name } => change().audited("invite zone", name.as_str()),
+        ZoneAsk::Follow { .. } => change().audited("follow zone", ""),
+        ZoneAsk::Witness { .. } => change().audited("witness zone", ""),
+        ZoneAsk::Part { name } => change().audited("part zones", name.as_str()),
+        ZoneAsk::Promote { yes: false, .. } => read().confirmed(Confirmation::Preview),
+        ZoneAsk::Promote { name, yes: true, .. } => change().audited("promote zone", name.as_str()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_audit_log_has_no_tickets_or_tokens() {
+        let subject = |request: Request| request.properties().audit.unwrap().subject;
+        let mirror = |mirror: &str| Request::Mirror {
+            ask: MirrorAsk::Use { mirror: mirror.into(), priority: 0 },
+        };
+        let revoke = TokenAsk::Revoke { id: "qrt_1a2b3c4d_secret".into() };
+        assert_eq!(subject(Request::Join { ticket: "quorate1secret".into() }), "");
+        assert_eq!(subject(Request::Token { ask: revoke }), "1a2b3c4d");
+        assert_eq!(subject(mirror("quorate-mirror1secret")), "");
+        assert_eq!(subject(mirror("27aa@m.example:4470")), "27aa");
+        assert_eq!(Request::Status { quick: false }.properties().audit, None);
+    }
+}
