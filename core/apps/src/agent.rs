@@ -90,7 +90,7 @@ pub enum Command {
         /// How.
         why: String,
     },
-    /// A program was asked how it is.
+    /// The result of a health check, during the start or later.
     Asked {
         /// Of which application.
         app: Name,

@@ -17,9 +17,11 @@
 //! **A ring**'s nodes each hold a name of their own. Who is not in the table any more goes on until others have all that it
 //! owned.
 //!
-//! **A new build** comes to a singleton at once, which is then away as long as the program takes. Of a pool one node
-//! after the other takes it up, in the order of the table, each once all before it are ready with it. One that does not
-//! come up stops that there: the others run on as they were.
+//! **A new build** restarts a singleton at once. A pool or a ring gets a rolling update, which takes one ready instance
+//! down at a time, in the order of the table. An instance restarts only while every other node of the table is ready, and
+//! those that already run a newer build are [stable](Report::is_stable). So the update pauses at the first instance that
+//! fails, wherever the placer moves it. The placer may also drop the failed node from the table, so each node remembers the
+//! failure ([`has_failed`]) and then waits for proof that the build works ([`is_proven`]).
 //!
 //! Should the next build come before all have this one, whoever has the *oldest* goes first, of several the first in the
 //! table. That is one node at a time, though each hears late how the others stand: builds only rise, so no two can each
@@ -27,7 +29,7 @@
 
 use quorate_machine::NodeId;
 
-use crate::record::{App, State, View};
+use crate::record::{App, Report, State, View};
 use crate::words::{Id, Mode, Name};
 
 /// The priority with which the first of a table stands for a singleton's name.
@@ -100,7 +102,7 @@ pub fn duty(view: &View, name: &Name, me: NodeId, now: Now) -> Duty {
             None if at_work && mode == Mode::Ring && owns(view, name, me) => {
                 Duty::Run { priority: 0, renews: false }
             }
-            None if at_work && mode == Mode::Pool && !are_enough(view, name, table) => {
+            None if at_work && mode == Mode::Pool && !are_enough(view, name, table, me) => {
                 Duty::Run { priority: 0, renews: false }
             }
             None => Duty::Nothing,
@@ -120,22 +122,39 @@ fn may_renew(view: &View, name: &Name, table: &[Id], place: usize) -> bool {
     let Some(mine) = report(&table[place]).filter(|it| it.state == State::Ready) else {
         return true;
     };
-    let is_up = |state: State| state == State::Ready || bug!(renews_before_the_last_is_ready);
-    let has_newer = |id| report(id).is_some_and(|it| is_up(it.state) && it.build > mine.build);
-    let is_not_due = |id| match report(id) {
-        _ if bug!(next_build_overtakes) => true,
-        Some(it) if it.state == State::Ready => it.build >= mine.build,
-        Some(it) => !matches!(it.state, State::Starting | State::Stopping | State::Pausing),
-        None => true,
+    let is_stable = |it: &Report| {
+        it.is_stable()
+            || bug!(renews_before_the_last_is_ready)
+            || bug!(updates_trust_a_fresh_start) && it.state == State::Ready
     };
-    table[..place].iter().all(has_newer) && table[place + 1..].iter().all(is_not_due)
+    let is_updated = |id| report(id).is_some_and(|it| it.build > mine.build && is_stable(it));
+    let waits_its_turn = |id| match report(id) {
+        _ if bug!(next_build_overtakes) => true,
+        Some(it) if it.state == State::Ready && it.build == mine.build => true,
+        None if bug!(updates_overlook_missing_instances) => true,
+        _ => is_updated(id),
+    };
+    table[..place].iter().all(is_updated) && table[place + 1..].iter().all(waits_its_turn)
 }
 
-/// Whether all that are to run do their work.
-fn are_enough(view: &View, name: &Name, table: &[Id]) -> bool {
+/// Whether some node reports a failure of this build.
+#[must_use]
+pub fn has_failed(view: &View, name: &Name, build: u64) -> bool {
+    view.reports(name).any(|(_, it)| it.build == build && it.failures > 0 && !it.is_stable())
+}
+
+/// Whether this build is stable on some node.
+#[must_use]
+pub fn is_proven(view: &View, name: &Name, build: u64) -> bool {
+    view.reports(name).any(|(_, it)| it.build == build && it.is_stable())
+}
+
+/// Whether the nodes of the table can replace the instance on `me`: all are ready, and stable if their build is newer.
+fn are_enough(view: &View, name: &Name, table: &[Id], me: NodeId) -> bool {
     bug!(leaves_before_the_next_is_ready => return true);
-    let ready = |id: &Id| view.report(name, id.0).is_some_and(|it| it.state == State::Ready);
-    !table.is_empty() && table.iter().all(ready)
+    let own = view.report(name, me).map_or(0, |it| it.build);
+    let replaces = |it: &Report| it.is_stable() || it.state == State::Ready && it.build <= own;
+    !table.is_empty() && table.iter().all(|id| view.report(name, id.0).is_some_and(replaces))
 }
 
 /// The first of the applications for which this one waits that is ready nowhere.

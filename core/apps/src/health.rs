@@ -12,6 +12,9 @@
 
 use quorate_machine::Time;
 
+use crate::definition::Definition;
+use crate::words::{Mode, Ready};
+
 /// The first pause before another start; it doubles with each failure.
 pub const PAUSE_MS: u64 = 200;
 /// So many failures without a steady run between them, and it is given up.
@@ -22,6 +25,8 @@ pub const REST_MS: u64 = 60_000;
 pub const REST_MAX_MS: u64 = 3_600_000;
 /// Whoever was ready for so long has run well.
 pub const STEADY_MS: u64 = 30_000;
+/// The shortest probation of an instance of a pool or ring.
+pub const PROBATION_MS: u64 = 5_000;
 
 /// The record of one program on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -42,6 +47,21 @@ impl Health {
     pub fn is_ready(&mut self, now: Time) {
         let missed = if bug!(missed_answers_outlive_the_program) { self.missed } else { 0 };
         (self.ready, self.missed) = (Some(now), missed);
+    }
+
+    /// How long the program must stay ready before it counts as stable. That covers its first periodic health check,
+    /// and after a failure the time that clears the record. No rolling update waits for a singleton.
+    #[must_use]
+    pub fn probation_ms(&self, definition: &Definition) -> u64 {
+        let Definition { mode, ready, check, .. } = definition;
+        match (mode, ready) {
+            _ if self.failures > 0 => STEADY_MS,
+            (Mode::Singleton, _) => 0,
+            (_, Ready::Started | Ready::Notify) => PROBATION_MS,
+            (_, Ready::Tcp(_) | Ready::Http { .. }) => {
+                (check.every.0 + check.within.0).clamp(PROBATION_MS, STEADY_MS)
+            }
+        }
     }
 
     /// It was asked; whether it counts as ill now, after `most` answers that were lacking.

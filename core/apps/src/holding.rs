@@ -7,7 +7,7 @@
 //!
 //! **How long.** Until [`LATE_MS`] before the lease is over, for so late the system may be: it looks at its addresses a
 //! second apart. It also counts in whole seconds, so a loan that is given at any moment ends up to a second too soon. One
-//! more is given just when whole seconds are left.
+//! more is given just when whole seconds are left. A long lifetime needs a larger margin ([`late_ms`]).
 //!
 //! **Who else has it.** Before it is taken, all machines on the link are asked. One that was given the address by hand
 //! answers, and so does one whose system has not taken it back yet. It is taken once nobody answers.
@@ -25,8 +25,12 @@ use alloc::string::String;
 
 use quorate_machine::{Cx, Effects, Input, Machine, Never, Time, earliest};
 
-/// The system takes an address back so late at most.
+/// The kernel removes an address with a short lifetime at most this late.
 pub const LATE_MS: u64 = 1_000;
+/// The kernel's timer wheel rounds a delay up by as much as 8/63 of it, at every `HZ`. One seventh covers that.
+const WHEEL_DIVISOR: u64 = 7;
+/// Before that, the kernel may round the expiry up by a quarter of a second; its work queue gets another quarter.
+const ROUNDING_MS: u64 = 500;
 /// What hinders it for so long is given up.
 pub const PATIENCE_MS: u64 = 2_000;
 /// A host's timers are no later than this.
@@ -39,6 +43,12 @@ const ANSWER_MS: u64 = 50;
 const ASKED: u32 = 2;
 /// The first pause between two announcements, and the longest.
 const PAUSE_MS: (u64, u64) = (1_000, 8_000);
+
+/// How late the kernel may remove an address whose lifetime is `lifetime_s` seconds.
+#[must_use]
+pub fn late_ms(lifetime_s: u32) -> u64 {
+    LATE_MS.max(ROUNDING_MS + u64::from(lifetime_s) * 1_000 / WHEEL_DIVISOR)
+}
 
 /// What a host sees of an interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -97,6 +107,8 @@ pub struct Holding {
     until: Time,
     /// The system may have it until then; nothing if it never had.
     lent: Option<Time>,
+    /// When the kernel has removed it at the latest.
+    expired: Time,
     /// Whether it was there when that was last looked at.
     there: bool,
     /// When there is something to do, besides telling others.
@@ -126,15 +138,19 @@ enum Stage {
 impl Holding {
     /// When it has to be gone if the lease is not renewed, as far as the system is on time.
     fn ends(&self) -> Time {
-        let late_ms = if bug!(addresses_outlive_their_lease) { 0 } else { LATE_MS };
-        Time(self.until.0.saturating_sub(late_ms * 1_000))
+        let margin_ms = if bug!(addresses_outlive_their_lease) { 0 } else { LATE_MS };
+        Time(self.until.0.saturating_sub(margin_ms * 1_000))
     }
 
     /// For how many seconds it can be lent.
     fn loan_s(&self, now: Time) -> u32 {
         let left_s = self.ends().since_us(now) / 1_000_000;
         bug!(lapsed_leases_hold_addresses => return left_s.max(1) as u32);
-        u32::try_from(left_s).unwrap_or(u32::MAX)
+        // The longest lifetime that, with `late_ms` added, ends within the lease.
+        let usable_ms = (self.until.since_us(now) / 1_000).saturating_sub(ROUNDING_MS);
+        let safe_s = usable_ms * WHEEL_DIVISOR / (WHEEL_DIVISOR + 1) / 1_000;
+        let is_fixed = bug!(long_loans_get_a_fixed_margin) || bug!(addresses_outlive_their_lease);
+        u32::try_from(if is_fixed { left_s } else { left_s.min(safe_s) }).unwrap_or(u32::MAX)
     }
 
     /// Lends it for longer where that is possible, takes it off where it is over, and looks at it otherwise.
@@ -143,6 +159,7 @@ impl Holding {
         let until = now.after_ms(u64::from(for_s) * 1_000);
         if for_s > 0 && (!self.there || self.lent.is_none_or(|lent| lent < until)) {
             self.lent = Some(self.lent.map_or(until, |lent| lent.max(until)));
+            self.expired = self.expired.max(until.after_ms(late_ms(for_s)));
             fx.emit(Event::Hold { for_s });
         } else if self.ends() <= now {
             // The clock of such loans stands still while the machine sleeps.
@@ -189,7 +206,7 @@ impl Holding {
             (Stage::Leaving, result) => {
                 let is_off =
                     result.is_ok_and(|seen| !seen.there) || bug!(one_try_takes_the_address_off);
-                if is_off || self.lent.is_none_or(|lent| lent.after_ms(LATE_MS) <= now) {
+                if is_off || self.expired <= now {
                     self.is_gone(fx);
                 } else {
                     self.next = Some(now.after_ms(ANSWER_MS));

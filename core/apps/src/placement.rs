@@ -7,7 +7,7 @@
 //!
 //! **Who is best.** Every node that may gets points ([`explain`] tells them), in steps so far apart that no number of
 //! lesser reasons outweighs a greater one: that it was given up there; that a person moved it there; that what runs beside it
-//! could not come along; labels that are to be avoided; labels that are preferred; that a singleton is there already; how much else is there. So singletons, which are
+//! could not come along; an in-sync replica of a database that has no primary; labels that are to be avoided; labels that are preferred; that a singleton is there already; how much else is there. So singletons, which are
 //! away while they move, never move only to level the load. Pools do, where the loads differ by two or more.
 //!
 //! **Moves** are few. What is to leave a node, and what would only be better elsewhere, each have an [`Allowance`]; the
@@ -51,6 +51,7 @@ mod tests;
 const GIVEN_UP: i64 = -1_000_000_000_000;
 const ASKED: i64 = 200_000_000_000;
 const ALONE: i64 = -80_000_000_000;
+const IN_SYNC: i64 = 70_000_000_000;
 const AVOIDED: i64 = -1_000_000_000;
 const PREFERRED: i64 = 10_000_000;
 const SETTLED: i64 = 5_000_000;
@@ -435,6 +436,8 @@ impl<'a> Field<'a> {
         weigh(asked, ASKED, format_args!("somebody moved it there"));
         let alone = !here && !self.brings_its_company(rules, at);
         weigh(alone, ALONE, format_args!("what runs beside it could not come along"));
+        let in_sync = self.is_needed_replica(rules, node.id);
+        weigh(in_sync, IN_SYNC, format_args!("it has an in-sync replica of the database"));
         for (label, nodes) in &rules.avoid {
             weigh(
                 has(nodes),
@@ -462,6 +465,18 @@ impl<'a> Field<'a> {
         let points = LOAD * i64::try_from(load.min(MAX_LOAD)).unwrap_or(0);
         weigh(load > 0, points, format_args!("what else is there takes {load}"));
         may.then_some(Score { all, lasting })
+    }
+
+    /// Whether an application that runs nowhere can start on this node because every database has an in-sync replica there.
+    /// Other nodes get their replicas only from a running primary.
+    fn is_needed_replica(&self, rules: &Rules<'_>, node: NodeId) -> bool {
+        let databases = &rules.app.definition.database;
+        let is_member = |database| {
+            self.view.synced(rules.name, database).is_some_and(|it| it.members.contains(&Id(node)))
+        };
+        !databases.is_empty()
+            && databases.keys().all(is_member)
+            && self.holder(rules.name).is_none()
     }
 
     fn is_at(&self, name: &Name, at: usize) -> bool {

@@ -40,6 +40,9 @@ pub const NODES: &str = ".quorate/node/";
 /// Who holds this name says what runs where.
 pub const PLACER: &str = ".quorate/placer";
 
+/// The [`Report::why`] of an instance of a pool or ring that is ready, but has not run long enough to count as stable.
+pub const PROBATION: &str = "started a moment ago";
+
 /// An application, and what people asked of it since it was defined.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -195,7 +198,7 @@ pub struct Report {
     /// Since when it stands so, in milliseconds since 1970 by the node's clock.
     #[serde(default)]
     pub since_ms: u64,
-    /// Why it does not run, where that needs saying.
+    /// Why it does not run; or, if it is ready, why it is not [stable](Report::is_stable).
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why: String,
 }
@@ -491,6 +494,18 @@ impl Report {
     #[must_use]
     pub fn is_at_work(&self) -> bool {
         !matches!(self.state, State::StandingBy | State::Failed)
+    }
+
+    /// Whether the instance is ready, past its probation, and passed its last health check.
+    #[must_use]
+    pub fn is_stable(&self) -> bool {
+        self.state == State::Ready && self.why.is_empty()
+    }
+
+    /// What is or was wrong with the instance, if anything.
+    #[must_use]
+    pub fn problem(&self) -> Option<&str> {
+        Some(self.why.as_str()).filter(|why| !why.is_empty() && *why != PROBATION)
     }
 }
 

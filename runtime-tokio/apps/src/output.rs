@@ -15,6 +15,9 @@ pub const MAX_BYTES: u64 = 4 << 20;
 /// The last words of a program are no longer, in characters.
 const MAX_LAST: usize = 300;
 
+/// So much of a program's output is read at once.
+const READ_BYTES: usize = 16 << 10;
+
 const NEWER: &str = "output";
 const OLDER: &str = "output.1";
 /// Of a line's time, with the space after it.
@@ -54,13 +57,40 @@ impl Said {
     /// What of this has come since it ended as `before` does.
     #[must_use]
     pub fn since(&self, before: &Said) -> Said {
+        self.continuation(before).unwrap_or_else(|| self.clone())
+    }
+
+    /// The same, if the two overlap. If they do not, lines between them may be missing.
+    #[must_use]
+    pub fn continuation(&self, before: &Said) -> Option<Said> {
         let (now, old) = (self.lines(), before.lines());
         let ends_there = |end: &usize| {
             let common = old.len().min(*end);
             common > 0 && now[end - common..*end] == old[old.len() - common..]
         };
-        let from = (1..=now.len()).rev().find(ends_there).unwrap_or(0);
-        Said::of(&now[from..])
+        let from = (1..=now.len()).rev().find(ends_there)?;
+        Some(Said::of(&now[from..]))
+    }
+
+    /// Its last `lines` lines.
+    #[must_use]
+    pub fn tail(&self, lines: usize) -> Said {
+        let all = self.lines();
+        Said::of(&all[all.len().saturating_sub(lines)..])
+    }
+
+    /// Its lines, in parts of at most `lines` lines.
+    #[must_use]
+    pub fn parts(&self, lines: usize) -> Vec<Said> {
+        self.lines().chunks(lines).map(Said::of).collect()
+    }
+
+    /// Whether these lines fill a log file, so that earlier ones may have been rotated away.
+    #[must_use]
+    pub fn fills_a_file(&self) -> bool {
+        // A file is rotated before the first read that does not fit, and a read of empty lines grows the most.
+        let slack = READ_BYTES * (STAMP_BYTES + 1);
+        (self.text.len() + self.times_ms.len() * STAMP_BYTES + slack) as u64 > MAX_BYTES
     }
 
     /// What of this was said after a time.
@@ -74,18 +104,24 @@ impl Said {
 
 /// Keeps all that comes through `said` in this process's folder; at the end, tells the last line.
 ///
-/// It has a thread of its own: a disk that hangs holds up nobody else. Where there is no room, what is said is lost, and
-/// the program goes on.
+/// It has a thread of its own: a disk that hangs holds up nobody else. Output that cannot be written is dropped, the program
+/// goes on, and a line in the log says so once writing works again.
 pub(crate) fn keep(mut said: PipeReader) -> Receiver<String> {
     let (tell, last) = channel();
     thread::spawn(move || {
         let (mut file, mut size) = open(Path::new("."));
-        let (mut buffer, mut end) = (vec![0; 16 << 10], Vec::new());
+        let (mut buffer, mut end) = (vec![0; READ_BYTES], Vec::new());
         let (mut stamped, mut begins) = (Vec::new(), true);
+        let mut dropped = 0;
         loop {
             let length = said.read(&mut buffer).unwrap_or(0);
             let bytes = &buffer[..length];
             stamped.clear();
+            if dropped > 0 {
+                let note =
+                    format!("\nquorate: {dropped} bytes of output could not be written to disk\n");
+                stamp(note.as_bytes(), &mut begins, &mut stamped);
+            }
             stamp(bytes, &mut begins, &mut stamped);
             if length == 0 && !begins {
                 // The next program begins on a line of its own.
@@ -98,7 +134,10 @@ pub(crate) fn keep(mut said: PipeReader) -> Receiver<String> {
             if let Some(file) = &mut file
                 && file.write_all(&stamped).is_ok()
             {
-                size += stamped.len() as u64;
+                (size, dropped) = (size + stamped.len() as u64, 0);
+            } else {
+                dropped += length;
+                (file, size) = open(Path::new("."));
             }
             if length == 0 {
                 break;
@@ -207,6 +246,11 @@ mod tests {
         assert_eq!(said(7, 9).since(&said(1, 3)), said(7, 9), "and here some that was not told");
         assert_eq!(said(1, 4).since(&Said::default()), said(1, 4));
         assert_eq!((said(1, 9).after(6), said(1, 3).after(6)), (said(7, 9), Said::default()));
+        assert_eq!(said(7, 9).continuation(&said(1, 3)), None, "a gap is noticed");
+        assert_eq!(
+            (said(1, 9).tail(2), said(1, 4).parts(2)),
+            (said(7, 9), vec![said(1, 3), said(3, 4)])
+        );
         let mut half = said(1, 4);
         half.text.pop();
         assert_eq!((half.whole(), said(1, 4).whole()), (said(1, 3), said(1, 4)));

@@ -1,59 +1,217 @@
-//! Asking a program on this machine whether it does its work.
+//! Health checks of programs on this machine, over TCP or HTTP.
 
-use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
+use std::{fs, io};
 
+use nix::ifaddrs::getifaddrs;
+use quorate_core::apps::backend::Port;
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::service::host_of;
 use quorate_core::apps::words::Ready;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, copy, sink};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout, timeout_at};
 
-/// As in `HTTP/1.1 200`: no more is read of an answer.
-const STATUS_BYTES: u64 = 12;
+/// No more of an HTTP response is read.
+const MAX_RESPONSE_BYTES: u64 = 4 << 20;
+/// How long a port forwarder gets to close a connection that it cannot forward.
+const FORWARDING: Duration = Duration::from_millis(500);
+const LOOPBACK: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
-/// Asks once; who is not to be asked is taken at its word.
-pub(crate) async fn ask(how: &Ready, within: Duration) -> Result<(), String> {
-    let asked = async {
-        match how {
-            Ready::Started | Ready::Notify => Ok(()),
-            Ready::Tcp(port) => listens(*port).await,
-            Ready::Http { address, path } => serves(address, path).await,
-        }
-    };
-    timeout(within, asked).await.unwrap_or_else(|_| Err(format!("{how} did not answer in time")))
+/// The health check of one program.
+#[derive(Clone, Debug)]
+pub(crate) struct Probe {
+    how: Ready,
+    /// Hosts under which the program is published. Only those that are this machine's are ever contacted.
+    published: Vec<String>,
+    /// Whether an answer on loopback alone is a failure.
+    needs_published: bool,
+    /// Whether the port is one that a container publishes.
+    is_container_port: bool,
+    /// Whether Docker's proxy has the port. Looked up again after each failure.
+    has_proxy: Option<bool>,
 }
 
-async fn listens(port: u16) -> Result<(), String> {
-    let mut last = None;
-    for host in ["127.0.0.1", "::1"] {
-        match TcpStream::connect((host, port)).await {
-            Ok(_) => return Ok(()),
-            Err(error) => drop(last.get_or_insert(error)),
+impl Probe {
+    /// Checks on loopback, and under the `published` hosts if nothing listens there.
+    pub(crate) fn new(how: Ready, published: Vec<String>) -> Probe {
+        Probe { how, published, needs_published: false, is_container_port: false, has_proxy: None }
+    }
+
+    /// Checks that a port accepts connections at the address that clients are given.
+    pub(crate) fn of_address(host: String, port: u16) -> Probe {
+        Probe { needs_published: true, ..Probe::new(Ready::Tcp(port), vec![host]) }
+    }
+
+    /// The check of an application on the node with this advertised address.
+    pub(crate) fn of_app(definition: &Definition, node: Option<&str>) -> Probe {
+        let ports = || definition.ports.iter().filter_map(|port| Port::read(port));
+        let bound = ports().map(|port| port.ip).filter(|ip| !ip.is_empty());
+        let services = definition.service.values().filter_map(|service| service.address.as_deref());
+        let published = bound.chain(services).chain(node.map(host_of)).map(str::to_owned);
+        let is_container_port = ports().any(|port| definition.ready == Ready::Tcp(port.host));
+        Probe { is_container_port, ..Probe::new(definition.ready.clone(), published.collect()) }
+    }
+
+    /// Checks once; the error is the cause, for people. A program without a network check always passes.
+    pub(crate) async fn ask(&mut self, within: Duration) -> Result<(), String> {
+        let deadline = Instant::now() + within;
+        let result = match self.how.clone() {
+            Ready::Started | Ready::Notify => Ok(()),
+            Ready::Tcp(port) => self.tcp(port, deadline, FORWARDING.min(within / 2)).await,
+            Ready::Http { address, path } => {
+                let result = self.http(&address, &path, deadline).await;
+                result.map_err(|cause| format!("http://{address}{path} {cause}"))
+            }
+        };
+        if result.is_err() {
+            self.has_proxy = None;
+        }
+        result
+    }
+
+    async fn tcp(&mut self, port: u16, deadline: Instant, grace: Duration) -> Result<(), String> {
+        let connected = timeout_at(deadline, self.connect_tcp(port)).await;
+        let mut stream = connected.map_err(|_| format!("tcp:{port} did not answer in time"))??;
+        if self.has_proxy.is_none() && !self.is_container_port {
+            self.has_proxy = spawn_blocking(move || has_docker_proxy(port)).await.ok();
+        }
+        // A forwarder accepts first and dials the container afterwards. Any other server may hang up on a silent client.
+        if (self.is_container_port || self.has_proxy == Some(true))
+            && let Ok(Ok(0) | Err(_)) = timeout(grace, stream.read(&mut [0])).await
+        {
+            return Err(format!(
+                "port {port} is forwarded to a container, and the connection was closed at once: nothing listens in the container"
+            ));
+        }
+        Ok(())
+    }
+
+    async fn connect_tcp(&self, port: u16) -> Result<TcpStream, String> {
+        let refused = |error| format!("nobody listens on port {port}: {error}");
+        let own = if self.needs_published { self.own_addresses().await } else { Vec::new() };
+        let Some(first) = own.first() else {
+            return self.connect(&LOOPBACK, port).await.map_err(refused);
+        };
+        let error = match connect_any(&own, port).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => error,
+        };
+        let address = SocketAddr::new(*first, port);
+        Err(match connect_any(&LOOPBACK, port).await {
+            Ok(_) => format!(
+                "port {port} is open on loopback only, but clients are sent to {address}: make the program listen there"
+            ),
+            Err(_) => refused(error),
+        })
+    }
+
+    /// Connects on one of the loopback addresses, or else on a published one.
+    async fn connect(&self, loopback: &[IpAddr], port: u16) -> io::Result<TcpStream> {
+        match connect_any(loopback, port).await {
+            Ok(stream) => Ok(stream),
+            Err(error) => connect_any(&self.own_addresses().await, port).await.map_err(|_| error),
         }
     }
-    let why = last.map_or_else(String::new, |error| format!(": {error}"));
-    Err(format!("nobody listens on port {port}{why}"))
-}
 
-async fn serves(address: &str, path: &str) -> Result<(), String> {
-    let asked = async {
-        let mut stream = TcpStream::connect(address).await?;
+    /// The published addresses that this machine has. Behind NAT the advertised address is another machine's.
+    async fn own_addresses(&self) -> Vec<IpAddr> {
+        let mut all = Vec::new();
+        for host in &self.published {
+            let found = lookup_host((host.as_str(), 0)).await.into_iter().flatten();
+            all.extend(found.map(|address| address.ip()));
+        }
+        if all.iter().any(|ip| !ip.is_loopback()) {
+            let own = spawn_blocking(interface_addresses).await.unwrap_or_default();
+            all.retain(|ip| ip.is_loopback() || own.contains(ip));
+        }
+        all
+    }
+
+    async fn http(&self, address: &str, path: &str, deadline: Instant) -> Result<(), String> {
+        let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(80);
+        let named = host_of(address).parse::<IpAddr>().ok();
+        let loopback = named.as_ref().map_or(&LOOPBACK[..], std::slice::from_ref);
         let request = format!(
             "GET {path} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: quorate\r\nConnection: close\r\n\r\n"
         );
-        stream.write_all(request.as_bytes()).await?;
-        let mut line = Vec::new();
-        (&mut stream).take(STATUS_BYTES).read_to_end(&mut line).await?;
-        Ok::<_, io::Error>(line)
-    };
-    let line = asked.await.map_err(|error| format!("http://{address}{path}: {error}"))?;
-    let text = String::from_utf8_lossy(&line);
-    let status = text.strip_prefix("HTTP/1.").and_then(|rest| rest.get(2..5)?.parse::<u16>().ok());
-    match status {
-        Some(200..400) => Ok(()),
-        Some(status) => Err(format!("http://{address}{path} answers with status {status}")),
-        None => Err(format!("http://{address}{path} answers with what is no HTTP")),
+        let mut status = None;
+        let exchange = async {
+            let mut stream = self.connect(loopback, port).await?;
+            stream.write_all(request.as_bytes()).await?;
+            read_response(stream, &mut status).await
+        };
+        let ended = timeout_at(deadline, exchange).await;
+        // The status decides, whatever becomes of the body.
+        match (status, ended) {
+            (Some(200..400), _) => Ok(()),
+            (Some(status), _) => Err(format!("answers with status {status}")),
+            (None, Ok(Ok(()))) => Err("answers with something other than HTTP".to_owned()),
+            (None, Ok(Err(error))) => Err(format!("cannot be fetched: {error}")),
+            (None, Err(_)) => Err("did not answer in time".to_owned()),
+        }
     }
+}
+
+/// Reads a response to its end, so that the server does not see a broken connection. Sets `status` as soon as it is known.
+async fn read_response(stream: TcpStream, status: &mut Option<u16>) -> io::Result<()> {
+    let mut response = BufReader::new(stream.take(MAX_RESPONSE_BYTES));
+    let (mut line, mut length) = (Vec::new(), MAX_RESPONSE_BYTES);
+    // Informational responses precede the final one.
+    while status.is_none() {
+        line.clear();
+        if response.read_until(b'\n', &mut line).await? == 0 {
+            let cause = "the connection was closed without a response";
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, cause));
+        }
+        let text = String::from_utf8_lossy(&line);
+        let code = text.strip_prefix("HTTP/1.").and_then(|rest| rest.get(2..5)?.parse().ok());
+        let Some(code): Option<u16> = code else { return Ok(()) };
+        *status = (code >= 200).then_some(code);
+        loop {
+            line.clear();
+            response.read_until(b'\n', &mut line).await?;
+            let header = String::from_utf8_lossy(line.trim_ascii()).to_ascii_lowercase();
+            if header.is_empty() {
+                break;
+            }
+            if let Some(value) = header.strip_prefix("content-length:") {
+                length = value.trim().parse().unwrap_or(length);
+            }
+        }
+    }
+    if !matches!(status, Some(204 | 304)) {
+        copy(&mut response.take(length), &mut sink()).await?;
+    }
+    Ok(())
+}
+
+/// The first connection that succeeds, or the first error.
+async fn connect_any(addresses: &[IpAddr], port: u16) -> io::Result<TcpStream> {
+    let mut first = None;
+    for ip in addresses {
+        match TcpStream::connect((*ip, port)).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => drop(first.get_or_insert(error)),
+        }
+    }
+    Err(first.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()))
+}
+
+fn interface_addresses() -> Vec<IpAddr> {
+    let all = getifaddrs().into_iter().flatten().filter_map(|interface| interface.address);
+    all.filter_map(|address| crate::address::system::ip(&address)).collect()
+}
+
+/// Whether Docker's userland proxy runs for this port, as it does for a container that a unit or a script has started.
+fn has_docker_proxy(port: u16) -> bool {
+    let arguments = format!("\0-host-port\0{port}\0");
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes
+        .filter_map(|process| fs::read(process.path().join("cmdline")).ok())
+        .any(|command| String::from_utf8_lossy(&command).contains(&arguments))
 }
 
 #[cfg(test)]
@@ -64,27 +222,91 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(30);
 
-    #[tokio::test]
-    async fn an_answer_counts_by_its_status() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let how = format!("http://{address}/health").parse().unwrap();
-        for (answer, good) in
-            [("HTTP/1.1 204 \r\n\r\n", true), ("HTTP/1.0 503 No\r\n\r\n", false), ("no", false)]
-        {
-            let serve = async {
-                let (mut stream, _) = listener.accept().await.unwrap();
-                let mut asked = [0; 11];
-                stream.read_exact(&mut asked).await.unwrap();
-                assert_eq!(&asked, b"GET /health");
-                stream.write_all(answer.as_bytes()).await.unwrap();
-            };
-            let (asked, ()) = tokio::join!(ask(&how, LONG), serve);
-            assert_eq!(asked.is_ok(), good, "{asked:?}");
+    async fn listen(host: &str) -> (TcpListener, u16) {
+        let listener = TcpListener::bind((host, 0)).await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        (listener, port)
+    }
+
+    fn http(port: u16) -> Probe {
+        Probe::new(format!("http://127.0.0.1:{port}/health").parse().unwrap(), Vec::new())
+    }
+
+    async fn accept_request(listener: &TcpListener) -> TcpStream {
+        let (mut stream, mut request) = (listener.accept().await.unwrap().0, Vec::new());
+        while !request.ends_with(b"\r\n\r\n") {
+            request.push(stream.read_u8().await.unwrap());
         }
-        let port = Ready::Tcp(address.port());
-        assert_eq!(ask(&port, LONG).await, Ok(()));
+        assert!(request.starts_with(b"GET /health "));
+        stream
+    }
+
+    #[tokio::test]
+    async fn the_final_status_decides() {
+        let (listener, port) = listen("127.0.0.1").await;
+        for (response, cause) in [
+            ("HTTP/1.1 204 \r\n\r\n", None),
+            ("HTTP/1.1 200 OK\n", None),
+            ("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\n\r\n", None),
+            ("HTTP/1.0 503 No\r\n\r\n", Some("status 503")),
+            ("no", Some("other than HTTP")),
+            ("", Some("closed without a response")),
+        ] {
+            let serve = async {
+                accept_request(&listener).await.write_all(response.as_bytes()).await.unwrap();
+            };
+            let mut probe = http(port);
+            match (tokio::join!(probe.ask(LONG), serve).0, cause) {
+                (Err(error), Some(cause)) => assert!(error.contains(cause), "{error}"),
+                (result, cause) => assert_eq!((result, cause), (Ok(()), None)),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn the_body_is_read_to_its_end_and_no_further() {
+        let (listener, port) = listen("127.0.0.1").await;
+        let serve = async {
+            let (mut stream, body) = (accept_request(&listener).await, vec![b'x'; 1 << 20]);
+            let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", body.len());
+            stream.write_all(head.as_bytes()).await.unwrap();
+            stream.write_all(&body).await.unwrap();
+            // A client that closes with unread data resets the connection.
+            assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
+        };
+        let mut probe = http(port);
+        let both = timeout(LONG, async { tokio::join!(probe.ask(2 * LONG), serve) });
+        assert_eq!(both.await.unwrap().0, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn a_port_is_checked_at_the_published_address() {
+        let (listener, port) = listen("127.0.0.7").await;
+        let published = || vec!["127.0.0.7".to_owned()];
+        assert_eq!(Probe::new(Ready::Tcp(port), published()).ask(LONG).await, Ok(()));
+        let mut probe = Probe::of_address("127.0.0.7".into(), port);
+        assert_eq!(probe.ask(LONG).await, Ok(()));
         drop(listener);
-        assert!(ask(&port, LONG).await.unwrap_err().contains("nobody listens"));
+        let (_listener, port) = listen("127.0.0.1").await;
+        let error = Probe::of_address("127.0.0.7".into(), port).ask(LONG).await.unwrap_err();
+        assert!(error.contains("loopback only"), "{error}");
+        let foreign = Probe::of_address("192.0.2.77".into(), port);
+        assert!(foreign.own_addresses().await.is_empty());
+    }
+
+    #[tokio::test]
+    async fn an_immediate_close_fails_only_behind_a_forwarder() {
+        let (listener, port) = listen("127.0.0.1").await;
+        for (is_container_port, hangs_up, passes) in
+            [(true, true, false), (true, false, true), (false, true, true)]
+        {
+            let mut probe = Probe { is_container_port, ..Probe::new(Ready::Tcp(port), Vec::new()) };
+            let serve = async { Some(listener.accept().await.unwrap()).filter(|_| !hangs_up) };
+            let (result, _open) = tokio::join!(probe.ask(LONG), serve);
+            assert_eq!(result.is_ok(), passes, "{result:?}");
+        }
+        drop(listener);
+        let error = Probe::new(Ready::Tcp(port), Vec::new()).ask(LONG).await.unwrap_err();
+        assert!(error.contains("nobody listens"), "{error}");
     }
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
-use quorate_core::apps::words::Ready;
 use quorate_runtime_tokio::open_files::with_the_usual_limit;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
@@ -22,7 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::backend;
 use crate::databases::Database;
 use crate::guard::{END_GUARD, GUARD, Order, Spec, Word, group};
-use crate::probe::ask;
+use crate::probe::Probe;
 
 /// A guard that was told to end its program by force has so long for it.
 const BY_FORCE: Duration = Duration::from_secs(1);
@@ -61,15 +60,15 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// Starts it, with `folder` for what belongs to it. Of a singleton `until` says how long it may run; `asked` is how it
-    /// will be asked whether it is ready.
+    /// Starts it, with `folder` for what belongs to it. Of a singleton `until` says how long it may run; `probe` is its
+    /// network health check, if it has one.
     pub(crate) fn start(
         guard: &Path,
         folder: &Path,
         mut spec: Spec,
         until: Option<watch::Receiver<Option<u64>>>,
         databases: Vec<Database>,
-        asked: Ready,
+        probe: Option<Probe>,
     ) -> io::Result<Program> {
         std::fs::create_dir_all(folder)?;
         let until = until.map(|until| Until { until, early_ns: backend::early_ns(&spec.env) });
@@ -93,8 +92,8 @@ impl Program {
         let stream = UnixStream::from_std(ours)?;
         let (guard, folder) = (guard.to_owned(), folder.to_owned());
         tokio::spawn(async move {
-            if matches!(asked, Ready::Tcp(_) | Ready::Http { .. }) {
-                let is_answered_for = ask(&asked, FIRST_ASKED).await.is_ok();
+            if let Some(mut probe) = probe {
+                let is_answered_for = probe.ask(FIRST_ASKED).await.is_ok();
                 note.send_modify(|standing| standing.is_answered_for = is_answered_for);
             }
             attend((child, guard), stream, spec, (wishes, until, databases), &folder, note).await;

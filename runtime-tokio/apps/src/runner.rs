@@ -128,7 +128,7 @@ impl Runner {
     fn step(&mut self, input: Input<Agent>) {
         let cx = Cx { me: self.me, now: self.clock.now(), wall: wall(), entropy: 0 };
         if let Input::Command(Command::Asked { app, answer, .. }) = &input {
-            self.steps.offers.asked(app, answer.is_ok());
+            self.steps.offers.asked(app, answer.as_ref().err());
         }
         let mut asked = Events::<Agent>::default();
         self.agent.handle(cx, input, &mut asked);

@@ -19,7 +19,7 @@ use quorate_core::apps::words::{Mode, Name, Ready};
 use quorate_runtime_tokio::Node;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
@@ -27,13 +27,15 @@ use crate::address::Held;
 use crate::backend;
 use crate::databases::{Database, variables};
 use crate::guard::{Spec, group};
-use crate::probe::ask;
+use crate::probe::Probe;
 use crate::program::Program;
 use crate::ring::{Line, address};
 use crate::services::offers::Offers;
 
 /// A program that comes up is asked this often whether it is ready.
 const ASK_EVERY: Duration = Duration::from_millis(50);
+/// The cause of a failing check during the start is reported at most this often: each change is a registry write.
+const REPORT_EVERY: Duration = Duration::from_millis(500);
 /// To end what an earlier run of the node has left takes no longer.
 const LEFT_BEHIND: Duration = Duration::from_secs(10);
 /// Where another program answers in its place, it notices within this time and ends.
@@ -174,8 +176,9 @@ impl Steps {
                 }
             }
         }
-        let asked = definition.ready.clone();
-        let started = Program::start(&self.guard, &folder, spec, until, databases.clone(), asked);
+        let probe = matches!(definition.ready, Ready::Tcp(_) | Ready::Http { .. })
+            .then(|| Probe::of_app(definition, self.node.address()));
+        let started = Program::start(&self.guard, &folder, spec, until, databases.clone(), probe);
         let program = match started {
             Ok(program) => program,
             Err(error) => {
@@ -238,7 +241,10 @@ impl Steps {
         let (tell, name) = (self.tell.clone(), app.clone());
         let check = definition.check;
         let [every, within] = [check.every, check.within].map(|span| Duration::from_millis(span.0));
+        let mut probe = Probe::of_app(&definition, self.node.address());
         let care = async move {
+            let checked =
+                |answer| tell.send(Command::Asked { app: name.clone(), run: start, answer });
             let how = &definition.ready;
             let outside = !matches!(definition.backend(), Backend::Process(_));
             if outside || *how == Ready::Notify {
@@ -250,8 +256,16 @@ impl Steps {
             if program.is_answered_for() {
                 sleep(NOTICES).await;
             }
-            while ask(how, within).await.is_err() {
+            let mut reported = None::<Instant>;
+            while let Err(cause) = probe.ask(within).await {
+                if reported.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
+                    reported = Some(Instant::now());
+                    let _ = checked(Err(cause)).await;
+                }
                 sleep(ASK_EVERY).await;
+            }
+            if reported.is_some() {
+                let _ = checked(Ok(())).await;
             }
             let _ = tell.send(Command::Ended { app: name.clone(), run, result: Ok(()) }).await;
             if matches!(how, Ready::Started | Ready::Notify) {
@@ -259,9 +273,8 @@ impl Steps {
             }
             loop {
                 sleep(every).await;
-                let answer = ask(how, within).await;
-                let asked = Command::Asked { app: name.clone(), run: start, answer };
-                if tell.send(asked).await.is_err() {
+                let answer = probe.ask(within).await;
+                if checked(answer).await.is_err() {
                     return;
                 }
             }

@@ -2,7 +2,9 @@
 //! registry and written there; the nodes follow it.
 
 mod after;
+mod health;
 mod logs;
+mod nodes;
 mod restore;
 mod ring;
 mod standing;
@@ -11,10 +13,10 @@ use std::time::Duration;
 
 use quorate_app_host::registry::Registry;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::placement::{Judged, Reason, awaits, explain};
-use quorate_core::apps::record::{App, Card, Moved, View};
-use quorate_core::apps::words::{Id, Label, Mode, Name};
-use quorate_core::machine::{NodeId, WallTime};
+use quorate_core::apps::placement::{Reason, awaits, explain};
+use quorate_core::apps::record::{App, Moved, View};
+use quorate_core::apps::words::{Id, Mode, Name};
+use quorate_core::machine::WallTime;
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use tokio::time::{Instant, sleep};
 
@@ -22,15 +24,14 @@ use super::date::now_ms;
 use super::hosted::{Hosted, Replies, send};
 use super::names;
 use super::nodes::resolve;
-use super::protocol::app::{AppAnswer, AppAsk, AppDoc, NodeChange, NodeDoc};
-use super::protocol::{CheckDoc, Code, Failure, Reply};
+use super::protocol::app::{AppAnswer, AppAsk};
+use super::protocol::{Code, Failure, Reply};
 use super::refusals::failure;
-use standing::{Called, alone, standing, unread};
+pub(super) use health::examine;
+use standing::{Called, alone, unread};
 
 /// A change that others' changes come in between is tried again so often.
 const TRIES: usize = 5;
-/// So many applications are named that need attention.
-const MAX_NAMED: usize = 8;
 /// What was asked for is waited for so long at most; after that it goes on by itself.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The first pause between two looks whether it is done, and the longest.
@@ -106,25 +107,6 @@ pub(super) async fn answer(
             apps.change_node(resolve(&hosted.node, &node).await?, change).await
         }
     }
-}
-
-/// Whether all applications run as they are to, as far as this node has heard; nothing where there are none.
-pub(super) async fn examine(hosted: &Hosted) -> Option<CheckDoc> {
-    let registry = Registry::new(hosted.node.cluster());
-    let view = registry.heard().await.ok()?;
-    let called = called(hosted).await.ok()?;
-    let all: Vec<_> = view.apps().map(|(name, app)| standing(&view, &called, name, app)).collect();
-    let mut wrong = all.iter().filter(|app| app.needs_attention());
-    let say = |app: &AppDoc| format!("{}: {}", app.name, app.why.as_deref().unwrap_or(&app.state));
-    let named: Vec<String> = wrong.by_ref().take(MAX_NAMED).map(say).collect();
-    let more = wrong.count();
-    let finding = match (named.is_empty(), more) {
-        (true, _) => format!("{0} of {0} applications are as they are to be", all.len()),
-        (false, 0) => format!("{}; what helps: quorate app status", named.join("; ")),
-        (false, more) => format!("{}; and {more} more: quorate app status", named.join("; ")),
-    };
-    let check = CheckDoc::new("apps", named.is_empty(), finding);
-    (!all.is_empty()).then_some(check)
 }
 
 async fn called(hosted: &Hosted) -> Result<Called, Failure> {
@@ -288,9 +270,11 @@ impl Apps<'_> {
             shown = true;
             self.send(AppAnswer::App(Box::new(unread(known)))).await?;
         }
-        for (known, app) in view.apps().filter(|(known, _)| wanted(known)) {
+        let unreachable = health::unreachable(self.hosted).await;
+        for app in view.apps().filter(|(known, _)| wanted(known)) {
             shown = true;
-            self.send(AppAnswer::App(Box::new(standing(&view, &called, known, app)))).await?;
+            let doc = health::assess(&view, &called, &unreachable, app);
+            self.send(AppAnswer::App(Box::new(doc))).await?;
         }
         name.filter(|_| !shown).map_or(Ok(()), |name| Err(missing(name)))
     }
@@ -338,78 +322,6 @@ impl Apps<'_> {
             std::mem::replace(&mut app.stopped, true).then_some("it was stopped already")
         };
         self.change(name, "stops", stopped).await
-    }
-
-    async fn nodes(&self) -> Result<(), Failure> {
-        let view = self.view().await?;
-        for node in view.nodes() {
-            let card = view.card(node).cloned().unwrap_or_default();
-            self.send(AppAnswer::Node(document(&view, node, card))).await?;
-        }
-        Ok(())
-    }
-
-    async fn change_node(&self, node: NodeId, change: NodeChange) -> Result<(), Failure> {
-        if let NodeChange::Label { add, .. } = &change
-            && let Some(twice) = add
-                .iter()
-                .enumerate()
-                .find(|(at, label)| add[..*at].iter().any(|other| other.key() == label.key()))
-        {
-            let message = format!("a node has one value of `{}` at a time", twice.1.key());
-            return Err(Failure::new(Code::Usage, message));
-        }
-        let drains = matches!(change, NodeChange::Drain);
-        let changed = self.registry.change_card(node, |card| say(card, change)).await;
-        let card = changed.map_err(|error| self.failed("what is said of the node", &error))?;
-        if drains {
-            // What can run nowhere else stays.
-            let leaves = |view: &View, name: &Name| {
-                let may = |it: &&Judged| it.node != node && it.score.is_some();
-                let wanted = view.app(name).map_or(1, |app| app.definition.instances());
-                explain(view, name).iter().filter(may).count() >= wanted
-            };
-            self.lasts(|view| view.running_on(node).any(|name| leaves(view, name))).await?;
-        }
-        let view = self.view().await?;
-        self.send(AppAnswer::Node(document(&view, node, card))).await
-    }
-}
-
-/// Says something else of a node.
-fn say(card: &mut Card, change: NodeChange) {
-    match change {
-        NodeChange::Drain => card.draining = true,
-        NodeChange::Cordon => card.cordoned = true,
-        NodeChange::Uncordon => (card.cordoned, card.draining) = (false, false),
-        NodeChange::Window { window } => card.window = window,
-        NodeChange::Label { add, remove, capacity } => {
-            let goes = |label: &Label| {
-                let key = label.key();
-                let named = |gone: &String| gone.split('=').next() == Some(key);
-                remove.iter().any(named) || add.iter().any(|new| new.key() == key)
-            };
-            card.labels.retain(|label| !goes(label));
-            card.labels.extend(add);
-            if let Some(capacity) = capacity {
-                card.capacity = (capacity > 0).then_some(capacity);
-            }
-        }
-    }
-}
-
-fn document(view: &View, node: NodeId, card: Card) -> NodeDoc {
-    let Card { labels, cordoned, draining, capacity, window } = card;
-    NodeDoc {
-        node: node.to_string(),
-        up: view.is_up(node),
-        idle: view.apps().next().is_none(),
-        cordoned,
-        draining,
-        capacity,
-        window,
-        labels: labels.into_iter().collect(),
-        apps: view.running_on(node).map(Name::to_string).collect(),
     }
 }
 

@@ -30,7 +30,8 @@ pub(super) async fn resolve(node: &Node, text: &str) -> Result<NodeId, Failure> 
         [one] => Ok(one),
         [] => {
             let message = format!(
-                "no known node has the name `{text}`, or an id that begins so; `quorate status` lists them"
+                "no known node has the name `{text}`, or an id that begins so; `quorate status` lists them, and \
+                 `quorate name NODE-ID NAME` gives a node a name"
             );
             Err(Failure::new(Code::NotFound, message))
         }

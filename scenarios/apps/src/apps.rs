@@ -37,6 +37,7 @@ pub(crate) mod ring;
 pub(crate) mod services;
 mod still;
 mod tables;
+pub(crate) mod updates;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,6 +64,7 @@ use registry::Records as Registry;
 use ring::Rings;
 use services::Services;
 use still::Still;
+use updates::BadVersion;
 
 /// How long a singleton's name is kept.
 const TTL_MS: u64 = 3_000;
@@ -130,6 +132,9 @@ pub(crate) struct Apps {
     is_unsteady: bool,
     cut: BTreeSet<usize>,
     flaws: BTreeMap<(usize, Name), Flaw>,
+    bad_versions: BTreeMap<Name, BadVersion>,
+    /// Builds that have failed on some node.
+    failed_builds: BTreeSet<(Name, u64)>,
     outlets: BTreeMap<usize, Outlet>,
     hosts: Vec<Host>,
     programs: Vec<Program>,
@@ -179,6 +184,8 @@ impl Apps {
             is_unsteady: false,
             cut: BTreeSet::new(),
             flaws: BTreeMap::new(),
+            bad_versions: BTreeMap::new(),
+            failed_builds: BTreeSet::new(),
             outlets: BTreeMap::new(),
             hosts: (0..nodes).map(|_| Host::default()).collect(),
             programs: Vec::new(),
@@ -414,7 +421,7 @@ impl System for Apps {
         if self.starts_max.is_some_and(|most| self.starts > most) {
             return Err(format!("programs were started {} times", self.starts));
         }
-        Ok(())
+        self.survives_bad_versions()
     }
 
     fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
@@ -457,11 +464,15 @@ impl System for Apps {
             if !dies && free > 0 && wanted.iter().any(drained) && is_free {
                 return Err(format!("{name} runs on a drained node"));
             }
+            // An update stays paused if its build has failed and no node is left to try it.
+            let is_paused = app.definition.mode != Mode::Singleton
+                && self.failed_builds.contains(&(name.clone(), app.build))
+                && records.reports(name).all(|(_, report)| report.build != app.build);
             let mut reports = records.reports(name);
             let old = |report: &&quorate_core::apps::record::Report| {
                 report.state != State::StandingBy
                     && report.state != State::Failed
-                    && (report.build != app.build || report.state != State::Ready)
+                    && (report.build != app.build && !is_paused || report.state != State::Ready)
             };
             if let Some((_, report)) = reports.find(|(_, report)| !dies && old(report)) {
                 return Err(format!("{name} is not as it should be: {report:?}"));

@@ -18,7 +18,7 @@ pub use events::{Act as EventAct, Events};
 pub use zones::{Act as ZoneAct, Places};
 
 /// The scenarios of each system. A further one has its own file with a table like theirs.
-pub static SYSTEMS: [&[Named]; 16] = [
+pub static SYSTEMS: [&[Named]; 17] = [
     &apps::activation::SCENARIOS,
     &apps::SCENARIOS,
     &apps::pairs::SCENARIOS,
@@ -26,6 +26,7 @@ pub static SYSTEMS: [&[Named]; 16] = [
     &apps::ring::SCENARIOS,
     &apps::services::SCENARIOS,
     &apps::ill::SCENARIOS,
+    &apps::updates::SCENARIOS,
     &functions::OF_APPS,
     &databases::SCENARIOS,
     &databases::LOGS,

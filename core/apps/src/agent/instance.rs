@@ -13,9 +13,9 @@ use quorate_machine::{Cx, Events, Input, Machine, Time, earliest};
 use super::{Event, Office};
 use crate::activation::{self, Activation, Step};
 use crate::definition::Definition;
-use crate::duty::{Duty, Now, duty, waits_for};
+use crate::duty::{Duty, Now, duty, has_failed, is_proven, waits_for};
 use crate::health::Health;
-use crate::record::{App, Key, Report, State, View};
+use crate::record::{App, Key, PROBATION, Report, State, View};
 use crate::ring::registry::Place;
 use crate::ring::{self, Ring};
 use crate::words::{Mode, Name};
@@ -39,6 +39,12 @@ pub(crate) struct Instance {
     failure: Option<String>,
     /// Why it failed last.
     why: String,
+    /// Why the last health check of the current program failed, if it did.
+    check_error: Option<String>,
+    /// When the ready program will count as stable.
+    probation: Option<Time>,
+    /// The newest build that was seen to fail on any node.
+    suspect: Option<u64>,
     report: Option<Report>,
     /// What a program needs besides itself was not to be had here: another node may have it.
     unfit: bool,
@@ -96,6 +102,9 @@ impl Instance {
             address: 0,
             failure: None,
             why: String::new(),
+            check_error: None,
+            probation: None,
+            suspect: None,
             report: None,
             unfit: false,
             remembers: false,
@@ -112,13 +121,18 @@ impl Instance {
 
     pub(crate) fn deadline(&self) -> Option<Time> {
         let first = earliest(self.activation.deadline(), self.health.until());
-        earliest(first, self.ring.deadline())
+        earliest(earliest(first, self.probation), self.ring.deadline())
     }
 
     /// Does what there is to do.
     pub(crate) fn settle(&mut self, here: &mut Here<'_>) {
         let now = here.cx.now;
         self.health.look(now);
+        self.probation.take_if(|until| *until <= now);
+        let latest = here.view.app(here.name).map(|app| app.build);
+        if latest.is_some_and(|build| has_failed(here.view, here.name, build)) {
+            self.suspect = latest;
+        }
         if self.activation.deadline().is_some_and(|deadline| deadline <= now) {
             self.drive(Input::Tick, here);
         }
@@ -159,13 +173,19 @@ impl Instance {
                 let mine = here.view.report(here.name, here.cx.me);
                 let is_outdated = |app: &App| {
                     // Whose turn it is shows once the others know how this one stands.
-                    let is_known =
-                        app.definition.mode == Mode::Singleton || mine == self.report.as_ref();
-                    app.build != self.build && is_known
+                    let is_due = app.definition.mode == Mode::Singleton
+                        || mine == self.report.as_ref() && !self.distrusts(app.build, here);
+                    app.build != self.build && is_due
                 };
                 renews && here.view.app(here.name).is_some_and(is_outdated)
             }
         }
+    }
+
+    /// Whether a ready program keeps running because the new build has failed somewhere and is stable nowhere.
+    fn distrusts(&self, build: u64, here: &Here<'_>) -> bool {
+        let is_suspect = self.suspect == Some(build) && !bug!(updates_forget_failures);
+        is_suspect && self.activation.is_up() && !is_proven(here.view, here.name, build)
     }
 
     /// Down: for longer than a program takes to be started again, or not.
@@ -315,14 +335,17 @@ impl Instance {
 
     /// The program that was started by `run` was asked how it is.
     pub(crate) fn asked(&mut self, run: u64, answer: Result<(), String>, here: &mut Here<'_>) {
-        if run != self.program || !self.activation.is_up() {
+        if run != self.program || self.activation.is_down() || self.activation.is_falling() {
             return;
         }
-        if self.health.asked(answer.is_ok(), self.definition.check.failures)
+        self.check_error = answer.clone().err();
+        // During the start a failed check only explains the wait.
+        if self.activation.is_up()
+            && self.health.asked(answer.is_ok(), self.definition.check.failures)
             && let Err(why) = answer
         {
             let times = self.definition.check.failures;
-            self.broke(run, format!("asked {times} times in vain: {why}"), here);
+            self.broke(run, format!("{times} health checks in a row failed: {why}"), here);
         }
     }
 
@@ -359,20 +382,27 @@ impl Instance {
                         self.ring.serve(here.cx.now, token);
                     }
                     self.health.is_ready(here.cx.now);
+                    let probation_ms = self.health.probation_ms(&self.definition);
+                    self.probation = (probation_ms > 0).then(|| here.cx.now.after_ms(probation_ms));
+                    self.check_error = None;
                     continue;
                 }
                 activation::Event::Failed { step, why } => {
                     self.unfit = step < Step::Start
                         || step == Step::Address && !bug!(names_are_kept_without_the_address);
                     let ready = &self.definition.ready;
-                    self.failure = Some(match step {
-                        Step::Ready => format!("{why} (`ready = \"{ready}\"`)"),
+                    self.failure = Some(match (step, &self.check_error) {
+                        (Step::Ready, Some(cause)) => {
+                            format!("{why} (`ready = \"{ready}\"`): {cause}")
+                        }
+                        (Step::Ready, None) => format!("{why} (`ready = \"{ready}\"`)"),
                         _ => why,
                     });
                     continue;
                 }
                 activation::Event::Fallen { .. } => {
                     self.ring.gone();
+                    (self.check_error, self.probation) = (None, None);
                     if let Some(why) = self.failure.take() {
                         self.why = why;
                         self.health.failed(here.cx.now);
@@ -425,6 +455,18 @@ impl Instance {
         self.health.until().is_some() || said && campaigns
     }
 
+    /// Why a ready program does not count as stable; empty if it does.
+    fn instability(&self) -> String {
+        match (&self.check_error, self.probation) {
+            (Some(cause), _) => format!("its last health check failed: {cause}"),
+            (None, Some(_)) if self.health.failures() > 0 => {
+                format!("restarted after a failure: {}", self.why)
+            }
+            (None, Some(_)) => PROBATION.into(),
+            (None, None) => String::new(),
+        }
+    }
+
     fn report(&self, asked: Duty, here: &Here<'_>) -> Option<Report> {
         let runs = matches!(asked, Duty::Run { .. });
         let (mut token, mut priority) = (None, None);
@@ -435,11 +477,14 @@ impl Instance {
         }
         let mut why = self.why.clone();
         let state = if self.activation.is_up() {
-            why.clear();
+            why = self.instability();
             State::Ready
         } else if self.activation.is_falling() {
             State::Stopping
         } else if !self.activation.is_down() {
+            if let Some(cause) = self.check_error.as_ref().filter(|_| why.is_empty()) {
+                why = format!("not ready yet: {cause}");
+            }
             State::Starting
         } else if self.remembers && (self.rests(here) || bug!(given_up_for_ever)) {
             State::Failed

@@ -129,9 +129,27 @@ fn a_new_build_comes_to_a_pool_one_node_after_the_other() {
     assert_eq!(renew(&view), [false, false, true]);
     says(&mut view, 3, State::Ready, 3, (None, None));
     assert_eq!(renew(&view), [true, false, false]);
-    // Who was given up does not keep the others from it.
+    // The pool already lacks one instance.
     says(&mut view, 3, State::Failed, 3, (None, None));
-    assert_eq!(renew(&view), [true, false, true]);
+    assert_eq!(renew(&view), [false, false, true]);
+}
+
+#[test]
+fn an_update_waits_for_a_replacement_until_that_is_stable() {
+    // The new build failed on node 1, and the placer chose node 3 instead.
+    let mut view = placed(Mode::Pool, &[2, 3]);
+    let renews = |view: &View| matches!(of(view, 2, Now::AtWork), Duty::Run { renews: true, .. });
+    says(&mut view, 2, State::Ready, 1, (None, None));
+    assert!(!renews(&view), "node 3 has not reported yet");
+    says(&mut view, 3, State::Ready, 2, (None, None));
+    let stable = view.report(&name(), node(3)).unwrap().clone();
+    for why in [crate::record::PROBATION, "health check failed"] {
+        let report = Report { why: why.into(), ..stable.clone() };
+        take(&mut view, &Key::Report(name(), node(3)), &report);
+        assert!(!renews(&view) && !is_proven(&view, &name(), 2), "{why}");
+    }
+    take(&mut view, &Key::Report(name(), node(3)), &stable);
+    assert!(renews(&view) && is_proven(&view, &name(), 2));
 }
 
 #[test]

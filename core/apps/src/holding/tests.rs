@@ -103,6 +103,30 @@ fn it_is_kept_until_a_second_before_the_lease_is_over_and_no_longer() {
 }
 
 #[test]
+fn a_long_lifetime_ends_within_the_lease_on_the_kernels_timer_wheel() {
+    // Each level has 64 slots, and is eight times coarser than the one below.
+    let wheel_ms = |hz: u64, delay_ms: u64| {
+        let level = (0..9).find(|level| delay_ms * hz / 1_000 < 63 << (3 * level)).unwrap();
+        (1_000 << (3 * level)) / hz
+    };
+    for left_ms in (2_300..300_000).step_by(970) {
+        let mut link = Link { now: Time(100 * SECOND), ..Link::default() };
+        let until = link.now.after_ms(left_ms);
+        link.say(Command::Until(until));
+        link.pass(until, 0);
+        assert!(!link.times(|it| *it == Event::Taken).is_empty());
+        for (at_ms, event) in &link.said {
+            let Event::Hold { for_s } = event else { continue };
+            let delay_ms = u64::from(*for_s) * 1_000 + 250;
+            for hz in [100, 250, 300, 1_000] {
+                let removed_ms = at_ms + delay_ms + wheel_ms(hz, delay_ms);
+                assert!(removed_ms * 1_000 <= until.0, "{for_s} s of {left_ms} ms at HZ={hz}");
+            }
+        }
+    }
+}
+
+#[test]
 fn others_are_told_after_growing_pauses_and_whenever_it_may_be_unknown() {
     let mut link = taken();
     link.pass(Time(130 * SECOND), 0);

@@ -302,3 +302,22 @@ fn one_of_a_pool_stays_where_it_may_not_be_until_it_is_allowed_to_leave() {
     view.follow(Allowance { leaving: 1, better: 0 });
     assert!(view.at("web").len() == 2 && !view.at("web").contains(&before[0]));
 }
+
+#[test]
+fn a_database_without_a_primary_starts_where_an_in_sync_replica_is() {
+    use crate::definition::Database;
+    use crate::record::{Synced, encode};
+
+    let mut view = nodes(6).with("shop", |app| {
+        let main = Database { path: "main.db".into(), copies: 2, keep: crate::words::Span(0) };
+        app.definition.database.insert(name("main"), main);
+    });
+    let members = [Id(node(4)), Id(node(5))];
+    let synced = Synced { token: 1, primary: members[0], members: members.into() };
+    let key = Key::Database(name("shop"), name("main")).text();
+    view.take(key.as_bytes(), Some(&encode(&synced)));
+    view.follow(Allowance::ALL);
+    assert_eq!(view.table(&name("shop"))[..2], members);
+    view.follow(Allowance::ALL);
+    assert_eq!(view.table(&name("shop"))[0], members[0], "it stays once it runs");
+}

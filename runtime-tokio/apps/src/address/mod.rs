@@ -6,7 +6,7 @@
 //! `DATA/apps/NAME/address-IP` what it had, and takes it off at once.
 
 mod frames;
-mod system;
+pub(crate) mod system;
 mod wire;
 
 use std::collections::VecDeque;
@@ -203,6 +203,9 @@ impl Here {
                     if !note.exists() {
                         // Without it the address goes all the same, if later.
                         let _ = fs::write(&note, serde_json::to_vec(&*address).unwrap_or_default());
+                    }
+                    if !interface.seen.there {
+                        interface.protect_other_addresses(ip);
                     }
                     interface.hold(ip, for_s).map_err(refusal)?;
                 }

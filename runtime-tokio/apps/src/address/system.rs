@@ -1,4 +1,4 @@
-//! What the system is asked about an interface and its addresses: how it is, and two messages of rtnetlink(7).
+//! What the system is asked about an interface and its addresses: how it is, and three messages of rtnetlink(7).
 //!
 //! All of these may wait for others who change the network, so they are not for a thread that others need.
 
@@ -15,7 +15,9 @@ use nix::sys::socket::{
 };
 use quorate_core::apps::address::{Address, Ip};
 use quorate_core::apps::holding::Seen;
+use tracing::warn;
 
+const SET_LINK: u16 = 19;
 const NEW_ADDRESS: u16 = 20;
 const DELETE_ADDRESS: u16 = 21;
 /// A request that is to be answered.
@@ -30,6 +32,8 @@ const LIFETIMES: u16 = 6;
 const FLAGS: u16 = 8;
 /// An IPv6 address counts at once: who else has it was asked before.
 const WITHOUT_DETECTION: u32 = 0x02;
+/// The nested attributes `IFLA_AF_SPEC`, `AF_INET`, `IFLA_INET_CONF` and `IPV4_DEVCONF_PROMOTE_SECONDARIES`.
+const PROMOTE_SECONDARIES: [u16; 4] = [26, 2, 1, 20];
 const ETHERNET: u16 = 1;
 
 /// An interface.
@@ -80,8 +84,25 @@ impl Interface {
         ask(&message(NEW_ADDRESS, ASKS | REPLACES, self.index(), ip, &more))
     }
 
+    /// Turns on `promote_secondaries` for the interface. Without it, removing the first IPv4 address of a subnet, or its
+    /// expiry, also removes all later ones. Netlink works where `/proc/sys` is read-only, as under the packaged unit.
+    pub(super) fn protect_other_addresses(&self, ip: Ip) {
+        if ip.address.is_ipv6() || ip.prefix == 32 {
+            return;
+        }
+        let on = 1_u32.to_ne_bytes().to_vec();
+        let setting = PROMOTE_SECONDARIES.iter().rfold(on, |inner, name| attribute(*name, &inner));
+        let link = [&[0; 4][..], &self.index().to_ne_bytes(), &[0; 8], &setting].concat();
+        if let Err(error) = ask(&with_header(SET_LINK, ASKS, &link)) {
+            warn!(%ip, %error, "cannot set promote_secondaries: other addresses of the subnet may be removed with this one");
+        }
+    }
+
     /// Takes an address off, if it is there.
     pub(super) fn remove(&self, ip: Ip) -> Result<(), Errno> {
+        if self.seen.there {
+            self.protect_other_addresses(ip);
+        }
         match ask(&message(DELETE_ADDRESS, ASKS, self.index(), ip, &[])) {
             Err(Errno::EADDRNOTAVAIL | Errno::ENODEV) => Ok(()),
             done => done,
@@ -89,7 +110,7 @@ impl Interface {
     }
 }
 
-fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
+pub(crate) fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
     let v4 = address.as_sockaddr_in().map(|address| address.ip().into());
     v4.or_else(|| address.as_sockaddr_in6().map(|address| address.ip().into()))
 }
@@ -105,15 +126,21 @@ fn message(kind: u16, flags: u16, index: u32, ip: Ip, more: &[(u16, Vec<u8>)]) -
     body.extend(index.to_ne_bytes());
     let own = [(ADDRESS, bytes.clone()), (LOCAL, bytes)];
     for (name, value) in own.iter().chain(more) {
-        // All of these are as long as numbers are, so nothing has to be filled up.
-        let length = u16::try_from(4 + value.len()).expect("these are short");
-        body.extend(length.to_ne_bytes());
-        body.extend(name.to_ne_bytes());
-        body.extend(value);
+        body.extend(attribute(*name, value));
     }
+    with_header(kind, flags, &body)
+}
+
+/// Every value here is a multiple of four bytes long, so none needs padding.
+fn attribute(name: u16, value: &[u8]) -> Vec<u8> {
+    let length = u16::try_from(4 + value.len()).expect("these are short");
+    [&length.to_ne_bytes()[..], &name.to_ne_bytes(), value].concat()
+}
+
+fn with_header(kind: u16, flags: u16, body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(16 + body.len()).expect("these are short");
     let (kind, flags) = (kind.to_ne_bytes(), flags.to_ne_bytes());
-    [&length.to_ne_bytes()[..], &kind, &flags, &[0; 8], &body].concat()
+    [&length.to_ne_bytes()[..], &kind, &flags, &[0; 8], body].concat()
 }
 
 /// Asks the system, which answers at once.

@@ -90,13 +90,15 @@ impl<'a> Container<'a> {
     async fn look_for_others(&self) -> Result<(), String> {
         let all =
             self.engine.ask(Method::GET, "/containers/json?all=true", None).await?.json().await?;
-        for other in all.as_array().into_iter().flatten().filter(|other| is_of(other, self.image)) {
+        let may_be = |other: &&Json| is_of(other, self.image) || shows_image_id(other);
+        for other in all.as_array().into_iter().flatten().filter(may_be) {
             let Some(id) = other["Id"].as_str() else { continue };
             let more =
                 self.engine.ask(Method::GET, &format!("/containers/{id}/json"), None).await?;
             let more = more.json().await?;
             let policy = more["HostConfig"]["RestartPolicy"]["Name"].as_str().unwrap_or("no");
-            if !["", "no"].contains(&policy) {
+            let is_same = is_of(other, self.image) || is_of(&more["Config"], self.image);
+            if is_same && !["", "no"].contains(&policy) {
                 let name = more["Name"].as_str().unwrap_or(id).trim_start_matches('/');
                 return Err(format!(
                     "the container `{name}` of the same image starts by itself (`--restart={policy}`), and it could run \
@@ -206,15 +208,29 @@ impl Outside for Container<'_> {
     }
 }
 
-/// Whether a container of the engine's list is one of `image`, which may have the name of its registry before it.
+/// Whether the `Image` of a list entry or of a container's `Config` is `image`, which may have a registry before it.
 fn is_of(container: &Json, image: &str) -> bool {
-    let with_tag =
-        |name: &str| match name.rsplit('/').next().is_some_and(|last| last.contains([':', '@'])) {
-            true => name.to_owned(),
-            false => format!("{name}:latest"),
-        };
-    let (known, image) = (with_tag(container["Image"].as_str().unwrap_or("")), with_tag(image));
+    let (known, image) = (short_name(container["Image"].as_str().unwrap_or("")), short_name(image));
     known == image || known.ends_with(&format!("/{image}"))
+}
+
+/// Whether the list shows an image id, as it does once the tag was pulled or built again. `Config.Image` keeps the name.
+fn shows_image_id(container: &Json) -> bool {
+    let image = container["Image"].as_str().unwrap_or("");
+    image.strip_prefix("sha256:").unwrap_or(image).bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// An image reference without the default registry and namespace, and with either a tag or a digest.
+fn short_name(reference: &str) -> String {
+    let defaults = ["docker.io/", "index.docker.io/", "registry-1.docker.io/", "library/"];
+    let short =
+        defaults.iter().fold(reference, |name, part| name.strip_prefix(part).unwrap_or(name));
+    let (name, digest) = short.split_once('@').unwrap_or((short, ""));
+    match (name.rsplit('/').next().is_some_and(|last| last.contains(':')), digest) {
+        (true, _) => name.to_owned(),
+        (false, "") => format!("{name}:latest"),
+        (false, _) => short.to_owned(),
+    }
 }
 
 /// Writes what whole pieces of output are in `bytes`; how many bytes that took.
@@ -252,6 +268,10 @@ mod tests {
             ("workshop:7", "shop:7", false),
             ("shop:8", "shop:7", false),
             ("localhost:5000/shop", "shop:latest", true),
+            ("shop:7", "docker.io/library/shop:7", true),
+            ("acme/shop", "index.docker.io/acme/shop:latest", true),
+            ("shop:7@sha256:0a1b", "shop:7", true),
+            ("shop:7", "registry.example/shop:7", false),
         ] {
             assert_eq!(is_of(&json!({ "Image": known }), image), same, "{known} {image}");
         }

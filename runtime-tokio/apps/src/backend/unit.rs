@@ -28,7 +28,7 @@ const ASK: Duration = Duration::from_secs(5);
 /// So long the journal has for the last words of a unit that has ended.
 const LAST_WORDS: Duration = Duration::from_millis(300);
 /// What is asked of a unit.
-const ASKED: &str = "--property=LoadState,UnitFileState,TriggeredBy,ActiveState,MainPID,ExecMainCode,ExecMainStatus";
+const ASKED: &str = "--property=LoadState,UnitFileState,TriggeredBy,WantedBy,RequiredBy,UpheldBy,BoundBy,ActiveState,MainPID,ExecMainCode,ExecMainStatus";
 
 pub(super) struct Unit<'a> {
     name: &'a str,
@@ -118,18 +118,7 @@ impl Outside for Unit<'_> {
                 "there is no unit `{name}` on this machine: `systemctl cat {name}` looks for it"
             ));
         }
-        if ["enabled", "enabled-runtime"].contains(&is("UnitFileState")) {
-            return Err(format!(
-                "`{name}` starts by itself with the machine, and could run twice: `systemctl disable {name}` leaves that \
-                 to Quorate"
-            ));
-        }
-        if let Some(other) = is("TriggeredBy").split(' ').find(|other| !other.is_empty()) {
-            return Err(format!(
-                "`{other}` starts `{name}` too, and it could run twice: `systemctl disable --now {other}` leaves that to \
-                 Quorate"
-            ));
-        }
+        check_no_other_starter(name, &found)?;
         begins().map_err(|error| error.to_string())?;
         self.prepare().await?;
         self.follow();
@@ -188,6 +177,31 @@ impl Outside for Unit<'_> {
     }
 }
 
+/// Refuses a unit with these properties if systemd would start it without a lease. Static and generated units are never
+/// `enabled`: only their reverse dependencies show that they start at boot.
+fn check_no_other_starter(name: &str, found: &BTreeMap<String, String>) -> Result<(), String> {
+    let is = |property: &str| found.get(property).map_or("", String::as_str);
+    if ["enabled", "enabled-runtime"].contains(&is("UnitFileState")) {
+        return Err(format!(
+            "`{name}` starts by itself with the machine, and could run twice: `systemctl disable {name}` leaves that to Quorate"
+        ));
+    }
+    if let Some(other) = is("TriggeredBy").split_whitespace().next() {
+        return Err(format!(
+            "`{other}` starts `{name}` too, and it could run twice: `systemctl disable --now {other}` leaves that to Quorate"
+        ));
+    }
+    for property in ["WantedBy", "RequiredBy", "UpheldBy", "BoundBy"] {
+        if let Some(other) = is(property).split_whitespace().next() {
+            return Err(format!(
+                "`{other}` starts `{name}` too ({property}={other}), and it could run twice: remove that dependency (for \
+                 Quadlet, the [Install] section), then run `systemctl daemon-reload`"
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// What `systemctl` answers; or its own first sentence.
 async fn systemctl(args: &[&str]) -> Result<String, String> {
     let mut command = Command::new("systemctl");
@@ -227,6 +241,26 @@ fn quoted(env: &BTreeMap<String, String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_unit_that_systemd_starts_by_itself_is_refused() {
+        let check = |state: &str, property: &str, value: &str| {
+            let found = [("UnitFileState", state), (property, value)];
+            let found = found.map(|(name, value)| (name.to_owned(), value.to_owned()));
+            check_no_other_starter("shop.service", &found.into())
+        };
+        assert_eq!(check("disabled", "WantedBy", ""), Ok(()));
+        assert_eq!(check("static", "WantedBy", ""), Ok(()));
+        assert!(check("enabled", "WantedBy", "a.target").unwrap_err().contains("disable shop"));
+        for (state, property, other) in [
+            ("static", "WantedBy", "multi-user.target"),
+            ("generated", "WantedBy", "default.target"),
+            ("disabled", "RequiredBy", "web.service"),
+            ("disabled", "TriggeredBy", "shop.socket"),
+        ] {
+            assert!(check(state, property, other).unwrap_err().contains(other));
+        }
+    }
 
     #[test]
     fn variables_are_quoted() {

@@ -20,6 +20,7 @@
 //! It does not write to the disk itself, where it could hang: what the program says goes through a thread of its own.
 
 pub(crate) mod group;
+mod processes;
 mod second;
 mod syncs;
 mod watch;

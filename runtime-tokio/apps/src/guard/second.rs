@@ -18,7 +18,7 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
-use super::watch::children;
+use super::processes::children;
 use super::{GUARDING, OWN};
 use crate::backend::is_stand_in;
 

@@ -10,10 +10,8 @@ use std::process::{Command, ExitCode};
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-use nix::errno::Errno;
 use nix::sys::prctl::{set_child_subreaper, set_name};
-use nix::sys::signal::{SigSet, Signal, kill, killpg};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf, pipe};
@@ -21,6 +19,7 @@ use tokio::net::{UnixDatagram, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
+use super::processes::Processes;
 use super::syncs::Syncs;
 use super::{OWN, Order, PROGRAM, Spec, Word, boot_ns, group};
 use crate::{backend, output};
@@ -81,22 +80,30 @@ async fn guard() -> io::Result<()> {
     };
     let (mut until, mut told, mut connected) = (spec.until, None, true);
     let mut parting = until.map(|until| begins_to_end(until, spec.stop_ms));
+    let mut processes = Processes::new(program.id);
+    let grace_ends = || boot_ns().saturating_add(spec.stop_ms.saturating_mul(1_000_000));
     let how = loop {
+        if let Some(how) = processes.ended() {
+            break how;
+        }
+        if processes.has_lost_main() {
+            told.get_or_insert_with(grace_ends);
+        }
         let deadline = [until, told].into_iter().flatten().min();
         tokio::select! {
             biased;
             () = passed(deadline) => {
-                signal_all(program.id, Signal::SIGKILL);
+                processes.kill();
                 (until, told) = (None, None);
             }
             // A node that works has the program end before.
             () = passed(parting) => {
-                signal_all(program.id, Signal::SIGTERM);
+                processes.terminate();
                 parting = None;
             }
-            _ = children.recv() => if let Some(how) = reap(program.id) {
-                break how;
-            },
+            _ = children.recv() => {
+                processes.reap();
+            }
             order = next(&mut orders), if connected => match order {
                 Some(Order::Until(time)) => {
                     (until, parting) = (Some(time), Some(begins_to_end(time, spec.stop_ms)));
@@ -104,13 +111,13 @@ async fn guard() -> io::Result<()> {
                 Some(Order::Synced(number, may)) => {
                     syncs.iter_mut().for_each(|syncs| syncs.answer(number, may));
                 }
-                Some(Order::Kill) => signal_all(program.id, Signal::SIGKILL),
-                Some(Order::Stop | Order::Start(_)) => signal_all(program.id, Signal::SIGTERM),
+                Some(Order::Kill) => processes.kill(),
+                Some(Order::Stop | Order::Start(_)) => processes.terminate(),
                 None => {
                     connected = false;
                     syncs.iter_mut().for_each(Syncs::refuse_all);
-                    signal_all(program.id, Signal::SIGTERM);
-                    told = Some(boot_ns().saturating_add(spec.stop_ms.saturating_mul(1_000_000)));
+                    processes.terminate();
+                    told.get_or_insert_with(grace_ends);
                 }
             },
             (number, at) = next_sync(&mut syncs) => {
@@ -127,6 +134,7 @@ async fn guard() -> io::Result<()> {
             },
         }
     };
+    processes.kill_rest().await;
     let why = finish(&program, &spec, how).await;
     let _ = say(&mut node, &Word::Ended(why)).await;
     Ok(())
@@ -134,7 +142,6 @@ async fn guard() -> io::Result<()> {
 
 /// Ends all that is left of a program that has ended; `how`, with its last words.
 async fn finish(program: &Program, spec: &Spec, how: String) -> String {
-    end_rest(program.id).await;
     group::end(Path::new(".")).await;
     if let Some(mut ending) = backend::ending(Path::new(OWN), &spec.env) {
         // The node hears of no end before there is one.
@@ -294,51 +301,4 @@ async fn hears_ready(notify: Option<&UnixDatagram>) -> bool {
         Ok(length) => word[..length].split(|byte| *byte == b'\n').any(|line| line == b"READY=1"),
         Err(_) => pending().await,
     }
-}
-
-fn signal_all(group: Pid, signal: Signal) {
-    // Who has ended hears nothing.
-    let _ = killpg(group, signal);
-}
-
-/// Looks after all that has ended; how the program did, if it is among them.
-fn reap(program: Pid) -> Option<String> {
-    let mut how = None;
-    loop {
-        match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-            Ok(WaitStatus::Exited(id, code)) if id == program => {
-                how = Some(format!("it ended with exit code {code}"));
-            }
-            Ok(WaitStatus::Signaled(id, signal, _)) if id == program => {
-                how = Some(format!("it was ended by {signal}"));
-            }
-            Ok(WaitStatus::StillAlive) | Err(_) => return how,
-            Ok(_) => {}
-        }
-    }
-}
-
-/// Ends whatever the program has started and left.
-async fn end_rest(group: Pid) {
-    loop {
-        signal_all(group, Signal::SIGKILL);
-        for id in children() {
-            let _ = kill(id, Signal::SIGKILL);
-        }
-        reap(group);
-        if waitpid(None, Some(WaitPidFlag::WNOHANG)) == Err(Errno::ECHILD) {
-            return;
-        }
-        sleep(SOON).await;
-    }
-}
-
-/// The processes whose parent this one is, or has become.
-pub(super) fn children() -> Vec<Pid> {
-    let tasks = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
-    let lists = tasks.filter_map(|task| fs::read_to_string(task.path().join("children")).ok());
-    let ids = |list: String| {
-        list.split_whitespace().filter_map(|id| id.parse().ok()).collect::<Vec<i32>>()
-    };
-    lists.flat_map(ids).map(Pid::from_raw).collect()
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use quorate_core::apps::definition::Check;
 use quorate_core::apps::record::encode;
 use quorate_core::apps::service::{Answers, Registration, State, key};
-use quorate_core::apps::words::{Name, Ready};
+use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::Node;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -21,7 +21,7 @@ use tracing::warn;
 
 use super::{instance, replace};
 use crate::presence::Notes;
-use crate::probe::ask;
+use crate::probe::Probe;
 
 const FILE: &str = "services.json";
 /// The most programs that one node asks.
@@ -148,11 +148,20 @@ fn read(file: &Path) -> io::Result<Vec<Line>> {
 async fn look_after(node: Node, notes: Notes, key: String, registration: Registration) {
     let check = Check::default();
     let [every, within] = [check.every, check.within].map(|span| Duration::from_millis(span.0));
-    let how = registration.asks().unwrap_or(Ready::Tcp(registration.port));
+    let probe_at = |host: &str| match &registration.check {
+        Some(how) => Probe::new(how.clone(), vec![host.to_owned()]),
+        None => Probe::of_address(host.to_owned(), registration.port),
+    };
+    let mut host = instance(&node, &registration).address;
+    let mut probe = probe_at(&host);
     let mut answers = Answers::none(check.failures);
     loop {
-        let answer = ask(&how, within).await;
         let mut instance = instance(&node, &registration);
+        if instance.address != host {
+            host.clone_from(&instance.address);
+            probe = probe_at(&host);
+        }
+        let answer = probe.ask(within).await;
         instance.state = answers.heard(answer.is_ok());
         instance.why = answer.err().unwrap_or_default();
         let wait = if instance.state == State::Passing { every } else { AGAIN };

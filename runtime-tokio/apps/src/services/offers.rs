@@ -34,6 +34,8 @@ struct Program {
     is_up: bool,
     answers: Answers,
     state: State,
+    /// Why its last health check failed, if it did.
+    why: String,
     /// Where it stands.
     keys: BTreeSet<String>,
 }
@@ -50,6 +52,7 @@ impl Offers {
             is_up: false,
             answers: Answers::new(definition.check.failures),
             state: State::Passing,
+            why: String::new(),
             keys: BTreeSet::new(),
         };
         self.programs.insert(app.clone(), program);
@@ -68,9 +71,12 @@ impl Offers {
         self.settled(touched)
     }
 
-    /// A program was asked how it is.
-    pub(crate) fn asked(&mut self, app: &Name, answered: bool) {
-        self.change(app, |program| program.state = program.answers.heard(answered));
+    /// A health check has passed, or failed for this `cause`.
+    pub(crate) fn asked(&mut self, app: &Name, cause: Option<&String>) {
+        self.change(app, |program| {
+            program.state = program.answers.heard(cause.is_none());
+            program.why = cause.cloned().unwrap_or_default();
+        });
     }
 
     /// Takes up what definitions say now, as long as it is about the same programs; and the node's address.
@@ -105,7 +111,7 @@ impl Offers {
                 address: address(&self.node, service.address.as_ref().or(moves.as_ref())),
                 service: service.clone(),
                 state: program.state,
-                why: String::new(),
+                why: program.why.clone(),
                 ttl: None,
             };
             let key = key(name, &id);

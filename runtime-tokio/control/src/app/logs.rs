@@ -14,8 +14,10 @@ use crate::protocol::{Blob, Code, Failure};
 
 /// Who follows it is told this often,
 const LOOK: Duration = Duration::from_secs(1);
-/// and of so many lines at most.
+/// and so many lines are fetched first. If all of them are new, the whole log is fetched.
 const MAX_FOLLOWED: usize = 5_000;
+/// One reply has at most so many lines.
+const REPLY_LINES: usize = 5_000;
 
 /// Some last lines, and where they were said.
 struct Found {
@@ -33,12 +35,14 @@ impl Apps<'_> {
         asked: Option<NodeId>,
         follow: bool,
     ) -> Result<(), Failure> {
-        let Found { mut node, mut said, note } = self.find_said(name, lines, asked).await?;
         if !follow {
+            let Found { node, said, note } = self.find_said(name, lines, asked).await?;
             return self.say(node, said, note).await;
         }
-        said = said.whole();
-        self.say(node, said.clone(), note).await?;
+        // More lines than are shown: they mark the position in the log.
+        let found = self.find_said(name, lines.max(MAX_FOLLOWED), asked).await?;
+        let (mut node, mut seen) = (found.node, found.said.whole());
+        self.say(node, seen.tail(lines), found.note).await?;
         loop {
             tokio::select! {
                 () = self.replies.closed() => return Ok(()),
@@ -46,15 +50,56 @@ impl Apps<'_> {
             }
             // While it moves nobody may know where it is.
             let Ok(now) = self.find_said(name, MAX_FOLLOWED, asked).await else { continue };
-            let (all, moved) = (now.said.whole(), now.node != node);
-            let news = match (moved, said.times_ms.last()) {
+            let (moved, last_ms) = (now.node != node, seen.times_ms.last().copied());
+            let Ok(all) = self.back_to(name, now.node, now.said, last_ms).await else { continue };
+            if moved {
                 // There it may have run before.
-                (true, Some(last_ms)) => all.after(*last_ms),
-                _ => all.since(&said),
-            };
-            if !news.text.is_empty() {
-                self.say(now.node, news, now.note.filter(|_| moved)).await?;
-                (node, said) = (now.node, all);
+                let news = last_ms.map_or_else(|| all.clone(), |last_ms| all.after(last_ms));
+                if news.text.is_empty() {
+                    continue;
+                }
+                self.say_rest(name, node, &seen).await?;
+                self.say(now.node, news, now.note).await?;
+            } else {
+                self.say_news(node, &all, &seen).await?;
+            }
+            (node, seen) = (now.node, all.tail(MAX_FOLLOWED));
+        }
+    }
+
+    /// The complete lines of a node's log from before `last_ms` on, as far as it has them; `latest` are its last lines.
+    async fn back_to(
+        &self,
+        name: &Name,
+        node: NodeId,
+        latest: Said,
+        last_ms: Option<u64>,
+    ) -> Result<Said, Failure> {
+        if latest.times_ms.len() < MAX_FOLLOWED || latest.times_ms.first().copied() < last_ms {
+            return Ok(latest.whole());
+        }
+        Ok(self.find_said(name, usize::MAX, Some(node)).await?.said.whole())
+    }
+
+    /// Sends the lines of `all` that follow `seen`, and says so if some are missing in between.
+    async fn say_news(&self, node: NodeId, all: &Said, seen: &Said) -> Result<(), Failure> {
+        let news = all.continuation(seen);
+        if news.is_none() && all.fills_a_file() {
+            let note =
+                "lines may be missing here: the log was rotated faster than it could be followed";
+            self.say(node, Said::default(), Some(note.to_owned())).await?;
+        }
+        let news = news.unwrap_or_else(|| all.clone());
+        if news.text.is_empty() { Ok(()) } else { self.say(node, news, None).await }
+    }
+
+    /// Sends the last lines from the node that the program has left.
+    async fn say_rest(&self, name: &Name, node: NodeId, seen: &Said) -> Result<(), Failure> {
+        match self.find_said(name, usize::MAX, Some(node)).await {
+            Ok(found) => self.say_news(node, &found.said.whole(), seen).await,
+            Err(failure) => {
+                let note = format!("lines may be missing here: {failure}");
+                self.say(node, Said::default(), Some(note)).await
             }
         }
     }
@@ -119,8 +164,13 @@ impl Apps<'_> {
     }
 
     async fn say(&self, node: NodeId, said: Said, note: Option<String>) -> Result<(), Failure> {
-        let Said { text, times_ms } = said;
-        let node = node.to_string();
-        self.send(AppAnswer::Said { text: Blob(text), times_ms, node, note }).await
+        let mut parts = said.parts(REPLY_LINES);
+        let last = parts.pop().unwrap_or_default();
+        let replies = parts.into_iter().map(|part| (part, None)).chain([(last, note)]);
+        for (Said { text, times_ms }, note) in replies {
+            let node = node.to_string();
+            self.send(AppAnswer::Said { text: Blob(text), times_ms, node, note }).await?;
+        }
+        Ok(())
     }
 }

@@ -76,6 +76,8 @@ pub(super) fn standing(view: &View, called: &Called, name: &Name, app: &App) -> 
             false => Vec::new(),
         },
         ring: ring::standing(view, name),
+        down: Vec::new(),
+        warnings: Vec::new(),
     }
 }
 
@@ -87,7 +89,7 @@ fn instance(app: &App, node: NodeId, report: &Report) -> InstanceDoc {
         current: report.build == app.build,
         failures: report.failures,
         since_ms: report.since_ms,
-        why: report.why.clone(),
+        why: report.problem().unwrap_or_default().to_owned(),
     }
 }
 
@@ -108,6 +110,8 @@ pub(super) fn alone(name: &Name, app: &App, me: NodeId, here: Option<&Report>) -
         instances: here.into_iter().map(|report| instance(app, me, report)).collect(),
         databases: Vec::new(),
         ring: None,
+        down: Vec::new(),
+        warnings: Vec::new(),
     }
 }
 
@@ -157,6 +161,8 @@ pub(super) fn unread(name: &Name) -> AppDoc {
         instances: Vec::new(),
         databases: Vec::new(),
         ring: None,
+        down: Vec::new(),
+        warnings: Vec::new(),
     }
 }
 
@@ -217,9 +223,15 @@ impl Told<'_> {
         }
         let comes = first(State::Starting).or_else(|| first(State::Stopping));
         match comes {
-            Some((node, report)) if !report.why.is_empty() => {
+            Some((node, report)) if report.failures > 0 && !report.why.is_empty() => {
                 let node = self.called.node(*node);
                 let why = format!("it comes up again on {node}; before, {}", report.why);
+                say("failing", why, format!("`quorate app logs {name} --on {node}`"))
+            }
+            // A pool in the middle of an ordinary start needs no attention.
+            Some((node, report)) if !report.why.is_empty() && partly.is_none() => {
+                let node = self.called.node(*node);
+                let why = format!("on {node}: {}", report.why);
                 say("starting", why, format!("`quorate app logs {name} --on {node}`"))
             }
             Some(_) => (partly.unwrap_or("starting"), None, None),
@@ -228,7 +240,7 @@ impl Told<'_> {
                 let why = format!(
                     "none of the nodes that were to run it does run applications now: {nodes}"
                 );
-                say("starting", why, "`quorate up --apps` starts such a node".to_owned())
+                say("unplaced", why, "`quorate up --apps` starts such a node".to_owned())
             }
             None if partly.is_some() && self.is_cramped() => {
                 let why = "there are fewer nodes that may run it than it wants";

@@ -166,6 +166,12 @@ pub struct AppDoc {
     pub databases: Vec<DatabaseDoc>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ring: Option<RingDoc>,
+    /// The members of the cluster that could run it, and are down.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub down: Vec<String>,
+    /// What is wrong without being an outage: a failed health check, a recent crash, an unfinished update, a lost replica.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Who owns a key of a ring.
@@ -278,6 +284,9 @@ pub struct InstanceDoc {
 pub struct NodeDoc {
     pub node: String,
     pub up: bool,
+    /// It is a member of the cluster that cannot be reached, and its lease has expired.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub down: bool,
     /// There are no applications, so that no node takes part.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub idle: bool,

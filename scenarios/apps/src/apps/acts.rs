@@ -6,6 +6,7 @@ use quorate_core::apps::words::Id;
 use quorate_sim::{HostCx, System as _, ms};
 use serde::{Deserialize, Serialize};
 
+use super::updates::BadVersion;
 use super::{Apps, tables};
 
 /// What a person does, at any node that reaches the registry; or what goes wrong with it.
@@ -55,6 +56,8 @@ pub(crate) enum Act {
     Unplug(Option<Outlet>),
     /// Somebody takes all addresses off it.
     Strip,
+    /// Applies a new version, which has this flaw on every node, or none.
+    Release(u8, Option<Flaw>),
 }
 
 /// What is wrong with an application on one node.
@@ -70,6 +73,8 @@ pub(crate) enum Flaw {
     Behind,
     /// or cannot be read.
     Unreadable,
+    /// It becomes ready, and exits within three seconds.
+    Crashes,
 }
 
 /// What is wrong with an interface.
@@ -146,6 +151,15 @@ impl Apps {
             Act::Remove(app) => self.registry.delete(&Key::App(Apps::name(app)).text()),
             Act::Stop(app, stopped) => self.change(app, |app, _| app.stopped = stopped),
             Act::Restart(app) => self.change(app, |app, revision| app.build = revision),
+            Act::Release(app, flaw) => {
+                let (name, since) = (Apps::name(app), cx.now());
+                let ready = self.ready_since_before(&name, since);
+                match flaw {
+                    Some(flaw) => self.bad_versions.insert(name, BadVersion { flaw, since, ready }),
+                    None => self.bad_versions.remove(&name),
+                };
+                self.change(app, |app, revision| app.build = revision);
+            }
             Act::Scale(app, count) => self.change(app, |app, _| app.definition.count = Some(count)),
             Act::Mend(app) | Act::Die(app) => self.kinds[usize::from(app)].dies = false,
             Act::Spoil(app, Some(flaw)) => {

@@ -30,6 +30,8 @@ const REST_MS: u64 = 60_000;
 const LONGEST_REST_MS: u64 = 3_600_000;
 /// "Half a minute without a failure clears the record."
 const STEADY_MS: u64 = 30_000;
+/// An instance of a pool or ring is stable once it has been ready for five seconds.
+const PROBATION_MS: u64 = 5_000;
 /// What only asks the system may take so long,
 const QUICK_MS: u64 = 10_000;
 /// a database that is had from another node so long, and copies for it as long as a person may take to start one.
@@ -90,6 +92,11 @@ struct Course {
     is_unfit: bool,
     failures: u32,
     missed: u32,
+    /// Why the last health check failed, and when the program will count as stable.
+    check_error: Option<String>,
+    probation: Option<Time>,
+    /// The newest build that was seen to fail on any node.
+    suspect: Option<u64>,
     ready: Option<Time>,
     not_before: Option<Time>,
     /// By when partitions have to be let go.
@@ -132,7 +139,8 @@ impl Conduct {
         self.apps.values().any(|course| {
             let rises =
                 if let Stage::Rising(.., until) = course.stage { Some(until) } else { None };
-            let all = [rises, course.undoing.and_then(|it| it.1), course.not_before];
+            let all =
+                [rises, course.undoing.and_then(|it| it.1), course.not_before, course.probation];
             all.into_iter().flatten().any(|at| at <= now) || course.is_late(now)
         })
     }
@@ -248,6 +256,13 @@ impl Course {
                     Err(why) => self.step_fails(step, why),
                     Ok(()) if self.ahead.is_empty() => {
                         (self.stage, self.ready, self.missed) = (Stage::Up, Some(now), 0);
+                        let mode = self.definition.as_ref().map(|it| it.mode);
+                        self.check_error = None;
+                        self.probation = match (self.failures, mode) {
+                            (0, Some(Mode::Singleton)) => None,
+                            (0, _) => Some(now.after_ms(PROBATION_MS)),
+                            _ => Some(now.after_ms(STEADY_MS)),
+                        };
                     }
                     // The next one has to begin at once.
                     Ok(()) => self.stage = Stage::Rising(0, step, now),
@@ -269,7 +284,11 @@ impl Course {
             {
                 self.fails(why, *run == self.runs.1);
             }
+            (Command::Asked { run, answer, .. }, Stage::Rising(..)) if *run == self.runs.0 => {
+                self.check_error = answer.clone().err();
+            }
             (Command::Asked { run, answer, .. }, Stage::Up) if *run == self.runs.0 => {
+                self.check_error = answer.clone().err();
                 self.missed = if answer.is_ok() { 0 } else { self.missed + 1 };
                 let most = self.definition.as_ref().map_or(0, |it| it.check.failures);
                 if let (Err(why), true) = (answer, self.missed >= most) {
@@ -312,6 +331,7 @@ impl Course {
             return;
         }
         (self.stage, self.gone_by) = (Stage::Down, None);
+        (self.check_error, self.probation) = (None, None);
         self.releases.clear();
         if self.ready.take().is_some_and(|since| since.after_ms(STEADY_MS) <= now) {
             self.failures = 0;
@@ -329,6 +349,8 @@ impl Course {
     fn looks(&mut self, known: &Known<'_>) {
         self.lands(known.cx.now);
         self.not_before.take_if(|at| *at <= known.cx.now);
+        self.probation.take_if(|at| *at <= known.cx.now);
+        self.suspect = known.failed_build().or(self.suspect);
         if let Some(app) =
             known.app.filter(|app| self.stage == Stage::Down && app.build != self.build)
         {
@@ -365,8 +387,12 @@ impl Course {
         let mode = app.definition.mode;
         // Whose turn it is shows once the others know how this one stands.
         let is_known = || known.view.report(known.name, known.cx.me) == self.report.as_ref();
+        // A build that has failed replaces a ready program only once it is stable somewhere.
+        let is_paused = self.stage == Stage::Up
+            && self.suspect == Some(app.build)
+            && !known.is_stable_somewhere(app.build);
         let is_outdated = app.build != self.build
-            && (mode == Mode::Singleton || known.has_its_turn() && is_known());
+            && (mode == Mode::Singleton || known.has_its_turn() && is_known() && !is_paused);
         self.ends_by().is_some() || is_outdated || known.is_relieved(mode)
     }
 

@@ -95,7 +95,8 @@ impl Apps {
     }
 
     fn flaw(&self, node: usize, app: &Name) -> Option<Flaw> {
-        self.flaws.iter().find(|((at, of), _)| *at == node && of == app).map(|(_, flaw)| *flaw)
+        let local = self.flaws.iter().find(|((at, of), _)| *at == node && of == app);
+        local.map(|(_, flaw)| *flaw).or(self.bad_versions.get(app).map(|version| version.flaw))
     }
 
     pub(super) fn beat(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {
@@ -346,6 +347,9 @@ impl Apps {
         if report.as_ref().is_some_and(|it| it.failures >= 5 && it.state == State::StandingBy) {
             cx.mark("back after its rest");
         }
+        if let Some(report) = report.as_ref().filter(|it| it.failures > 0) {
+            self.failed_builds.insert((app.clone(), report.build));
+        }
         let key = Key::Report(app, cx.view().id(node)).text();
         match report {
             Some(report) => drop(self.hosts[node].wanted.insert(key, encode(&report))),
@@ -422,7 +426,10 @@ impl Apps {
         let before = self.programs.iter().filter(|it| it.node == node && it.app == app);
         let from = before.filter_map(|it| it.ends).max().unwrap_or(now).max(now);
         let dies = self.kind(&app).dies || flaw == Some(Flaw::Dies);
-        let ends = dies.then(|| from.after_us(ms(5 + cx.rng().below(30))));
+        let ends = match flaw {
+            Some(Flaw::Crashes) => Some(from.after_us(ms(400 + cx.rng().below(2_600)))),
+            _ => dies.then(|| from.after_us(ms(5 + cx.rng().below(30)))),
+        };
         if let Some(ends) = ends {
             let (app, why) = (app.clone(), "it died".to_owned());
             cx.command_after(ends.0 - now.0 + 1, Command::Broke { app, run, why });
@@ -442,7 +449,9 @@ impl Apps {
         let most_ms = if cx.rng().below(8) == 0 { 2_500 } else { 300 };
         let takes_us = ms(20 + cx.rng().below(most_ms));
         let ready = cx.now().after_us(takes_us);
-        let mine = |it: &&mut Program| it.node == node && it.app == app && it.ends.is_none();
+        let crashes = self.flaw(node, &app) == Some(Flaw::Crashes);
+        let lasts = |it: &Program| it.ends.is_none_or(|ends| crashes && ends > ready);
+        let mine = |it: &&mut Program| it.node == node && it.app == app && lasts(it);
         if let Some(program) = self.programs.iter_mut().find(mine) {
             program.ready = Some(ready);
             self.hosts[node].awaited.insert(app, (run, ready));

@@ -18,7 +18,7 @@ quorate_sim::marks! {
         Act::Restart(_) => "restarted",
         Act::Scale(..) => "scaled",
         Act::Upgrade(_) => "written by a later version",
-        Act::Spoil(_, Some(Flaw::Missing | Flaw::Dies | Flaw::Hangs)) => "program spoilt",
+        Act::Spoil(_, Some(Flaw::Missing | Flaw::Dies | Flaw::Hangs | Flaw::Crashes)) => "program spoilt",
         Act::Spoil(_, Some(Flaw::Behind | Flaw::Unreadable)) => "database spoilt",
         Act::Spoil(_, None) => "spoilt no more",
         Act::Move(..) => "asked to move",
@@ -39,6 +39,9 @@ quorate_sim::marks! {
         // These promise that a program runs soon, which holds only where nothing else goes wrong.
         Act::Mend(_) => "mended",
         Act::Die(_) => "told to die",
+        // `app_bad_version` has these.
+        Act::Release(_, Some(_)) => "bad version applied",
+        Act::Release(_, None) => "good version applied",
     }
 
     /// What a host tells the machine.

@@ -2,7 +2,7 @@
 //! head of `core/apps/src/holding.rs`.
 //!
 //! What must hold: it is taken once two questions in a row had no answer; it is lent for all whole seconds up to a second before the
-//! lease ends, and taken off after that; it is announced as the guide says; what hinders it counts after two seconds; and it is gone
+//! lease ends (half a second and a seventh of the lifetime, if that is more), and taken off after that; it is announced as the guide says; what hinders it counts after two seconds; and it is gone
 //! only when the system says so, or must have taken it back.
 
 use quorate_core::apps::holding::{Command, Event, Holding, Seen};
@@ -62,6 +62,8 @@ struct Reference {
     /// A second before the lease is over.
     ends: Time,
     lent: Option<Time>,
+    /// When the kernel has removed it at the latest.
+    expired: Time,
     is_there: bool,
     looks: Option<Time>,
     /// When it was announced last, and the pause after that.
@@ -134,7 +136,9 @@ impl Reference {
     }
 
     fn left_s(&self) -> u64 {
-        self.ends.since_us(self.now) / 1_000_000
+        let lease_ms = self.ends.after_ms(SECOND_MS).since_us(self.now) / 1_000;
+        let fits = |loan_s: &u64| loan_s * 8 * SECOND_MS + 7 * 500 <= 7 * lease_ms;
+        (1..=self.ends.since_us(self.now) / 1_000_000).rev().find(fits).unwrap_or(0)
     }
 
     fn announce(&mut self, times: usize, pause_ms: u64) {
@@ -215,6 +219,8 @@ impl Reference {
         let loan = Some(now.after_ms(left_s * SECOND_MS));
         self.meant.push(if left_s > 0 && (!self.is_there || self.lent < loan) {
             self.lent = self.lent.max(loan);
+            let late_ms = SECOND_MS.max(500 + left_s * SECOND_MS / 7);
+            self.expired = self.expired.max(now.after_ms(left_s * SECOND_MS + late_ms));
             Event::Hold { for_s: left_s as u32 }
         } else if now < self.ends {
             Event::Look
@@ -234,7 +240,7 @@ impl Reference {
             (Stage::Leaves, Some(Seen { there: false, .. })) => {
                 self.comes_to(Stage::Gone, Event::Gone);
             }
-            (Stage::Leaves, _) if self.lent.map(|at| at.after_ms(SECOND_MS)) <= Some(self.now) => {
+            (Stage::Leaves, _) if self.expired <= self.now => {
                 mark("left to the system");
                 self.comes_to(Stage::Gone, Event::Gone);
             }

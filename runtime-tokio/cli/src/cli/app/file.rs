@@ -41,7 +41,11 @@ fn parse(text: &[u8]) -> Result<Definition, Wrong> {
         let key = key_before(text, at).map_or(String::new(), |key| format!("`{key}`: "));
         (line(at), format!("{key}{why}"))
     };
-    let keys: BTreeMap<String, Spanned<IgnoredAny>> = toml::from_str(text).map_err(wrong)?;
+    let syntax = |error: toml::de::Error| {
+        let at = error.span().and_then(|span| line(span.start.min(text.len())));
+        (at, format!("invalid TOML: {}", error.message().replace('\n', " ")))
+    };
+    let keys: BTreeMap<String, Spanned<IgnoredAny>> = toml::from_str(text).map_err(syntax)?;
     let definition: Definition = toml::from_str(text).map_err(wrong)?;
     definition.check().map_err(|wrong| {
         let why = wrong.to_string();
@@ -96,9 +100,10 @@ fn in_words(said: &str) -> String {
     }
     match said.strip_prefix("missing field ") {
         Some(key) => format!("the key {key} is lacking"),
-        None => {
+        None if said.starts_with("unknown field") => {
             said.replace("unknown field", "there is no key").replace(", expected", "; there is")
         }
+        None => said.to_owned(),
     }
 }
 
@@ -153,7 +158,9 @@ mod tests {
             ("count = 3", Some(3), "pool"),
             ("ttl = \"1ms\"", Some(3), "`ttl` is between"),
             ("run = 1", Some(3), "duplicate"),
-            ("[", Some(3), ""),
+            ("[", Some(3), "invalid TOML"),
+            ("after = [\"a\"", Some(3), "expected `]`"),
+            ("size: 2", Some(3), "expected `=`"),
         ] {
             let (line, said) = parse(format!("{good}{more}").as_bytes()).unwrap_err();
             assert!(line == at && said.contains(why), "{more}: {line:?} {said}");

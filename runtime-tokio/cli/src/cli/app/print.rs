@@ -78,12 +78,27 @@ pub(in crate::cli) fn would_be(doc: &RestoreDoc) -> String {
 
 impl Show for AppDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
-        let AppDoc { name, mode, state, ready, wanted, why, help, instances, databases, ring } =
-            self;
+        let AppDoc {
+            name,
+            mode,
+            state,
+            ready,
+            wanted,
+            why,
+            help,
+            instances,
+            databases,
+            ring,
+            down,
+            warnings,
+        } = self;
         let app = name;
         writeln!(out, "{name:<20} {mode:<10} {state:<9} {ready} of {wanted}")?;
         for instance in instances {
             writeln!(out, "  {}  {}", column(&instance.node), one(instance))?;
+        }
+        for node in down {
+            writeln!(out, "  {}  down", column(node))?;
         }
         for DatabaseDoc { name, path, wanted, copies } in databases {
             let copies_of = if *wanted == 1 { "copy" } else { "copies" };
@@ -114,6 +129,9 @@ impl Show for AppDoc {
         }
         if let Some(ring) = ring {
             ring.show(out)?;
+        }
+        for warning in warnings {
+            writeln!(out, "  warning: {}", plain(warning))?;
         }
         if let Some(why) = why {
             writeln!(out, "  {}", plain(why))?;
@@ -161,12 +179,16 @@ fn one(instance: &InstanceDoc) -> String {
     if !instance.current && instance.state == State::Ready {
         text += ", as it was defined before";
     }
+    if instance.state == State::Starting && instance.failures == 0 && !instance.why.is_empty() {
+        text += &format!(" ({})", plain(&instance.why));
+    }
     text
 }
 
 impl Show for NodeDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
         let state = match self {
+            NodeDoc { down: true, .. } => "down",
             NodeDoc { draining: true, apps, .. } if !apps.is_empty() => "drains",
             NodeDoc { draining: true, .. } => "drained",
             NodeDoc { cordoned: true, .. } => "cordoned",
@@ -175,6 +197,9 @@ impl Show for NodeDoc {
             _ => "away",
         };
         write!(out, "{}  {state:<9}", column(&self.node))?;
+        if self.down && (self.draining || self.cordoned) {
+            write!(out, "  {}", if self.draining { "drained" } else { "cordoned" })?;
+        }
         if let Some(capacity) = self.capacity {
             write!(out, "  takes {capacity}")?;
         }

@@ -5,6 +5,10 @@ use quorate_core::apps::words::{Id, Mode, Name};
 
 use super::Known;
 
+fn is_stable(report: &Report) -> bool {
+    report.state == State::Ready && report.why.is_empty()
+}
+
 impl Known<'_> {
     pub(super) fn place(&self) -> Option<usize> {
         self.view.table(self.name).iter().position(|id| id.0 == self.cx.me)
@@ -25,14 +29,28 @@ impl Known<'_> {
     /// A pool takes up a build one node after the other, the oldest build first; who does not do its work is not missed.
     pub(super) fn has_its_turn(&self) -> bool {
         let (table, Some(place)) = (self.view.table(self.name), self.place()) else { return false };
-        let stands = |id: &Id| self.view.report(self.name, id.0).map(|it| (it.state, it.build));
-        let Some((State::Ready, own)) = stands(&table[place]) else { return true };
-        let is_done = |id| matches!(stands(id), Some((State::Ready, build)) if build > own);
-        let is_first = |id| match stands(id) {
-            Some((State::Ready, build)) => build < own,
-            other => matches!(other, Some((State::Starting | State::Stopping | State::Pausing, _))),
+        let report = |id: &Id| self.view.report(self.name, id.0);
+        let Some(own) = report(&table[place]).filter(|it| it.state == State::Ready) else {
+            return true;
         };
-        table[..place].iter().all(is_done) && !table[place + 1..].iter().any(is_first)
+        table.iter().enumerate().filter(|(at, _)| *at != place).all(|(at, id)| match report(id) {
+            Some(it) if it.build > own.build => is_stable(it),
+            Some(it) => it.state == State::Ready && it.build == own.build && at > place,
+            None => false,
+        })
+    }
+
+    /// The latest build, if some node reports that it failed there.
+    pub(super) fn failed_build(&self) -> Option<u64> {
+        let build = self.view.app(self.name)?.build;
+        let mut reports = self.view.reports(self.name);
+        reports
+            .any(|(_, it)| it.build == build && it.failures > 0 && !is_stable(it))
+            .then_some(build)
+    }
+
+    pub(super) fn is_stable_somewhere(&self, build: u64) -> bool {
+        self.view.reports(self.name).any(|(_, it)| it.build == build && is_stable(it))
     }
 
     /// "Who gives way, and when."
@@ -48,7 +66,11 @@ impl Known<'_> {
                     && table.first().and_then(report).is_some_and(waits)
             }
             Mode::Pool => {
-                let is_ready = |id| report(id).is_some_and(|it| it.state == State::Ready);
+                let own = report(&Id(me)).map_or(0, |it| it.build);
+                let is_ready = |id| match report(id) {
+                    Some(it) if it.build > own => is_stable(it),
+                    other => other.is_some_and(|it| it.state == State::Ready),
+                };
                 self.place().is_none() && !table.is_empty() && table.iter().all(is_ready)
             }
             Mode::Ring => {

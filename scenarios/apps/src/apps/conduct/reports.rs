@@ -1,7 +1,7 @@
 //! What a node has to report of an application, since `quorate app status` shows it and the placer goes by it.
 
 use quorate_core::apps::agent::Office;
-use quorate_core::apps::record::{Report, State};
+use quorate_core::apps::record::{PROBATION, Report, State};
 use quorate_core::apps::words::{Id, Mode};
 
 use super::{Claim, Course, Known, Stage, TRIES, demand};
@@ -40,7 +40,15 @@ impl Course {
         let Some(report) = &self.report else { return Ok(()) };
         let token = if let Claim::Held(token, _) = self.claim { Some(token) } else { None };
         let (priority, why) = match (report.state, self.claim) {
-            (State::Ready, _) => (None, ""),
+            (State::Ready, _) => match (&self.check_error, self.probation) {
+                (Some(cause), _) => (None, cause.as_str()),
+                (None, Some(_)) if self.failures > 0 => (None, self.why.as_str()),
+                (None, Some(_)) => (None, PROBATION),
+                (None, None) => (None, ""),
+            },
+            (State::Starting, _) if self.why.is_empty() => {
+                (None, self.check_error.as_deref().unwrap_or(""))
+            }
             (State::StandingBy, Claim::Asked(_, Some(Office::Behind))) => (None, "database"),
             (State::StandingBy, Claim::Asked(priority, _)) => (Some(priority), self.why.as_str()),
             (State::Waiting, _) => (None, known.awaited().map_or("", |other| other.as_str())),

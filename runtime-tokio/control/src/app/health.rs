@@ -1,0 +1,282 @@
+//! What is wrong with applications that do run, and the checks of `quorate doctor` for applications and services.
+
+use std::collections::BTreeSet;
+
+use quorate_app_host::registry::Registry;
+use quorate_core::apps::duty::has_failed;
+use quorate_core::apps::record::{App, Report, State, View};
+use quorate_core::apps::service::State as ServiceState;
+use quorate_core::apps::service::catalog::{Filter, Found};
+use quorate_core::apps::words::{Id, Mode, Name};
+use quorate_core::machine::NodeId;
+
+use super::called;
+use super::standing::{Called, standing, unread};
+use crate::hosted::Hosted;
+use crate::protocol::CheckDoc;
+use crate::protocol::app::{AppDoc, DatabaseDoc};
+
+/// A check names at most so many findings.
+const MAX_NAMED: usize = 8;
+
+/// The members of the cluster that this node has no connection to.
+pub(super) async fn unreachable(hosted: &Hosted) -> BTreeSet<NodeId> {
+    let status = hosted.node.cluster().status().await;
+    let members = status.into_iter().flat_map(|status| status.members);
+    members.filter(|member| !member.reachable).map(|member| member.node).collect()
+}
+
+/// The status of an application, with everything that keeps it from being fully healthy.
+pub(super) fn assess(
+    view: &View,
+    called: &Called,
+    unreachable: &BTreeSet<NodeId>,
+    (name, app): (&Name, &App),
+) -> AppDoc {
+    let mut doc = standing(view, called, name, app);
+    if !app.runs() {
+        return doc;
+    }
+    let is_down = |node: &NodeId| !view.is_up(*node) && could_run(view, app, *node);
+    let down: Vec<NodeId> = unreachable.iter().copied().filter(is_down).collect();
+    doc.down = down.iter().map(NodeId::to_string).collect();
+    if doc.state == "ready"
+        && let Some((why, help)) = outage(view, called, (name, app), &doc)
+    {
+        (doc.state, doc.why, doc.help) = ("partly".to_owned(), Some(why), Some(help));
+    }
+    let mut warnings = Vec::new();
+    for (node, report) in view.reports(name) {
+        let is_failure = report.state == State::Ready || report.failures > 0;
+        let is_told = |why: &&str| doc.why.as_ref().is_some_and(|told| told.contains(*why));
+        if let Some(why) = report.problem().filter(|why| is_failure && !is_told(why)) {
+            warnings.push(format!("on {}: {why}", called.node(node)));
+        }
+    }
+    warnings.extend(update(view, (name, app)));
+    if let Some(ring) = doc.ring.as_ref().filter(|ring| ring.unowned > 0) {
+        warnings.push(format!("{} of {} partitions have no owner", ring.unowned, ring.partitions));
+    }
+    for DatabaseDoc { name: database, copies, .. } in &doc.databases {
+        for copy in copies.iter().filter(|copy| copy.state == "behind" || !copy.why.is_empty()) {
+            let node = copy.node.parse::<Id>().map_or(copy.node.clone(), |id| called.node(id.0));
+            let why = if copy.why.is_empty() { "the replica is not in sync" } else { &copy.why };
+            warnings.push(format!("database {database} on {node}: {why}"));
+        }
+    }
+    warnings.extend(down.iter().map(|node| format!("node {} is down", called.node(*node))));
+    doc.warnings = warnings;
+    doc
+}
+
+/// Whether the definition allows a node, as far as that can be known of one that is down.
+fn could_run(view: &View, app: &App, node: NodeId) -> bool {
+    let place = &app.definition.place;
+    let labels = || view.card(node).into_iter().flat_map(|card| &card.labels);
+    let has =
+        |wanted: &str| labels().any(|label| label.as_str() == wanted || label.key() == wanted);
+    (place.nodes.is_empty() || place.nodes.contains(&node.to_string()))
+        && place.need.iter().all(|label| has(label.as_str()))
+}
+
+/// Why an application needs attention although enough instances are ready, and what helps.
+fn outage(
+    view: &View,
+    called: &Called,
+    (name, app): (&Name, &App),
+    doc: &AppDoc,
+) -> Option<(String, String)> {
+    for DatabaseDoc { name: database, wanted, copies, .. } in &doc.databases {
+        let is_up = |node: &str| node.parse::<Id>().is_ok_and(|id| view.is_up(id.0));
+        let in_sync = copies.iter().filter(|copy| copy.state != "behind" && is_up(&copy.node));
+        let in_sync = in_sync.count() as u64;
+        if in_sync < *wanted {
+            let why = format!(
+                "commits to database {database} wait: each needs {wanted} copies, and {in_sync} are up and in sync"
+            );
+            return Some((why, "`quorate node list` shows which nodes are down".to_owned()));
+        }
+    }
+    let is_failing = |it: &Report| it.build == app.build && it.failures > 0 && !it.is_stable();
+    let (node, report) = view.reports(name).find(|(_, it)| is_failing(it))?;
+    let node = called.node(node);
+    let why = format!("the update is paused: the new version failed on {node}: {}", report.why);
+    let help = format!("`quorate app logs {name} --on {node}`; then apply a version that works");
+    (outdated(view, (name, app)) > 0).then_some((why, help))
+}
+
+/// How many instances of a pool or ring run an earlier version.
+fn outdated(view: &View, (name, app): (&Name, &App)) -> usize {
+    let is_old = |it: &Report| it.state == State::Ready && it.build != app.build;
+    let rolls = app.definition.mode != Mode::Singleton;
+    view.reports(name).filter(|(_, it)| rolls && is_old(it)).count()
+}
+
+/// How a rolling update stands, if there is one.
+fn update(view: &View, (name, app): (&Name, &App)) -> Option<String> {
+    let old = outdated(view, (name, app));
+    let is_under_way = |it: &Report| it.build == app.build || it.state == State::Stopping;
+    let next = if has_failed(view, name, app.build) {
+        format!(
+            "the update continues once the new version is stable; if only one node is at fault, `quorate node drain` it \
+             and `quorate app restart {name}`"
+        )
+    } else if view.reports(name).any(|(_, it)| is_under_way(it)) {
+        "the update replaces one at a time, while all others are ready".to_owned()
+    } else {
+        format!(
+            "if none takes up the new one, it has failed before: `quorate app restart {name}` tries again"
+        )
+    };
+    (old > 0).then(|| format!("{old} of its instances run an earlier version; {next}"))
+}
+
+/// The checks `apps` and `services`, from this node's copy of the registry. Each is left out where there is nothing to check.
+pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
+    applications(hosted).await.into_iter().chain(services(hosted)).collect()
+}
+
+async fn applications(hosted: &Hosted) -> Option<CheckDoc> {
+    let cluster = hosted.node.cluster();
+    let has_leader = cluster.status().await.is_ok_and(|status| status.leader.is_some());
+    let view = match Registry::new(cluster).heard().await {
+        Ok(view) => view,
+        Err(error) => {
+            return Some(CheckDoc::warn("apps", format!("the registry cannot be read: {error}")));
+        }
+    };
+    let (called, unreachable) =
+        (called(hosted).await.unwrap_or_default(), unreachable(hosted).await);
+    let known = view.apps().map(|app| assess(&view, &called, &unreachable, app));
+    let newer = view.unread().filter(|name| view.app(name).is_none()).map(unread);
+    let all: Vec<AppDoc> = known.chain(newer).collect();
+    (!all.is_empty()).then(|| verdict(&all, has_leader))
+}
+
+fn verdict(all: &[AppDoc], has_leader: bool) -> CheckDoc {
+    if !has_leader {
+        let finding = "the cluster has no leader, so their state is unknown and singletons stop: quorate cluster status";
+        return CheckDoc::warn("apps", finding);
+    }
+    let state =
+        |app: &AppDoc| format!("{}: {}", app.name, app.why.as_deref().unwrap_or(&app.state));
+    let failures: Vec<String> = all.iter().filter(|app| app.needs_attention()).map(state).collect();
+    let mut warnings = Vec::new();
+    for app in all {
+        let is_settled = ["ready", "stopped", "elsewhere"].contains(&app.state.as_str());
+        warnings.extend((!is_settled).then(|| state(app)));
+        warnings.extend(app.warnings.iter().map(|warning| format!("{}: {warning}", app.name)));
+    }
+    match (&failures[..], &warnings[..]) {
+        ([], []) => CheckDoc::pass(
+            "apps",
+            format!("{0} of {0} applications are as they are to be", all.len()),
+        ),
+        ([], _) => CheckDoc::warn("apps", summary(&warnings, "quorate app status")),
+        _ => CheckDoc::fail("apps", summary(&failures, "quorate app status")),
+    }
+}
+
+/// A failing service is no fault of the node, so it is a warning at most.
+fn services(hosted: &Hosted) -> Option<CheckDoc> {
+    let known = hosted.services.as_ref()?.known();
+    let (known, everything) = (known.borrow(), Filter::default());
+    let all: Vec<Found<'_>> = known.as_ref()?.find(&everything).collect();
+    let describe = |Found { service, instance, .. }: &Found<'_>| {
+        let (node, state) = (instance.node.0.short(), instance.state.as_str());
+        format!("{service} on {node} is {state}: {}", instance.why)
+    };
+    let failing = all.iter().filter(|found| found.instance.state != ServiceState::Passing);
+    let failing: Vec<String> = failing.map(describe).collect();
+    match (all.len(), &failing[..]) {
+        (0, _) => None,
+        (count, []) => {
+            Some(CheckDoc::pass("services", format!("{count} of {count} instances are passing")))
+        }
+        _ => Some(CheckDoc::warn("services", summary(&failing, "quorate service find NAME --all"))),
+    }
+}
+
+fn summary(findings: &[String], command: &str) -> String {
+    let named = findings[..findings.len().min(MAX_NAMED)].join("; ");
+    match findings.len().saturating_sub(MAX_NAMED) {
+        0 => format!("{named}; what helps: {command}"),
+        more => format!("{named}; and {more} more: {command}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::apps::definition::{Database, Definition};
+    use quorate_core::apps::record::{Key, PROBATION, Synced, Table, encode};
+    use quorate_core::apps::words::Span;
+
+    use super::*;
+
+    fn node(n: u8) -> NodeId {
+        NodeId([n; 32])
+    }
+
+    /// An application at build 2 whose instances are on nodes 1, 2 and so on. Node 9 is down if `has_dead_node`.
+    fn doctor(
+        change: impl FnOnce(&mut Definition),
+        instances: &[(State, u64, u32, &str)],
+        has_dead_node: bool,
+    ) -> CheckDoc {
+        let name: Name = "shop".parse().unwrap();
+        let mut definition = Definition::new(name.clone(), vec!["/bin/shop".to_owned()]);
+        change(&mut definition);
+        let app = App { definition, build: 2, stopped: false, moved: None, zone: None };
+        let mut view = View::default();
+        let mut put = |key: Key, value: Vec<u8>| view.take(key.text().as_bytes(), Some(&value));
+        put(Key::App(name.clone()), encode(&app));
+        let mut table = Table::default();
+        for (n, (state, build, failures, why)) in (1..).zip(instances.iter().copied()) {
+            let (token, priority, why) = (None, None, why.to_owned());
+            let report = Report { state, build, token, priority, failures, since_ms: 0, why };
+            put(Key::Up(node(n)), b"{}".to_vec());
+            put(Key::Report(name.clone(), node(n)), encode(&report));
+            table.nodes.push(Id(node(n)));
+        }
+        put(Key::Table(name.clone()), encode(&table));
+        let (primary, members) = (Id(node(1)), [Id(node(1)), Id(node(9))]);
+        let synced = Synced { token: 1, primary, members: members.into() };
+        put(Key::Database(name.clone(), name.clone()), encode(&synced));
+        let unreachable = has_dead_node.then_some(node(9)).into_iter().collect();
+        verdict(&[assess(&view, &Called::default(), &unreachable, (&name, &app))], true)
+    }
+
+    #[track_caller]
+    fn assert_is(check: &CheckDoc, level: &str, text: &str) {
+        let is = match (check.ok, check.warning) {
+            (false, _) => "fail",
+            (true, true) => "warn",
+            (true, false) => "pass",
+        };
+        assert!(is == level && check.finding.contains(text), "{check:?}");
+    }
+
+    #[test]
+    fn only_a_healthy_application_passes() {
+        use State::{Failed, Ready, Starting};
+        let one = |instances: &[_]| doctor(|_| {}, instances, false);
+        let ready = (Ready, 2, 0, "");
+        assert_is(&one(&[ready]), "pass", "1 of 1");
+        assert_is(&one(&[(Ready, 2, 0, PROBATION)]), "pass", "1 of 1");
+        assert_is(&one(&[(Ready, 2, 0, "status 503")]), "warn", "status 503");
+        assert_is(&one(&[ready, (Failed, 2, 5, "exit code 7")]), "warn", "exit code 7");
+        assert_is(&one(&[(Starting, 2, 0, "not ready yet: status 404")]), "warn", "status 404");
+        assert_is(&one(&[(Starting, 2, 1, "took longer")]), "fail", "took longer");
+        assert_is(&doctor(|_| {}, &[ready], true), "warn", "is down");
+        assert!(verdict(&[], false).warning);
+
+        let pool = |it: &mut Definition| it.mode = Mode::Pool;
+        let paused = doctor(pool, &[(Ready, 1, 0, ""), (Failed, 2, 5, "exit code 7")], false);
+        assert_is(&paused, "fail", "the update is paused");
+        let database = |it: &mut Definition| {
+            let main = Database { path: "main.db".to_owned(), copies: 2, keep: Span(0) };
+            it.database.insert(it.name.clone(), main);
+        };
+        assert_is(&doctor(database, &[ready], true), "fail", "commits to database shop wait");
+    }
+}

@@ -1,0 +1,131 @@
+//! `quorate node`: listing, labelling, cordoning and draining the nodes that run applications.
+
+use std::time::Duration;
+
+use quorate_core::apps::placement::{Allowance, plan};
+use quorate_core::apps::record::{Card, View};
+use quorate_core::apps::words::{Id, Label, Name};
+use quorate_core::machine::NodeId;
+use tokio::time::{Instant, sleep};
+
+use super::{Apps, LOOK, WAIT_MAX, health};
+use crate::protocol::app::{AppAnswer, NodeChange, NodeDoc};
+use crate::protocol::{Code, Failure};
+
+impl Apps<'_> {
+    pub(super) async fn nodes(&self) -> Result<(), Failure> {
+        let view = self.view().await?;
+        let unreachable = health::unreachable(self.hosted).await;
+        for node in view.nodes().union(&unreachable) {
+            self.send(AppAnswer::Node(document(&view, *node, unreachable.contains(node)))).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn change_node(
+        &self,
+        node: NodeId,
+        change: NodeChange,
+    ) -> Result<(), Failure> {
+        if let NodeChange::Label { add, .. } = &change
+            && let Some(twice) = add
+                .iter()
+                .enumerate()
+                .find(|(at, label)| add[..*at].iter().any(|other| other.key() == label.key()))
+        {
+            let message = format!("a node has one value of `{}` at a time", twice.1.key());
+            return Err(Failure::new(Code::Usage, message));
+        }
+        let drains = matches!(change, NodeChange::Drain);
+        let changed = self.registry.change_card(node, |card| apply(card, change)).await;
+        changed.map_err(|error| self.failed("what is said of the node", &error))?;
+        if drains {
+            self.wait_until_drained(node).await?;
+        }
+        let view = self.view().await?;
+        let is_unreachable = health::unreachable(self.hosted).await.contains(&node);
+        self.send(AppAnswer::Node(document(&view, node, is_unreachable))).await
+    }
+
+    /// Waits for as long as the drain makes progress. `drain && reboot` must not reboot a node that still serves.
+    async fn wait_until_drained(&self, node: NodeId) -> Result<(), Failure> {
+        let (mut pause, longest) = LOOK;
+        let (mut least, mut since) = (usize::MAX, Instant::now());
+        loop {
+            let view = self.view().await?;
+            let leaving = leaving(&view, node);
+            let Some(first) = leaving.first() else { return Ok(()) };
+            let owners =
+                leaving.iter().filter_map(|name| view.ring(name)).flat_map(|it| it.owners());
+            let left = leaving.len() + owners.filter(|(_, owner)| owner.node.0 == node).count();
+            if left < least {
+                (least, since) = (left, Instant::now());
+            }
+            let apps = leaving.iter().filter_map(|name| view.app(name));
+            let stop_ms = apps.map(|app| app.definition.stop_within.0).max().unwrap_or(0);
+            let patience = WAIT_MAX + Duration::from_millis(stop_ms);
+            if since.elapsed() >= patience {
+                let names: Vec<&str> = leaving.iter().map(|name| name.as_str()).collect();
+                let message = format!(
+                    "{} still runs {}, and nothing has left it for {} s: `quorate app status {first}` says why. The \
+                     node goes on draining; run the command again to wait for it",
+                    node.short(),
+                    names.join(", "),
+                    patience.as_secs()
+                );
+                return Err(Failure::new(Code::TimedOut, message));
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(longest);
+        }
+    }
+}
+
+/// The applications that run on a drained node and will leave it. What can run nowhere else stays in the node's table.
+fn leaving(view: &View, node: NodeId) -> Vec<&Name> {
+    let planned = plan(view, Allowance::ALL).tables;
+    let leaves = |name: &&Name| {
+        let table = planned.get(*name).map_or(view.placed(name), Option::as_ref);
+        let is_stopping = view.app(name).is_none_or(|app| !app.runs());
+        is_stopping || table.is_some_and(|table| !table.nodes.contains(&Id(node)))
+    };
+    view.running_on(node).filter(leaves).collect()
+}
+
+fn apply(card: &mut Card, change: NodeChange) {
+    match change {
+        NodeChange::Drain => card.draining = true,
+        NodeChange::Cordon => card.cordoned = true,
+        NodeChange::Uncordon => (card.cordoned, card.draining) = (false, false),
+        NodeChange::Window { window } => card.window = window,
+        NodeChange::Label { add, remove, capacity } => {
+            let goes = |label: &Label| {
+                let key = label.key();
+                let named = |gone: &String| gone.split('=').next() == Some(key);
+                remove.iter().any(named) || add.iter().any(|new| new.key() == key)
+            };
+            card.labels.retain(|label| !goes(label));
+            card.labels.extend(add);
+            if let Some(capacity) = capacity {
+                card.capacity = (capacity > 0).then_some(capacity);
+            }
+        }
+    }
+}
+
+fn document(view: &View, node: NodeId, is_unreachable: bool) -> NodeDoc {
+    let Card { labels, cordoned, draining, capacity, window } =
+        view.card(node).cloned().unwrap_or_default();
+    NodeDoc {
+        node: node.to_string(),
+        up: view.is_up(node),
+        down: is_unreachable && !view.is_up(node),
+        idle: view.apps().next().is_none(),
+        cordoned,
+        draining,
+        capacity,
+        window,
+        labels: labels.into_iter().collect(),
+        apps: view.running_on(node).map(Name::to_string).collect(),
+    }
+}
