@@ -1,22 +1,18 @@
 //! What a row says is to be written: a key and a value, as they are written there.
 
-use std::borrow::Cow;
-use std::fmt;
-
 use quorate_core::entry::{MAX_BODY_BYTES, MAX_KEY_BYTES};
-use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::error::Category;
 use serde_json::value::RawValue;
 
 use crate::encoding::NOT_UTF8;
-use quorate_control::protocol::{Blob, ItemDoc, ValueDoc};
+use crate::export::{self, Notes};
+use crate::fields::Fields;
+use quorate_control::protocol::{Blob, ValueDoc};
 
 /// The longest value that a row may have, in bytes: it goes to the node in one piece.
 const MAX_VALUE_BYTES: usize = 8 << 20;
 /// Members of a set that go into one entry: the largest ones fit.
 const SET_PIECE: usize = MAX_BODY_BYTES / (2 * MAX_KEY_BYTES + 16);
-/// The fields of an object that `quorate export` printed.
-const EXPORTED: [&str; 4] = ["conflict", "key", "type", "value"];
 
 /// A key, and what is to be written there.
 pub type Item = (Blob, ValueDoc);
@@ -31,81 +27,31 @@ pub struct Wanted {
 }
 
 impl Wanted {
+    /// Whether no field was named, so that the rows may be those of an export.
+    pub(crate) fn is_default(&self) -> bool {
+        self.key.is_none() && self.value.is_none()
+    }
+
     /// The field that holds the key.
     pub(crate) fn key(&self) -> &str {
         self.key.as_deref().unwrap_or("key")
     }
 }
 
-/// The fields of an object in their order, as they are written. Only those that are needed are looked into.
-struct Fields<'a>(Vec<(Name<'a>, &'a RawValue)>);
-
-/// The name of a field, which is mostly written as it is.
-struct Name<'a>(Cow<'a, str>);
-
-impl<'de> Deserialize<'de> for Name<'de> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Name<'de>, D::Error> {
-        struct NameVisitor;
-        impl<'de> Visitor<'de> for NameVisitor {
-            type Value = Name<'de>;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a string")
-            }
-            fn visit_borrowed_str<E>(self, name: &'de str) -> Result<Name<'de>, E> {
-                Ok(Name(name.into()))
-            }
-            fn visit_str<E>(self, name: &str) -> Result<Name<'de>, E> {
-                Ok(Name(name.to_owned().into()))
-            }
-        }
-        deserializer.deserialize_str(NameVisitor)
-    }
-}
-
-impl<'de> Deserialize<'de> for Fields<'de> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Fields<'de>, D::Error> {
-        struct FieldsVisitor;
-        impl<'de> Visitor<'de> for FieldsVisitor {
-            type Value = Fields<'de>;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an object")
-            }
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Fields<'de>, A::Error> {
-                let mut fields = Vec::with_capacity(8);
-                while let Some(field) = map.next_entry()? {
-                    fields.push(field);
-                }
-                Ok(Fields(fields))
-            }
-        }
-        deserializer.deserialize_map(FieldsVisitor)
-    }
-}
-
-impl<'a> Fields<'a> {
-    fn get(&self, name: &str) -> Result<&'a RawValue, String> {
-        let mut found = self.0.iter().filter(|(of, _)| of.0 == name).map(|(_, value)| *value);
-        match (found.next(), found.next()) {
-            (None, _) => Err(format!("it has no field `{name}`")),
-            (Some(value), None) => Ok(value),
-            (Some(_), Some(_)) => Err(format!("it has the field `{name}` more than once")),
-        }
-    }
-
-    /// Whether `quorate export` printed it.
-    fn are_exported(&self) -> bool {
-        let has = |name: &str| self.0.iter().any(|(field, _)| field.0 == name);
-        self.0.len() == EXPORTED.len() && EXPORTED.into_iter().all(has)
-    }
-}
-
 /// What the object `text` says, which begins in line `first`; or what is wrong with it.
-pub(crate) fn of_object(text: &[u8], first: u64, wanted: &Wanted) -> Result<Vec<Item>, String> {
+pub(crate) fn of_object(
+    text: &[u8],
+    first: u64,
+    wanted: &Wanted,
+    notes: &mut Notes,
+) -> Result<Vec<Item>, String> {
     let text = std::str::from_utf8(text).map_err(|_| NOT_UTF8)?;
     let fields: Fields<'_> =
         serde_json::from_str(text).map_err(|error| not_an_object(&error, first))?;
-    if fields.are_exported() && wanted.key.is_none() && wanted.value.is_none() {
-        return in_pieces(exported(text)?);
+    if wanted.is_default()
+        && let Some(item) = export::read(&fields, first, notes)?
+    {
+        return in_pieces(item);
     }
     let key = fields.get(wanted.key())?;
     let key = match bytes(key) {
@@ -144,20 +90,6 @@ fn not_an_object(error: &serde_json::Error, first: u64) -> String {
         0 | 1 => format!("not JSON: {why} at column {column}"),
         _ => format!("not JSON: {why} in line {} at column {column}", first + line as u64 - 1),
     }
-}
-
-/// The key and the value of an object that `quorate export` printed.
-fn exported(text: &str) -> Result<Item, String> {
-    let kind_fits = |item: &ItemDoc| match item.value {
-        ValueDoc::Register(_) => item.kind == "register",
-        ValueDoc::Counter(_) => item.kind == "counter",
-        ValueDoc::Set(_) => item.kind == "set",
-    };
-    let item = serde_json::from_str::<ItemDoc>(text).ok().filter(kind_fits);
-    let item = item.ok_or(
-        "it has the fields of an exported line, and they do not fit; if it is none, say so with --key",
-    )?;
-    Ok((item.key, item.value))
 }
 
 /// The bytes that a field holds, if it is text.
@@ -212,7 +144,7 @@ mod tests {
         value: Option<&str>,
     ) -> Result<(String, String), String> {
         let wanted = Wanted { key: key.map(str::to_owned), value: value.map(str::to_owned) };
-        let items = of_object(text.as_bytes(), 7, &wanted)?;
+        let items = of_object(text.as_bytes(), 7, &wanted, &mut Notes::default())?;
         let [(key, ValueDoc::Register(value))] = &items[..] else { panic!("one register: {text}") };
         let text = |bytes: &Blob| String::from_utf8_lossy(&bytes.0).into_owned();
         Ok((text(key), text(value)))
@@ -244,7 +176,9 @@ mod tests {
         let long = format!(r#"{{"key": "k", "v": "{}"}}"#, "x".repeat(MAX_VALUE_BYTES + 1));
         assert!(why(&long).contains("at most"));
         assert!(
-            of_object(b"{\"key\":\"\xf6\"}", 1, &Wanted::default()).unwrap_err().contains("UTF-8")
+            of_object(b"{\"key\":\"\xf6\"}", 1, &Wanted::default(), &mut Notes::default())
+                .unwrap_err()
+                .contains("UTF-8")
         );
     }
 }

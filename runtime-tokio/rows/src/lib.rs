@@ -9,6 +9,8 @@
 
 mod batch;
 pub mod encoding;
+mod export;
+mod fields;
 mod item;
 mod lines;
 mod objects;
@@ -23,6 +25,7 @@ use objects::Objects;
 use table::Table;
 
 pub use batch::{Batch, End};
+pub use export::count_references;
 pub use item::{Item, Wanted};
 
 /// A row: the number of its first line, and what it says is to be written, or what is wrong with it.
@@ -36,6 +39,11 @@ pub trait Rows {
     ///
     /// What is wrong, and in which line.
     fn next(&mut self) -> Result<Option<Row>, Failure>;
+
+    /// Warnings about the rows read so far: those that were imported, but perhaps not as intended.
+    fn notes(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// Looks at how a text begins, and reads its rows.

@@ -1,5 +1,6 @@
 //! JSON objects in a file: one a line, or anyhow else, in a list or not.
 
+use super::export::Notes;
 use super::item::{Item, Wanted, of_object};
 use super::lines::Lines;
 use super::{Row, Rows};
@@ -16,6 +17,7 @@ pub(crate) struct Objects {
     at: usize,
     /// Whether the objects are in a list, which has not ended.
     listed: bool,
+    notes: Notes,
 }
 
 impl Objects {
@@ -28,7 +30,15 @@ impl Objects {
         let end = text.iter().position(|byte| nesting.ends_with(*byte));
         let one_a_line = text.starts_with(b"{") && end == Some(text.len() - 1);
         lines.put_back(first.into_iter().collect());
-        Ok(Objects { lines, wanted, one_a_line, line: Vec::new(), at: 0, listed: false })
+        Ok(Objects {
+            lines,
+            wanted,
+            one_a_line,
+            line: Vec::new(),
+            at: 0,
+            listed: false,
+            notes: Notes::default(),
+        })
     }
 
     /// The next object's text, and the number of its first line.
@@ -95,8 +105,13 @@ impl Objects {
 impl Rows for Objects {
     fn next(&mut self) -> Result<Option<Row>, Failure> {
         let Some((number, text)) = self.text()? else { return Ok(None) };
-        let items: Result<Vec<Item>, String> = of_object(&text, number, &self.wanted);
+        let items: Result<Vec<Item>, String> =
+            of_object(&text, number, &self.wanted, &mut self.notes);
         Ok(Some((number, items)))
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.notes.sentences()
     }
 }
 

@@ -4,7 +4,7 @@ use std::io;
 
 use super::item::{Item, Wanted, in_pieces};
 use super::lines::Lines;
-use super::{Row, Rows};
+use super::{Row, Rows, export};
 use crate::encoding::NOT_UTF8;
 use quorate_control::protocol::{Blob, Code, Failure, MAX_LINE_BYTES, ValueDoc};
 
@@ -24,6 +24,8 @@ pub(crate) struct Table {
     key: usize,
     /// The column with the value; without one it is the row, as a JSON object.
     value: Option<usize>,
+    /// The column `type`, if the table has the columns of an export and no option says how to read it.
+    export_type: Option<usize>,
 }
 
 impl Table {
@@ -56,7 +58,9 @@ impl Table {
                             (named(wanted.key())?, wanted.value.as_deref().map(named).transpose()?);
                         let spaced =
                             cells.len() > 1 && cells[1..].iter().all(|cell| cell.starts_with(b" "));
-                        return Ok(Table { records, columns, spaced, key, value });
+                        let is_export = wanted.is_default() && named("value").is_ok();
+                        let export_type = named("type").ok().filter(|_| is_export);
+                        return Ok(Table { records, columns, spaced, key, value, export_type });
                     }
                 }
             }
@@ -76,6 +80,11 @@ impl Table {
         let (has, of) = (cells.len(), self.columns.len());
         if has < of || cells[of..].iter().any(|cell| !cell.is_empty()) {
             return Err(format!("it has {has} cells, and the header {of}"));
+        }
+        if self.export_type.is_some_and(|column| export::is_type(cells[column])) {
+            let why = "it looks like an export that was converted to a table, which loses the types of its values: \
+                       import the JSON lines, or use `--value value` to store each value as text";
+            return Err(why.to_owned());
         }
         let key = cells[self.key];
         if key.trim() != key {

@@ -10,7 +10,7 @@ use quorate_rows::encoding::{self, Encoding};
 use quorate_rows::{Batch, End, Rows, Wanted, rows};
 
 use super::input::open;
-use super::output::{Output, tell};
+use super::output::{Output, note, tell};
 use super::progress::bar;
 use quorate_control::protocol::{
     Code, Failure, IMPORTED, ImportedDoc, ItemDoc, RefusedDoc, Reply, Request,
@@ -71,6 +71,9 @@ pub(super) async fn run(data: &Path, import: Import, output: &mut Output) -> Res
     let closed = importer.session.close().await;
     output.reply(&Reply::Imported(importer.done))?;
     output.end()?;
+    if result.is_ok() || keep_going {
+        rows.notes().iter().for_each(|warning| note(warning));
+    }
     result.and(closed)
 }
 

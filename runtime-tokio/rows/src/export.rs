@@ -1,0 +1,207 @@
+//! The lines that `quorate export` prints, also after somebody has edited them.
+//!
+//! An edited line is read like the original, or refused with the reason. Storing it as text, like any other object, would
+//! silently turn a counter or a set into a register.
+
+use quorate_control::protocol::{Blob, ValueDoc};
+use serde_json::value::RawValue;
+
+use crate::fields::Fields;
+
+const FIELDS: [&str; 4] = ["conflict", "key", "type", "value"];
+/// Each type, and what its value looks like.
+const TYPES: [(&str, &str); 3] = [
+    ("register", "a string or {\"hex\": \"…\"}"),
+    ("counter", "a whole number of 64 bits, without quotes"),
+    ("set", "a list of strings"),
+];
+const OR_WHOLE: &str = "if this is no export, `--key key` stores each object whole";
+
+/// Rows that were imported, but perhaps not as intended: how many of each kind, and the first.
+#[derive(Debug, Default)]
+pub(crate) struct Notes {
+    /// Exported lines with a field that was ignored: their number, the first line, and the field.
+    ignored: Option<(u64, u64, String)>,
+    /// Objects of only `key` and `value`: their number, and the first line.
+    bare: Option<(u64, u64)>,
+}
+
+impl Notes {
+    pub(crate) fn sentences(&self) -> Vec<String> {
+        let ignored = self.ignored.iter().map(|(rows, line, field)| {
+            let field = field.escape_debug();
+            format!("warning: fields that an export does not have were ignored in {rows} of the rows, first `{field}` in line {line}")
+        });
+        let bare = self.bare.iter().map(|(rows, line)| {
+            format!(
+                "warning: {rows} of the rows, first line {line}, have `key` and `value` but no `type`, and were stored \
+                 whole as JSON text; `--value value` stores the value alone"
+            )
+        });
+        ignored.chain(bare).collect()
+    }
+}
+
+/// Whether `text` names a type of value.
+pub(crate) fn is_type(text: &str) -> bool {
+    type_named(text).is_some()
+}
+
+fn type_named(text: &str) -> Option<(&'static str, &'static str)> {
+    TYPES.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(text.trim()))
+}
+
+/// The key and value of an exported line, `None` for any other object, or what is wrong with it.
+pub(crate) fn read(
+    fields: &Fields<'_>,
+    line: u64,
+    notes: &mut Notes,
+) -> Result<Option<(Blob, ValueDoc)>, String> {
+    let (mut has, mut extra) = ([false; 4], None);
+    for name in fields.names() {
+        match FIELDS.iter().position(|field| *field == name) {
+            Some(at) => has[at] = true,
+            None => extra = extra.or(Some(name)),
+        }
+    }
+    let [has_conflict, has_key, has_type, has_value] = has;
+    if !has_key || !(has_type || has_value) {
+        return Ok(None);
+    }
+    let field = |has: bool, name| if has { fields.get(name).ok().map(RawValue::get) } else { None };
+    let kind = field(has_type, "type")
+        .and_then(|text| type_named(text.strip_prefix('"')?.strip_suffix('"')?));
+    let is_flagged = matches!(field(has_conflict, "conflict"), Some("true" | "false"));
+    let is_complete = has == [true; 4];
+    let is_export = is_flagged || (kind.is_some() && has_value) || (is_complete && extra.is_none());
+    if !is_export {
+        if has_value && !has_type && extra.is_none() {
+            notes.bare.get_or_insert((0, line)).0 += 1;
+        }
+        return Ok(None);
+    }
+    let wrong = |why: String| format!("it looks like an exported line, but {why}; {OR_WHOLE}");
+    if let Some(extra) = extra.filter(|_| !is_complete) {
+        let lacking = FIELDS[has.iter().position(|has| !has).expect("it is incomplete")];
+        return Err(wrong(format!(
+            "it has a field `{}` and no field `{lacking}`",
+            extra.escape_debug()
+        )));
+    }
+    let item = item(fields, has_type, kind).map_err(wrong)?;
+    if let Some(extra) = extra {
+        notes.ignored.get_or_insert_with(|| (0, line, extra.to_owned())).0 += 1;
+    }
+    Ok(Some(item))
+}
+
+/// Without a `type`, the form of the value decides: each type has its own.
+fn item(
+    fields: &Fields<'_>,
+    has_type: bool,
+    kind: Option<(&str, &str)>,
+) -> Result<(Blob, ValueDoc), String> {
+    let key =
+        serde_json::from_str(fields.get("key")?.get()).map_err(|_| "its `key` is not a string")?;
+    if has_type && kind.is_none() {
+        fields.get("type")?;
+        return Err("its `type` is none of register, counter and set".to_owned());
+    }
+    let value = serde_json::from_str::<ValueDoc>(fields.get("value")?.get()).ok();
+    let fits = |value: &ValueDoc| {
+        let found = match value {
+            ValueDoc::Register(_) => "register",
+            ValueDoc::Counter(_) => "counter",
+            ValueDoc::Set(_) => "set",
+        };
+        kind.is_none_or(|(name, _)| name == found)
+    };
+    match (value.filter(fits), kind) {
+        (Some(value), _) => Ok((key, value)),
+        (None, Some((name, form))) => Err(format!("the `value` of a {name} must be {form}")),
+        (None, None) => {
+            Err("its `value` is not a string, a whole number or a list of strings".to_owned())
+        }
+    }
+}
+
+/// How many of these exported lines hold a reference to a large value instead of the value.
+#[must_use]
+pub fn count_references(lines: &[u8]) -> usize {
+    // Inside a string the quotes would be escaped.
+    memchr::memmem::find_iter(lines, br#""value":"quorate-content-1:"#).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::hash::Hash;
+    use quorate_core::reference::Reference;
+
+    use super::*;
+
+    fn value(line: &str, notes: &mut Notes) -> Result<Option<ValueDoc>, String> {
+        Ok(read(&serde_json::from_str(line).unwrap(), 7, notes)?.map(|(_, value)| value))
+    }
+
+    #[test]
+    fn harmless_edits_give_the_original_value() {
+        for (line, notes_expected) in [
+            (r#"{"conflict":false,"key":"k","type":"counter","value":15}"#, 0),
+            (
+                "{\n \"value\": 15,\n \"type\": \"Counter\", \"key\": \"k\", \"conflict\": \"no\"}",
+                0,
+            ),
+            (r#"{"key":"k","type":"counter","value":15}"#, 0),
+            (r#"{"conflict":true,"key":"k","value":15}"#, 0),
+            (r#"{"conflict":false,"key":"k","type":"counter","value":15,"note":"checked"}"#, 1),
+        ] {
+            let mut notes = Notes::default();
+            assert_eq!(value(line, &mut notes), Ok(Some(ValueDoc::Counter(15))), "{line}");
+            assert_eq!(notes.sentences().len(), notes_expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn other_edits_are_refused_with_the_cause() {
+        for (line, cause) in [
+            (r#"{"conflict":false,"key":"k","type":"counter","value":"15"}"#, "without quotes"),
+            (r#"{"conflict":false,"key":"k","type":"counter","value":1e17}"#, "whole number"),
+            (r#"{"key":"k","type":"register","value":{"a":1}}"#, "must be a string"),
+            (r#"{"conflict":false,"key":"k","type":"countr","value":15}"#, "none of"),
+            (r#"{"conflict":false,"key":"k","type":"set"}"#, "no field `value`"),
+            (r#"{"conflict":false,"key":"k","type":"set","Value":[]}"#, "a field `Value`"),
+            (r#"{"key":"k","type":"counter","value":15,"unit":"m"}"#, "a field `unit`"),
+            (
+                r#"{"conflict":false,"key":"k","type":"counter","value":1,"value":2}"#,
+                "more than once",
+            ),
+            (r#"{"conflict":false,"key":7,"type":"counter","value":1}"#, "`key`"),
+        ] {
+            let why = value(line, &mut Notes::default()).unwrap_err();
+            assert!(why.contains(cause), "{line}: {why}");
+        }
+    }
+
+    #[test]
+    fn other_objects_are_left_alone() {
+        let mut notes = Notes::default();
+        for line in [
+            r#"{"key":"k","type":"book","value":15}"#,
+            r#"{"key":"k","type":"set","pieces":500}"#,
+            r#"{"key":"k","conflict":"civil","type":"war"}"#,
+        ] {
+            assert_eq!(value(line, &mut notes), Ok(None), "{line}");
+        }
+        assert!(notes.sentences().is_empty());
+        assert_eq!(value(r#"{"key":"k","value":15}"#, &mut notes), Ok(None));
+        assert!(notes.sentences()[0].contains("--value value"));
+    }
+
+    #[test]
+    fn references_are_counted_but_not_mentions_of_them() {
+        let reference = Reference { content: Hash::of(b"x"), bytes: 9, key: None }.text();
+        let line = serde_json::json!({ "key": "k", "value": reference }).to_string();
+        let quoted = serde_json::json!({ "key": "k", "value": line }).to_string();
+        assert_eq!(count_references(format!("{line}\n{quoted}\n{line}\n").as_bytes()), 2);
+    }
+}
