@@ -3,10 +3,17 @@
 //! An entry costs a signature, a hash and a record, whatever it holds; each key in it still has its own history, heads
 //! and conflicts. An import that broke off may be begun anew.
 
+use std::collections::BTreeSet;
+
+use futures_util::{StreamExt, stream};
 use quorate_bulk::lacking::{Lacking, lacking};
 use quorate_bulk::page::{self, Row};
 use quorate_core::store::{Change, WriteError};
+use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::content::shelf::Pin;
+use quorate_runtime_tokio::content::{ContentError, Reference};
 use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::node::read::{Item, Value};
 
 use super::failures::{node_failure, write_failure};
 use super::hosted::{Hosted, Replies, send};
@@ -19,6 +26,9 @@ const PACK_CHANGES: usize = 512;
 const PACK_BYTES: usize = 96 << 10;
 /// What an operation takes besides its key and value, at most: its kind and two lengths.
 const CHANGE_BYTES: usize = 1 + 2 + 3;
+
+/// How many large values are looked for at once.
+const PROBES_AT_ONCE: usize = 8;
 
 /// How an import goes.
 #[derive(Clone, Copy, Debug)]
@@ -59,12 +69,22 @@ async fn write(
     How { dry_run, keep_going }: How,
 ) -> Result<ImportedDoc, Failure> {
     let mut done = ImportedDoc { dry_run, ..ImportedDoc::default() };
+    // The pins keep the data from being collected before the rows that refer to it are written.
+    let (missing, _pins) = missing_values(&hosted.node, &rows).await?;
     let all = lacking(&hosted.node, &rows).await.map_err(node_failure)?;
     let mut wanted = Vec::with_capacity(all.len());
     for (item, row) in all {
         let key = &rows[item as usize].0;
         let why = match row {
             _ if is_reserved(key) => reserved(key),
+            _ if missing.contains(&item) => {
+                let message = format!(
+                    "`{}` refers to a large value whose data is neither in this store nor on a connected member. An \
+                     export holds only references: connect a member that has the data, or restore a backup",
+                    String::from_utf8_lossy(key)
+                );
+                Failure::new(Code::Refused, message)
+            }
             Ok(lacking) => {
                 wanted.push((item, lacking));
                 continue;
@@ -96,6 +116,31 @@ async fn write(
     pack.write(hosted, keep_going, &mut done).await?;
     done.keep_refused(all_are_tried);
     Ok(done)
+}
+
+/// The numbers of the rows that refer to a large value which nobody can deliver, and pins of the values.
+async fn missing_values(node: &Node, rows: &[Row]) -> Result<(BTreeSet<u64>, Vec<Pin>), Failure> {
+    let (mut probes, mut pins) = (Vec::new(), Vec::new());
+    for (number, (key, value)) in (0..).zip(rows) {
+        let Value::Register(text) = value else { continue };
+        let Some(reference) = Reference::read(text) else { continue };
+        pins.extend(node.shelf().map(|shelf| shelf.pin(reference.content)));
+        let item = Item { key: key.to_vec(), value: value.clone(), conflict: false };
+        // The last byte, which an incomplete copy lacks.
+        let mut download =
+            node.download(&item, reference.bytes - 1..reference.bytes).expect("it is a register");
+        probes.push(async move { (number, download.next().await) });
+    }
+    let mut probes = stream::iter(probes).buffer_unordered(PROBES_AT_ONCE);
+    let mut missing = BTreeSet::new();
+    while let Some((number, probe)) = probes.next().await {
+        match probe {
+            Ok(_) => {}
+            Err(ContentError::Nobody(_)) => _ = missing.insert(number),
+            Err(error) => return Err(node_failure(error.into()).with(IMPORTED, 0)),
+        }
+    }
+    Ok((missing, pins))
 }
 
 impl ImportedDoc {

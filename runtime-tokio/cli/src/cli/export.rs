@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::ask::show;
-use super::output::Output;
+use super::output::{Output, note};
 use quorate_control::protocol::{Blob, Code, Failure, Reply, Request};
 use quorate_control::session::Session;
 
@@ -20,10 +20,17 @@ pub(super) async fn run(data: &Path, prefix: Blob) -> Result<(), Failure> {
         }
         whole => whole,
     };
+    let mut output = Output::for_export();
     let exported = match whole {
-        Ok(whole) => show(&mut session, list, None, &mut Output::new(true)).await.and(whole),
+        Ok(whole) => show(&mut session, list, None, &mut output).await.and(whole),
         Err(failure) => Err(failure),
     };
+    if let references @ 1.. = output.references() {
+        note(&format!(
+            "warning: this export refers to large values ({references}) but does not contain them. It can be imported \
+             only into a store that still has their data; `quorate backup create` saves the data too"
+        ));
+    }
     let closed = session.close().await;
     exported.and(closed)
 }

@@ -51,6 +51,8 @@ pub(super) struct Output {
     once: bool,
     /// Whether what comes now are changes, not how things were when the watch began.
     live: bool,
+    /// How many references to large values were printed, if they are counted.
+    references: Option<usize>,
 }
 
 /// What the replies answer, where it matters to how they look.
@@ -82,7 +84,18 @@ impl Output {
             held: true,
             once: false,
             live: false,
+            references: None,
         }
+    }
+
+    /// JSON output that counts the references to large values in it.
+    pub(super) fn for_export() -> Output {
+        Output { references: Some(0), ..Output::new(true) }
+    }
+
+    /// How many references to large values an export has printed.
+    pub(super) fn references(&self) -> usize {
+        self.references.unwrap_or(0)
     }
 
     /// Of a watch, only the next change is shown, and ends it.
@@ -158,6 +171,9 @@ impl Output {
             return Ok(true);
         }
         if let Reply::Lines { text, .. } = reply {
+            if let Some(references) = &mut self.references {
+                *references += quorate_rows::count_references(text);
+            }
             // Made for whoever sees them.
             let written = self.out.write_all(text);
             return self.written(written);

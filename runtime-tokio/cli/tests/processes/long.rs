@@ -54,7 +54,12 @@ async fn a_long_value_is_read_everywhere_and_a_part_of_it_too() {
     // Ben has it by himself from now on, also without a running node.
     assert_eq!((ada.terminate(), ben.terminate()), (0, 0));
     assert!(value(&ben, &["film"]) == film);
-    let export = ada.run(&["export"]).ok();
+    let export = ada.run(&["export"]);
+    assert!(export.err.contains("does not contain them"), "{export:?}");
+    let (export, stranger) = (export.ok(), Place::new());
+    let refused = stranger.run_with(&["import", "-"], export.as_bytes()).refused(4);
+    assert!(refused.contains("`film` refers to a large value"), "{refused}");
+    stranger.run(&["get", "film"]).refused(3);
     ada.run(&["delete", "film"]).ok();
     ada.run_with(&["import", "-"], export.as_bytes()).ok();
     assert!(value(&ada, &["film"]) == film, "what was exported refers to it");
