@@ -34,6 +34,22 @@ groups:
           summary: "{{ $labels.instance }}: the check `{{ $labels.reason }}` fails"
           description: "`quorate doctor` on that machine says what is wrong and what helps."
 
+      - alert: QuorateWritesRefused
+        expr: quorate_writes_refused == 1
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses every write to the store `{{ $labels.store }}`"
+          description: "`quorate doctor` on that machine names the cause and the remedy."
+
+      - alert: QuorateCheckWarns
+        expr: quorate_check_warning == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the check `{{ $labels.reason }}` warns"
+          description: "The node still works. `quorate doctor` on that machine says what is at risk."
+
       - alert: QuoratePeerAway
         expr: count by (peer) (quorate_peer_connected == 0) > 1
         for: 10m

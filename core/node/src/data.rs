@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use quorate_machine::planted::is;
-use quorate_machine::{Input, NodeId, Time};
+use quorate_machine::{Input, NodeId, Time, WallTime};
 use quorate_mesh::spread::{News, Spread};
 use quorate_mesh::transfer::{self, PAGE_ENTRIES, Range, Transfer};
 use quorate_mesh::{gap, sync};
@@ -47,8 +47,31 @@ pub(super) struct Summary {
 impl Node {
     /// A user wants something changed.
     pub(super) fn ask_to_write(&mut self, step: &mut Step<'_>, ticket: u64, changes: Vec<Change>) {
-        let refusal = match self.own.guard {
-            Guard::Whole => return self.write(step, ticket, &changes),
+        match self.guard_refusal() {
+            Some(error) => step.fx.emit(Event::Written { ticket, result: Err(error) }),
+            None if self.own.guard == Guard::Whole => self.write(step, ticket, &changes),
+            None => self.own.waiting.push_back((ticket, changes)),
+        }
+    }
+
+    /// Why every write would be refused at this time, whatever it changes. It runs the checks that a write runs, so a
+    /// report cannot overlook one.
+    #[must_use]
+    pub fn write_refusal(&self, wall: WallTime) -> Option<WriteError> {
+        let Some(store) = &self.store else { return Some(WriteError::NotAMember) };
+        match store.may_write(&self.id(), wall).err() {
+            // These outlast whatever the guard waits for.
+            lasting @ Some(WriteError::Removed | WriteError::Forked | WriteError::Mirror) => {
+                lasting
+            }
+            other => self.guard_refusal().or_else(|| self.clock_refusal()).or(other),
+        }
+    }
+
+    /// Why a write is neither made nor queued while the own chain may be incomplete.
+    fn guard_refusal(&self) -> Option<WriteError> {
+        match self.own.guard {
+            Guard::Whole => None,
             Guard::Joining if !self.is_known() => Some(WriteError::NotAMember),
             Guard::Joining if self.peers.open.is_empty() => Some(WriteError::CatchingUp),
             Guard::Learning { .. } | Guard::Joining => {
@@ -58,22 +81,23 @@ impl Node {
                 let why = self.store.as_ref().map(Store::catching_up);
                 Some(why.unwrap_or(WriteError::CatchingUp))
             }
-        };
-        match refusal {
-            None => self.own.waiting.push_back((ticket, changes)),
-            Some(error) => step.fx.emit(Event::Written { ticket, result: Err(error) }),
         }
+    }
+
+    fn clock_refusal(&self) -> Option<WriteError> {
+        let ahead_ms = self.clock_ahead_ms();
+        (ahead_ms > MAX_DRIFT_MS).then_some(WriteError::ClockAhead { ahead_ms })
     }
 
     pub(super) fn write(&mut self, step: &mut Step<'_>, ticket: u64, changes: &[Change]) {
         let me = self.id();
-        let ahead_ms = self.clock_ahead_ms();
+        let refusal = self.clock_refusal();
         let identity = self.config.identity.clone();
         let mut outcomes = Vec::new();
-        let result = match &mut self.store {
-            None => Err(WriteError::NotAMember),
-            Some(_) if ahead_ms > MAX_DRIFT_MS => Err(WriteError::ClockAhead { ahead_ms }),
-            Some(store) => store.write(&identity, changes, step.cx.wall, &mut outcomes),
+        let result = match (&mut self.store, refusal) {
+            (None, _) => Err(WriteError::NotAMember),
+            (Some(_), Some(refusal)) => Err(refusal),
+            (Some(store), None) => store.write(&identity, changes, step.cx.wall, &mut outcomes),
         };
         bug!(acknowledged_before_written => step.fx.emit(Event::Written {
             ticket,

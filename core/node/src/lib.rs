@@ -17,6 +17,7 @@
 //! - `sealing`: what is read late, when its key comes, and keys for those who lack one.
 //! - `votes`: who is removed from the mesh loses its vote in the cluster.
 //! - `own_chain`: whether this node may write, or may lack entries of its own.
+//! - [`secondary`]: whether it may found, open or write a secondary store.
 //! - `everybody`: what a rule that speaks of every member means where there are thousands.
 //! - `log`: what is written down, and what of it may go. `reads`: the bodies of entries, which the host keeps.
 //!   `restore`: what the log says at a start. `image`: what saves one from reading most of it.
@@ -57,6 +58,7 @@ mod reads;
 mod restore;
 mod rests;
 mod sealing;
+pub mod secondary;
 mod snapshot;
 mod status;
 mod votes;

@@ -1,22 +1,26 @@
 //! `quorate doctor`, which people read and monitoring runs: whatever is wrong fails a check, and a check that
 //! waits for somebody names whom.
 
+mod stores;
+
 use std::collections::BTreeMap;
 
 use quorate_core::cluster::Standing;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::membership::State;
 use quorate_core::node::PeerStatus;
-use quorate_runtime_tokio::node::data_dir::{trust_journal, trust_log};
+use quorate_runtime_tokio::content::shelf::MIN_FREE_BYTES;
+use quorate_runtime_tokio::node::data_dir::disk;
 use quorate_runtime_tokio::node::status::Status;
 
 use super::date::utc;
-use super::failures::{data_dir_failure, lost_for_good, node_failure};
+use super::failures::{lost_for_good, node_failure};
 use super::hosted::{Hosted, Replies, send};
 use super::protocol::mirror::SideDoc;
 use super::protocol::rollout::{ProposalDoc, RolloutDoc};
 use super::protocol::{CheckDoc, Code, Failure, LongValuesDoc, ReplacedDoc, Reply};
-use super::{address, app, mirror, names, report, rollout};
+use super::stores::{Store, Writability, visit_secondary};
+use super::{address, app, mirror, names, report, rollout, zone};
 
 /// Clocks that differ by more than this are worth a word: well below what parks entries.
 const CLOCK_OFFSET_MS: i64 = 30_000;
@@ -30,22 +34,13 @@ pub(super) async fn examine(
     trust_disk: bool,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    if trust_disk {
-        accept_disk(hosted).await?;
-    }
+    let untrusted = if trust_disk { super::stores::trust_disk(hosted).await? } else { Vec::new() };
     let status = hosted.node.quick_status().await.map_err(node_failure)?;
-    let (peers, _) = hosted.node.peers().await.map_err(node_failure)?;
     let called = names::all(hosted.first.as_ref().unwrap_or(&hosted.node)).await?;
-    let mut checks = checks(hosted, &status, &peers, &called);
+    let mut checks = store_checks(Store::addressed(hosted), &called).await?;
+    checks.extend(node_checks(hosted, &status, &called));
     if let Some(replaced) = hosted.node.replaced().await.map_err(node_failure)? {
         checks.push(history(&report::replaced(&hosted.node, replaced)));
-    }
-    if let Some(LongValuesDoc { nowhere, .. }) = report::long_values(&hosted.node) {
-        let finding = match nowhere {
-            0 => "each is here, or with others".to_owned(),
-            n => format!("nobody who was reached has {n} of them: `quorate get` looks once more"),
-        };
-        checks.push(check("long values", nowhere == 0, finding));
     }
     if let Some(rollout) = &hosted.rollout {
         let standing = rollout::standing(hosted, rollout, None).await?;
@@ -58,13 +53,11 @@ pub(super) async fn examine(
             mirror::room(of_mirrors).await?.map(|(ok, finding)| check("room", ok, finding)),
         );
     }
-    if let Some(stores) = &hosted.stores {
-        let failing = stores.failing().await;
-        let open = stores.opened().borrow().len();
-        checks.extend((!failing.is_empty() || open > 0).then(|| further(open, &failing)));
-    }
+    let secondary = visit_secondary(hosted, |store| store_checks(store, &called)).await?;
+    checks.extend(stores::summary(&secondary, &untrusted));
     if hosted.running && status.in_cluster {
         checks.extend(app::examine(hosted).await);
+        checks.extend(zone::examine(hosted).await);
     }
     let well = checks.iter().all(|check| check.ok);
     for check in checks {
@@ -79,11 +72,57 @@ pub(super) async fn examine(
     Ok(())
 }
 
-/// Takes the directory for the latest there is, from now on and from the next start on.
-async fn accept_disk(hosted: &Hosted) -> Result<(), Failure> {
-    hosted.node.trust_disk().await.map_err(node_failure)?;
-    let trusted = trust_log(&hosted.data).and_then(|()| trust_journal(&hosted.data));
-    trusted.map_err(|error| data_dir_failure(&error))
+/// The checks that every store gets.
+async fn store_checks(
+    store: Store,
+    called: &BTreeMap<String, String>,
+) -> Result<Vec<CheckDoc>, Failure> {
+    let hosted = &store.hosted;
+    let status = hosted.node.quick_status().await.map_err(node_failure)?;
+    let (peers, _) = hosted.node.peers().await.map_err(node_failure)?;
+    let mut checks = log_checks(hosted, &status, &peers, called);
+    checks.push(match store.writability().await? {
+        Writability::Writable => CheckDoc::pass("writes", "accepted"),
+        Writability::ReadOnly(why) => CheckDoc::pass("writes", why),
+        Writability::Pending(why) => CheckDoc::warn("writes", why),
+        Writability::Refused(_, why) => CheckDoc::fail("writes", why),
+    });
+    if let Some(LongValuesDoc { nowhere, .. }) = report::long_values(&hosted.node) {
+        let finding = match nowhere {
+            0 => "each is here, or with others".to_owned(),
+            n => format!("nobody who was reached has {n} of them: `quorate get` looks once more"),
+        };
+        checks.push(check("long values", nowhere == 0, finding));
+    }
+    Ok(checks)
+}
+
+/// The checks of the node's disk and of its part in a cluster.
+fn node_checks(
+    hosted: &Hosted,
+    status: &Status,
+    called: &BTreeMap<String, String>,
+) -> Vec<CheckDoc> {
+    let mut checks = Vec::new();
+    if let Some(free) = disk(&hosted.data).ok().and_then(|disk| disk.free_bytes) {
+        let finding = format!("{} MB are free", free / 1_000_000);
+        checks.push(match free < MIN_FREE_BYTES {
+            true => CheckDoc::warn(
+                "disk",
+                format!("{finding}, too little for large values: free some space"),
+            ),
+            false => CheckDoc::pass("disk", finding),
+        });
+    }
+    let (ok, finding) = journal(hosted, status);
+    checks.push(check("journal", ok, finding));
+    if status.in_cluster {
+        checks.push(check("cluster", status.cut_off.is_empty(), voters(&status.cut_off)));
+        if hosted.running && status.stands_aside.is_none() {
+            checks.push(quorum(status, called));
+        }
+    }
+    checks
 }
 
 fn check(name: &str, ok: bool, finding: String) -> CheckDoc {
@@ -104,15 +143,6 @@ fn history(ReplacedDoc { entries, bytes, kept_ms }: &ReplacedDoc) -> CheckDoc {
         }
     };
     check("history", true, finding)
-}
-
-/// The mesh's further stores.
-fn further(open: usize, failing: &[(String, String)]) -> CheckDoc {
-    let Some((_, why)) = failing.first() else {
-        return check("stores", true, format!("{open} further stores are open"));
-    };
-    let which = listed(failing.iter().map(|(name, _)| name));
-    check("stores", false, format!("cannot be opened here: {which}: {why}"))
 }
 
 /// In a large mesh nobody is linked to all.
@@ -217,7 +247,6 @@ fn membership(hosted: &Hosted, status: &Status) -> (bool, &'static str) {
         Some(State::Active) if told => {
             (false, "another member says that this node was removed: what it writes reaches nobody")
         }
-        Some(State::Active) if status.node.writable => (true, "this node may write"),
         Some(State::Active) => (true, "this node is a member"),
         Some(State::Removed) => (false, "this node was removed from the mesh"),
         Some(State::Mirror) => {
@@ -283,9 +312,9 @@ fn voters(cut_off: &[NodeId]) -> String {
     }
 }
 
-/// What concerns the node itself. The key's permissions and the log's checksums were looked at when the node
+/// The checks of a store's log and peers. The key's permissions and the log's checksums were looked at when the node
 /// started: it would not have.
-fn checks(
+fn log_checks(
     hosted: &Hosted,
     status: &Status,
     peers: &[PeerStatus],
@@ -310,11 +339,6 @@ fn checks(
     );
     let (sound, finding) = directory(status);
     check("directory", sound, finding);
-    let (ok, finding) = journal(hosted, status);
-    check("journal", ok, finding);
-    if status.in_cluster {
-        check("cluster", status.cut_off.is_empty(), voters(&status.cut_off));
-    }
     let (member, finding) = membership(hosted, status);
     check("membership", member, finding.into());
     if node.passed_over.is_some() {
@@ -348,9 +372,6 @@ fn checks(
     if hosted.running {
         let (ok, finding) = connected(hosted.node.id(), status, peers, called);
         check("peers", ok, finding);
-    }
-    if status.in_cluster && hosted.running && status.stands_aside.is_none() {
-        checks.push(quorum(status, called));
     }
     checks
 }

@@ -5,20 +5,17 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use quorate_bulk::lines::Form;
 use quorate_core::contact::is_loopback;
 use quorate_core::identity::is_key;
-use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_core::node::Disconnect;
 use quorate_core::ticket::Ticket;
 use quorate_core::watch;
 use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::read::Keys;
 use quorate_runtime_tokio::node::watch::{Update, WatchError};
-use quorate_runtime_tokio::node::{NodeError, Synced};
-use quorate_runtime_tokio::stores::{Opened, Stores};
 
 use super::audit;
 use super::failures::{node_failure, write_failure};
@@ -31,7 +28,7 @@ use super::token::is_listed;
 use super::writing::{changes, is_open, write};
 use super::{
     app, cluster, doctor, event, import, long, mirror, naming, refusals, report, rollout, service,
-    snapshot, store, token, zone,
+    snapshot, store, stores, token, zone,
 };
 
 /// A request that is being carried out. Behind a pointer, since the compiler would otherwise look through everything
@@ -107,9 +104,7 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         Request::Names { ask } => naming::answer(hosted, ask, replies).await,
         Request::Ping => Ok(()),
         Request::Status { quick } => {
-            let status = if quick { node.quick_status().await } else { node.status().await };
-            let status = status.map_err(node_failure)?;
-            send(replies, Reply::Status(Box::new(report::status(hosted, status)))).await
+            send(replies, Reply::Status(Box::new(stores::status(hosted, quick).await?))).await
         }
         Request::Peers => peers(node, replies).await,
         Request::Doctor { trust_disk } => doctor::examine(hosted, trust_disk, replies).await,
@@ -204,9 +199,7 @@ async fn sync(
     };
     let limit = Duration::from_millis(limit_ms);
     let mut synced = node.sync(peer, limit).await.map_err(node_failure)?;
-    if let Some(stores) = &hosted.stores {
-        further(stores, &mut synced, peer, limit).await?;
-    }
+    stores::sync_secondary(hosted, &mut synced, peer, limit).await?;
     if synced.is_empty() {
         let whom = match peer {
             None => "no other node is connected".to_owned(),
@@ -241,40 +234,6 @@ async fn sync(
     if late > 0 {
         let message = format!("{late} of the peers did not come into sync within {limit_ms} ms");
         return Err(Failure::new(Code::Unreachable, message));
-    }
-    Ok(())
-}
-
-/// Who has not all of the mesh's further stores is not in sync either.
-async fn further(
-    stores: &Stores,
-    synced: &mut [Synced],
-    peer: Option<NodeId>,
-    limit: Duration,
-) -> Result<(), Failure> {
-    let opened: Vec<Opened> = stores.opened().borrow().values().cloned().collect();
-    // In a large mesh each store has neighbours of its own, who stand for the others.
-    let sync = async |store: &Opened| {
-        let is_large = store.node.is_large().await?;
-        Ok((is_large, store.node.sync(peer.filter(|_| !is_large), limit).await?))
-    };
-    for (store, there) in opened.iter().zip(join_all(opened.iter().map(sync)).await) {
-        let (is_large, there) = there.map_err(node_failure)?;
-        let is_spoken_for =
-            is_large && !there.is_empty() && there.iter().all(|other| other.in_sync || other.full);
-        for one in &mut *synced {
-            match there.iter().find(|other| other.peer == one.peer) {
-                Some(other) => {
-                    one.in_sync &= other.in_sync;
-                    one.full |= other.full;
-                }
-                // It may be none of this store; or it has not opened it yet.
-                None => {
-                    let standing = store.node.standing(one.peer).await.map_err(node_failure)?;
-                    one.in_sync &= is_spoken_for || standing != Some(State::Active);
-                }
-            }
-        }
     }
     Ok(())
 }
@@ -345,6 +304,9 @@ async fn remove(hosted: &Hosted, text: &str, leave: bool) -> Result<Reply, Failu
     };
     let already = member.state == State::Removed;
     if !already {
+        if leave {
+            stores::hand_over(hosted).await?;
+        }
         node.remove(removed).await.map_err(|error| match error {
             NodeError::Votes { node: voter, error } => {
                 refusals::still_votes(node.id(), voter, &error)

@@ -34,6 +34,7 @@ pub mod session;
 mod snapshot;
 mod socket;
 mod store;
+pub mod stores;
 pub mod token;
 pub mod writing;
 mod zone;

@@ -40,7 +40,7 @@ use service::{ServiceAnswer, ServiceAsk};
 use snapshot::{SnapshotAnswer, SnapshotAsk};
 pub use status::{
     CarriedDoc, CheckDoc, ClassDoc, ForkDoc, LongValuesDoc, MemberDoc, OrphansDoc, PeerDoc,
-    ReplacedDoc, StatusDoc,
+    ReplacedDoc, StatusDoc, StoreStatusDoc,
 };
 use store::{StoreAnswer, StoreAsk};
 use tagged::tagged;

@@ -51,6 +51,8 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
         sealing: node.sealing.map(Into::into),
         standing: standing.map_or("not a member yet", |member| state(member.state)).into(),
         writable: node.writable,
+        write_refusal: None,
+        stores: Vec::new(),
         suspect: status.suspect && !node.writable,
         awaits: node.awaits.iter().map(ToString::to_string).collect(),
         digest: status.digest.map(|digest| digest.to_string()),

@@ -1,9 +1,12 @@
 //! Whether the node lives, and whether it can serve.
 
+use std::collections::BTreeSet;
+
 use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
+use quorate_control::stores::{self, Writability};
 use quorate_core::membership::State as Standing;
 
 use super::Front;
@@ -17,7 +20,8 @@ pub(super) async fn livez(State(front): State<Front>) -> Response {
     }
 }
 
-/// Whether requests are worth sending here: in a cluster, whether a majority is reached. With `?verbose`, each check.
+/// Whether requests are worth sending here: every store takes writes, and in a cluster a majority is reached. `?verbose`
+/// lists each check, and `?exclude=NAME` leaves one out.
 pub(super) async fn readyz(State(front): State<Front>, RawQuery(query): RawQuery) -> Response {
     let status = match front.hosted.node.quick_status().await {
         Ok(status) => status,
@@ -31,13 +35,19 @@ pub(super) async fn readyz(State(front): State<Front>, RawQuery(query): RawQuery
     let own = status.members.iter().find(|member| member.node == me);
     let removed = own.is_some_and(|own| matches!(own.state, Standing::Removed));
     let standing = if removed { "this node was removed" } else { "this node was not removed" };
-    let checks = [
+    let (writes, refusals) = writes(&front).await;
+    let mut checks = vec![
         ("log", true, "it is read".to_owned()),
         ("member", !removed, standing.to_owned()),
         ("quorum", quorum, format!("{reached} of {voters} voters are reached")),
+        ("writes", writes, refusals),
     ];
+    let parameters: Vec<&str> = query.as_deref().unwrap_or_default().split('&').collect();
+    checks.retain(|(name, ..)| {
+        !parameters.iter().any(|one| one.strip_prefix("exclude=") == Some(name))
+    });
     let ready = checks.iter().all(|(_, ok, _)| *ok);
-    let verbose = query.is_some_and(|query| query.starts_with("verbose"));
+    let verbose = parameters.iter().any(|one| one.starts_with("verbose"));
     let mut text = String::new();
     for (name, ok, why) in checks.iter().filter(|(_, ok, _)| verbose || !ok) {
         let sign = if *ok { '+' } else { '-' };
@@ -46,4 +56,28 @@ pub(super) async fn readyz(State(front): State<Front>, RawQuery(query): RawQuery
     text.push_str(if ready { "ok\n" } else { "not ready\n" });
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, text).into_response()
+}
+
+/// Whether every store that is meant to take writes does. The text names causes only, since no token is needed.
+async fn writes(front: &Front) -> (bool, String) {
+    let Ok(stores) = stores::writability(&front.hosted).await else {
+        return (false, "the stores cannot be listed: see quorate doctor".to_owned());
+    };
+    let causes = stores.iter().filter_map(|(_, writability)| match writability {
+        Writability::Refused(cause, _) => Some(cause.as_str()),
+        _ => None,
+    });
+    match causes.clone().count() {
+        0 => (true, "no store is faulty".to_owned()),
+        count => {
+            let causes = Vec::from_iter(causes.collect::<BTreeSet<_>>()).join(", ");
+            (
+                false,
+                format!(
+                    "refused in {count} of {} stores ({causes}): see quorate doctor",
+                    stores.len()
+                ),
+            )
+        }
+    }
 }

@@ -9,6 +9,7 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use nix::sys::statvfs::statvfs;
 use quorate_control::report::UNKEPT;
+use quorate_control::stores::{Store, Writability, visit_all, writability};
 use quorate_core::cluster;
 use quorate_core::cluster::{Role, Seat};
 use quorate_core::mirror::Mirror as Machine;
@@ -16,7 +17,6 @@ use quorate_core::node::PeerStatus;
 use quorate_runtime_tokio::handle::{Metrics, Offence};
 use quorate_runtime_tokio::node::status::Status;
 use quorate_runtime_tokio::storage::FILE_NAME;
-use quorate_runtime_tokio::stores::FIRST;
 
 use super::Front;
 use super::exposition::{Exposition, Format};
@@ -43,7 +43,8 @@ pub(super) async fn metrics(
     let mut out = Exposition::new(format);
     checks(&mut out, &front).await?;
     process(&mut out, &front);
-    stores(&mut out, &all_stores(&front, &status).await);
+    stores(&mut out, &all_stores(&front).await?);
+    writes(&mut out, &front).await?;
     links(&mut out, &status);
     each_peer(&mut out, &status, &peers);
     connections(&mut out, &status.host);
@@ -99,17 +100,26 @@ fn process(out: &mut Exposition, front: &Front) {
     }
 }
 
-/// How each store stands that is open here, by name.
-async fn all_stores(front: &Front, first: &Status) -> Vec<(String, Status)> {
-    let mut all = vec![(FIRST.to_owned(), first.clone())];
-    let opened = front.hosted.stores.as_ref().map(|stores| stores.opened().borrow().clone());
-    for (name, opened) in opened.unwrap_or_default() {
-        // One that was closed meanwhile has nothing to say.
-        if let Ok(status) = opened.node.quick_status().await {
-            all.push((name, status));
-        }
+/// The status of each store that is open here, by name.
+async fn all_stores(front: &Front) -> Result<Vec<(String, Status)>, Problem> {
+    let status =
+        |store: Store| async move { store.hosted.node.quick_status().await.map_err(node_failure) };
+    let all = visit_all(&front.hosted, status).await?;
+    Ok(all.into_iter().filter_map(|(name, status)| Some((name, status.ok()?))).collect())
+}
+
+/// Whether each store takes writes, including the stores that cannot be opened.
+async fn writes(out: &mut Exposition, front: &Front) -> Result<(), Problem> {
+    let stores = writability(&front.hosted).await?;
+    out.gauge("quorate_writable", "Whether the node may write");
+    for (store, state) in &stores {
+        out.sample(&[("store", store)], u8::from(*state == Writability::Writable));
     }
-    all
+    out.gauge("quorate_writes_refused", "Whether a fault makes a store refuse every write");
+    for (store, state) in &stores {
+        out.sample(&[("store", store)], u8::from(matches!(state, Writability::Refused(..))));
+    }
+    Ok(())
 }
 
 /// What is counted of a store: its name, what it is, and how it is read.
@@ -142,7 +152,6 @@ const GAUGES: &[Counted] = &[
     ("quorate_announcements", "Members that have announced what they provide", |store| {
         store.node.announcements.0 as u64
     }),
-    ("quorate_writable", "Whether the node may write", |store| u64::from(store.node.writable)),
 ];
 const COUNTERS: &[Counted] = &[
     ("quorate_gaps_filled_total", "Gaps that were filled", |store| store.node.gaps_filled),

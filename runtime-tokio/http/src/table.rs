@@ -32,6 +32,8 @@ const EVENTS: &str = "text/event-stream";
 
 /// What headers say to some operations, by their ids.
 const HEADERS: &[Header] = &[
+    ("getKey", "If-Match", "Only if the value still has this tag"),
+    ("getRegistryKey", "If-Match", "Only if the key still has this revision"),
     ("putKey", "If-Match", "Only over what has this tag"),
     ("putKey", "If-None-Match", "`*`: only where nothing stands"),
     ("deleteKey", "If-Match", "Only what has this tag"),
@@ -535,7 +537,10 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/readyz",
         answers: || get(health::readyz),
         operations: &[Operation {
-            query: &[("verbose", "Name each check")],
+            query: &[
+                ("verbose", "Name each check"),
+                ("exclude", "Leave out a check, such as `writes`"),
+            ],
             gives: "text/plain",
             ..on("GET", "readyz", Needs::Nothing, "Whether requests are worth sending here")
         }],

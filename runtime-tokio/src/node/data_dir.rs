@@ -6,6 +6,7 @@
 //! journal/       what this node has promised to its cluster, if it is in one
 //! instance       which file the log was when this node last trusted it, and which file this is itself
 //! old-journal    there while the journal may be an old copy, or was damaged
+//! restored       there while secondary stores may be missing from a restored directory
 //! journal.damaged-1   a journal that could not be read, set aside; and so on
 //! content/       values that are too long for an entry
 //! control.sock   where a running node listens for commands of its owner
@@ -31,6 +32,8 @@
 //! when the owner says that nothing newer exists, or when the node was removed from its cluster and added
 //! again. That the log turns out to be whole does not remove it.
 //!
+//! **Secondary stores are restored with the directory**: when it is a copy, each of them is suspect too.
+//!
 //! Some disks keep no times of birth. There the id of the file system stands in for them, which a copy on another
 //! disk does not have. The number of the device would not do: it changes with the order in which disks are found.
 //!
@@ -40,11 +43,12 @@
 
 use std::fs::{self, DirBuilder, File, Metadata, Permissions};
 use std::io::{self, Read};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
 
+use nix::sys::statvfs::{FsFlags, statvfs};
 use quorate_core::machine::NodeId;
 use tracing::{info, warn};
 
@@ -54,8 +58,10 @@ use crate::files;
 use crate::journal::Journal;
 use crate::storage::{FILE_NAME, Storage, StorageError, Succession, discard_half_made};
 pub use old_journal::OldJournal;
+pub use secondary::home_of;
 
 mod old_journal;
+pub(crate) mod secondary;
 
 /// The file with the node's secret seed.
 pub const IDENTITY_FILE: &str = "identity.key";
@@ -141,27 +147,15 @@ impl DataDir {
     /// Where there is no node and none was to be made, the key is missing or exposed, or the file system
     /// or the log refuses.
     pub fn open(path: &Path, create: bool) -> Result<DataDir, DataDirError> {
+        if let Some(home) = home_of(path) {
+            secondary::inherit_suspicion(&home, path)?;
+            return DataDir::open_secondary(path);
+        }
         let key = path.join(IDENTITY_FILE);
-        if !exists(&path.join(INSTANCE_FILE))? {
-            // Whoever began to make this directory did not come to its end.
-            discard_half_made(path)?;
-        }
         if exists(&key)? {
-            let seed = read_seed(&key)?;
-            let had_log = exists(&path.join(FILE_NAME))?;
-            let storage = open_log(path)?;
-            let instance = instance(path)?;
-            let mut old_journal = OldJournal::of(path)?;
-            let journal = old_journal.open(path, &storage)?;
-            match instance {
-                Instance::Other => old_journal.note()?,
-                Instance::Trusted => outdate_copies(path),
-                Instance::Distrusted => {}
-            }
-            let suspect = !had_log || instance != Instance::Trusted;
-            let shelf = Some(open_shelf(path)?);
-            return Ok(DataDir { seed, storage, journal, suspect, old_journal, shelf });
+            return DataDir::open_existing(path, Role::Main);
         }
+        discard_unfinished(path)?;
         if !create {
             return Err(DataDirError::Missing(path.to_owned()));
         }
@@ -170,22 +164,34 @@ impl DataDir {
         DataDir::make(path, seed, || replace(&key, &seed))
     }
 
-    /// Opens the directory at `path` of a further store of the node whose own is two levels above; makes it where
-    /// there is none.
-    pub(crate) fn open_further(path: &Path) -> Result<DataDir, DataDirError> {
-        let key = path.join(IDENTITY_FILE);
-        if exists(&key)? {
-            return DataDir::open(path, false);
+    /// Opens a directory that has a key.
+    fn open_existing(path: &Path, role: Role) -> Result<DataDir, DataDirError> {
+        discard_unfinished(path)?;
+        let seed = read_seed(&path.join(IDENTITY_FILE))?;
+        let had_log = exists(&path.join(FILE_NAME))?;
+        let storage = open_log(path)?;
+        let instance = if had_log {
+            instance(path)?
+        } else {
+            restrict(&path.join(FILE_NAME), 0o600)?;
+            Instance::Other
+        };
+        let mut old_journal = OldJournal::of(path)?;
+        let journal = old_journal.open(path, &storage)?;
+        match instance {
+            Instance::Other => {
+                if role == Role::Main {
+                    old_journal.note()?;
+                    secondary::mark_restored(path, &[])?;
+                }
+                // Last: until this is written, the next start repeats the above.
+                distrust_log(path)?;
+            }
+            Instance::Trusted => outdate_copies(path),
+            Instance::Distrusted => {}
         }
-        let home = path.ancestors().nth(2).unwrap_or(path);
-        let seed = read_seed(&home.join(IDENTITY_FILE))?;
-        let own = Path::new("../..").join(IDENTITY_FILE);
-        DataDir::make(path, seed, || {
-            files::remove(&key)
-                .and_then(|()| symlink(&own, &key))
-                .and_then(|()| files::sync_name(&key))
-                .map_err(|error| io_at(&key, error))
-        })
+        let (suspect, shelf) = (instance != Instance::Trusted, Some(open_shelf(path)?));
+        Ok(DataDir { seed, storage, journal, suspect, old_journal, shelf })
     }
 
     /// Makes the directory at `path`. The key comes last: one with a key is complete.
@@ -207,6 +213,42 @@ impl DataDir {
         let shelf = Some(open_shelf(path)?);
         Ok(DataDir { seed, storage, journal, suspect: false, old_journal, shelf })
     }
+}
+
+/// Which store a directory holds. Only the main one has a cluster and secondary stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Main,
+    Secondary,
+}
+
+/// Removes a log whose creation was interrupted.
+fn discard_unfinished(path: &Path) -> Result<(), DataDirError> {
+    if !exists(&path.join(INSTANCE_FILE))? {
+        discard_half_made(path)?;
+    }
+    Ok(())
+}
+
+/// Whether a file system takes writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Disk {
+    /// Bytes available to an unprivileged user, if the file system reports its size.
+    pub free_bytes: Option<u64>,
+    /// Whether it is mounted read-only, as happens after I/O errors.
+    pub is_read_only: bool,
+}
+
+/// The state of the file system that holds `path`.
+///
+/// # Errors
+///
+/// Where the directory is gone, or the file system fails.
+pub fn disk(path: &Path) -> io::Result<Disk> {
+    let disk = statvfs(path)?;
+    let free_bytes = (disk.blocks() > 0).then(|| files::free_bytes(path)).transpose()?;
+    Ok(Disk { free_bytes, is_read_only: disk.flags().contains(FsFlags::ST_RDONLY) })
 }
 
 /// Opens the log, whose place another file may take from then on.
@@ -433,214 +475,4 @@ fn io_at(path: &Path, error: io::Error) -> DataDirError {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::io::Write;
-
-    use super::*;
-
-    fn mode(path: &Path) -> u32 {
-        fs::metadata(path).unwrap().mode() & 0o777
-    }
-
-    fn made() -> (tempfile::TempDir, PathBuf, [u8; 32]) {
-        let temp = tempfile::tempdir().unwrap();
-        let path = temp.path().join("a/b");
-        let seed = DataDir::open(&path, true).unwrap().seed;
-        (temp, path, seed)
-    }
-
-    #[test]
-    fn a_new_directory_is_its_owners_alone_and_keeps_its_key() {
-        let (_temp, path, seed) = made();
-        assert_eq!((mode(&path), mode(&path.join(IDENTITY_FILE))), (0o700, 0o600));
-        let again = DataDir::open(&path, false).unwrap();
-        assert_eq!((again.seed, again.suspect), (seed, false));
-        let id = node_id(&path).unwrap();
-        assert_eq!(id, quorate_core::identity::Identity::from_seed(seed).id());
-    }
-
-    #[test]
-    fn a_directory_that_holds_other_things_keeps_its_permissions() {
-        let temp = tempfile::tempdir().unwrap();
-        let (shared, empty) = (temp.path().join("shared"), temp.path().join("empty"));
-        for path in [&shared, &empty] {
-            fs::create_dir(path).unwrap();
-            restrict(path, 0o755).unwrap();
-        }
-        fs::write(shared.join("other"), b"").unwrap();
-        for (path, expected) in [(&shared, 0o755), (&empty, 0o700)] {
-            drop(DataDir::open(path, true).unwrap());
-            assert_eq!(mode(path), expected);
-            assert_eq!(mode(&path.join(FILE_NAME)), 0o600);
-        }
-    }
-
-    #[test]
-    fn two_directories_have_two_keys() {
-        assert_ne!(made().2, made().2);
-    }
-
-    #[test]
-    fn nothing_is_made_unasked() {
-        let temp = tempfile::tempdir().unwrap();
-        let path = temp.path().join("none");
-        assert!(matches!(DataDir::open(&path, false), Err(DataDirError::Missing(_))));
-        assert!(!path.exists());
-    }
-
-    #[test]
-    fn an_exposed_key_is_refused() {
-        let (_temp, path, _) = made();
-        let key = path.join(IDENTITY_FILE);
-        fs::set_permissions(&key, Permissions::from_mode(0o640)).unwrap();
-        let refused = DataDir::open(&path, true).unwrap_err();
-        assert!(matches!(refused, DataDirError::Exposed { mode: 0o640, .. }), "{refused}");
-    }
-
-    #[test]
-    fn a_short_key_is_refused() {
-        let (_temp, path, _) = made();
-        fs::write(path.join(IDENTITY_FILE), b"short").unwrap();
-        let refused = DataDir::open(&path, true).unwrap_err();
-        assert!(matches!(refused, DataDirError::NotAKey { bytes: 5, .. }), "{refused}");
-    }
-
-    #[test]
-    fn a_copied_log_is_suspect_until_it_is_trusted() {
-        let (temp, path, _) = made();
-        let copy = temp.path().join("copy");
-        fs::create_dir(&copy).unwrap();
-        for name in [IDENTITY_FILE, INSTANCE_FILE, FILE_NAME] {
-            fs::copy(path.join(name), copy.join(name)).unwrap();
-        }
-        assert!(DataDir::open(&copy, false).unwrap().suspect);
-        trust_log(&copy).unwrap();
-        assert!(!DataDir::open(&copy, false).unwrap().suspect);
-    }
-
-    #[test]
-    fn a_copy_that_is_written_over_the_log_is_suspect() {
-        let (temp, path, _) = made();
-        let copy = temp.path().join("copy");
-        let names = [IDENTITY_FILE, INSTANCE_FILE, FILE_NAME];
-        for how in [|path: &Path| drop(DataDir::open(path, false).unwrap()), outdate_copies] {
-            fs::create_dir(&copy).unwrap();
-            for name in names {
-                fs::copy(path.join(name), copy.join(name)).unwrap();
-            }
-            how(&path);
-            assert!(!DataDir::open(&path, false).unwrap().suspect, "it is no copy");
-            // As `cp` does it: the files stay what they are, and get the bytes of before.
-            for name in names {
-                let mut file = File::create(path.join(name)).unwrap();
-                file.write_all(&fs::read(copy.join(name)).unwrap()).unwrap();
-            }
-            assert!(DataDir::open(&path, false).unwrap().suspect);
-            trust_log(&path).unwrap();
-            fs::remove_dir_all(&copy).unwrap();
-        }
-    }
-
-    #[test]
-    fn a_log_whose_place_a_new_file_took_is_trusted_as_before() {
-        let (_temp, path, _) = made();
-        let reopened = || {
-            let opened = DataDir::open(&path, false).unwrap();
-            let known = (opened.suspect, opened.old_journal.is_noted());
-            (opened, known)
-        };
-        for _ in 0..2 {
-            reopened().0.storage.compact().unwrap();
-            assert_eq!(reopened().1, (false, false));
-        }
-        // A crash before the new file has the name, and one before the other is forgotten.
-        let (log, beside) = (path.join(FILE_NAME), path.join("beside"));
-        fs::copy(&log, &beside).unwrap();
-        let new = fs::metadata(&beside).unwrap();
-        succeed(&path, &new, &|| Err(io::Error::other("the power is gone"))).unwrap_err();
-        assert_eq!(reopened().1, (false, false));
-        mark_as(&path, "", &[&fs::metadata(&log).unwrap(), &new]).unwrap();
-        fs::rename(&beside, &log).unwrap();
-        assert_eq!(reopened().1, (false, false));
-        // One that lacks something lacks it in a new file, too; and what is a copy stays one.
-        distrust_log(&path).unwrap();
-        reopened().0.storage.compact().unwrap();
-        assert_eq!(reopened().1, (true, false));
-        fs::copy(&log, &beside).unwrap();
-        fs::rename(&beside, &log).unwrap();
-        reopened().0.storage.compact().unwrap();
-        assert_eq!(reopened().1, (true, true));
-    }
-
-    #[test]
-    fn a_first_start_that_did_not_come_to_its_end_is_begun_again() {
-        let begun = |bytes: &[u8]| {
-            let temp = tempfile::tempdir().unwrap();
-            fs::write(temp.path().join(FILE_NAME), bytes).unwrap();
-            temp
-        };
-        // As far as redb comes before its magic number, which it writes last.
-        for half in [&[][..], &[0; 3], &[0; 9], &[0; 1 << 20]] {
-            drop(DataDir::open(begun(half).path(), true).unwrap());
-        }
-        // What somebody may have written is nobody's to throw away.
-        let other = begun(b"something else");
-        assert!(DataDir::open(other.path(), true).is_err());
-        assert_eq!(fs::read(other.path().join(FILE_NAME)).unwrap(), b"something else");
-    }
-
-    #[test]
-    fn a_copied_journal_stays_old_until_its_owner_trusts_it() {
-        let (temp, path, _) = made();
-        assert!(!DataDir::open(&path, false).unwrap().old_journal.is_noted());
-        let copy = temp.path().join("copy");
-        fs::create_dir(&copy).unwrap();
-        for name in [IDENTITY_FILE, INSTANCE_FILE, FILE_NAME] {
-            fs::copy(path.join(name), copy.join(name)).unwrap();
-        }
-        let is_old = || DataDir::open(&copy, false).unwrap().old_journal.is_noted();
-        assert!(is_old());
-        let noted = copy.join(OLD_JOURNAL_FILE).exists();
-        assert!(noted, "for the next start, whatever becomes of this one");
-        trust_log(&copy).unwrap();
-        assert!(is_old(), "the stores are whole, which says nothing of the journal");
-        trust_journal(&copy).unwrap();
-        trust_journal(&copy).unwrap();
-        assert!(!is_old());
-        // It may show only while the node runs.
-        let mut opened = DataDir::open(&copy, false).unwrap();
-        opened.old_journal.note().unwrap();
-        drop(opened);
-        assert!(is_old());
-    }
-
-    #[test]
-    fn a_log_that_lacks_something_says_nothing_of_the_journal() {
-        let (temp, path, _) = made();
-        distrust_log(&path).unwrap();
-        let opened = DataDir::open(&path, false).unwrap();
-        assert!(opened.suspect && !opened.old_journal.is_noted());
-        drop(opened);
-        // What restores it makes it another file.
-        let beside = temp.path().join("beside");
-        fs::copy(path.join(FILE_NAME), &beside).unwrap();
-        fs::rename(&beside, path.join(FILE_NAME)).unwrap();
-        assert!(DataDir::open(&path, false).unwrap().old_journal.is_noted());
-        trust_journal(&path).unwrap();
-        // A backup may lack the mark.
-        fs::remove_file(path.join(INSTANCE_FILE)).unwrap();
-        assert!(DataDir::open(&path, false).unwrap().old_journal.is_noted());
-    }
-
-    #[test]
-    fn a_key_without_its_log_is_suspect_and_a_log_without_its_key_refused() {
-        let (_temp, path, _) = made();
-        fs::remove_file(path.join(FILE_NAME)).unwrap();
-        let opened = DataDir::open(&path, false).unwrap();
-        assert!(opened.suspect);
-        opened.storage.append(&[(0, "a record".into())]).unwrap();
-        drop(opened);
-        fs::remove_file(path.join(IDENTITY_FILE)).unwrap();
-        assert!(matches!(DataDir::open(&path, true), Err(DataDirError::NoKey(_))));
-    }
-}
+mod tests;

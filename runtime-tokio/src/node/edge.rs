@@ -104,6 +104,8 @@ pub struct NodeEdge {
     old_journal: OldJournal,
     /// Whether the log is an old copy, or damaged.
     suspect: Arc<watch::Sender<bool>>,
+    /// Whether a peer has returned an entry of this node that its trusted log lacked.
+    pub(super) rolled_back: bool,
     /// Whether reads are to wait.
     catching_up: watch::Sender<bool>,
     /// How often what can be read has moved, and whether it has again.
@@ -388,6 +390,7 @@ impl Edge for NodeEdge {
                     Notice::Parked(link) => return self.parked(link),
                     Notice::Released => self.parked = 0,
                     Notice::GivenBack(_) => {
+                        self.rolled_back = true;
                         self.suspect.send_replace(true);
                     }
                     Notice::CatchingUp(waits) => {
@@ -500,6 +503,11 @@ fn tell_cluster(event: &cluster::Event) {
         Event::Left(cluster) => info!(%cluster, "member of the cluster no more"),
         Event::Halted(error) => {
             warn!(%error, "the cluster's state is of another version: this node takes no part");
+        }
+        Event::Unsupported(reason) => {
+            warn!(
+                "{reason}: this node takes no part in its cluster until it is upgraded and restarted"
+            );
         }
         Event::StandsAside => warn!(
             "the data directory is an old copy, as shows only now: this node takes no part in its cluster \

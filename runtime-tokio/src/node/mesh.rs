@@ -364,6 +364,21 @@ impl Node {
         Ok(())
     }
 
+    /// Refuses writes until every member has confirmed that the log is complete, unless that was required already.
+    pub(crate) async fn suspect_disk(&self) -> Result<(), NodeError> {
+        if !self.was_suspect() {
+            // In this order: whoever sees the flag waits for the node to become writable again.
+            self.handle.command(Command::SuspectDisk).await?;
+            self.about.suspect.send_replace(true);
+        }
+        Ok(())
+    }
+
+    /// Whether a peer has returned an entry of this node that its trusted log lacked.
+    pub(crate) async fn was_rolled_back(&self) -> Result<bool, NodeError> {
+        Ok(self.handle.with_edge(|edge, _| edge.rolled_back).await?)
+    }
+
     /// Waits until this node may write: until it knows, as far as it can, its own latest entry.
     ///
     /// # Errors

@@ -1,5 +1,6 @@
 //! What a node tells of itself and its peers.
 
+use bytes::Bytes;
 use quorate_core::cluster::{self, Standing};
 use quorate_core::hash::Hash;
 use quorate_core::hlc::MAX_DRIFT_MS;
@@ -7,7 +8,7 @@ use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::membership::State;
 use quorate_core::node as core;
 use quorate_core::sigchain::{Fork, ForkProof};
-use quorate_core::store::{Founding, Sealing, Store};
+use quorate_core::store::{Change, Founding, Sealing, Store};
 
 use super::cluster::cut_off_voters;
 use super::prune::Replaced;
@@ -152,6 +153,17 @@ impl Node {
             replaced: None,
         };
         Ok((status, store))
+    }
+
+    /// The error with which any `put` would be refused now, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeError::Stopped`] where the node has stopped.
+    pub async fn write_refusal(&self) -> Result<Option<NodeError>, NodeError> {
+        let refusal = self.handle.peek(|machine| machine.write_refusal(wall())).await?;
+        let put = Change::Put { key: Bytes::new(), value: Bytes::new() };
+        Ok(refusal.map(NodeError::Write).or_else(|| self.about.capacity.check(&[put]).err()))
     }
 
     /// How the store is sealed, if it is.

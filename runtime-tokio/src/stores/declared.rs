@@ -71,7 +71,11 @@ pub fn is_name(name: &str) -> bool {
 
 /// Every store that was declared, by name. A name that several have goes to the oldest that is not archived; the
 /// others have a part of their id behind it.
-pub(super) async fn all(node: &Node) -> Result<Vec<Declared>, NodeError> {
+///
+/// # Errors
+///
+/// Where the node has stopped, or the declarations are damaged on the disk.
+pub async fn all(node: &Node) -> Result<Vec<Declared>, NodeError> {
     let snapshot = node.snapshot_at_once().await?;
     let (keys, mut last) = (keys(STORES), None::<Vec<u8>>);
     let mut all = Vec::new();

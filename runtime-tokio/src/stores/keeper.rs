@@ -1,6 +1,8 @@
 //! The keeper of a node's further stores: it makes of the disk, and of who belongs to each store, what the first one
 //! says.
 
+mod recovery;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -13,6 +15,7 @@ use quorate_core::hash::Hash;
 use quorate_core::invitation::Invitation;
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
+use quorate_core::node::secondary::{Opening, is_kept};
 use quorate_core::node::{Command, Contact, Node as Machine};
 use quorate_core::store::Change;
 use quorate_core::ticket::{MAX_TICKET_CONTACTS, Ticket};
@@ -23,10 +26,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info, info_span, warn};
 
 use super::declared::{self, Declared};
-use super::{CLOSED_FILE, DIR, Host, Opened, StoresError};
+use super::{
+    CLOSED_FILE, DIR, Host, Kept, OPENED_FILE, Opened, StoresError, directory, opened_before,
+};
 use crate::files;
+use crate::host::wall;
 use crate::net::{Net, TokioNet};
-use crate::node::data_dir::{DataDir, outdate_copies, trust_once_whole};
+use crate::node::data_dir::{DataDir, DataDirError, outdate_copies, secondary, trust_once_whole};
 use crate::node::keep::room_of;
 use crate::node::{Node, NodeError, Room, RunningNode};
 use crate::open_files;
@@ -44,8 +50,8 @@ const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
 const CLOSED_AT_ONCE: usize = 16;
 const ARCHIVED: &str = "this store is archived";
 const REMOVED: &str = "this node was removed from the mesh";
-/// The stores that this node has ever had, by id.
-const OPENED: &str = ".opened";
+/// How long a store syncs with its peers before it decides where the chain of a removed member ends.
+const SYNCED_WITHIN: Duration = Duration::from_secs(3);
 
 /// A store that is open.
 #[derive(Debug)]
@@ -56,11 +62,15 @@ struct Open {
     lacking: Option<Instant>,
     /// Whether who belongs to it is as the first store has it.
     settled: bool,
+    /// Its log was on the disk and trusted, so an entry missing from it proves a rollback.
+    unsuspected: bool,
 }
 
 /// What the first store says of members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Mesh {
+    /// This node's own state.
+    standing: Option<State>,
     active: BTreeSet<NodeId>,
     removed: BTreeSet<NodeId>,
     contacts: Vec<Contact>,
@@ -70,12 +80,21 @@ struct Mesh {
 pub(super) struct Keeper {
     node: Node,
     rooms: Rooms<<TokioNet as Net>::Stream>,
+    /// The node's data directory.
+    home: PathBuf,
     /// The folder of all stores.
     dir: PathBuf,
     open: BTreeMap<Hash, Open>,
     told: watch::Sender<BTreeMap<String, Opened>>,
-    /// The stores that this node has had before.
+    kept: watch::Sender<Vec<Kept>>,
+    /// The stores that this node may have written to.
     known: BTreeSet<String>,
+    /// The data directory was restored, and `known` may be incomplete.
+    restored: bool,
+    /// No rollback has been acted on since the start.
+    main_unsuspected: bool,
+    /// Stores that stopped on an error: when, and the error.
+    stopped: BTreeMap<Hash, (Instant, String)>,
     mesh: Mesh,
     /// How much the first store had applied when it was read, and what it said of stores.
     read: Option<(u64, Hash)>,
@@ -86,11 +105,27 @@ pub(super) struct Keeper {
     ends: BTreeMap<(String, NodeId), u64>,
 }
 
-async fn end(Open { opened, running, .. }: Open) {
-    if let Err(error) = running.stop().await {
+/// Closes a store; returns the error on which it stopped, if it did.
+async fn end(Open { opened, running, .. }: Open) -> Option<String> {
+    let error = running.stop().await.err();
+    if let Some(error) = &error {
         warn!(data = %opened.data.display(), %error, "a store was not closed in order");
     }
     outdate_copies(&opened.data);
+    error.map(|error| error.to_string())
+}
+
+/// Runs `work` on the directory at `path` where it may wait for the disk.
+async fn blocking<T: Send + 'static>(
+    path: &Path,
+    work: impl FnOnce() -> Result<T, DataDirError> + Send + 'static,
+) -> Result<T, StoresError> {
+    match spawn_blocking(work).await {
+        Ok(done) => Ok(done?),
+        Err(error) => {
+            Err(StoresError::Io { path: path.to_owned(), error: io::Error::other(error) })
+        }
+    }
 }
 
 /// Keeps the stores as they are declared, until told to stop.
@@ -113,27 +148,50 @@ impl Keeper {
         told: watch::Sender<BTreeMap<String, Opened>>,
     ) -> Result<Keeper, StoresError> {
         let Host { node, data, rooms } = host;
-        let dir = data.join(DIR);
-        let known = match fs::read_to_string(dir.join(OPENED)) {
-            Ok(known) => known.lines().map(str::to_owned).collect(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeSet::new(),
-            Err(error) => return Err(StoresError::Io { path: dir.join(OPENED), error }),
-        };
-        let (open, mesh, declared, failed, ends) = Default::default();
-        let read = None;
-        Ok(Keeper { node, rooms, dir, open, told, known, mesh, read, declared, failed, ends })
+        Ok(Keeper {
+            restored: secondary::is_restored(data)? || node.was_suspect(),
+            node,
+            rooms,
+            home: data.to_owned(),
+            dir: data.join(DIR),
+            open: BTreeMap::new(),
+            told,
+            kept: watch::Sender::new(Vec::new()),
+            known: opened_before(data)?,
+            main_unsuspected: true,
+            stopped: BTreeMap::new(),
+            mesh: Mesh::default(),
+            read: None,
+            declared: Vec::new(),
+            failed: BTreeMap::new(),
+            ends: BTreeMap::new(),
+        })
+    }
+
+    /// The stores that should be open, now and as that changes.
+    pub(super) fn kept(&self) -> watch::Receiver<Vec<Kept>> {
+        self.kept.subscribe()
     }
 
     /// Opens and closes stores, admits and expels members, as the first store has it by now. What cannot be done is
     /// logged, and tried again.
     pub(super) async fn turn(&mut self) {
+        // Before the declarations are read, so that they are complete if this is true.
+        let recovered = self.has_recovered().await.unwrap_or(false);
         let moved = match self.look().await {
             Ok(moved) => moved,
             Err(error) => return warn!(%error, "cannot read which stores there are"),
         };
+        if recovered && let Err(error) = self.end_restore() {
+            warn!(%error, "cannot record which stores this node has");
+        }
+        if let Err(error) = self.spread_rollback().await {
+            warn!(%error, "cannot mark all stores as rolled back");
+        }
         let me = self.node.id();
         let belongs = !self.mesh.removed.contains(&me);
-        let wanted = |store: &&Declared| belongs && !store.archived && store.is_for(&me);
+        let wanted =
+            |store: &&Declared| is_kept(self.mesh.standing, store.archived, store.is_for(&me));
         let lacks = |open: &BTreeMap<Hash, Open>, store: &Declared| {
             let open = open.get(&store.founding.store());
             open.is_none_or(|open| !open.settled || open.opened.node.has_stopped())
@@ -160,22 +218,38 @@ impl Keeper {
             let rests = |(at, _): &(Instant, String)| at.elapsed() < TRY_AGAIN;
             if !self.open.contains_key(&store) && !self.failed.get(&store).is_some_and(rests) {
                 self.failed.remove(&store);
-                if let Err(error) = self.begin(declared, self.contacts(declared)).await {
+                if let Err(error) = self.open_store(declared).await {
                     warn!(store = declared.name, %error, "cannot open a store: it is tried again");
                     self.failed.insert(store, (Instant::now(), error.to_string()));
                 }
             }
-            if let Err(error) = self.align(&store, declared).await {
+        }
+        self.name_all();
+        self.publish(&wanted);
+        self.sync_before_expelling().await;
+        for declared in &wanted {
+            if let Err(error) = self.align(&declared.founding.store(), declared).await {
                 warn!(store = declared.name, %error, "cannot look after a store's members: again soon");
             }
         }
-        self.name_all();
     }
 
-    /// Makes a store that this node has just declared.
+    /// Creates and declares a store. The directory comes first, so a founder that lacks it knows that it was lost.
     pub(super) async fn make(&mut self, declared: &Declared) -> Result<Node, StoresError> {
-        // Nobody can hold anything of it yet, so there is nobody to ask.
-        let node = self.begin(declared, Vec::new()).await?;
+        let (home, path) = (self.home.clone(), directory(&self.home, declared));
+        self.check_open_files()?;
+        let at = path.clone();
+        let data = blocking(&path, move || DataDir::create_secondary(&home, &at)).await?;
+        if let Err(error) = declared::declare(&self.node, declared).await {
+            if matches!(error, NodeError::Write(_) | NodeError::Full { .. }) {
+                // Nothing was declared. An empty directory that remains does no harm.
+                drop(data);
+                let _ = fs::remove_dir_all(&path);
+            }
+            return Err(error.into());
+        }
+        self.remember(declared)?;
+        let node = self.begin(declared, data, Opening::Found).await?;
         self.turn().await;
         Ok(node)
     }
@@ -190,6 +264,7 @@ impl Keeper {
         }
         while closing.join_next().await.is_some() {}
         self.told.send_replace(BTreeMap::new());
+        self.kept.send_replace(Vec::new());
     }
 
     /// Reads what the first store says of stores and members; whether that has changed.
@@ -206,6 +281,8 @@ impl Keeper {
                 members.filter(move |(_, of)| of.state == state).map(|(node, _)| *node).collect()
             };
             let mesh = Mesh {
+                standing: store
+                    .and_then(|store| Some(store.membership().get(&machine.id())?.state)),
                 active: in_state(State::Active),
                 removed: in_state(State::Removed),
                 contacts: machine.contacts().cloned().collect(),
@@ -231,13 +308,17 @@ impl Keeper {
         Ok(moved)
     }
 
-    /// The stores that could not be opened, by name, and why.
-    pub(super) fn failing(&self) -> Vec<(String, String)> {
-        let failed = self.declared.iter().filter_map(|declared| {
-            let (_, why) = self.failed.get(&declared.founding.store())?;
-            Some((declared.name.clone(), why.clone()))
-        });
-        failed.collect()
+    /// Publishes the state of the `wanted` stores.
+    fn publish(&self, wanted: &[Declared]) {
+        let kept = |declared: &Declared| {
+            let store = declared.founding.store();
+            let opened = match self.open.get(&store) {
+                Some(open) => Ok(open.opened.clone()),
+                None => Err(self.failed.get(&store).expect("it was tried").1.clone()),
+            };
+            Kept { declared: declared.clone(), opened, stopped: self.stopped.get(&store).cloned() }
+        };
+        self.kept.send_replace(wanted.iter().map(kept).collect());
     }
 
     /// Notes in a store's directory, if there is one, why nothing is written there any more: no node keeps it open,
@@ -264,40 +345,32 @@ impl Keeper {
         there.collect()
     }
 
-    /// Starts the node of a store.
-    async fn begin(
-        &mut self,
-        declared: &Declared,
-        contacts: Vec<Contact>,
-    ) -> Result<Node, StoresError> {
+    fn check_open_files(&self) -> Result<(), StoresError> {
         if open_files::are_scarce() {
             let error = io::Error::other("this process has nearly as many open files as it may");
             return Err(StoresError::Io { path: self.dir.clone(), error });
         }
+        Ok(())
+    }
+
+    async fn open_store(&mut self, declared: &Declared) -> Result<Node, StoresError> {
+        self.check_open_files()?;
+        let path = directory(&self.home, declared).join(CLOSED_FILE);
+        files::remove(&path).map_err(|error| StoresError::Io { path, error })?;
+        let (data, opening) = self.open_directory(declared).await?;
+        self.begin(declared, data, opening).await
+    }
+
+    /// Starts the node of a store.
+    async fn begin(
+        &mut self,
+        declared: &Declared,
+        opened: DataDir,
+        opening: Opening,
+    ) -> Result<Node, StoresError> {
         let (founding, store) = (declared.founding, declared.founding.store());
-        let (place, id) = (self.dir.join(format!(".{store}")), store.to_string());
-        let is_new = !place.exists();
-        let lost = is_new && self.known.contains(&id);
-        if !self.known.contains(&id) {
-            self.note(&id).map_err(|error| StoresError::Io { path: self.dir.clone(), error })?;
-            self.known.insert(id);
-        }
-        let closed = files::remove(&place.join(CLOSED_FILE));
-        closed.map_err(|error| StoresError::Io { path: place.clone(), error })?;
-        let behind = place.clone();
-        let opened = spawn_blocking(move || DataDir::open_further(&behind)).await;
-        let mut opened = opened.map_err(|error| StoresError::Io {
-            path: place.clone(),
-            error: io::Error::other(error.to_string()),
-        })??;
-        if lost {
-            // What this node had written there would be written once more, under the same numbers.
-            warn!(
-                store = declared.name,
-                "its directory is gone: it comes back from the other members"
-            );
-            opened.suspect = true;
-        }
+        let (place, contacts) = (directory(&self.home, declared), self.contacts(declared));
+        let unsuspected = !opened.suspect && opened.storage.next_position() > 0;
         let house = self.node.addresses();
         let (rooms, keep_history) = (self.rooms.clone(), self.node.keeps_history());
         let keeping = self.node.keeping();
@@ -309,22 +382,57 @@ impl Keeper {
         let held = node.query(|machine| machine.store().map(|store| store.id())).await;
         if held.map_err(NodeError::from)? != Some(store) {
             let invitation = Invitation::default();
-            let contacts = contacts.iter().take(MAX_TICKET_CONTACTS).cloned().collect();
+            // A ticket without contacts tells its founder that there is nobody to ask.
+            let asked = if opening == Opening::Found { 0 } else { MAX_TICKET_CONTACTS };
+            let contacts = contacts.iter().take(asked).cloned().collect();
             node.join(Ticket { founding, contacts, invitation }).await?;
         }
         node.meet(contacts).await?;
         tokio::spawn(trust_once_whole(node.clone(), place.clone()));
         info!(store = declared.name, "a store is open");
         let opened = Opened { node: node.clone(), data: place };
-        let open = Open { opened, running, lacking: None, settled: false };
+        let open = Open { opened, running, lacking: None, settled: false, unsuspected };
         self.open.insert(store, open);
         Ok(node)
     }
 
     async fn close(&mut self, store: &Hash) {
-        if let Some(open) = self.open.remove(store) {
-            end(open).await;
+        if let Some(open) = self.open.remove(store)
+            && let Some(error) = end(open).await
+        {
+            self.stopped.insert(*store, (Instant::now(), error));
         }
+    }
+
+    /// The lowest end of a removed member's chain counts for everybody, so a node that lags would discard writes which its
+    /// peers hold. Each store that is about to decide an end syncs first.
+    async fn sync_before_expelling(&self) {
+        let mut syncs = JoinSet::new();
+        for (store, open) in self.open.iter().filter(|(_, open)| !open.settled) {
+            let is_undecided =
+                |member: &NodeId| !self.ends.contains_key(&(store.to_string(), *member));
+            let undecided: Vec<NodeId> =
+                self.mesh.removed.iter().copied().filter(is_undecided).collect();
+            if undecided.is_empty() {
+                continue;
+            }
+            let decides = move |machine: &Machine| {
+                let has = |member| {
+                    machine.store().is_some_and(|store| store.membership().get(member).is_some())
+                };
+                machine.status().writable
+                    && undecided.iter().any(has)
+                    && machine.peers().iter().any(|peer| peer.open)
+            };
+            let node = open.opened.node.clone();
+            syncs.spawn(async move {
+                if node.query(decides).await.unwrap_or(false) {
+                    // A store that has stopped decides nothing.
+                    let _ = node.sync(None, SYNCED_WITHIN).await;
+                }
+            });
+        }
+        syncs.join_all().await;
     }
 
     /// Has a store's members be those of the mesh, as far as this node can see to it.
@@ -365,10 +473,19 @@ impl Keeper {
         Ok(())
     }
 
-    /// Remembers that this node has had a store.
+    /// Records durably that this node may have written to a store.
+    fn remember(&mut self, declared: &Declared) -> Result<(), StoresError> {
+        let id = declared.founding.store().to_string();
+        if !self.known.contains(&id) {
+            self.note(&id).map_err(|error| StoresError::Io { path: self.dir.clone(), error })?;
+            self.known.insert(id);
+        }
+        Ok(())
+    }
+
     fn note(&self, id: &str) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        let file = self.dir.join(OPENED);
+        let file = self.dir.join(OPENED_FILE);
         let mut open = OpenOptions::new().append(true).create(true).mode(0o600).open(&file)?;
         writeln!(open, "{id}")?;
         open.sync_all()?;
@@ -453,6 +570,12 @@ async fn written<T>(write: impl Future<Output = Result<T, NodeError>>) -> bool {
 fn link(name: &Path, place: &Path) -> io::Result<()> {
     if fs::read_link(name).is_ok_and(|leads| leads == place) {
         return Ok(());
+    }
+    if fs::symlink_metadata(name).is_ok_and(|found| found.is_dir()) {
+        // A copy that followed links, such as `scp -r`. Commands would read it instead of the store.
+        let aside = name.with_file_name(format!("{}.copy-{}", place.display(), wall().0));
+        fs::rename(name, &aside)?;
+        warn!(aside = %aside.display(), "a directory was in place of a store's link, and was moved aside");
     }
     files::remove(name)?;
     symlink(place, name)

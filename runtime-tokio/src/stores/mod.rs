@@ -19,6 +19,8 @@
 //! which place its chain ends in each, so that all agree, and it ends there whoever it was
 //! ([`quorate_core::membership`]).
 //!
+//! **A restored node recovers every store** before it writes to it: [`quorate_core::node::secondary`] decides.
+//!
 //! **An archived store** is closed everywhere, and stays on every disk as it is.
 //!
 //! ```text
@@ -31,31 +33,59 @@ pub mod declared;
 mod keeper;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
 use quorate_core::store::Founding;
 use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::host::{secret, wall};
 use crate::net::{Net, TokioNet};
-use crate::node::data_dir::DataDirError;
+use crate::node::data_dir::{DataDirError, secondary};
 use crate::node::{Node, NodeError};
 use crate::rooms::Rooms;
 use declared::{Declared, MAX_NAME_BYTES, MAX_STORES};
 use keeper::Keeper;
 
 /// The folder below a node's data directory.
-pub const DIR: &str = "stores";
+pub const DIR: &str = secondary::STORES_DIR;
 /// The file that says why nothing is written any more to the store in whose directory it stands.
 pub const CLOSED_FILE: &str = "closed";
 /// What the first store is called where one is named.
 pub const FIRST: &str = "main";
+
+/// The stores that this node may have written to, by id.
+const OPENED_FILE: &str = ".opened";
+/// A store that stopped on an error is reopened at once, and the error is reported for this long.
+const FAILURE_REPORTED: Duration = Duration::from_secs(60);
+
+/// The directory of a secondary store of the node whose data directory is `data`.
+#[must_use]
+pub fn directory(data: &Path, store: &Declared) -> PathBuf {
+    data.join(DIR).join(format!(".{}", store.founding.store()))
+}
+
+/// The ids of the secondary stores that the node in `data` may have written to.
+///
+/// # Errors
+///
+/// Where the file system refuses.
+pub fn opened_before(data: &Path) -> Result<BTreeSet<String>, StoresError> {
+    let path = data.join(DIR).join(OPENED_FILE);
+    match fs::read_to_string(&path) {
+        Ok(known) => Ok(known.lines().map(str::to_owned).collect()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
+        Err(error) => Err(StoresError::Io { path, error }),
+    }
+}
 
 /// Why a store is not made, opened or archived.
 #[derive(Debug, thiserror::Error)]
@@ -122,12 +152,33 @@ pub struct Opened {
     pub data: PathBuf,
 }
 
+/// A store that this node should have open.
+#[derive(Clone, Debug)]
+pub struct Kept {
+    /// Its declaration.
+    pub declared: Declared,
+    /// The store, or why it cannot be opened.
+    pub opened: Result<Opened, String>,
+    /// When it last stopped on an error, and the error.
+    stopped: Option<(Instant, String)>,
+}
+
+impl Kept {
+    /// The error on which the store stopped within the last minute, if it did: a full or failing disk.
+    #[must_use]
+    pub fn recent_failure(&self) -> Option<&str> {
+        let recent = self.stopped.as_ref().filter(|(at, _)| at.elapsed() < FAILURE_REPORTED);
+        recent.map(|(_, error)| error.as_str())
+    }
+}
+
 /// The further stores of a node's mesh. Clones are the same.
 #[derive(Clone, Debug)]
 pub struct Stores {
     node: Node,
     keeper: Arc<Mutex<Keeper>>,
     opened: watch::Receiver<BTreeMap<String, Opened>>,
+    kept: watch::Receiver<Vec<Kept>>,
 }
 
 /// Keeps the stores as they are declared. Dropping it closes them soon.
@@ -157,13 +208,14 @@ impl Stores {
         let node = host.node.clone();
         let (give, opened) = watch::channel(BTreeMap::new());
         let mut keeper = Keeper::new(host, give)?;
+        let kept = keeper.kept();
         keeper.turn().await;
         let keeper = Arc::new(Mutex::new(keeper));
         let stop = CancellationToken::new();
         let follow = keeper::follow(node.clone(), Arc::clone(&keeper), stop.clone());
         let task = AbortOnDropHandle::new(tokio::spawn(follow));
         let running = RunningStores { stop, keeper: Arc::clone(&keeper), task };
-        Ok((Stores { node, keeper, opened }, running))
+        Ok((Stores { node, keeper, opened, kept }, running))
     }
 
     /// Makes a store, for all members or for some; this node is always one.
@@ -201,8 +253,6 @@ impl Stores {
             }),
             archived: false,
         };
-        // Whoever hears of it makes it by itself; so does this node, should it die now.
-        declared::declare(&self.node, &declared).await?;
         keeper.make(&declared).await
     }
 
@@ -219,8 +269,21 @@ impl Stores {
     }
 
     /// The stores that could not be opened here, by name, and why.
+    #[allow(clippy::unused_async, reason = "callers await it")]
     pub async fn failing(&self) -> Vec<(String, String)> {
-        self.keeper.lock().await.failing()
+        let failing = |kept: Kept| Some((kept.declared.name, kept.opened.err()?));
+        self.kept().into_iter().filter_map(failing).collect()
+    }
+
+    /// Every secondary store that this node should have open, whether it is or not. Never waits.
+    #[must_use]
+    pub fn kept(&self) -> Vec<Kept> {
+        self.kept.borrow().clone()
+    }
+
+    /// Applies the latest declarations and membership now, rather than within the next half second.
+    pub async fn refresh(&self) {
+        self.keeper.lock().await.turn().await;
     }
 
     /// The store of this name that is open here.

@@ -73,7 +73,11 @@ impl Store {
     }
 
     /// Whether `author`, this node, may write now.
-    pub(super) fn may_write(&self, author: &NodeId, wall: WallTime) -> Result<(), WriteError> {
+    ///
+    /// # Errors
+    ///
+    /// Why every write is refused, whatever it changes.
+    pub fn may_write(&self, author: &NodeId, wall: WallTime) -> Result<(), WriteError> {
         let member = self.membership.get(author).ok_or(WriteError::NotAMember)?;
         match member.state {
             State::Active => {}

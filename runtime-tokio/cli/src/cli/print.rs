@@ -11,7 +11,7 @@ use super::store;
 use super::text::{KEY_COLUMN, column, line, short, size, utc};
 use quorate_control::protocol::{
     CheckDoc, ImportedDoc, ItemDoc, LongValuesDoc, PeerDoc, ReplacedDoc, Reply, StatusDoc,
-    UpdateDoc, ValueDoc, VersionDoc,
+    StoreStatusDoc, UpdateDoc, ValueDoc, VersionDoc,
 };
 
 impl Show for Reply {
@@ -196,11 +196,14 @@ impl Show for StatusDoc {
         row("digest", self.digest.clone().unwrap_or_default());
         let writes = match (self.writable || self.standing != "active", self.suspect) {
             _ if self.reaches_nobody => ", but another member says that it was removed".into(),
+            // The row `writes` says why.
+            _ if self.write_refusal.is_some() && !self.suspect => String::new(),
             (true, _) => String::new(),
             (false, true) => ", writes nothing: the directory looks like an old copy".into(),
             (false, false) => ", learning its own latest entry".into(),
         };
         row("standing", format!("{}{writes}", self.standing));
+        self.write_refusal.iter().for_each(|why| row("writes", why.clone()));
         if !self.awaits.is_empty() {
             row("reads", awaits(&self.awaits));
         }
@@ -220,6 +223,9 @@ impl Show for StatusDoc {
             let (node, state, entries) = (column(&member.node), &member.state, member.entries);
             let me = if member.node == self.node { "  (this node)" } else { "" };
             row("", format!("{node}  {state:<8} {entries:>8} entries{me}"));
+        }
+        for (n, store) in self.stores.iter().enumerate() {
+            row(if n == 0 { "stores" } else { "" }, secondary_store(store));
         }
         let orphans = &self.orphans;
         if orphans.waiting > 0 || self.gaps > 0 {
@@ -245,6 +251,12 @@ impl Show for StatusDoc {
         row("traffic", format!("{} in, {} out", size(self.bytes_in), size(self.bytes_out)));
         rows.iter().try_for_each(|(name, text)| writeln!(output, "{name:<13}{text}"))
     }
+}
+
+fn secondary_store(StoreStatusDoc { name, entries, write_refusal }: &StoreStatusDoc) -> String {
+    let entries = entries.map_or("not open".to_owned(), |entries| format!("{entries} entries"));
+    let refusal = write_refusal.as_ref().map(|why| format!("; takes no writes: {why}"));
+    format!("{name}  {entries}{}", refusal.unwrap_or_default())
 }
 
 fn long_values(LongValuesDoc { here, bytes, elsewhere, nowhere }: &LongValuesDoc) -> String {

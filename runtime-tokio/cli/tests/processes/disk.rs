@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use crate::process::{Done, Place, newer_packages, packages, quorate, words};
 
 /// `command` where no file may grow beyond `bytes`, as on a disk with no more room than that.
-fn confined(command: Command, bytes: u64) -> Command {
+pub(crate) fn confined(command: Command, bytes: u64) -> Command {
     // POSIX: blocks of 512 bytes. Ignored, the signal becomes an error of the write.
     let script = format!("trap '' XFSZ; ulimit -f {} && exec \"$0\" \"$@\"", bytes / 512);
     let mut sh = Command::new("sh");

@@ -210,7 +210,14 @@ async fn a_node_without_a_majority_lives_and_is_not_ready() {
         ada.run(&["cluster", "add", &other.id[..12]]).ok();
     }
     assert_eq!(get(&ada, "/readyz", &[]).status, 200);
-    others.iter_mut().for_each(Place::kill);
+    until(&ada, &["doctor", "--strict"], "3 of 3 voters").await;
+    others[0].kill();
+    until(&ada, &["doctor"], "??  quorum").await;
+    assert_eq!(ada.run(&["doctor", "--strict"]).code, 1);
+    assert!(
+        get(&ada, "/metrics", &[]).body.contains("quorate_check_warning{reason=\"quorum\"} 1\n")
+    );
+    others[1].kill();
     while get(&ada, "/readyz", &[]).status != 503 {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }

@@ -1,5 +1,7 @@
 //! Further stores: declared once, there on every member; each by itself, and with the mesh's members.
 
+mod recovery;
+
 use std::fs;
 use std::time::{Duration, Instant};
 

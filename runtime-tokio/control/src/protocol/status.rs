@@ -20,6 +20,12 @@ pub struct StatusDoc {
     pub sealing: Option<SealingDoc>,
     pub standing: String,
     pub writable: bool,
+    /// Why the store takes no writes, if it does not.
+    #[serde(default)]
+    pub write_refusal: Option<String>,
+    /// The secondary stores that the node should have open.
+    #[serde(default)]
+    pub stores: Vec<StoreStatusDoc>,
     pub suspect: bool,
     /// The mirrors for which reads wait.
     #[serde(default)]
@@ -56,6 +62,16 @@ pub struct StatusDoc {
     pub corrupted: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
+}
+
+/// The state of a secondary store, in the status of its node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StoreStatusDoc {
+    pub name: String,
+    /// `None` if the store cannot be opened.
+    pub entries: Option<u64>,
+    /// Why the store takes no writes, if it does not.
+    pub write_refusal: Option<String>,
 }
 
 /// What pruning would free, if every member confirmed it.

@@ -1,0 +1,84 @@
+//! The check `stores`: the checks of every secondary store, in one line.
+
+use super::{MAX_NAMED, listed};
+use crate::protocol::CheckDoc;
+use crate::stores::Visited;
+
+/// Sums up the checks of the secondary stores, if there are any. `untrusted` are those that `--trust-disk` left out.
+pub(super) fn summary(stores: &[Visited<Vec<CheckDoc>>], untrusted: &[String]) -> Option<CheckDoc> {
+    let (mut failures, mut warnings) = (Vec::new(), Vec::new());
+    for (name, checks) in stores {
+        let checks = match checks {
+            _ if untrusted.contains(name) => {
+                failures.push(format!(
+                    "{name} was not trusted, because other members hold entries that have not arrived: wait for them, \
+                     or, if those members are gone for good, run `quorate --store {name} doctor --trust-disk`"
+                ));
+                continue;
+            }
+            Err(why) => {
+                failures.push(format!("cannot be opened here: {name}: {why}"));
+                continue;
+            }
+            Ok(checks) => checks,
+        };
+        // A store's links come up a moment after those of the main store, whose own check fails where all are down.
+        let fails = |check: &&CheckDoc| !check.ok && check.check != "peers";
+        let say = |check: &CheckDoc| format!("{name}: {}: {}", check.check, check.finding);
+        let writes = checks.iter().find(|check| check.check == "writes");
+        // A node that is joining a store is no member yet, which `writes` judges.
+        let others = checks.iter().filter(|check| check.check != "membership");
+        let mut ranked = writes.into_iter().chain(others);
+        if let Some(check) = ranked.clone().find(fails) {
+            failures.push(say(check));
+        } else if let Some(check) = ranked.find(|check| check.warning || !check.ok) {
+            warnings.push(say(check));
+        }
+    }
+    let details = |findings: &[String]| {
+        let more = match findings.len().saturating_sub(MAX_NAMED) {
+            0 => String::new(),
+            more => format!("; and {more} more"),
+        };
+        let named = findings[..findings.len().min(MAX_NAMED)].join("; ");
+        format!("{named}{more}. Details: quorate --store NAME doctor")
+    };
+    if !failures.is_empty() {
+        Some(CheckDoc::fail("stores", details(&failures)))
+    } else if !warnings.is_empty() {
+        Some(CheckDoc::warn("stores", details(&warnings)))
+    } else {
+        let names = listed(stores.iter().map(|(name, _)| name));
+        (!stores.is_empty())
+            .then(|| CheckDoc::pass("stores", format!("every check passes in {names}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::{Code, Failure};
+
+    fn of(checks: Vec<CheckDoc>) -> CheckDoc {
+        summary(&[("a".into(), Ok(vec![CheckDoc::pass("log", "")])), ("b".into(), Ok(checks))], &[])
+            .unwrap()
+    }
+
+    #[test]
+    fn the_worst_check_of_any_store_decides() {
+        assert!(summary(&[], &[]).is_none());
+        let passed = of(vec![]);
+        assert!(passed.ok && !passed.warning);
+        let joining = of(vec![
+            CheckDoc::fail("membership", "not yet"),
+            CheckDoc::fail("peers", "0 of 1"),
+            CheckDoc::warn("writes", "waits"),
+        ]);
+        assert!(joining.ok && joining.warning && joining.finding.starts_with("b: writes: waits"));
+        let forked = of(vec![CheckDoc::warn("writes", "waits"), CheckDoc::fail("forks", "one")]);
+        assert!(!forked.ok && forked.finding.starts_with("b: forks: one"));
+        let closed =
+            summary(&[("c".into(), Err(Failure::new(Code::Storage, "damaged")))], &[]).unwrap();
+        assert!(!closed.ok && closed.finding.contains("c: damaged"));
+    }
+}

@@ -1,0 +1,183 @@
+//! Iteration over all stores of a node. Every node-level procedure and report goes through [`visit_all`] or
+//! [`visit_secondary`], so that none covers only the main store, only the stores that opened, or only a running node.
+
+mod sync;
+mod trust;
+mod writability;
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use quorate_core::machine::NodeId;
+use quorate_core::membership::State;
+use quorate_core::node::secondary::is_kept;
+use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::node::Options;
+use quorate_runtime_tokio::node::data_dir::{DataDir, distrust_log};
+use quorate_runtime_tokio::stores::declared::{self, Declared};
+use quorate_runtime_tokio::stores::{FIRST, Kept, Opened, directory, opened_before};
+
+use super::failures::{data_dir_failure, host_code, node_failure};
+use super::hosted::Hosted;
+use super::protocol::{Code, Failure, StatusDoc, StoreStatusDoc};
+use super::report;
+
+pub(super) use sync::{hand_over, sync_secondary};
+pub(super) use trust::trust_disk;
+pub use writability::{Cause, Writability};
+
+/// One store of a node, open for the duration of a visit.
+#[derive(Clone, Debug)]
+pub struct Store {
+    /// Serves requests for this store alone.
+    pub hosted: Hosted,
+    /// Its declaration, unless the request addressed this very store.
+    pub declared: Option<Declared>,
+    /// The error on which it stopped a moment ago, if it did.
+    recent_failure: Option<String>,
+}
+
+impl Store {
+    /// The store that a request addressed.
+    #[must_use]
+    pub fn addressed(hosted: &Hosted) -> Store {
+        Store { hosted: hosted.clone(), declared: None, recent_failure: None }
+    }
+
+    /// The other active members of the mesh that this store is for.
+    async fn sharers(&self) -> Result<BTreeSet<NodeId>, Failure> {
+        let main = self.hosted.first.as_ref().unwrap_or(&self.hosted.node);
+        let members = main.quick_status().await.map_err(node_failure)?.members;
+        let active =
+            members.iter().filter(|member| member.state == State::Active).map(|member| member.node);
+        let is_for =
+            |node: &NodeId| self.declared.as_ref().is_none_or(|declared| declared.is_for(node));
+        Ok(active.filter(|node| *node != main.id() && is_for(node)).collect())
+    }
+}
+
+/// The name of a store, and the result of a visit. A store that cannot be opened yields that failure.
+pub type Visited<T> = (String, Result<T, Failure>);
+
+/// Visits the store that `hosted` serves, and then its secondary stores.
+pub async fn visit_all<T, F>(
+    hosted: &Hosted,
+    visit: impl Fn(Store) -> F,
+) -> Result<Vec<Visited<T>>, Failure>
+where
+    F: Future<Output = Result<T, Failure>>,
+{
+    let mut all = vec![(FIRST.to_owned(), visit(Store::addressed(hosted)).await)];
+    all.extend(visit_secondary(hosted, visit).await?);
+    Ok(all)
+}
+
+/// Visits every secondary store that the node should have open: concurrently while it runs, and otherwise by opening one
+/// directory after the other. A secondary store has none of its own.
+pub async fn visit_secondary<T, F>(
+    hosted: &Hosted,
+    visit: impl Fn(Store) -> F,
+) -> Result<Vec<Visited<T>>, Failure>
+where
+    F: Future<Output = Result<T, Failure>>,
+{
+    if hosted.running {
+        let kept = hosted.stores.as_ref().map(|stores| stores.kept()).unwrap_or_default();
+        let mut visits = Vec::new();
+        for kept in kept {
+            let (name, store) = (kept.declared.name.clone(), running(hosted, kept));
+            let visiting = store.map(&visit);
+            visits.push(async move {
+                match visiting {
+                    Ok(visiting) => (name, visiting.await),
+                    Err(failure) => (name, Err(failure)),
+                }
+            });
+        }
+        return Ok(join_all(visits).await);
+    }
+    let mut visited = Vec::new();
+    for declared in kept_on_disk(hosted).await? {
+        let name = declared.name.clone();
+        visited.push((name, visit_stopped(hosted, declared, &visit).await));
+    }
+    Ok(visited)
+}
+
+fn running(main: &Hosted, kept: Kept) -> Result<Store, Failure> {
+    let recent_failure = kept.recent_failure().map(str::to_owned);
+    let Opened { node, data } = kept.opened.map_err(|why| Failure::new(Code::Storage, why))?;
+    let hosted = Hosted::further(node, data, Some(main.node.clone()));
+    Ok(Store { hosted, declared: Some(kept.declared), recent_failure })
+}
+
+/// The stores of a stopped node, except those that it has only heard of.
+async fn kept_on_disk(main: &Hosted) -> Result<Vec<Declared>, Failure> {
+    let me = main.node.id();
+    let standing = main.node.standing(me).await.map_err(node_failure)?;
+    let known = opened_before(&main.data)
+        .map_err(|error| Failure::new(Code::Storage, error.to_string()))?;
+    let mut all = declared::all(&main.node).await.map_err(node_failure)?;
+    all.retain(|store| {
+        let was_here = store.founding.founder == me
+            || known.contains(&store.founding.store().to_string())
+            || directory(&main.data, store).exists();
+        was_here && is_kept(standing, store.archived, store.is_for(&me))
+    });
+    Ok(all)
+}
+
+async fn visit_stopped<T, F>(
+    main: &Hosted,
+    declared: Declared,
+    visit: &impl Fn(Store) -> F,
+) -> Result<T, Failure>
+where
+    F: Future<Output = Result<T, Failure>>,
+{
+    let data = directory(&main.data, &declared);
+    if !data.exists() {
+        let message = "its directory is missing: `quorate up` fetches it from the other members";
+        return Err(Failure::new(Code::Storage, message));
+    }
+    let opened = DataDir::open(&data, false).map_err(|error| data_dir_failure(&error))?;
+    let (node, running) = Node::start(opened, Options::offline()).await.map_err(node_failure)?;
+    if node.was_suspect() {
+        distrust_log(&data).map_err(|error| data_dir_failure(&error))?;
+    }
+    let hosted = Hosted { running: false, ..Hosted::further(node, data, Some(main.node.clone())) };
+    let result = visit(Store { hosted, declared: Some(declared), recent_failure: None }).await;
+    running.stop().await.map_err(|error| Failure::new(host_code(&error), error.to_string()))?;
+    result
+}
+
+/// Whether each store takes writes, the addressed one first.
+pub async fn writability(hosted: &Hosted) -> Result<Vec<(String, Writability)>, Failure> {
+    let all = visit_all(hosted, |store| async move { store.writability().await }).await?;
+    let judged = |(name, result): Visited<Writability>| {
+        (name, result.unwrap_or_else(Writability::unavailable))
+    };
+    Ok(all.into_iter().map(judged).collect())
+}
+
+/// The status of the addressed store, with a summary of each secondary one.
+pub(super) async fn status(hosted: &Hosted, quick: bool) -> Result<StatusDoc, Failure> {
+    let status = if quick { hosted.node.quick_status().await } else { hosted.node.status().await };
+    let mut doc = report::status(hosted, status.map_err(node_failure)?);
+    doc.write_refusal = Store::addressed(hosted).writability().await?.refusal();
+    doc.writable &= doc.write_refusal.is_none();
+    if quick && !hosted.running {
+        // It would open every store.
+        return Ok(doc);
+    }
+    let summary = |store: Store| async move {
+        let entries = store.hosted.node.quick_status().await.map_err(node_failure)?.node.held;
+        Ok((Some(entries), store.writability().await?))
+    };
+    for (name, result) in visit_secondary(hosted, summary).await? {
+        let (entries, writability) =
+            result.unwrap_or_else(|why| (None, Writability::unavailable(why)));
+        doc.stores.push(StoreStatusDoc { name, entries, write_refusal: writability.refusal() });
+    }
+    Ok(doc)
+}

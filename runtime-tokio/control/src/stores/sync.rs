@@ -1,0 +1,120 @@
+//! Syncing secondary stores, before a node shuts down or leaves.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_core::machine::NodeId;
+use quorate_runtime_tokio::node::Synced;
+use tokio::time::{Instant, sleep};
+
+use super::{Store, visit_secondary};
+use crate::failures::node_failure;
+use crate::hosted::Hosted;
+use crate::protocol::{Code, Failure};
+
+/// A store whose links are not up yet is synced again after this long.
+const RETRY: Duration = Duration::from_millis(100);
+/// How long a node that leaves waits for its stores to sync.
+const HANDED_OVER_WITHIN: Duration = Duration::from_secs(10);
+
+/// The outcome of syncing one store.
+#[derive(Debug, Default)]
+struct Outcome {
+    /// Connected members that the store is for and that were not found to hold the same.
+    behind: BTreeSet<NodeId>,
+    /// The store is for other members, and none of them is connected.
+    is_stranded: bool,
+}
+
+/// Syncs every secondary store with the peers in `synced`, which is the outcome for the main store, and clears `in_sync`
+/// for each peer that differs in any. Fails where a store cannot be synced at all.
+pub(crate) async fn sync_secondary(
+    hosted: &Hosted,
+    synced: &mut [Synced],
+    only: Option<NodeId>,
+    limit: Duration,
+) -> Result<(), Failure> {
+    let Some(stores) = hosted.stores.as_ref().filter(|_| !synced.is_empty()) else { return Ok(()) };
+    // The main store may just have brought a declaration or a member.
+    stores.refresh().await;
+    let connected: BTreeSet<NodeId> = synced.iter().map(|one| one.peer).collect();
+    let visit = |store| sync(store, &connected, only, limit);
+    for (name, outcome) in visit_secondary(hosted, visit).await? {
+        let Outcome { behind, is_stranded } =
+            outcome.map_err(|why| not_synced(&name, why.code, &why.message))?;
+        if is_stranded && only.is_none() {
+            return Err(not_synced(
+                &name,
+                Code::Unreachable,
+                "no other node that has it is connected",
+            ));
+        }
+        synced.iter_mut().for_each(|one| one.in_sync &= !behind.contains(&one.peer));
+    }
+    Ok(())
+}
+
+fn not_synced(name: &str, code: Code, why: &str) -> Failure {
+    Failure::new(code, format!("the store `{name}` is not synced: {why}"))
+}
+
+async fn sync(
+    store: Store,
+    connected: &BTreeSet<NodeId>,
+    only: Option<NodeId>,
+    limit: Duration,
+) -> Result<Outcome, Failure> {
+    let (node, sharers) = (&store.hosted.node, store.sharers().await?);
+    if sharers.is_empty() {
+        return Ok(Outcome::default());
+    }
+    let mut behind: BTreeSet<NodeId> = sharers.intersection(connected).copied().collect();
+    let (begun, mut reached) = (Instant::now(), !behind.is_empty());
+    loop {
+        // In a large mesh each store has neighbours of its own, who stand for the others.
+        let is_large = node.is_large().await.map_err(node_failure)?;
+        let synced =
+            node.sync(only.filter(|_| !is_large), limit.saturating_sub(begun.elapsed())).await;
+        let synced = synced.map_err(node_failure)?;
+        reached |= !synced.is_empty();
+        behind.retain(|peer| !synced.iter().any(|one| one.peer == *peer && one.in_sync));
+        if is_large && !synced.is_empty() && synced.iter().all(|one| one.in_sync) {
+            behind.clear();
+        }
+        let is_full = |peer: &NodeId| synced.iter().any(|one| one.peer == *peer && one.full);
+        if behind.iter().all(is_full) || begun.elapsed() >= limit {
+            return Ok(Outcome { behind, is_stranded: !reached });
+        }
+        sleep(RETRY).await;
+    }
+}
+
+/// Makes sure that other members hold everything that this node has written to its secondary stores. A node that has left
+/// closes them, so what it has not sent by then is lost.
+pub(crate) async fn hand_over(hosted: &Hosted) -> Result<(), Failure> {
+    for (name, is_safe) in visit_secondary(hosted, is_handed_over).await? {
+        // A store that cannot be opened has nothing to send.
+        if matches!(is_safe, Ok(false)) {
+            let message = format!(
+                "this node has not left: other members may lack its writes to the store `{name}`, which would be lost. \
+                 Leave while it runs and `quorate sync` succeeds, or remove it from another member"
+            );
+            return Err(Failure::new(Code::Refused, message));
+        }
+    }
+    Ok(())
+}
+
+async fn is_handed_over(store: Store) -> Result<bool, Failure> {
+    let node = &store.hosted.node;
+    let members = node.quick_status().await.map_err(node_failure)?.members;
+    let has_written = members.iter().any(|member| member.node == node.id() && member.height > 0);
+    if !has_written || store.sharers().await?.is_empty() {
+        return Ok(true);
+    }
+    if !store.hosted.running {
+        return Ok(false);
+    }
+    let synced = node.sync(None, HANDED_OVER_WITHIN).await.map_err(node_failure)?;
+    Ok(!synced.is_empty() && synced.iter().all(|one| one.in_sync))
+}

@@ -1,0 +1,55 @@
+//! `quorate doctor --trust-disk`: the operator states that nothing newer than this disk exists.
+
+use std::time::Duration;
+
+use quorate_core::node::secondary::Recovery;
+use quorate_runtime_tokio::node::data_dir::{trust_journal, trust_log};
+
+use super::{Store, visit_all};
+use crate::failures::{data_dir_failure, node_failure};
+use crate::hosted::Hosted;
+use crate::protocol::Failure;
+
+/// How long a suspect store may take to fetch what its connected peers hold.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(5);
+
+/// Trusts the addressed store, and every secondary store that is not evidently incomplete. Returns the names of those
+/// that are, which stay suspect.
+pub(crate) async fn trust_disk(hosted: &Hosted) -> Result<Vec<String>, Failure> {
+    let mut visited = visit_all(hosted, trust).await?.into_iter();
+    visited.next().expect("the addressed store is visited first").1?;
+    // One that fails stays suspect too, and the checks that follow report it.
+    Ok(visited.filter(|(_, trusted)| matches!(trusted, Ok(false))).map(|(name, _)| name).collect())
+}
+
+async fn trust(store: Store) -> Result<bool, Failure> {
+    if store.declared.is_some() && !may_be_trusted(&store).await? {
+        return Ok(false);
+    }
+    let Hosted { node, data, .. } = &store.hosted;
+    if store.declared.is_some() && !node.was_suspect() {
+        // It may be asking its peers for its latest entry, which must not be cut short.
+        return Ok(true);
+    }
+    node.trust_disk().await.map_err(node_failure)?;
+    trust_log(data).and_then(|()| trust_journal(data)).map_err(|error| data_dir_failure(&error))?;
+    Ok(true)
+}
+
+async fn may_be_trusted(store: &Store) -> Result<bool, Failure> {
+    let node = &store.hosted.node;
+    let status = node.quick_status().await.map_err(node_failure)?;
+    if !status.suspect || status.node.writable {
+        return Ok(true);
+    }
+    if store.hosted.running {
+        node.sync(None, CAUGHT_UP_WITHIN).await.map_err(node_failure)?;
+    }
+    let (peers, _) = node.peers().await.map_err(node_failure)?;
+    let recovery = Recovery {
+        entries: node.quick_status().await.map_err(node_failure)?.node.held,
+        is_shared: !store.sharers().await?.is_empty(),
+        is_receiving: peers.iter().any(|peer| peer.open && !peer.abreast),
+    };
+    Ok(recovery.may_be_trusted())
+}

@@ -1,0 +1,227 @@
+//! Whether a store takes writes, for `doctor`, `status`, `/readyz` and the metrics.
+//!
+//! The node runs the checks that a write would run, and its error is classified here by matches without a wildcard: a new
+//! kind of refusal does not compile until it has been classified.
+
+use quorate_core::store::WriteError;
+use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::node::data_dir::{disk, home_of};
+
+use super::Store;
+use crate::failures::{node_failure, write_failure};
+use crate::protocol::Failure;
+
+/// With less free space than this the next write may stop the store.
+const FULL_DISK_BYTES: u64 = 1 << 20;
+
+/// Whether a store takes writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Writability {
+    /// It does.
+    Writable,
+    /// It is not meant to: it is a mirror's copy, or archived.
+    ReadOnly(String),
+    /// Not yet, and nothing is wrong: the node is joining it.
+    Pending(String),
+    /// It refuses every write, or what it writes is of no use. The text says what to do.
+    Refused(Cause, String),
+}
+
+/// Why a store refuses every write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Cause {
+    NotAMember,
+    Removed,
+    Forked,
+    /// The log may lack entries of this node: it was restored or damaged.
+    Incomplete,
+    ClockAhead,
+    MemoryLimit,
+    Disk,
+    MissingKey,
+    /// The store cannot be opened, or has stopped.
+    Unavailable,
+}
+
+impl Cause {
+    /// A few words that name no store, path or key, for callers without a token.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Cause::NotAMember => "not a member",
+            Cause::Removed => "removed",
+            Cause::Forked => "forked",
+            Cause::Incomplete => "restored or damaged log",
+            Cause::ClockAhead => "clock ahead",
+            Cause::MemoryLimit => "memory limit",
+            Cause::Disk => "full or failed disk",
+            Cause::MissingKey => "missing encryption key",
+            Cause::Unavailable => "not open",
+        }
+    }
+}
+
+impl Writability {
+    pub(super) fn unavailable(failure: Failure) -> Writability {
+        Writability::Refused(Cause::Unavailable, failure.message)
+    }
+
+    /// Why it takes no writes, whether or not that is a fault.
+    #[must_use]
+    pub fn refusal(self) -> Option<String> {
+        match self {
+            Writability::Writable => None,
+            Writability::ReadOnly(why)
+            | Writability::Pending(why)
+            | Writability::Refused(_, why) => Some(why),
+        }
+    }
+}
+
+/// What a refusal says about the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scope {
+    /// Nothing: it concerns one request.
+    Request,
+    /// It passes by itself.
+    Moment,
+    Mirror,
+    Store(Cause),
+}
+
+fn scope(error: &NodeError) -> Scope {
+    match error {
+        NodeError::Write(error) => match error {
+            WriteError::NotAMember => Scope::Store(Cause::NotAMember),
+            WriteError::Removed => Scope::Store(Cause::Removed),
+            WriteError::Forked => Scope::Store(Cause::Forked),
+            WriteError::CatchingUp | WriteError::Lost { .. } => Scope::Store(Cause::Incomplete),
+            WriteError::ClockAhead { .. } => Scope::Store(Cause::ClockAhead),
+            WriteError::Mirror => Scope::Mirror,
+            WriteError::Busy => Scope::Moment,
+            WriteError::WrongType { .. }
+            | WriteError::NotFound { .. }
+            | WriteError::TooMuch(_)
+            | WriteError::Overflow { .. }
+            | WriteError::AlreadyInvited(_)
+            | WriteError::MayNotRemove(_)
+            | WriteError::RemovedForGood(_)
+            | WriteError::NotSealed
+            | WriteError::Unread { .. }
+            | WriteError::NotInSet { .. } => Scope::Request,
+        },
+        NodeError::Full { .. } => Scope::Store(Cause::MemoryLimit),
+        NodeError::Stopped | NodeError::Host(_) | NodeError::Key(_) => {
+            Scope::Store(Cause::Unavailable)
+        }
+        NodeError::Join(_)
+        | NodeError::OtherGuest { .. }
+        | NodeError::Forgotten
+        | NodeError::Prune(_)
+        | NodeError::Load(_)
+        | NodeError::Votes { .. }
+        | NodeError::Damaged { .. }
+        | NodeError::NoAddress
+        | NodeError::AddressTooLong
+        | NodeError::Content(_) => Scope::Request,
+    }
+}
+
+impl Store {
+    /// Whether this store takes writes now.
+    pub async fn writability(&self) -> Result<Writability, Failure> {
+        let node = &self.hosted.node;
+        if let Some(why) = &self.hosted.closed {
+            return Ok(Writability::ReadOnly(why.clone()));
+        }
+        if let Some(error) = node.write_refusal().await.map_err(node_failure)? {
+            return self.explain(error).await;
+        }
+        if let Some(why) = self.disk_fault() {
+            return Ok(Writability::Refused(Cause::Disk, why));
+        }
+        // In the remaining cases a write is accepted, but a client should not be sent here.
+        if node.is_said_to_be_removed().await.map_err(node_failure)? {
+            let why = "another member says that this node was removed: its writes reach nobody";
+            return Ok(Writability::Refused(Cause::Removed, why.to_owned()));
+        }
+        if node.sealing().await.map_err(node_failure)?.is_some_and(|sealing| !sealing.has_newest) {
+            let why = "this node lacks the store's current encryption key and cannot read what others write: \
+                       connect it to a member that has the key";
+            return Ok(Writability::Refused(Cause::MissingKey, why.to_owned()));
+        }
+        Ok(Writability::Writable)
+    }
+
+    async fn explain(&self, error: NodeError) -> Result<Writability, Failure> {
+        let scope = scope(&error);
+        let why = write_failure(&self.hosted, error).message;
+        let is_secondary = || home_of(&self.hosted.data).is_some();
+        Ok(match scope {
+            Scope::Mirror => Writability::ReadOnly(why),
+            Scope::Request | Scope::Moment => Writability::Pending(why),
+            // Every member passes through this when a store is created. It must not take them all out of service.
+            Scope::Store(Cause::NotAMember) if is_secondary() => {
+                let status = self.hosted.node.quick_status().await.map_err(node_failure)?;
+                if status.forks.is_empty() {
+                    Writability::Pending(
+                        "this node waits to be invited by a member that has the store".to_owned(),
+                    )
+                } else {
+                    let why =
+                        format!("a fork has cancelled this node's invitation; {REPLACE_STORE}");
+                    Writability::Refused(Cause::Forked, why)
+                }
+            }
+            Scope::Store(Cause::Forked) if is_secondary() => {
+                let why = format!(
+                    "this node has forked its chain in the store and cannot write to it; {REPLACE_STORE}"
+                );
+                Writability::Refused(Cause::Forked, why)
+            }
+            Scope::Store(cause) => Writability::Refused(cause, why),
+        })
+    }
+
+    fn disk_fault(&self) -> Option<String> {
+        if let Some(error) = &self.recent_failure {
+            return Some(format!(
+                "the store stopped within the last minute and was reopened: {error}"
+            ));
+        }
+        let data = self.hosted.data.display();
+        match disk(&self.hosted.data) {
+            Err(error) => Some(format!("{data}: {error}")),
+            Ok(disk) if disk.is_read_only => {
+                Some(format!("the disk of {data} is read-only: repair it and restart the node"))
+            }
+            Ok(disk) if disk.free_bytes.is_some_and(|free| free < FULL_DISK_BYTES) => {
+                Some(format!("the disk of {data} is full: free some space"))
+            }
+            Ok(_) => None,
+        }
+    }
+}
+
+const REPLACE_STORE: &str =
+    "export the store, run `quorate store archive` and `quorate store create`, and import it again";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_of_every_write_are_told_from_those_of_one_request() {
+        for (error, expected) in [
+            (NodeError::Full { most_mb: 1 }, Scope::Store(Cause::MemoryLimit)),
+            (WriteError::ClockAhead { ahead_ms: 1 }.into(), Scope::Store(Cause::ClockAhead)),
+            (WriteError::Lost { seq: 1, waiting: 1 }.into(), Scope::Store(Cause::Incomplete)),
+            (WriteError::Mirror.into(), Scope::Mirror),
+            (WriteError::NotSealed.into(), Scope::Request),
+        ] {
+            assert_eq!(scope(&error), expected, "{error}");
+        }
+    }
+}

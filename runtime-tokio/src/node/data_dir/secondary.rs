@@ -1,0 +1,171 @@
+//! The directories of secondary stores, which share the fate of the node's data directory.
+//!
+//! Each has its own `instance` file, but an operator who restores a disk deletes only the node's. So whenever the node's
+//! directory turns out to be a copy, the mark of every secondary store is removed before anything else is done. The file
+//! `restored` extends this to stores whose directories are missing, until the node knows again which stores exist.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::path::{Path, PathBuf};
+
+use super::{
+    DataDir, DataDirError, IDENTITY_FILE, INSTANCE_FILE, Instance, Role, exists, instance, io_at,
+    read_seed, replace,
+};
+use crate::files;
+use crate::storage::{FILE_NAME, StorageError};
+
+/// The folder of secondary stores, below the node's data directory.
+pub(crate) const STORES_DIR: &str = "stores";
+const RESTORED_FILE: &str = "restored";
+const RESTORED_NOTE: &[u8] =
+    b"this directory was restored and may lack secondary stores; see quorate doctor\n";
+
+/// The node's data directory, if `path` is the directory of one of its secondary stores.
+#[must_use]
+pub fn home_of(path: &Path) -> Option<PathBuf> {
+    let path = path.canonicalize().ok()?;
+    let home = path.parent().filter(|stores| stores.ends_with(STORES_DIR))?.parent()?;
+    home.join(IDENTITY_FILE).exists().then(|| home.to_owned())
+}
+
+/// Makes the store at `path` suspect if the node's directory `home` is a copy, for a command that opens only the store.
+pub(super) fn inherit_suspicion(home: &Path, path: &Path) -> Result<(), DataDirError> {
+    if !is_unmarked_copy(home)? {
+        return Ok(());
+    }
+    match DataDir::open_existing(home, Role::Main) {
+        // That has marked every store.
+        Ok(_) => Ok(()),
+        // Another process is renewing the node's mark, or is about to mark the stores.
+        Err(locked @ DataDirError::Storage(StorageError::Locked { .. })) => {
+            if is_unmarked_copy(home)? { Err(locked) } else { Ok(()) }
+        }
+        Err(_) => remove_durably(&path.join(INSTANCE_FILE)),
+    }
+}
+
+/// Whether the data directory `home` is a copy of which its secondary stores have not been told.
+fn is_unmarked_copy(home: &Path) -> Result<bool, DataDirError> {
+    Ok(!exists(&home.join(FILE_NAME))? || instance(home)? == Instance::Other)
+}
+
+/// Makes every secondary store below `home` suspect when it is next opened, except those in the directories `open`.
+pub(crate) fn mark_restored(home: &Path, open: &[&Path]) -> Result<(), DataDirError> {
+    if !is_restored(home)? {
+        replace(&home.join(RESTORED_FILE), RESTORED_NOTE)?;
+    }
+    let dir = home.join(STORES_DIR);
+    let entries = match fs::read_dir(&dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.map_err(|error| io_at(&dir, error))?,
+    };
+    for entry in entries {
+        let entry = entry.map_err(|error| io_at(&dir, error))?;
+        let path = entry.path();
+        // The others are links to these, by name.
+        let is_by_id = entry.file_name().as_encoded_bytes().starts_with(b".");
+        if is_by_id && path.is_dir() && !open.contains(&path.as_path()) {
+            remove_durably(&path.join(INSTANCE_FILE))?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether `home` may lack the directory of a store that this node has written to, and any record of that store.
+pub(crate) fn is_restored(home: &Path) -> Result<bool, DataDirError> {
+    exists(&home.join(RESTORED_FILE))
+}
+
+/// Records that the node knows again of every store that it may have written to.
+pub(crate) fn clear_restored(home: &Path) -> Result<(), DataDirError> {
+    remove_durably(&home.join(RESTORED_FILE))
+}
+
+fn remove_durably(file: &Path) -> Result<(), DataDirError> {
+    files::remove(file).and_then(|()| files::sync_name(file)).map_err(|error| io_at(file, error))
+}
+
+/// Links the node's key into the directory of a secondary store, unless it is there. Some backup tools drop links.
+pub(super) fn link_key(path: &Path) -> Result<(), DataDirError> {
+    let key = path.join(IDENTITY_FILE);
+    if exists(&key)? {
+        return Ok(());
+    }
+    files::remove(&key)
+        .and_then(|()| symlink(Path::new("../..").join(IDENTITY_FILE), &key))
+        .and_then(|()| files::sync_name(&key))
+        .map_err(|error| io_at(&key, error))
+}
+
+impl DataDir {
+    /// Whether the directory of a secondary store exists at `path`, whatever its state.
+    pub(crate) fn has_secondary(path: &Path) -> Result<bool, DataDirError> {
+        Ok(exists(&path.join(IDENTITY_FILE))? || exists(&path.join(FILE_NAME))?)
+    }
+
+    /// Creates the directory of a secondary store that this node has never written to.
+    pub(crate) fn create_secondary(home: &Path, path: &Path) -> Result<DataDir, DataDirError> {
+        DataDir::make(path, read_seed(&home.join(IDENTITY_FILE))?, || link_key(path))
+    }
+
+    /// Opens the directory of a secondary store while the node's own is open. A missing one is created as a key without
+    /// a log, which is suspect at whatever point the process dies.
+    pub(crate) fn open_secondary(path: &Path) -> Result<DataDir, DataDirError> {
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
+        made.map_err(|error| io_at(path, error))?;
+        link_key(path)?;
+        DataDir::open_existing(path, Role::Secondary)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::data_dir::trust_log;
+
+    fn node_with_store() -> (tempfile::TempDir, PathBuf) {
+        let home = tempfile::tempdir().unwrap();
+        drop(DataDir::open(home.path(), true).unwrap());
+        let store = home.path().join(STORES_DIR).join(".id");
+        drop(DataDir::create_secondary(home.path(), &store).unwrap());
+        assert!(!is_suspect(&store) && !is_restored(home.path()).unwrap());
+        (home, store)
+    }
+
+    fn is_suspect(path: &Path) -> bool {
+        DataDir::open(path, false).unwrap().suspect
+    }
+
+    #[test]
+    fn deleting_the_instance_file_makes_every_store_suspect_whichever_is_opened_first() {
+        for home_first in [true, false] {
+            let (home, store) = node_with_store();
+            fs::remove_file(home.path().join(INSTANCE_FILE)).unwrap();
+            if home_first {
+                assert!(is_suspect(home.path()));
+                trust_log(home.path()).unwrap();
+            }
+            assert!(is_suspect(&store) && is_restored(home.path()).unwrap());
+            trust_log(&store).unwrap();
+            assert_eq!(is_suspect(home.path()), !home_first);
+            assert!(!is_suspect(&store), "each store is trusted by itself");
+        }
+    }
+
+    #[test]
+    fn a_recreated_directory_stays_suspect() {
+        let (_home, store) = node_with_store();
+        fs::remove_dir_all(&store).unwrap();
+        assert!(DataDir::open_secondary(&store).unwrap().suspect);
+        assert!(is_suspect(&store));
+    }
+
+    #[test]
+    fn a_lost_link_to_the_key_is_recreated() {
+        let (_home, store) = node_with_store();
+        fs::remove_file(store.join(IDENTITY_FILE)).unwrap();
+        assert!(!is_suspect(&store));
+    }
+}

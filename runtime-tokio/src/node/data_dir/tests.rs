@@ -1,0 +1,209 @@
+use std::io::Write;
+
+use super::*;
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().mode() & 0o777
+}
+
+fn made() -> (tempfile::TempDir, PathBuf, [u8; 32]) {
+    let temp = tempfile::tempdir().unwrap();
+    let path = temp.path().join("a/b");
+    let seed = DataDir::open(&path, true).unwrap().seed;
+    (temp, path, seed)
+}
+
+#[test]
+fn a_new_directory_is_its_owners_alone_and_keeps_its_key() {
+    let (_temp, path, seed) = made();
+    assert_eq!((mode(&path), mode(&path.join(IDENTITY_FILE))), (0o700, 0o600));
+    let again = DataDir::open(&path, false).unwrap();
+    assert_eq!((again.seed, again.suspect), (seed, false));
+    let id = node_id(&path).unwrap();
+    assert_eq!(id, quorate_core::identity::Identity::from_seed(seed).id());
+}
+
+#[test]
+fn a_directory_that_holds_other_things_keeps_its_permissions() {
+    let temp = tempfile::tempdir().unwrap();
+    let (shared, empty) = (temp.path().join("shared"), temp.path().join("empty"));
+    for path in [&shared, &empty] {
+        fs::create_dir(path).unwrap();
+        restrict(path, 0o755).unwrap();
+    }
+    fs::write(shared.join("other"), b"").unwrap();
+    for (path, expected) in [(&shared, 0o755), (&empty, 0o700)] {
+        drop(DataDir::open(path, true).unwrap());
+        assert_eq!(mode(path), expected);
+        assert_eq!(mode(&path.join(FILE_NAME)), 0o600);
+    }
+}
+
+#[test]
+fn two_directories_have_two_keys() {
+    assert_ne!(made().2, made().2);
+}
+
+#[test]
+fn nothing_is_made_unasked() {
+    let temp = tempfile::tempdir().unwrap();
+    let path = temp.path().join("none");
+    assert!(matches!(DataDir::open(&path, false), Err(DataDirError::Missing(_))));
+    assert!(!path.exists());
+}
+
+#[test]
+fn an_exposed_key_is_refused() {
+    let (_temp, path, _) = made();
+    let key = path.join(IDENTITY_FILE);
+    fs::set_permissions(&key, Permissions::from_mode(0o640)).unwrap();
+    let refused = DataDir::open(&path, true).unwrap_err();
+    assert!(matches!(refused, DataDirError::Exposed { mode: 0o640, .. }), "{refused}");
+}
+
+#[test]
+fn a_short_key_is_refused() {
+    let (_temp, path, _) = made();
+    fs::write(path.join(IDENTITY_FILE), b"short").unwrap();
+    let refused = DataDir::open(&path, true).unwrap_err();
+    assert!(matches!(refused, DataDirError::NotAKey { bytes: 5, .. }), "{refused}");
+}
+
+#[test]
+fn a_copied_log_is_suspect_until_it_is_trusted() {
+    let (temp, path, _) = made();
+    let copy = temp.path().join("copy");
+    fs::create_dir(&copy).unwrap();
+    for name in [IDENTITY_FILE, INSTANCE_FILE, FILE_NAME] {
+        fs::copy(path.join(name), copy.join(name)).unwrap();
+    }
+    assert!(DataDir::open(&copy, false).unwrap().suspect);
+    trust_log(&copy).unwrap();
+    assert!(!DataDir::open(&copy, false).unwrap().suspect);
+}
+
+#[test]
+fn a_copy_that_is_written_over_the_log_is_suspect() {
+    let (temp, path, _) = made();
+    let copy = temp.path().join("copy");
+    let names = [IDENTITY_FILE, INSTANCE_FILE, FILE_NAME];
+    for how in [|path: &Path| drop(DataDir::open(path, false).unwrap()), outdate_copies] {
+        fs::create_dir(&copy).unwrap();
+        for name in names {
+            fs::copy(path.join(name), copy.join(name)).unwrap();
+        }
+        how(&path);
+        assert!(!DataDir::open(&path, false).unwrap().suspect, "it is no copy");
+        // As `cp` does it: the files stay what they are, and get the bytes of before.
+        for name in names {
+            let mut file = File::create(path.join(name)).unwrap();
+            file.write_all(&fs::read(copy.join(name)).unwrap()).unwrap();
+        }
+        assert!(DataDir::open(&path, false).unwrap().suspect);
+        trust_log(&path).unwrap();
+        fs::remove_dir_all(&copy).unwrap();
+    }
+}
+
+#[test]
+fn a_log_whose_place_a_new_file_took_is_trusted_as_before() {
+    let (_temp, path, _) = made();
+    let reopened = || {
+        let opened = DataDir::open(&path, false).unwrap();
+        let known = (opened.suspect, opened.old_journal.is_noted());
+        (opened, known)
+    };
+    for _ in 0..2 {
+        reopened().0.storage.compact().unwrap();
+        assert_eq!(reopened().1, (false, false));
+    }
+    // A crash before the new file has the name, and one before the other is forgotten.
+    let (log, beside) = (path.join(FILE_NAME), path.join("beside"));
+    fs::copy(&log, &beside).unwrap();
+    let new = fs::metadata(&beside).unwrap();
+    succeed(&path, &new, &|| Err(io::Error::other("the power is gone"))).unwrap_err();
+    assert_eq!(reopened().1, (false, false));
+    mark_as(&path, "", &[&fs::metadata(&log).unwrap(), &new]).unwrap();
+    fs::rename(&beside, &log).unwrap();
+    assert_eq!(reopened().1, (false, false));
+    // One that lacks something lacks it in a new file, too; and what is a copy stays one.
+    distrust_log(&path).unwrap();
+    reopened().0.storage.compact().unwrap();
+    assert_eq!(reopened().1, (true, false));
+    fs::copy(&log, &beside).unwrap();
+    fs::rename(&beside, &log).unwrap();
+    reopened().0.storage.compact().unwrap();
+    assert_eq!(reopened().1, (true, true));
+}
+
+#[test]
+fn a_first_start_that_did_not_come_to_its_end_is_begun_again() {
+    let begun = |bytes: &[u8]| {
+        let temp = tempfile::tempdir().unwrap();
+        fs::write(temp.path().join(FILE_NAME), bytes).unwrap();
+        temp
+    };
+    // As far as redb comes before its magic number, which it writes last.
+    for half in [&[][..], &[0; 3], &[0; 9], &[0; 1 << 20]] {
+        drop(DataDir::open(begun(half).path(), true).unwrap());
+    }
+    // What somebody may have written is nobody's to throw away.
+    let other = begun(b"something else");
+    assert!(DataDir::open(other.path(), true).is_err());
+    assert_eq!(fs::read(other.path().join(FILE_NAME)).unwrap(), b"something else");
+}
+
+#[test]
+fn a_copied_journal_stays_old_until_its_owner_trusts_it() {
+    let (temp, path, _) = made();
+    assert!(!DataDir::open(&path, false).unwrap().old_journal.is_noted());
+    let copy = temp.path().join("copy");
+    fs::create_dir(&copy).unwrap();
+    for name in [IDENTITY_FILE, INSTANCE_FILE, FILE_NAME] {
+        fs::copy(path.join(name), copy.join(name)).unwrap();
+    }
+    let is_old = || DataDir::open(&copy, false).unwrap().old_journal.is_noted();
+    assert!(is_old());
+    let noted = copy.join(OLD_JOURNAL_FILE).exists();
+    assert!(noted, "for the next start, whatever becomes of this one");
+    trust_log(&copy).unwrap();
+    assert!(is_old(), "the stores are whole, which says nothing of the journal");
+    trust_journal(&copy).unwrap();
+    trust_journal(&copy).unwrap();
+    assert!(!is_old());
+    // It may show only while the node runs.
+    let mut opened = DataDir::open(&copy, false).unwrap();
+    opened.old_journal.note().unwrap();
+    drop(opened);
+    assert!(is_old());
+}
+
+#[test]
+fn a_log_that_lacks_something_says_nothing_of_the_journal() {
+    let (temp, path, _) = made();
+    distrust_log(&path).unwrap();
+    let opened = DataDir::open(&path, false).unwrap();
+    assert!(opened.suspect && !opened.old_journal.is_noted());
+    drop(opened);
+    // What restores it makes it another file.
+    let beside = temp.path().join("beside");
+    fs::copy(path.join(FILE_NAME), &beside).unwrap();
+    fs::rename(&beside, path.join(FILE_NAME)).unwrap();
+    assert!(DataDir::open(&path, false).unwrap().old_journal.is_noted());
+    trust_journal(&path).unwrap();
+    // A backup may lack the mark.
+    fs::remove_file(path.join(INSTANCE_FILE)).unwrap();
+    assert!(DataDir::open(&path, false).unwrap().old_journal.is_noted());
+}
+
+#[test]
+fn a_key_without_its_log_is_suspect_and_a_log_without_its_key_refused() {
+    let (_temp, path, _) = made();
+    fs::remove_file(path.join(FILE_NAME)).unwrap();
+    let opened = DataDir::open(&path, false).unwrap();
+    assert!(opened.suspect);
+    opened.storage.append(&[(0, "a record".into())]).unwrap();
+    drop(opened);
+    fs::remove_file(path.join(IDENTITY_FILE)).unwrap();
+    assert!(matches!(DataDir::open(&path, true), Err(DataDirError::NoKey(_))));
+}
