@@ -38,6 +38,7 @@ mod limits;
 pub mod placement;
 pub mod planted;
 pub mod record;
+pub mod replicas;
 pub mod ring;
 pub mod service;
 pub mod window;

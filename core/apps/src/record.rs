@@ -156,6 +156,34 @@ pub struct CopyReport {
     /// Where the program writes: how many changes each other copy lacks that were made more than a moment ago.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub behind: BTreeMap<Id, u64>,
+    /// The node is still reading the file, and does not know yet what it has.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub reading: bool,
+    /// The replica cannot be opened; `why` has the cause.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub failed: bool,
+    /// The node is in the in-sync set, but its file is missing or is not the replicated one.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub lost: bool,
+    /// The file was changed by hand while the application was stopped.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub edited: bool,
+    /// On the primary: owner and mode of the file, then of the directories above it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ownership: Vec<FileOwner>,
+}
+
+/// Owner and mode of a file or directory.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct FileOwner {
+    /// The user's name, or its id if it has none. `None` for the node's own user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// The same for the group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// The permission bits.
+    pub mode: u32,
 }
 
 /// What people say of a node.

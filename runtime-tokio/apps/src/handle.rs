@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{Report, View};
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::Gate;
@@ -10,7 +11,7 @@ use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::streams::Streams;
 use tokio::sync::watch;
 
-use crate::databases::Database;
+use crate::databases::{Database, House};
 use crate::zones::{self, Met, Pass, Vigils};
 
 /// The applications of a node that runs. Clones are the same.
@@ -20,6 +21,7 @@ pub struct Apps {
     pub(crate) streams: Streams,
     pub(crate) here: watch::Receiver<BTreeMap<Name, Report>>,
     pub(crate) databases: watch::Receiver<BTreeMap<Name, Vec<Database>>>,
+    pub(crate) house: House,
     pub(crate) vigils: Vigils,
 }
 
@@ -34,6 +36,13 @@ impl Apps {
     #[must_use]
     pub fn databases(&self, app: &Name) -> Vec<Database> {
         self.databases.borrow().get(app).cloned().unwrap_or_default()
+    }
+
+    /// This node's replica of one database, also while the application is stopped or is not placed here. `None` if the
+    /// definition has no database of this name.
+    #[must_use]
+    pub fn database(&self, definition: &Definition, name: &Name) -> Option<Database> {
+        Database::find(&self.house, self.databases(&definition.name), definition, name)
     }
 
     /// Where another zone reaches the nodes of this one that run applications.

@@ -47,6 +47,7 @@ mod steps;
 pub mod zones;
 
 pub use databases::Database;
+pub use databases::ownership::apply_ownership;
 pub use databases::restore::{Lacking, Source};
 pub use handle::Apps;
 
@@ -106,9 +107,9 @@ impl Host<'_> {
         let (identity, folder) = (Identity::from_seed(&seed)?, data.join(DIR));
         let streams = Streams::new(identity.clone(), rooms.clone());
         let house = House { node: node.clone(), identity, rooms, folder };
-        let runner = Runner::new(house, guard);
+        let runner = Runner::new(house.clone(), guard);
         let (here, databases) = (runner.here(), runner.databases());
-        let apps = Apps { node, streams, here, databases, vigils: runner.vigils() };
+        let apps = Apps { node, streams, here, databases, house, vigils: runner.vigils() };
         let task = tokio::spawn(runner.serve(stop.clone()));
         Ok(RunningApps { stop, task, apps })
     }

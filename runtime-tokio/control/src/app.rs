@@ -5,6 +5,7 @@ mod after;
 mod health;
 mod logs;
 mod nodes;
+mod replicas;
 mod restore;
 mod ring;
 mod standing;

@@ -4,6 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::time::SystemTime;
 
 use crate::copy::put_log_into;
 use crate::error::{Doing, Error};
@@ -19,7 +20,7 @@ const MODES: u64 = 18;
 pub fn copy_backup(from: &Path, to: &Path) -> Result<(), Error> {
     let copied = copy(from, to);
     if copied.is_err() {
-        for end in ["", "-wal"] {
+        for end in ["", "-wal", "-shm"] {
             let _ = fs::remove_file(beside(to, end));
         }
     }
@@ -28,24 +29,37 @@ pub fn copy_backup(from: &Path, to: &Path) -> Result<(), Error> {
 
 fn copy(from: &Path, to: &Path) -> Result<(), Error> {
     let damaged = |what: &str| Error::Damaged { path: from.to_owned(), what: what.to_owned() };
-    let file = match File::open(from) {
+    // SQLite keeps the WAL and the journal beside the target of a symbolic link.
+    let real = match fs::canonicalize(from) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(Error::Missing(from.to_owned()));
         }
-        file => file.doing("open", from)?,
+        real => real.doing("open", from)?,
     };
+    let before = versions(&real);
+    let file = File::open(&real).doing("open", from)?;
     if locks::is_held(&file, &locks::ALL).doing("look at", from)? {
         return Err(Error::Locked { path: from.to_owned(), what: "a program has it open" });
     }
-    if fs::metadata(beside(from, "-journal")).is_ok_and(|journal| journal.len() > 0) {
+    if fs::metadata(beside(&real, "-journal")).is_ok_and(|journal| journal.len() > 0) {
         return Err(damaged("its last change is unfinished, as its -journal says"));
     }
     let copy = put(&file, to).doing("write", to)?;
-    let log = beside(from, "-wal");
-    match File::open(&log) {
-        Ok(log) => drop(put(&log, &beside(to, "-wal")).doing("write", to)?),
-        // One of an earlier try would be taken for this one's.
-        Err(_) => drop(fs::remove_file(beside(to, "-wal"))),
+    // The newest commits are in the WAL, and its index may be the only evidence of some of them.
+    for end in ["-wal", "-shm"] {
+        let (sidecar, to) = (beside(&real, end), beside(to, end));
+        match File::open(&sidecar) {
+            Ok(file) => drop(put(&file, &to).doing("write", &to)?),
+            // One of an earlier try would be taken for this one's.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => drop(fs::remove_file(to)),
+            Err(error) => return Err(error).doing("open", &sidecar),
+        }
+    }
+    if versions(&real) != before {
+        return Err(Error::Locked {
+            path: from.to_owned(),
+            what: "it changed while it was copied",
+        });
     }
     let mut modes = [0; 2];
     if copy.read_exact_at(&mut modes, MODES).is_ok() && modes == [1, 1] {
@@ -66,9 +80,19 @@ fn copy(from: &Path, to: &Path) -> Result<(), Error> {
     Ok(())
 }
 
+/// The length and the time of modification of a database and of its WAL.
+fn versions(path: &Path) -> [Option<(u64, SystemTime)>; 2] {
+    ["", "-wal"].map(|end| {
+        let file = fs::metadata(beside(path, end)).ok()?;
+        Some((file.len(), file.modified().ok()?))
+    })
+}
+
 fn put(mut from: &File, to: &Path) -> io::Result<File> {
+    // Whatever is there is not followed if it is a link.
+    let _ = fs::remove_file(to);
     let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(true).mode(0o600);
+    options.read(true).write(true).create_new(true).mode(0o600);
     let mut copy = options.open(to)?;
     io::copy(&mut from, &mut copy)?;
     copy.sync_all()?;

@@ -87,7 +87,7 @@ impl Folder {
         let header = change.header(at_ms);
         // A whole database that is not the first has the place of a snapshot.
         let level = if header.is_whole() && header.last > 1 { SNAPSHOTS } else { 0 };
-        self.write(level, &header, |out| change.write(at_ms, out))?;
+        self.write(level, &header, |out| change.write_file(at_ms, out))?;
         Ok(change.position())
     }
 
@@ -154,7 +154,10 @@ impl Folder {
     /// Writes a state to a new file, which is not durable yet.
     pub(crate) fn build(&self, to: To, path: &Path) -> Result<Image, Error> {
         let plan = plan::plan(&self.path, &self.items()?, to)?;
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path);
+        // Whatever is there is not followed if it is a link, and does not pass its mode on.
+        let _ = fs::remove_file(path);
+        let file =
+            OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path);
         let mut image = Image::new(Some(file.doing("write", path)?));
         for item in plan {
             image.apply(&item.path, path)?;

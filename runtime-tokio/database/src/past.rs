@@ -38,6 +38,12 @@ impl Past {
         &self.folder
     }
 
+    /// The number of the newest state; zero if there is none.
+    #[must_use]
+    pub fn last(&self) -> u64 {
+        self.last
+    }
+
     /// What the database was at the last look: what is to be added is gathered beyond that.
     #[must_use]
     pub fn pages(&self) -> Pages {
@@ -52,7 +58,7 @@ impl Past {
             return Ok(());
         }
         let level = if header.is_whole() && header.last > 1 { SNAPSHOTS } else { 0 };
-        self.folder.write(level, &header, |out| gathered.write(out))?;
+        self.folder.write(level, &header, |out| gathered.write_file(out))?;
         (self.pages, self.last) = (pages, header.last);
         Ok(())
     }
@@ -63,6 +69,15 @@ impl Folder {
     pub fn kept_at(&self, at_ms: u64) -> Result<u64, Error> {
         let plan = plan::plan(self.path(), &self.items()?, To::Moment(at_ms))?;
         plan.last().map_or(Ok(0), |last| last.header().map(|header| header.at_ms))
+    }
+
+    /// The number and the time of each state that a file leads to, in the order of their numbers.
+    pub fn states(&self) -> Result<Vec<(u64, u64)>, Error> {
+        let state = |item: &plan::Item| Ok((item.last, item.header()?.at_ms));
+        let mut states = self.items()?.iter().map(state).collect::<Result<Vec<_>, Error>>()?;
+        states.sort_unstable();
+        states.dedup_by_key(|(number, _)| *number);
+        Ok(states)
     }
 
     /// The time of the earliest state that can be restored; `None` if there is none.

@@ -91,22 +91,25 @@ pub(crate) fn list(folder: &Path) -> Result<Vec<Item>, Error> {
 /// The files that lead to a state, in the order in which they are applied: the newest snapshot, and from there whatever
 /// leads farthest.
 pub(crate) fn plan(folder: &Path, items: &[Item], to: To) -> Result<Vec<Item>, Error> {
-    let mut allowed = Vec::new();
-    for item in items {
-        let fits = match to {
-            To::Newest => true,
-            To::Txid(txid) => item.last <= txid,
-            To::Moment(at_ms) => item.header()?.at_ms <= at_ms,
-        };
-        allowed.extend(fits.then_some(item));
+    let mut last = if let To::Txid(txid) = to { txid } else { u64::MAX };
+    if let To::Moment(at_ms) = to {
+        // What follows a later change is later too, whatever the clock showed.
+        for item in items {
+            if item.last <= last && item.header()?.at_ms > at_ms {
+                last = item.last.saturating_sub(1);
+            }
+        }
     }
+    let allowed: Vec<&Item> = items.iter().filter(|item| item.last <= last).collect();
     let (plan, at, left) = chain(&allowed, 0);
     // What comes after a gap was meant as well, and a single change must be there to the number.
-    let beyond = to == To::Newest && left;
+    let beyond = left && !matches!(to, To::Txid(_));
     if plan.is_empty() || beyond || matches!(to, To::Txid(txid) if at != txid) {
         let from = items.iter().filter(|item| item.first == 1).map(|item| item.last).min();
         let wanted = if beyond {
-            format!("its newest state: change {} is missing", at + 1)
+            let state =
+                if to == To::Newest { "its newest state".to_owned() } else { to.to_string() };
+            format!("{state}: change {} is missing", at + 1)
         } else {
             to.to_string()
         };

@@ -1,13 +1,12 @@
 //! What is done beside a copy's machine: it hears what the registry says of the copies, and has that changed; finds the other
-//! copies, and compares pages with them; and says how this one stands.
+//! copies, and compares pages with them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use quorate_core::apps::record::{CopyReport, Key, Synced, encode};
+use quorate_core::apps::record::{Key, Synced, encode};
 use quorate_core::apps::words::Id;
 use quorate_core::machine::NodeId;
 use quorate_core::replication::{Command, InSync};
@@ -21,18 +20,15 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
+use super::all::Context;
 use super::file::Found;
 use super::host::{CopyEdge, Lending, Order, Told, registered};
 use super::job::Job;
-use super::mark::ESCAPES;
 use super::{House, Which, ask, pages};
 use crate::RETRY;
-use crate::presence::Notes;
 
 /// So often it is looked where the other copies are.
 const ALIGN: Duration = Duration::from_millis(500);
-/// How often it is looked how the copies stand.
-const REPORT: Duration = Duration::from_secs(1);
 /// Bringing what another copy has may take so long.
 const FETCH: Duration = Duration::from_secs(600);
 /// Where the disk has no room for it, that is tried again after so long.
@@ -43,19 +39,15 @@ pub(super) struct Copying<'a> {
     pub(super) house: &'a House,
     pub(super) which: &'a Which,
     pub(super) room: &'a str,
-    pub(super) folder: &'a Path,
     pub(super) handle: &'a Handle<CopyEdge>,
     pub(super) jobs: &'a Sender<Job>,
     pub(super) found: &'a watch::Sender<Found>,
+    pub(super) context: &'a watch::Receiver<Context>,
     /// Why the copy failed when it was open last, if it did.
     pub(super) failed: &'a str,
 }
 
 impl Copying<'_> {
-    fn key(&self) -> String {
-        Key::Database(self.which.app.clone(), self.which.name.clone()).text()
-    }
-
     /// Tells the machine what the registry has.
     async fn tell(&self, item: Option<Item>) -> Option<InSync> {
         let revision = item.as_ref().map_or(0, |item| item.mod_revision);
@@ -76,10 +68,12 @@ impl Copying<'_> {
         entry: &watch::Sender<Option<Option<InSync>>>,
     ) {
         loop {
-            if let Ok(mut watch) = cluster.watch(Target::Key(self.key().into()), None).await {
+            if let Ok(mut watch) = cluster.watch(Target::Key(self.which.key().into()), None).await {
                 // What it begins with is read after it has begun; then again with each change.
                 while let Ok(update) = watch.next().await {
-                    let Ok((_, item)) = cluster.get(self.key(), Read::Local).await else { break };
+                    let Ok((_, item)) = cluster.get(self.which.key(), Read::Local).await else {
+                        break;
+                    };
                     let in_sync = self.tell(item).await;
                     entry.send_replace(Some(in_sync));
                     if let WatchUpdate::Ended(_) | WatchUpdate::Compacted { .. } = update {
@@ -98,17 +92,23 @@ impl Copying<'_> {
         mut file: watch::Receiver<Found>,
         fits: &watch::Sender<bool>,
     ) {
-        let me = self.house.node.id();
+        let (me, mut context) = (self.house.node.id(), self.context.clone());
         loop {
-            let there = file.borrow_and_update().there;
+            let Found { there, edited, .. } = *file.borrow_and_update();
+            let Context { has_run, must_wait, .. } = *context.borrow_and_update();
             let is_known = known.borrow_and_update().is_some();
-            let may = move |machine: &Lending, _: &mut CopyEdge| machine.copy.may_lead(me, there);
-            let Ok(may) = self.handle.query(may).await else { return };
-            let fit = is_known && may;
+            let look = move |machine: &Lending, _: &mut CopyEdge| {
+                (machine.copy.may_lead(me, there), machine.is_trusted(me))
+            };
+            let Ok((may, is_trusted)) = self.handle.query(look).await else { return };
+            // Starting would discard a change made by hand, here or on another node.
+            let waits = !has_run && (must_wait || edited && !is_trusted);
+            let fit = is_known && may && !waits;
             fits.send_if_modified(|known| std::mem::replace(known, fit) != fit);
             tokio::select! {
                 Ok(()) = known.changed() => {}
                 Ok(()) = file.changed() => {}
+                Ok(()) = context.changed() => {}
                 // Others come and go, from whom a lost copy gets what it lacks.
                 () = sleep(ALIGN) => {}
             }
@@ -130,78 +130,36 @@ impl Copying<'_> {
             };
             let fence = Fence { name: Key::App(self.which.app.clone()).text().into(), token };
             let given = Given { previous: Some(revision), fence: Some(fence), ..Given::default() };
-            let written = cluster.put(self.key(), encode(&synced), given).await;
+            let written = cluster.put(self.which.key(), encode(&synced), given).await;
             info!(app = %self.which.app, members = synced.members.len(), ok = written.is_ok(), "copies that count");
             // Where that is not heard the machine asks again.
-            if let Ok((_, item)) = cluster.get(self.key(), Read::Linearizable).await {
+            if let Ok((_, item)) = cluster.get(self.which.key(), Read::Linearizable).await {
                 self.tell(item).await;
             }
         }
     }
 
-    /// Says how the copy stands, for whoever asks about the application.
-    pub(super) async fn report(
-        &self,
-        known: &watch::Receiver<Option<Option<InSync>>>,
-        file: &watch::Receiver<Found>,
-        notes: &Notes,
-    ) {
-        let mut last = 0_u64;
-        let mut ready = file.clone();
-        if !self.failed.is_empty() {
-            // That stands until it is known to be otherwise.
-            let _ = ready.wait_for(|found| found.read).await;
-        }
-        let wanted = self.which.copies;
+    /// Makes this node the only in-sync replica if the set is left over from an application that was removed, all of its
+    /// members have lost the database, and there is a new one here.
+    pub(super) async fn start_over(&self, cluster: &Cluster) {
         loop {
-            let look = move |machine: &Lending, edge: &mut CopyEdge| {
-                let copy = &machine.copy;
-                let (writes, ready) = (copy.writes_under().is_some(), copy.ready_copies());
-                let short = match machine.lent {
-                    true => edge.told.borrow().short,
-                    false => Some((ready, wanted)).filter(|_| ready < wanted),
-                };
-                (writes, machine.lent, copy.stand().position.txid, copy.copies(), short)
-            };
-            let looked = self.handle.query(look).await;
-            let Ok((writes, lent, txid, copies, short)) = looked else { return };
-            let mut report = CopyReport::default();
-            let (path, found) = (self.which.path.display(), file.borrow().clone());
-            if writes {
-                let behind = |(node, acked): (NodeId, u64)| (Id(node), last.saturating_sub(acked));
-                report.behind = copies.into_iter().map(behind).collect();
+            let is_due = self.context.borrow().all_lost && self.found.borrow().there;
+            if is_due && self.replace_leftover_set(cluster).await.is_some() {
+                info!(app = %self.which.app, "the application starts over with the database on this node");
             }
-            if let Some((have, want)) = short.filter(|_| writes) {
-                let help = match report.behind.is_empty() {
-                    true => {
-                        "Start another node with `quorate up --apps`, or ask for fewer `copies`"
-                    }
-                    false if lent => {
-                        "A copy is being made or does not answer: see which one is behind"
-                    }
-                    false => "Another one is being made, as it says there",
-                };
-                report.waits = !lent;
-                let what = if lent { "commits wait" } else { "the program waits" };
-                report.why = format!("{what}: {have} of {want} copies have everything. {help}");
-            } else if found.escapes && writes {
-                report.why = ESCAPES.to_owned();
-            } else if !found.copying.is_empty() {
-                report.why = found.copying;
-            } else if !found.why.is_empty() {
-                report.why = found.why;
-            } else if !found.read {
-                report.why = format!("{path} is being read");
-            } else if !found.there && matches!(&*known.borrow(), Some(None)) {
-                (report.why, report.absent) = (format!("{path} does not exist"), true);
-            }
-            // Until somebody has looked at it and removed it.
-            let aside = found.aside.filter(|aside| aside.exists());
-            report.aside = aside.map(|aside| aside.display().to_string()).unwrap_or_default();
-            last = txid;
-            notes.set(self.which.report(self.house.node.id()), Some(encode(&report)));
-            sleep(REPORT).await;
+            sleep(ALIGN).await;
         }
+    }
+
+    async fn replace_leftover_set(&self, cluster: &Cluster) -> Option<()> {
+        let (me, app) = (Id(self.house.node.id()), Key::App(self.which.app.clone()).text());
+        let app = cluster.get(app, Read::Linearizable).await.ok()?.1?;
+        let set = cluster.get(self.which.key(), Read::Linearizable).await.ok()?.1;
+        let set = set.filter(|set| set.mod_revision < app.create_revision)?;
+        let Synced { token, .. } = serde_json::from_slice(&set.value).ok()?;
+        let synced = Synced { token, primary: me, members: [me].into() };
+        let given = Given { previous: Some(set.mod_revision), ..Given::default() };
+        cluster.put(self.which.key(), encode(&synced), given).await.ok().map(drop)
     }
 
     /// Where a peer has its copy.
@@ -227,7 +185,7 @@ impl Copying<'_> {
                 let stream = streams.open(&format!("{address}-pages"), from).await;
                 let stream = stream.map_err(|error| io::Error::other(error.to_string()))?;
                 let pages = ask(self.jobs, Job::Pages).await.map_err(io::Error::other)?;
-                pages::fetch(stream, pages, (self.folder, &self.which.path), say).await
+                pages::fetch(stream, pages, (&self.which.folder, &self.which.path), say).await
             };
             let found = timeout(FETCH, bring).await.unwrap_or_else(|late| Err(late.into()));
             let is_full =
@@ -263,7 +221,7 @@ impl Copying<'_> {
             if known != Ok(true) {
                 continue;
             }
-            let kept = self.folder.join("sent.ltx");
+            let kept = self.which.folder.join("sent.ltx");
             let sent = pages::serve(stream, self.jobs, (kept, &self.which.path), None);
             if let Ok(Err(error)) = timeout(FETCH, sent).await {
                 debug!(peer = %peer.short(), %error, "pages were not compared");
@@ -272,11 +230,7 @@ impl Copying<'_> {
     }
 
     /// Keeps links to the other copies.
-    pub(super) async fn meet(
-        &self,
-        table: watch::Receiver<BTreeSet<NodeId>>,
-        known: watch::Receiver<Option<Option<InSync>>>,
-    ) {
+    pub(super) async fn meet(&self, known: watch::Receiver<Option<Option<InSync>>>) {
         let (me, mut met) = (self.house.node.id(), BTreeMap::<NodeId, String>::new());
         if !self.failed.is_empty() {
             // Commits would wait for a copy that fails again and again.
@@ -284,7 +238,7 @@ impl Copying<'_> {
             let _ = ready.wait_for(|found| found.read).await;
         }
         loop {
-            let mut peers = table.borrow().clone();
+            let mut peers = self.context.borrow().peers.clone();
             if let Some(Some(in_sync)) = &*known.borrow() {
                 peers.extend(&in_sync.members);
             }

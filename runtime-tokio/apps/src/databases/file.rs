@@ -10,17 +10,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::time::{Duration, Instant};
 
+use quorate_core::machine::NodeId;
 use quorate_core::replication::{Command, History, Position, Record, Stand};
 use quorate_database::{Capture, Error, Gathered, Pages, Reach, Replica};
 use quorate_runtime_tokio::edge::Actions;
-use quorate_runtime_tokio::handle::{Handle, Stopped};
+use quorate_runtime_tokio::handle::Handle;
 use tokio::sync::watch;
 use tracing::warn;
 
-use super::aside;
 use super::host::{CopyEdge, Lending, Order};
 use super::job::Job;
 use super::mark::{self, ESCAPES, Mark, fetched};
+use super::{aside, offline, ownership, said};
 
 mod origin;
 
@@ -39,6 +40,7 @@ enum Has {
 
 /// What the thread needs.
 pub(super) struct Keeper {
+    pub(super) me: NodeId,
     pub(super) path: PathBuf,
     pub(super) folder: PathBuf,
     pub(super) handle: Handle<CopyEdge>,
@@ -62,6 +64,8 @@ pub(super) struct Found {
     pub(super) copying: String,
     /// Who made the last commits did not wait for other copies.
     pub(super) escapes: bool,
+    /// The file was changed by hand while the replica was closed, and that is not settled yet.
+    pub(super) edited: bool,
     /// What was set aside last.
     pub(super) aside: Option<PathBuf>,
 }
@@ -87,12 +91,13 @@ pub(super) struct Keeping {
 
 type Done = Result<(), String>;
 
-fn said(error: impl std::fmt::Display) -> String {
-    error.to_string()
+/// Whether a record that was not found in the file changes no page. See `Lending::stamp`.
+fn is_stamp(record: &Record) -> bool {
+    matches!(record, Record::Change(change) if change.body.is_empty())
 }
 
 impl Keeper {
-    /// Keeps the file until the other end of `jobs` is gone.
+    /// Keeps the file until it is told to close it.
     pub(super) fn run(self, mark: Option<Mark>, jobs: &Receiver<Job>) -> Done {
         let mut keeping = Keeping {
             keeper: self,
@@ -108,23 +113,27 @@ impl Keeper {
         };
         let aside = aside::all(&keeping.keeper.path).pop();
         keeping.keeper.found.send_modify(|found| found.aside = aside);
-        let first = keeping.begin(mark, jobs)?;
+        let mut first = keeping.begin(mark, jobs)?;
         keeping.keeper.found.send_modify(|found| found.read = true);
-        if let Some(job) = first {
-            keeping.take(job)?;
-        }
         loop {
             let wait = if let Has::Program(_) = keeping.has { LOOK } else { SETTLE };
-            match jobs.recv_timeout(wait.saturating_sub(keeping.looked.elapsed())) {
+            let left = wait.saturating_sub(keeping.looked.elapsed());
+            match first.take().map_or_else(|| jobs.recv_timeout(left), Ok) {
+                Ok(Job::Close { stopped }) => return keeping.close(stopped),
+                Ok(Job::Abort) | Err(RecvTimeoutError::Disconnected) => return keeping.settle(),
                 Ok(job) => keeping.take(job)?,
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return keeping.settle(),
             }
             if keeping.looked.elapsed() >= wait {
                 keeping.look()?;
                 keeping.looked = Instant::now();
             }
         }
+    }
+
+    fn why_unusable(&self) -> String {
+        let why = self.found.borrow().why.clone();
+        if why.is_empty() { said(Error::Missing(self.path.clone())) } else { why }
     }
 
     fn is_there(&self) {
@@ -139,6 +148,22 @@ impl Keeper {
         self.runtime.block_on(look).map_err(said)
     }
 
+    fn query<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&Lending) -> T + Send + 'static,
+    ) -> Result<T, String> {
+        self.runtime.block_on(self.handle.query(|machine, _| look(machine))).map_err(said)
+    }
+
+    /// A change made by hand has been adopted or discarded, or has turned out to be none.
+    fn resolve_edit(&self) -> Done {
+        if self.found.borrow().edited {
+            offline::resolve(&self.folder).map_err(said)?;
+            self.found.send_modify(|found| found.edited = false);
+        }
+        Ok(())
+    }
+
     fn order(&self, order: Order) -> Done {
         self.runtime.block_on(self.handle.command(order)).map_err(said)
     }
@@ -147,6 +172,10 @@ impl Keeper {
 impl Keeping {
     /// Finds what there is, and applies again what may be there in part. The first job that is another one is returned.
     fn begin(&mut self, mark: Option<Mark>, jobs: &Receiver<Job>) -> Result<Option<Job>, String> {
+        // Opening it would create an empty file.
+        if mark.is_some_and(|mark| mark.page_size > 0) && !self.keeper.path.exists() {
+            return Err(self.begin_anew()?);
+        }
         let mut replica = match mark {
             Some(mark) => Some(Replica::open(&self.keeper.path, mark.page_size).map_err(said)?),
             None => None,
@@ -177,6 +206,7 @@ impl Keeping {
                 self.has = Has::Copy(replica);
                 self.keeper.is_there();
                 self.settle()?;
+                self.resolve_if_unchanged()?;
                 Ok(first)
             }
             None if self.is_the_programs()? => self.take_back().map(|()| first),
@@ -247,6 +277,10 @@ impl Keeping {
             Job::Complete(gathered, reply) => {
                 let _ = reply.send(self.complete(gathered));
             }
+            Job::Snapshot { gathered, alone, reply } => {
+                let _ = reply.send(self.snapshot(gathered, alone));
+            }
+            Job::Close { .. } | Job::Abort => unreachable!("they end the thread"),
         }
         Ok(())
     }
@@ -256,8 +290,8 @@ impl Keeping {
         let (Record::Change(change) | Record::Replaced { change, .. }) = record else {
             return Ok(());
         };
-        if self.own.front() == Some(&change.stand.position) {
-            self.own.pop_front();
+        let is_own = self.own.pop_front_if(|own| *own == change.stand.position).is_some();
+        if is_own || is_stamp(record) {
             self.applied = self.applied.max(position + 1);
             return Ok(());
         }
@@ -272,6 +306,8 @@ impl Keeping {
                 }
                 // Should this be cut off, nobody takes what is there for a program's.
                 self.mark(position, 0, 0)?;
+                ownership::create_directories(&self.keeper.folder, &self.keeper.path)
+                    .map_err(said)?;
                 Replica::open(&self.keeper.path, 0).map_err(said)?
             }
             Has::Program(_) => return Err("a change came while a program had the file".to_owned()),
@@ -285,6 +321,8 @@ impl Keeping {
         if let Record::Replaced { .. } = record {
             self.settle()?;
             let _ = fs::remove_file(fetched(&self.keeper.folder, change.stand.position));
+            ownership::apply_remembered(&self.keeper.folder, &self.keeper.path);
+            self.keeper.resolve_edit()?;
         }
         self.keeper.is_there();
         Ok(())
@@ -293,6 +331,7 @@ impl Keeping {
     /// Applies one record. What the database must come to then.
     fn apply(&self, replica: &mut Replica, record: &Record, intact: bool) -> Result<u64, String> {
         match record {
+            Record::Change(change) if is_stamp(record) => Ok(change.stand.position.checksum),
             Record::Change(change) => {
                 replica.apply(&change.body[..]).map_err(said)?;
                 Ok(change.stand.position.checksum)
@@ -350,6 +389,7 @@ impl Keeping {
         // Not before: where the file is not what was written to it, nobody may take that for a program's work.
         Mark::remove(&self.keeper.folder).map_err(said)?;
         self.has = Has::Program(capture);
+        self.keeper.resolve_edit()?;
         self.keeper.found.send_modify(|found| found.escapes = false);
         Ok(())
     }
@@ -401,33 +441,62 @@ impl Keeping {
         if was_lent { self.back_to_copy() } else { Ok(()) }
     }
 
+    /// Leaves the file in order, and records what it is.
+    fn close(&mut self, stopped: bool) -> Done {
+        self.back()?;
+        self.settle()?;
+        let Has::Copy(replica) = &self.has else { return Ok(()) };
+        let primary = |machine: &Lending| Some(machine.copy.registered().in_sync.as_ref()?.primary);
+        let how = (stopped, self.keeper.query(primary)? == Some(self.keeper.me));
+        let Keeper { folder, path, .. } = &self.keeper;
+        offline::close(folder, path, replica.checksum(), how).map_err(said)
+    }
+
     /// Completes what was gathered for another copy.
-    fn complete(&mut self, mut gathered: Gathered) -> Result<(Gathered, History), String> {
+    fn complete(&mut self, gathered: Gathered) -> Result<(Gathered, History), String> {
         if let Has::Program(_) = &self.has {
             self.read_along(Reach::Written)?;
         }
-        let history = self.keeper.handle.query(|machine, _| machine.copy.history().clone());
-        let history: Result<History, Stopped> = self.keeper.runtime.block_on(history);
-        let history = history.map_err(said)?;
-        if history == *History::LOST {
-            return Err(
-                "this copy is lost, and counts for nothing until it has another's".to_owned()
-            );
-        }
+        let me = self.keeper.me;
+        let trusted = move |it: &Lending| it.is_trusted(me).then(|| it.copy.own_history().clone());
+        let history = self.keeper.query(trusted)?.ok_or_else(|| self.is_lost())?;
         let position = history.stand().position;
+        let is_current = match &self.has {
+            Has::Copy(replica) => replica.checksum() == position.checksum,
+            Has::Program(capture) => capture.position() == position,
+            Has::Nothing => false,
+        };
+        if !is_current {
+            return Err("it has just changed".to_owned());
+        }
+        Ok((self.fill(gathered, position.txid)?, history))
+    }
+
+    /// Completes what was gathered for a backup, with all changes that came before this job.
+    fn snapshot(&mut self, gathered: Gathered, alone: bool) -> Result<Gathered, String> {
+        if let Has::Program(_) = &self.has {
+            self.read_along(Reach::Written)?;
+        }
+        if !alone && self.keeper.query(|machine| machine.copy.is_lost())? {
+            return Err(self.is_lost());
+        }
+        self.fill(gathered, 1)
+    }
+
+    fn is_lost(&self) -> String {
+        format!("{} is not the replicated database on this node", self.keeper.path.display())
+    }
+
+    /// Makes what was gathered the file's current state, which is numbered `txid`.
+    fn fill(&mut self, mut gathered: Gathered, txid: u64) -> Result<Gathered, String> {
         let completed = match &self.has {
-            Has::Copy(replica) if replica.checksum() == position.checksum => {
-                replica.complete(&mut gathered, position.txid)
-            }
-            Has::Program(capture) if capture.position() == position => {
-                capture.complete(&mut gathered)
-            }
-            _ => return Err("it has just changed".to_owned()),
+            Has::Copy(replica) => replica.complete(&mut gathered, txid),
+            Has::Program(capture) => capture.complete(&mut gathered),
+            Has::Nothing => return Err(self.keeper.why_unusable()),
         };
         self.damaged |=
             matches!(&completed, Err(error) if error.kind() == io::ErrorKind::InvalidData);
-        completed.map_err(said)?;
-        Ok((gathered, history))
+        completed.map(|()| gathered).map_err(said)
     }
 
     /// What there is to do now and then.

@@ -13,12 +13,12 @@ use std::sync::mpsc::Sender;
 use bytes::Bytes;
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Through, Time};
 use quorate_core::replication::{
-    Command, Event, InSync, Message, Position, Record, Registered, Replication, Stand, Why,
+    Command, Event, History, InSync, Message, Position, Record, Registered, Replication, Stand, Why,
 };
 use quorate_runtime_tokio::edge::{Actions, Edge};
 use quorate_runtime_tokio::frame::{Codec, Lane, WireError, decode, encode};
 use tokio::sync::watch;
-use tracing::{info, warn};
+use tracing::info;
 
 use super::job::Job;
 
@@ -30,6 +30,25 @@ const MAX_WAITING_BYTES: usize = 256 << 20;
 pub(super) struct Lending {
     pub(super) copy: Replication,
     pub(super) lent: bool,
+    /// The history that [`Order::Lose`] has discarded, unless the replica was lost already.
+    pub(super) before_loss: Option<History>,
+}
+
+impl Lending {
+    /// Whether the file counts. That of a lost replica does only where the in-sync set has no other to compare it with.
+    pub(super) fn is_trusted(&self, me: NodeId) -> bool {
+        let entry = self.copy.registered().in_sync.as_ref();
+        !self.copy.is_lost() || entry.is_some_and(|entry| entry.members.iter().eq([&me]))
+    }
+
+    /// An empty change under the primary's token, if its last change has none: the first state, or one that was found in the
+    /// file. Histories cannot identify such a change, so a replica that stood there would later be taken for diverged.
+    fn stamp(&self) -> Option<Command> {
+        let Stand { token, position: Position { txid, checksum } } = self.copy.stand();
+        let is_due = self.copy.writes_under().is_some() && token == 0 && txid > 0;
+        let position = Position { txid: txid + 1, checksum };
+        is_due.then(|| Command::Changed { position, body: Bytes::new() })
+    }
 }
 
 /// What is asked of it.
@@ -40,6 +59,8 @@ pub(super) enum Order {
     Lend(u64),
     /// No program has it, and all that one left is known.
     Back,
+    /// The file is gone or has other contents. No change is accepted until the replica is opened again.
+    Lose,
 }
 
 impl Machine for Lending {
@@ -67,13 +88,22 @@ impl Machine for Lending {
                 self.lent |= self.copy.writes_under() == Some(token);
                 return;
             }
+            Input::Command(Order::Lose) => {
+                self.before_loss = (!self.copy.is_lost()).then(|| self.copy.history().clone());
+                self.lent = true;
+                Input::Command(Command::Lost)
+            }
             Input::Command(Order::Back) => {
                 self.lent = false;
                 return;
             }
         };
         let (message, record, event) = (|message| message, |record| record, |event| event);
-        self.copy.handle(cx, input, &mut Through { fx, message, record, event });
+        let fx = &mut Through { fx, message, record, event };
+        self.copy.handle(cx, input, fx);
+        if let Some(stamp) = self.stamp() {
+            self.copy.handle(cx, Input::Command(stamp), fx);
+        }
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -175,7 +205,7 @@ impl CopyEdge {
         }
     }
 
-    fn leads_to(&mut self, Position { txid, checksum }: Position) {
+    pub(super) fn leads_to(&mut self, Position { txid, checksum }: Position) {
         if txid > 0 && self.known.back() != Some(&checksum) {
             self.known.push_back(checksum);
             if self.known.len() > KNOWN {
@@ -212,7 +242,6 @@ impl Edge for CopyEdge {
                 told.lead = Some(Lead::Deposed);
             }
             Event::Short { have, want } => {
-                warn!(have, want, "commits wait: there are too few copies of the database");
                 told.short = Some((have, want));
             }
             Event::Replaced { from, to, aside } => {

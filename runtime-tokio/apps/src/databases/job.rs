@@ -29,4 +29,10 @@ pub(super) enum Job {
     Put(PathBuf, Reply<()>),
     /// Complete what was gathered for another copy, and say what it leads to.
     Complete(Gathered, Reply<(Gathered, History)>),
+    /// Complete what was gathered for a backup. `alone` if no other node is in the in-sync set.
+    Snapshot { gathered: Gathered, alone: bool, reply: Reply<Gathered> },
+    /// Leave the file in order, and end. `stopped` if the application was stopped or removed.
+    Close { stopped: bool },
+    /// End: the replica has failed.
+    Abort,
 }

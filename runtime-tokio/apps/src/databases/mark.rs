@@ -5,18 +5,34 @@
 //! fetched-SUM.ltx      pages that another copy has sent, until they are applied
 //! unsynced             the program that has the file does not sync each commit
 //! promised             the token below which others are refused, of a copy that has begun anew
+//! before-loss          the history that a lost replica had, in case its file comes back
+//! recovered            that history after the file has come back: the log continues it
+//! closed, offline      the file that a closed replica left, and what happened to it since (see `offline`)
+//! ownership, created   owner and mode on the primary, and the directories that this node created (see `ownership`)
 //! ```
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use quorate_core::replication::Position;
+use quorate_core::replication::{History, Position};
+use quorate_runtime_tokio::storage::FILE_NAME;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 const APPLIED: &str = "applied";
 const UNSYNCED: &str = "unsynced";
 /// With this file a copy begins anew: it has the token below which others are refused.
 const ANEW: &str = "anew";
+const PROMISED: &str = "promised";
+const BEFORE_LOSS: &str = "before-loss";
+const RECOVERED: &str = "recovered";
+pub(super) const CLOSED: &str = "closed";
+pub(super) const OFFLINE: &str = "offline";
+pub(super) const OWNERSHIP: &str = "ownership";
+pub(super) const CREATED: &str = "created";
+/// The files that stay when a replica begins anew.
+const LASTING: [&str; 7] = [ANEW, PROMISED, BEFORE_LOSS, RECOVERED, OFFLINE, OWNERSHIP, CREATED];
 
 /// What there is to say where commits are made without a sync, or by who is not held back.
 pub(super) const ESCAPES: &str = "the last commits were copied, but whoever made them did not wait for that, and may lose them if this \
@@ -43,7 +59,7 @@ impl Mark {
         if is_unsynced(folder) {
             fs::remove_file(folder.join(UNSYNCED))?;
         }
-        fs::remove_file(folder.join(APPLIED))?;
+        remove(&folder.join(APPLIED))?;
         File::open(folder)?.sync_all()
     }
 }
@@ -70,6 +86,27 @@ fn put(folder: &Path, name: &str, text: &str) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
+/// Replaces a file atomically and durably.
+pub(super) fn write_json(folder: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
+    put(folder, name, &serde_json::to_string(value)?)
+}
+
+/// `None` if the file is missing or damaged.
+pub(super) fn read_json<T: DeserializeOwned>(folder: &Path, name: &str) -> io::Result<Option<T>> {
+    match fs::read(folder.join(name)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => Ok(serde_json::from_slice(&text?).ok()),
+    }
+}
+
+/// Removes a file, if it exists.
+pub(super) fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
 /// Where it is said up to which record a copy has all.
 pub(crate) fn read_mark(folder: &Path) -> io::Result<Option<Mark>> {
     let text = match fs::read_to_string(folder.join(APPLIED)) {
@@ -84,19 +121,67 @@ pub(crate) fn read_mark(folder: &Path) -> io::Result<Option<Mark>> {
     Ok(Some(Mark { applied, page_size: page_size as u32, checksum }))
 }
 
-/// Has the copy begin anew when it is opened next, and refuse all tokens below this one.
-pub(crate) fn begin_anew(folder: &Path, promised: u64) -> io::Result<()> {
+/// How a replica begins after its log has been discarded.
+#[derive(Debug)]
+pub(super) enum Reset {
+    /// As lost. It had this history, if that is known.
+    Lost(Option<History>),
+    /// With the history that it had before it was lost.
+    Recovered(History),
+}
+
+/// Discards the replica's log when it is opened next. It goes on refusing tokens below `promised`.
+pub(super) fn reset(folder: &Path, promised: u64, reset: &Reset) -> io::Result<()> {
+    remove(&folder.join(RECOVERED))?;
+    match reset {
+        Reset::Lost(None) => remove(&folder.join(BEFORE_LOSS))?,
+        Reset::Lost(Some(history)) => write_json(folder, BEFORE_LOSS, history)?,
+        Reset::Recovered(history) => write_json(folder, RECOVERED, history)?,
+    }
     put(folder, ANEW, &promised.to_string())
 }
 
-/// Removes what is left of a copy that begins anew. The token below which it refuses others all the same, if it ever began anew.
-pub(crate) fn clear(folder: &Path) -> io::Result<Option<u64>> {
-    let (anew, promised) = (folder.join(ANEW), folder.join("promised"));
+/// Whether the log is about to be discarded.
+pub(super) fn is_reset(folder: &Path) -> bool {
+    folder.join(ANEW).exists()
+}
+
+/// Makes a replica without a log a lost one. Its disk may have been emptied while the registry still counts on it, so a file at
+/// the database's path proves nothing.
+pub(super) fn distrust_if_new(folder: &Path) -> io::Result<()> {
+    if folder.join(FILE_NAME).exists() || is_reset(folder) {
+        return Ok(());
+    }
+    let promised = clear(folder)?.unwrap_or(0);
+    reset(folder, promised, &Reset::Lost(None))
+}
+
+/// The history that a lost replica had.
+pub(super) fn history_before_loss(folder: &Path) -> io::Result<Option<History>> {
+    read_json(folder, BEFORE_LOSS)
+}
+
+/// Removes that history durably, and returns it.
+pub(super) fn take_history_before_loss(folder: &Path) -> io::Result<Option<History>> {
+    let history = history_before_loss(folder)?;
+    remove(&folder.join(BEFORE_LOSS))?;
+    File::open(folder)?.sync_all()?;
+    Ok(history)
+}
+
+/// The history that the log continues, if the replica was recovered.
+pub(super) fn recovered_history(folder: &Path) -> io::Result<Option<History>> {
+    read_json(folder, RECOVERED)
+}
+
+/// Carries out a [`reset`]. Returns the token below which the replica refuses others, if it has ever been reset.
+pub(super) fn clear(folder: &Path) -> io::Result<Option<u64>> {
+    let (anew, promised) = (folder.join(ANEW), folder.join(PROMISED));
     if anew.exists() {
         for file in fs::read_dir(folder)? {
-            let path = file?.path();
-            if path != anew && path != promised {
-                fs::remove_file(path)?;
+            let file = file?;
+            if LASTING.iter().all(|name| file.file_name() != *name) {
+                fs::remove_file(file.path())?;
             }
         }
         fs::rename(anew, &promised)?;

@@ -3,26 +3,31 @@
 //!
 //! ```text
 //! DATA/apps/NAME/past/DB/      the folder, in the format of backups
+//! DATA/apps/NAME/past/DB/timeline   for which times its states are valid
 //! ```
 
 use std::fs::{self, File};
 use std::future::pending;
-use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
+use quorate_core::apps::record::Synced;
+use quorate_core::apps::words::Id;
 use quorate_core::replication::Position;
 use quorate_database::{Folder, Gathered, Past, Retention};
-use tokio::sync::watch;
+use quorate_runtime_tokio::host::wall;
+use quorate_runtime_tokio::node::cluster::{Cluster, Read};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::beside::Copying;
-use super::file::Found;
+use super::host::{CopyEdge, Lending};
 use super::job::Job;
 use super::pages::room;
-use super::{House, Which, ask, said};
+use super::timeline::{Check, Timeline};
+use super::{ask, blocking, mark, said};
+use crate::guard::boot_ns;
 
 /// So often it is looked whether the database has changed.
 const EVERY: Duration = Duration::from_secs(10);
@@ -31,36 +36,52 @@ const TIDY: Duration = Duration::from_secs(60);
 /// Of the disk this part stays free for the database itself.
 const FREE: u64 = 10;
 
-/// Where it is kept.
-pub(super) fn folder(house: &House, which: &Which) -> PathBuf {
-    house.folder.join(which.app.as_str()).join("past").join(which.name.as_str())
+/// How often a replica that is not in sync looks whether it is.
+const UNTIL_IN_SYNC: Duration = Duration::from_millis(100);
+const TIMELINE: &str = "timeline";
+
+/// The timeline in a folder. Without one, all states up to `legacy` are of an earlier version.
+pub(super) fn timeline(folder: &Path, legacy: u64) -> Result<Timeline, String> {
+    let timeline = mark::read_json(folder, TIMELINE).map_err(said)?;
+    Ok(timeline.unwrap_or_else(|| Timeline::new(legacy)))
+}
+
+fn open(path: &Path) -> Result<Past, String> {
+    let past = Folder::open(path).and_then(Past::open).map_err(said)?;
+    mark::write_json(path, TIMELINE, &timeline(path, past.last())?).map_err(said)?;
+    Ok(past)
 }
 
 impl Copying<'_> {
     /// Goes on as long as the copy is open.
-    pub(super) async fn remember(&self, mut file: watch::Receiver<Found>) {
+    pub(super) async fn remember(&self, cluster: &Cluster) {
         if self.which.keep.is_zero() {
             return pending().await;
         }
         let (mut past, mut known, mut last) = (None, None, String::new());
-        let mut tidied = Instant::now();
-        while file.wait_for(|found| found.there).await.is_ok() {
-            let Ok(now) = self.handle.query(|machine, _| machine.copy.stand().position).await
-            else {
-                return;
+        let (mut tidied, mut checked_ns) = (Instant::now(), None);
+        loop {
+            let Some(now) = self.position_if_in_sync(cluster).await else {
+                checked_ns = None;
+                sleep(UNTIL_IN_SYNC).await;
+                continue;
             };
-            let done = match known == Some(now) {
-                true => Ok(()),
-                false => self.look(&mut past).await,
-            };
-            match done {
-                Ok(()) => (known, last) = (Some::<Position>(now), String::new()),
-                Err(why) if why != last => {
-                    let file = self.which.path.display();
-                    warn!(%file, why, "what the database was is not kept");
-                    last = why;
+            let before_ns = checked_ns.take();
+            let done = async {
+                if past.is_none() || known != Some(now) {
+                    self.look(&mut past).await?;
                 }
-                Err(_) => {}
+                self.confirm(past.as_ref().map_or(0, Past::last), now, before_ns).await
+            };
+            match done.await {
+                Ok(at_ns) => (known, checked_ns, last) = (Some(now), Some(at_ns), String::new()),
+                Err(why) => {
+                    if why != last {
+                        let file = self.which.path.display();
+                        warn!(%file, why, "the database's history is not recorded");
+                    }
+                    (past, last) = (None, why);
+                }
             }
             if tidied.elapsed() >= TIDY {
                 tidied = Instant::now();
@@ -70,17 +91,45 @@ impl Copying<'_> {
         }
     }
 
+    /// The replica's position, if it has every acknowledged commit. The registry is asked: a node that is cut off does not know.
+    async fn position_if_in_sync(&self, cluster: &Cluster) -> Option<Position> {
+        let me = self.house.node.id();
+        let look = move |machine: &Lending, _: &mut CopyEdge| {
+            let entry = machine.copy.registered().in_sync.as_ref();
+            let counts = entry.is_some_and(|entry| entry.members.contains(&me));
+            (counts && !machine.copy.is_lost()).then(|| machine.copy.stand().position)
+        };
+        self.handle.query(look).await.ok()?.filter(|_| self.found.borrow().there)?;
+        let item = cluster.get(self.which.key(), Read::Linearizable).await.ok()?.1?;
+        let synced: Synced = serde_json::from_slice(&item.value).ok()?;
+        self.handle.query(look).await.ok()?.filter(|_| synced.members.contains(&Id(me)))
+    }
+
+    /// Records that the database is in this state now. Returns the monotonic time.
+    async fn confirm(
+        &self,
+        state: u64,
+        at: Position,
+        before_ns: Option<u64>,
+    ) -> Result<u64, String> {
+        let (now_ns, now_ms, folder) = (boot_ns(), wall().0, self.which.past.clone());
+        let elapsed_ms = before_ns.map(|before| now_ns.saturating_sub(before) / 1_000_000);
+        let check = Check { now_ms, elapsed_ms, state, position: (at.txid, at.checksum) };
+        blocking(move || {
+            let mut timeline = timeline(&folder, 0)?;
+            timeline.observe(check);
+            mark::write_json(&folder, TIMELINE, &timeline).map(|()| now_ns).map_err(said)
+        })
+        .await
+    }
+
     /// Adds what has changed.
     async fn look(&self, past: &mut Option<Past>) -> Result<(), String> {
-        let path = folder(self.house, self.which);
-        let open = move |past: Option<Past>| match past {
-            Some(past) => Ok(past),
-            None => Folder::open(&path).and_then(Past::open),
-        };
+        let path = self.which.past.clone();
         let (before, now) = (past.take(), ask(self.jobs, Job::Sums).await?);
-        let (database, kept) = (self.which.path.clone(), self.folder.join("past.tmp"));
+        let (database, kept) = (self.which.path.clone(), self.which.folder.join("past.tmp"));
         let gather = move || {
-            let past = open(before).map_err(said)?;
+            let past = before.map_or_else(|| open(&path), Ok)?;
             let theirs = past.pages();
             let differs = |(at, sum): &(usize, &u64)| theirs.sums.get(*at) != Some(sum);
             let pages = now.sums.iter().enumerate().filter(differs).count() as u64;
@@ -99,7 +148,8 @@ impl Copying<'_> {
             Ok((past, gathered.map_err(said)?))
         };
         let (mut found, gathered) = blocking(gather).await?;
-        let (gathered, _) = ask(self.jobs, |reply| Job::Complete(gathered, reply)).await?;
+        let gathered =
+            ask(self.jobs, |reply| Job::Snapshot { gathered, alone: false, reply }).await?;
         let add = move || found.add(gathered).map(|()| found).map_err(said);
         *past = Some(blocking(add).await?);
         Ok(())
@@ -118,10 +168,4 @@ impl Copying<'_> {
             }
         }
     }
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    spawn_blocking(work).await.map_err(io::Error::from).map_err(said)?
 }

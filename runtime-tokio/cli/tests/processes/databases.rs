@@ -12,6 +12,8 @@ use serde_json::{Value as Json, json};
 use crate::cluster::three;
 use crate::process::Place;
 
+mod lifecycle;
+
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Notes which rows it finds, and then each row once it is told that this is committed.

@@ -1,15 +1,19 @@
 //! Having an application's database be what it was at a time, or what is in a file.
 //!
-//! That is done where the program runs, since all copies follow that one. What it was before is set aside there.
+//! While the application runs, that is done on its node, since all replicas follow that one. Otherwise any node that may run it
+//! can do it, and becomes the primary. What the database was before is set aside.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_app_host::{Database, Lacking, Source};
-use quorate_core::apps::record::{App, State, View};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::placement::explain;
+use quorate_core::apps::record::{App, Moved, State, View};
+use quorate_core::apps::replicas::Replicas;
+use quorate_core::apps::words::{Id, Name};
 use tokio::time::timeout;
 
+use super::standing::Called;
 use super::{Apps, WAIT_MAX, called, missing};
 use crate::date::{now_ms, utc};
 use crate::protocol::app::{AppAnswer, RestoreDoc};
@@ -46,13 +50,38 @@ impl Apps<'_> {
         let view = self.view().await?;
         let app = view.app(name).ok_or_else(|| missing(name))?;
         let database = which(name, app, database)?;
-        self.is_here(&view, name, app).await?;
-        let here = self.hosted.apps.iter().flat_map(|apps| apps.databases(name));
-        let copy = here.into_iter().find(|copy| copy.name() == database);
-        let copy = copy.ok_or_else(|| refused(format!("this node has no copy of `{database}`")))?;
-        let doc = document(name, &copy, &source).await?;
+        let called = called(self.hosted).await?;
+        let is_running = self.runs_here(&view, &called, name, app)?;
+        let copy = self.hosted.apps.as_ref().and_then(|it| it.database(&app.definition, database));
+        let copy = copy.ok_or_else(|| {
+            refused("this node runs no applications: run the command on one that was started with `--apps`")
+        })?;
+        if !is_running {
+            self.may_take_over(&view, &called, app, database)?;
+        }
+        let me = self.hosted.node.id();
+        let others = Replicas::of(&view, name, database).in_sync().filter(|node| *node != me);
+        let others: Vec<String> = others.map(|node| called.node(node)).collect();
+        let doc = document(name, &copy, &source, &others).await?;
         if !yes {
             return self.send(AppAnswer::Restores(doc)).await;
+        }
+        let patience = WAIT_MAX + Duration::from_millis(app.definition.stop_within.0);
+        if !is_running {
+            copy.restore_offline(source, patience).await.map_err(refused)?;
+            // Only this node has the database now. A new build clears earlier failures.
+            let is_placed = view.table(name).contains(&Id(me));
+            self.write(name, |known, at| {
+                let known = known.ok_or_else(|| missing(name))?;
+                let moved =
+                    Some(Moved { to: Id(me), at }).filter(|_| !is_placed || known.moved.is_some());
+                Ok(App { build: at, moved, ..known })
+            })
+            .await?;
+            let note = app.stopped.then(|| {
+                format!("it is stopped, and only this node has the restored database until `quorate app start {name}`")
+            });
+            return self.done(name, "restored", note).await;
         }
         let ended = copy.wish(source).await.map_err(refused)?;
         let restarted = self.write(name, |known, revision| {
@@ -62,7 +91,6 @@ impl Apps<'_> {
             copy.forget_wish();
             return Err(failure);
         }
-        let patience = WAIT_MAX + Duration::from_millis(app.definition.stop_within.0);
         match timeout(patience, ended).await {
             Ok(Ok(Ok(()))) => self.done(name, "restored", None).await,
             Ok(Ok(Err(why))) => Err(refused(format!("`{database}` is as it was: {why}"))),
@@ -76,41 +104,65 @@ impl Apps<'_> {
         }
     }
 
-    /// Refuses where another node runs it, or none.
-    async fn is_here(&self, view: &View, name: &Name, app: &App) -> Result<(), Failure> {
-        if app.zone.as_ref().is_some_and(|zone| !zone.owns()) {
+    /// Whether the application runs on this node; `false` if it runs nowhere. Refuses if it runs elsewhere.
+    fn runs_here(
+        &self,
+        view: &View,
+        called: &Called,
+        name: &Name,
+        app: &App,
+    ) -> Result<bool, Failure> {
+        if app.zone.as_ref().is_some_and(|zone| !zone.runs()) {
             let message = format!("`{name}` is another zone's: give the command there");
             return Err(refused(message));
         }
-        if app.stopped {
+        let holders = view.reports(name).filter_map(|(node, it)| Some((it.token?, node, it.state)));
+        match holders.max().filter(|_| !app.stopped) {
+            None => Ok(false),
+            Some((_, _, State::Waiting)) => Err(refused(format!(
+                "`{name}` waits for another application: `quorate app stop {name}`, restore, and start it again"
+            ))),
+            Some((_, node, _)) if node == self.hosted.node.id() => Ok(true),
+            Some((_, node, _)) => Err(refused(format!(
+                "`{name}` runs on {}, and the other replicas follow that one: give the command there, or \
+                 `quorate app stop {name}` first",
+                called.node(node)
+            ))),
+        }
+    }
+
+    /// Refuses if the application could not start on this node, which will be the only one that has the database.
+    fn may_take_over(
+        &self,
+        view: &View,
+        called: &Called,
+        app: &App,
+        database: &Name,
+    ) -> Result<(), Failure> {
+        let (name, me) = (&app.definition.name, self.hosted.node.id());
+        let judged = explain(view, name).into_iter().find(|judged| judged.node == me);
+        let barred = judged.iter().flat_map(|judged| &judged.reasons).find(|it| it.bars);
+        // A node that has just started may not have announced itself yet.
+        if let Some(reason) = barred.filter(|_| view.is_up(me)) {
             let message = format!(
-                "`{name}` is stopped, so that no node has its database: `quorate app start {name}` first"
+                "this node may not run `{name}` ({}): give the command on one that may",
+                reason.text
             );
             return Err(refused(message));
         }
-        let me = self.hosted.node.id();
-        let holder = view.reports(name).filter_map(|(node, it)| Some((it.token?, node))).max();
-        // One that was given up begins again where it is to run.
-        let first = || {
-            let failed = view.reports(name).any(|(_, it)| it.state == State::Failed);
-            view.table(name).first().filter(|_| failed).map(|id| id.0)
-        };
-        match holder.map(|(_, node)| node).or_else(first) {
-            Some(node) if node == me => Ok(()),
-            Some(node) => {
-                let node = called(self.hosted).await?.node(node);
-                let message = format!(
-                    "`{name}` runs on {node}, and the other copies follow that one: give the command there"
-                );
-                Err(refused(message))
-            }
-            None => {
-                let message = format!(
-                    "no node runs `{name}` now, so that none may change its database: `quorate app status {name}` says why"
-                );
-                Err(refused(message))
+        for other in app.definition.database.keys().filter(|other| *other != database) {
+            let replicas = Replicas::of(view, name, other);
+            let has =
+                |node: &_| view.is_up(*node) && replicas.report(*node).is_none_or(|it| !it.lost);
+            let having: Vec<_> = replicas.in_sync().filter(has).collect();
+            if let Some(node) = having.first().filter(|_| !having.contains(&me)) {
+                let node = called.node(*node);
+                return Err(refused(format!(
+                    "this node lacks the database `{other}`, which `{name}` needs too: give the command on {node}"
+                )));
             }
         }
+        Ok(())
     }
 }
 
@@ -135,7 +187,12 @@ fn which<'a>(name: &Name, app: &'a App, asked: Option<&'a Name>) -> Result<&'a N
 }
 
 /// What would become of it.
-async fn document(name: &Name, copy: &Database, source: &Source) -> Result<RestoreDoc, Failure> {
+async fn document(
+    name: &Name,
+    copy: &Database,
+    source: &Source,
+    others: &[String],
+) -> Result<RestoreDoc, Failure> {
     let (name, database) = (name.to_string(), copy.name().to_string());
     let at_ms = match source {
         Source::File(path) => {
@@ -157,11 +214,31 @@ async fn document(name: &Name, copy: &Database, source: &Source) -> Result<Resto
     if *at_ms > now_ms() {
         return Err(Failure::new(Code::Usage, format!("{} is still to come", utc(*at_ms))));
     }
+    let (before, after) = copy.kept_around(*at_ms).await;
+    let elsewhere = match others {
+        [] => String::new(),
+        _ => format!(
+            ". Each node keeps its own history, so try {}: `quorate app stop {name}`, and give the command there",
+            others.join(" or ")
+        ),
+    };
     let kept = copy.kept_at(*at_ms).await.map_err(|lacking| match lacking {
-        Lacking::Earlier(Some(earliest)) => {
+        Lacking::Earlier(Some(earliest)) if *at_ms < earliest => {
             let message = format!(
-                "nobody knows what `{database}` was then: on this node it is kept since {}",
+                "this node does not know what `{database}` was then: its history is kept since {}{elsewhere}",
                 utc(earliest)
+            );
+            Failure::new(Code::NotFound, message)
+        }
+        Lacking::Earlier(Some(_)) => {
+            let closest: Vec<String> = before.into_iter().chain(after).map(utc).collect();
+            let closest = match closest.is_empty() {
+                true => String::new(),
+                false => format!(". The closest that it has: {}", closest.join(", ")),
+            };
+            let message = format!(
+                "this node does not know what `{database}` was then: it was down or out of sync, the application was \
+                 stopped, or the clock was stepped{closest}{elsewhere}"
             );
             Failure::new(Code::NotFound, message)
         }

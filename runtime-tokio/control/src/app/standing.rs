@@ -2,15 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::apps::definition::Database;
 use quorate_core::apps::placement::explain;
-use quorate_core::apps::record::{App, CopyReport, Report, State, View};
+use quorate_core::apps::record::{App, Report, State, View};
 use quorate_core::apps::words::{Id, Mode, Name};
 use quorate_core::apps::zone::Zone;
 use quorate_core::machine::NodeId;
 
-use super::{after, ring};
-use crate::protocol::app::{AppDoc, CopyDoc, DatabaseDoc, InstanceDoc};
+use super::{after, replicas, ring};
+use crate::protocol::app::{AppDoc, InstanceDoc};
 
 /// What nodes are called in sentences.
 #[derive(Debug, Default)]
@@ -72,7 +71,12 @@ pub(super) fn standing(view: &View, called: &Called, name: &Name, app: &App) -> 
         help,
         instances: reports.iter().map(|(node, report)| instance(app, *node, report)).collect(),
         databases: match app.has_copies() {
-            true => app.definition.database.iter().map(|of| database(view, name, of)).collect(),
+            true => app
+                .definition
+                .database
+                .iter()
+                .map(|of| replicas::database(view, name, of))
+                .collect(),
             false => Vec::new(),
         },
         ring: ring::standing(view, name),
@@ -112,39 +116,6 @@ pub(super) fn alone(name: &Name, app: &App, me: NodeId, here: Option<&Report>) -
         ring: None,
         down: Vec::new(),
         warnings: Vec::new(),
-    }
-}
-
-/// How the copies of a database stand.
-fn database(view: &View, app: &Name, (name, database): (&Name, &Database)) -> DatabaseDoc {
-    let synced = view.synced(app, name);
-    let writes = synced.map(|synced| synced.primary.0);
-    let told: BTreeMap<NodeId, &CopyReport> = view.copies(app, name).collect();
-    let behind = writes.and_then(|node| told.get(&node)).map(|report| &report.behind);
-    let members = synced.into_iter().flat_map(|synced| &synced.members).map(|id| id.0);
-    let mut nodes: BTreeSet<NodeId> = members.clone().chain(told.keys().copied()).collect();
-    nodes.extend(view.table(app).iter().map(|id| id.0));
-    let copy = |node: NodeId| CopyDoc {
-        node: node.to_string(),
-        state: match () {
-            () if writes == Some(node) => "writes",
-            () if members.clone().any(|member| member == node) => "in_sync",
-            () => "behind",
-        }
-        .to_owned(),
-        lacks: behind.and_then(|behind| behind.get(&Id(node)).copied()),
-        why: match told.get(&node) {
-            Some(report) => report.why.clone(),
-            None if view.is_up(node) => String::new(),
-            None => "the node is away, or runs no applications".to_owned(),
-        },
-        aside: told.get(&node).map_or_else(String::new, |report| report.aside.clone()),
-    };
-    DatabaseDoc {
-        name: name.to_string(),
-        path: database.path.clone(),
-        wanted: u64::from(database.copies),
-        copies: nodes.into_iter().map(copy).collect(),
     }
 }
 
@@ -198,8 +169,9 @@ impl Told<'_> {
             return say("failing", why, format!("`quorate app logs {name} --on {node}`"));
         }
         let stands = first(State::Starting).is_none() && first(State::Stopping).is_none();
-        if let Some((why, help)) = self.lacks_database().filter(|_| stands) {
-            return say("waiting", why, help.to_owned());
+        let obstacle = replicas::obstacle(self.view, self.app, &|node| self.called.node(node));
+        if let Some((why, help)) = obstacle.filter(|_| stands) {
+            return say("waiting", why, help);
         }
         if let Some((_, report)) = first(State::Waiting) {
             if let Some(other) = after::unknown(self.view, &self.app.definition).next() {
@@ -264,24 +236,6 @@ impl Told<'_> {
         let (node, report) = copies.find(|(_, report)| report.waits)?;
         let why = format!("on {}, {}", self.called.node(node), report.why);
         Some((why, report.behind.is_empty()))
-    }
-
-    /// What is wrong with its databases, and what helps.
-    fn lacks_database(&self) -> Option<(String, &'static str)> {
-        let databases = self.app.definition.database.keys();
-        let copies = databases.flat_map(|database| self.view.copies(self.name, database));
-        // That one node has none says little where another has one that cannot be used.
-        let wrong = copies.filter(|(_, report)| !report.why.is_empty());
-        let (node, report) = wrong.min_by_key(|(_, report)| report.absent)?;
-        let node = self.called.node(node);
-        let why = format!("its database cannot be used on {node}: {}", report.why);
-        let help = if report.absent {
-            "run the program once by hand on one node, so that it makes its database, and set that to WAL mode; or copy \
-             one there. It is looked at again every second"
-        } else {
-            "it is looked at again every second: once one node has it, in WAL mode, the program starts there"
-        };
-        Some((why, help))
     }
 
     /// Whether a pool has fewer places than it wants.

@@ -4,18 +4,18 @@
 //! a backup that somebody has copied there meanwhile would take back what others were told is committed. It is compared with the
 //! other copies like one that is damaged, and set aside. Who does want it says so, and it is put in place here.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_core::replication::{Command, Position, Stand};
+use quorate_core::replication::{Command, History, Position, Stand};
 use quorate_database::{Error, Reach, Replica, goes_on_from};
-use quorate_runtime_tokio::host::wall;
 
 use super::{Done, Has, Keeper, Keeping, said};
-use crate::databases::aside;
 use crate::databases::host::{CopyEdge, Lending, Order};
-use crate::databases::mark::{self, Mark, is_unsynced};
+use crate::databases::mark::{self, Mark, Reset, is_unsynced};
+use crate::databases::offline::{self, Change};
+use crate::databases::{aside, ownership};
 
 impl Keeping {
     /// Whether what is there may be what the program has left that wrote last.
@@ -24,6 +24,11 @@ impl Keeping {
         let look =
             |machine: &Lending, edge: &mut CopyEdge| (machine.copy.is_lost(), edge.known.clone());
         let (lost, known) = keeper.runtime.block_on(keeper.handle.query(look)).map_err(said)?;
+        if let Some(Change::Edited { base }) = offline::change(&keeper.folder).map_err(said)?
+            && base.is_none_or(|base| known.back() == Some(&base))
+        {
+            return Ok(true);
+        }
         // A program that does not sync its commits may have made any number of them since. And where each commit is on this node alone,
         // nobody could say more.
         let knows = keeper.copies > 1 && !is_unsynced(&keeper.folder);
@@ -42,45 +47,86 @@ impl Keeping {
     /// counts, if there is one. What is there stays until then, and is set aside. That old tokens are refused stays too. What
     /// there is to say.
     pub(super) fn begin_anew(&self) -> Result<String, String> {
-        let Keeper { path, folder, handle, runtime, .. } = &self.keeper;
-        // Nobody is to count on it from now on.
-        self.keeper.order(Order::Copy(Command::Lost))?;
-        let promised = handle.query(|machine, _| machine.copy.promised());
-        let promised = runtime.block_on(promised).map_err(said)?;
-        mark::begin_anew(folder, promised).map_err(said)?;
-        let path = path.display();
-        Ok(format!(
-            "{path} was changed or removed by somebody else, or by its disk, and is compared with other nodes"
-        ))
+        self.reset(Reset::Lost)?;
+        let path = self.keeper.path.display();
+        Ok(match self.keeper.path.exists() {
+            true => format!(
+                "{path} was changed from outside or is damaged, and is compared with the other replicas"
+            ),
+            false => format!("{path} does not exist"),
+        })
+    }
+
+    /// Takes the replica out of service, and has its log discarded when it is opened next. `how` gets the history that it had
+    /// when it was last intact.
+    fn reset(&self, how: impl FnOnce(Option<History>) -> Reset) -> Done {
+        let Keeper { folder, .. } = &self.keeper;
+        // First of all: after a crash, a history of an earlier loss must not be taken for this one's.
+        let earlier = mark::take_history_before_loss(folder).map_err(said)?;
+        self.keeper.order(Order::Lose)?;
+        let look = |machine: &Lending| (machine.copy.promised(), machine.before_loss.clone());
+        let (promised, before) = self.keeper.query(look)?;
+        mark::reset(folder, promised, &how(before.or(earlier))).map_err(said)
+    }
+
+    /// Fails, to be opened again as intact, if a lost replica's file is exactly what it was before: the path was mistyped, or a
+    /// volume was not mounted. A lost replica acknowledges nothing, so it has missed no commit while it was in the in-sync set.
+    fn recover_if_back(&self, checksum: u64) -> Done {
+        let is_it = |history: &History| history.stand().position.checksum == checksum;
+        let before = mark::history_before_loss(&self.keeper.folder).map_err(said)?;
+        if !before.as_ref().is_some_and(is_it) {
+            return Ok(());
+        }
+        // Another replica's state may have arrived since.
+        self.reset(|history| match history {
+            Some(history) if is_it(&history) => Reset::Recovered(history),
+            other => Reset::Lost(other),
+        })?;
+        self.keeper.resolve_edit()?;
+        Err(format!("{} is back, and is opened again", self.keeper.path.display()))
+    }
+
+    /// Forgets that the file was written to by hand if its contents are the same.
+    pub(super) fn resolve_if_unchanged(&self) -> Done {
+        if !self.keeper.found.borrow().edited {
+            return Ok(());
+        }
+        let is_known = |it: &Lending| !it.copy.is_lost() && it.copy.stand().token != 0;
+        if self.keeper.query(is_known)? { self.keeper.resolve_edit() } else { Ok(()) }
     }
 
     /// Takes the file from whoever wrote to it last. What was not known of it becomes a change.
     pub(super) fn take_back(&mut self) -> Done {
-        let (stand, _) = self.keeper.stand()?;
-        let taken = match Replica::take(&self.keeper.path) {
-            Err(error) => {
-                let lost = self.keeper.handle.query(|machine, _| machine.copy.is_lost());
-                let lost = self.keeper.runtime.block_on(lost).map_err(said)?;
-                if !lost || matches!(error, Error::Locked { .. }) {
-                    return Err(said(error));
-                }
-                // Another copy takes its place, if there is one.
-                let why = said(error);
-                self.keeper.found.send_if_modified(|found| {
-                    let before = std::mem::replace(&mut found.why, why);
-                    before != found.why
-                });
-                None
+        let (stand, lost) = self.keeper.query(|it| (it.copy.stand(), it.copy.is_lost()))?;
+        let (taken, why) = match Replica::take(&self.keeper.path) {
+            Err(error) if !lost || matches!(error, Error::Locked { .. }) => {
+                return Err(said(error));
             }
-            Ok(taken) => taken,
+            // Another replica takes its place, if there is one.
+            Err(error) => {
+                if matches!(error, Error::NotADatabase(_) | Error::Damaged { .. }) {
+                    self.keeper.resolve_edit()?;
+                }
+                (None, said(error))
+            }
+            Ok(None) => {
+                self.keeper.resolve_edit()?;
+                (None, String::new())
+            }
+            Ok(taken) => (taken, String::new()),
         };
+        self.keeper.found.send_if_modified(|found| {
+            let before = std::mem::replace(&mut found.why, why);
+            before != found.why
+        });
         match taken {
             None if stand == Stand::default() => {}
-            None => {
-                return Err(self.begin_anew()?);
-            }
+            None => return Err(self.begin_anew()?),
             Some(replica) => {
                 let checksum = replica.checksum();
+                if lost {
+                    self.recover_if_back(checksum)?;
+                }
                 if checksum != stand.position.checksum {
                     let position = Position { txid: stand.position.txid + 1, checksum };
                     self.own.push_back(position);
@@ -91,6 +137,7 @@ impl Keeping {
                 self.applied = self.keeper.stand()?.1;
                 self.unsettled = true;
                 self.settle()?;
+                self.resolve_if_unchanged()?;
                 self.keeper.is_there();
             }
         }
@@ -125,22 +172,15 @@ impl Keeping {
         let Has::Copy(_) = &self.has else {
             return Ok(Err("there is no database yet in whose place it could be put".to_owned()));
         };
-        let path = self.keeper.path.clone();
-        let aside = aside::name(&path, wall().0);
         // From now on it counts as a program's.
         Mark::remove(&self.keeper.folder).map_err(said)?;
         self.has = Has::Nothing;
-        let above = path.parent().unwrap_or(Path::new("/")).to_owned();
-        let done = fs::hard_link(&path, &aside)
-            .and_then(|()| fs::rename(other, &path))
-            .and_then(|()| File::open(above)?.sync_all())
-            .map_err(said);
-        match &done {
-            Ok(()) => self.was_set_aside(aside),
-            // It may be another name of the same file.
-            Err(_) => drop(fs::remove_file(aside)),
+        let path = &self.keeper.path;
+        let done = ownership::copy(path, other).and_then(|()| aside::replace(path, other));
+        if let Ok(Some(aside)) = &done {
+            self.was_set_aside(aside.clone());
         }
         self.take_back()?;
-        Ok(done)
+        Ok(done.map(drop).map_err(said))
     }
 }

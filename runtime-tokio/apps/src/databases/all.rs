@@ -1,0 +1,140 @@
+//! Which databases this node has open: reconciled with the registry after every change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::apps::record::{FileOwner, View};
+use quorate_core::apps::replicas::Replicas;
+use quorate_core::apps::words::Name;
+use quorate_core::machine::NodeId;
+use tokio::sync::watch;
+
+use super::{Database, House, Which};
+use crate::presence::Notes;
+
+/// What a replica knows of its application and of the other replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Context {
+    /// The nodes on which the application is placed.
+    pub(super) peers: BTreeSet<NodeId>,
+    /// Some node has run the application since this replica was opened.
+    pub(super) has_run: bool,
+    /// See [`Replicas::must_wait`].
+    pub(super) must_wait: bool,
+    /// See [`Replicas::are_all_lost`].
+    pub(super) all_lost: bool,
+    /// Owner and mode of the database on the primary, if that is another node.
+    pub(super) ownership: Vec<FileOwner>,
+    /// The replica closes because the application was stopped or removed.
+    pub(super) stopped: bool,
+}
+
+impl Context {
+    fn of(view: &View, which: &Which, me: NodeId) -> Context {
+        let replicas = Replicas::of(view, &which.app, &which.name);
+        let primary = replicas.primary().filter(|primary| *primary != me);
+        let report = primary.and_then(|primary| replicas.report(primary));
+        Context {
+            peers: view.table(&which.app).iter().map(|id| id.0).collect(),
+            has_run: view.reports(&which.app).any(|(_, report)| report.token.is_some()),
+            must_wait: replicas.must_wait(me),
+            all_lost: replicas.are_all_lost(),
+            ownership: report.map(|report| report.ownership.clone()).unwrap_or_default(),
+            stopped: false,
+        }
+    }
+}
+
+/// All databases of which this node has a replica open.
+#[derive(Debug)]
+pub(crate) struct Databases {
+    house: House,
+    notes: Notes,
+    all: BTreeMap<Name, Vec<Database>>,
+    /// The same, for other tasks.
+    shown: watch::Sender<BTreeMap<Name, Vec<Database>>>,
+}
+
+impl Drop for Databases {
+    fn drop(&mut self) {
+        // Receivers keep the last value, which would keep the replicas open.
+        self.shown.send_replace(BTreeMap::new());
+    }
+}
+
+impl Databases {
+    pub(crate) fn new(house: House, notes: Notes) -> Databases {
+        Databases { house, notes, all: BTreeMap::new(), shown: watch::Sender::default() }
+    }
+
+    /// All that there are, now and later.
+    pub(crate) fn shown(&self) -> watch::Receiver<BTreeMap<Name, Vec<Database>>> {
+        self.shown.subscribe()
+    }
+
+    /// Whether this node has those of an application open.
+    pub(crate) fn has(&self, app: &Name) -> bool {
+        self.all.contains_key(app)
+    }
+
+    /// Those of an application, in the order of their names.
+    pub(crate) fn of(&self, app: &Name) -> Vec<Database> {
+        self.all.get(app).cloned().unwrap_or_default()
+    }
+
+    /// Opens the databases that belong on this node, unless they are `held` by another zone, and closes the others.
+    pub(crate) fn align(&mut self, view: &View, held: impl Fn(&Name) -> bool) {
+        let me = self.house.node.id();
+        let mut wanted = BTreeMap::new();
+        let is_at_work = |name: &Name| view.reports(name).any(|(_, report)| report.is_at_work());
+        for (name, app) in view.apps().filter(|(_, app)| !app.definition.database.is_empty()) {
+            let is_placed = view.table(name).iter().any(|id| id.0 == me);
+            // An in-sync replica stays open until the primary has taken it out of the set.
+            let mut databases = app.definition.database.keys();
+            let is_in_sync = databases.any(|of| Replicas::of(view, name, of).is_in_sync(me));
+            // A program that is stopping may commit until it has exited.
+            let is_ours = app.has_copies() || is_at_work(name);
+            if is_ours && !held(name) && (is_placed || is_in_sync) {
+                wanted.insert(name.clone(), &app.definition);
+            }
+        }
+        let is_gone = |name: &Name| {
+            !wanted.contains_key(name) && (view.app(name).is_some() || !is_at_work(name))
+        };
+        let mut changed = false;
+        for (name, databases) in self.all.extract_if(.., |name, _| is_gone(name)) {
+            changed = true;
+            let stopped = view.app(&name).is_none_or(|app| app.stopped);
+            for database in databases {
+                database.context.send_modify(|context| context.stopped = stopped);
+                self.notes.set(database.which.report(me), None);
+            }
+        }
+        for (name, definition) in wanted {
+            let which = |of| Which::of(&self.house, definition, of);
+            let which: Vec<Which> = definition.database.keys().filter_map(which).collect();
+            let known = self.all.get(&name);
+            if known.is_none_or(|all| !all.iter().map(|it| &*it.which).eq(&which)) {
+                changed = true;
+                // It is closed before it is opened with the new definition.
+                self.shown.send_modify(|shown| drop(shown.remove(&name)));
+                self.all.remove(&name);
+                let open = |which| {
+                    let context = Context::of(view, &which, me);
+                    Database::open(self.house.clone(), which, context, Some(self.notes.clone()))
+                };
+                self.all.insert(name.clone(), which.into_iter().map(open).collect());
+            }
+            for database in &self.all[&name] {
+                let mut now = Context::of(view, &database.which, me);
+                database.context.send_if_modified(|context| {
+                    now.has_run |= context.has_run;
+                    let before = std::mem::replace(context, now);
+                    before != *context
+                });
+            }
+        }
+        if changed {
+            self.shown.send_replace(self.all.clone());
+        }
+    }
+}

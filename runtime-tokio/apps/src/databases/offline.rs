@@ -1,0 +1,211 @@
+//! Changes that a person makes to a database while its replica is closed, such as a migration after `quorate app stop`.
+//!
+//! When a replica closes it records which file it leaves, and puts an empty `-shm` file beside it. SQLite removes or fills
+//! that file when it opens the database; `cp` and `mv` do not. So the next start can tell three cases apart:
+//!
+//! | the file | is taken for |
+//! |---|---|
+//! | is the same one, and SQLite has written to it | [`Change::Edited`]: one more commit, which the other replicas receive |
+//! | was overwritten or replaced | [`Change::Replaced`]: it may lack commits, so the operator has to decide |
+//! | differs, though nobody has written to it | damage: it is repaired from another replica |
+//!
+//! The verdict stays in the replica's folder until the program starts with the file, or the file is replaced.
+
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+
+use super::mark::{self, CLOSED, Mark, OFFLINE};
+use super::{Which, aside, ownership};
+
+/// Where a database's header has its change counter and its schema cookie. SQLite only increments them.
+const COUNTERS: [u64; 2] = [24, 40];
+
+/// What happened to a database while its replica was closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Change {
+    /// SQLite has committed to it.
+    Edited {
+        /// The checksum of the state that the commits build on; `None` if the program itself never let go of the file.
+        base: Option<u64>,
+    },
+    /// Other contents were put in its place.
+    Replaced,
+}
+
+/// What a replica left when it closed.
+#[derive(Debug, Serialize, Deserialize)]
+struct Closed {
+    file: Fingerprint,
+    checksum: u64,
+    /// The application was stopped or removed, so no other node goes on with the database.
+    stopped: bool,
+    /// This node was the last primary.
+    primary: bool,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Fingerprint {
+    /// Inode number and time of creation: a new file often gets the number of a deleted one.
+    identity: (u64, u64),
+    /// Length and time of modification.
+    version: (u64, u64),
+    counters: [u32; 2],
+}
+
+impl Fingerprint {
+    fn of(path: &Path) -> io::Result<Fingerprint> {
+        let file = File::open(path)?;
+        let metadata = file.metadata()?;
+        let nanos = |time: io::Result<SystemTime>| {
+            let since = time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+            since.map_or(0, |since| since.as_nanos() as u64)
+        };
+        let counter = |at| {
+            let mut bytes = [0; 4];
+            file.read_exact_at(&mut bytes, at).map_or(0, |()| u32::from_be_bytes(bytes))
+        };
+        Ok(Fingerprint {
+            identity: (metadata.ino(), nanos(metadata.created())),
+            version: (metadata.len(), nanos(metadata.modified())),
+            counters: COUNTERS.map(counter),
+        })
+    }
+
+    fn may_descend_from(&self, earlier: &Fingerprint) -> bool {
+        let mut counters = self.counters.iter().zip(&earlier.counters);
+        self.identity == earlier.identity && counters.all(|(now, then)| now >= then)
+    }
+}
+
+/// Records the file that a replica leaves. The caller still has it locked.
+pub(super) fn close(
+    folder: &Path,
+    path: &Path,
+    checksum: u64,
+    (stopped, primary): (bool, bool),
+) -> io::Result<()> {
+    let sentinel = aside::with(path, "-shm");
+    mark::remove(&sentinel)?;
+    File::create_new(&sentinel)?;
+    // Whoever may write to the database must be able to write to this file too.
+    ownership::copy(path, &sentinel)?;
+    let closed = Closed { file: Fingerprint::of(path)?, checksum, stopped, primary };
+    mark::write_json(folder, CLOSED, &closed)
+}
+
+/// Records that the application was stopped while some process still had the database open: its commits count.
+pub(super) fn note_still_in_use(which: &Which) -> io::Result<()> {
+    let is_the_programs = mark::read_mark(&which.folder)?.is_none() && which.path.exists();
+    if is_the_programs && !is_changed(&which.folder) && !mark::is_reset(&which.folder) {
+        note(&which.folder, Change::Edited { base: None })?;
+    }
+    Ok(())
+}
+
+/// Compares the file with what was left, and records the verdict. To be called before the replica accepts any change.
+pub(super) fn inspect(folder: &Path, path: &Path) -> io::Result<()> {
+    let Some(closed) = mark::read_json::<Closed>(folder, CLOSED)? else { return Ok(()) };
+    let length = |end| fs::metadata(aside::with(path, end)).as_ref().map(Metadata::len).ok();
+    let was_opened = length("-shm") != Some(0);
+    let now = match Fingerprint::of(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        now => Some(now?),
+    };
+    // A file that was moved to another disk is a new one; its checksum then shows that nothing has changed.
+    let is_written = |now: &Fingerprint| *now != closed.file || length("-wal") > Some(0);
+    match now.filter(is_written) {
+        Some(now) if was_opened && now.may_descend_from(&closed.file) => {
+            if closed.stopped || closed.primary {
+                note(folder, Change::Edited { base: Some(closed.checksum) })?;
+                Mark::remove(folder)?;
+            }
+        }
+        Some(_) if closed.stopped => note(folder, Change::Replaced)?,
+        _ => {}
+    }
+    mark::remove(&folder.join(CLOSED))?;
+    File::open(folder)?.sync_all()?;
+    if !was_opened {
+        mark::remove(&aside::with(path, "-shm"))?;
+    }
+    Ok(())
+}
+
+pub(super) fn note(folder: &Path, change: Change) -> io::Result<()> {
+    mark::write_json(folder, OFFLINE, &change)
+}
+
+/// The verdict, if there is one.
+pub(super) fn change(folder: &Path) -> io::Result<Option<Change>> {
+    mark::read_json(folder, OFFLINE)
+}
+
+pub(super) fn is_changed(folder: &Path) -> bool {
+    folder.join(OFFLINE).exists()
+}
+
+/// Forgets the verdict.
+pub(super) fn resolve(folder: &Path) -> io::Result<()> {
+    mark::remove(&folder.join(OFFLINE))?;
+    File::open(folder)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The verdict after `meddle` has had the closed database.
+    fn verdict(how: (bool, bool), meddle: impl Fn(&Path)) -> Option<Change> {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("main.db");
+        fs::write(&path, [5; 100]).unwrap();
+        close(folder.path(), &path, 7, how).unwrap();
+        meddle(&path);
+        inspect(folder.path(), &path).unwrap();
+        change(folder.path()).unwrap()
+    }
+
+    #[test]
+    fn only_commits_by_sqlite_to_the_same_file_are_edits() {
+        let (stopped, edited) = ((true, false), Some(Change::Edited { base: Some(7) }));
+        let open = |path: &Path| fs::remove_file(aside::with(path, "-shm")).unwrap();
+        let write = |path: &Path, byte| fs::write(path, [byte; 200]).unwrap();
+        let commit = |path: &Path| {
+            open(path);
+            write(path, 6);
+        };
+        assert_eq!(verdict(stopped, |_| {}), None);
+        assert_eq!(verdict(stopped, open), None);
+        assert_eq!(verdict(stopped, |path| fs::remove_file(path).unwrap()), None);
+        assert_eq!(verdict(stopped, commit), edited);
+        let crash = |path: &Path| {
+            write(&aside::with(path, "-shm"), 1);
+            write(&aside::with(path, "-wal"), 1);
+        };
+        assert_eq!(verdict(stopped, crash), edited);
+
+        assert_eq!(verdict(stopped, |path| write(path, 6)), Some(Change::Replaced));
+        let older = |path: &Path| {
+            open(path);
+            write(path, 4);
+        };
+        assert_eq!(verdict(stopped, older), Some(Change::Replaced));
+        let moved = |path: &Path| {
+            open(path);
+            write(&aside::with(path, ".new"), 6);
+            fs::rename(aside::with(path, ".new"), path).unwrap();
+        };
+        assert_eq!(verdict(stopped, moved), Some(Change::Replaced));
+
+        // Only the node was stopped: the application may have gone on elsewhere.
+        assert_eq!(verdict((false, true), commit), edited);
+        assert_eq!(verdict((false, false), commit), None);
+        assert_eq!(verdict((false, true), moved), None);
+    }
+}

@@ -1,0 +1,168 @@
+//! What a node publishes about its replica, for `app status` and for the other replicas.
+
+use std::time::Duration;
+
+use quorate_core::apps::record::CopyReport;
+use quorate_core::apps::words::Id;
+use quorate_core::machine::NodeId;
+use quorate_core::replication::InSync;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tracing::warn;
+
+use super::beside::Copying;
+use super::file::Found;
+use super::host::{CopyEdge, Lending};
+use super::mark::ESCAPES;
+use super::ownership;
+
+/// How often the report is renewed.
+const EVERY: Duration = Duration::from_secs(1);
+
+/// What the machine says of the replica.
+struct Status {
+    is_primary: bool,
+    is_lent: bool,
+    is_trusted: bool,
+    txid: u64,
+    /// The last change that each other replica has acknowledged.
+    acknowledged: Vec<(NodeId, u64)>,
+    /// How many replicas there are and how many there must be, if there are too few.
+    short: Option<(usize, usize)>,
+}
+
+impl Copying<'_> {
+    /// Publishes the report once a second, and at once when other nodes may be waiting for it.
+    pub(super) async fn report(
+        &self,
+        mut known: watch::Receiver<Option<Option<InSync>>>,
+        publish: impl Fn(CopyReport),
+    ) {
+        let (me, wanted, mut file) =
+            (self.house.node.id(), self.which.copies, self.found.subscribe());
+        if !self.failed.is_empty() {
+            // The failure stands until the file has been read.
+            let _ = file.wait_for(|found| found.read).await;
+        }
+        // Lag counts only changes that were made a while ago.
+        let (mut earlier, mut sampled, mut warned) = (0, Instant::now(), false);
+        loop {
+            let look = move |machine: &Lending, edge: &mut CopyEdge| {
+                let (copy, ready) = (&machine.copy, machine.copy.ready_copies());
+                let short = match machine.lent {
+                    true => edge.told.borrow().short,
+                    false => Some((ready, wanted)).filter(|_| ready < wanted),
+                };
+                Status {
+                    is_primary: copy.writes_under().is_some(),
+                    is_lent: machine.lent,
+                    is_trusted: machine.is_trusted(me),
+                    txid: copy.stand().position.txid,
+                    acknowledged: copy.copies(),
+                    short: short.filter(|_| copy.writes_under().is_some()),
+                }
+            };
+            let (found, entry) = (file.borrow().clone(), known.borrow_and_update().clone());
+            let Ok(status) = self.handle.query(look).await else { return };
+            let shown = (found.read, found.there, found.edited);
+            let report = self.compose(&status, found, entry.as_ref().map(Option::as_ref), earlier);
+            let waits = status.is_lent && status.short.is_some();
+            if !std::mem::replace(&mut warned, waits) && waits {
+                warn!(app = %self.which.app, "{}", report.why);
+            }
+            publish(report);
+            if sampled.elapsed() >= EVERY {
+                (earlier, sampled) = (status.txid, Instant::now());
+            }
+            tokio::select! {
+                () = sleep(EVERY) => {}
+                Ok(()) = known.changed() => {}
+                true = async { file.wait_for(|it| (it.read, it.there, it.edited) != shown).await.is_ok() } => {}
+            }
+        }
+    }
+
+    /// `entry` is `None` until the registry has been read.
+    #[allow(clippy::option_option, reason = "the registry may be unknown, or have no entry")]
+    fn compose(
+        &self,
+        status: &Status,
+        found: Found,
+        entry: Option<Option<&InSync>>,
+        earlier: u64,
+    ) -> CopyReport {
+        let (path, me) = (self.which.path.display(), self.house.node.id());
+        let is_member = entry.flatten().is_some_and(|entry| entry.members.contains(&me));
+        // Until somebody has looked at it and removed it.
+        let aside = found.aside.filter(|aside| aside.exists());
+        let mut report = CopyReport {
+            reading: !found.read,
+            edited: found.edited,
+            lost: found.read && is_member && !(found.there && status.is_trusted),
+            absent: found.read && !found.there && found.why.is_empty(),
+            aside: aside.map(|aside| aside.display().to_string()).unwrap_or_default(),
+            ..CopyReport::default()
+        };
+        if status.is_primary {
+            let lag = |&(node, acked): &(NodeId, u64)| (Id(node), earlier.saturating_sub(acked));
+            report.behind = status.acknowledged.iter().map(lag).collect();
+        }
+        // Also before the first start, so that the first replicas have it at once.
+        let is_first =
+            entry.is_some_and(|entry| entry.is_none_or(|it| it.members.iter().eq([&me])));
+        if found.there && (status.is_primary || is_first) {
+            report.ownership = ownership::describe(&self.which.folder, &self.which.path);
+        }
+        report.why = if let Some((have, want)) = status.short {
+            let help = match report.behind.is_empty() {
+                true => "Start another node with `quorate up --apps`, or ask for fewer `copies`",
+                false if status.is_lent => {
+                    "A copy is being made or does not answer: see which one is behind"
+                }
+                false => "Another one is being made, as it says there",
+            };
+            report.waits = !status.is_lent;
+            let what = if status.is_lent { "commits wait" } else { "the program waits" };
+            format!("{what}: {have} of {want} copies have everything. {help}")
+        } else if found.escapes && status.is_primary {
+            ESCAPES.to_owned()
+        } else if !found.copying.is_empty() {
+            found.copying
+        } else if !found.why.is_empty() {
+            found.why
+        } else if !found.read {
+            format!("{path} is being read")
+        } else if report.absent && entry.is_some() {
+            format!("{path} does not exist")
+        } else if report.lost {
+            format!("{path} is not the file that was replicated to this node")
+        } else if report.edited {
+            format!("{path} was changed while the application was stopped")
+        } else {
+            String::new()
+        };
+        report
+    }
+
+    /// Records the owner and mode of the database on the primary, and applies them on a replica.
+    pub(super) async fn keep_ownership(&self) {
+        let (folder, path) = (&self.which.folder, &self.which.path);
+        let mut context = self.context.clone();
+        let mut known = ownership::remembered(folder);
+        while let Ok(leads) = self.handle.query(|it, _| it.copy.writes_under().is_some()).await {
+            let there = self.found.borrow().there;
+            let reported = context.borrow_and_update().ownership.clone();
+            let now = if leads && there { ownership::describe(folder, path) } else { reported };
+            if !now.is_empty() && now != known && ownership::remember(folder, &now).is_ok() {
+                known = now;
+                if !leads {
+                    ownership::apply_remembered(folder, path);
+                }
+            }
+            tokio::select! {
+                () = sleep(EVERY) => {}
+                Ok(()) = context.changed() => {}
+            }
+        }
+    }
+}

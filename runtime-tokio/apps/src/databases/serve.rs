@@ -1,0 +1,272 @@
+//! The task that keeps one replica open: it starts the replication machine and the file thread, restarts them after a
+//! failure, and closes them in order.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::channel;
+use std::time::Duration;
+
+use quorate_core::apps::record::{CopyReport, encode};
+use quorate_core::hash::Hash;
+use quorate_core::machine::Machine;
+use quorate_core::replication::{Config, Kept, Record, Replication};
+use quorate_runtime_tokio::host::{Settings, Setup};
+use quorate_runtime_tokio::net::TokioNet;
+use quorate_runtime_tokio::storage::{Storage, StorageError};
+use tokio::sync::{oneshot, watch};
+use tokio::time::{sleep, timeout};
+use tracing::{debug, warn};
+
+use super::all::Context;
+use super::beside::Copying;
+use super::file::{Found, Keeper};
+use super::host::{CopyCodec, CopyEdge, Lending};
+use super::job::Job;
+use super::mark::{self, Mark};
+use super::{House, Open, Which, offline, ownership, said};
+use crate::RETRY;
+use crate::presence::Notes;
+
+/// A replica that failed is opened again after this time.
+const AGAIN: Duration = Duration::from_secs(1);
+/// How often a folder that another task has locked is tried.
+const LOCK_POLL: Duration = Duration::from_millis(20);
+
+/// The task's ends of the channels to a [`Database`](super::Database).
+pub(super) struct Server {
+    pub(super) house: House,
+    pub(super) which: Arc<Which>,
+    /// `None` while the replica is being opened; an error after it has failed.
+    pub(super) open: watch::Sender<Option<Result<Open, String>>>,
+    pub(super) fit: watch::Sender<bool>,
+    pub(super) context: watch::Receiver<Context>,
+    /// How many callers need the replica closed. The channel closes when the last handle is dropped.
+    pub(super) paused: watch::Receiver<usize>,
+    /// `None` for a replica that is opened only to be read.
+    pub(super) notes: Option<Notes>,
+}
+
+/// Locks a replica's folder, and creates it if necessary. Only the holder touches the folder or the database.
+pub(super) async fn lock(folder: &Path) -> io::Result<File> {
+    fs::create_dir_all(folder)?;
+    let lock = File::open(folder)?;
+    loop {
+        match lock.try_lock() {
+            Ok(()) => return Ok(lock),
+            Err(TryLockError::WouldBlock) => sleep(LOCK_POLL).await,
+            Err(TryLockError::Error(error)) => return Err(error),
+        }
+    }
+}
+
+/// Opens a replica's log, once its previous host has stopped.
+async fn storage(folder: &Path) -> Result<Storage, StorageError> {
+    loop {
+        match Storage::open(folder) {
+            Err(StorageError::Locked { .. }) => sleep(RETRY).await,
+            opened => return opened,
+        }
+    }
+}
+
+/// Waits until no task of this process has the replica in this folder open.
+pub(crate) async fn until_closed(folder: &Path) -> Result<(), String> {
+    if folder.is_dir() {
+        let _lock = lock(folder).await.map_err(said)?;
+        drop(storage(folder).await.map_err(said)?);
+    }
+    Ok(())
+}
+
+impl Server {
+    /// Runs until the last handle is dropped.
+    pub(super) async fn run(self) {
+        let (mut last, mut paused) = (String::new(), self.paused.clone());
+        while paused.wait_for(|pauses| *pauses == 0).await.is_ok() && paused.has_changed().is_ok() {
+            let locked = tokio::select! {
+                locked = lock(&self.which.folder) => locked.map(Arc::new).map_err(said),
+                () = self.until_unwanted() => continue,
+            };
+            let result = match &locked {
+                Ok(lock) => self.serve(lock, &last).await,
+                Err(why) => Err(why.clone()),
+            };
+            self.open.send_replace(result.clone().err().map(Err));
+            self.fit.send_replace(false);
+            let Err(why) = result else {
+                self.report(None);
+                continue;
+            };
+            if why != last {
+                let (app, database) = (&self.which.app, &self.which.name);
+                warn!(%app, %database, why, "a replica of a database has failed");
+                last.clone_from(&why);
+            }
+            let edited = offline::is_changed(&self.which.folder);
+            let why = with_hint(&why);
+            self.report(Some(CopyReport { why, failed: true, edited, ..CopyReport::default() }));
+            let _ = timeout(AGAIN, self.until_unwanted()).await;
+            if locked.is_ok() && paused.has_changed().is_err() {
+                self.report(None);
+                if self.context.borrow().stopped
+                    && let Err(error) = offline::note_still_in_use(&self.which)
+                {
+                    debug!(%error, "the state of a closed replica was not recorded");
+                }
+            }
+        }
+    }
+
+    /// Waits until the replica is to be closed, for a while or for good.
+    async fn until_unwanted(&self) {
+        let _ = self.paused.clone().wait_for(|pauses| *pauses > 0).await;
+    }
+
+    fn report(&self, report: Option<CopyReport>) {
+        if let Some(notes) = &self.notes {
+            notes.set(self.which.report(self.house.node.id()), report.as_ref().map(encode));
+        }
+    }
+
+    /// The machine as it is before its log is replayed, and how far the file is.
+    async fn load(&self) -> Result<(Replication, Option<Mark>), String> {
+        let Which { folder, path, copies, .. } = &*self.which;
+        mark::distrust_if_new(folder).map_err(said)?;
+        // The previous host may still be stopping.
+        drop(storage(folder).await.map_err(said)?);
+        let mut copy = Replication::new(Config { copies: *copies, ..Config::default() });
+        if let Some(promised) = mark::clear(folder).map_err(said)? {
+            if let Some(history) = mark::recovered_history(folder).map_err(said)? {
+                copy.restore(Record::Kept(Box::new(Kept { promised, history })));
+            } else {
+                copy.restore(Record::Promised(promised));
+                // Unless the log says that it has received another replica's state since.
+                copy.restore(Record::Lost);
+            }
+        }
+        // An absolute path may be mistyped, or on a volume that is not mounted yet.
+        if path.starts_with(&self.house.folder) {
+            ownership::create_directories(folder, path).map_err(said)?;
+        }
+        offline::inspect(folder, path).map_err(said)?;
+        Ok((copy, mark::read_mark(folder).map_err(said)?))
+    }
+
+    /// Keeps the replica open until it fails, or has been closed on request. `failed` is the previous failure.
+    async fn serve(&self, lock: &Arc<File>, failed: &str) -> Result<(), String> {
+        let Server { house, which, .. } = self;
+        if which.path.is_symlink() {
+            // SQLite keeps its WAL beside the link's target.
+            let path = which.path.display();
+            return Err(format!("{path} is a symbolic link: set `path` to the file itself"));
+        }
+        let (copy, mark) = self.load().await?;
+        let (jobs, todo) = channel();
+        let mut edge = CopyEdge::new(jobs.clone(), mark.map_or(0, |mark| mark.applied));
+        edge.leads_to(copy.stand().position);
+        let (told, waiting) = (edge.told.subscribe(), Arc::clone(&edge.waiting));
+        let mut overrun = told.clone();
+        let room = Hash::of(format!("{}/{}", which.app, which.name).as_bytes()).to_string();
+        let room = format!("db-{}", &room[..32]);
+        let setup = Setup {
+            machine: Lending { copy, lent: mark.is_none(), before_loss: None },
+            edge,
+            net: TokioNet,
+            rooms: house.rooms.clone(),
+            codec: CopyCodec,
+            identity: house.identity.clone(),
+            storage: storage(&which.folder).await.map_err(said)?,
+            journal: None,
+            settings: Settings { room: Some(room.clone()), ..Settings::default() },
+        };
+        let mut running = quorate_runtime_tokio::host::start(setup).await.map_err(said)?;
+        let handle = running.handle();
+        let edited = offline::is_changed(&which.folder);
+        let (found, file) = watch::channel(Found { edited, ..Found::default() });
+        let keeper = Keeper {
+            me: house.node.id(),
+            path: which.path.clone(),
+            folder: which.folder.clone(),
+            handle: handle.clone(),
+            runtime: tokio::runtime::Handle::current(),
+            waiting,
+            found: found.clone(),
+            copies: which.copies,
+        };
+        let ((end, mut ended), lock) = (oneshot::channel(), Arc::clone(lock));
+        let work = move || {
+            let _lock = lock;
+            let _ = end.send(keeper.run(mark, &todo));
+        };
+        std::thread::Builder::new().name("database".to_owned()).spawn(work).map_err(said)?;
+        let open = Open { handle: handle.clone(), jobs: jobs.clone(), told: told.clone() };
+        self.open.send_replace(Some(Ok(open)));
+        let cluster = house.node.cluster();
+        let (entry, known) = watch::channel(None);
+        let copy = Copying {
+            house,
+            which,
+            room: &room,
+            handle: &handle,
+            jobs: &jobs,
+            found: &found,
+            context: &self.context,
+            failed,
+        };
+        let early = |_| "its thread has ended early".to_owned();
+        let result = tokio::select! {
+            () = self.until_unwanted() => None,
+            ended = &mut ended => Some(ended.map_err(early).flatten()),
+            stopped = running.stopped() => Some(stopped.map_err(said)),
+            Ok(_) = overrun.wait_for(|told| told.overrun) => {
+                Some(Err("the disk does not take changes as fast as they come".to_owned()))
+            }
+            () = copy.follow(&cluster, &entry) => Some(Ok(())),
+            () = copy.write(told.clone(), &cluster) => Some(Ok(())),
+            () = copy.fetch(told.clone()) => Some(Ok(())),
+            () = copy.serve_pages() => Some(Ok(())),
+            () = copy.meet(known.clone()) => Some(Ok(())),
+            () = copy.remember(&cluster) => Some(Ok(())),
+            () = copy.start_over(&cluster) => Some(Ok(())),
+            () = copy.keep_ownership() => Some(Ok(())),
+            () = copy.report(known.clone(), |report| self.report(Some(report))) => Some(Ok(())),
+            () = copy.judge(known.clone(), file, &self.fit) => Some(Ok(())),
+        };
+        if let Some(result) = result {
+            // Handles that are still in use keep the channel open.
+            let _ = jobs.send(Job::Abort);
+            return result.and(Err("its host has stopped".to_owned()));
+        }
+        self.fit.send_replace(false);
+        let stopped = self.context.borrow().stopped;
+        let _ = jobs.send(Job::Close { stopped });
+        ended.await.map_err(early).flatten()
+    }
+}
+
+/// A failure, with what the operator can do about it if the failure does not say so itself.
+fn with_hint(why: &str) -> String {
+    let is = |errno: nix::errno::Errno| why.contains(&format!("(os error {})", errno as i32));
+    let hint = if is(nix::errno::Errno::ENOSPC) || is(nix::errno::Errno::EDQUOT) {
+        " Free some space on that disk."
+    } else if is(nix::errno::Errno::EACCES) || is(nix::errno::Errno::EROFS) {
+        " The node's user must be able to write to the database and to its directory."
+    } else {
+        ""
+    };
+    format!("{why}.{hint} The node tries again every second")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_full_disk_gets_the_hint_about_space() {
+        let full = io::Error::from_raw_os_error(nix::errno::Errno::ENOSPC as i32);
+        assert!(with_hint(&format!("cannot write main.db: {full}")).contains("Free some space"));
+        assert!(!with_hint("main.db is not in WAL mode").contains("space"));
+    }
+}

@@ -1,0 +1,105 @@
+//! A consistent copy of a database as one SQLite file, for backups.
+//!
+//! The pages are read while the program goes on. The file thread then corrects the few that have changed meanwhile, and only
+//! that holds commits up.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use quorate_core::apps::record::FileOwner;
+use quorate_core::apps::replicas::Replicas;
+use quorate_database::{Gathered, Pages, Replica};
+
+use super::all::Context;
+use super::job::Job;
+use super::{Database, Open, aside, ask, blocking, ownership, said};
+use crate::registry::Registry;
+
+/// Bytes that are handed from the thread that encodes pages to the one that writes them.
+const BUFFER: usize = 256 << 10;
+
+impl Database {
+    /// Writes a standalone SQLite file to `to`, which must not exist. It has every commit that was acknowledged before the
+    /// call. The application may be running, here or elsewhere, or be stopped.
+    ///
+    /// # Errors
+    ///
+    /// This node's replica is missing or may lack commits, the cluster has no quorum, or the file cannot be written.
+    pub async fn snapshot(&self, to: &Path) -> Result<(), String> {
+        let (app, name) = (&self.which.app, &self.which.name);
+        let view = Registry::new(self.house.node.cluster()).view().await.map_err(said)?;
+        if view.app(app).and_then(|app| app.zone.as_ref()).is_some_and(|zone| !zone.owns()) {
+            return Err(format!("`{app}` belongs to another zone"));
+        }
+        let (me, replicas) = (self.house.node.id(), Replicas::of(&view, app, name));
+        // Before the first start there are no acknowledged commits, and any file will do.
+        if replicas.primary().is_some() && !replicas.is_in_sync(me) {
+            return Err(format!("this node has no in-sync replica of `{name}` of `{app}`"));
+        }
+        if !self.path().exists() {
+            return Err(format!("{} does not exist on this node", self.path().display()));
+        }
+        let alone = replicas.in_sync().all(|node| node == me);
+        if !self.is_closed() {
+            return self.write_snapshot(to, alone).await;
+        }
+        let context = Context { stopped: true, ..Context::default() };
+        let opened = Database::open(self.house.clone(), (*self.which).clone(), context, None);
+        let written = opened.write_snapshot(to, alone).await;
+        let mut open = opened.open.clone();
+        drop(opened);
+        // The file is unlocked when the task has ended.
+        let _ = open.wait_for(|_| false).await;
+        written
+    }
+
+    /// Owner and mode of the database file, then of the directories above it. Empty if the file does not exist.
+    #[must_use]
+    pub fn ownership(&self) -> Vec<FileOwner> {
+        ownership::describe(&self.house.folder, self.path())
+    }
+
+    async fn write_snapshot(&self, to: &Path, alone: bool) -> Result<(), String> {
+        let mut open = self.open.clone();
+        let _ = open.wait_for(Option::is_some).await;
+        let Open { jobs, .. } = self.now()?;
+        // The thread answers once it has opened the file.
+        ask(&jobs, Job::Sums).await?;
+        let (path, scratch) = (self.which.path.clone(), aside::with(to, ".pages"));
+        let gather = move || {
+            let kept = create(&scratch)?;
+            fs::remove_file(&scratch).map_err(said)?;
+            Gathered::begin(&path, Pages::default(), kept).map_err(said)
+        };
+        let gathered = blocking(gather).await?;
+        let gathered = ask(&jobs, |reply| Job::Snapshot { gathered, alone, reply }).await?;
+        let to = to.to_owned();
+        blocking(move || {
+            drop(create(&to)?);
+            write(&gathered, &to).inspect_err(|_| drop(fs::remove_file(&to)))
+        })
+        .await
+    }
+}
+
+fn create(path: &Path) -> Result<File, String> {
+    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(path);
+    file.map_err(|error| format!("cannot create {}: {error}", path.display()))
+}
+
+/// Turns the pages into a database file, and verifies its checksum.
+fn write(gathered: &Gathered, to: &Path) -> Result<(), String> {
+    let mut file = Replica::open(to, 0).map_err(said)?;
+    let (reader, writer) = io::pipe().map_err(said)?;
+    let header = std::thread::scope(|scope| {
+        // If encoding fails, the reader sees a truncated change.
+        scope.spawn(move || gathered.write(BufWriter::with_capacity(BUFFER, writer))?.flush());
+        file.apply(BufReader::with_capacity(BUFFER, reader)).map_err(said)
+    })?;
+    if header.checksum != file.checksum() {
+        return Err(format!("{} does not have the checksum of the database", to.display()));
+    }
+    file.settle().map_err(said)
+}

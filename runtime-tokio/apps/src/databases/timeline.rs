@@ -1,0 +1,159 @@
+//! For which times the recorded states of a database are valid.
+//!
+//! A state's timestamp alone does not say: the node may have been down or out of sync afterwards, and its clock may have been
+//! stepped. So the node records the intervals in which it followed the database, and a restore to any other time is refused.
+
+use serde::{Deserialize, Serialize};
+
+/// The oldest intervals are dropped beyond this number.
+const MAX_INTERVALS: usize = 1_000;
+/// An interval also covers this much time after its end: the distance between two checks, and a second for the check itself.
+const GRACE_MS: u64 = 11_000;
+/// Two checks that are further apart leave a gap, unless nothing was committed in between.
+const MAX_STEP_MS: u64 = 30_000;
+/// The wall clock was stepped if it has drifted further than this from the monotonic clock between two checks.
+const MAX_DRIFT_MS: u64 = 2_000;
+
+/// A recorded state: its number, and when it was taken in milliseconds since 1970.
+pub(super) type State = (u64, u64);
+
+/// A time during which this node was in sync and its clock ran evenly.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Interval {
+    from_ms: u64,
+    to_ms: u64,
+    /// The numbers of its first and last state.
+    first: u64,
+    last: u64,
+    /// The replication position at its end: transaction id and checksum.
+    position: (u64, u64),
+}
+
+/// One check of the database by an in-sync replica.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Check {
+    pub(super) now_ms: u64,
+    /// Monotonic time since the previous check; `None` if the replica was closed or out of sync in between.
+    pub(super) elapsed_ms: Option<u64>,
+    /// The number of the recorded state that the database is in.
+    pub(super) state: u64,
+    pub(super) position: (u64, u64),
+}
+
+/// See the [module](self).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Timeline {
+    /// States up to this one were recorded by a version that kept no intervals.
+    legacy: u64,
+    intervals: Vec<Interval>,
+}
+
+impl Timeline {
+    pub(super) fn new(legacy: u64) -> Timeline {
+        Timeline { legacy, intervals: Vec::new() }
+    }
+
+    pub(super) fn observe(&mut self, Check { now_ms, elapsed_ms, state, position }: Check) {
+        if self.intervals.last().is_some_and(|last| last.last > state) {
+            // Somebody has deleted the states, and they are numbered from the start.
+            *self = Timeline::new(0);
+        }
+        if let Some(last) = self.intervals.last_mut() {
+            let expected_ms = elapsed_ms.map(|elapsed| last.to_ms + elapsed);
+            let is_stepped = expected_ms.is_some_and(|it| it.abs_diff(now_ms) > MAX_DRIFT_MS);
+            // Equal pages would not do: rows may have come and gone.
+            let is_followed = last.position == position
+                || elapsed_ms.is_some_and(|elapsed| elapsed <= MAX_STEP_MS);
+            if is_followed && !is_stepped && now_ms >= last.to_ms {
+                (last.to_ms, last.last, last.position) = (now_ms, state, position);
+                return;
+            }
+            if is_followed {
+                last.to_ms = expected_ms.unwrap_or(last.to_ms);
+            }
+        }
+        if self.intervals.len() >= MAX_INTERVALS {
+            (_, self.legacy) = (self.intervals.remove(0), 0);
+        }
+        let (from_ms, to_ms) = (now_ms, now_ms);
+        self.intervals.push(Interval { from_ms, to_ms, first: state, last: state, position });
+    }
+
+    /// The state at `at_ms`, among `states` in the order of their numbers. `None` if this node cannot know, or if its clock
+    /// showed that time twice with different states.
+    pub(super) fn state_at(&self, states: &[State], at_ms: u64) -> Option<State> {
+        let within = |interval: &Interval| {
+            let own = states.iter().filter(|it| (interval.first..=interval.last).contains(&it.0));
+            own.take_while(|it| it.0 == interval.first || it.1 <= at_ms).last().copied()
+        };
+        let covering = |grace_ms: u64| {
+            let covers = move |it: &&Interval| (it.from_ms..=it.to_ms + grace_ms).contains(&at_ms);
+            self.intervals.iter().filter(covers)
+        };
+        let mut exact = covering(0).map(within);
+        if let Some(state) = exact.next() {
+            return state.filter(|_| exact.all(|other| other == state));
+        }
+        if let Some(interval) = covering(GRACE_MS).max_by_key(|it| it.to_ms) {
+            return within(interval);
+        }
+        let is_legacy = self.intervals.first().is_none_or(|first| at_ms < first.from_ms);
+        states
+            .iter()
+            .take_while(|it| is_legacy && it.0 <= self.legacy && it.1 <= at_ms)
+            .last()
+            .copied()
+    }
+
+    /// The closest covered times before and after `at_ms`.
+    pub(super) fn around(&self, at_ms: u64) -> (Option<u64>, Option<u64>) {
+        let before = self.intervals.iter().map(|it| it.to_ms).filter(|to| *to < at_ms).max();
+        (before, self.intervals.iter().map(|it| it.from_ms).filter(|from| *from > at_ms).min())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks as (wall clock, elapsed, state, transaction id), in seconds; and the number of the state at a time.
+    fn timeline(checks: &[(u64, Option<u64>, u64, u64)]) -> impl Fn(u64) -> Option<u64> + use<> {
+        let (mut timeline, mut states) = (Timeline::new(0), Vec::<State>::new());
+        for &(now, elapsed, state, txid) in checks {
+            let (now_ms, elapsed_ms) = (now * 1_000, elapsed.map(|elapsed| elapsed * 1_000));
+            if states.last().is_none_or(|last| last.0 < state) {
+                states.push((state, now_ms));
+            }
+            timeline.observe(Check { now_ms, elapsed_ms, state, position: (txid, state) });
+        }
+        move |at| timeline.state_at(&states, at * 1_000).map(|state| state.0)
+    }
+
+    #[test]
+    fn an_outage_is_a_gap_unless_nothing_was_committed() {
+        let at = timeline(&[(100, None, 1, 1), (110, Some(10), 2, 5), (500, None, 3, 9)]);
+        let times = [99, 105, 110, 120, 130, 499, 505];
+        assert_eq!(times.map(at), [None, Some(1), Some(2), Some(2), None, None, Some(3)]);
+        assert_eq!(timeline(&[(100, None, 1, 1), (500, None, 1, 1)])(300), Some(1));
+        // The same pages after more commits; and a process that was suspended.
+        assert_eq!(timeline(&[(100, None, 1, 1), (500, None, 1, 3)])(300), None);
+        assert_eq!(timeline(&[(100, None, 1, 1), (500, Some(400), 2, 3)])(300), None);
+    }
+
+    #[test]
+    fn a_later_state_never_counts_as_an_earlier_one() {
+        let at = timeline(&[(5_000, None, 1, 1), (1_410, Some(10), 2, 2), (5_020, Some(10), 2, 2)]);
+        assert_eq!([5_003, 5_021, 3_000].map(at), [Some(1), Some(2), None]);
+        // The clock showed 5,003 twice.
+        let at = timeline(&[(5_000, None, 1, 1), (5_002, Some(10), 2, 2), (5_012, Some(10), 2, 2)]);
+        assert_eq!([5_001, 5_003, 5_011].map(at), [Some(1), None, Some(2)]);
+    }
+
+    #[test]
+    fn states_of_an_earlier_version_are_found_by_their_timestamps() {
+        let (mut timeline, states) = (Timeline::new(3), [(1, 100), (2, 300), (3, 50), (4, 900)]);
+        timeline.observe(Check { now_ms: 900, elapsed_ms: None, state: 4, position: (9, 9) });
+        let at = |at_ms| timeline.state_at(&states, at_ms).map(|state| state.0);
+        assert_eq!([60, 200, 400, 900].map(at), [None, Some(1), Some(3), Some(4)]);
+    }
+}

@@ -1,0 +1,246 @@
+//! What operators do to a replicated database: mistakes, migrations, lost disks and restores. Each state has a way out.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value as Json, json};
+use tempfile::TempDir;
+
+use super::{PATIENCE, aside, is_whole, python};
+use crate::cluster::three;
+use crate::process::Place;
+
+/// Notes the rows that it finds at each start.
+const READER: &str = r#"
+import os, sqlite3, sys, time
+database = sqlite3.connect(os.environ["QUORATE_DATABASE_MAIN"])
+rows = [str(row) for row, in database.execute("SELECT x FROM t ORDER BY x")]
+with open(sys.argv[1] + ".new", "w") as seen:
+    seen.write(",".join(rows))
+os.rename(sys.argv[1] + ".new", sys.argv[1])
+time.sleep(600)
+"#;
+
+fn sql(path: &Path, statements: &str) {
+    let script = "import sqlite3, sys
+database = sqlite3.connect(sys.argv[1], timeout=60)
+database.executescript(sys.argv[2])
+database.close()";
+    let ran = Command::new("python3").args(["-c", script]).arg(path).arg(statements).status();
+    assert!(ran.unwrap().success());
+}
+
+/// Creates a database with one row. It appears complete, since a node may take it at once.
+fn create(path: &Path, row: u32) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    let new = path.with_extension("new");
+    sql(&new, &format!("PRAGMA journal_mode=WAL; CREATE TABLE t(x); INSERT INTO t VALUES ({row})"));
+    fs::rename(new, path).unwrap();
+}
+
+struct Shop {
+    places: [Place; 3],
+    home: TempDir,
+}
+
+impl Shop {
+    fn new() -> Shop {
+        Shop { places: three(), home: tempfile::tempdir().unwrap() }
+    }
+
+    /// Runs with the row 1, which the first node had.
+    async fn started() -> Shop {
+        let shop = Shop::new();
+        create(&shop.file(0), 1);
+        shop.apply("main.db");
+        shop.starts_with("1").await;
+        shop
+    }
+
+    fn file(&self, node: usize) -> PathBuf {
+        self.places[node].data.join("apps/shop/files/main.db")
+    }
+
+    fn apply(&self, path: &str) {
+        let (seen, file) = (self.home.path().join("seen"), self.home.path().join("shop.toml"));
+        let run = json!(["python3", "-c", READER, seen]);
+        let text = format!(
+            "name = \"shop\"\nrun = {run}\nttl = \"10s\"\nstop_within = \"1s\"\ndatabase.main = {{ path = \"{path}\" }}\n"
+        );
+        fs::write(&file, text).unwrap();
+        self.places[0].run(&["app", "apply", file.to_str().unwrap()]).ok();
+    }
+
+    fn restore(&self, node: usize, from: &Path) {
+        let from = from.to_str().unwrap();
+        self.places[node].run(&["app", "restore", "shop", "--from", from, "--yes"]).ok();
+    }
+
+    async fn until(&self, what: &str, is_so: impl Fn() -> bool) {
+        let until = Instant::now() + PATIENCE;
+        while !is_so() {
+            let status = || self.places[1].run(&["app", "status", "shop"]);
+            assert!(
+                Instant::now() < until,
+                "never: {what}\n{:?}\n{}",
+                status(),
+                self.places[1].log()
+            );
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Waits for the next start, which must find these rows, and for all replicas.
+    async fn starts_with(&self, rows: &str) -> Json {
+        let seen = self.home.path().join("seen");
+        self.until(&format!("it starts with {rows}"), || seen.exists()).await;
+        assert_eq!(fs::read_to_string(&seen).unwrap(), rows);
+        fs::remove_file(seen).unwrap();
+        let is_settled = |shop: &Json| shop["state"] == "ready" && is_whole(shop);
+        self.places[0].until_shop("all replicas are in sync", is_settled).await
+    }
+
+    /// Stops or removes it, and waits until the nodes have let go of their files.
+    async fn end(&self, how: &str) {
+        self.places[0].run(&["app", how, "shop"]).ok();
+        let is_closed = |place: &Place| place.data.join("apps/shop/database/main/closed").exists();
+        self.until("the replicas are closed", || self.places.iter().all(is_closed)).await;
+    }
+
+    /// Waits until `status` gives this reason, with a way out that has `help`.
+    async fn waits(&self, node: usize, why: &str, help: &str) -> Json {
+        let says = |shop: &Json| shop["why"].as_str().is_some_and(|text| text.contains(why));
+        let shop = self.places[node].until_shop(why, says).await;
+        assert!(shop["help"].as_str().unwrap().contains(help), "{shop:#}");
+        assert!(!self.home.path().join("seen").exists(), "the program has started");
+        shop
+    }
+}
+
+#[tokio::test]
+async fn a_mistyped_path_and_lost_files_have_a_way_out() {
+    let shop = Shop::started().await;
+    shop.apply("mian.db");
+    let status = shop.waits(0, "no node has its database", "correct `path`").await;
+    let copies = status["databases"][0]["copies"].as_array().unwrap();
+    assert!(copies.iter().all(|copy| copy["state"] == "behind"), "{status:#}");
+    shop.apply("main.db");
+    assert_eq!(aside(&shop.starts_with("1").await), None);
+
+    shop.end("stop").await;
+    (0..3).for_each(|node| fs::remove_file(shop.file(node)).unwrap());
+    shop.places[0].run(&["app", "start", "shop"]).ok();
+    shop.waits(0, "no node has its database", "app restore shop --from").await;
+    let backup = shop.home.path().join("backup.db");
+    create(&backup, 2);
+    shop.restore(2, &backup);
+    shop.starts_with("2").await;
+
+    // Starting over under the same name needs no command.
+    shop.end("remove").await;
+    (0..3).for_each(|node| fs::remove_file(shop.file(node)).unwrap());
+    create(&shop.file(1), 3);
+    shop.apply("main.db");
+    shop.starts_with("3").await;
+}
+
+#[tokio::test]
+async fn a_change_while_the_application_is_stopped_is_never_discarded() {
+    let shop = Shop::started().await;
+    let start = || drop(shop.places[0].run(&["app", "start", "shop"]).ok());
+    // Not where it ran last.
+    shop.end("stop").await;
+    sql(&shop.file(2), "INSERT INTO t VALUES (2)");
+    start();
+    assert_eq!(aside(&shop.starts_with("1,2").await), None);
+
+    shop.end("stop").await;
+    let other = shop.home.path().join("other.db");
+    create(&other, 7);
+    fs::copy(&other, shop.file(1)).unwrap();
+    start();
+    shop.waits(0, "was replaced by another file", "app restore shop --from").await;
+    fs::remove_file(shop.file(1)).unwrap();
+    shop.starts_with("1,2").await;
+
+    shop.end("stop").await;
+    sql(&shop.file(0), "INSERT INTO t VALUES (3)");
+    sql(&shop.file(1), "INSERT INTO t VALUES (4)");
+    start();
+    shop.waits(0, "was changed on several nodes", "app restore shop --from").await;
+    shop.restore(1, &shop.file(1));
+    shop.starts_with("1,2,4").await;
+}
+
+#[tokio::test]
+async fn a_node_whose_directory_was_emptied_does_not_lead_with_another_file() {
+    let mut shop = Shop::started().await;
+    // Only the first node may run it, and it returns with a new database.
+    shop.end("stop").await;
+    for other in &shop.places[1..] {
+        shop.places[0].run(&["node", "cordon", &other.id]).ok();
+    }
+    shop.places[0].kill();
+    fs::remove_dir_all(shop.places[0].data.join("apps/shop")).unwrap();
+    create(&shop.file(0), 9);
+    shop.places[2].kill();
+    shop.places[0].start();
+    shop.places[1].until_shop("there is a majority", |it| it["state"] == "stopped").await;
+    shop.places[1].run(&["app", "start", "shop"]).ok();
+    let seen = shop.home.path().join("seen");
+    shop.until("it starts", || seen.exists()).await;
+    assert_eq!(fs::read_to_string(seen).unwrap(), "1");
+}
+
+#[tokio::test]
+async fn a_restore_needs_no_running_program_and_replicas_keep_owner_and_mode() {
+    let shop = Shop::new();
+    shop.apply("data/main.db");
+    shop.waits(0, "does not exist", "PRAGMA journal_mode=WAL").await;
+    let file = |node: usize| shop.places[node].data.join("apps/shop/files/data/main.db");
+    let directory = |node: usize| file(node).parent().unwrap().to_owned();
+    assert!(directory(0).is_dir() || directory(1).is_dir() || directory(2).is_dir());
+
+    // The backup's last commit is in its WAL, and it is named through a link.
+    let (backup, latest) = (shop.home.path().join("monday.db"), shop.home.path().join("latest.db"));
+    create(&backup, 1);
+    let crash = "import os, sqlite3, sys
+database = sqlite3.connect(sys.argv[1], isolation_level=None)
+database.execute('INSERT INTO t VALUES (2)')
+os._exit(0)";
+    python(crash, &backup);
+    symlink(&backup, &latest).unwrap();
+    shop.restore(1, &latest);
+    shop.starts_with("1,2").await;
+
+    // Only root can give a file away.
+    let user = fs::metadata(&backup).unwrap().uid();
+    let user = if user == 0 { 65_534 } else { user };
+    for (path, mode) in [(file(1), 0o660), (directory(1), 0o770)] {
+        chown(&path, Some(user), None).unwrap();
+        fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+    }
+    let of = |path: PathBuf| fs::metadata(path).map(|it| (it.uid(), it.mode() & 0o777)).unwrap();
+    let has = |node| (of(file(node)), of(directory(node))) == ((user, 0o660), (user, 0o770));
+    shop.until("replicas have owner and mode", || (0..3).all(has)).await;
+
+    // Too large for a message, so replicas compare pages. They only lack a commit.
+    sql(&file(1), "CREATE TABLE large AS SELECT zeroblob(3000000)");
+    let is_copied = |node| fs::metadata(file(node)).unwrap().len() > 3_000_000;
+    shop.until("it is copied", || is_copied(0) && is_copied(2)).await;
+    for node in 0..3 {
+        let mut names = fs::read_dir(directory(node)).unwrap().map(|it| it.unwrap().file_name());
+        assert!(!names.any(|name| name.to_string_lossy().contains("aside")));
+    }
+
+    shop.end("stop").await;
+    create(&backup.with_file_name("tuesday.db"), 5);
+    shop.restore(2, &backup.with_file_name("tuesday.db"));
+    assert!(has(2) && shop.places[0].shop()["state"] == "stopped");
+    shop.places[0].run(&["app", "start", "shop"]).ok();
+    shop.starts_with("5").await;
+    assert!((0..3).all(has));
+}
