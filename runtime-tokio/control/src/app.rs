@@ -50,6 +50,7 @@ pub(super) async fn answer(
     match ask {
         AppAsk::Apply { definition } => apps.apply(*definition).await,
         AppAsk::Status { name } => apps.status(name.as_ref()).await,
+        AppAsk::Show { name } => apps.show(&name).await,
         AppAsk::Explain { name } => apps.explain(&name).await,
         AppAsk::Owner { name, key } => apps.owner(&name, &key).await,
         AppAsk::Logs { name, lines, node, follow } => {
@@ -216,10 +217,7 @@ impl Apps<'_> {
         for last in (0..TRIES).rev() {
             let (known, previous, revision) = self.registry.app(name).await.map_err(failed)?;
             if known.is_none() && previous > 0 {
-                let message = format!(
-                    "`{name}` was defined by a later version: upgrade this node, or ask one that is"
-                );
-                return Err(Failure::new(Code::Refused, message));
+                return Err(too_new(name));
             }
             match self.registry.put_app(&next(known, revision)?, previous).await {
                 Ok(()) => return Ok(()),
@@ -292,6 +290,17 @@ impl Apps<'_> {
         Ok(())
     }
 
+    async fn show(&self, name: &Name) -> Result<(), Failure> {
+        let read = self.registry.app(name).await;
+        match read.map_err(|error| self.failed(name.as_str(), &error))? {
+            (Some(app), ..) => {
+                self.send(AppAnswer::Defined { definition: Box::new(app.definition) }).await
+            }
+            (None, 0, _) => Err(missing(name)),
+            (None, ..) => Err(too_new(name)),
+        }
+    }
+
     async fn explain(&self, name: &Name) -> Result<(), Failure> {
         let view = self.view().await?;
         view.app(name).ok_or_else(|| missing(name))?;
@@ -324,6 +333,12 @@ impl Apps<'_> {
         };
         self.change(name, "stops", stopped).await
     }
+}
+
+fn too_new(name: &Name) -> Failure {
+    let message =
+        format!("`{name}` was defined by a later version: upgrade this node, or ask one that is");
+    Failure::new(Code::Refused, message)
 }
 
 fn missing(name: &Name) -> Failure {

@@ -162,7 +162,7 @@ scenarios! {
     slander mesh_cluster mesh_cluster_parted mesh_cluster_removed mesh_cluster_rolled_back
     sealed sealed_parted sealed_newcomer sealed_text_moved sealed_mirror sealed_suspect sealed_anything mirror_first
     prune prune_then_join prune_then_restart prune_then_rot prune_parted prune_moved prune_absent prune_large prune_old prune_removed prune_forked false_snapshot
-    prune_sealed prune_sealed_mirror cluster_lost cluster_several registry_entries lifecycle
+    prune_sealed prune_sealed_mirror cluster_lost cluster_several cluster_restore cluster_upgrade registry_entries lifecycle
     mirror_away slow_logs long_snapshots relayed brims garbled mesh_cluster_large mesh_cluster_forked
 
     stores store_pairs store_limits
@@ -185,7 +185,7 @@ scenarios! {
     many_slow ever_new_keys huge_numbers lan_storm
 
     activation apps app_places app_moves app_cut_off app_outage app_drain app_broken app_mended app_recovers app_address app_returns app_window
-    ring ring_heirs ring_moves services service_moves service_deaths app_ill
+    ring ring_heirs ring_moves services service_moves service_deaths app_ill app_bad_version
     databases database_flapping database_lagging database_returns database_damaged database_restarts
     database_log database_log_emptied zone_moves zone_losses zone_returns events events_many events_announced
     witness_swarm witness_owner_lost witness_one_away witness_last_moment

@@ -155,6 +155,28 @@ async fn an_address_moves_with_its_program_and_is_never_at_two_machines() {
 }
 
 #[tokio::test]
+async fn an_address_that_goes_leaves_the_others_of_its_subnet() {
+    if !may_unshare("an_address_that_goes_leaves_the_others_of_its_subnet") {
+        return;
+    }
+    let (lan, mut place) = (Lan::new(), Place::new());
+    lan.does(
+        1,
+        "for of in all eth0; do echo 0 > /proc/sys/net/ipv4/conf/$of/promote_secondaries; done",
+    );
+    lan.runs(1, &mut place);
+    place.run(&["cluster", "init"]).ok();
+    let file = "name = \"shop\"\nrun = [\"sleep\", \"1000\"]\naddress = { ip = \"10.78.0.100/24\", interface = \"eth0\" }";
+    place.run_with(&["app", "apply", "-"], file.as_bytes()).ok();
+    place.until_shop("ready", |shop| shop["state"] == "ready").await;
+    lan.does(1, "ip addr add 10.78.0.5/24 dev eth0");
+    place.run(&["app", "remove", "shop"]).ok();
+    let left = lan.at(1, &["ip", "addr", "show", "dev", "eth0"]).output().unwrap();
+    let left = String::from_utf8_lossy(&left.stdout);
+    assert!(left.contains("10.78.0.5/") && !left.contains("10.78.0.100/"), "{left}");
+}
+
+#[tokio::test]
 async fn an_address_that_cannot_be_had_says_why_and_what_helps() {
     if !may_unshare("an_address_that_cannot_be_had_says_why_and_what_helps") {
         return;

@@ -1,6 +1,8 @@
 //! Applications with real programs: they go on when their node is killed or hangs, are never two, and what does not run
 //! says why.
 
+mod supervision;
+
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
@@ -122,6 +124,11 @@ async fn a_program_goes_on_though_its_node_is_killed_or_hangs() {
     killed.kill();
     let (second, later) = ben.until_ready_beside(&shop, &[&first]).await;
     assert!(later > token);
+    let is_down = |shop: &Json| shop["down"] == json!([first]);
+    ben.until_shop("the dead node is listed", is_down).await;
+    let listed = ben.run(&["node", "list"]).ok();
+    let dead = listed.lines().find(|line| line.starts_with(&first[..10]));
+    assert!(dead.is_some_and(|line| line.contains("down")), "{listed}");
     let (hung, cai) = if second == ben.id { (&*ben, &*cai) } else { (&*cai, &*ben) };
     // Two of three have to decide.
     killed.start();

@@ -93,6 +93,10 @@ async fn a_partition_has_one_owner_and_soon_another() {
     );
     places[0].start();
     places[1].run(&["node", "drain", cai]).ok();
+    let drained = places[1].run(&["app", "status", "shop", "--json"]).out;
+    let drained: Json = serde_json::from_str(drained.lines().next().unwrap()).unwrap();
+    let mut owners = drained["ring"]["shares"].as_array().unwrap().iter();
+    assert!(!owners.any(|it| it["node"] == cai && it["owns"] != 0), "drain waits: {drained}");
     let left = |shop: &Json| {
         shares(shop).is_some_and(|shares| !shares.iter().any(|(id, owns)| id == cai && *owns > 0))
     };

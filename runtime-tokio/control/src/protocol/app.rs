@@ -22,6 +22,10 @@ pub enum AppAsk {
     Status {
         name: Option<Name>,
     },
+    /// Its definition.
+    Show {
+        name: Name,
+    },
     /// What speaks for each node.
     Explain {
         name: Name,
@@ -116,6 +120,9 @@ tagged! { "answer"
             reasons: Vec<Reason>,
         },
         Owner(OwnerDoc),
+        Defined {
+            definition: Box<Definition>,
+        },
         Said {
             text: Blob,
             /// When each of its lines began; 0 where that is not known.

@@ -320,6 +320,7 @@ fn of_mirror(ask: &MirrorAsk) -> Properties<'_> {
 fn of_app(ask: &AppAsk) -> Properties<'_> {
     match ask {
         AppAsk::Status { .. }
+        | AppAsk::Show { .. }
         | AppAsk::Explain { .. }
         | AppAsk::Owner { .. }
         | AppAsk::Logs { .. }

@@ -24,6 +24,11 @@ pub(in crate::cli) fn read(path: &Path) -> Result<Definition, Failure> {
     })
 }
 
+/// A definition as TOML that [`read`] accepts, with the defaults written out.
+pub(super) fn write(definition: &Definition) -> Result<String, toml::ser::Error> {
+    toml::to_string(definition)
+}
+
 type Wrong = (Option<usize>, String);
 
 fn parse(text: &[u8]) -> Result<Definition, Wrong> {
@@ -123,6 +128,25 @@ mod tests {
         assert!(files.len() > 1);
         for file in files {
             assert!(parse(file.as_bytes()).is_ok(), "{file}\n{:?}", parse(file.as_bytes()));
+        }
+    }
+
+    #[test]
+    fn a_printed_definition_is_read_back_unchanged() {
+        let file = r#"
+            name = "shop"
+            run = ["sh", "-c", "echo \"a\\b\"\n''' \u001b[0m ë"]
+            env = { "A.B" = "", C = "x = 1" }
+            ready = "http://[::1]:8080/health?full"
+            place = { need = ["disk=ssd"], window = "sat,sun 02:00-04:00" }
+            database.main = { path = "main.db", keep = "0s" }
+            service.web = { port = 80, tags = ["a"], meta = { b = "c" } }
+        "#;
+        let one = r#"{ ip = "10.0.0.1/24", interface = "eth0" }"#;
+        for address in [one, &format!(r#"[{one}, {{ ip = "fd00::1", interface = "eth0" }}]"#)] {
+            let definition = parse(format!("{file}\naddress = {address}").as_bytes()).unwrap();
+            let printed = write(&definition).unwrap();
+            assert_eq!(parse(printed.as_bytes()), Ok(definition), "{printed}");
         }
     }
 

@@ -30,6 +30,8 @@ pub(super) enum AppCommand {
     List,
     /// Show how applications stand, why what does not run does not, and what helps
     Status { name: Option<Name> },
+    /// Print an application's definition as a file that `apply` accepts
+    Show { name: Name },
     /// Show what speaks for each node, and what against it
     Explain { name: Name },
     /// Show which node owns a key of a ring, where it is reached, and under which token
@@ -93,7 +95,7 @@ pub(super) enum AppCommand {
 pub(super) enum NodeCommand {
     /// Show the nodes that run applications
     List,
-    /// Have what runs on a node go elsewhere, as far as another may run it, and wait until it has gone
+    /// Move everything that can run elsewhere off a node, and wait until it has left; fails if that stalls
     Drain {
         #[arg(value_name = "NODE-ID")]
         node: String,
@@ -137,6 +139,7 @@ pub(super) fn app_request(command: AppCommand) -> Result<Request, Failure> {
         AppCommand::Apply { file } => AppAsk::Apply { definition: Box::new(file::read(&file)?) },
         AppCommand::List => AppAsk::Status { name: None },
         AppCommand::Status { name } => AppAsk::Status { name },
+        AppCommand::Show { name } => AppAsk::Show { name },
         AppCommand::Explain { name } => AppAsk::Explain { name },
         AppCommand::Owner { name, key } => AppAsk::Owner { name, key: key.as_bytes().into() },
         AppCommand::Logs { name, lines, on, times: _, follow } => {

@@ -31,6 +31,9 @@ impl Show for AppAnswer {
                 let address: String = address.collect();
                 writeln!(out, "{}{address}  partition {partition}, token {token}", column(node))
             }
+            AppAnswer::Defined { definition } => {
+                out.write_all(super::file::write(definition).map_err(io::Error::other)?.as_bytes())
+            }
             AppAnswer::Said { text, times_ms, node: _, note } => {
                 said(&text.0, times_ms, out)?;
                 note.iter().try_for_each(|note| out.aside(note))

@@ -1,0 +1,100 @@
+//! Supervision of real programs: graceful stops, the causes of failed health checks, followed logs and `app show`.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
+use std::process::Stdio;
+
+use serde_json::Value as Json;
+
+use super::Shop;
+use crate::process::{Place, quorate};
+
+fn cluster_of_one() -> (Place, Shop) {
+    let place = Place::up();
+    place.run(&["cluster", "init"]).ok();
+    (place, Shop::new())
+}
+
+/// A start script without `exec`, above two servers that need time to stop. One of them leaves the process group.
+const START_SCRIPT: &str = r#"
+server='trap "sleep 0.5; touch $NOTES.$0.saved; exit" TERM; touch $NOTES.$0; while :; do sleep 0.05; done'
+setsid sh -c "$server" detached &
+sh -c "$server" child
+true
+"#;
+
+#[tokio::test]
+async fn servers_behind_a_start_script_get_their_grace_period() {
+    let (place, shop) = cluster_of_one();
+    place.run(&["app", "apply", &shop.file(START_SCRIPT, "stop_within = \"1m\"")]).ok();
+    let exist =
+        |names: [&str; 2]| names.iter().all(|name| shop.notes().with_extension(name).exists());
+    place.until_shop("both servers run", |_| exist(["child", "detached"])).await;
+    place.run(&["app", "stop", "shop"]).ok();
+    place.until_shop("stopped", |shop| shop["state"] == "stopped").await;
+    assert!(exist(["child.saved", "detached.saved"]), "{}", place.log());
+    assert!(!place.log().contains("by force"), "{}", place.log());
+}
+
+#[tokio::test]
+async fn the_cause_of_a_failed_health_check_reaches_status_services_and_doctor() {
+    let (place, shop) = cluster_of_one();
+    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let (home, health) = (shop.home.path().display(), shop.home.path().join("health"));
+    let script = format!("exec python3 -m http.server {port} --bind 127.0.0.1 --directory {home}");
+    let more = format!(
+        "ready = \"http://127.0.0.1:{port}/health\"\ncheck = {{ every = \"200ms\", within = \"20s\", failures = 10000 }}\n\
+         service.web = {{ port = {port} }}"
+    );
+    place.run(&["app", "apply", &shop.file(&script, &more)]).ok();
+    let says_404 = |state: &'static str| {
+        move |shop: &Json| shop["state"] == state && shop.to_string().contains("status 404")
+    };
+    let prints_404 = |args: &[&str]| place.run(args).out.contains("status 404");
+    place.until_shop("the start explains its wait", says_404("starting")).await;
+    assert!(prints_404(&["app", "status"]) && prints_404(&["doctor"]));
+
+    fs::write(&health, "ok").unwrap();
+    let is_healthy = |shop: &Json| shop["state"] == "ready" && shop["warnings"].is_null();
+    place.until_shop("healthy", is_healthy).await;
+    fs::remove_file(&health).unwrap();
+    place.until_shop("a ready program fails its check", says_404("ready")).await;
+    place.until_shop("its service says why", |_| prints_404(&["service", "find", "web"])).await;
+    assert!(prints_404(&["app", "status"]) && prints_404(&["doctor"]));
+    fs::write(&health, "ok").unwrap();
+    place.until_shop("healthy again", is_healthy).await;
+}
+
+#[tokio::test]
+async fn a_followed_log_has_every_line_of_a_burst() {
+    let (place, shop) = cluster_of_one();
+    let script =
+        r#"echo begun; until [ -e "$NOTES" ]; do sleep 0.05; done; seq 20000; exec sleep 1000"#;
+    place.run(&["app", "apply", &shop.file(script, "")]).ok();
+    place
+        .until_shop("it has begun", |_| place.run(&["app", "logs", "shop"]).out == "begun\n")
+        .await;
+    let mut follower = quorate(&place.data, &["app", "logs", "shop", "--follow"]);
+    let mut follower = follower.stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "begun");
+    fs::write(shop.notes(), "").unwrap();
+    let mismatch = (1..=20_000).zip(lines).find(|(number, line)| number.to_string() != *line);
+    let is_alive = follower.try_wait().unwrap().is_none();
+    follower.kill().unwrap();
+    follower.wait().unwrap();
+    assert_eq!((mismatch, is_alive), (None, true));
+}
+
+#[test]
+fn a_shown_definition_is_applied_unchanged() {
+    let (place, shop) = cluster_of_one();
+    place.run(&["app", "show", "shop"]).refused(3);
+    let more = format!("place.nodes = [\"{}\"]\nservice.web.port = 80", &place.id[..10]);
+    place.run(&["app", "apply", &shop.file("exec sleep 1000", &more)]).ok();
+    let shown = place.run(&["app", "show", "shop"]).ok();
+    let applied = place.run_with(&["app", "apply", "-"], shown.as_bytes()).ok();
+    assert!(applied.contains("is as it was"), "{applied}\n{shown}");
+    assert!(place.run(&["node", "cordon", "alpha"]).refused(3).contains("quorate name"));
+}
