@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// The scenarios of each system. A further one has its own file with a table like theirs.
-static SYSTEMS: [&[Named]; 19] = [
+static SYSTEMS: [&[Named]; 21] = [
     &meshes::SCENARIOS,
     &cuts::SCENARIOS,
     &burdens::SCENARIOS,
@@ -22,6 +22,8 @@ static SYSTEMS: [&[Named]; 19] = [
     &coordination::requests::SCENARIOS,
     &coordination::lifecycle::SCENARIOS,
     &coordination::lost::SCENARIOS,
+    &coordination::restore::SCENARIOS,
+    &coordination::upgrade::SCENARIOS,
     &registry::SCENARIOS,
     &mirrors::EVERYTHING,
     &mirrors::SCENARIOS,

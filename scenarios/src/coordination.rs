@@ -38,12 +38,14 @@ mod pairs;
 pub(crate) mod plans;
 pub(crate) mod requests;
 mod rest;
+pub(crate) mod restore;
 mod several;
 mod soon;
 mod state;
 mod sure;
 mod told;
 mod truth;
+pub(crate) mod upgrade;
 mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -272,6 +274,7 @@ impl System for Coordination {
                 Event::Watched { watch, update } => self.watched(*watch, update, cx),
                 Event::Covered if self.trims => rest::trim(cx),
                 Event::Halted(error) => cx.fail(format!("a snapshot cannot be read: {error}")),
+                Event::Unsupported(reason) => cx.fail(format!("a node has halted: {reason}")),
                 Event::TakesPart => self.takes_part(node, cx),
                 Event::Encode { ticket, state } => {
                     let (ticket, data) = (*ticket, state.encode());

@@ -472,6 +472,7 @@ fn brief(entry: &Entry, cx: &HostCx<'_, Voters>) -> String {
         Payload::Members(members) => format!("members {}", names(members, &cx.view())),
         Payload::Noop => "nothing".to_owned(),
         Payload::Blank => "blank".to_owned(),
+        Payload::Level(level) => format!("level {level}"),
     };
     format!("{what} of ballot {}", short(entry.ballot, &cx.view()))
 }

@@ -43,7 +43,8 @@
 //! The parts: `requests` is what a node does with what it is asked; `leading`, what the leader does with
 //! what everybody is asked; `applying`, what becomes of committed entries; `members`, who takes part;
 //! `aside`, what a node does whose journal may be an old copy: nothing; `recovery`, how a cluster goes on whose
-//! majority is lost.
+//! majority is lost; `backup`, exporting the registry and founding a cluster from an export; `upgrade`, the
+//! cluster-wide feature level.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -51,10 +52,11 @@ use alloc::vec::Vec;
 use quorate_machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
 
 use crate::log::{self, Ballot, Log, Members, Timing};
-use crate::registry::Registry;
+use crate::registry::{Level, Registry};
 
 mod applying;
 mod aside;
+mod backup;
 mod due;
 mod former;
 mod guard;
@@ -69,21 +71,24 @@ mod served;
 mod status;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 mod watches;
 
 use applying::Compacting;
 use aside::Aside;
+pub use backup::{InvalidState, MAX_REVISION, first_revision_after_restore};
 use due::Due;
 pub use guard::{Guard, Loss};
 use leading::Leading;
 pub use message::{
-    Answer, Asked, Body, ClusterId, Command, Error, Event, FormerSeat, Forwarded, Health, Message,
-    Reach, Read, Record, Request, Seat, State, WatchEnd, WatchUpdate,
+    Answer, Asked, Body, ClusterId, Command, Error, Event, FormerSeat, Forwarded, Halt, Health,
+    InitialState, Message, Reach, Read, Record, Request, Seat, State, WatchEnd, WatchUpdate,
 };
 pub use recovery::{GENERATION, LOST_AFTER_MS};
 pub use report::{Counters, MemberStatus, Role, Standing, Status};
 use requests::Requests;
 use served::Served;
+pub use upgrade::Levels;
 use watches::Watches;
 
 /// The longest time that a request may take, in milliseconds.
@@ -169,8 +174,14 @@ pub struct Cluster {
     left: Option<former::Left>,
     /// Its seats in other clusters than that, oldest first.
     former: Vec<FormerSeat>,
-    /// The state cannot be read: no part is taken.
-    halted: bool,
+    /// Why this node cannot apply the log, and so takes no part.
+    halted: Option<Halt>,
+    /// The highest feature level that this node supports.
+    supported: Level,
+    /// The number of the cluster's feature level. After a restart it is known before the registry has caught up.
+    level: u8,
+    /// The highest level that each linked peer supports.
+    peer_levels: BTreeMap<NodeId, u8>,
     /// The journal may be an old copy: no part is taken.
     aside: Option<Aside>,
     log: Log,
@@ -244,7 +255,10 @@ impl Cluster {
             since: 0,
             left: None,
             former: Vec::new(),
-            halted: false,
+            halted: None,
+            supported: Level::LATEST,
+            level: Level::V1.number(),
+            peer_levels: BTreeMap::new(),
             aside: None,
             log: Log::new(config.timing, config.priority),
             registry: Registry::default(),
@@ -293,7 +307,13 @@ impl Cluster {
     /// The ballot under which this node leads at `now`, if it does.
     #[must_use]
     pub fn leads(&self, now: Time) -> Option<Ballot> {
-        self.log.leads(now)
+        self.log.leads(now).filter(|_| self.halted.is_none())
+    }
+
+    /// Why this node has halted, if it has.
+    #[must_use]
+    pub fn halted(&self) -> Option<Halt> {
+        self.halted
     }
 
     fn ticket(&mut self) -> u64 {
@@ -314,6 +334,8 @@ impl Cluster {
             Command::TakePart => {}
             Command::Expel(members) => self.expelled = members,
             Command::Recover { ticket, without } => self.recover(step, ticket, &without),
+            Command::Restore { ticket, state } => self.found_from(step, ticket, state),
+            Command::PeerLevel { peer, level } => drop(self.peer_levels.insert(peer, level)),
         }
     }
 
@@ -350,6 +372,7 @@ impl Cluster {
 
     fn heard(&mut self, step: &mut Step<'_>, event: log::Event) {
         match event {
+            _ if self.halted.is_some() => {}
             log::Event::Leading(ballot) => self.begin_to_lead(step, ballot),
             log::Event::Stopped(ballot) => self.stop_leading(step, ballot),
             // Whether the lead was handed over is seen by who leads next.
@@ -364,10 +387,12 @@ impl Cluster {
 
     /// Gives the log an input. What it tells waits on the bus.
     fn feed(&mut self, step: &mut Step<'_>, input: Input<Log>) {
-        let Some(cluster) = self.id else { return };
+        let (Some(cluster), None) = (self.id, self.halted) else { return };
         let base = self.log.base().index;
         self.log.has_forgotten(self.forgotten());
-        let mut within = Within { cluster, fx: &mut *step.fx, bus: &mut step.bus };
+        let (level, peer_levels) = (self.level, &self.peer_levels);
+        let mut within =
+            Within { cluster, level, peer_levels, fx: &mut *step.fx, bus: &mut step.bus };
         self.log.handle(step.cx, input, &mut within);
         if self.log.base().index > base {
             self.write_behind_snapshot(step);
@@ -429,8 +454,19 @@ impl Cluster {
 /// The log's effects, in this cluster's name; its events stop on the bus.
 struct Within<'a> {
     cluster: ClusterId,
+    level: u8,
+    peer_levels: &'a BTreeMap<NodeId, u8>,
     fx: &'a mut dyn Effects<Cluster>,
     bus: &'a mut VecDeque<log::Event>,
+}
+
+impl Within<'_> {
+    /// A peer below the cluster's feature level could not decode the log, and would close the link at every attempt.
+    fn can_decode(&self, to: &NodeId) -> bool {
+        self.level == Level::V1.number()
+            || self.peer_levels.get(to).is_none_or(|level| *level >= self.level)
+            || bug!(downgraded_members_are_sent_the_log)
+    }
 }
 
 impl Effects<Log> for Within<'_> {
@@ -438,10 +474,14 @@ impl Effects<Log> for Within<'_> {
         self.fx.persist(Record::Log(record));
     }
     fn send(&mut self, to: NodeId, message: log::Message) {
-        self.fx.send(to, Message { cluster: self.cluster, body: Body::Log(message) });
+        if self.can_decode(&to) {
+            self.fx.send(to, Message { cluster: self.cluster, body: Body::Log(message) });
+        }
     }
     fn send_now(&mut self, to: NodeId, message: log::Message) {
-        self.fx.send_now(to, Message { cluster: self.cluster, body: Body::Log(message) });
+        if self.can_decode(&to) {
+            self.fx.send_now(to, Message { cluster: self.cluster, body: Body::Log(message) });
+        }
     }
     fn emit(&mut self, event: log::Event) {
         self.bus.push_back(event);
@@ -463,6 +503,7 @@ impl Machine for Cluster {
             Record::Joined { cluster, since } => self.enter(cluster, since),
             Record::Left { cluster, at } => self.forget(cluster, at),
             Record::Former(seats) => self.former = seats,
+            Record::Level(level) => self.level = self.level.max(level),
         }
     }
 
@@ -476,12 +517,15 @@ impl Machine for Cluster {
         {
             *heard = cx.now;
         }
+        if let Input::Link { peer, up: false } = &input {
+            self.peer_levels.remove(peer);
+        }
         match input {
             input if self.aside.is_some() => self.reach_aside(&mut step, input),
             Input::Start => self.start(&mut step),
             Input::Command(command) => self.command(&mut step, command),
             Input::Link { peer, up } => self.linked(&mut step, peer, up),
-            Input::Message { .. } | Input::Tick if self.halted => {}
+            Input::Message { .. } | Input::Tick if self.halted.is_some() => {}
             Input::Message { from, message } => self.message(&mut step, from, message),
             Input::Tick => self.tick(&mut step),
         }
@@ -490,7 +534,7 @@ impl Machine for Cluster {
     }
 
     fn deadline(&self) -> Option<Time> {
-        if self.halted || !self.started {
+        if self.halted.is_some() || !self.started {
             return None;
         }
         if self.aside.is_some() {
@@ -507,7 +551,7 @@ impl Machine for Cluster {
             self.registry.check();
         }
         self.requests.check();
-        assert!(self.halted || self.registry.revision() <= self.log.commit());
+        assert!(self.halted.is_some() || self.registry.revision() <= self.log.commit());
         assert!(self.id.is_some() || self.leading.is_none(), "who is in no cluster leads none");
         assert!(
             self.former.iter().all(|seat| Some(seat.cluster) != self.id),

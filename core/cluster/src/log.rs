@@ -502,7 +502,12 @@ impl Log {
 
     fn command(&mut self, step: &mut Step<'_>, command: Command) {
         match command {
-            Command::Propose { ticket, data } => self.propose(step, ticket, data),
+            Command::Propose { ticket, data } => {
+                self.propose(step, ticket, data.into_iter().map(Payload::Data).collect());
+            }
+            Command::Raise { ticket, level } => {
+                self.propose(step, ticket, [Payload::Level(level)].into());
+            }
             Command::Read { ticket, by_lease } => self.read(step, ticket, by_lease),
             Command::Change { ticket, members } => self.change(step, ticket, members),
             Command::HandOver { to } => self.hand_over(step, to),

@@ -34,7 +34,7 @@
 //! do distributed locking* (2016).)
 //!
 //! **Bounds.** Everything is bounded by a constant of this module, and refused beyond it, the same on
-//! every node. Bytes that are no command are refused too: they were committed, so they must not panic.
+//! every node. The limits and the set of commands depend on the registry's feature [`Level`].
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -49,6 +49,7 @@ mod command;
 mod history;
 mod keys;
 mod leases;
+mod level;
 mod names;
 mod query;
 mod snapshot;
@@ -61,42 +62,23 @@ pub use command::{
 use history::History;
 use keys::Value;
 use leases::{Lease, Timer};
+use level::Limits;
+pub use level::{
+    Level, MAX_BYTES, MAX_CANDIDATES, MAX_ITEM_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_LEASES,
+    MAX_NAMES, MAX_OPS, MAX_PER_LEASE, MAX_TTL_MS, MAX_VALUE_BYTES, MIN_TTL_MS,
+};
 use names::Name;
 pub use query::{
     Candidate, Holder, Item, LeaseView, NameView, Outcome, Query, Reply, SteppingDown,
 };
 pub use snapshot::SnapshotError;
 
-/// The longest key or name, in bytes.
-pub const MAX_KEY_BYTES: usize = 4_096;
-/// The longest value, in bytes.
-pub const MAX_VALUE_BYTES: usize = 512 * 1024;
-/// The most keys.
-pub const MAX_KEYS: usize = 1 << 20;
-/// The most bytes of keys, of names for each that holds or waits for them, and of their values.
-pub const MAX_BYTES: u64 = 256 << 20;
-/// The most comparisons, and the most steps of each branch, of a transaction.
-pub const MAX_OPS: usize = 128;
-/// The most leases.
-pub const MAX_LEASES: usize = 1 << 16;
-/// The most keys and names together that hang on one lease.
-pub const MAX_PER_LEASE: usize = 1 << 12;
-/// The shortest lease, in milliseconds.
-pub const MIN_TTL_MS: u64 = 500;
-/// The longest lease, in milliseconds.
-pub const MAX_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
-/// The most names.
-pub const MAX_NAMES: usize = 1 << 14;
-/// The most that wait for one name.
-pub const MAX_CANDIDATES: usize = 256;
 /// The most revisions whose changes are remembered for watches.
 pub const MAX_HISTORY: usize = 8_192;
 /// The most bytes of keys and values in them.
 pub const MAX_HISTORY_BYTES: u64 = 16 << 20;
 /// The most items in one answer.
 pub const MAX_ITEMS: usize = 4_096;
-/// The most bytes of keys and values in one answer, unless a single item has more.
-pub const MAX_ITEM_BYTES: usize = 1 << 20;
 
 /// What a cluster agrees on. See the [module](self).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -112,6 +94,7 @@ pub struct Registry {
     history: History,
     /// Learners that are to vote once they have caught up.
     aspirants: BTreeSet<NodeId>,
+    level: Level,
 }
 
 /// What one entry brings about, until its end.
@@ -173,6 +156,27 @@ impl Registry {
         if !bug!(once_to_vote_always_to_vote) {
             self.aspirants.retain(|node| members.learners.contains(node));
         }
+    }
+
+    /// Applies an entry that raises the feature level. The level never falls.
+    pub fn raise(&mut self, index: u64, level: Level) {
+        self.pass(index);
+        self.level = self.level.max(level);
+    }
+
+    /// Discards the history, so that every watch from this revision or an earlier one is told "compacted".
+    pub fn clear_history(&mut self) {
+        self.history = History::from(self.revision + 1);
+    }
+
+    /// The feature level in force.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        self.level
+    }
+
+    fn limits(&self) -> Limits {
+        self.level.limits()
     }
 
     fn command(&mut self, turn: &mut Turn, command: &Command) -> Result<Reply, Refusal> {

@@ -275,7 +275,7 @@ impl Node {
         self.feed_detector(step, Input::Link { peer, up: true });
         self.feed_sync(step, Input::Link { peer, up: true });
         self.feed_gap(step, Input::Link { peer, up: true });
-        self.feed_cluster(step, Input::Link { peer, up: true });
+        self.cluster_link_opened(step, peer);
         if self.children.handshake.knows(peer, feature::CONTENT) {
             self.feed_content(step, Input::Link { peer, up: true });
         }

@@ -4,12 +4,26 @@
 use alloc::collections::BTreeSet;
 
 use quorate_cluster::cluster;
+use quorate_cluster::registry::Level;
 use quorate_machine::{Input, NodeId};
+use quorate_mesh::handshake::feature;
 use quorate_store::membership::State;
 
 use super::{Node, PARTING_MS, Step};
 
+/// The handshake bit that advertises each feature level above the first, in ascending order.
+const LEVEL_BITS: [(Level, u64); Level::LATEST.number() as usize - 1] =
+    [(Level::V2, feature::CLUSTER_LEVEL_2)];
+
 impl Node {
+    /// Tells the cluster of a new link, and of the feature level that the peer advertised in its handshake.
+    pub(super) fn cluster_link_opened(&mut self, step: &mut Step<'_>, peer: NodeId) {
+        let known = LEVEL_BITS.iter().rfind(|(_, bit)| self.children.handshake.knows(peer, *bit));
+        let level = known.map_or(Level::V1, |(level, _)| *level).number();
+        self.feed_cluster(step, Input::Command(cluster::Command::PeerLevel { peer, level }));
+        self.feed_cluster(step, Input::Link { peer, up: true });
+    }
+
     /// Has the cluster take out whom the mesh has removed, should this node lead it; and keeps the link to them
     /// meanwhile, for the one that leads may be among them.
     pub(super) fn take_votes(&mut self, step: &mut Step<'_>) {

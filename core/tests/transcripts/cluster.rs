@@ -90,6 +90,7 @@ impl Words {
                 format!("[{} leads under {}]", self.name(&entry.ballot.node), entry.ballot.number)
             }
             Payload::Blank => "[nothing]".to_owned(),
+            Payload::Level(level) => format!("[feature level {level}]"),
             Payload::Members(members) => format!("[{}]", self.voters(members)),
             Payload::Data(data) => match postcard::from_bytes::<Proposal>(data) {
                 Ok(proposal) => format!("[{}]", self.act(&proposal.act)),
@@ -162,6 +163,7 @@ impl Words {
             Request::KeepAlive { lease } => format!("lease {lease} goes on"),
             Request::Add { node, .. } => format!("add {}", self.name(node)),
             Request::Remove { node } => format!("remove {}", self.name(node)),
+            Request::Upgrade { level } => format!("upgrade to level {level}"),
             Request::Dissolve => "end the cluster".to_owned(),
             Request::Promote { node } => format!("promote {}", self.name(node)),
             Request::HandOver { to: Some(node) } => format!("hand over to {}", self.name(node)),
@@ -201,6 +203,7 @@ impl Words {
             Event::Joined(_) => "is a member now".to_owned(),
             Event::Left(_) => "is no member any more".to_owned(),
             Event::Halted(error) => format!("halts: {error}"),
+            Event::Unsupported(reason) => format!("halts: {reason}"),
             Event::StandsAside => "stands aside".to_owned(),
             Event::TakesPart => "takes part again".to_owned(),
             Event::Watched { update: WatchUpdate::Changed { changes, .. }, .. } => {

@@ -32,15 +32,21 @@ use super::{Node, NodeEdge};
 use crate::edge::Actions;
 use crate::handle::{Handle, Stopped};
 
+mod backup;
+mod upgrade;
+
 pub use super::requests::Life;
+pub use backup::RestoreError;
 pub use quorate_core::cluster::{
-    ClusterId, Error, Health, MemberStatus, Reach, Read, Request, Role, Seat, Standing, Status,
-    WatchEnd, WatchUpdate,
+    ClusterId, Error, Halt, Health, InvalidState, Levels, MemberStatus, Reach, Read, Request, Role,
+    Seat, Standing, State as RegistrySnapshot, Status, WatchEnd, WatchUpdate,
+    first_revision_after_restore,
 };
 pub use quorate_core::registry::{
     Candidate, Change as Happened, Compare, Fence, Holder, Item, LeaseView, NameView, Op, Outcome,
     Query, Refusal, Relation, Subject, Target,
 };
+pub use upgrade::UpgradeError;
 
 /// How long a request may take, unless told otherwise.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -237,7 +243,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// What the cluster answered.
+    /// What the cluster answered: [`Error::WrongSeat`] if the node does not support the cluster's feature level.
     pub async fn add(&self, node: NodeId, seat: Seat) -> Result<(), ClusterError> {
         let deadline = Instant::now() + self.timeout;
         loop {
@@ -275,7 +281,8 @@ impl Cluster {
 
     /// Goes on alone, as a new cluster with this node's registry, when the majority of the old one is lost for good.
     /// What the others have acknowledged and this node has not heard of is lost with them, and should they come back,
-    /// they forget it. Tokens go on to rise. Returns the new cluster.
+    /// they forget it. Tokens go on to rise. Watches from revisions of the old cluster end with
+    /// [`WatchUpdate::Compacted`], since what they have seen may be undone. Returns the new cluster.
     ///
     /// # Errors
     ///

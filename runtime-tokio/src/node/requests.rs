@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::cluster::ClusterId;
 use quorate_core::cluster::{
-    Asked, Command, Error, Event, Health, Record, Request, WINDOW, WatchUpdate,
+    Asked, Command, Error, Event, Health, InitialState, Record, Request, WINDOW, WatchUpdate,
 };
 use quorate_core::log::Ballot;
 use quorate_core::machine::NodeId;
@@ -60,6 +60,13 @@ impl Default for Requests {
 }
 
 impl Requests {
+    /// Founds a cluster with this registry.
+    pub(super) fn restore(&mut self, state: InitialState, answer: Answer) -> Command {
+        let ticket = self.ticket();
+        self.answers.insert(ticket, answer);
+        Command::Restore { ticket, state }
+    }
+
     /// Makes a cluster.
     pub(super) fn init(&mut self, answer: Answer) -> Command {
         let ticket = self.ticket();
@@ -140,7 +147,11 @@ impl Requests {
             Event::Joined(cluster) => self.lives(|life| life.cluster = Some(cluster)),
             Event::Left(_) => self.lives(|life| life.cluster = None),
             // Everything that is asked is answered with that; the edge encodes.
-            Event::Halted(_) | Event::StandsAside | Event::TakesPart | Event::Encode { .. } => {}
+            Event::Halted(_)
+            | Event::Unsupported(_)
+            | Event::StandsAside
+            | Event::TakesPart
+            | Event::Encode { .. } => {}
         }
         None
     }

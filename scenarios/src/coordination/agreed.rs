@@ -77,7 +77,7 @@ impl Agreed {
                     self.members.insert(index, Members::clone(members));
                     self.pass(index)
                 }
-                Payload::Noop | Payload::Blank => self.pass(index),
+                Payload::Noop | Payload::Blank | Payload::Level(_) => self.pass(index),
             };
             if self.members.is_empty() {
                 self.members.insert(0, Members::of([entry.ballot.node]));
@@ -303,7 +303,7 @@ pub(super) fn replayed(cluster: &Cluster, commit: u64) -> Registry {
                 Ok(proposal) => drop(registry.apply(index, &proposal)),
                 Err(_) => registry.pass(index),
             },
-            Some(Payload::Noop | Payload::Blank) | None => registry.pass(index),
+            Some(Payload::Noop | Payload::Blank | Payload::Level(_)) | None => registry.pass(index),
         }
     }
     registry

@@ -25,6 +25,9 @@ quorate_sim::marks! {
         Request::Promote { .. } => "promoted",
         Request::HandOver { .. } => "handed over",
         Request::Dissolve => "dissolved",
+        ;
+        // `cluster_upgrade` reaches this.
+        Request::Upgrade { .. } => "upgraded",
     }
     error(Error) in ERRORS {
         Error::NoCluster => "in no cluster",

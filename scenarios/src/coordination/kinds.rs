@@ -54,6 +54,10 @@ marks! {
         Command::TakePart => "asked: take part",
         Command::Expel(_) => "asked: expel",
         Command::Recover { .. } => "asked: recover",
+        ;
+        // `cluster_restore` and `cluster_upgrade` reach these.
+        Command::Restore { .. } => "asked: restore",
+        Command::PeerLevel { .. } => "asked: peer level",
     }
     /// What its host is told.
     said(Event) in SAID {
@@ -75,6 +79,7 @@ marks! {
         Event::Covered => "covered",
         Event::Halted(SnapshotError::Version(_)) => "halted by a later version",
         Event::Halted(SnapshotError::Malformed) => "halted by damage",
+        Event::Unsupported(_) => "halted by an entry",
     }
     /// Why a holder holds no longer.
     lost(Loss) in LOST {

@@ -39,6 +39,8 @@ pub(super) fn try_out(
         follower::heeds_no_lies(copy(), ballot)?;
         let why = follower::halts(copy(), ballot, seed.is_multiple_of(2))?;
         view.mark(kinds::said(&Event::Halted(why)));
+        let why = follower::halts_at_entries(&copy, ballot)?;
+        view.mark(kinds::said(&Event::Unsupported(why)));
         follower::answers_within_an_hour(copy(), ballot)?;
         view.mark("halted");
         if seed % 12 == 5 {

@@ -3,7 +3,8 @@
 //!
 //! What must hold: under each cluster's id at most one leads; no revision, and so no token, that the old cluster
 //! gives out at any time is as high as one of the new; and what was acknowledged to a client, and is in the log of the
-//! node that goes on, is in its registry. In the end all are members of one cluster, and equal.
+//! node that goes on, is in its registry; and no watch resumes in the new cluster from a revision of the old one.
+//! In the end all are members of one cluster, and equal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -156,6 +157,21 @@ impl Lost {
         Ok(())
     }
 
+    /// Whether a reader who has seen the last write of a lost cluster is refused the history that follows it.
+    fn ends_old_watches(&self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
+        let Some(cluster) = view.machine(node).filter(|it| it.registry().revision() > 0) else {
+            return Ok(());
+        };
+        let lost =
+            self.written.iter().filter(|(old, _)| cluster.id().is_some_and(|id| id.succeeds(old)));
+        match lost.filter_map(|(_, written)| written.keys().next_back()).max() {
+            Some(seen) if cluster.registry().changes(seen + 1).is_ok() => Err(format!(
+                "node {node} would resume a watch after revision {seen} of a lost cluster"
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// A node is in a cluster that went on from another: what it had not heard of is lost from here on.
     fn goes_on(&mut self, node: usize, view: &View<'_, Self>) {
         if let Some(id) = view.machine(node).and_then(Cluster::id)
@@ -237,6 +253,7 @@ impl System for Lost {
     fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
         self.goes_on(node, view);
         self.is_lost_rightly(node, view)?;
+        self.ends_old_watches(node, view)?;
         let leaders = leaders(view);
         let clusters: BTreeSet<ClusterId> = leaders.iter().map(|(id, _)| *id).collect();
         if clusters.len() < leaders.len() {

@@ -200,7 +200,7 @@ impl Reference {
                 self.cluster = Some(*cluster);
                 false
             }
-            Record::Log(_) | Record::Joined { .. } | Record::Former(_) => false,
+            Record::Log(_) | Record::Joined { .. } | Record::Former(_) | Record::Level(_) => false,
         };
     }
 
@@ -240,6 +240,7 @@ impl Reference {
             Event::Joined(_)
                 | Event::Left(_)
                 | Event::Halted(_)
+                | Event::Unsupported(_)
                 | Event::TakesPart
                 | Event::Encode { .. }
                 | Event::Covered
@@ -270,7 +271,9 @@ impl Reference {
                 let early = self.patience.remove(ticket).is_some_and(|until| self.now < until);
                 !(early && matches!(result, Err(Error::Unavailable(_))))
             }
-            Event::Halted(_) => !std::mem::replace(&mut self.is_halted, true),
+            Event::Halted(_) | Event::Unsupported(_) => {
+                !std::mem::replace(&mut self.is_halted, true)
+            }
             Event::Watched { .. } | Event::Encode { .. } => true,
         };
         self.holds(news, || format!("it says {event:?}, which is no news, or too early"));

@@ -44,6 +44,9 @@ marks! {
         Command::Alive => "asked: alive",
         Command::Compact { .. } => "asked: compact",
         Command::Found(_) => "asked: found",
+        ;
+        // `cluster_upgrade` reaches this.
+        Command::Raise { .. } => "asked: raise",
     }
     /// What its parent is told.
     said(Event) in SAID {

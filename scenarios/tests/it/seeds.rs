@@ -169,7 +169,7 @@ scenarios! {
     exchange_greetings exchange_pings exchange_sessions exchange_frontiers exchange_gaps exchange_pages exchange_forms
     exchange_links exchange_pairs
     overlay_alone spread_alone providers_alone streams_alone content_alone lan_alone fleet_node mirror_node
-    app_placer app_agent ring_share app_holding app_records database_alone zone_claims
+    app_placer app_agent ring_share app_holding app_records database_alone zone_claims zone_switchover
 
     fleet three_of_five two_then_three overtaken wrong_network bad_hash restarts split_hashes short_lived replays
     bad_carriers parted two_faced forged_reports lost_reports broken_release broken_again

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use quorate_machine::Input;
 
 use super::due::{Due, What};
-use super::message::{Error, Event, Record, State};
+use super::message::{Error, Event, Halt, Record, State};
 use super::{COMPACT_BYTES, Cluster, KEEP_BYTES, Step};
 use crate::log::{self, Ballot, Entry, Members, Payload, Snapshot};
-use crate::registry::{Origin, Proposal, Refusal, Registry, Reply};
+use crate::registry::{Level, Origin, Proposal, Refusal, Registry, Reply};
 
 /// A snapshot on its way: one at a time.
 ///
@@ -30,7 +30,7 @@ pub(super) enum Compacting {
 impl Cluster {
     pub(super) fn committed(&mut self, step: &mut Step<'_>, from: u64, entries: &[Entry]) {
         for (index, Entry { ballot, payload }) in (from..).zip(entries) {
-            if self.halted || index <= self.registry.revision() {
+            if self.halted.is_some() || index <= self.registry.revision() {
                 continue;
             }
             self.apply(step, index, *ballot, payload);
@@ -38,8 +38,12 @@ impl Cluster {
     }
 
     fn apply(&mut self, step: &mut Step<'_>, index: u64, ballot: Ballot, payload: &Payload) {
-        let (result, origin) = apply(&mut self.registry, index, payload);
+        let (result, origin) = match apply(&mut self.registry, index, payload, self.supported) {
+            Ok(applied) => applied,
+            Err(reason) => return self.halt(step, reason),
+        };
         match payload {
+            Payload::Level(_) => self.note_level(step),
             Payload::Noop | Payload::Blank => {}
             Payload::Members(members) => self.take_members(step, index, Members::clone(members)),
             Payload::Data(data) => self.bytes += data.len() as u64,
@@ -116,16 +120,18 @@ impl Cluster {
         let state = if blank {
             let mut blank = Registry::default();
             if at.index > 0 {
-                blank.pass(at.index);
+                blank.raise(at.index, self.supports(self.level).unwrap_or_default());
             }
             Ok(blank)
         } else {
             Registry::decode(&data)
         };
         self.registry = match state {
-            Ok(registry) => registry,
-            Err(error) => return self.halt(step, error),
+            Ok(registry) if registry.level() <= self.supported => registry,
+            Ok(registry) => return self.halt(step, Halt::Level(registry.level().number())),
+            Err(error) => return self.halt(step, Halt::Snapshot(error)),
         };
+        self.note_level(step);
         self.compacting = None;
         self.bytes = 0;
         self.applied = at.ballot;
@@ -148,9 +154,9 @@ impl Cluster {
         self.lost_sight(step, at.ballot);
     }
 
-    /// The state cannot be read: no part is taken, or this node would differ from the others.
-    fn halt(&mut self, step: &mut Step<'_>, error: crate::registry::SnapshotError) {
-        self.halted = true;
+    /// Stops taking part until the next start, rather than diverge from the other members.
+    pub(super) fn halt(&mut self, step: &mut Step<'_>, reason: Halt) {
+        self.halted = Some(reason);
         self.compacting = None;
         if let Some(leading) = &self.leading {
             self.stop_leading(step, leading.ballot);
@@ -159,7 +165,10 @@ impl Cluster {
         if !bug!(watches_outlast_a_halt) {
             self.watches.end_all(step);
         }
-        step.fx.emit(Event::Halted(error));
+        step.fx.emit(match reason {
+            Halt::Snapshot(error) => Event::Halted(error),
+            Halt::Entry(_) | Halt::Level(_) => Event::Unsupported(reason),
+        });
     }
 
     /// Replaces old entries by the state, once they are many and worth it. The state is that of some
@@ -169,7 +178,7 @@ impl Cluster {
         let (entries, (_, state)) = (applied.saturating_sub(base), self.registry.size());
         let most = self.config.compact_entries;
         match &self.compacting {
-            None if self.halted => {}
+            None if self.halted.is_some() => {}
             None => {
                 let many = entries >= most || self.bytes >= COMPACT_BYTES;
                 let worth = self.bytes + 64 * entries >= state / 2 || entries >= 16 * most;
@@ -230,27 +239,42 @@ impl Cluster {
         let Some(cluster) = self.id else { return };
         step.fx.persist(Record::Joined { cluster, since: self.since });
         self.write_former(step);
+        if !bug!(level_goes_with_the_journal) {
+            self.write_level(step);
+        }
     }
 }
 
-/// What an entry makes of the registry, what it came to, and who asked for it.
+/// The result of an entry, and whose request it answers.
+type Applied = (Result<Reply, Refusal>, Option<Origin>);
+
+/// Applies an entry on a node that supports levels up to `supported`. On an error the registry is unchanged.
 pub(super) fn apply(
     registry: &mut Registry,
     index: u64,
     payload: &Payload,
-) -> (Result<Reply, Refusal>, Option<Origin>) {
-    let done = Ok(Reply::Done { revision: index });
+    supported: Level,
+) -> Result<Applied, Halt> {
     match payload {
         Payload::Noop | Payload::Blank => registry.pass(index),
         Payload::Members(members) => registry.members(index, members),
-        // Committed is committed: bytes that this version does not know change nothing.
-        Payload::Data(data) => match postcard::from_bytes::<Proposal>(data) {
-            Ok(proposal) => return (registry.apply(index, &proposal), Some(proposal.origin)),
-            Err(_) => {
-                registry.pass(index);
-                return (Err(Refusal::Undecodable), None);
-            }
+        &Payload::Level(number) => match Level::from_number(number) {
+            Some(level) if level <= supported => registry.raise(index, level),
+            _ if bug!(unknown_levels_are_skipped) => registry.pass(index),
+            _ => return Err(Halt::Level(number)),
+        },
+        Payload::Data(data) => match decode(data, registry.level()) {
+            Some(proposal) => return Ok((registry.apply(index, &proposal), Some(proposal.origin))),
+            None if bug!(unknown_entries_are_skipped) => registry.pass(index),
+            None => return Err(Halt::Entry(index)),
         },
     }
-    (done, None)
+    Ok((Ok(Reply::Done { revision: index }), None))
+}
+
+/// The proposal in `data`, if it is valid at `level`. Trailing bytes would be a field that this version does not know.
+fn decode(data: &[u8], level: Level) -> Option<Proposal> {
+    let (proposal, rest) = postcard::take_from_bytes::<Proposal>(data).ok()?;
+    let complete = rest.is_empty() || bug!(trailing_bytes_are_ignored);
+    (complete && proposal.act.level() <= level).then_some(proposal)
 }

@@ -111,7 +111,7 @@ impl Cluster {
                 self.hello_at = Some(step.cx.now.after_ms(HELLO_MS));
             }
             Input::Command(Command::TakePart) => self.take_part(step),
-            Input::Command(Command::Init { ticket }) => {
+            Input::Command(Command::Init { ticket } | Command::Restore { ticket, .. }) => {
                 step.tell(Event::Answer { ticket, result: Err(Error::OldCopy) });
             }
             // Requests and watches are refused.

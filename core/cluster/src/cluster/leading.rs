@@ -79,7 +79,7 @@ struct Call {
 pub(super) enum Ticket {
     Commands(Vec<Asker>),
     Beat(Vec<(Asker, u64)>),
-    /// Of the members, or of what a learner aspires to.
+    /// Of the members, of what a learner aspires to, or of the feature level.
     Change,
 }
 
@@ -371,6 +371,7 @@ impl Cluster {
             Request::Add { .. }
             | Request::Remove { .. }
             | Request::Promote { .. }
+            | Request::Upgrade { .. }
             | Request::Dissolve => {
                 leading.changes.push_back((asker, request, deadline));
             }

@@ -6,10 +6,10 @@ use quorate_machine::{Input, Machine, NodeId, Time};
 
 use super::due::Asker;
 use super::leading::{Newcomer, Ticket};
-use super::message::{Body, ClusterId, Error, Event, Message, Record, Request, Seat};
+use super::message::{Body, ClusterId, Error, Event, Halt, Message, Record, Request, Seat};
 use super::{CAUGHT_UP, Cluster, HELLO_MS, Health, Role, Step};
 use crate::log::{self, Log, MAX_MEMBERS, Members};
-use crate::registry::{Act, Registry, Reply};
+use crate::registry::{Act, Level, Registry, Reply};
 
 /// What is to be done next about a request to change the members.
 enum Plan {
@@ -25,6 +25,8 @@ enum Plan {
     Await(NodeId, Seat),
     /// The cluster ends.
     Dissolve,
+    /// The feature level is raised to this one.
+    Raise(u8),
 }
 
 impl Cluster {
@@ -37,6 +39,10 @@ impl Cluster {
     /// Begins to take part in the cluster that the journal tells of, if it does.
     pub(super) fn begin(&mut self, step: &mut Step<'_>) {
         self.take_back_recovery(step);
+        self.roll_back_restore(step);
+        if self.supports(self.level).is_none() {
+            return self.halt(step, Halt::Level(self.level));
+        }
         if self.id.is_some() {
             if !self.log.is_started() {
                 self.feed(step, Input::Start);
@@ -50,8 +56,7 @@ impl Cluster {
         if let Some(id) = self.id {
             return step.tell(Event::Answer { ticket, result: Err(Error::InCluster(id)) });
         }
-        let mut id = ClusterId([0; 16]);
-        rand_core::Rng::fill_bytes(&mut step.cx.random("cluster id"), &mut id.0);
+        let id = ClusterId::random(&step.cx);
         self.join(step, id, 0);
         let members = Members::of([step.cx.me]);
         self.feed(step, Input::Command(log::Command::Found(members.clone())));
@@ -103,6 +108,7 @@ impl Cluster {
         self.log = Log::new(self.config.timing, self.config.priority);
         self.log.restore(promised);
         self.registry = Registry::default();
+        self.level = Level::V1.number();
         self.members = (0, Members::default());
         self.gone = None;
         self.due.clear();
@@ -312,6 +318,10 @@ impl Cluster {
                     None => return,
                 },
                 Plan::Dissolve => return self.dissolve(step),
+                Plan::Raise(level) => {
+                    self.set_changing(step);
+                    return self.propose_level(step, level);
+                }
                 Plan::Call(node) => return self.call(step, node),
                 Plan::Aspire(node) => {
                     self.set_changing(step);
@@ -486,6 +496,10 @@ impl Cluster {
             },
             Request::Dissolve if members.all().count() > 1 => Plan::Refuse(Error::OthersTakePart),
             Request::Dissolve => Plan::Dissolve,
+            Request::Upgrade { level } if level <= self.level => Plan::Done,
+            Request::Upgrade { level } => {
+                self.check_upgrade(level).map_or_else(Plan::Refuse, |()| Plan::Raise(level))
+            }
             Request::Change(_)
             | Request::Query { .. }
             | Request::KeepAlive { .. }
@@ -507,6 +521,9 @@ impl Cluster {
             }
             (None, _) if !self.links.contains_key(&node) && node != step.cx.me => {
                 Plan::Refuse(Error::Unreachable(node))
+            }
+            (None, _) if self.lacks_level(&node, self.level) && !bug!(old_versions_are_added) => {
+                Plan::Refuse(Error::WrongSeat(node))
             }
             // It counts at once: with one that is in another cluster, nothing might be committed any more.
             (None, Seat::Witness)
@@ -562,7 +579,7 @@ impl Cluster {
             Some(leading) => Some(leading.ballot),
             None => self.log.leader().filter(|ballot| ballot.node != me),
         };
-        let leader = leader.filter(|_| self.id.is_some());
+        let leader = leader.filter(|_| self.id.is_some() && self.halted.is_none());
         if leader != self.told_leader {
             (self.told_leader, self.led_since) = (leader, step.cx.now);
             self.counters.leader_changes += 1;

@@ -7,7 +7,7 @@ use core::fmt;
 use core::hash::{Hash, Hasher};
 
 use bytes::Bytes;
-use quorate_machine::NodeId;
+use quorate_machine::{Cx, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::log::{self, Ballot};
@@ -16,6 +16,14 @@ use crate::registry::{self, Change, Query, Refusal, Registry, Reply, SnapshotErr
 /// Which cluster: drawn when it is made, and in every message.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClusterId(pub [u8; 16]);
+
+impl ClusterId {
+    pub(super) fn random(cx: &Cx) -> ClusterId {
+        let mut id = ClusterId([0; 16]);
+        rand_core::Rng::fill_bytes(&mut cx.random("cluster id"), &mut id.0);
+        id
+    }
+}
 
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -84,6 +92,34 @@ pub enum Command {
         /// The voters that are given up.
         without: BTreeSet<NodeId>,
     },
+    /// Like [`Command::Init`], but the new cluster starts with this registry. Atomic under a crash.
+    Restore {
+        /// Returned with the answer.
+        ticket: u64,
+        /// The registry and its revision.
+        state: InitialState,
+    },
+    /// The highest feature level that a peer supports. Given before its link comes up, and valid until the link
+    /// goes down. A peer without it supports only the first level.
+    PeerLevel {
+        /// The peer.
+        peer: NodeId,
+        /// The level's number.
+        level: u8,
+    },
+}
+
+/// The validated and encoded registry with which a restored cluster starts.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct InitialState {
+    pub(super) revision: u64,
+    pub(super) data: Bytes,
+}
+
+impl fmt::Debug for InitialState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("InitialState").field(&self.revision).finish()
+    }
 }
 
 /// A request, and how long it may take.
@@ -143,6 +179,13 @@ pub enum Request {
     /// The cluster ends, with all that it keeps: its only member is in none any more, and may be added to
     /// another. Refused while there are other members.
     Dissolve,
+    /// Raises the cluster's feature level, for good. Answered once it is at least `level`. Refused with
+    /// [`Error::WrongSeat`] for a member that does not support the level, and with [`Error::Unreachable`] for one
+    /// that the leader does not reach.
+    Upgrade {
+        /// The level's number.
+        level: u8,
+    },
 }
 
 impl Request {
@@ -222,12 +265,13 @@ pub enum Error {
     NotAMember(NodeId),
     /// A node to which the leader has no link: whether it is there at all is not known.
     Unreachable(NodeId),
-    /// This node keeps a snapshot that it cannot read, and takes no part: see [`Event::Halted`].
+    /// This node cannot apply its cluster's log, and takes no part: see [`Halt`].
     Halted,
     /// A node that takes part already, and not in this seat: remove it first.
     OtherSeat(NodeId),
     /// A node that may not lead, or not vote, as it is: only a learner is promoted, and only a voter
-    /// that keeps data leads.
+    /// that keeps data leads. In answer to [`Request::Add`] or [`Request::Upgrade`]: a node whose version does not
+    /// support the feature level.
     WrongSeat(NodeId),
     /// Without it, nobody would be left who may lead.
     LastVoter,
@@ -278,12 +322,12 @@ impl fmt::Display for Error {
             Error::NotAMember(node) => write!(f, "{node:?} is not a member of the cluster"),
             Error::Unreachable(node) => write!(f, "the leader has no link to {node:?}"),
             Error::Halted => {
-                f.write_str("this node cannot read its cluster's snapshot: upgrade and restart it")
+                f.write_str("this node has halted because it cannot apply its cluster's log: upgrade and restart it")
             }
             Error::OtherSeat(node) => {
                 write!(f, "{node:?} is a member in another role: remove it first")
             }
-            Error::WrongSeat(node) => write!(f, "{node:?} cannot do that in its role"),
+            Error::WrongSeat(node) => write!(f, "{node:?} cannot do that in its role or with its version"),
             Error::LastVoter => f.write_str("it is the last voter that keeps the data"),
             Error::Elsewhere(node) => {
                 write!(f, "{node:?} is in another cluster: it has to leave that one first")
@@ -306,6 +350,31 @@ impl fmt::Display for Error {
 }
 
 impl core::error::Error for Error {}
+
+/// Why a node has stopped taking part in its cluster: going on would make its registry differ from the others'.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Halt {
+    /// A snapshot cannot be decoded.
+    Snapshot(SnapshotError),
+    /// The committed entry at this index cannot be decoded, has trailing bytes, or is not allowed at the cluster's
+    /// feature level.
+    Entry(u64),
+    /// The cluster is at this feature level, which this version does not support.
+    Level(u8),
+}
+
+impl fmt::Display for Halt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Halt::Snapshot(error) => write!(f, "the cluster's snapshot cannot be read ({error})"),
+            Halt::Entry(index) => write!(f, "this version cannot decode log entry {index}"),
+            Halt::Level(level) => {
+                write!(f, "this version does not support the cluster's feature level {level}")
+            }
+        }
+    }
+}
 
 /// What a cluster's node tells.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -339,6 +408,8 @@ pub enum Event {
     /// The state that came from the leader, or from the disk, is of a version that this one does not
     /// know: the node takes no part until it is started again with one that does.
     Halted(SnapshotError),
+    /// Like [`Event::Halted`], for a log entry or a feature level that this version does not support.
+    Unsupported(Halt),
     /// This node's journal is an old copy, as shows only now: it takes no part. The host remembers that, and
     /// has the node [stand aside](super::Cluster::stand_aside) from its next start on, until it is told
     /// [`Event::TakesPart`].
@@ -377,6 +448,7 @@ impl Event {
             Event::Joined(_)
             | Event::Left(_)
             | Event::Halted(_)
+            | Event::Unsupported(_)
             | Event::TakesPart
             | Event::Encode { .. }
             | Event::Covered => false,
@@ -560,6 +632,8 @@ pub enum Record {
     },
     /// All seats that it had in other clusters than the present or the last one, oldest first.
     Former(Vec<FormerSeat>),
+    /// The cluster's feature level, once it is above the first. Versions without levels refuse to start on it.
+    Level(u8),
 }
 
 /// A seat that a node had in a cluster before it came to be in another.

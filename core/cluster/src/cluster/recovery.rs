@@ -12,6 +12,9 @@
 //! and, if they are only cut off, may go on doing so. So the revisions of the new cluster begin at the next multiple
 //! of [`GENERATION`], where the old one does not come.
 //!
+//! **Watches end.** A reader may have seen changes that are now undone, and no event could tell it which. So the history
+//! is discarded: every watch from a revision of the old cluster is told "compacted", and its reader lists again.
+//!
 //! **Those who come back** speak in the old cluster's name. The new one's id shows that it succeeds that one, so that
 //! each of its members can tell them, without having been told, that they are members no more; also an older
 //! version believes that of who was a voter with it. They forget what they hold, and may be added.
@@ -39,6 +42,12 @@ pub const LOST_AFTER_MS: u64 = 3_000;
 
 /// The bytes of an id that stay as they are when a cluster goes on without its majority.
 const FAMILY: usize = 8;
+
+/// The first multiple of [`GENERATION`] that is at least half of one above `revision`. A restored cluster starts at an
+/// arbitrary revision, so the very next multiple may be within reach of the lost majority.
+pub(super) fn next_generation(revision: u64) -> u64 {
+    ((revision + GENERATION / 2) / GENERATION + 1) * GENERATION
+}
 
 impl ClusterId {
     /// Whether this cluster went on from `other`, or from one that did, when a majority was lost.
@@ -76,7 +85,7 @@ impl Cluster {
         if self.aside.is_some() {
             return Err(Error::OldCopy);
         }
-        if self.halted {
+        if self.halted.is_some() {
             return Err(Error::Halted);
         }
         if !self.keeps_data() && !bug!(witnesses_go_on_alone) {
@@ -114,14 +123,20 @@ impl Cluster {
             self.leave(step, self.since);
             return step.tell(Event::Answer { ticket, result: Err(Error::NoCluster) });
         }
-        let mut registry = self.all_that_is_held();
+        let mut registry = match self.all_that_is_held() {
+            Ok(registry) => registry,
+            Err(error) => return step.tell(Event::Answer { ticket, result: Err(error) }),
+        };
         let last = registry.revision();
         let since = match bug!(tokens_go_on_from_the_lost_log) {
             true => last + 1,
-            false => (last.max(self.since) / GENERATION + 1) * GENERATION,
+            false => next_generation(last.max(self.since)),
         };
         let members = Members::of([step.cx.me]);
         registry.members(since, &members);
+        if !bug!(watches_resume_across_a_recovery) {
+            registry.clear_history();
+        }
         let promised = self.log.promised();
         let at = Position { ballot: promised, index: since };
         let snapshot = Snapshot { at, members, data: registry.encode() };
@@ -153,14 +168,15 @@ impl Cluster {
     }
 
     /// The registry as all entries of this node's log make it.
-    fn all_that_is_held(&self) -> Registry {
+    pub(super) fn all_that_is_held(&self) -> Result<Registry, Error> {
         let mut registry = self.registry.clone();
-        bug!(only_the_committed_is_recovered => return registry);
+        bug!(only_the_committed_is_recovered => return Ok(registry));
         for index in registry.revision() + 1..=self.log.last().index {
             let Some(entry) = self.log.get(index) else { break };
-            let _ = apply(&mut registry, index, &entry.payload);
+            let applied = apply(&mut registry, index, &entry.payload, self.supported);
+            applied.map(drop).map_err(|_| Error::Halted)?;
         }
-        registry
+        Ok(registry)
     }
 
     /// Somebody speaks in the name of a cluster that went on as this one, without who speaks.

@@ -173,6 +173,10 @@ impl Cluster {
             };
             return step.tell(Event::Answer { ticket, result });
         }
+        if matches!(request, Request::Upgrade { level } if level <= self.level) {
+            let result = Ok(Reply::Done { revision: self.registry.revision() });
+            return step.tell(Event::Answer { ticket, result });
+        }
         if let Request::Change(Command::Grant { node, .. }) = &mut request {
             *node = step.cx.me;
         }
@@ -188,7 +192,7 @@ impl Cluster {
     }
 
     fn admits(&self, request: &Request) -> Result<(), Error> {
-        if self.halted {
+        if self.halted.is_some() {
             return Err(Error::Halted);
         }
         if self.aside.is_some() {
@@ -202,6 +206,9 @@ impl Cluster {
         }
         if request_bytes(request) > MAX_REQUEST_BYTES {
             return Err(Error::TooLarge);
+        }
+        if request.level().number() > self.level {
+            return Err(Refusal::Undecodable.into());
         }
         Ok(())
     }
@@ -249,6 +256,14 @@ impl Cluster {
     /// may be lost, and the leader knows by the number what it has had.
     fn forward(&mut self, step: &mut Step<'_>, serial: u64, ballot: Ballot) {
         let now = step.cx.now;
+        // An older leader could not decode the request.
+        if let Some(&Request::Upgrade { level }) =
+            self.requests.waiting.get(&serial).map(|waiting| &waiting.request)
+            && self.lacks_level(&ballot.node, level)
+            && !bug!(upgrade_is_sent_to_an_old_leader)
+        {
+            return self.resolve(step, serial, Some(Err(Error::WrongSeat(ballot.node))));
+        }
         let Some(waiting) = self.requests.waiting.get_mut(&serial) else { return };
         let again = now.after_ms(waiting.repeat_ms);
         // Each link that comes back doubles it too, so no deadline bounds it.

@@ -28,6 +28,8 @@ impl Cluster {
             left: _,
             former: _,
             halted: _,
+            supported: _,
+            level: _,
             aside: _,
             members: _,
             applied: _,
@@ -44,6 +46,7 @@ impl Cluster {
             // As many as the mesh says, and as there are links.
             expelled: _,
             links: _,
+            peer_levels: _,
             // As much of each node as `served` says.
             served: _,
         } = self;

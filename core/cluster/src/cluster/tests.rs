@@ -12,11 +12,13 @@ use crate::registry::{self, Change, Fence, Query, Refusal, Reply, Target};
 mod aside;
 mod attempts;
 mod back_again;
+mod backup;
 mod behind;
 mod limits;
 mod net;
 mod recovery;
 mod strangers;
+mod upgrade;
 
 use net::{Net, b, id};
 
@@ -548,17 +550,6 @@ fn whatever_happens_every_request_is_answered() {
         let distinct: BTreeSet<u64> = written.iter().copied().collect();
         assert_eq!(written.len(), distinct.len(), "seed {seed}: one write, two answers");
     }
-}
-
-#[test]
-fn an_entry_that_is_no_command_changes_nothing() {
-    let mut registry = Registry::default();
-    let entry = log::Payload::Data(Bytes::from_static(&[0xff; 3]));
-    let (result, origin) = applying::apply(&mut registry, 1, &entry);
-    assert_eq!((result, origin), (Err(Refusal::Undecodable), None));
-    let mut nothing = Registry::default();
-    nothing.pass(1);
-    assert_eq!(registry, nothing);
 }
 
 /// The log takes nothing while the lead is on its way, and who waits for that must not ask again at once.

@@ -58,7 +58,7 @@ impl Cluster {
         target: Target,
         from: Option<u64>,
     ) {
-        let data = self.keeps_data() && !self.halted && self.aside.is_none();
+        let data = self.keeps_data() && self.halted.is_none() && self.aside.is_none();
         let mut tell = |update| step.tell(Event::Watched { watch, update });
         if !data {
             self.watches.end(watch);

@@ -59,6 +59,13 @@ pub enum Command {
     },
     /// Begins to vote, as one of these, on a node that has no log yet.
     Found(Members),
+    /// Appends [`Payload::Level`](super::Payload::Level), if this node leads. Answered like a proposal.
+    Raise {
+        /// Returned with the answer.
+        ticket: u64,
+        /// The new feature level.
+        level: u8,
+    },
 }
 
 /// Why a command was not carried out.

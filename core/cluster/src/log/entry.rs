@@ -77,13 +77,16 @@ pub enum Payload {
     Members(Box<Members>),
     /// What a witness keeps instead of data.
     Blank,
+    /// From here on the state machine runs at this feature level. Witnesses keep it too. Versions without feature
+    /// levels cannot decode it, which keeps them from holding any later entry.
+    Level(u8),
 }
 
 impl Payload {
     /// How much of a message it takes, in bytes.
     pub(super) fn weight(&self) -> usize {
         match self {
-            Payload::Noop | Payload::Blank => 0,
+            Payload::Noop | Payload::Blank | Payload::Level(_) => 0,
             Payload::Data(data) => data.len(),
             Payload::Members(members) => 33 * (members.voters.len() + members.learners.len()),
         }

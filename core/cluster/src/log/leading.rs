@@ -5,7 +5,6 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-use bytes::Bytes;
 use quorate_machine::{NodeId, Time};
 
 use super::entries::Entries;
@@ -438,7 +437,7 @@ impl Log {
         }
     }
 
-    pub(super) fn propose(&mut self, step: &mut Step<'_>, ticket: u64, data: Vec<Bytes>) {
+    pub(super) fn propose(&mut self, step: &mut Step<'_>, ticket: u64, data: Vec<Payload>) {
         let Role::Leading(Leading { ballot, handing_over: None, .. }) = self.role else {
             return step.refuse(ticket, self.not_leader(step.cx.me));
         };
@@ -448,7 +447,7 @@ impl Log {
         }
         let first = Position { ballot, index: self.entries.last_index() + 1 };
         step.fx.emit(Event::Proposed { ticket, first });
-        self.extend(step, data.into_iter().map(Payload::Data).collect());
+        self.extend(step, data);
     }
 
     pub(super) fn read(&mut self, step: &mut Step<'_>, ticket: u64, by_lease: bool) {

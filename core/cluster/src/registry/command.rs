@@ -363,7 +363,7 @@ pub enum Refusal {
     TooManyCandidates,
     /// As much hangs on the lease already: [`MAX_PER_LEASE`](super::MAX_PER_LEASE).
     TooManyPerLease,
-    /// The committed bytes are not a command that this version knows.
+    /// The request needs a higher [feature level](super::Level) than the cluster's.
     Undecodable,
 }
 
@@ -397,7 +397,9 @@ impl fmt::Display for Refusal {
             Refusal::TooManyNames => "there are too many names",
             Refusal::TooManyCandidates => "too many wait for this name",
             Refusal::TooManyPerLease => "too much hangs on this lease",
-            Refusal::Undecodable => "the command is of a version that is not known here",
+            Refusal::Undecodable => {
+                "the request needs a higher feature level: run `cluster upgrade`"
+            }
         })
     }
 }

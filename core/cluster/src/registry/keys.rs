@@ -7,10 +7,7 @@ use bytes::Bytes;
 
 use super::command::{Change, Compare, Fence, Op, Refusal, Relation, Subject};
 use super::query::{Item, Outcome, Reply};
-use super::{
-    MAX_BYTES, MAX_ITEM_BYTES, MAX_ITEMS, MAX_KEY_BYTES, MAX_KEYS, MAX_OPS, MAX_PER_LEASE,
-    MAX_VALUE_BYTES, Name, Registry, Turn, hold, page,
-};
+use super::{MAX_ITEM_BYTES, MAX_ITEMS, Name, Registry, Turn, hold, page};
 
 /// What a key holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,10 +58,11 @@ impl Registry {
         value: &Bytes,
         lease: Option<u64>,
     ) -> Result<u64, Refusal> {
-        if key.is_empty() || key.len() > MAX_KEY_BYTES {
+        let limits = self.limits();
+        if key.is_empty() || key.len() > limits.key_bytes {
             return Err(Refusal::BadKey);
         }
-        if value.len() > MAX_VALUE_BYTES {
+        if value.len() > limits.value_bytes {
             return Err(Refusal::BadValue);
         }
         let before = self.keys.get(key);
@@ -75,14 +73,14 @@ impl Registry {
             None => (None, self.revision, 1),
         };
         let lease = if bug!(key_keeps_its_old_lease) { lease.or(lease_before) } else { lease };
-        if bytes > MAX_BYTES || (before.is_none() && self.keys.len() >= MAX_KEYS) {
+        if bytes > limits.bytes || (before.is_none() && self.keys.len() >= limits.keys) {
             return Err(Refusal::Full);
         }
         if let Some(id) = lease
             && lease_before != lease
         {
             let lease = self.leases.get_mut(&id).ok_or(Refusal::UnknownLease)?;
-            if lease.burden() >= MAX_PER_LEASE {
+            if lease.burden() >= limits.per_lease {
                 return Err(Refusal::TooManyPerLease);
             }
             lease.keys.insert(key.clone(), ());
@@ -122,7 +120,8 @@ impl Registry {
         then: &[Op],
         otherwise: &[Op],
     ) -> Result<Reply, Refusal> {
-        if [compare.len(), then.len(), otherwise.len()].into_iter().any(|len| len > MAX_OPS) {
+        let limits = self.limits();
+        if [compare.len(), then.len(), otherwise.len()].into_iter().any(|len| len > limits.ops) {
             return Err(Refusal::TooManyOps);
         }
         writes_once(then)?;
@@ -137,7 +136,7 @@ impl Registry {
             _ => 0,
         };
         let fits =
-            |outcomes: &Vec<Outcome>| outcomes.iter().map(got).sum::<usize>() <= MAX_ITEM_BYTES;
+            |outcomes: &Vec<Outcome>| outcomes.iter().map(got).sum::<usize>() <= limits.read_bytes;
         match outcomes.and_then(|o| if fits(&o) { Ok(o) } else { Err(Refusal::ReadsTooMuch) }) {
             Ok(outcomes) => Ok(Reply::Txn { revision: self.revision, held, outcomes }),
             Err(refusal) => {
@@ -185,6 +184,11 @@ impl Registry {
         self.keys.get(key).map(|value| value.item(key))
     }
 
+    /// Every key with its value, in key order.
+    pub fn items(&self) -> impl Iterator<Item = Item> {
+        self.keys.iter().map(|(key, value)| value.item(key))
+    }
+
     pub(super) fn list(
         &self,
         prefix: &Bytes,
@@ -217,7 +221,8 @@ impl Registry {
         });
         let bytes = keys.chain(names).sum::<usize>() as u64;
         hold(self.bytes == bytes, "the bytes of keys, names and values are miscounted")?;
-        hold(self.keys.len() <= MAX_KEYS && self.bytes <= MAX_BYTES, "there is too much")?;
+        let limits = self.limits();
+        hold(self.keys.len() <= limits.keys && self.bytes <= limits.bytes, "there is too much")?;
         for (key, value) in &self.keys {
             let Value { create_revision, mod_revision, version, .. } = *value;
             hold(mod_revision <= self.revision, "a key is from the future")?;

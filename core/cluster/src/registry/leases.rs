@@ -9,10 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::command::Refusal;
 use super::query::{LeaseView, Reply};
-use super::{
-    MAX_ITEM_BYTES, MAX_ITEMS, MAX_LEASES, MAX_PER_LEASE, MAX_TTL_MS, MIN_TTL_MS, Registry, Turn,
-    hold,
-};
+use super::{MAX_ITEM_BYTES, MAX_ITEMS, Registry, Turn, hold};
 
 /// What hangs on it goes with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,10 +44,11 @@ pub(super) enum Timer {
 
 impl Registry {
     pub(super) fn grant_lease(&mut self, ttl_ms: u64, node: NodeId) -> Result<Reply, Refusal> {
-        if !(MIN_TTL_MS..=MAX_TTL_MS).contains(&ttl_ms) {
+        let limits = self.limits();
+        if !(limits.min_ttl_ms..=limits.max_ttl_ms).contains(&ttl_ms) {
             return Err(Refusal::BadTtl);
         }
-        if self.leases.len() >= MAX_LEASES {
+        if self.leases.len() >= limits.leases {
             return Err(Refusal::TooManyLeases);
         }
         let lease = self.revision;
@@ -151,10 +149,10 @@ impl Registry {
     }
 
     pub(super) fn sound_leases(&self) -> Result<(), &'static str> {
-        hold(self.leases.len() <= MAX_LEASES, "there are too many leases")?;
+        hold(self.leases.len() <= self.limits().leases, "there are too many leases")?;
         for (id, lease) in &self.leases {
             hold(*id <= self.revision, "a lease is from the future")?;
-            hold(lease.burden() <= MAX_PER_LEASE, "too much hangs on a lease")?;
+            hold(lease.burden() <= self.limits().per_lease, "too much hangs on a lease")?;
             hold(lease.deadline_ms > self.clock_ms, "a lease outlives its time")?;
             let timer = (lease.deadline_ms, Timer::Lease(*id));
             hold(self.timers.contains_key(&timer), "a lease never ends")?;

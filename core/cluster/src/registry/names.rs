@@ -8,10 +8,7 @@ use quorate_machine::NodeId;
 use super::command::{Change, Refusal};
 use super::leases::Timer;
 use super::query::{Candidate, Holder, NameView, Reply, SteppingDown};
-use super::{
-    MAX_BYTES, MAX_CANDIDATES, MAX_ITEM_BYTES, MAX_ITEMS, MAX_KEY_BYTES, MAX_NAMES, MAX_PER_LEASE,
-    Registry, Turn, hold, page,
-};
+use super::{MAX_ITEM_BYTES, MAX_ITEMS, Registry, Turn, hold, page};
 
 /// There as long as somebody holds it or waits for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,10 +44,11 @@ impl Registry {
         priority: u8,
         value: &Bytes,
     ) -> Result<Reply, Refusal> {
-        if name.is_empty() || name.len() > MAX_KEY_BYTES {
+        let limits = self.limits();
+        if name.is_empty() || name.len() > limits.key_bytes {
             return Err(Refusal::BadName);
         }
-        if value.len() > MAX_KEY_BYTES {
+        if value.len() > limits.key_bytes {
             return Err(Refusal::BadValue);
         }
         let lease = self.leases.get(&id).ok_or(Refusal::UnknownLease)?;
@@ -58,18 +56,18 @@ impl Registry {
         if lease.names.contains_key(name) {
             return done;
         }
-        if lease.burden() >= MAX_PER_LEASE {
+        if lease.burden() >= limits.per_lease {
             return Err(Refusal::TooManyPerLease);
         }
         let waiting = self.names.get(name).map_or(0, |name| name.queue.len());
-        if waiting >= MAX_CANDIDATES {
+        if waiting >= limits.candidates {
             return Err(Refusal::TooManyCandidates);
         }
-        if !self.names.contains_key(name) && self.names.len() >= MAX_NAMES {
+        if !self.names.contains_key(name) && self.names.len() >= limits.names {
             return Err(Refusal::TooManyNames);
         }
         let bytes = self.bytes + (name.len() + value.len()) as u64;
-        if bytes > MAX_BYTES {
+        if bytes > limits.bytes {
             return Err(Refusal::Full);
         }
         self.bytes = bytes;
@@ -243,7 +241,7 @@ impl Registry {
     }
 
     pub(super) fn sound_names(&self) -> Result<(), &'static str> {
-        hold(self.names.len() <= MAX_NAMES, "there are too many names")?;
+        hold(self.names.len() <= self.limits().names, "there are too many names")?;
         for (name, Name { holder, queue }) in &self.names {
             let knows = |id: &u64| self.leases.get(id).is_some_and(|l| l.names.contains_key(name));
             let holder =
@@ -254,7 +252,7 @@ impl Registry {
                 let timer = (deadline_ms, Timer::Name(name.clone()));
                 hold(self.timers.contains_key(&timer), "stepping down never ends")?;
             }
-            hold(queue.len() <= MAX_CANDIDATES, "too many wait for a name")?;
+            hold(queue.len() <= self.limits().candidates, "too many wait for a name")?;
             let waits = |c: &Candidate| knows(&c.lease) && c.lease != holder.lease;
             hold(queue.iter().all(waits), "a candidate's lease is not there, or the holder's")?;
             let order = |c: &Candidate| (core::cmp::Reverse(c.priority), c.since);

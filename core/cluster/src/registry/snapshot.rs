@@ -1,6 +1,6 @@
 //! The registry as bytes, and back.
 //!
-//! A version, then its parts one after the other, each in the order of its keys: written entry by
+//! The feature level as the format version, then its parts one after the other, each in the order of its keys: written entry by
 //! entry, without a copy of the whole in between. What follows from other parts (what hangs on a
 //! lease, when it ends, how many bytes there are) is not written but found again, so that equal
 //! registries have equal bytes and no snapshot can contradict itself.
@@ -20,10 +20,7 @@ use super::keys::Value;
 use super::leases::{Lease, Timer};
 use super::names::Name;
 use super::query::{Holder, Item, SteppingDown};
-use super::{Candidate, Registry};
-
-/// The version of the format.
-const VERSION: u8 = 1;
+use super::{Candidate, Level, Registry, hold};
 
 /// Why bytes are no registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -38,7 +35,11 @@ impl fmt::Display for SnapshotError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             SnapshotError::Version(version) => {
-                write!(f, "a snapshot of version {version}, and this is {VERSION}: upgrade")
+                let latest = Level::LATEST.number();
+                write!(
+                    f,
+                    "the snapshot has format {version}, and this version reads up to {latest}"
+                )
             }
             SnapshotError::Malformed => f.write_str("not a snapshot of a registry"),
         }
@@ -73,7 +74,7 @@ impl Registry {
     /// The whole of it.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = [VERSION].to_vec();
+        let mut out = [self.level.number()].to_vec();
         out.reserve(self.bytes as usize + 64 * self.keys.len());
         let mut write = Writer(&mut out);
         write.part(&Head {
@@ -108,9 +109,7 @@ impl Registry {
     /// They are none.
     pub fn decode(bytes: &[u8]) -> Result<Registry, SnapshotError> {
         let (&version, rest) = bytes.split_first().ok_or(SnapshotError::Malformed)?;
-        if version != VERSION {
-            return Err(SnapshotError::Version(version));
-        }
+        let level = Level::from_number(version).ok_or(SnapshotError::Version(version))?;
         let mut read = Reader(rest);
         let head: Head = read.part()?;
         let mut registry = Registry {
@@ -118,6 +117,7 @@ impl Registry {
             clock_ms: if bug!(clock_not_in_the_snapshot) { 0 } else { head.clock_ms },
             history: History::from(head.oldest),
             aspirants: head.aspirants,
+            level: if bug!(level_not_in_the_snapshot) { Level::V1 } else { level },
             ..Registry::default()
         };
         for _ in 0..head.leases {
@@ -137,6 +137,28 @@ impl Registry {
         // Written by this software it would hold; but it comes from a peer.
         let sound = read.0.is_empty() && registry.sound().is_ok();
         if sound { Ok(registry) } else { Err(SnapshotError::Malformed) }
+    }
+
+    /// A registry at `revision` with those of `items` that have no lease, and no history; or why there is none.
+    pub(crate) fn from_items(
+        items: impl IntoIterator<Item = Item>,
+        revision: u64,
+    ) -> Result<Registry, &'static str> {
+        let mut registry = Registry { revision, ..Registry::default() };
+        if !bug!(restored_history_seems_complete) {
+            registry.clear_history();
+        }
+        let limits = registry.limits();
+        for item in items.into_iter().filter(|item| item.lease.is_none()) {
+            hold((1..=limits.key_bytes).contains(&item.key.len()), "a key is empty or too long")?;
+            hold(item.value.len() <= limits.value_bytes, "a value is too long")?;
+            hold(item.version > 0 && item.create_revision > 0, "a version or a revision is 0")?;
+            hold(item.mod_revision <= revision, "a key is newer than the first revision")?;
+            registry.take_item(item).map_err(|_| "a key occurs twice")?;
+            let fits = registry.keys.len() <= limits.keys && registry.bytes <= limits.bytes;
+            hold(fits, "there are more keys or bytes than a registry holds")?;
+        }
+        registry.sound().map(|()| registry)
     }
 
     fn take_lease(&mut self, lease: LeaseEntry) -> Result<(), SnapshotError> {

@@ -272,7 +272,7 @@ fn bytes_that_are_no_snapshot_are_an_error() {
     log.put("k", None).unwrap();
     let bytes = log.registry.encode();
     assert_eq!(Registry::decode(&bytes), Ok(log.registry.clone()));
-    assert_eq!(Registry::decode(&[2]), Err(SnapshotError::Version(2)));
+    assert_eq!(Registry::decode(&[200]), Err(SnapshotError::Version(200)));
     for cut in 0..bytes.len() {
         assert!(Registry::decode(&bytes[..cut]).is_err());
     }

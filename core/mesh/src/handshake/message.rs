@@ -24,9 +24,17 @@ pub mod feature {
     pub const PROVIDERS: u64 = 1 << 5;
     /// In a large mesh pushes the entries of busy authors to those who ask for that.
     pub const TREES: u64 = 1 << 6;
+    /// Supports feature level 2 of a cluster.
+    pub const CLUSTER_LEVEL_2: u64 = 1 << 7;
     /// All that this code knows.
-    pub const ALL: u64 =
-        SYNC_SKETCH | PUSH | LARGE_CHECKPOINTS | OVERLAY | CONTENT | PROVIDERS | TREES;
+    pub const ALL: u64 = SYNC_SKETCH
+        | PUSH
+        | LARGE_CHECKPOINTS
+        | OVERLAY
+        | CONTENT
+        | PROVIDERS
+        | TREES
+        | CLUSTER_LEVEL_2;
 }
 
 /// How a node introduces itself.

@@ -1,13 +1,15 @@
-//! What a follower makes of what no leader of a run would send, by `docs/protocols/cluster.md`: it heeds no stranger, passes
-//! over an entry that it cannot read, halts at such a snapshot, and answers within an hour whatever its links do.
+//! What a follower makes of what no leader of a run would send, by `docs/protocols/cluster.md`: it heeds no stranger, halts
+//! at an entry or a snapshot that it cannot read, and answers within an hour whatever its links do.
 
 use bytes::Bytes;
 use quorate_core::cluster::{
-    Asked, Body, Cluster, Command, Config, Error, Event, Read, Request, WatchEnd, WatchUpdate,
+    Asked, Body, Cluster, Command, Config, Error, Event, Halt, Read, Request, WatchEnd, WatchUpdate,
 };
 use quorate_core::log::{Ballot, Beside, Entry, Message, Page, Payload, Piece, Position};
 use quorate_core::machine::{Input, Machine as _, Time};
-use quorate_core::registry::{self, Fence, Op, Query, SnapshotError, Target};
+use quorate_core::registry::{
+    self, Act, Fence, Level, Op, Origin, Proposal, Query, SnapshotError, Target,
+};
 
 use super::bench::{BATCH_MAX, Bench, fits, stranger};
 use super::{FIRST, put};
@@ -54,10 +56,36 @@ pub(super) fn heeds_no_lies(mut bench: Bench, leader: Ballot) -> Result<(), Stri
             return Err(format!("it believes {lie:?}"));
         }
     }
-    bench.hears(leader.node, append(&bench, leader, unreadable(leader)));
-    let mut due = before.registry().clone();
-    due.pass(commit + 1);
-    unless(*bench.cluster.registry() == due, "an entry that cannot be read is not passed over")
+    Ok(())
+}
+
+/// A node halts at an unknown command, at a known one with a further field, and at an unknown feature level. It
+/// applies nothing from there on, and reports no leader. Returns the last reason.
+pub(super) fn halts_at_entries(copy: &impl Fn() -> Bench, leader: Ballot) -> Result<Halt, String> {
+    let before = copy().cluster;
+    let (index, later) = (before.log().last().index + 1, Level::LATEST.number() + 1);
+    let act = Act::Beat { renewals: Vec::new() };
+    let beat = Proposal { at_ms: 0, origin: Origin::default(), act };
+    let mut longer = postcard::to_allocvec(&beat).map_err(|error| error.to_string())?;
+    longer.push(0);
+    let cases = [
+        (Payload::Data(Bytes::from_static(&[0xff])), Halt::Entry(index)),
+        (Payload::Data(longer.into()), Halt::Entry(index)),
+        (Payload::Level(later), Halt::Level(later)),
+    ];
+    for (payload, why) in cases {
+        let mut bench = copy();
+        let entries = [payload, Payload::Noop].map(|payload| Entry { ballot: leader, payload });
+        bench.hears(leader.node, append(&bench, leader, entries.to_vec().into()));
+        let stopped = bench.cluster.registry().revision() + 1 == index;
+        unless(stopped, "it goes past an entry that it does not support")?;
+        let reported = bench.did.said.contains(&Event::Unsupported(why))
+            && bench.cluster.halted() == Some(why)
+            && bench.cluster.status().leader.is_none()
+            && bench.asked(put(1)) == Some(Err(Error::Halted));
+        unless(reported, "it does not report that it has halted at an entry")?;
+    }
+    Ok(Halt::Level(later))
 }
 
 fn unreadable(ballot: Ballot) -> Page {
@@ -80,7 +108,7 @@ pub(super) fn halts(
 ) -> Result<SnapshotError, String> {
     let mut data = bench.cluster.registry().encode().to_vec();
     let why = if later {
-        data[0] += 1;
+        data[0] = Level::LATEST.number() + 1;
         SnapshotError::Version(data[0])
     } else {
         data.truncate(2);

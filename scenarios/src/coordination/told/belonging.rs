@@ -81,7 +81,7 @@ impl Belonging {
                     ended.promised = ballot;
                 }
             }
-            Record::Log(_) => {}
+            Record::Log(_) | Record::Level(_) => {}
         }
     }
 
@@ -220,6 +220,7 @@ impl Reference {
             let new = match (self.cluster, step.before.cluster, self.belonging.held.take()) {
                 (Some(new), Some(lost), Some(mut held)) => {
                     held.members((last / GENERATION + 1) * GENERATION, cluster.log().members());
+                    held.clear_history();
                     new.succeeds(&lost) && held == *cluster.registry()
                 }
                 (new, ..) => new.is_some() && revision == 0 && cluster.log().last().index == 0,

@@ -117,6 +117,7 @@ impl Reference {
             }
             Command::HandOver { .. } | Command::Retire | Command::Alive => return Ok(()),
             Command::Propose { ticket, .. }
+            | Command::Raise { ticket, .. }
             | Command::Read { ticket, .. }
             | Command::Change { ticket, .. }
             | Command::Transfer { ticket, .. } => *ticket,

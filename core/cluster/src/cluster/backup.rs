@@ -1,0 +1,162 @@
+//! Exporting the registry for a backup, and founding a new cluster from one.
+//!
+//! A restored cluster has a new, unrelated id, so it never disturbs a surviving original. It keeps the keys with their
+//! revisions. It drops leases, the keys attached to them, locks and the history: their holders and watchers belonged
+//! to the old cluster.
+//!
+//! **Atomicity.** A restore writes three records: [`Record::Joined`] with [`UNFINISHED`], the snapshot, and `Joined`
+//! with the first revision. The last one is the commit point. A node that starts without it leaves the cluster again.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::fmt;
+
+use bytes::Bytes;
+use quorate_machine::{Input, Machine, WallTime};
+
+use super::message::{ClusterId, Error, Event, InitialState, Record, State};
+use super::{Cluster, GENERATION, Step};
+use crate::log::{self, Ballot, Checkpoint, Log, Members, Position, Snapshot};
+use crate::registry::{Item, Registry};
+
+/// Revisions stay below this, so that JSON parsers that use doubles read them exactly.
+pub const MAX_REVISION: u64 = 1 << 53;
+
+/// In place of the index at which a node joined: its restore has not been committed.
+const UNFINISHED: u64 = u64::MAX;
+
+/// The revision at which a cluster starts that is restored at `now` from a backup taken at `taken`, at `revision`.
+///
+/// No cluster commits a million entries a second, so the lost one has not passed `revision` plus the microseconds
+/// since the backup. The Unix time in microseconds keeps repeated restores of one backup in order. Two
+/// [`GENERATION`]s on top cover a `cluster recover` that the backup does not know of, and clock errors of days.
+///
+/// A backup knows nothing of clusters that were restored later and then recovered or backed up in turn. With several
+/// backups at hand, use the highest result of all of them, whichever is restored.
+///
+/// Returns `None` if the result would leave less than a generation below [`MAX_REVISION`]: a clock is far off.
+#[must_use]
+pub fn first_revision_after_restore(revision: u64, taken: WallTime, now: WallTime) -> Option<u64> {
+    let elapsed_us = now.0.saturating_sub(taken.0).checked_mul(1_000)?;
+    // A new machine's clock may not be set yet.
+    let now_us = now.max(taken).0.checked_mul(1_000)?;
+    let first = now_us.max(revision.checked_add(elapsed_us)?).checked_add(2 * GENERATION)?;
+    (first <= MAX_REVISION - GENERATION).then_some(first)
+}
+
+/// Why items cannot become the registry of a new cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct InvalidState(&'static str);
+
+impl fmt::Display for InvalidState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the keys are not a valid registry: {}", self.0)
+    }
+}
+
+impl core::error::Error for InvalidState {}
+
+impl InitialState {
+    /// Validates and encodes `items` as the registry at `revision`. Items that are attached to a lease are dropped.
+    /// Takes time in proportion to their size, so a host calls it off the machine's thread.
+    ///
+    /// # Errors
+    ///
+    /// `revision` is out of range or below that of an item, a key occurs twice, or a limit is exceeded.
+    pub fn new(
+        items: impl IntoIterator<Item = Item>,
+        revision: u64,
+    ) -> Result<InitialState, InvalidState> {
+        if !(1..MAX_REVISION).contains(&revision) {
+            return Err(InvalidState("the first revision must be between 1 and 2^53"));
+        }
+        let registry = Registry::from_items(items, revision).map_err(InvalidState)?;
+        Ok(InitialState { revision, data: registry.encode() })
+    }
+}
+
+impl State {
+    /// The revision of this copy.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.0.revision()
+    }
+
+    /// The number of keys, and the bytes of keys, names and values.
+    #[must_use]
+    pub fn size(&self) -> (usize, u64) {
+        self.0.size()
+    }
+
+    /// Every key with its value, in key order.
+    pub fn items(&self) -> impl Iterator<Item = Item> {
+        self.0.items()
+    }
+}
+
+impl Cluster {
+    /// A copy-on-write copy of the registry as this node has applied it.
+    ///
+    /// # Errors
+    ///
+    /// This node is in no cluster, takes no part in it, or keeps no data.
+    pub fn export(&self) -> Result<State, Error> {
+        self.check_has_data()?;
+        Ok(State(self.registry.clone()))
+    }
+
+    /// The registry as all entries of this node's log make it, committed or not. Without a majority a node cannot
+    /// learn what is committed, and after a restart it has applied nothing beyond its last snapshot.
+    ///
+    /// # Errors
+    ///
+    /// As for [`export`](Self::export); [`Error::Halted`] also if this version cannot apply one of the entries.
+    pub fn export_uncommitted(&self) -> Result<State, Error> {
+        self.check_has_data()?;
+        self.all_that_is_held().map(State)
+    }
+
+    fn check_has_data(&self) -> Result<(), Error> {
+        match () {
+            () if self.aside.is_some() => Err(Error::OldCopy),
+            () if self.id.is_none() => Err(Error::NoCluster),
+            () if self.halted.is_some() => Err(Error::Halted),
+            () if !self.keeps_data() => Err(Error::WrongSeat(self.me)),
+            // It was just added, and an empty registry would pass for the cluster's.
+            () if self.log.members().voters.is_empty() => Err(Error::Unavailable(self.reach())),
+            () => Ok(()),
+        }
+    }
+
+    /// Founds a cluster of this node alone, with `state` as its registry.
+    pub(super) fn found_from(&mut self, step: &mut Step<'_>, ticket: u64, state: InitialState) {
+        if let Some(id) = self.id {
+            return step.tell(Event::Answer { ticket, result: Err(Error::InCluster(id)) });
+        }
+        let InitialState { revision, data } = state;
+        let cluster = ClusterId::random(&step.cx);
+        step.fx.persist(Record::Joined { cluster, since: UNFINISHED });
+        self.enter(cluster, revision);
+        let record = founding_snapshot(step, revision, data);
+        step.fx.persist(Record::Log(record.clone()));
+        self.log = Log::new(self.config.timing, self.config.priority);
+        self.log.restore(record);
+        self.founding = Some(ticket);
+        self.write_behind_snapshot(step);
+        self.feed(step, Input::Start);
+        step.fx.emit(Event::Joined(cluster));
+    }
+
+    /// Rolls back a restore that a crash interrupted before its commit point.
+    pub(super) fn roll_back_restore(&mut self, step: &mut Step<'_>) {
+        if self.id.is_some() && self.since == UNFINISHED && !bug!(half_a_restore_stands) {
+            self.leave(step, 0);
+        }
+    }
+}
+
+fn founding_snapshot(step: &Step<'_>, index: u64, data: Bytes) -> log::Record {
+    let (promised, members) = (Ballot { number: 1, node: step.cx.me }, Members::of([step.cx.me]));
+    let snapshot = Snapshot { at: Position { ballot: promised, index }, members, data };
+    log::Record::Snapshot(Box::new(Checkpoint { snapshot, promised, tail: Vec::new() }))
+}

@@ -1,0 +1,67 @@
+//! Raising the feature level, and nodes that do not support it.
+
+use super::*;
+use crate::registry::Level;
+
+const UPGRADE: Request = Request::Upgrade { level: 2 };
+
+fn advertise(net: &mut Net, node: usize, level: u8) {
+    for n in (0..net.hosts.len()).filter(|n| *n != node) {
+        net.step(n, Input::Command(Command::PeerLevel { peer: id(node), level }));
+    }
+}
+
+#[test]
+fn the_level_is_raised_once_every_member_supports_it_and_then_keeps_old_nodes_out() {
+    let mut net = Net::new(5, Config::default());
+    net.found(2);
+    for (node, seat) in [(id(2), Seat::Witness), (id(3), Seat::Learner)] {
+        assert!(net.ask(0, 5_000, Request::Add { node, seat }).is_ok());
+    }
+    (0..2).for_each(|node| advertise(&mut net, node, 2));
+    for node in [2, 3] {
+        assert_eq!(net.ask(1, 5_000, UPGRADE), Err(Error::WrongSeat(id(node))));
+        advertise(&mut net, node, 2);
+    }
+    net.isolate(3, true);
+    assert_eq!(net.ask(1, 5_000, UPGRADE), Err(Error::Unreachable(id(3))));
+    net.isolate(3, false);
+    assert!(net.hosts.iter().all(|host| host.cluster.levels().cluster == 1));
+    advertise(&mut net, 3, 2);
+    net.run_ms(500);
+    assert!(net.ask(1, 5_000, UPGRADE).is_ok());
+    net.run_ms(500);
+    assert!(net.hosts[..4].iter().all(|host| host.cluster.levels().cluster == 2));
+    let add = Request::Add { node: id(4), seat: Seat::Voter };
+    assert_eq!(net.ask(1, 5_000, add.clone()), Err(Error::WrongSeat(id(4))));
+    advertise(&mut net, 4, 2);
+    assert!(net.ask(1, 5_000, add).is_ok());
+}
+
+#[test]
+fn a_node_halts_at_its_start_if_the_journal_has_a_level_above_its_own() {
+    let mut net = Net::cluster(1);
+    assert!(net.ask(0, 5_000, UPGRADE).is_ok());
+    let host = &mut net.hosts[0];
+    host.cluster = Cluster::new(net.config).supporting(Level::V1);
+    host.records.iter().for_each(|record| host.cluster.restore(record.clone()));
+    net.step(0, Input::Start);
+    assert_eq!(net.hosts[0].cluster.halted(), Some(Halt::Level(2)));
+    assert_eq!(net.put(0, "k"), Err(Error::Halted));
+}
+
+#[test]
+fn a_leader_that_commits_an_entry_it_cannot_decode_stops_leading() {
+    let mut net = Net::cluster(1);
+    let last = net.hosts[0].cluster.log().last();
+    let payload = log::Payload::Data(Bytes::from_static(&[0xff; 3]));
+    let entries = vec![log::Entry { ballot: last.ballot, payload }].into();
+    net.crash(0);
+    net.hosts[0].records.push(Record::Log(log::Record::Entries { from: last.index + 1, entries }));
+    net.restart(0);
+    net.run_ms(2_000);
+    let cluster = &net.hosts[0].cluster;
+    assert_eq!(cluster.halted(), Some(Halt::Entry(last.index + 1)));
+    assert_eq!((cluster.registry().revision(), cluster.leads(net.now)), (last.index, None));
+    assert_eq!(cluster.status().health, Health::Leaderless);
+}

@@ -1,0 +1,125 @@
+//! Raising the cluster's [feature level](Level).
+//!
+//! Each node learns from its host which level a linked peer supports. On an operator's request the leader appends
+//! [`Payload::Level`](crate::log::Payload::Level), provided that every member is linked and supports the level. Until
+//! then nothing is sent or stored that an older version cannot read, so a rolling upgrade can be rolled back.
+//!
+//! **Safety does not depend on that check**, since a member can be downgraded right after it. The entry is a new kind
+//! of payload, not a new registry command: a version without levels cannot decode a message or a journal record that
+//! contains it, so it never holds that entry or any later one. Snapshots that replace the entry have a new format
+//! version, and [`Record::Level`] follows each of them, also on a witness. A version that has levels but not this one
+//! decodes the entry, and halts when it is committed.
+
+use alloc::vec::Vec;
+
+use quorate_machine::{Input, NodeId};
+
+use super::leading::Ticket;
+use super::message::{Error, Record, Request};
+use super::{Cluster, Step};
+use crate::log;
+use crate::registry::Level;
+
+/// The feature level of a cluster and of its members, as one node sees them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Levels {
+    /// The cluster's level.
+    pub cluster: u8,
+    /// The highest level that this node supports.
+    pub supported: u8,
+    /// The highest level that each member supports, up to this node's own. `None` if there is no link to it.
+    pub members: Vec<(NodeId, Option<u8>)>,
+}
+
+impl Request {
+    /// The lowest level at which a cluster accepts this request.
+    pub(super) fn level(&self) -> Level {
+        match self {
+            Request::Change(command) => command.level(),
+            Request::Query { query, read: _ } => query.level(),
+            // `Upgrade` is forwarded only to a leader that supports it.
+            Request::Upgrade { level: _ }
+            | Request::KeepAlive { lease: _ }
+            | Request::Add { node: _, seat: _ }
+            | Request::Remove { node: _ }
+            | Request::Promote { node: _ }
+            | Request::HandOver { to: _ }
+            | Request::Dissolve => Level::V1,
+        }
+    }
+}
+
+impl Cluster {
+    /// The same node, supporting no level above `level`. For simulating clusters of mixed versions.
+    #[must_use]
+    pub fn supporting(self, level: Level) -> Cluster {
+        Cluster { supported: level, ..self }
+    }
+
+    /// The feature level of the cluster, and what its members support.
+    #[must_use]
+    pub fn levels(&self) -> Levels {
+        let members = self.log.members().all().map(|node| (node, self.level_of(&node))).collect();
+        Levels { cluster: self.level, supported: self.supported.number(), members }
+    }
+
+    /// The highest level that `node` supports; unknown without a link to it.
+    fn level_of(&self, node: &NodeId) -> Option<u8> {
+        if *node == self.me {
+            return Some(self.supported.number());
+        }
+        let advertised = self.peer_levels.get(node).copied().unwrap_or(Level::V1.number());
+        self.links.contains_key(node).then_some(advertised)
+    }
+
+    /// Whether `node` is known not to support `level`.
+    pub(super) fn lacks_level(&self, node: &NodeId, level: u8) -> bool {
+        self.level_of(node).is_some_and(|supported| supported < level)
+    }
+
+    /// Checks that every member, in any role, is reachable and supports `level`.
+    pub(super) fn check_upgrade(&self, level: u8) -> Result<(), Error> {
+        let members = self.log.members();
+        let counts = |node: &NodeId| members.leads(node) || !bug!(upgrade_asks_only_full_voters);
+        if let Some(node) = members.all().filter(counts).find(|node| self.lacks_level(node, level))
+        {
+            return Err(Error::WrongSeat(node));
+        }
+        bug!(upgrade_ignores_absent_members => return Ok(()));
+        match members.all().find(|node| !self.reaches(node)) {
+            Some(node) => Err(Error::Unreachable(node)),
+            None => Ok(()),
+        }
+    }
+
+    /// Proposes the entry that raises the level. It queues with membership changes, so none is in flight.
+    pub(super) fn propose_level(&mut self, step: &mut Step<'_>, level: u8) {
+        let ticket = self.ticket();
+        if let Some(leading) = &mut self.leading {
+            leading.tickets.insert(ticket, Ticket::Change);
+        }
+        self.feed(step, Input::Command(log::Command::Raise { ticket, level }));
+    }
+
+    /// Records the registry's level if it has risen.
+    pub(super) fn note_level(&mut self, step: &mut Step<'_>) {
+        let level = self.registry.level().number();
+        if level > self.level {
+            self.level = level;
+            self.write_level(step);
+        }
+    }
+
+    /// At the first level nothing is written, so that every version can open the journal.
+    pub(super) fn write_level(&self, step: &mut Step<'_>) {
+        if self.level > Level::V1.number() {
+            step.fx.persist(Record::Level(self.level));
+        }
+    }
+
+    /// The level with this number, if this node supports it.
+    pub(super) fn supports(&self, number: u8) -> Option<Level> {
+        Level::from_number(number).filter(|level| *level <= self.supported)
+    }
+}

@@ -1,0 +1,197 @@
+//! Feature levels: which commands, fields and limits a cluster may use.
+//!
+//! All members must compute the same registry from the same log, whichever version they run. So anything that
+//! changes how an entry is encoded or what it does belongs to a [`Level`], and is used only once the log has raised
+//! the cluster to that level. Entries are always applied under the level in force at their index.
+//!
+//! The matches below name every variant and every field, so a new one does not compile until it is given a level.
+
+use super::command::{Act, Command, Compare, Fence, Op, Relation, Subject};
+use super::query::Query;
+
+/// The longest key or name, in bytes.
+pub const MAX_KEY_BYTES: usize = 4_096;
+/// The longest value, in bytes.
+pub const MAX_VALUE_BYTES: usize = 512 * 1024;
+/// The most keys.
+pub const MAX_KEYS: usize = 1 << 20;
+/// The most bytes of keys, of names for each that holds or waits for them, and of their values.
+pub const MAX_BYTES: u64 = 256 << 20;
+/// The most comparisons, and the most steps of each branch, of a transaction.
+pub const MAX_OPS: usize = 128;
+/// The most leases.
+pub const MAX_LEASES: usize = 1 << 16;
+/// The most keys and names together that hang on one lease.
+pub const MAX_PER_LEASE: usize = 1 << 12;
+/// The shortest lease, in milliseconds.
+pub const MIN_TTL_MS: u64 = 500;
+/// The longest lease, in milliseconds.
+pub const MAX_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
+/// The most names.
+pub const MAX_NAMES: usize = 1 << 14;
+/// The most that wait for one name.
+pub const MAX_CANDIDATES: usize = 256;
+/// The most bytes of keys and values in one answer, unless a single item has more.
+pub const MAX_ITEM_BYTES: usize = 1 << 20;
+
+/// A cluster-wide feature level. Its number is also the format version of the snapshots written at that level.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Level {
+    /// What every version supports. A new cluster starts here.
+    #[default]
+    V1 = 1,
+    /// Every member halts at an entry that it cannot decode. Versions that skip such entries are locked out.
+    V2 = 2,
+}
+
+/// The limits that decide whether a command is refused. Members that disagreed on one would diverge.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    pub(super) key_bytes: usize,
+    pub(super) value_bytes: usize,
+    pub(super) keys: usize,
+    pub(super) bytes: u64,
+    pub(super) ops: usize,
+    pub(super) read_bytes: usize,
+    pub(super) leases: usize,
+    pub(super) per_lease: usize,
+    pub(super) min_ttl_ms: u64,
+    pub(super) max_ttl_ms: u64,
+    pub(super) names: usize,
+    pub(super) candidates: usize,
+}
+
+impl Level {
+    /// The highest level that this version supports.
+    pub const LATEST: Level = Level::V2;
+
+    /// The level with this number, if this version knows it.
+    #[must_use]
+    pub fn from_number(number: u8) -> Option<Level> {
+        [Level::V1, Level::V2].into_iter().find(|level| level.number() == number)
+    }
+
+    /// The number that is stored, sent and shown.
+    #[must_use]
+    pub const fn number(self) -> u8 {
+        self as u8
+    }
+
+    /// The limits of a released level never change: a different limit needs a new level.
+    pub(super) const fn limits(self) -> Limits {
+        match self {
+            Level::V1 | Level::V2 => Limits {
+                key_bytes: MAX_KEY_BYTES,
+                value_bytes: MAX_VALUE_BYTES,
+                keys: MAX_KEYS,
+                bytes: MAX_BYTES,
+                ops: MAX_OPS,
+                read_bytes: MAX_ITEM_BYTES,
+                leases: MAX_LEASES,
+                per_lease: MAX_PER_LEASE,
+                min_ttl_ms: MIN_TTL_MS,
+                max_ttl_ms: MAX_TTL_MS,
+                names: MAX_NAMES,
+                candidates: MAX_CANDIDATES,
+            },
+        }
+    }
+}
+
+impl Act {
+    /// The lowest level at which this may be in the log.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        match self {
+            Act::Command(command) => command.level(),
+            Act::Beat { renewals: _ } | Act::Aspire { node: _ } => Level::V1,
+        }
+    }
+}
+
+impl Command {
+    /// The lowest level at which this may be proposed.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        match self {
+            Command::Put { key: _, value: _, lease: _, previous: _, fence }
+            | Command::Delete { key: _, previous: _, fence } => fence_level(fence.as_ref()),
+            Command::Txn { compare, then, otherwise, fence } => {
+                let ops = then.iter().chain(otherwise).map(op_level);
+                let parts = compare.iter().map(compare_level).chain(ops);
+                parts.fold(fence_level(fence.as_ref()), Level::max)
+            }
+            Command::Grant { ttl_ms: _, node: _ }
+            | Command::Revoke { lease: _ }
+            | Command::Campaign { name: _, lease: _, priority: _, value: _ }
+            | Command::Withdraw { name: _, lease: _ }
+            | Command::Release { name: _, token: _ }
+            | Command::StepDown { name: _, to: _ } => Level::V1,
+        }
+    }
+}
+
+impl Query {
+    /// The lowest level at which every possible leader understands this.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        match self {
+            Query::Get { key: _ }
+            | Query::List { prefix: _, after: _, limit: _, keys_only: _ }
+            | Query::Lease { lease: _ }
+            | Query::Leases { after: _, limit: _ }
+            | Query::Name { name: _ }
+            | Query::Names { prefix: _, after: _, limit: _ } => Level::V1,
+        }
+    }
+}
+
+fn fence_level(fence: Option<&Fence>) -> Level {
+    match fence {
+        None | Some(Fence { name: _, token: _ }) => Level::V1,
+    }
+}
+
+fn op_level(op: &Op) -> Level {
+    match op {
+        Op::Put { key: _, value: _, lease: _ } | Op::Delete { key: _ } | Op::Get { key: _ } => {
+            Level::V1
+        }
+    }
+}
+
+fn compare_level(Compare { key: _, subject, relation }: &Compare) -> Level {
+    match (subject, relation) {
+        (
+            Subject::CreateRevision(_)
+            | Subject::ModRevision(_)
+            | Subject::Version(_)
+            | Subject::Value(_),
+            Relation::Equal | Relation::NotEqual | Relation::Less | Relation::Greater,
+        ) => Level::V1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limits_of_released_levels_do_not_change() {
+        let released = "Limits { key_bytes: 4096, value_bytes: 524288, keys: 1048576, bytes: 268435456, \
+            ops: 128, read_bytes: 1048576, leases: 65536, per_lease: 4096, min_ttl_ms: 500, \
+            max_ttl_ms: 86400000, names: 16384, candidates: 256 }";
+        for level in [Level::V1, Level::V2] {
+            assert_eq!(alloc::format!("{:?}", level.limits()), released);
+        }
+    }
+
+    #[test]
+    fn every_level_up_to_the_latest_has_its_number() {
+        for number in 0..=u8::MAX {
+            let known = (1..=Level::LATEST.number()).contains(&number);
+            assert_eq!(Level::from_number(number).map(Level::number), known.then_some(number));
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Copying the registry for a backup, and founding a cluster from such a copy.
+
+use std::time::Duration;
+
+use quorate_core::cluster::InitialState;
+use quorate_core::node::Command;
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+use super::{Cluster, ClusterError, ClusterId, Error, InvalidState, Item, Read, RegistrySnapshot};
+
+/// How often a follower checks whether it has applied the revision of a read barrier.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Why a cluster was not founded from a backup.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RestoreError {
+    /// The items or the revision are invalid. Nothing was changed.
+    #[error(transparent)]
+    Invalid(#[from] InvalidState),
+    /// The node refused, for example with [`Error::InCluster`], or it stopped.
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+}
+
+impl Cluster {
+    /// A consistent copy of the registry that contains every write acknowledged before the call. It shares its memory
+    /// with the live registry, and reading it does not hold up the node. Works on every member that keeps data.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::WrongSeat`] on a witness, [`Error::Unavailable`] without a majority, and [`ClusterError::TimedOut`] if
+    /// this node does not catch up with the leader within the timeout.
+    pub async fn snapshot(&self) -> Result<RegistrySnapshot, ClusterError> {
+        let deadline = Instant::now() + self.timeout;
+        let (barrier, _) = self.get("any", Read::Linearizable).await?;
+        loop {
+            let snapshot = self.handle.query(|machine, _| machine.cluster().export()).await??;
+            if snapshot.revision() >= barrier {
+                return Ok(snapshot);
+            }
+            if Instant::now() >= deadline {
+                return Err(ClusterError::TimedOut);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// A consistent copy of the registry from this node's log alone, for a node without a majority. It is the state
+    /// that [`recover`](Self::recover) would keep: it may lack writes that the others acknowledged, and may contain
+    /// writes whose outcome was unknown.
+    ///
+    /// # Errors
+    ///
+    /// This node is in no cluster, takes no part in it, or keeps no data.
+    pub async fn local_snapshot(&self) -> Result<RegistrySnapshot, ClusterError> {
+        Ok(self.handle.query(|machine, _| machine.cluster().export_uncommitted()).await??)
+    }
+
+    /// Founds a cluster with this node as its only voter and `items` as its registry, and returns once that is
+    /// durable. After a crash the node has either the whole cluster or none.
+    ///
+    /// Items keep their values, versions and revisions; those attached to a lease are dropped. New revisions and
+    /// fencing tokens are above `first_revision`: see
+    /// [`first_revision_after_restore`](super::first_revision_after_restore). Watches from earlier revisions are told
+    /// "compacted".
+    ///
+    /// # Errors
+    ///
+    /// [`RestoreError::Invalid`]; [`Error::InCluster`] if the node is in a cluster already.
+    pub async fn restore(
+        &self,
+        items: Vec<Item>,
+        first_revision: u64,
+    ) -> Result<ClusterId, RestoreError> {
+        let encoded = spawn_blocking(move || InitialState::new(items, first_revision)).await;
+        let state = encoded.map_err(|_| ClusterError::Stopped)??;
+        Ok(self.found_from(state).await?)
+    }
+
+    async fn found_from(&self, state: InitialState) -> Result<ClusterId, ClusterError> {
+        let (tx, rx) = oneshot::channel();
+        self.handle
+            .tell_edge(move |edge, actions| {
+                actions.command(Command::Cluster(edge.requests().restore(state, tx)));
+            })
+            .await?;
+        rx.await.map_err(|_| ClusterError::Stopped)??;
+        self.status().await?.cluster.ok_or(ClusterError::Refused(Error::NoCluster))
+    }
+}

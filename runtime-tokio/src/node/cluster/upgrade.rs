@@ -1,0 +1,79 @@
+//! The cluster's feature level: reading it, and raising it.
+
+use quorate_core::machine::NodeId;
+
+use super::{Cluster, ClusterError, Error, Halt, Levels, Request};
+
+/// Why the feature level was not raised.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum UpgradeError {
+    /// Not every member is known to support the level.
+    #[error(
+        "not all members support feature level {level}: {outdated:?} run an older version, {unreachable:?} are unreachable"
+    )]
+    Lagging {
+        /// The level that was asked for.
+        level: u8,
+        /// Members that run an older version.
+        outdated: Vec<NodeId>,
+        /// Members whose version is unknown because they cannot be reached.
+        unreachable: Vec<NodeId>,
+    },
+    /// The request failed as any other can.
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+}
+
+impl Cluster {
+    /// The cluster's feature level and what its members support, as this node sees it. Asks nobody.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::Stopped`].
+    pub async fn levels(&self) -> Result<Levels, ClusterError> {
+        Ok(self.handle.query(|machine, _| machine.cluster().levels()).await?)
+    }
+
+    /// Why this node has halted its part in the cluster, if it has.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::Stopped`].
+    pub async fn halted(&self) -> Result<Option<Halt>, ClusterError> {
+        Ok(self.handle.query(|machine, _| machine.cluster().halted()).await?)
+    }
+
+    /// Raises the cluster's feature level to the highest that this node supports, and returns it. This cannot be
+    /// undone: afterwards no member starts with an older version, and no such node can be added.
+    ///
+    /// # Errors
+    ///
+    /// [`UpgradeError::Lagging`] unless every voter, witness and learner is reachable and supports the level.
+    pub async fn upgrade(&self) -> Result<u8, UpgradeError> {
+        let level = self.levels().await?.supported;
+        let (mut outdated, mut unreachable) = (Vec::new(), Vec::new());
+        let named = match self.request(Request::Upgrade { level }).await {
+            Ok(_) => return Ok(level),
+            Err(ClusterError::Refused(Error::WrongSeat(node))) => {
+                outdated.push(node);
+                node
+            }
+            Err(ClusterError::Refused(Error::Unreachable(node))) => {
+                unreachable.push(node);
+                node
+            }
+            Err(error) => return Err(error.into()),
+        };
+        // The leader names one member. This node's own links show the others.
+        for (node, supported) in self.levels().await?.members {
+            match supported {
+                _ if node == named => {}
+                None => unreachable.push(node),
+                Some(supported) if supported < level => outdated.push(node),
+                Some(_) => {}
+            }
+        }
+        Err(UpgradeError::Lagging { level, outdated, unreachable })
+    }
+}

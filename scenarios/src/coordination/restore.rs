@@ -1,0 +1,259 @@
+//! A cluster is backed up under load, and restored on two other machines that crash at any point. The original goes
+//! on meanwhile, and one of its nodes may be cut off and recover alone.
+//!
+//! What must hold: a restored node has all keys of the backup with their revisions, or is in no cluster.
+//! Every revision of the restored cluster is above every revision of the
+//! original and of its recovery. A watch from a revision of the original is told "compacted". In the end both machines
+//! are voters of the restored cluster, and equal.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_core::cluster::{
+    Asked, Cluster, Command, Config, Event, GENERATION, InitialState, Request, Seat, WatchUpdate,
+    first_revision_after_restore,
+};
+use quorate_core::log::Timing;
+use quorate_core::machine::{NodeId, WallTime};
+use quorate_core::registry::{self, Item, Query, Reply, Target};
+use quorate_sim::{Fault, HostCx, Loses, Plan, Rng, SimTime, Span, System, View, When, ms, secs};
+use serde::{Deserialize, Serialize};
+
+use crate::scenario::{Named, scenarios};
+
+pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "cluster", Restore;
+    cluster_restore "a backup is restored on machines that crash, while the original cluster goes on"
+        ["restored", "restore rolled back", "original recovered", "compacted"];
+};
+
+/// Nodes below this one are the original cluster. It is restored on this one, which then adds the next.
+const TARGET: usize = 3;
+
+/// What a client or an operator does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum Op {
+    /// Writes a new key.
+    Write,
+    /// Founds or restores the node's cluster, or adds a node that it lacks.
+    Grow,
+    /// Exports what the node's log holds.
+    Backup,
+    /// Goes on alone, if the node has lost its majority.
+    Recover,
+    /// Resumes a watch from the last revision that the original acknowledged.
+    Watch,
+}
+
+#[derive(Clone, Debug)]
+struct Backup {
+    items: Vec<Item>,
+    revision: u64,
+    taken: WallTime,
+}
+
+/// The two clusters under test.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Restore {
+    tickets: u64,
+    writes: BTreeMap<u64, Bytes>,
+    /// The keys that the restored cluster has acknowledged.
+    acknowledged: BTreeSet<Bytes>,
+    backup: Option<Backup>,
+    /// Whether the operator was told that the restore is done.
+    done: bool,
+    /// The highest revision of the original or its recovery, and the lowest of the restored cluster.
+    highest: u64,
+    lowest: Option<u64>,
+}
+
+/// The tickets of commands that are not requests.
+const RESTORE: u64 = u64::MAX;
+const OTHER: u64 = 0;
+
+impl Restore {
+    fn ask(&mut self, request: Request, cx: &mut HostCx<'_, Self>) {
+        self.tickets += 1;
+        cx.command(Command::Ask(vec![Asked { ticket: self.tickets, timeout_ms: 1_500, request }]));
+    }
+
+    fn grow(&mut self, node: usize, cx: &mut HostCx<'_, Self>) -> Result<(), String> {
+        let view = cx.view();
+        let Some(cluster) = view.machine(node) else { return Ok(()) };
+        let mut peers = if node < TARGET { 0..TARGET } else { TARGET..self.nodes() };
+        if cluster.id().is_some() {
+            let voters = &cluster.log().members().voters;
+            if let Some(peer) = peers.find(|peer| !voters.contains(&view.id(*peer))) {
+                let add = Request::Add { node: view.id(peer), seat: Seat::Voter };
+                self.ask(add, cx);
+            }
+        } else if node < TARGET {
+            cx.command(Command::Init { ticket: OTHER });
+        } else if let Some(Backup { items, revision, taken }) = self.backup.clone() {
+            let first = first_revision_after_restore(revision, taken, view.wall(node));
+            let state = InitialState::new(items, first.ok_or("there is no first revision")?);
+            let state = state.map_err(|error| error.to_string())?;
+            cx.command(Command::Restore { ticket: RESTORE, state });
+        }
+        Ok(())
+    }
+
+    fn back_up(&mut self, node: usize, view: &View<'_, Self>) {
+        let exported = view.machine(node).and_then(|cluster| cluster.export_uncommitted().ok());
+        let Some(state) = exported.filter(|_| self.backup.is_none()) else { return };
+        let items = state.items().collect();
+        self.backup = Some(Backup { items, revision: state.revision(), taken: view.wall(node) });
+    }
+
+    /// Checks a node of the restored cluster.
+    fn check_restored(&mut self, node: usize, cluster: &Cluster) -> Result<(), &'static str> {
+        let revision = cluster.registry().revision();
+        if node == TARGET && cluster.id().is_none() && self.done {
+            return Err("the restore was acknowledged, and is gone");
+        }
+        if cluster.id().is_none() || node != TARGET && revision == 0 {
+            return Ok(());
+        }
+        self.lowest = Some(self.lowest.map_or(revision, |lowest| lowest.min(revision)));
+        let has = |item: &Item| {
+            let found = cluster.registry().query(&Query::Get { key: item.key.clone() });
+            matches!(found, Ok(Reply::Value { item: Some(found), .. }) if found == *item)
+        };
+        let whole = self.backup.as_ref().is_some_and(|backup| backup.items.iter().all(has));
+        (whole && revision > 0)
+            .then_some(())
+            .ok_or("it is in a cluster that lacks keys of the backup")
+    }
+}
+
+impl System for Restore {
+    type Machine = Cluster;
+    type Op = Op;
+
+    fn nodes(&self) -> usize {
+        TARGET + 2
+    }
+
+    fn boot(&self, _: usize) -> Cluster {
+        let timing = Timing { heartbeat_us: 60_000, election_us: 300_000 };
+        Cluster::new(Config { timing, priority: 0, compact_entries: 20, keep_entries: 5 })
+    }
+
+    fn op(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
+        match op {
+            Op::Write => {
+                let (key, value) =
+                    (Bytes::from(self.tickets.to_string()), Bytes::from_static(b"v"));
+                self.writes.insert(self.tickets + 1, key.clone());
+                let (lease, previous, fence) = (None, None, None);
+                self.ask(
+                    Request::Change(registry::Command::Put { key, value, lease, previous, fence }),
+                    cx,
+                );
+            }
+            Op::Grow => self.grow(node, cx).unwrap_or_else(|why| cx.fail(why)),
+            Op::Backup => self.back_up(node, &cx.view()),
+            Op::Recover => {
+                let others = (0..TARGET).filter(|other| *other != node);
+                let without: BTreeSet<NodeId> = others.map(|other| self.id(other)).collect();
+                cx.command(Command::Recover { ticket: OTHER, without });
+            }
+            Op::Watch => {
+                self.tickets += 1;
+                let (target, from) = (Target::Prefix(Bytes::new()), Some(self.highest + 1));
+                cx.command(Command::Watch { watch: self.tickets, target, from });
+            }
+        }
+    }
+
+    fn event(&mut self, node: usize, event: Event, cx: &mut HostCx<'_, Self>) {
+        match event {
+            Event::Answer { ticket: RESTORE, result: Ok(_) } => {
+                cx.mark("restored");
+                self.done = true;
+            }
+            Event::Answer { ticket, result: Ok(_) } if node >= TARGET => {
+                self.acknowledged.extend(self.writes.remove(&ticket));
+            }
+            Event::Watched { update: WatchUpdate::Compacted { .. }, .. } => cx.mark("compacted"),
+            Event::Watched { update: WatchUpdate::Changed { .. }, .. } => {
+                cx.fail("a watch of the original cluster goes on in the restored one");
+            }
+            Event::Encode { ticket, state } => {
+                cx.command_after(ms(5), Command::Encoded { ticket, data: state.encode() });
+            }
+            Event::Left(_) if node == TARGET => cx.mark("restore rolled back"),
+            Event::Halted(_) | Event::Unsupported(_) => cx.fail(format!("a node halts: {event:?}")),
+            _ => {}
+        }
+    }
+
+    fn describe(&self, node: usize, view: &View<'_, Self>) -> Vec<(&'static str, String)> {
+        view.machine(node).map_or(Vec::new(), super::state::lines)
+    }
+
+    fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
+        let Some(cluster) = view.machine(node) else { return Ok(()) };
+        if node < TARGET {
+            self.highest = self.highest.max(cluster.registry().revision());
+            if self.highest >= GENERATION {
+                view.mark("original recovered");
+            }
+        } else {
+            self.check_restored(node, cluster).map_err(|why| format!("node {node}: {why}"))?;
+        }
+        match self.lowest.filter(|lowest| *lowest <= self.highest) {
+            Some(lowest) => {
+                Err(format!("restored at {lowest}, and the original is at {}", self.highest))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
+        let (Some(first), Some(second)) = (view.machine(TARGET), view.machine(TARGET + 1)) else {
+            return Err("a node is down".to_owned());
+        };
+        if first.log().members().voters.len() != 2 || first.registry() != second.registry() {
+            return Err("the second node has not caught up".to_owned());
+        }
+        let keys: BTreeSet<Bytes> = first.registry().items().map(|item| item.key).collect();
+        match self.acknowledged.difference(&keys).next() {
+            Some(lost) => Err(format!("{lost:?} was acknowledged, and is gone")),
+            None => Ok(()),
+        }
+    }
+}
+
+fn cluster_restore(seed: u64) -> (Restore, Plan<Op>) {
+    let mut rng = Rng::stream(seed, "restore", 0);
+    let mut plan = Plan::calm(SimTime::secs(11));
+    (plan.poll_us, plan.swarm.sync_us) = (ms(50), Span::new(1_000, ms(40)));
+    for when in (300..3_000).step_by(300) {
+        plan = plan.op(SimTime::ms(when), 0, Op::Grow);
+    }
+    let (source, taken) =
+        (rng.below(TARGET as u64) as usize, SimTime(secs(3) + rng.below(secs(1))));
+    plan = plan.op(taken, source, Op::Backup).op(SimTime::secs(4), 0, Op::Backup);
+    if rng.below(2) == 0 {
+        plan = plan.fault(SimTime::secs(4), Fault::split(&[0], &[1, 2]).lasting(secs(6)));
+        plan = plan.op(SimTime::secs(9), 0, Op::Recover);
+    }
+    for when in (5_000..60_000).step_by(400).map(SimTime::ms) {
+        plan = plan.op(when, TARGET, Op::Grow);
+        if when < SimTime::secs(8) && rng.below(2) == 0 {
+            let (node, down_us) = (TARGET + usize::from(rng.below(4) == 0), ms(5 + rng.below(200)));
+            let unsynced = When::Unsynced { within_us: ms(100) };
+            plan = plan.fault(
+                SimTime(when.0 - 1),
+                Fault::Crash { node, when: unsynced, loses: Loses::Drawn, down_us },
+            );
+        }
+    }
+    for _ in 0..100 {
+        let (when, node) =
+            (SimTime(secs(1) + rng.below(secs(10))), rng.below(TARGET as u64 + 2) as usize);
+        let watches = node >= TARGET && rng.below(4) == 0;
+        plan = plan.op(when, node, if watches { Op::Watch } else { Op::Write });
+    }
+    (Restore::default(), plan)
+}

@@ -1,0 +1,280 @@
+//! A rolling upgrade: nodes of two versions in one cluster, binaries swapped in both directions at any time, and an
+//! operator who keeps trying to raise the feature level and to add a node.
+//!
+//! What must hold: until a leader proposes the new level, an old version can read every record and message. A leader
+//! proposes it only if every member has advertised support, and then adds no node that has not. An old version never
+//! applies the entry that raises the level, and cannot start on the journal of a node that has. Every member keeps the
+//! level through restarts and snapshots. In the end all run the new version at the new level, with every acknowledged
+//! write.
+
+mod process;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_core::cluster::{Asked, Command, Config, Error, Event, Record, Request, Role, Seat};
+use quorate_core::log::{Payload, Timing};
+use quorate_core::registry::{self, Level};
+use quorate_sim::{Fault, HostCx, Plan, Rng, SimTime, Span, System, View, ms, secs};
+use serde::{Deserialize, Serialize};
+
+use crate::scenario::{Named, scenarios};
+use process::{Process, is_new_record};
+
+pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "cluster", Upgrade;
+    cluster_upgrade "nodes are upgraded and downgraded while an operator raises the feature level"
+        ["rolled back", "outdated member", "unreachable member", "old node refused", "old version locked out", "downgraded in flight"];
+};
+
+/// Three voters, a witness or learner, and one node that is added late.
+const NODES: usize = 5;
+const LATE: usize = NODES - 1;
+
+/// What a client or an operator does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum Op {
+    /// Writes a new key.
+    Write,
+    /// Founds the cluster, or adds the next node that is missing.
+    Grow,
+    /// Replaces the binary, with effect from the next start.
+    Install { old: bool },
+    /// Asks to raise the feature level.
+    Raise,
+}
+
+/// The cluster under test.
+#[derive(Clone, Debug)]
+pub(crate) struct Upgrade {
+    /// Which nodes have the old binary installed, and which have run the new one.
+    old: [bool; NODES],
+    ran_new: [bool; NODES],
+    seats: [Seat; NODES],
+    /// The last node is not added before this time.
+    late: SimTime,
+    tickets: u64,
+    requests: BTreeMap<u64, Request>,
+    acknowledged: BTreeSet<Bytes>,
+    /// Whether a leader has proposed the new level, and the index at which that was committed.
+    proposed: bool,
+    raised_at: Option<u64>,
+}
+
+impl Upgrade {
+    fn ask(&mut self, request: Request, cx: &mut HostCx<'_, Self>) {
+        self.tickets += 1;
+        self.requests.insert(self.tickets, request.clone());
+        cx.command(Command::Ask(vec![Asked { ticket: self.tickets, timeout_ms: 1_500, request }]));
+    }
+
+    fn grow(&mut self, cx: &mut HostCx<'_, Self>) {
+        let view = cx.view();
+        let Some(Process { cluster, .. }) = view.machine(cx.node()) else { return };
+        if cluster.id().is_none() {
+            if cx.node() == 0 {
+                cx.command(Command::Init { ticket: 0 });
+            }
+            return;
+        }
+        let (members, due) =
+            (cluster.log().members(), if view.now() < self.late { LATE } else { NODES });
+        let is_missing = |node: &usize| match self.seats[*node] {
+            Seat::Learner => !members.has(&view.id(*node)),
+            Seat::Voter | Seat::Witness => !members.voters.contains(&view.id(*node)),
+        };
+        if let Some(node) = (0..due).find(is_missing) {
+            let add = Request::Add { node: view.id(node), seat: self.seats[node] };
+            self.ask(add, cx);
+        }
+    }
+
+    /// Drops the records that the last durable snapshot covers.
+    fn trim(cx: &mut HostCx<'_, Self>) {
+        let begins = |at: &u64| cx.read(*at).is_some_and(Record::begins);
+        let last = (0..cx.view().durable(cx.node())).rev().find(begins).unwrap_or(0);
+        let covered: Vec<u64> = (0..last).filter(|at| cx.read(*at).is_some()).collect();
+        covered.into_iter().for_each(|at| cx.forget(at));
+        let view = cx.view();
+        let raised = view.machine(cx.node()).is_some_and(|it| it.cluster.levels().cluster > 1);
+        if raised && !view.log(cx.node()).iter().any(|(_, record)| is_new_record(record)) {
+            cx.fail("the level is raised, and an old version would start on this journal");
+        }
+    }
+
+    fn check_level(&mut self, process: &Process) -> Result<(), &'static str> {
+        let (cluster, revision) = (&process.cluster, process.cluster.registry().revision());
+        if self.proposed && self.raised_at.is_none() {
+            let raises = |index: &u64| {
+                cluster.log().get(*index).is_some_and(|it| matches!(it.payload, Payload::Level(_)))
+            };
+            self.raised_at = (cluster.log().base().index..=revision).find(raises);
+        }
+        let level = cluster.levels().cluster;
+        match self.raised_at {
+            None if level > 1 => Err("its level has risen without a committed entry"),
+            Some(index) if revision >= index && process.is_old => {
+                Err("an old version has gone past the entry that raises the level")
+            }
+            Some(index) if revision >= index => {
+                let kept = level == 2 && cluster.registry().level() == Level::V2;
+                kept.then_some(()).ok_or("it has lost the feature level")
+            }
+            None | Some(_) => Ok(()),
+        }
+    }
+}
+
+impl System for Upgrade {
+    type Machine = Process;
+    type Op = Op;
+
+    fn nodes(&self) -> usize {
+        NODES
+    }
+
+    fn boot(&self, node: usize) -> Process {
+        let timing = Timing { heartbeat_us: 60_000, election_us: 300_000 };
+        let config = Config { timing, priority: 0, compact_entries: 20, keep_entries: 5 };
+        Process::new(config, self.old[node])
+    }
+
+    fn op(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
+        match op {
+            Op::Write => {
+                let (key, value) = (self.tickets.to_string().into(), Bytes::new());
+                let (lease, previous, fence) = (None, None, None);
+                let put = registry::Command::Put { key, value, lease, previous, fence };
+                self.ask(Request::Change(put), cx);
+            }
+            Op::Grow => self.grow(cx),
+            Op::Install { old } => self.old[node] = old,
+            // An old version has no such command.
+            Op::Raise if cx.view().machine(node).is_none_or(|it| it.is_old) => {}
+            Op::Raise => self.ask(Request::Upgrade { level: Level::LATEST.number() }, cx),
+        }
+    }
+
+    fn event(&mut self, node: usize, event: Event, cx: &mut HostCx<'_, Self>) {
+        match event {
+            Event::Answer { ticket, result } => match (self.requests.remove(&ticket), result) {
+                (Some(Request::Change(registry::Command::Put { key, .. })), Ok(_)) => {
+                    self.acknowledged.insert(key);
+                }
+                (Some(Request::Upgrade { .. }), Ok(_)) if !self.proposed => {
+                    cx.fail("an upgrade is acknowledged that nobody has proposed");
+                }
+                (Some(Request::Upgrade { .. }), Err(Error::WrongSeat(_))) => {
+                    cx.mark("outdated member")
+                }
+                (Some(Request::Upgrade { .. }), Err(Error::Unreachable(_))) => {
+                    cx.mark("unreachable member");
+                }
+                (Some(Request::Add { .. }), Err(Error::WrongSeat(_))) => {
+                    cx.mark("old node refused")
+                }
+                _ => {}
+            },
+            Event::Encode { ticket, state } => {
+                cx.command_after(ms(5), Command::Encoded { ticket, data: state.encode() });
+            }
+            Event::Covered => Upgrade::trim(cx),
+            Event::Halted(_) | Event::Unsupported(_)
+                if !self.proposed || cx.view().machine(node).is_some_and(|it| !it.is_old) =>
+            {
+                cx.fail(format!("a node halts without need: {event:?}"));
+            }
+            _ => {}
+        }
+    }
+
+    fn describe(&self, node: usize, view: &View<'_, Self>) -> Vec<(&'static str, String)> {
+        view.machine(node).map_or(Vec::new(), |process| super::state::lines(&process.cluster))
+    }
+
+    fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
+        let Some(process) = view.machine(node) else { return Ok(()) };
+        self.proposed |= process.proposed_a_level;
+        self.ran_new[node] |= !process.is_old;
+        if process.refused_to_start {
+            view.mark("old version locked out");
+        } else if process.dropped_a_message {
+            view.mark("downgraded in flight");
+        } else if process.is_old && self.ran_new[node] && process.cluster.role() == Role::Leader {
+            view.mark("rolled back");
+        }
+        let verdict = match process.violation {
+            Some(violation) => Err(violation),
+            None if process.refused_to_start && !self.proposed => {
+                Err("it cannot be rolled back, though the level was never raised")
+            }
+            None => self.check_level(process),
+        };
+        verdict.map_err(|why| format!("node {node}: {why}"))
+    }
+
+    fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
+        let first = view.machine(0).ok_or("node 0 is down")?.cluster.registry();
+        for (node, Process { cluster, .. }) in view.machines() {
+            let same = match cluster.role() {
+                Role::Witness => cluster.registry().revision() == first.revision(),
+                _ => cluster.registry() == first,
+            };
+            if !same || cluster.levels().cluster != Level::LATEST.number() {
+                return Err(format!("node {node} is behind, or at the old level"));
+            }
+        }
+        let keys: BTreeSet<Bytes> = first.items().map(|item| item.key).collect();
+        match self.acknowledged.difference(&keys).next() {
+            Some(lost) => Err(format!("{lost:?} was acknowledged, and is gone")),
+            None => Ok(()),
+        }
+    }
+}
+
+fn install(plan: Plan<Op>, when: SimTime, node: usize, old: bool, down_us: u64) -> Plan<Op> {
+    plan.op(when, node, Op::Install { old })
+        .fault(when.after_us(1), Fault::crash(node).lasting(down_us))
+}
+
+fn cluster_upgrade(seed: u64) -> (Upgrade, Plan<Op>) {
+    let mut rng = Rng::stream(seed, "upgrade", 0);
+    let mut plan = Plan::calm(SimTime::secs(18));
+    (plan.poll_us, plan.swarm.sync_us) = (ms(50), Span::new(500, ms(20)));
+    let any = |rng: &mut Rng, nodes: usize| rng.below(nodes as u64) as usize;
+    let old = [(); NODES].map(|()| rng.below(3) > 0);
+    for node in 0..NODES {
+        let upgraded = SimTime(secs(3) + rng.below(secs(if node == LATE { 12 } else { 4 })));
+        plan = install(plan, upgraded, node, false, ms(20 + rng.below(600)));
+        plan = install(plan, SimTime::ms(16_000 + 300 * node as u64), node, false, ms(20));
+    }
+    for when in (300..60_000).step_by(300) {
+        let node = if when < 3_000 { 0 } else { any(&mut rng, 3) };
+        plan = plan.op(SimTime::ms(when), node, Op::Grow);
+    }
+    for when in (4_000..60_000).step_by(700).map(SimTime::ms) {
+        plan = plan.op(when, any(&mut rng, NODES), Op::Raise);
+        // A member is rolled back just as the leader looks at its version.
+        if when < SimTime::secs(14) && rng.below(3) == 0 {
+            let (node, down_us) = (any(&mut rng, NODES), ms(20 + rng.below(200)));
+            plan = install(plan, when, node, true, down_us);
+            plan = install(plan, when.after_us(ms(500 + rng.below(1_400))), node, false, down_us);
+        }
+    }
+    for _ in 0..100 {
+        plan = plan.op(SimTime(secs(1) + rng.below(secs(17))), any(&mut rng, NODES), Op::Write);
+    }
+    let extra = if seed.is_multiple_of(2) { Seat::Witness } else { Seat::Learner };
+    let last = [Seat::Voter, Seat::Witness, Seat::Learner][any(&mut rng, 3)];
+    let upgrade = Upgrade {
+        old,
+        ran_new: [false; NODES],
+        seats: [Seat::Voter, Seat::Voter, Seat::Voter, extra, last],
+        late: SimTime(secs(7) + rng.below(secs(6))),
+        tickets: 0,
+        requests: BTreeMap::new(),
+        acknowledged: BTreeSet::new(),
+        proposed: false,
+        raised_at: None,
+    };
+    (upgrade, plan)
+}

@@ -1,0 +1,232 @@
+//! A cluster node of the current version or of one without feature levels, behind a handshake that advertises which.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::cluster::{self, Body, Cluster, Command, Config, Event, Record, Request};
+use quorate_core::log::{self, Entry, Payload};
+use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
+use quorate_core::registry::Level;
+
+/// An unanswered handshake is repeated after this many milliseconds.
+const HANDSHAKE_RETRY_MS: u64 = 200;
+
+/// What processes send each other.
+#[derive(Clone, Debug, Hash)]
+pub(crate) enum Message {
+    Handshake { level: u8, reply: bool },
+    Cluster(cluster::Message),
+}
+
+/// One run of a binary.
+#[derive(Clone, Debug)]
+pub(crate) struct Process {
+    pub(super) cluster: Cluster,
+    /// The version has no feature levels, and cannot decode anything that mentions one.
+    pub(super) is_old: bool,
+    /// The journal has a record that this version cannot decode.
+    pub(super) refused_to_start: bool,
+    pub(super) dropped_a_message: bool,
+    pub(super) proposed_a_level: bool,
+    /// The first rule that the cluster machine has broken.
+    pub(super) violation: Option<&'static str>,
+    /// Links whose handshake is incomplete, and when it is repeated.
+    opening: BTreeSet<NodeId>,
+    retry_at: Option<Time>,
+    /// Open links, and the level that each peer advertised.
+    open: BTreeMap<NodeId, u8>,
+}
+
+impl Process {
+    pub(super) fn new(config: Config, is_old: bool) -> Process {
+        let level = if is_old { Level::V1 } else { Level::LATEST };
+        Process {
+            cluster: Cluster::new(config).supporting(level),
+            is_old,
+            refused_to_start: false,
+            dropped_a_message: false,
+            proposed_a_level: false,
+            violation: None,
+            opening: BTreeSet::new(),
+            retry_at: None,
+            open: BTreeMap::new(),
+        }
+    }
+
+    fn handshake(&self, reply: bool) -> Message {
+        Message::Handshake { level: self.cluster.levels().supported, reply }
+    }
+
+    fn require(&mut self, holds: bool, otherwise: &'static str) {
+        self.violation = self.violation.or((!holds).then_some(otherwise));
+    }
+
+    /// Gives the cluster machine an input, and checks what it does against the handshakes.
+    fn feed(&mut self, cx: Cx, input: Input<Cluster>, fx: &mut dyn Effects<Process>) {
+        let (level, members) =
+            (self.cluster.levels().cluster, self.cluster.log().members().clone());
+        let mut tap = Tap { fx, appended: Vec::new(), new_formats: Vec::new() };
+        self.cluster.handle(cx, input, &mut tap);
+        for (to, is_log) in tap.new_formats {
+            // A member may be downgraded while the entry that raises the level is in flight.
+            let in_flight = is_log && level == 1;
+            let fine = in_flight || self.open.get(&to) != Some(&1);
+            self.require(fine, "it sends an old version what that cannot decode");
+        }
+        let promised = self.cluster.log().promised();
+        let is_new = |node: NodeId| node == cx.me || self.open.get(&node) > Some(&1);
+        let mut all_support = true;
+        for entry in
+            tap.appended.iter().filter(|it| it.ballot == promised && promised.node == cx.me)
+        {
+            match &entry.payload {
+                Payload::Level(_) => {
+                    self.proposed_a_level = true;
+                    all_support &= self.cluster.log().members().all().all(is_new);
+                }
+                Payload::Members(next) if level > 1 => {
+                    all_support &= next.all().filter(|node| !members.has(node)).all(is_new);
+                }
+                Payload::Members(_) | Payload::Noop | Payload::Data(_) | Payload::Blank => {}
+            }
+        }
+        self.require(all_support, "it proposes a level and a member not known to support it");
+    }
+}
+
+impl Machine for Process {
+    type Message = Message;
+    type Record = Record;
+    type Command = Command;
+    type Event = Event;
+
+    fn restore(&mut self, record: Record) {
+        self.refused_to_start |= self.is_old && is_new_record(&record);
+        self.cluster.restore(record);
+    }
+
+    fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
+        match input {
+            _ if self.refused_to_start => {}
+            Input::Start => self.feed(cx, Input::Start, fx),
+            Input::Command(command) => self.feed(cx, Input::Command(command), fx),
+            Input::Link { peer, up } => {
+                self.opening.remove(&peer);
+                if self.open.remove(&peer).is_some() {
+                    self.feed(cx, Input::Link { peer, up: false }, fx);
+                }
+                if up {
+                    self.opening.insert(peer);
+                    self.retry_at.get_or_insert(cx.now.after_ms(HANDSHAKE_RETRY_MS));
+                    fx.send_now(peer, self.handshake(true));
+                }
+            }
+            Input::Message { from: peer, message: Message::Handshake { level, reply } } => {
+                if reply {
+                    fx.send_now(peer, self.handshake(false));
+                }
+                if self.opening.remove(&peer) {
+                    self.open.insert(peer, level);
+                    self.feed(cx, Input::Command(Command::PeerLevel { peer, level }), fx);
+                    self.feed(cx, Input::Link { peer, up: true }, fx);
+                }
+            }
+            Input::Message { from, message: Message::Cluster(message) } => {
+                if self.is_old && is_new_message(&message.body) {
+                    self.dropped_a_message = true;
+                } else if self.open.contains_key(&from) {
+                    self.feed(cx, Input::Message { from, message }, fx);
+                }
+            }
+            Input::Tick => {
+                if self.retry_at.take_if(|at| *at <= cx.now).is_some() {
+                    for peer in &self.opening {
+                        fx.send_now(*peer, self.handshake(true));
+                        self.retry_at = Some(cx.now.after_ms(HANDSHAKE_RETRY_MS));
+                    }
+                }
+                self.feed(cx, Input::Tick, fx);
+            }
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        earliest(self.cluster.deadline(), self.retry_at)
+    }
+
+    fn check(&self) {
+        self.cluster.check();
+    }
+}
+
+/// Passes the cluster's effects on, and notes those that concern levels.
+struct Tap<'a> {
+    fx: &'a mut dyn Effects<Process>,
+    appended: Vec<Entry>,
+    /// The receivers of messages that an old version cannot decode, and whether each is a message of the log.
+    new_formats: Vec<(NodeId, bool)>,
+}
+
+impl Tap<'_> {
+    fn wrap(&mut self, to: NodeId, message: cluster::Message) -> Message {
+        if is_new_message(&message.body) {
+            self.new_formats.push((to, matches!(message.body, Body::Log(_))));
+        }
+        Message::Cluster(message)
+    }
+}
+
+impl Effects<Cluster> for Tap<'_> {
+    fn persist(&mut self, record: Record) {
+        if let Record::Log(log::Record::Entries { entries, .. }) = &record {
+            self.appended.extend_from_slice(entries);
+        }
+        self.fx.persist(record);
+    }
+    fn send(&mut self, to: NodeId, message: cluster::Message) {
+        let message = self.wrap(to, message);
+        self.fx.send(to, message);
+    }
+    fn send_now(&mut self, to: NodeId, message: cluster::Message) {
+        let message = self.wrap(to, message);
+        self.fx.send_now(to, message);
+    }
+    fn emit(&mut self, event: Event) {
+        self.fx.emit(event);
+    }
+    fn emit_now(&mut self, event: Event) {
+        self.fx.emit_now(event);
+    }
+}
+
+fn has_level(entries: &[Entry]) -> bool {
+    entries.iter().any(|entry| matches!(entry.payload, Payload::Level(_)))
+}
+
+/// Whether a version without feature levels fails to decode the record.
+pub(super) fn is_new_record(record: &Record) -> bool {
+    match record {
+        Record::Level(_) => true,
+        Record::Log(log::Record::Entries { entries, .. }) => has_level(entries),
+        Record::Log(log::Record::Snapshot(checkpoint)) => {
+            checkpoint.tail.iter().any(|page| has_level(page))
+        }
+        Record::Log(log::Record::Promised(_))
+        | Record::Joined { .. }
+        | Record::Left { .. }
+        | Record::Former(_) => false,
+    }
+}
+
+/// Whether a version without feature levels fails to decode the message.
+fn is_new_message(body: &Body) -> bool {
+    use log::Message::{Append, Promise, Tail};
+    match body {
+        Body::Log(
+            Append { entries, .. } | Tail { entries, .. } | Promise { tail: entries, .. },
+        ) => has_level(entries),
+        Body::Requests { requests, .. } => {
+            requests.iter().any(|forwarded| matches!(forwarded.request, Request::Upgrade { .. }))
+        }
+        _ => false,
+    }
+}
