@@ -5,13 +5,14 @@
  *     await store.put('colour', 'green');
  *     for await (const change of store.watch({ prefix: 'co' })) console.log(change);
  *
- * Several nodes may be given: who is not reached is passed over. Keys and values are text, or bytes where they are none.
+ * Several nodes may be given, and an unreachable one is skipped. A node's URL may have a path, as in
+ * `https://example.org/quorate`. Keys and values are text, or bytes where they are none.
  * Counters are exact up to 9007199254740991. In a browser the page has to come from the node itself, or both through one
  * proxy: a node answers no other site's pages.
  */
 
 /** @typedef {string | Uint8Array} Bytes Text, or what is no text. */
-/** @typedef {Bytes | number | Bytes[]} Value A register's, a counter's, or the members of a set. */
+/** @typedef {Bytes | number | Bytes[] | LongValue} Value A register's, a counter's, or the members of a set. */
 /** @typedef {{ key: Bytes, value: Value, conflict: boolean, tag?: string }} Item What stands at a key. `tag` names this
  * state of it, for the conditions of `put` and `delete`; only `get` says it. */
 /** @typedef {{ event: 'now' | 'live' | 'changed' | 'deleted' | 'reset', key?: Bytes, value?: Value, conflict?: boolean }}
@@ -20,10 +21,25 @@
 /** @typedef {{ partition: number, node: string, address?: string, token: number }} Owner Who owns a key of a ring: the
  * node, where its program is reached, and a token greater than that of any owner before. */
 
+/** @typedef {{ headers?: Record<string, string>, body?: Uint8Array<ArrayBuffer> | string, signal?: AbortSignal,
+ * node?: string }} Options Parts of a request. With `node`, no other node is tried. */
+
 /** A watch that says nothing for so long is dead: a node says something every 15 seconds. */
 const SILENT_MS = 30_000;
 /** The longest pause between two attempts to go on watching. */
 const MAX_PAUSE_MS = 5_000;
+/** What a JSON document has in place of a long value. */
+const REFERENCE = /^quorate-content-1:[0-9a-f]{64}:([1-9][0-9]*)(:[0-9a-f]{64})?$/;
+/** Errors of Node.js that occur before anything is sent. Browsers do not say. */
+const NOT_SENT = ['ECONNREFUSED', 'ENOTFOUND', 'EAI_AGAIN', 'UND_ERR_CONNECT_TIMEOUT'];
+
+/** Stands in for a value that `list` or `watch` did not download because of `download: false`. */
+export class LongValue {
+  /** @param {number} size In bytes. */
+  constructor(size) {
+    this.size = size;
+  }
+}
 
 /** A node refused, or none was reached. */
 export class QuorateError extends Error {
@@ -31,14 +47,16 @@ export class QuorateError extends Error {
    * @param {string} code As commands have it: `stale`, `refused`, `unreachable` and others.
    * @param {string} message
    * @param {number} [status] That of the HTTP answer, if there was one.
-   * @param {string} [missing] `store`, if there is none of that name.
+   * @param {string} [missing] `store` if there is no store of that name, `path` if the node's URL is wrong.
+   * @param {string} [outcome] `unknown` if a change may have been made despite the error: read before you repeat it.
    */
-  constructor(code, message, status, missing) {
+  constructor(code, message, status, missing, outcome) {
     super(message);
     this.name = 'QuorateError';
     this.code = code;
     this.status = status;
     this.missing = missing;
+    this.outcome = outcome;
   }
 }
 
@@ -65,29 +83,23 @@ export class Store {
   #place;
 
   /**
-   * @param {string[]} [nodes] In a browser, the node that the page is from unless others are named.
+   * @param {string[]} [nodes] In a browser, the page's origin by default; a URL may then be a path, as in `/quorate`.
    * @param {{ token?: string, name?: string }} [options]
    */
   constructor(nodes = [], { token, name = 'main' } = {}) {
     this.#place = `/v1/stores/${encodeURIComponent(name)}`;
     const own = 'location' in globalThis ? globalThis.location.origin : 'http://127.0.0.1:4480';
-    this.#nodes = nodes.length > 0 ? [...nodes] : [own];
+    this.#nodes = nodes.length > 0 ? nodes.map((node) => node.replace(/\/+$/, '')) : [own];
     this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}` };
   }
 
   /**
-   * What stands at `key`; undefined for nothing.
+   * The item at `key`, with its whole value however long that is; undefined if there is none.
    * @param {Bytes} key
    * @returns {Promise<Item | undefined>}
    */
   async get(key) {
-    try {
-      const answer = await this.#ask('GET', 'key', { key }, { Accept: 'application/json' });
-      return { ...item(await answer.json()), tag: tagOf(answer) };
-    } catch (error) {
-      if (error instanceof QuorateError && error.status === 404 && !error.missing) return undefined;
-      throw error;
-    }
+    return this.#get(key, {});
   }
 
   /**
@@ -99,7 +111,7 @@ export class Store {
    */
   async put(key, value, { tag, isNew = false } = {}) {
     const headers = { ...ifMatch(tag), ...(isNew ? { 'If-None-Match': '*' } : {}) };
-    return tagOf(await this.#ask('PUT', 'key', { key }, headers, bytes(value)));
+    return (await this.#json('PUT', 'key', { key }, { headers, body: bytes(value) })).tag;
   }
 
   /**
@@ -108,7 +120,7 @@ export class Store {
    * @param {{ tag?: string }} [condition]
    */
   async delete(key, { tag } = {}) {
-    await this.#ask('DELETE', 'key', { key }, ifMatch(tag));
+    await this.#json('DELETE', 'key', { key }, { headers: ifMatch(tag) });
   }
 
   /**
@@ -116,21 +128,25 @@ export class Store {
    * @param {Bytes} key
    */
   async add(key, delta = 1) {
-    const answer = await this.#ask('POST', 'counters', { key }, {}, JSON.stringify({ add: delta }));
-    return Number(await answer.text());
+    const { document } = await this.#json('POST', 'counters', { key }, { body: JSON.stringify({ add: delta }) });
+    return Number(document);
   }
 
   /**
-   * All keys that start so, in order.
+   * All keys that start so, in order. With `download: false`, a long value is returned as a `LongValue`.
    * @param {Bytes} [prefix]
+   * @param {{ download?: boolean }} [options]
    * @returns {AsyncGenerator<Item, void, void>}
    */
-  async *list(prefix = '') {
+  async *list(prefix = '', { download = true } = {}) {
     /** @type {Record<string, Bytes>} */
     const query = { prefix };
     for (;;) {
-      const page = await (await this.#ask('GET', 'keys', query)).json();
-      for (const one of page.items) yield item(one);
+      const { document: page, node } = await this.#json('GET', 'keys', query);
+      for (const one of page.items) {
+        const listed = download ? await this.#completed(item(one), { node }) : item(one);
+        if (listed) yield listed;
+      }
       if (page.next === undefined) return;
       query.after = unpacked(page.next);
     }
@@ -143,19 +159,18 @@ export class Store {
    * @returns {Promise<Owner>}
    */
   async owner(app, key) {
-    const { partition, node, address, token } = await (
-      await this.#ask('GET', `/v1/apps/${encodeURIComponent(app)}/owner`, { key })
-    ).json();
+    const { document } = await this.#json('GET', `/v1/apps/${encodeURIComponent(app)}/owner`, { key });
+    const { partition, node, address, token } = document;
     return { partition, node, address: address ?? undefined, token };
   }
 
   /**
    * What stands there, and then every change, until `signal` ends it. When the connection is lost it goes on by itself,
-   * at the next node too, with what was missed.
-   * @param {{ prefix?: Bytes, key?: Bytes, signal?: AbortSignal }} [what]
+   * at the next node too, with what was missed. With `download: false`, a long value is returned as a `LongValue`.
+   * @param {{ prefix?: Bytes, key?: Bytes, signal?: AbortSignal, download?: boolean }} [what]
    * @returns {AsyncGenerator<Change, void, void>}
    */
-  async *watch({ prefix, key, signal } = {}) {
+  async *watch({ prefix, key, signal, download = true } = {}) {
     const query = { ...(prefix === undefined ? {} : { prefix }), ...(key === undefined ? {} : { key }) };
     let [last, pauseMs] = ['', 0];
     while (!signal?.aborted) {
@@ -165,12 +180,17 @@ export class Store {
       let silent = setTimeout(end, SILENT_MS);
       try {
         const headers = { 'Last-Event-ID': last };
-        const answer = await this.#ask('GET', 'watch', query, headers, undefined, connection.signal);
+        const { answer, node } = await this.#ask('GET', 'watch', query, { headers, signal: connection.signal });
         for await (const line of lines(answer)) {
           clearTimeout(silent);
-          silent = setTimeout(end, SILENT_MS);
+          const document = line.data === undefined ? undefined : JSON.parse(line.data);
+          if (download && document?.value !== undefined) {
+            const current = await this.#completed(item(document), { node, signal: connection.signal });
+            // If the key is gone by now, its `deleted` event follows.
+            if (current) yield { event: document.event, ...current };
+          } else if (document) yield change(document);
           if (line.id !== undefined) [last, pauseMs] = [line.id, 0];
-          if (line.data !== undefined) yield change(JSON.parse(line.data));
+          silent = setTimeout(end, SILENT_MS);
         }
       } catch (error) {
         const status = error instanceof QuorateError ? error.status : undefined;
@@ -192,46 +212,117 @@ export class Store {
   }
 
   /**
+   * @param {Bytes} key
+   * @param {Options} options
+   * @returns {Promise<Item | undefined>}
+   */
+  async #get(key, options) {
+    for (;;) {
+      try {
+        const headers = { Accept: 'application/json' };
+        const { document, tag, node } = await this.#json('GET', 'key', { key }, { ...options, headers });
+        const found = { ...item(document), tag };
+        if (!(found.value instanceof LongValue)) return found;
+        const { answer } = await this.#ask('GET', 'key', { key }, { ...options, node, headers: ifMatch(tag) });
+        const content = new Uint8Array(await answer.arrayBuffer().catch(() => new ArrayBuffer(0)));
+        // Older nodes ignore `If-Match` on a read.
+        if (tagOf(answer) !== tag) continue;
+        if (content.length !== found.value.size) throw new QuorateError('unreachable', 'the value arrived incomplete');
+        return { ...found, value: textOrBytes(content) };
+      } catch (error) {
+        if (!(error instanceof QuorateError)) throw error;
+        if (error.code === 'not_found' && error.status === 404 && !error.missing) return undefined;
+        if (error.code !== 'stale') throw error;
+      }
+    }
+  }
+
+  /**
+   * `listed` with a long value downloaded. It comes from the node that listed it: another may be behind.
+   * @param {Item} listed
+   * @param {Options} options
+   * @returns {Promise<Item | undefined>}
+   */
+  async #completed(listed, options) {
+    if (!(listed.value instanceof LongValue)) return listed;
+    const current = await this.#get(listed.key, options);
+    return current && { key: current.key, value: current.value, conflict: current.conflict };
+  }
+
+  /**
+   * The JSON document of an answer. A proxy's login page has the status 200 too, but is no such document.
+   * @param {string} method
+   * @param {string} path
+   * @param {Record<string, Bytes>} query
+   * @param {Options} [options]
+   */
+  async #json(method, path, query, options) {
+    const { answer, node } = await this.#ask(method, path, query, options);
+    const document = await answer.json().catch(() => {
+      throw inDoubt(method, 'failed', `the response of ${node} is incomplete, or not a node's`, answer.status);
+    });
+    return { document, tag: tagOf(answer), node };
+  }
+
+  /**
    * The answer of the first node that is reached. What may have been done already is not asked of another.
    * @param {string} method
    * @param {string} path
    * @param {Record<string, Bytes>} query
-   * @param {Record<string, string>} [headers]
-   * @param {Uint8Array<ArrayBuffer> | string} [body]
-   * @param {AbortSignal} [signal]
+   * @param {Options} [options]
    */
-  async #ask(method, path, query, headers = {}, body, signal) {
+  async #ask(method, path, query, { headers, body, signal, node: only } = {}) {
     // In digits, keys pass through every proxy as they are.
     const digits = Object.entries(query).map(([name, value]) => `${name}_hex=${hex(bytes(value))}`);
     const target = `${path.startsWith('/') ? path : `${this.#place}/${path}`}?${digits.join('&')}`;
     const request = { method, headers: { ...this.#headers, ...headers }, body, signal };
     let failed;
-    for (let left = this.#nodes.length; left > 0; left -= 1) {
+    for (const node of only === undefined ? [...this.#nodes] : [only]) {
       let answer;
       try {
-        answer = await fetch(this.#nodes[0] + target, request);
+        answer = await fetch(node + target, request);
       } catch (error) {
         failed = error;
         this.#pass();
-        if (method === 'GET' || wasRefused(error)) continue;
-        break;
+        if (method === 'GET' || wasNotSent(error)) continue;
+        throw inDoubt(method, 'unreachable', `the connection to ${node} failed: ${error}`);
       }
-      if (answer.ok) return answer;
-      const problem = await answer.json().catch(() => ({}));
-      const { code = 'failed', detail = `HTTP ${answer.status}`, missing } = problem;
-      throw new QuorateError(code, detail, answer.status, missing);
+      if (answer.ok) return { answer, node };
+      throw await refusal(method, answer);
     }
     throw new QuorateError('unreachable', `no node answers: ${failed}`);
   }
 }
 
 /**
- * Whether nobody listened there, so that nothing was done. Browsers do not say.
- * @param {unknown} error
+ * @param {string} method
+ * @param {Response} answer
  */
-function wasRefused(error) {
+async function refusal(method, answer) {
+  const { code, detail, missing, outcome } = (await answer.json().catch(() => null)) ?? {};
+  const { status } = answer;
+  if (code !== undefined && detail !== undefined) return new QuorateError(code, detail, status, missing, outcome);
+  // A proxy may have passed the request on before it failed.
+  if (status >= 500) return inDoubt(method, 'failed', `HTTP ${status}`, status);
+  return new QuorateError('failed', `HTTP ${status}`, status);
+}
+
+/**
+ * The error of a request that was sent and got no answer from a node.
+ * @param {string} method
+ * @param {string} code
+ * @param {string} message
+ * @param {number} [status]
+ */
+function inDoubt(method, code, message, status) {
+  if (method === 'GET') return new QuorateError(code, message, status);
+  return new QuorateError(code, `${message}; whether the change was made is not known`, status, undefined, 'unknown');
+}
+
+/** @param {unknown} error */
+function wasNotSent(error) {
   const cause = error instanceof Error ? error.cause : undefined;
-  return cause instanceof Error && 'code' in cause && cause.code === 'ECONNREFUSED';
+  return cause instanceof Error && 'code' in cause && NOT_SENT.includes(String(cause.code));
 }
 
 /**
@@ -281,7 +372,22 @@ function change({ event, key, value, conflict }) {
  */
 function valueOf(value) {
   if (typeof value === 'number') return value;
-  return Array.isArray(value) ? value.map(unpacked) : unpacked(value);
+  if (Array.isArray(value)) return value.map(unpacked);
+  const reference = typeof value === 'string' ? REFERENCE.exec(value) : null;
+  return reference ? new LongValue(Number(reference[1])) : unpacked(value);
+}
+
+/**
+ * Text where the bytes are UTF-8 and fit a string, as in JSON documents.
+ * @param {Uint8Array} value
+ * @returns {Bytes}
+ */
+function textOrBytes(value) {
+  try {
+    return new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(value);
+  } catch {
+    return value;
+  }
 }
 
 /**
@@ -299,7 +405,11 @@ function unpacked(document) {
  * @returns {Uint8Array<ArrayBuffer>}
  */
 function bytes(value) {
-  return typeof value === 'string' ? new TextEncoder().encode(value) : new Uint8Array(value);
+  if (typeof value === 'string') return new TextEncoder().encode(value);
+  // `Uint8Array` would turn a number into so many zeros, and an object into no bytes.
+  const isBytes = Array.isArray(value) || /Uint8Array|ArrayBuffer/.test(Object.prototype.toString.call(value));
+  if (!isBytes) throw new TypeError('a key or value must be a string or a Uint8Array');
+  return new Uint8Array(value);
 }
 
 /** @param {Uint8Array} value */

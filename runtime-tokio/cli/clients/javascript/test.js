@@ -1,9 +1,11 @@
 // Uses a node as programs do. Run by `tests/processes/clients.rs`, which names two nodes of a mesh.
 
 import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { createServer } from 'node:http';
 import process from 'node:process';
 
-import { QuorateError, Store, partition } from './quorate.js';
+import { LongValue, QuorateError, Store, partition } from './quorate.js';
 
 const keys = ['', 'a', 'user-1', 'Zoë'];
 assert.deepEqual(keys.map((key) => partition(key)), [0, 67, 20, 42]);
@@ -24,6 +26,38 @@ for (const n of ['0', '1', '2']) await store.put(`many/${n}`, n);
 const listed = [];
 for await (const { value } of store.list('many/')) listed.push(value);
 assert.deepEqual(listed, ['0', '1', '2']);
+
+// Long values.
+const film = Uint8Array.from({ length: 300_000 }, (_, n) => n);
+const slashed = new Store([`${nodes[0]}/`]);
+for (const value of ['\ufeffé'.repeat(60_000), film]) {
+  const tag = await slashed.put('long/film', value);
+  assert.deepEqual(await slashed.get('long/film'), { key: 'long/film', value, conflict: false, tag });
+}
+assert.deepEqual((await store.list('long/').next()).value?.value, film);
+assert.deepEqual((await store.list('long/', { download: false }).next()).value?.value, new LongValue(film.length));
+const films = store.watch({ prefix: 'long/' });
+assert.deepEqual((await films.next()).value, { event: 'now', key: 'long/film', value: film, conflict: false });
+await films.return();
+const refused = new Store(nodes, { token: 'wrong' }).put('long/film', new Uint8Array(30_000_000));
+await assert.rejects(refused, { status: 401, outcome: undefined });
+await assert.rejects(new Store([`${nodes[0]}/wrong`]).get('long/film'), { missing: 'path' });
+await assert.rejects(store.put('long/film', /** @type {any} */ (5)), TypeError);
+
+// A broken proxy answers with the status that the path begins with, or for 0 not at all.
+const proxy = createServer((request, response) => {
+  const status = Number(request.url?.split('/')[1]);
+  if (status === 0) response.destroy();
+  else response.writeHead(status, { Connection: 'close' }).end('<html>');
+}).listen(0, '127.0.0.1');
+await once(proxy, 'listening');
+const { port } = /** @type {import('node:net').AddressInfo} */ (proxy.address());
+for (const [status, outcome] of [[0, 'unknown'], [200, 'unknown'], [504, 'unknown'], [404, undefined]]) {
+  const behind = new Store([`http://127.0.0.1:${port}/${status}`]);
+  await assert.rejects(behind.put('a', '1'), { name: 'QuorateError', outcome });
+  await assert.rejects(behind.get('a'), { name: 'QuorateError', outcome: undefined });
+}
+proxy.close();
 
 const outside = (/** @type {unknown} */ error) => error instanceof QuorateError && error.status === 409;
 await assert.rejects(store.owner('shop', 'user-1'), outside);

@@ -5,27 +5,45 @@
     for change in store.watch(prefix="co"):
         print(change)
 
-Several nodes may be given: who is not reached is passed over. Keys and values are bytes; text is taken as UTF-8.
+Several nodes may be given, and an unreachable one is skipped. A node's URL may have a path, as in
+`https://example.org/quorate`. Keys and values are bytes; text is taken as UTF-8.
 """
 
 from __future__ import annotations
 
+import contextlib
 import http.client
 import json
+import re
+import ssl
 import time
 import urllib.parse
 import zlib
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Literal
+from urllib.parse import SplitResult
 
-Value = bytes | int | list[bytes]
+
+@dataclass(frozen=True)
+class LongValue:
+    """Stands in for a value that `list` or `watch` did not download because of `download=False`."""
+
+    size: int
+    """In bytes."""
+
+
+Value = bytes | int | list[bytes] | LongValue
 """A register's bytes, a counter's number, or a set's members."""
 
 TIMEOUT_S = 30.0
 """A node has so much time to answer. On a watch it says something every 15 seconds."""
 MAX_PAUSE_S = 5.0
 """The longest pause between two attempts to go on watching."""
+_CHUNK_BYTES = 1 << 20
+"""Bodies are sent in chunks of this size, so that the timeout applies to each and not to the whole upload."""
+_REFERENCE = re.compile(rb"quorate-content-1:[0-9a-f]{64}:([1-9][0-9]*)(:[0-9a-f]{64})?")
+"""What a JSON document has in place of a long value."""
 
 
 @dataclass(frozen=True)
@@ -71,14 +89,27 @@ def partition(key: str | bytes, partitions: int = 256) -> int:
 class QuorateError(Exception):
     """A node refused, or none was reached."""
 
-    def __init__(self, code: str, message: str, status: int | None = None, missing: str | None = None) -> None:
+    def __init__(
+        self,
+        code: str,
+        message: str,
+        status: int | None = None,
+        missing: str | None = None,
+        outcome: str | None = None,
+    ) -> None:
         super().__init__(message)
         self.code = code
         """As commands have it: `stale`, `refused`, `unreachable` and others."""
         self.status = status
         """That of the HTTP answer, if there was one."""
         self.missing = missing
-        """`store`, if there is none of that name."""
+        """`store` if there is no store of that name, `path` if the node's URL is wrong."""
+        self.outcome = outcome
+        """`unknown` if a change may have been made despite the error: read before you repeat it."""
+
+
+class ConnectionLostError(QuorateError, ConnectionError):
+    """The connection broke or timed out before the response was complete."""
 
 
 class Store:
@@ -90,14 +121,8 @@ class Store:
         self._headers = {"Authorization": f"Bearer {token}"} if token else {}
 
     def get(self, key: str | bytes) -> Item | None:
-        """What stands at `key`."""
-        try:
-            answer = self._ask("GET", "key", {"key": key}, {"Accept": "application/json"})
-        except QuorateError as error:
-            if error.status == http.client.NOT_FOUND and error.missing is None:
-                return None
-            raise
-        return _item(json.loads(answer.body), answer.tag)
+        """The item at `key`, with its whole value however long that is."""
+        return self._get(key, None)
 
     def put(self, key: str | bytes, value: str | bytes, *, tag: str | None = None, new: bool = False) -> str | None:
         """Puts `value` at `key`, and returns its tag: only over what has `tag`, or only where nothing stands.
@@ -114,14 +139,17 @@ class Store:
     def add(self, key: str | bytes, delta: int = 1) -> int:
         """Adds to the counter at `key`, and returns its number."""
         body = json.dumps({"add": delta}).encode()
-        return int(self._ask("POST", "counters", {"key": key}, {}, body).body)
+        return int(self._ask("POST", "counters", {"key": key}, {}, body).json())
 
-    def list(self, prefix: str | bytes = b"") -> Iterator[Item]:
-        """All keys that start so, in order."""
+    def list(self, prefix: str | bytes = b"", *, download: bool = True) -> Iterator[Item]:
+        """All keys that start so, in order. Without `download`, a long value is returned as a `LongValue`."""
         query: dict[str, str | bytes] = {"prefix": prefix}
         while True:
-            page = json.loads(self._ask("GET", "keys", query, {}).body)
-            yield from (_item(item) for item in page["items"])
+            answer = self._ask("GET", "keys", query, {})
+            page = answer.json()
+            for document in page["items"]:
+                if item := self._completed(_item(document), answer.node, download):
+                    yield item
             if "next" not in page:
                 return
             query["after"] = _unpacked(page["next"])
@@ -129,25 +157,34 @@ class Store:
     def owner(self, app: str, key: str | bytes) -> Owner:
         """Who owns `key` now in the ring `app`; the error `unreachable` if nobody does at the moment."""
         path = f"/v1/apps/{urllib.parse.quote(app, safe='')}/owner"
-        told = json.loads(self._ask("GET", path, {"key": key}, {}).body)
+        told = self._ask("GET", path, {"key": key}, {}).json()
         return Owner(told["partition"], told["node"], told.get("address"), told["token"])
 
-    def watch(self, *, prefix: str | bytes | None = None, key: str | bytes | None = None) -> Iterator[Change]:
+    def watch(
+        self, *, prefix: str | bytes | None = None, key: str | bytes | None = None, download: bool = True
+    ) -> Iterator[Change]:
         """What stands there, and then every change, for ever.
 
-        When the connection is lost it goes on by itself, at the next node too, with what was missed.
+        When the connection is lost it goes on by itself, at the next node too, with what was missed. Without
+        `download`, a long value is returned as a `LongValue`.
         """
         named = {"prefix": prefix, "key": key}
         query = {name: value for name, value in named.items() if value is not None}
         last, pause_s = "", 0.0
         while True:
             try:
-                connection, answer = self._open("GET", "watch", query, {"Last-Event-ID": last})
+                connection, node = self._connect(None)
                 try:
+                    target = self._target(node, "watch", query)
+                    answer = _send(connection, "GET", target, {**self._headers, "Last-Event-ID": last}, None)
                     for told, change in _events(answer):
-                        last, pause_s = told or last, 0.0
-                        if change:
+                        if change and change.item:
+                            # If the key is gone by now, its `deleted` event follows.
+                            if item := self._completed(change.item, node, download):
+                                yield Change(change.event, change.key, item)
+                        elif change:
                             yield change
+                        last, pause_s = told or last, 0.0
                 finally:
                     connection.close()
             except QuorateError as error:
@@ -159,6 +196,34 @@ class Store:
             pause_s = min(2 * pause_s + 0.1, MAX_PAUSE_S)
             self._nodes.append(self._nodes.pop(0))
 
+    def _get(self, key: str | bytes, node: SplitResult | None) -> Item | None:
+        while True:
+            try:
+                answer = self._ask("GET", "key", {"key": key}, {"Accept": "application/json"}, node=node)
+                item = _item(answer.json(), answer.tag)
+                if not isinstance(item.value, LongValue):
+                    return item
+                same = {"If-Match": f'"{item.tag}"'} if item.tag else {}
+                content = self._ask("GET", "key", {"key": key}, same, node=answer.node)
+            except QuorateError as error:
+                if error.code == "not_found" and error.status == http.client.NOT_FOUND and error.missing is None:
+                    return None
+                if error.code != "stale":
+                    raise
+            else:
+                # Older nodes ignore `If-Match` on a read.
+                if content.tag == item.tag:
+                    if len(content.body) != item.value.size:
+                        raise ConnectionLostError("unreachable", "the value arrived incomplete")
+                    return replace(item, value=content.body)
+
+    def _completed(self, item: Item, node: SplitResult, download: bool) -> Item | None:
+        """`item` with a long value downloaded. It comes from the node that listed it: another may be behind."""
+        if not download or not isinstance(item.value, LongValue):
+            return item
+        current = self._get(item.key, node)
+        return current and replace(current, tag=None)
+
     def _change(
         self,
         method: str,
@@ -169,7 +234,10 @@ class Store:
     ) -> str | None:
         if tag is not None:
             headers["If-Match"] = f'"{tag}"'
-        return self._ask(method, "key", {"key": key}, headers, body).tag
+        answer = self._ask(method, "key", {"key": key}, headers, body)
+        # A proxy's login page has the status 200 too.
+        answer.json()
+        return answer.tag
 
     def _ask(
         self,
@@ -178,47 +246,38 @@ class Store:
         query: Mapping[str, str | bytes],
         headers: dict[str, str],
         body: bytes | None = None,
+        *,
+        node: SplitResult | None = None,
     ) -> _Answer:
-        connection, answer = self._open(method, path, query, headers, body)
+        """The answer of `node`, or of the first node that is reached. No request is sent twice."""
+        connection, node = self._connect(node)
         try:
+            answer = _send(connection, method, self._target(node, path, query), {**self._headers, **headers}, body)
             tag = answer.headers.get("Quorate-ETag")
-            return _Answer(answer.read(), tag.strip('"') if tag else None)
+            return _Answer(answer.read(), tag.strip('"') if tag else None, node, method)
+        except QuorateError:
+            raise
+        except (OSError, http.client.HTTPException) as error:
+            message, outcome = _in_doubt(method, f"the connection to {node.netloc} failed: {error!r}")
+            raise ConnectionLostError("unreachable", message, outcome=outcome) from error
         finally:
             connection.close()
 
-    def _open(
-        self,
-        method: str,
-        path: str,
-        query: Mapping[str, str | bytes],
-        headers: dict[str, str],
-        body: bytes | None = None,
-    ) -> tuple[http.client.HTTPConnection, http.client.HTTPResponse]:
-        """The answer of the first node that is reached. None is asked twice: it may have done it."""
+    def _target(self, node: SplitResult, path: str, query: Mapping[str, str | bytes]) -> str:
         # In digits, keys pass through every proxy as they are.
         digits = {f"{name}_hex": _bytes(value).hex() for name, value in query.items()}
-        connection = self._connect()
-        try:
-            place = path if path.startswith("/") else f"{self._place}/{path}"
-            target = f"{place}?{urllib.parse.urlencode(digits)}"
-            connection.request(method, target, body, {**self._headers, **headers})
-            answer = connection.getresponse()
-            if answer.status >= http.client.BAD_REQUEST:
-                raise _refusal(answer)
-        except BaseException:
-            connection.close()
-            raise
-        return connection, answer
+        place = path if path.startswith("/") else f"{self._place}/{path}"
+        return f"{node.path.rstrip('/')}{place}?{urllib.parse.urlencode(digits)}"
 
-    def _connect(self) -> http.client.HTTPConnection:
+    def _connect(self, only: SplitResult | None) -> tuple[http.client.HTTPConnection, SplitResult]:
         failed: OSError | None = None
-        for node in list(self._nodes):
+        for node in [only] if only else list(self._nodes):
             secure = node.scheme == "https"
             kind = http.client.HTTPSConnection if secure else http.client.HTTPConnection
             connection = kind(node.netloc, timeout=TIMEOUT_S)
             try:
                 connection.connect()
-                return connection
+                return connection, node
             except OSError as error:
                 failed = error
                 # The others are tried first from now on.
@@ -230,14 +289,52 @@ class Store:
 class _Answer:
     body: bytes
     tag: str | None
+    node: SplitResult
+    method: str
+
+    def json(self) -> Any:
+        try:
+            return json.loads(self.body)
+        except ValueError:
+            message, outcome = _in_doubt(self.method, f"the response of {self.node.geturl()} is not a node's")
+            raise QuorateError("failed", message, http.client.OK, outcome=outcome) from None
 
 
-def _refusal(answer: http.client.HTTPResponse) -> QuorateError:
+def _send(
+    connection: http.client.HTTPConnection, method: str, target: str, headers: dict[str, str], body: bytes | None
+) -> http.client.HTTPResponse:
+    """Sends a request, and returns its response if that is a success."""
+    chunks = None
+    if body is not None:
+        headers = {**headers, "Content-Length": str(len(body))}
+        chunks = (body[start : start + _CHUNK_BYTES] for start in range(0, len(body), _CHUNK_BYTES))
+    # A server that refuses an upload may close the connection before the body is sent. Its response has the reason.
+    with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
+        connection.request(method, target, chunks, headers)
+    answer = connection.getresponse()
+    if answer.status >= http.client.MULTIPLE_CHOICES:
+        raise _refusal(method, answer)
+    return answer
+
+
+def _refusal(method: str, answer: http.client.HTTPResponse) -> QuorateError:
     try:
         problem = json.loads(answer.read())
-        return QuorateError(problem["code"], problem["detail"], answer.status, problem.get("missing"))
-    except (ValueError, KeyError, TypeError):
-        return QuorateError("failed", f"HTTP {answer.status} {answer.reason}", answer.status)
+        code, detail = problem["code"], problem["detail"]
+        return QuorateError(code, detail, answer.status, problem.get("missing"), problem.get("outcome"))
+    except (ValueError, KeyError, TypeError, OSError, http.client.HTTPException):
+        message, outcome = f"HTTP {answer.status} {answer.reason}", None
+        # A proxy may have passed the request on before it failed.
+        if answer.status >= http.client.INTERNAL_SERVER_ERROR:
+            message, outcome = _in_doubt(method, message)
+        return QuorateError("failed", message, answer.status, outcome=outcome)
+
+
+def _in_doubt(method: str, message: str) -> tuple[str, str | None]:
+    """The message and outcome of a request that was sent and got no answer from a node."""
+    if method == "GET":
+        return message, None
+    return f"{message}; whether the change was made is not known", "unknown"
 
 
 def _events(answer: http.client.HTTPResponse) -> Iterator[tuple[str, Change | None]]:
@@ -265,6 +362,8 @@ def _item(document: dict[str, Any], tag: str | None = None) -> Item:
         value = [_unpacked(member) for member in value]
     elif not isinstance(value, int):
         value = _unpacked(value)
+        if reference := _REFERENCE.fullmatch(value):
+            value = LongValue(int(reference[1]))
     return Item(_unpacked(document["key"]), value, document["conflict"], tag)
 
 

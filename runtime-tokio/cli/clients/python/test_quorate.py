@@ -1,13 +1,64 @@
 """Uses a node as programs do. Run by `tests/processes/clients.rs`, which names two nodes of a mesh."""
 
+import http.server
 import sys
+import threading
+from collections.abc import Callable
 
-from quorate import Change, Item, QuorateError, Store, partition
+from quorate import Change, Item, LongValue, QuorateError, Store, partition
+
+
+def failure(action: Callable[[], object]) -> QuorateError:
+    try:
+        action()
+    except QuorateError as error:
+        return error
+    raise AssertionError("it succeeded")
+
+
+def long_values(node: str) -> None:
+    store, film = Store(f"{node}/"), bytes(range(256)) * 1200
+    tag = store.put("long/film", film)
+    assert store.get("long/film") == Item(b"long/film", film, False, tag)
+    assert [item.value for item in store.list("long/")] == [film]
+    assert [item.value for item in store.list("long/", download=False)] == [LongValue(len(film))]
+    assert next(store.watch(prefix="long/")).item == Item(b"long/film", film, False)
+    refused = failure(lambda: Store(node, token="wrong").put("long/film", bytes(30_000_000)))
+    assert (refused.status, refused.outcome) == (401, None), refused
+    assert failure(lambda: Store(f"{node}/wrong").get("long/film")).missing == "path"
+
+
+class BrokenProxy(http.server.BaseHTTPRequestHandler):
+    """Answers with the status that the path begins with, or for 0 not at all."""
+
+    def do_PUT(self) -> None:
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        if status := int(self.path.split("/")[1]):
+            self.send_response_only(status)
+            self.end_headers()
+            self.wfile.write(b"<html>")
+
+    do_GET = do_PUT
+
+
+def broken_proxies() -> None:
+    server = http.server.HTTPServer(("127.0.0.1", 0), BrokenProxy)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+
+    def check(status: int, outcome: str | None) -> None:
+        store = Store(f"http://127.0.0.1:{server.server_port}/{status}")
+        assert failure(lambda: store.put("a", "1")).outcome == outcome, status
+        assert failure(lambda: store.get("a")).outcome is None, status
+
+    for status, outcome in [(0, "unknown"), (200, "unknown"), (504, "unknown"), (301, None), (404, None)]:
+        check(status, outcome)
 
 
 def main() -> None:
     assert [partition(key) for key in ("", "a", "user-1", b"Zo\xc3\xab")] == [0, 67, 20, 42]
     nodes = sys.argv[1:]
+    long_values(nodes[0])
+    broken_proxies()
     # Who is not there is passed over.
     store = Store("http://127.0.0.1:1", *nodes)
     assert store.get("a/b c") is None
