@@ -4,7 +4,9 @@
 import json
 import os
 import re
+import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -201,6 +203,45 @@ def looked_at(node: Node, home: Path, pictures: Path) -> None:
             browser.picture(pictures / f"{name}.png")
 
 
+def proxied(node: Node, home: Path) -> None:
+    """Behind a bare nginx of the node's own user, under a sub-path, the page asks for a token and then works."""
+    if not shutil.which("nginx"):
+        print("NOT RUN: the page behind a proxy, which needs nginx")
+        return
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+    folders = " ".join(f"{kind}_temp_path {home / kind};" for kind in kinds)
+    (home / "nginx.conf").write_text(
+        f"daemon off; master_process off; pid {home}/nginx.pid; events {{}} http {{ access_log off; {folders} "
+        f"server {{ listen 127.0.0.1:{port}; location /kv/ {{ proxy_pass http://{node.http}/; }} }} }}"
+    )
+    node.command("store", "create", "orders")
+    nginx = subprocess.Popen(["nginx", "-c", home / "nginx.conf", "-e", home / "nginx.log"])
+    try:
+        until("nginx runs", (home / "nginx.pid").exists)
+        for store, path in [("main", "/kv/"), ("orders", "/kv/stores/orders")]:
+            token = node.command("--store", store, "token", "create", "page").strip()
+            with Browser(home / f"proxied-{store}", 1280, 900) as browser:
+                browser.open(f"http://127.0.0.1:{port}{path}")
+                assert browser.value("document.styleSheets[0].cssRules.length > 0")
+                browser.value(f"secret.value = '{token}'; document.querySelector('#token button').click()")
+                browser.until("document.querySelector('#put form') !== null")
+                browser.value(
+                    "const form = document.querySelector('#put form'); form.elements.key.value = 'behind';"
+                    "form.elements.value.value = 'proxy'; form.requestSubmit()"
+                )
+                browser.until("document.getElementById('keys').innerText.includes('behind')")
+                assert node.command("--store", store, "get", "behind").strip() == "proxy"
+                browser.value("prefix.value = 'beh'; prefix.form.requestSubmit()")
+                browser.until("location.search === '?prefix=beh' && document.getElementById('keys') !== null")
+                assert browser.value("location.pathname") == path
+                assert browser.value("[...document.links].every((link) => link.pathname.startsWith('/kv/'))")
+    finally:
+        nginx.terminate()
+        nginx.wait()
+
+
 def main() -> None:
     """Runs all of it."""
     target = Path(sys.argv[1]).absolute()
@@ -224,6 +265,8 @@ def main() -> None:
             looked_at(nodes[0], home, pictures)
             monitored(nodes, home)
             discovered(target / "debug/quorate", home)
+            nodes.append(Node(target / "debug/quorate", home / "dan"))
+            proxied(nodes[-1], home)
         finally:
             for node in nodes:
                 node.process.kill()

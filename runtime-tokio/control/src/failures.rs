@@ -30,6 +30,8 @@ pub(super) fn write_failure(hosted: &Hosted, error: NodeError) -> Failure {
         NodeError::Write(lost @ WriteError::Lost { .. }) => {
             Failure::new(Code::Refused, lost_for_good(&lost))
         }
+        // The entry may have reached the disk before the node stopped.
+        stopped @ NodeError::Stopped => node_failure(stopped).unanswered(),
         other => node_failure(other),
     }
 }

@@ -12,6 +12,7 @@ use quorate_runtime_tokio::node::read::{Keys, Value};
 
 use super::failures::node_failure;
 use super::ids::{SURE_DIGITS, full_id};
+use super::protocol::cluster::SeatDoc;
 use super::protocol::{Code, Failure};
 
 pub(super) const NAMES: &str = ".quorate/names/";
@@ -38,6 +39,42 @@ pub async fn all(node: &Node) -> Result<BTreeMap<String, String>, Failure> {
             }
         }
     }
+}
+
+/// A member of the cluster, as service discovery shows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Member {
+    pub id: String,
+    pub name: Option<String>,
+    /// Where it listens for other nodes, if this node knows.
+    pub address: Option<String>,
+    pub votes: bool,
+    pub is_leader: bool,
+}
+
+/// The members of the cluster, as this node knows them.
+pub async fn members(node: &Node) -> Result<Vec<Member>, Failure> {
+    let cluster = node.cluster().status().await;
+    let cluster = cluster.map_err(|error| Failure::new(Code::Unreachable, error.to_string()))?;
+    let (peers, _) = node.peers().await.map_err(node_failure)?;
+    let names = all(node).await?;
+    let members = cluster.members.iter().map(|member| {
+        let address = if member.node == node.id() {
+            node.address().map(str::to_owned)
+        } else {
+            peers.iter().find(|peer| peer.node == member.node).and_then(|peer| peer.address.clone())
+        };
+        let id = member.node.to_string();
+        Member {
+            name: names.get(&id).cloned(),
+            id,
+            address,
+            votes: SeatDoc::from(member.seat) != SeatDoc::Learner,
+            is_leader: cluster.leader == Some(member.node),
+        }
+    });
+    Ok(members.collect())
 }
 
 /// The node of this name, if there is one.

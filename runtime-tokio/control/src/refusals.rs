@@ -15,8 +15,12 @@ pub(super) fn failure(
 ) -> Failure {
     let error = match error {
         ClusterError::Refused(error) => error,
-        ClusterError::Stopped => return Failure::new(Code::Unreachable, error.to_string()),
-        ClusterError::BadReply => return Failure::new(Code::Failed, error.to_string()),
+        ClusterError::Stopped => {
+            return Failure::new(Code::Unreachable, error.to_string()).unanswered();
+        }
+        ClusterError::BadReply => {
+            return Failure::new(Code::Failed, error.to_string()).unanswered();
+        }
         ClusterError::TimedOut => {
             let message = format!("waited in vain for `{subject}`");
             return Failure::new(Code::TimedOut, message);

@@ -12,10 +12,11 @@ use std::net::IpAddr;
 
 use quorate_core::apps::service::Instance;
 use quorate_core::apps::service::catalog::Catalog;
-use simple_dns::rdata::{A, AAAA, CNAME, OPT, RData, SOA, SRV};
+use simple_dns::rdata::{A, AAAA, CNAME, RData, SOA, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS, QTYPE, RCODE, ResourceRecord, TYPE};
 
-use crate::names::{Stands, digits, look_up};
+use crate::edns::{self, Edns};
+use crate::names::{Nodes, Stands, digits, look_up};
 
 /// So long an answer may be kept, in seconds: as good as not at all, and still of use where many ask at once.
 const TTL_S: u32 = 1;
@@ -41,6 +42,17 @@ pub enum Over {
 /// The answer to a question; nothing for what is none. `catalog` is nothing as long as this node knows of nothing.
 #[must_use]
 pub fn answer(asked: &[u8], catalog: Option<&Catalog>, over: Over) -> Option<Vec<u8>> {
+    answer_with_nodes(asked, catalog, &Nodes::new(), over)
+}
+
+/// Like [`answer`], with the names of nodes.
+#[must_use]
+pub fn answer_with_nodes(
+    asked: &[u8],
+    catalog: Option<&Catalog>,
+    nodes: &Nodes,
+    over: Over,
+) -> Option<Vec<u8>> {
     let header = asked.first_chunk::<HEADER_BYTES>()?;
     let number = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
     let [id, flags, questions] = [0, 2, 4].map(number);
@@ -55,30 +67,36 @@ pub fn answer(asked: &[u8], catalog: Option<&Catalog>, over: Over) -> Option<Vec
     let (Some(kind), 1, ..=MAX_BESIDES) = (Kind::find(asked), questions, besides) else {
         return refused(header, RCODE::FormatError);
     };
-    let known = kind.made_known(asked);
+    let Some((question, Ok(edns))) = asked
+        .split_at_checked(kind.at + 4)
+        .map(|(question, rest)| (question, Edns::find(rest, besides)))
+    else {
+        return refused(header, RCODE::FormatError);
+    };
+    let mut known = kind.made_known(question);
+    // The library sees only the question.
+    known[6..HEADER_BYTES].fill(0);
     let Ok(question) = Packet::parse(&known) else {
         return refused(header, RCODE::FormatError);
     };
     let mut told = Packet::new_reply(id);
-    if question.has_flags(PacketFlag::RECURSION_DESIRED) {
-        told.set_flags(PacketFlag::RECURSION_DESIRED);
-    }
-    told.questions.clone_from(&question.questions);
-    let mut most = if over == Over::Tcp { MAX_TCP_BYTES } else { usize::from(MIN_UDP_BYTES) };
-    let options = question.opt();
-    if let Some(options) = options {
-        let (opt_codes, version) = (Vec::new(), 0);
-        *told.opt_mut() = Some(OPT { opt_codes, udp_packet_size: MAX_UDP_BYTES, version });
-        if over == Over::Udp {
-            most = usize::from(options.udp_packet_size.clamp(MIN_UDP_BYTES, MAX_UDP_BYTES));
+    for flag in [PacketFlag::RECURSION_DESIRED, PacketFlag::CHECKING_DISABLED] {
+        if question.has_flags(flag) {
+            told.set_flags(flag);
         }
     }
-    match options {
-        Some(options) if options.version > 0 => *told.rcode_mut() = RCODE::BADVERS,
-        _ => fill(&mut told, id, catalog),
+    told.questions.clone_from(&question.questions);
+    if edns.is_none_or(Edns::is_supported) {
+        fill(&mut told, id, catalog, nodes);
     }
-    let mut bytes = fitting(told, most)?;
+    let udp_bytes =
+        edns.map_or(MIN_UDP_BYTES, |edns| edns.udp_bytes.clamp(MIN_UDP_BYTES, MAX_UDP_BYTES));
+    let most = if over == Over::Tcp { MAX_TCP_BYTES } else { usize::from(udp_bytes) };
+    let mut bytes = fitting(told, most - edns.map_or(0, |_| edns::RECORD_BYTES))?;
     kind.put_back(&mut bytes);
+    if let Some(edns) = edns {
+        edns.append_to(&mut bytes, MAX_UDP_BYTES);
+    }
     Some(bytes)
 }
 
@@ -132,14 +150,14 @@ fn refused(header: &[u8; HEADER_BYTES], why: RCODE) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-fn fill(told: &mut Packet<'_>, id: u16, catalog: Option<&Catalog>) {
+fn fill(told: &mut Packet<'_>, id: u16, catalog: Option<&Catalog>, nodes: &Nodes) {
     let question = &told.questions[0];
     let (name, qtype) = (question.qname.clone(), question.qtype);
     let is_internet = matches!(question.qclass, QCLASS::CLASS(CLASS::IN) | QCLASS::ANY);
     let label = |label: &[u8]| String::from_utf8_lossy(label).to_ascii_lowercase();
     let labels: Vec<String> = name.as_bytes().map(label).collect();
     let nothing = Catalog::default();
-    let (zone, stands) = look_up(&labels, catalog.unwrap_or(&nothing));
+    let (zone, stands) = look_up(&labels, catalog.unwrap_or(&nothing), nodes);
     let is_transfer = matches!(qtype, QTYPE::AXFR | QTYPE::IXFR);
     if matches!(stands, Stands::Elsewhere) || !is_internet || is_transfer {
         *told.rcode_mut() = RCODE::Refused;
@@ -176,6 +194,9 @@ fn fill(told: &mut Packet<'_>, id: u16, catalog: Option<&Catalog>) {
             if qtype == QTYPE::ANY || qtype == QTYPE::TYPE(kind) {
                 told.answers.push(record(data));
             }
+        }
+        Stands::Alias(host) => {
+            told.answers.extend(self::name(host).map(|host| record(RData::CNAME(CNAME(host)))));
         }
         Stands::Zone if matches!(qtype, QTYPE::ANY | QTYPE::TYPE(TYPE::SOA)) => {
             told.answers.push(authority(zone));

@@ -15,7 +15,7 @@ use quorate_core::lan::{Lan, Say, days, tag};
 use quorate_core::machine::{Time, WallTime};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::NodeError;
-use simple_dns::rdata::{RData, SRV};
+use simple_dns::rdata::{A, PTR, RData, SRV, TXT};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, QTYPE, Question, ResourceRecord, TYPE};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::net::UdpSocket;
@@ -37,7 +37,7 @@ const TTL_S: u32 = 120;
 #[derive(Debug)]
 pub struct Place {
     socket: UdpSocket,
-    /// Tells this node's packets from others'.
+    /// Tells this node's queries from others'.
     own: u16,
     /// The address that the node listens at, if it is not every one,
     only: Option<Ipv4Addr>,
@@ -80,7 +80,8 @@ impl Place {
         socket.set_reuse_port(true)?;
         socket.set_nonblocking(true)?;
         socket.set_multicast_ttl_v4(255)?;
-        socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, GROUP.port())).into())?;
+        // Bound to the group, it takes no unicast that is meant for another responder (RFC 6762, 15.1).
+        socket.bind(&GROUP.into())?;
         let own = getrandom::u32().map_err(io::Error::other)? as u16;
         let socket = UdpSocket::from_std(socket.into())?;
         Ok(Place { socket, own, only, port: listens.port() })
@@ -143,8 +144,9 @@ impl Place {
     }
 
     async fn say(&self, say: Say, store: &Hash, networks: &[Network]) {
-        let Ok(packet) = self.packet(say, &tag(store, days(wall())[0])) else { return };
+        let tag = tag(store, days(wall())[0]);
         for network in networks {
+            let Ok(packet) = self.packet(say, &tag, network.address) else { return };
             let there = SockRef::from(&self.socket).set_multicast_if_v4(&network.address);
             let sent = match there {
                 Ok(()) => self.socket.send_to(&packet, GROUP).await.map(drop),
@@ -156,9 +158,10 @@ impl Place {
         }
     }
 
-    fn packet(&self, say: Say, tag: &str) -> simple_dns::Result<Vec<u8>> {
+    fn packet(&self, say: Say, tag: &str, address: Ipv4Addr) -> simple_dns::Result<Vec<u8>> {
         let name = format!("{tag}.{SERVICE}");
         let name = Name::new(&name)?;
+        let host = format!("quorate-{:08x}.local", address.to_bits());
         let packet = match say {
             Say::Who => {
                 let mut packet = Packet::new_query(self.own);
@@ -167,12 +170,19 @@ impl Place {
                 packet
             }
             Say::Here => {
-                let mut packet = Packet::new_reply(self.own);
+                // A multicast response has the id zero (RFC 6762, 18.1).
+                let mut packet = Packet::new_reply(0);
                 packet.set_flags(PacketFlag::AUTHORITATIVE_ANSWER);
-                let target = name.clone();
-                let srv = SRV { priority: 0, weight: 0, port: self.port, target };
-                let record = ResourceRecord::new(name, CLASS::IN, TTL_S, RData::SRV(srv));
-                packet.answers.push(record);
+                let host = Name::new(&host)?;
+                let srv = SRV { priority: 0, weight: 0, port: self.port, target: host.clone() };
+                let record = |name, data| ResourceRecord::new(name, CLASS::IN, TTL_S, data);
+                packet.answers.push(record(name.clone(), RData::SRV(srv)));
+                // The rest of a DNS-SD instance (RFC 6763).
+                packet.answers.push(record(Name::new(SERVICE)?, RData::PTR(PTR(name.clone()))));
+                packet
+                    .additional_records
+                    .push(record(name, RData::TXT(TXT::new().with_string("")?)));
+                packet.additional_records.push(record(host, RData::A(A::from(address))));
                 packet
             }
         };
@@ -190,7 +200,7 @@ impl Place {
         let SocketAddr::V4(from) = from else { return None };
         let is_own = networks.iter().any(|network| network.address == *from.ip());
         let packet = Packet::parse(packet).ok()?;
-        if is_own && packet.id() == self.own || !networks.iter().any(|it| it.has(*from.ip())) {
+        if !networks.iter().any(|it| it.has(*from.ip())) {
             return None;
         }
         let days = days(wall());
@@ -201,12 +211,14 @@ impl Place {
         };
         if !packet.has_flags(PacketFlag::RESPONSE) {
             let asks = packet.questions.iter().any(|question| is_ours(&question.qname));
-            return asks.then_some((Say::Who, None));
+            let is_echo = is_own && packet.id() == self.own;
+            return (asks && !is_echo).then_some((Say::Who, None));
         }
         let answer = packet.answers.iter().find(|answer| is_ours(&answer.name))?;
         let RData::SRV(srv) = &answer.rdata else { return None };
         let at = SocketAddr::from((*from.ip(), srv.port));
-        (srv.port > 0).then_some((Say::Here, Some(at)))
+        let is_echo = is_own && srv.port == self.port;
+        (srv.port > 0 && !is_echo).then_some((Say::Here, Some(at)))
     }
 }
 
@@ -247,6 +259,8 @@ mod tests {
     const NEAR: Network =
         Network { address: Ipv4Addr::new(10, 7, 0, 1), mask: Ipv4Addr::new(255, 255, 255, 0) };
 
+    const FAR: Ipv4Addr = Ipv4Addr::new(10, 7, 0, 9);
+
     fn place(own: u16) -> Place {
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_nonblocking(true).unwrap();
@@ -260,16 +274,23 @@ mod tests {
         let read = |packet: &[u8], from: [u8; 4], store: &Hash| {
             me.read(packet, SocketAddr::from((from, 5353)), (store, &[NEAR]))
         };
-        let who = other.packet(Say::Who, &tag(&store, today)).unwrap();
-        let here = other.packet(Say::Here, &tag(&store, today)).unwrap();
+        let who = other.packet(Say::Who, &tag(&store, today), FAR).unwrap();
+        let here = other.packet(Say::Here, &tag(&store, today), FAR).unwrap();
         assert_eq!(read(&who, [10, 7, 0, 9], &store), Some((Say::Who, None)));
         let at = SocketAddr::from(([10, 7, 0, 9], 4470));
         assert_eq!(read(&here, [10, 7, 0, 9], &store), Some((Say::Here, Some(at))));
         // Another mesh, another network, and what this node has said itself.
         assert_eq!(read(&here, [10, 7, 0, 9], &Hash::of(b"theirs")), None);
         assert_eq!(read(&here, [192, 0, 2, 9], &store), None);
-        let own = me.packet(Say::Who, &tag(&store, today)).unwrap();
-        assert_eq!(read(&own, [10, 7, 0, 1], &store), None);
+        for say in [Say::Who, Say::Here] {
+            let own = me.packet(say, &tag(&store, today), NEAR.address).unwrap();
+            assert_eq!(read(&own, [10, 7, 0, 1], &store), None);
+        }
+        // Other mDNS implementations can resolve the response.
+        let response = Packet::parse(&here).unwrap();
+        let RData::SRV(srv) = &response.answers[0].rdata else { panic!("{response:?}") };
+        let host = response.additional_records.iter().find(|record| record.name == srv.target);
+        assert_eq!((response.id(), &host.unwrap().rdata), (0, &RData::A(A::from(FAR))));
         // Whatever else comes there is for others, whole or not.
         for end in 0..here.len() {
             assert_eq!(read(&here[..end], [10, 7, 0, 9], &store), None);

@@ -9,8 +9,10 @@
 #![forbid(unsafe_code)]
 
 pub mod answer;
+mod edns;
 pub mod lan;
 mod names;
+mod udp;
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,10 +28,24 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
-use answer::{Over, answer};
+use answer::{Over, answer_with_nodes};
+pub use names::Nodes;
 
 /// What is known; nothing as long as the node does not know.
 pub type Known = watch::Receiver<Option<Catalog>>;
+
+/// What queries are answered from.
+#[derive(Clone, Debug)]
+struct Sources {
+    services: Known,
+    nodes: watch::Receiver<Nodes>,
+}
+
+impl Sources {
+    fn answer(&self, query: &[u8], over: Over) -> Option<Vec<u8>> {
+        answer_with_nodes(query, self.services.borrow().as_ref(), &self.nodes.borrow(), over)
+    }
+}
 
 /// Connections at once; others are closed.
 const MAX_CONNECTIONS: usize = 256;
@@ -56,8 +72,23 @@ impl Server {
     ///
     /// The address is not to be had.
     pub async fn open(address: &str, known: Known) -> io::Result<Server> {
+        Server::open_with_nodes(address, known, watch::channel(Nodes::new()).1).await
+    }
+
+    /// Like [`Server::open`], and also answers `NAME.node.quorate` from `nodes`.
+    ///
+    /// # Errors
+    ///
+    /// The address is not available.
+    pub async fn open_with_nodes(
+        address: &str,
+        known: Known,
+        nodes: watch::Receiver<Nodes>,
+    ) -> io::Result<Server> {
         let (datagrams, connections) = listen(address).await?;
         let address = datagrams.local_addr()?;
+        let datagrams = udp::Socket::new(datagrams)?;
+        let known = Sources { services: known, nodes };
         let server = Server { address, stop: CancellationToken::new(), tasks: TaskTracker::new() };
         let (stop, tasks) = (server.stop.clone(), server.tasks.clone());
         let told = known.clone();
@@ -98,10 +129,10 @@ async fn listen(address: &str) -> io::Result<(UdpSocket, TcpListener)> {
     }
 }
 
-async fn answer_datagrams(socket: &UdpSocket, known: &Known) {
+async fn answer_datagrams(socket: &udp::Socket, known: &Sources) {
     let mut asked = [0; MAX_ASKED_BYTES];
     loop {
-        let (length, from) = match socket.recv_from(&mut asked).await {
+        let (length, route) = match socket.receive(&mut asked).await {
             Ok(received) => received,
             Err(error) => {
                 debug!(%error, "a question by DNS did not arrive");
@@ -109,18 +140,18 @@ async fn answer_datagrams(socket: &UdpSocket, known: &Known) {
                 continue;
             }
         };
-        let told = answer(&asked[..length], known.borrow().as_ref(), Over::Udp);
+        let told = known.answer(&asked[..length], Over::Udp);
         if let Some(told) = told
-            && let Err(error) = socket.send_to(&told, from).await
+            && let Err(error) = socket.reply(&told, &route).await
         {
-            debug!(%from, %error, "an answer by DNS was not sent");
+            debug!(from = %route.client, %error, "an answer by DNS was not sent");
         }
     }
 }
 
 async fn accept_all(
     listener: &TcpListener,
-    known: &Known,
+    known: &Sources,
     tasks: &TaskTracker,
     stop: &CancellationToken,
 ) {
@@ -148,7 +179,7 @@ async fn accept_all(
 }
 
 /// Answers one question after the other, each with its length before it.
-async fn answer_connection(mut stream: TcpStream, known: &Known) -> io::Result<()> {
+async fn answer_connection(mut stream: TcpStream, known: &Sources) -> io::Result<()> {
     loop {
         let asked = timeout(IDLE, async {
             let length = usize::from(stream.read_u16().await?);
@@ -165,7 +196,7 @@ async fn answer_connection(mut stream: TcpStream, known: &Known) -> io::Result<(
             Ok(Err(error)) => return Err(error),
             Err(_) => return Ok(()),
         };
-        let told = answer(&asked, known.borrow().as_ref(), Over::Tcp);
+        let told = known.answer(&asked, Over::Tcp);
         let Some(told) = told else { return Ok(()) };
         let length = u16::try_from(told.len()).map_err(io::Error::other)?;
         let whole = [&length.to_be_bytes()[..], &told].concat();

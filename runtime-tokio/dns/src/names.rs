@@ -6,10 +6,14 @@
 //! | `TAG.web.service` | those with this tag |
 //! | `_web._tcp.service` | the same as `web.service`, for SRV alone (RFC 2782) |
 //! | `_web._TAG.service` | those with this tag |
+//! | `_web._tcp` | the same as `_web._tcp.service` |
+//! | `alpha.node` | the node of this name |
 //! | `c0000207.addr` | the address with these digits, 192.0.2.7: what SRV records name |
 //!
-//! Large and small letters are the same. A tag may have dots.
+//! Large and small letters are the same. A tag may have dots. A datacenter may precede the zone, as in
+//! `web.service.dc1.consul`. A name with names below it exists, without records (RFC 8020).
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use quorate_core::apps::service::Instance;
@@ -18,6 +22,11 @@ use quorate_core::apps::words::Name;
 
 /// The names that are ours.
 const ZONES: [&str; 2] = ["quorate", "consul"];
+/// The datacenter that the Consul listener reports, and Consul's default.
+const DATACENTERS: [&str; 2] = ["quorate", "dc1"];
+
+/// The address or host name of each node, by its name in lower case.
+pub type Nodes = BTreeMap<String, String>;
 
 /// What a name stands for.
 #[derive(Debug)]
@@ -37,50 +46,94 @@ pub(crate) enum Stands<'a> {
         only_srv: bool,
     },
     Address(IpAddr),
+    /// A node that is known by this host name.
+    Alias(&'a str),
 }
 
 /// What the name with these labels, in small letters, stands for; and the zone that it is in.
-pub(crate) fn look_up<'a>(labels: &[String], catalog: &'a Catalog) -> (&'static str, Stands<'a>) {
+pub(crate) fn look_up<'a>(
+    labels: &[String],
+    catalog: &'a Catalog,
+    nodes: &'a Nodes,
+) -> (&'static str, Stands<'a>) {
     let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
     let zone = labels.last().and_then(|last| ZONES.iter().find(|zone| *zone == last));
     let Some(&zone) = zone else { return ("", Stands::Elsewhere) };
-    let stands = match &labels[..labels.len() - 1] {
-        [] => Stands::Zone,
-        ["service" | "addr"] | ["_tcp" | "_udp", "service"] => Stands::Empty,
-        [digits, "addr"] => address(digits).map_or(Stands::Nowhere, Stands::Address),
-        [name, protocol, "service"] if name.starts_with('_') && protocol.starts_with('_') => {
-            let tag = match *protocol {
-                "_tcp" | "_udp" => None,
-                tag => Some(tag[1..].to_owned()),
-            };
-            instances(&name[1..], tag, true, catalog)
+    let below = match &labels[..labels.len() - 1] {
+        [] => return (zone, Stands::Zone),
+        ["dc"] => &[][..],
+        [below @ .., datacenter] | [below @ .., datacenter, "dc"]
+            if DATACENTERS.contains(datacenter) =>
+        {
+            below
         }
-        [name, "service"] => instances(name, None, false, catalog),
-        [tags @ .., name, "service"] => instances(name, Some(tags.join(".")), false, catalog),
+        below => below,
+    };
+    let stands = match below {
+        [] | ["service" | "addr" | "node"] => Stands::Empty,
+        [digits, "addr"] => address(digits).map_or(Stands::Nowhere, Stands::Address),
+        [name @ .., "node"] => node(&name.join("."), nodes),
+        [name @ .., "service"] => service(name, catalog),
+        [.., last] if last.starts_with('_') => service(below, catalog),
         _ => Stands::Nowhere,
     };
     (zone, stands)
 }
 
+fn node<'a>(name: &str, nodes: &'a Nodes) -> Stands<'a> {
+    match nodes.get(name) {
+        Some(host) => host.parse().map_or(Stands::Alias(host), Stands::Address),
+        None if nodes.keys().any(|other| is_below(other, name)) => Stands::Empty,
+        None => Stands::Nowhere,
+    }
+}
+
+/// A name below `service`.
+fn service<'a>(labels: &[&str], catalog: &'a Catalog) -> Stands<'a> {
+    match labels {
+        ["_tcp" | "_udp"] => Stands::Empty,
+        [tag] if tag.starts_with('_') => {
+            let all = Filter::default();
+            let is_used = catalog.find(&all).any(|found| has_tag(found.instance, &tag[1..]));
+            if is_used { Stands::Empty } else { Stands::Nowhere }
+        }
+        [name, tag] if name.starts_with('_') && tag.starts_with('_') => {
+            let tag = Some(&tag[1..]).filter(|tag| !matches!(*tag, "tcp" | "udp"));
+            instances(&name[1..], tag, true, catalog)
+        }
+        [name] => instances(name, None, false, catalog),
+        [tags @ .., name] => instances(name, Some(&tags.join(".")), false, catalog),
+        [] => Stands::Empty,
+    }
+}
+
 fn instances<'a>(
     name: &str,
-    tag: Option<String>,
+    tag: Option<&str>,
     only_srv: bool,
     catalog: &'a Catalog,
 ) -> Stands<'a> {
     let Ok(name) = name.parse::<Name>() else { return Stands::Nowhere };
     let filter = Filter::of(name);
-    let is_tagged = |instance: &&Instance| {
-        let mut tags = instance.service.tags.iter();
-        tag.as_ref().is_none_or(|tag| tags.any(|other| other.eq_ignore_ascii_case(tag)))
-    };
+    let instances = || catalog.find(&filter).map(|found| found.instance);
     let found: Vec<&Instance> =
-        catalog.find(&filter).map(|found| found.instance).filter(is_tagged).collect();
+        instances().filter(|instance| tag.is_none_or(|tag| has_tag(instance, tag))).collect();
     if found.is_empty() {
-        return Stands::Nowhere;
+        // `2.web` lies above `v1.2.web`.
+        let mut tags = instances().flat_map(|instance| &instance.service.tags);
+        let is_above = !only_srv && tag.is_some_and(|tag| tags.any(|other| is_below(other, tag)));
+        return if is_above { Stands::Empty } else { Stands::Nowhere };
     }
     let all = found.into_iter().filter(|instance| instance.state.is_well()).collect();
     Stands::Instances { all, only_srv }
+}
+
+fn has_tag(instance: &Instance, tag: &str) -> bool {
+    instance.service.tags.iter().any(|other| other.eq_ignore_ascii_case(tag))
+}
+
+fn is_below(name: &str, parent: &str) -> bool {
+    name.to_ascii_lowercase().strip_suffix(parent).is_some_and(|rest| rest.ends_with('.'))
 }
 
 /// The label below `addr` that stands for an address.

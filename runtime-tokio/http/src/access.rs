@@ -6,7 +6,7 @@
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, OnceLock, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
 use axum::extract::{FromRequestParts, Request};
@@ -15,19 +15,31 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use tokio::sync::OnceCell;
+use tokio::task::spawn_blocking;
 use tracing::{Instrument, Span, info_span};
 
 use super::Front;
+use super::content::require_complete;
 use super::operation::{Asked, Needs};
-use super::owner::is_owners;
+use super::owner::owners_process;
 use super::problem::Problem;
+use super::proxies::{Process, is_relayed};
 use quorate_control::audit;
 use quorate_control::protocol::token::TokenDoc;
 use quorate_control::protocol::{Code, Failure};
 use quorate_control::token::{self, check_again, is_reserved, token_in};
 
-/// Headers by which whoever passes on others' requests says so.
-const FORWARDED: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
+/// Who may use a listener without a token.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Auth {
+    /// The node's user and root on the same machine, unless they connect through a proxy or tunnel.
+    #[default]
+    Owner,
+    /// Nobody.
+    Token,
+}
 
 /// The two ends of a connection.
 #[derive(Clone, Debug)]
@@ -36,18 +48,30 @@ pub(super) struct Ends {
     pub(super) here: SocketAddr,
     /// Whether it is encrypted, with a certificate for the name that was asked for.
     secure: bool,
-    /// Looked up once: the system's table of connections may be long.
-    is_owners: Arc<OnceLock<bool>>,
+    auth: Auth,
+    is_consul: bool,
+    /// Looked up once for each connection, and only when a request has no token.
+    owners_process: Arc<OnceCell<Option<Process>>>,
 }
 
 impl Ends {
-    pub(super) fn new(peer: SocketAddr, here: SocketAddr, secure: bool) -> Ends {
-        Ends { peer, here, secure, is_owners: Arc::default() }
+    pub(super) fn new(peer: SocketAddr, here: SocketAddr, secure: bool, auth: Auth) -> Ends {
+        Ends { peer, here, secure, auth, is_consul: false, owners_process: Arc::default() }
     }
 
-    /// Whether the user to whom the node belongs is at the other one.
-    fn is_owners(&self) -> bool {
-        *self.is_owners.get_or_init(|| is_owners(self.peer, self.here))
+    /// Whether the node's user or root made this request directly.
+    async fn is_owners(&self, request: &Parts) -> bool {
+        let Ends { peer, here, auth, .. } = *self;
+        if auth == Auth::Token || !peer.ip().to_canonical().is_loopback() {
+            return false;
+        }
+        let look_up = || async move {
+            spawn_blocking(move || owners_process(peer, here)).await.unwrap_or(None)
+        };
+        let process = *self.owners_process.get_or_init(look_up).await;
+        let process =
+            if self.is_consul { process.map(Process::at_consul_listener) } else { process };
+        process.is_some_and(|process| !is_relayed(process, request, here.port()))
     }
 }
 
@@ -64,13 +88,11 @@ pub(super) enum Caller {
 
 impl Caller {
     /// Whoever shows a token is taken for its bearer, the node's own user too.
-    async fn of(front: &Front, ends: &Ends, headers: &HeaderMap) -> Result<Caller, Problem> {
-        if let Some(shown) = headers.get(header::AUTHORIZATION) {
+    async fn of(front: &Front, ends: &Ends, request: &Parts) -> Result<Caller, Problem> {
+        if let Some(shown) = request.headers.get(header::AUTHORIZATION) {
             return bearer(front, shown).await;
         }
-        let passed_on = FORWARDED.iter().any(|name| headers.contains_key(*name));
-        let is_owner = !passed_on && ends.is_owners();
-        Ok(if is_owner { Caller::Owner } else { Caller::Nobody })
+        Ok(if ends.is_owners(request).await { Caller::Owner } else { Caller::Nobody })
     }
 
     /// Whether a key, or a name of the registry, is for this caller to know of and to use. **Every answer about keys
@@ -190,11 +212,11 @@ fn written_by_token(asked: Option<Asked>, parts: &Parts) -> Option<(Method, Stri
     is_of_keys.then(|| (parts.method.clone(), whole.to_owned()))
 }
 
-/// Whether whoever sends a request may read all that there is. For what has a listener of its own, and no table.
+/// Whether whoever sends a request may read all that there is. For the Consul listener, which has no table.
 pub(super) async fn reads_all(front: &Front, parts: &Parts) -> Result<(), Problem> {
-    let ends = ends_of(parts)?;
+    let ends = Ends { is_consul: true, ..ends_of(parts)? };
     is_meant(&ends, &parts.headers)?;
-    Caller::of(front, &ends, &parts.headers).await?.may(Needs::ReadAll, &parts.method)
+    Caller::of(front, &ends, parts).await?.may(Needs::ReadAll, &parts.method)
 }
 
 /// The two ends of a request that gives no token away.
@@ -222,7 +244,7 @@ async fn admit(front: &Front, asked: Option<Asked>, parts: &mut Parts) -> Result
         meant => meant?,
     }
     let Some(asked) = asked.filter(|asked| asked.needs != Needs::Host) else { return Ok(()) };
-    let caller = match Caller::of(front, &ends, &parts.headers).await {
+    let caller = match Caller::of(front, &ends, parts).await {
         Err(_) if asked.needs == Needs::Whoever => Caller::Nobody,
         caller => caller?,
     };
@@ -230,6 +252,9 @@ async fn admit(front: &Front, asked: Option<Asked>, parts: &mut Parts) -> Result
     // What a call says besides is for the program.
     if !matches!(asked.needs, Needs::Whoever | Needs::Call) {
         asked.knows(parts.uri.query().unwrap_or_default())?;
+        if !parts.method.is_safe() {
+            require_complete(&parts.headers)?;
+        }
     }
     parts.extensions.insert(caller);
     Ok(())
@@ -297,7 +322,8 @@ fn is_ours(host: &str, ends: &Ends) -> bool {
 fn unknown(method: &Method) -> Problem {
     let what = if method.is_safe() { "read" } else { "write" };
     let message = format!(
-        "who may {what} here is the user to whom the node belongs, on its own machine, and whoever has a token"
+        "a token is required to {what} here: create one with `quorate token create`. Only the node's own user can do \
+         without, on the node's machine and not through a proxy or tunnel"
     );
     Problem::new(StatusCode::UNAUTHORIZED, Code::Refused, message)
         .with(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))

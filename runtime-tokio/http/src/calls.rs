@@ -9,16 +9,20 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, header};
+use axum::http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, Version, header,
+};
 use bytes::Bytes;
+use futures_util::stream;
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use quorate_app_host::registry::Registry;
 use quorate_app_host::services::Known;
 use quorate_app_host::services::prometheus::host_and_port;
+use quorate_core::apps::record::APPS;
 use quorate_core::apps::ring::{Partition, partition};
 use quorate_core::apps::service::call::{AGAIN_MS, Call as Open, Caller, Came, Next, Then, Whom};
-use quorate_core::apps::service::catalog::Catalog;
+use quorate_core::apps::service::catalog::{Catalog, Filter};
 use quorate_core::apps::words::{Mode, Name};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::clock::Clock;
@@ -27,19 +31,20 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::debug;
 
-/// What is about one connection (RFC 9110, 7.6.1), or about getting to this node.
-const NOT_PASSED_ON: [HeaderName; 10] = [
+/// Headers that concern one connection (RFC 9110, 7.6.1), in either direction.
+const HOP_BY_HOP: [HeaderName; 9] = [
     header::CONNECTION,
+    HeaderName::from_static("keep-alive"),
+    HeaderName::from_static("proxy-connection"),
     header::TE,
     header::TRAILER,
     header::TRANSFER_ENCODING,
     header::UPGRADE,
+    header::PROXY_AUTHENTICATE,
     header::PROXY_AUTHORIZATION,
-    header::EXPECT,
-    header::CONTENT_LENGTH,
-    header::HOST,
-    header::AUTHORIZATION,
 ];
+/// Request headers that are addressed to this node.
+const FOR_THE_NODE: [HeaderName; 3] = [header::EXPECT, header::HOST, header::AUTHORIZATION];
 
 /// What is asked of a program.
 #[derive(Clone, Debug)]
@@ -70,7 +75,8 @@ impl fmt::Display for CallError {
         match self {
             CallError::Unknown(service) => write!(
                 f,
-                "no application offers `{service}`: `quorate service list` shows what there is"
+                "no application offers `{service}`. Calls reach only applications (`quorate app list`), not instances \
+                 added with `quorate service register`"
             ),
             CallError::Late(service, why) => {
                 write!(f, "`{service}` has not answered in time: {why}")
@@ -106,7 +112,7 @@ impl Calls {
     ///
     /// Nobody has answered.
     pub async fn call(&self, call: Call) -> Result<Response<Body>, CallError> {
-        self.call_at(None, call).await
+        self.forward(None, call, &mut false).await
     }
 
     /// The same for the program that owns `key` in the ring that offers the service. [`Call::leader`] does not count.
@@ -115,22 +121,36 @@ impl Calls {
     ///
     /// No ring offers the service, or nobody has answered.
     pub async fn call_owner(&self, key: &[u8], call: Call) -> Result<Response<Body>, CallError> {
+        self.forward(Some(key), call, &mut false).await
+    }
+
+    /// The ring that offers `service`, and the partition of `key` in it.
+    async fn partition_of(
+        &self,
+        service: &Name,
+        key: &[u8],
+    ) -> Result<(Name, Partition), CallError> {
         let view = Registry::new(self.node.cluster()).heard().await;
         let place = view.ok().and_then(|view| {
             let mut rings = view.apps().filter(|(_, app)| app.definition.mode == Mode::Ring);
             let (ring, app) =
-                rings.find(|(_, app)| app.definition.service.contains_key(&call.service))?;
+                rings.find(|(_, app)| app.definition.service.contains_key(service))?;
             Some((ring.clone(), partition(key, app.definition.partitions())))
         });
-        let place = place.ok_or_else(|| CallError::Unknown(call.service.clone()))?;
-        self.call_at(Some(place), call).await
+        place.ok_or_else(|| CallError::Unknown(service.clone()))
     }
 
-    async fn call_at(
+    /// Makes a call, and sets `delivered` once some instance may have received it.
+    pub(crate) async fn forward(
         &self,
-        place: Option<(Name, Partition)>,
+        key: Option<&[u8]>,
         call: Call,
+        delivered: &mut bool,
     ) -> Result<Response<Body>, CallError> {
+        let place = match key {
+            Some(key) => Some(self.partition_of(&call.service, key).await?),
+            None => None,
+        };
         let Call { service, leader, within, request } = call;
         let until = Instant::now() + within;
         if !self.is_offered(&service).await {
@@ -139,6 +159,7 @@ impl Calls {
         let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
         let ends = self.clock.now().after_ms(within_ms);
         let mut open = Open::new(service.clone(), ends, is_idempotent(request.method()));
+        let mut attempted = false;
         loop {
             let whom = match (&place, &leader) {
                 (Some((ring, partition)), _) => {
@@ -154,8 +175,13 @@ impl Calls {
                     sleep(Duration::from_millis(AGAIN_MS)).await;
                     continue;
                 }
-                Next::Late(why) => return Err(CallError::Late(service, why)),
+                Next::Late(why) if attempted => return Err(CallError::Late(service, why)),
+                Next::Late(why) => {
+                    let name = leader.as_deref().filter(|_| place.is_none());
+                    return Err(CallError::Late(service, no_target(whom, name).unwrap_or(why)));
+                }
             };
+            attempted = true;
             let address = host_and_port(&target.address, target.port);
             let (answer, came) = match timeout_at(until, send(&address, &request)).await {
                 Ok(Ok(answer)) => (Some(answer), Came::Answer),
@@ -163,10 +189,12 @@ impl Calls {
                 Err(_) => {
                     // By the other clock there may be a moment left.
                     let why = format!("{address} said nothing");
+                    *delivered = true;
                     self.caller().heard(ends, &mut open, &target.id, Came::Broken(why.clone()));
                     return Err(CallError::Late(service, why));
                 }
             };
+            *delivered |= matches!(came, Came::Broken(_));
             if let Came::Unreached(why) | Came::Broken(why) = &came {
                 debug!(%service, instance = target.id, why, "a call failed");
             }
@@ -191,10 +219,13 @@ impl Calls {
         self.caller().next(now, open, known.as_ref().unwrap_or(&none), whom)
     }
 
-    /// Whether a service has an instance, or an application is defined that offers it: while a singleton moves it is
+    /// Whether an application has an instance of a service, or an application is defined that offers it: while a singleton moves it is
     /// nowhere, and is waited for.
     async fn is_offered(&self, service: &Name) -> bool {
-        if self.known.borrow().as_ref().is_some_and(|catalog| catalog.has(service)) {
+        let filter = Filter::of(service.clone());
+        let runs =
+            |catalog: &Catalog| catalog.find(&filter).any(|found| found.instance.app.is_some());
+        if self.known.borrow().as_ref().is_some_and(runs) {
             return true;
         }
         let view = Registry::new(self.node.cluster()).heard().await;
@@ -212,12 +243,16 @@ impl Calls {
         }
     }
 
-    /// Whom a call is for that is for the holder of a name.
+    /// The node that holds the lock `name`, or else runs the singleton of that name.
     async fn holder(&self, name: &str) -> Whom {
-        match self.node.cluster().name(name.to_owned(), Read::Local).await {
-            Ok(Some(view)) => view.holder.map_or(Whom::Nobody, |holder| Whom::On(holder.node)),
-            _ => Whom::Nobody,
+        for name in [name.to_owned(), format!("{APPS}{name}")] {
+            if let Ok(Some(view)) = self.node.cluster().name(name, Read::Local).await
+                && let Some(holder) = view.holder
+            {
+                return Whom::On(holder.node);
+            }
         }
+        Whom::Nobody
     }
 }
 
@@ -239,7 +274,26 @@ async fn send(address: &str, request: &Request<Bytes>) -> Result<Response<Body>,
     let answer = connection.send_request(asked).await.map_err(broken)?;
     let mut answer = answer.map(Body::new);
     without_connection(answer.headers_mut());
+    *answer.version_mut() = Version::HTTP_11;
+    if request.method() == Method::HEAD {
+        // A body of unknown size, or the server would add `Content-Length: 0` where the program sent no length.
+        *answer.body_mut() = Body::from_stream(stream::empty::<std::io::Result<Bytes>>());
+    }
     Ok(answer)
+}
+
+/// Why a call for one particular instance found none.
+fn no_target(whom: Whom, name: Option<&str>) -> Option<String> {
+    Some(match (whom, name) {
+        (Whom::Anybody, _) => return None,
+        (Whom::Nobody, Some(name)) => {
+            format!("`{name}` is neither a held lock nor a running singleton")
+        }
+        (Whom::Nobody, None) => "no node owns the key at the moment".to_owned(),
+        (Whom::On(node), _) => {
+            format!("the call is for node {}, which has no healthy instance", node.short())
+        }
+    })
 }
 
 /// The request as the program gets it.
@@ -249,6 +303,14 @@ fn passed_on(address: &str, request: &Request<Bytes>) -> Result<Request<Body>, a
     if let Some(headers) = asked.headers_mut() {
         headers.clone_from(request.headers());
         without_connection(headers);
+        for name in &FOR_THE_NODE {
+            headers.remove(name);
+        }
+        // Strict servers answer 411 to a POST without a length, even an empty one.
+        let has_body = [Method::POST, Method::PUT, Method::PATCH].contains(request.method());
+        if has_body || headers.contains_key(header::CONTENT_LENGTH) {
+            headers.insert(header::CONTENT_LENGTH, HeaderValue::from(request.body().len()));
+        }
         headers.insert(header::HOST, HeaderValue::try_from(address)?);
         // Whoever is called by a node may not take that for the node's own user, above all not another node.
         headers.append(header::VIA, HeaderValue::from_static("1.1 quorate"));
@@ -265,7 +327,11 @@ fn without_connection(headers: &mut HeaderMap) {
         .flat_map(|value| value.split(','))
         .filter_map(|name| name.trim().parse().ok())
         .collect();
-    for name in named.iter().chain(&NOT_PASSED_ON) {
+    // With a transfer coding the length is not that of the content (RFC 9112, 6.3).
+    if headers.contains_key(header::TRANSFER_ENCODING) {
+        headers.remove(header::CONTENT_LENGTH);
+    }
+    for name in named.iter().chain(&HOP_BY_HOP) {
         headers.remove(name);
     }
 }
@@ -285,6 +351,7 @@ mod tests {
             .uri("/a%20b?c=d")
             .header("authorization", "Bearer qrt_1")
             .header("connection", "close, x-hop")
+            .header("keep-alive", "timeout=5")
             .header("x-hop", "1")
             .header("x-kept", "2");
         let request = request.body(Bytes::from_static(b"x")).unwrap();
@@ -292,7 +359,7 @@ mod tests {
         assert_eq!(asked.uri(), "/a%20b?c=d");
         let mut names: Vec<&str> = asked.headers().keys().map(HeaderName::as_str).collect();
         names.sort_unstable();
-        assert_eq!(names, ["host", "via", "x-kept"]);
+        assert_eq!(names, ["content-length", "host", "via", "x-kept"]);
         assert!(is_idempotent(&Method::PUT) && !is_idempotent(&Method::POST));
     }
 }

@@ -4,7 +4,7 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use quorate_runtime_tokio::node::read::Item;
-use quorate_runtime_tokio::node::reader::{News, Reader};
+use quorate_runtime_tokio::node::reader::{News, Position, Reader};
 use quorate_runtime_tokio::node::watch::Update;
 use tokio::time::sleep;
 use tracing::debug;
@@ -14,6 +14,11 @@ use super::events::{Events, Gone, QUIET, Watched, last_id, unknown_id};
 use super::problem::Problem;
 use quorate_control::failures::node_failure;
 use quorate_control::protocol::Reply;
+
+/// The longest event id. It comes back as one header line, of which nginx and Apache accept 8 KB.
+const MAX_ID_BYTES: usize = 8_000;
+/// A position without a bookmark: every node answers it with `reset` and a full listing.
+const START_OVER: &str = "AAAAAAAA";
 
 /// What stands there, `live`, and then every change; or what changed since the reader was last told. `reset` says that
 /// this is not known any more, and that all that stands there follows.
@@ -36,7 +41,7 @@ async fn tell(mut reader: Reader, watched: Watched, mut events: Events) -> Resul
             () = events.closed() => return Err(Gone),
             news = reader.next() => news,
             () = sleep(QUIET) => {
-                events.quiet(reader.position().map(|at| at.to_string())).await?;
+                events.quiet(reader.position().as_ref().map(event_id)).await?;
                 continue;
             }
         };
@@ -48,11 +53,32 @@ async fn tell(mut reader: Reader, watched: Watched, mut events: Events) -> Resul
                 return Ok(());
             }
         };
-        let id = position.map(|at| at.to_string());
+        let id = position.as_ref().map(event_id);
         match &update {
             Update::Lagged => events.reset(id).await?,
             Update::Now(Item { key, .. }) | Update::Changed { key, .. } if !watched.shows(key) => {}
             _ => events.tell(&Reply::Update(update.into()), id).await?,
         }
+    }
+}
+
+fn event_id(position: &Position) -> String {
+    bounded(position.to_string())
+}
+
+/// An id that is refused on reconnection ends a browser's `EventSource` for good, so a long one is replaced.
+fn bounded(id: String) -> String {
+    if id.len() <= MAX_ID_BYTES { id } else { START_OVER.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_overlong_id_becomes_a_valid_short_one() {
+        let id = bounded("A".repeat(MAX_ID_BYTES + 1));
+        assert!(id.len() < 16 && id.parse::<Position>().is_ok(), "{id}");
+        assert_eq!(bounded("A".repeat(MAX_ID_BYTES)).len(), MAX_ID_BYTES);
     }
 }

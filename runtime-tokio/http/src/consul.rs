@@ -1,55 +1,62 @@
 //! Consul's paths, as Prometheus and the common clients read them, on a listener of their own: programs that find others
 //! by Consul do so here without being changed. Nothing is written here.
 //!
-//! **Waiting.** Each answer has the revision of what it says in `X-Consul-Index`. Whoever sends that back as `index` is
-//! answered once there is another, or after `wait`.
-//!
 //! **Who may ask** is whoever may read all over HTTP. Clients of Consul send their token as `X-Consul-Token`.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+mod query;
 
-use axum::extract::{OriginalUri, Request, State};
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::extract::{Request, State};
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Json, Router, middleware};
-use percent_encoding::percent_decode_str;
+use axum::{Extension, Json, Router, middleware};
 use quorate_core::apps::service::catalog::{Catalog, Filter, Found};
-use quorate_core::apps::service::{Instance, State as Health};
-use quorate_core::apps::words::{Name, Span};
+use quorate_core::apps::service::{Instance, host_of};
+use quorate_core::apps::words::Name;
 use serde_json::{Value as Document, json};
-use tokio::time::{Instant, timeout_at};
 
-use super::place::Besides;
+use super::place::Last;
 use super::problem::Problem;
-use super::services::Pairs;
 use super::{Front, access, router};
-use quorate_control::names;
-use quorate_control::protocol::{Code, Failure};
-use quorate_control::service::known;
+use query::{DATACENTER, Leaderless, Query};
+use quorate_control::names::{self, Member};
+use quorate_control::protocol::Code;
 
-/// There is one: who asks for another is in the wrong place.
-const DATACENTER: &str = "quorate";
-/// Unless it is said otherwise a change is waited for so long, and never longer than the second.
-const WAIT: [Duration; 2] = [Duration::from_secs(5 * 60), Duration::from_secs(10 * 60)];
-
-const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
-const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
-const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
+
+/// The names of nodes, by id.
+type Names = BTreeMap<String, String>;
 
 /// All that is served there.
 pub(super) fn router(front: Front) -> Router {
     Router::new()
         .route("/v1/agent/self", get(agent))
         .route("/v1/catalog/datacenters", get(async || Json(json!([DATACENTER]))))
+        .route("/v1/catalog/nodes", get(nodes))
+        .route("/v1/catalog/node/{node}", get(one_node))
         .route("/v1/catalog/services", get(services))
         .route("/v1/catalog/service/{service}", get(instances))
+        .route("/v1/health/checks/{service}", get(checks_of_service))
+        .route("/v1/health/node/{node}", get(checks_of_node))
         .route("/v1/health/service/{service}", get(health))
+        .route("/v1/health/state/{state}", get(checks_in_state))
+        .route("/v1/status/leader", get(leader))
+        .route("/v1/status/peers", get(peers))
+        .fallback(async || unsupported(StatusCode::NOT_FOUND))
+        .method_not_allowed_fallback(async || unsupported(StatusCode::METHOD_NOT_ALLOWED))
+        .layer(Extension(Leaderless::follow(front.hosted.node.cluster())))
         .layer(middleware::from_fn_with_state(front.clone(), pass))
         .with_state(front)
+}
+
+fn unsupported(status: StatusCode) -> Problem {
+    let message = "Quorate serves only the read-only catalog, health and status endpoints of Consul. Register \
+                   services with `quorate service register`; keys and locks are under /v1/registry on the node's \
+                   HTTP address";
+    Problem::new(status, Code::NotFound, message)
 }
 
 /// Lets in whoever may read.
@@ -76,7 +83,7 @@ async fn agent(State(front): State<Front>) -> Result<Json<Document>, Problem> {
     let node = &front.hosted.node;
     let (id, names) = (node.id().to_string(), names::all(node).await?);
     let name = names.get(&id).unwrap_or(&id);
-    let address = node.address().map(quorate_core::apps::service::host_of);
+    let address = node.address().map(host_of);
     Ok(Json(json!({
         "Config": {
             "Datacenter": DATACENTER, "PrimaryDatacenter": DATACENTER, "NodeName": name, "NodeID": id,
@@ -87,220 +94,165 @@ async fn agent(State(front): State<Front>) -> Result<Json<Document>, Problem> {
     })))
 }
 
+/// The leader's address, or an empty string while there is none.
+async fn leader(State(front): State<Front>) -> Result<Json<String>, Problem> {
+    let members = names::members(&front.hosted.node).await?;
+    let leader = members.into_iter().find(|member| member.is_leader);
+    Ok(Json(leader.map(|leader| leader.address.unwrap_or(leader.id)).unwrap_or_default()))
+}
+
+/// The voters' addresses.
+async fn peers(State(front): State<Front>) -> Result<Json<Vec<String>>, Problem> {
+    let members = names::members(&front.hosted.node).await?;
+    let voters = members.into_iter().filter(|member| member.votes);
+    Ok(Json(voters.map(|voter| voter.address.unwrap_or(voter.id)).collect()))
+}
+
+/// The members of the cluster.
+async fn nodes(query: Query) -> Result<Response, Problem> {
+    let members = names::members(&query.front.hosted.node).await?;
+    let shown = || members.iter().filter(|_| !query.parameters.by_node_meta);
+    query.respond(None, |_| shown().map(member_document).collect()).await
+}
+
+/// A member with its instances, or `null`.
+async fn one_node(query: Query, Last(wanted): Last) -> Result<Response, Problem> {
+    let members = names::members(&query.front.hosted.node).await?;
+    let is_it = |member: &&Member| is_named(&member.id, member.name.as_ref(), &wanted);
+    let render = |catalog: &Catalog| {
+        let Some(member) = members.iter().find(is_it) else { return Document::Null };
+        let all = Filter::default();
+        let here = catalog.find(&all).filter(|found| found.instance.node.to_string() == member.id);
+        // Ids are unique only within a service.
+        let entry = |found: Found<'_>| {
+            (format!("{}:{}", found.service, found.id), service_document(&found))
+        };
+        json!({ "Node": member_document(member), "Services": here.map(entry).collect::<Document>() })
+    };
+    query.respond(None, render).await
+}
+
 /// The services, each with all of its tags.
-async fn services(
-    State(front): State<Front>,
-    Besides(query): Besides<Pairs>,
-) -> Result<Response, Problem> {
-    let asked = Asked::read(query)?;
-    let all = Filter::default();
-    let of = |catalog: &Catalog| {
-        let mut tags = BTreeMap::<String, BTreeSet<String>>::new();
-        for Found { service, instance, .. } in catalog.find(&all).filter(|_| !asked.of_nodes) {
-            tags.entry(service.to_string())
-                .or_default()
-                .extend(instance.service.tags.iter().cloned());
+async fn services(query: Query) -> Result<Response, Problem> {
+    let render = |catalog: &Catalog| {
+        let (all, mut tags) = (Filter::default(), BTreeMap::<String, BTreeSet<String>>::new());
+        for found in catalog.find(&all).filter(|_| !query.parameters.by_node_meta) {
+            let of_service = tags.entry(found.service.to_string()).or_default();
+            of_service.extend(found.instance.service.tags.iter().cloned());
         }
         json!(tags)
     };
-    asked.answer(&front, None, of).await
+    query.respond(None, render).await
 }
 
 /// The instances of a service.
-async fn instances(
-    State(front): State<Front>,
-    OriginalUri(uri): OriginalUri,
-    Besides(query): Besides<Pairs>,
-) -> Result<Response, Problem> {
-    let (asked, names) = (Asked::read(query)?, names::all(&front.hosted.node).await?);
-    let service = last(uri.path());
-    let one = |found: Found<'_>| {
+async fn instances(query: Query, Last(service): Last) -> Result<Response, Problem> {
+    let render = |found: &Found<'_>, _: &Catalog, names: &Names| {
         let Instance { address, service: offers, .. } = found.instance;
-        let (id, name) = node(&found, &names);
-        json!({
+        let (id, name) = node(found, names);
+        Some(json!({
             "ID": id, "Node": name, "Address": address, "Datacenter": DATACENTER,
             "TaggedAddresses": {}, "NodeMeta": {}, "ServiceKind": "",
             "ServiceID": found.id, "ServiceName": found.service, "ServiceAddress": address,
             "ServicePort": offers.port, "ServiceTags": offers.tags, "ServiceMeta": offers.meta,
             "ServiceWeights": { "Passing": 1, "Warning": 1 }, "ServiceEnableTagOverride": false,
-        })
+        }))
     };
-    asked
-        .answer(&front, service.as_ref(), |catalog| asked.found(catalog, service.as_ref(), one))
+    list(query, Some(service), render).await
+}
+
+/// The same, with the health of each.
+async fn health(query: Query, Last(service): Last) -> Result<Response, Problem> {
+    let render = |found: &Found<'_>, catalog: &Catalog, names: &Names| {
+        let (id, name) = node(found, names);
+        Some(json!({
+            "Node": node_document(&id, &name, &found.instance.address),
+            "Service": service_document(found),
+            "Checks": [check_document(found, catalog, names)],
+        }))
+    };
+    list(query, Some(service), render).await
+}
+
+async fn checks_of_service(query: Query, Last(service): Last) -> Result<Response, Problem> {
+    list(query, Some(service), |found, catalog, names| Some(check_document(found, catalog, names)))
         .await
 }
 
-/// The same, with how each is.
-async fn health(
-    State(front): State<Front>,
-    OriginalUri(uri): OriginalUri,
-    Besides(query): Besides<Pairs>,
+async fn checks_of_node(query: Query, Last(wanted): Last) -> Result<Response, Problem> {
+    list(query, None, |found, catalog, names| {
+        let id = found.instance.node.to_string();
+        is_named(&id, names.get(&id), &wanted).then(|| check_document(found, catalog, names))
+    })
+    .await
+}
+
+async fn checks_in_state(query: Query, Last(state): Last) -> Result<Response, Problem> {
+    list(query, None, |found, catalog, names| {
+        let is_wanted = state == "any" || state == found.instance.state.as_str();
+        is_wanted.then(|| check_document(found, catalog, names))
+    })
+    .await
+}
+
+/// Responds with a document for each instance of `service`, or of all services, that passes the filters.
+async fn list(
+    query: Query,
+    service: Option<String>,
+    render: impl Fn(&Found<'_>, &Catalog, &Names) -> Option<Document>,
 ) -> Result<Response, Problem> {
-    let (asked, names) = (Asked::read(query)?, names::all(&front.hosted.node).await?);
-    let service = last(uri.path());
-    let one = |found: Found<'_>| {
-        let Instance { address, service: offers, state, why, .. } = found.instance;
-        let (id, name) = node(&found, &names);
-        json!({
-            "Node": {
-                "ID": id, "Node": name, "Address": address, "Datacenter": DATACENTER,
-                "TaggedAddresses": {}, "Meta": {},
-            },
-            "Service": {
-                "ID": found.id, "Service": found.service, "Address": address, "Port": offers.port,
-                "Tags": offers.tags, "Meta": offers.meta, "Weights": { "Passing": 1, "Warning": 1 },
-                "EnableTagOverride": false,
-            },
-            "Checks": [{
-                "Node": name, "CheckID": format!("service:{}", found.id), "Name": "Service check",
-                "Status": state, "Notes": "", "Output": why, "ServiceID": found.id,
-                "ServiceName": found.service, "ServiceTags": offers.tags,
-            }],
-        })
+    let names = names::all(&query.front.hosted.node).await?;
+    // Consul ignores the case of service names. An invalid name has no instances.
+    let service = service.map(|name| name.to_ascii_lowercase().parse::<Name>());
+    let is_valid = !matches!(service, Some(Err(_)));
+    let filter = Filter { service: service.and_then(Result::ok), ..Filter::default() };
+    let all = |catalog: &Catalog| {
+        let found =
+            catalog.find(&filter).filter(|found| is_valid && query.parameters.accepts(found));
+        found.filter_map(|found| render(&found, catalog, &names)).collect()
     };
-    asked
-        .answer(&front, service.as_ref(), |catalog| asked.found(catalog, service.as_ref(), one))
-        .await
+    query.respond(filter.service.as_ref(), all).await
 }
 
-/// The id and the name of the node that says so.
-fn node(found: &Found<'_>, names: &BTreeMap<String, String>) -> (String, String) {
+/// The id and the name of an instance's node.
+fn node(found: &Found<'_>, names: &Names) -> (String, String) {
     let id = found.instance.node.to_string();
     let name = names.get(&id).cloned().unwrap_or_else(|| id.clone());
     (id, name)
 }
 
-/// The service that a path ends with. There is none with a name that is none here.
-fn last(path: &str) -> Option<Name> {
-    let last = path.rsplit('/').next().unwrap_or_default();
-    percent_decode_str(last).decode_utf8().ok()?.parse().ok()
+fn is_named(id: &str, name: Option<&String>, wanted: &str) -> bool {
+    id == wanted || name.is_some_and(|name| name.eq_ignore_ascii_case(wanted))
 }
 
-/// What a query asks for.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Asked {
-    /// The revision that whoever asks has seen.
-    index: u64,
-    wait: Duration,
-    tags: Vec<String>,
-    /// Only what is quite well.
-    passing: bool,
-    /// Only on nodes of which something is said that nobody says here.
-    of_nodes: bool,
+fn member_document(member: &Member) -> Document {
+    let address = member.address.as_deref().map_or("", host_of);
+    node_document(&member.id, member.name.as_ref().unwrap_or(&member.id), address)
 }
 
-impl Asked {
-    fn read(query: Pairs) -> Result<Asked, Problem> {
-        let mut asked = Asked { wait: WAIT[0], ..Asked::default() };
-        for (name, value) in query {
-            match &name[..] {
-                "index" => {
-                    let wrong =
-                        |_| Problem::usage("`index` is a number, as `X-Consul-Index` had it");
-                    asked.index = value.parse().map_err(wrong)?;
-                }
-                "wait" => {
-                    let Span(ms) = value
-                        .parse()
-                        .map_err(|wrong| Problem::usage(format!("`wait`: {wrong}")))?;
-                    asked.wait = Duration::from_millis(ms).min(WAIT[1]);
-                }
-                "tag" => asked.tags.push(value),
-                "passing" => asked.passing = !matches!(&value[..], "false" | "0"),
-                "node-meta" => asked.of_nodes = true,
-                "dc" if !value.is_empty() && value != DATACENTER => {
-                    let message = format!("No path to datacenter: there is `{DATACENTER}` alone");
-                    return Err(Problem::new(
-                        StatusCode::INTERNAL_SERVER_ERROR,
-                        Code::NotFound,
-                        message,
-                    ));
-                }
-                // Without it more would be found than was asked for.
-                "filter" if !value.is_empty() => {
-                    let message = "`filter` is not understood here: ask for `tag` or `passing`, and choose from that";
-                    return Err(Problem::usage(message));
-                }
-                // How new the answer is to be, and how it is to look.
-                _ => {}
-            }
-        }
-        Ok(asked)
-    }
-
-    fn found(
-        &self,
-        catalog: &Catalog,
-        service: Option<&Name>,
-        one: impl Fn(Found<'_>) -> Document,
-    ) -> Document {
-        let Some(service) = service.filter(|_| !self.of_nodes) else { return json!([]) };
-        let filter = Filter { tags: self.tags.clone(), ..Filter::of(service.clone()) };
-        let is_wanted =
-            |found: &Found<'_>| !self.passing || found.instance.state == Health::Passing;
-        catalog.find(&filter).filter(is_wanted).map(one).collect()
-    }
-
-    /// Answers once there is something that whoever asks has not seen, or after the time that it waits.
-    async fn answer(
-        &self,
-        front: &Front,
-        service: Option<&Name>,
-        of: impl Fn(&Catalog) -> Document,
-    ) -> Result<Response, Problem> {
-        let mut known = known(&front.hosted).await?;
-        let until = Instant::now() + self.wait;
-        loop {
-            let said = known.borrow_and_update().as_ref().map(|catalog| {
-                let index = catalog.changed(service).max(1);
-                let is_new = self.index == 0 || index > self.index || Instant::now() >= until;
-                (index, is_new.then(|| of(catalog)))
-            });
-            match said {
-                Some((index, Some(document))) => {
-                    let head = [
-                        (INDEX, HeaderValue::from(index)),
-                        (KNOWN_LEADER, HeaderValue::from_static("true")),
-                        (LAST_CONTACT, HeaderValue::from_static("0")),
-                    ];
-                    return Ok((head, Json(document)).into_response());
-                }
-                Some(_) => {}
-                None => {
-                    let message = "this node is in no cluster any more";
-                    return Err(Failure::new(Code::Unreachable, message).into());
-                }
-            }
-            // At the end of the wait the same is said once more.
-            if let Ok(Err(_)) = timeout_at(until, known.changed()).await {
-                return Err(Failure::new(Code::Unreachable, "this node stops").into());
-            }
-        }
-    }
+fn node_document(id: &str, name: &str, address: &str) -> Document {
+    json!({
+        "ID": id, "Node": name, "Address": address, "Datacenter": DATACENTER,
+        "TaggedAddresses": {}, "Meta": {},
+    })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn service_document(found: &Found<'_>) -> Document {
+    let Instance { address, service: offers, .. } = found.instance;
+    json!({
+        "ID": found.id, "Service": found.service, "Address": address, "Port": offers.port,
+        "Tags": offers.tags, "Meta": offers.meta, "Weights": { "Passing": 1, "Warning": 1 },
+        "EnableTagOverride": false,
+    })
+}
 
-    fn read(text: &str) -> Result<Asked, Problem> {
-        let pairs = text.split('&').filter_map(|pair| pair.split_once('='));
-        Asked::read(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
-    }
-
-    #[test]
-    fn what_clients_ask_for_is_understood() {
-        // As Prometheus does.
-        let asked = read("dc=quorate&index=12&stale=&wait=120000ms&tag=a&tag=b").unwrap();
-        let tags = vec!["a".to_owned(), "b".to_owned()];
-        let wait = Duration::from_secs(120);
-        assert_eq!(asked, Asked { index: 12, wait, tags, ..Asked::default() });
-        assert!(read("passing=1").unwrap().passing && read("passing=").unwrap().passing);
-        assert_eq!(read("wait=24h").unwrap().wait, WAIT[1]);
-        for bad in ["dc=dc1", "index=-1", "wait=long", "filter=Service.Port==80"] {
-            assert!(read(bad).is_err(), "{bad}");
-        }
-        assert_eq!(last("/v1/health/service/web").unwrap().as_str(), "web");
-        assert_eq!(last("/v1/health/service/Web%20x"), None);
-    }
+/// Consul's watches skip a result that equals the last one. `ModifyIndex` makes it differ when an instance only moves.
+fn check_document(found: &Found<'_>, catalog: &Catalog, names: &Names) -> Document {
+    let Instance { service: offers, state, why, .. } = found.instance;
+    json!({
+        "Node": node(found, names).1, "CheckID": format!("service:{}", found.id), "Name": "Service check",
+        "Status": state, "Notes": "", "Output": why, "ServiceID": found.id,
+        "ServiceName": found.service, "ServiceTags": offers.tags,
+        "ModifyIndex": catalog.changed(Some(found.service)),
+    })
 }

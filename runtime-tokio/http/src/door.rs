@@ -20,8 +20,10 @@ use tokio_util::task::TaskTracker;
 use tower_service::Service;
 use tracing::{Instrument, Span, debug, info, warn};
 
-use super::access::Ends;
+use super::access::{Auth, Ends};
 use super::branches::Branches;
+use super::hangup::{Waiting, Watched};
+use super::page::Root;
 use super::problem::Problem;
 use super::tls::{Certificate, Tls};
 use super::{Front, consul, router};
@@ -61,18 +63,37 @@ pub struct Door {
 impl Door {
     /// Listens, and serves what `hosted` can do. None where nobody asked for an address that is taken.
     pub async fn open(listen: Listen, hosted: Hosted) -> Result<Option<Door>, Failure> {
+        Door::open_with(listen, Auth::default(), hosted).await
+    }
+
+    /// Like [`Door::open`], with a choice of who needs a token.
+    pub async fn open_with(
+        listen: Listen,
+        auth: Auth,
+        hosted: Hosted,
+    ) -> Result<Option<Door>, Failure> {
         let branches = Arc::new(Branches::new(&hosted));
-        Door::open_for(listen, router::router(Front::new(hosted)), branches).await
+        Door::open_for(listen, auth, router::router(Front::new(hosted)), branches).await
     }
 
     /// Listens, and says by Consul's paths what `hosted` knows of services.
     pub async fn open_for_consul(address: String, hosted: Hosted) -> Result<Option<Door>, Failure> {
+        Door::open_for_consul_with(address, Auth::default(), hosted).await
+    }
+
+    /// Like [`Door::open_for_consul`], with a choice of who needs a token.
+    pub async fn open_for_consul_with(
+        address: String,
+        auth: Auth,
+        hosted: Hosted,
+    ) -> Result<Option<Door>, Failure> {
         let listen = Listen { address, asked_for: true, certificate: None };
-        Door::open_for(listen, consul::router(Front::new(hosted)), Arc::default()).await
+        Door::open_for(listen, auth, consul::router(Front::new(hosted)), Arc::default()).await
     }
 
     async fn open_for(
         listen: Listen,
+        auth: Auth,
         first: Router,
         branches: Arc<Branches>,
     ) -> Result<Option<Door>, Failure> {
@@ -92,7 +113,7 @@ impl Door {
         let address =
             listener.local_addr().map_err(|error| Failure::new(Code::Listen, error.to_string()))?;
         let door = Door { address, stop: CancellationToken::new(), tasks: TaskTracker::new() };
-        let routers = Routers { first, branches, tls };
+        let routers = Routers { first, branches, tls, auth };
         door.tasks.spawn(accept_all(listener, routers, door.stop.clone(), door.tasks.clone()));
         Ok(Some(door))
     }
@@ -111,6 +132,7 @@ struct Routers {
     first: Router,
     branches: Arc<Branches>,
     tls: Option<Arc<Tls>>,
+    auth: Auth,
 }
 
 async fn accept_all(
@@ -147,7 +169,7 @@ async fn accept_all(
 async fn serve(stream: TcpStream, peer: SocketAddr, routers: Routers) {
     let Ok(here) = stream.local_addr() else { return };
     let _ = stream.set_nodelay(true);
-    let ends = Ends::new(peer, here, routers.tls.is_some());
+    let ends = Ends::new(peer, here, routers.tls.is_some(), routers.auth);
     let Some(tls) = &routers.tls else { return answer_all(stream, ends, routers).await };
     match timeout(HEAD_TIMEOUT, tls.acceptor().accept(stream)).await {
         Ok(Ok(stream)) => answer_all(stream, ends, routers).await,
@@ -161,11 +183,16 @@ async fn answer_all(
     ends: Ends,
     Routers { first: router, branches, .. }: Routers,
 ) {
+    let (stream, waiting) = (Watched::new(stream), Waiting::default());
+    let is_waiting = waiting.clone();
     let answer =
         hyper::service::service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
             let mut request = request.map(Body::new);
             let (router, branches) = (router.clone(), Arc::clone(&branches));
             request.extensions_mut().insert(ends.clone());
+            let waiting = is_waiting.clone();
+            waiting.set(false);
+            request.extensions_mut().insert(waiting.clone());
             let fits = fits(&request);
             async move {
                 if let Err(problem) = fits {
@@ -173,6 +200,8 @@ async fn answer_all(
                 }
                 let (mut router, span) = match branches.of(request.uri()).await {
                     Ok(Some((router, uri, span))) => {
+                        let root = Root::of(request.uri().path());
+                        request.extensions_mut().insert(root);
                         *request.uri_mut() = uri;
                         (router, span)
                     }
@@ -180,21 +209,37 @@ async fn answer_all(
                     Err(problem) => return Ok::<_, Infallible>(problem.into_response()),
                 };
                 let answer = router.call(request).instrument(span).await;
-                Ok(answer.unwrap_or_else(|never| match never {}))
+                let answer = answer.unwrap_or_else(|never| match never {});
+                let kind = answer.headers().get(header::CONTENT_TYPE);
+                waiting.set(
+                    kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream")),
+                );
+                Ok(answer)
             }
         });
     let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(MAX_HEAD_BYTES)
-        .serve_connection(TokioIo::new(stream), answer);
-    let Err(error) = (&mut connection).await else { return };
-    debug!(%error, "an HTTP connection ended early");
+        .half_close(true)
+        .serve_connection(TokioIo::new(stream.clone()), answer);
+    let ended = tokio::select! {
+        biased;
+        ended = &mut connection => ended,
+        () = stream.abandoned(&waiting) => return,
+    };
     let Parts { io, read_buf, .. } = connection.into_parts();
-    // Whoever has said nothing waits for nothing.
-    if error.is_timeout() && !read_buf.is_empty() {
-        let _ = io.into_inner().write_all(&late().last_words()).await;
+    if let Err(error) = ended {
+        debug!(%error, "an HTTP connection ended early");
+        if error.is_timeout() {
+            // Whoever has said nothing waits for nothing.
+            if read_buf.is_empty() {
+                return;
+            }
+            let _ = io.into_inner().write_all(&late().last_words()).await;
+        }
     }
+    stream.close().await;
 }
 
 /// Whether a request's head is as long as anybody needs.
@@ -238,12 +283,25 @@ mod tests {
 
     /// All that is answered to `said` on a connection that stays open.
     async fn answer_to(said: &[u8]) -> String {
+        exchange(said, false).await
+    }
+
+    /// `/wait` answers after a minute and is cancelled by a hang-up; other paths answer after a second.
+    async fn exchange(said: &[u8], half_close: bool) -> String {
         let (mut client, server) = duplex(1 << 20);
         let here = SocketAddr::from(([127, 0, 0, 1], 1));
-        let first = Router::new().fallback(|| async { "here" });
-        let routers = Routers { first, branches: Arc::default(), tls: None };
-        tokio::spawn(answer_all(server, Ends::new(here, here, false), routers));
+        let first = Router::new().fallback(|request: axum::extract::Request| async move {
+            let waits = request.uri() == "/wait";
+            request.extensions().get::<Waiting>().unwrap().set(waits);
+            tokio::time::sleep(Duration::from_secs(if waits { 60 } else { 1 })).await;
+            "here"
+        });
+        let routers = Routers { first, branches: Arc::default(), tls: None, auth: Auth::Owner };
+        tokio::spawn(answer_all(server, Ends::new(here, here, false, Auth::Owner), routers));
         client.write_all(said).await.unwrap();
+        if half_close {
+            client.shutdown().await.unwrap();
+        }
         let mut answer = String::new();
         client.read_to_string(&mut answer).await.unwrap();
         answer
@@ -257,6 +315,17 @@ mod tests {
         let second = answer_to(b"GET / HTTP/1.1\r\nHost: a\r\n\r\nGET").await;
         assert!(second.starts_with("HTTP/1.1 200") && second.contains("HTTP/1.1 408"), "{second}");
         assert_eq!(answer_to(b"").await, "", "an idle connection is closed without a word");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_half_close_cancels_only_a_request_that_waits() {
+        let get = |path: &str| format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n");
+        let answers = async |said: String, half_close| {
+            exchange(said.as_bytes(), half_close).await.matches("HTTP/1.1 200").count()
+        };
+        assert_eq!(answers(get("/") + &get("/"), true).await, 2);
+        assert_eq!(answers(get("/wait"), true).await, 0);
+        assert_eq!(answers(get("/wait") + &get("/"), false).await, 2);
     }
 
     #[tokio::test(start_paused = true)]

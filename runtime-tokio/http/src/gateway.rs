@@ -62,11 +62,9 @@ pub(super) async fn call(
     (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, path, headers);
     let within = within.min(Duration::from_secs(WITHIN_S[1]));
     let Some(calls) = &front.calls else { return Err(Problem::usage("this node calls nobody")) };
+    let (is_change, mut delivered) = (!request.method().is_safe(), false);
     let call = Call { service, leader, within, request };
-    let answer = match &key {
-        Some(key) => calls.call_owner(key.as_bytes(), call).await,
-        None => calls.call(call).await,
-    };
+    let answer = calls.forward(key.as_ref().map(HeaderValue::as_bytes), call, &mut delivered).await;
     let answer = answer.map(|mut answer| {
         answer.headers_mut().insert(header::CONTENT_SECURITY_POLICY, NO_PAGE);
         answer
@@ -81,7 +79,8 @@ pub(super) async fn call(
             CallError::Late(..) => (StatusCode::GATEWAY_TIMEOUT, Code::TimedOut),
             CallError::Broken(..) => (StatusCode::BAD_GATEWAY, Code::Unreachable),
         };
-        Problem::new(status, code, error.to_string())
+        let problem = Problem::new(status, code, error.to_string());
+        if is_change && delivered { problem.outcome_unknown() } else { problem }
     })
 }
 

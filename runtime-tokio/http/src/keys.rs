@@ -16,10 +16,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Front;
+use super::content::wants_document;
 use super::long::{self, Wanted};
 use super::place::{Besides, Key, Prefix, bytes};
 use super::problem::Problem;
-use super::tags::{met, names, tag_in, tag_of, tagged};
+use super::tags::{is_unmodified, met, negotiated, tag_in, tag_of, tagged};
 use quorate_control::execute::nothing_at;
 use quorate_control::failures::node_failure;
 use quorate_control::protocol::{Blob, Code, ItemDoc, Request, WrittenDoc};
@@ -46,9 +47,9 @@ pub(super) async fn get(
     loop {
         let snapshot = node.snapshot().await.map_err(node_failure)?;
         let tag = tag_in(&snapshot.stands_at(&key.0));
-        let known = |value: &HeaderValue| tag.as_deref().is_some_and(|tag| names(value, tag));
-        if headers.get(header::IF_NONE_MATCH).is_some_and(known) {
-            return Ok(tagged(StatusCode::NOT_MODIFIED.into_response(), tag.as_deref()));
+        // A missing key is 404 whatever the preconditions are.
+        if tag.is_some() && is_unmodified(&headers, tag.as_deref())? {
+            return Ok(negotiated(StatusCode::NOT_MODIFIED.into_response(), tag.as_deref()));
         }
         let item = match snapshot.get(&key.0).await {
             // It was replaced and pruned just now.
@@ -63,7 +64,7 @@ pub(super) async fn get(
         } else {
             value(&front, &headers, tag.as_deref(), item).await?
         };
-        return Ok(tagged(response, tag.as_deref()));
+        return Ok(negotiated(response, tag.as_deref()));
     }
 }
 
@@ -111,13 +112,6 @@ pub(super) fn stored(bytes: Bytes) -> Response {
     ([(header::CONTENT_TYPE, kind)], bytes).into_response()
 }
 
-/// Whether the document is wanted that `--json` prints, not the value alone.
-pub(super) fn wants_document(headers: &HeaderMap) -> bool {
-    let wants =
-        |value: &HeaderValue| value.to_str().is_ok_and(|text| text.contains("application/json"));
-    headers.get_all(header::ACCEPT).iter().any(wants)
-}
-
 /// Puts the body; a counter is set to a number.
 pub(super) async fn put(
     State(front): State<Front>,
@@ -151,11 +145,15 @@ pub(super) async fn change(
     let puts = matches!(request, Request::Put { .. });
     // The first of the two asks first.
     let (before, written) = join(node.stands_at(&key.0), write(front, key, headers, request)).await;
-    let (before, written) = (before.map_err(node_failure)?, written?);
+    let written = written?;
+    // The change is durable: a failure to compute its tag must not report it as failed.
+    let Ok(before) = before else { return Ok(Json(written).into_response()) };
     let tag = if puts && before.is_plain {
         Some(tag_of(&[&written.hash]))
     } else {
-        let Stands { heads, holds, .. } = node.stands_at(&key.0).await.map_err(node_failure)?;
+        let Ok(Stands { heads, holds, .. }) = node.stands_at(&key.0).await else {
+            return Ok(Json(written).into_response());
+        };
         let is_left = |head: &Hash| before.heads.contains(head) || head.to_string() == written.hash;
         let left: Vec<_> = heads.iter().filter(|head| is_left(head)).map(Hash::to_string).collect();
         holds.then(|| tag_of(&left))
@@ -179,12 +177,11 @@ pub(super) async fn write(
         let seen = hosted.node.stands_at(&key.0).await.map_err(node_failure)?;
         met(headers, tag_in(&seen).as_deref())?;
         let done = writing::change(hosted, request.clone(), Some((&key.0, &seen.heads))).await;
-        if done.is_err() {
-            let now = hosted.node.stands_at(&key.0).await.map_err(node_failure)?;
-            if now.heads != seen.heads {
-                // Something else was written meanwhile: the condition is held against that.
-                continue;
-            }
+        if done.is_err()
+            && hosted.node.stands_at(&key.0).await.is_ok_and(|now| now.heads != seen.heads)
+        {
+            // Something else was written meanwhile: the condition is held against that.
+            continue;
         }
         return Ok(done?);
     }

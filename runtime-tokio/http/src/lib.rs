@@ -2,8 +2,9 @@
 //!
 //! Each request becomes what a command would have asked, and its answer says the same in the words of HTTP, so there is
 //! one way in which anything is done. From the ground up: `problem`, how what went wrong is told; `operation`, what can
-//! be asked for; `owner`, `rate` and `access`, who may do what; `place`, which key or prefix a request is about;
-//! `tags`, what it has seen there; `events`, how an answer that does not end is written; the answers, a file for each
+//! be asked for; `proxies`, `owner`, `rate` and `access`, who may do what; `place`, which key or prefix a request is about;
+//! `tags`, what it has seen there; `content`, media types and encodings; `hangup`, clients that stop sending;
+//! `events`, how an answer that does not end is written; the answers, a file for each
 //! subject; `openapi`, the document about them; `table`, all routes; `router`, what every request goes through;
 //! `branches`, the same for further stores; `consul`, others' paths on a listener of their own; [`calls`] and
 //! `gateway`, requests that go on to programs; and `door`, the listeners with their limits.
@@ -13,14 +14,17 @@
 
 mod access;
 mod apps;
+mod backups;
 mod branches;
 pub mod calls;
 mod changes;
 mod consul;
+mod content;
 mod door;
 mod events;
 mod exposition;
 mod gateway;
+mod hangup;
 mod health;
 mod keys;
 mod locks;
@@ -34,6 +38,7 @@ mod owner;
 mod page;
 mod place;
 mod problem;
+mod proxies;
 mod rate;
 mod registry;
 mod revisions;
@@ -60,6 +65,7 @@ use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::token::Seen;
 use quorate_runtime_tokio::stores::FIRST;
 
+pub use access::Auth;
 use calls::Calls;
 pub use door::{Door, Listen};
 use measure::Measured;

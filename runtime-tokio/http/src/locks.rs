@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
@@ -16,6 +17,7 @@ use tokio::time::sleep;
 
 use super::Front;
 use super::access::Caller;
+use super::hangup::Waiting;
 use super::keys::document;
 use super::place::{Besides, Key, Last};
 use super::problem::Problem;
@@ -100,6 +102,7 @@ pub(super) async fn holder(
 /// still another's then: a script that goes on regardless must not take it for its own.
 pub(super) async fn campaign(
     State(front): State<Front>,
+    Extension(waiting): Extension<Waiting>,
     caller: Caller,
     name: Key,
     body: Body,
@@ -116,6 +119,7 @@ pub(super) async fn campaign(
     let mut stand = ask(&front, &caller, campaign.clone()).await?;
     let held = async {
         while let Answer::Queued { revision, .. } = stand {
+            waiting.set(true);
             changes_hands(&front, &name, lease, revision + 1).await;
             stand = ask(&front, &caller, campaign.clone()).await?;
         }

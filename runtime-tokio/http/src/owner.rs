@@ -12,6 +12,8 @@ use std::os::unix::net::UnixDatagram;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use nix::unistd::geteuid;
 
+use super::proxies::{Process, process_of};
+
 /// `SOCK_DIAG_BY_FAMILY`: a question about one connection, and the answer to it.
 const BY_FAMILY: u16 = 20;
 const NLM_F_REQUEST: u16 = 1;
@@ -19,22 +21,36 @@ const NLM_F_REQUEST: u16 = 1;
 const HEADER: usize = 16;
 const ENDS_AT: usize = HEADER + 4;
 const USER_AT: usize = ENDS_AT + 48 + 12;
+const INODE_AT: usize = USER_AT + 4;
 
-/// Whether the process at the other end, `peer`, of a connection that was accepted at `here` runs as this process's
-/// user or as root. Always no from another machine, and where the system has no such table.
-pub(super) fn is_owners(peer: SocketAddr, here: SocketAddr) -> bool {
-    let same_machine =
-        peer.ip().to_canonical().is_loopback() && here.ip().to_canonical().is_loopback();
-    same_machine && user_of(peer, here).is_some_and(|user| user == 0 || user == geteuid().as_raw())
+/// The client's end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Socket {
+    user: u32,
+    /// Zero once the client has closed it. The kernel may then report user 0, whoever opened it.
+    inode: u64,
 }
 
-/// The user to whom the end `local` of a connection to `remote` belongs.
-fn user_of(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
-    told(local, remote).or_else(|| listed(local, remote))
+/// The process at the other end, `peer`, of a connection that was accepted at `here`, if it runs on this machine as
+/// this process's user or as root. Blocks while it reads `/proc`.
+pub(super) fn owners_process(peer: SocketAddr, here: SocketAddr) -> Option<Process> {
+    if !peer.ip().to_canonical().is_loopback() || !here.ip().to_canonical().is_loopback() {
+        return None;
+    }
+    let is_owners = |socket: &Socket| socket.user == 0 || socket.user == geteuid().as_raw();
+    let socket = open_socket(peer, here).filter(is_owners)?;
+    let process = process_of(socket.inode, socket.user, here.port());
+    // A relay that closed the socket or exited during the search must not pass for something else.
+    (open_socket(peer, here) == Some(socket)).then_some(process)
+}
+
+/// The end `local` of a connection to `remote`, while a process has it open.
+fn open_socket(local: SocketAddr, remote: SocketAddr) -> Option<Socket> {
+    told(local, remote).or_else(|| listed(local, remote)).filter(|socket| socket.inode != 0)
 }
 
 /// What the system says when it is asked for this connection.
-fn told(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
+fn told(local: SocketAddr, remote: SocketAddr) -> Option<Socket> {
     let (family, kind) = (AddressFamily::Netlink, SockType::Datagram);
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     // The standard library sends and receives on any datagram socket.
@@ -48,8 +64,8 @@ fn told(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     // Where there is no such connection, a socket that waits for one on the port would do for the system.
     let is_it = answer.get(4..6)? == BY_FAMILY.to_ne_bytes()
         && answer.get(ENDS_AT..ENDS_AT + ends.len())? == ends;
-    let user = answer.get(USER_AT..USER_AT + 4)?;
-    is_it.then(|| u32::from_ne_bytes(user.try_into().expect("four bytes")))
+    let number = |at: usize| Some(u32::from_ne_bytes(*answer.get(at..)?.first_chunk()?));
+    is_it.then_some(Socket { user: number(USER_AT)?, inode: number(INODE_AT)?.into() })
 }
 
 /// `struct inet_diag_req_v2`, with the header of its message.
@@ -89,7 +105,7 @@ fn ends(local: SocketAddr, remote: SocketAddr) -> Option<Vec<u8>> {
 }
 
 /// What the table of all connections says.
-fn listed(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
+fn listed(local: SocketAddr, remote: SocketAddr) -> Option<Socket> {
     ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|table| {
         let table = std::fs::read_to_string(table).ok()?;
         let ends = [local, remote].map(spelled);
@@ -97,13 +113,15 @@ fn listed(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     })
 }
 
-/// The user in a line of the table, if it is about this connection.
-fn found(line: &str, ends: &[Vec<String>; 2]) -> Option<u32> {
+/// The socket in a line of the table, if it is about this connection.
+fn found(line: &str, ends: &[Vec<String>; 2]) -> Option<Socket> {
     let mut fields = line.split_ascii_whitespace().skip(1);
     let (local, remote) = (fields.next()?, fields.next()?);
     let same = ends[0].iter().any(|end| end == local) && ends[1].iter().any(|end| end == remote);
-    // Between them: state, queues, timer, retransmissions.
-    same.then(|| fields.nth(4)?.parse().ok())?
+    // Skipped: state, queues, timer and retransmissions; then the timeout.
+    same.then(|| {
+        Some(Socket { user: fields.nth(4)?.parse().ok()?, inode: fields.nth(1)?.parse().ok()? })
+    })?
 }
 
 /// How the tables may spell an address: each word of 32 bits in the machine's own order.
@@ -140,21 +158,25 @@ mod tests {
             let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
             let (accepted, peer) = listener.accept().unwrap();
             let here = accepted.local_addr().unwrap();
-            assert!(is_owners(peer, here));
-            assert_eq!(listed(peer, here), Some(geteuid().as_raw()));
+            assert_eq!(owners_process(peer, here), Some(Process::Client));
+            let socket = listed(peer, here).unwrap();
+            assert_eq!(socket.user, geteuid().as_raw());
             // A system that does not answer is none of ours to mend; one that does says the same.
-            assert!(told(peer, here).is_none_or(|user| user == geteuid().as_raw()));
+            assert!(told(peer, here).is_none_or(|told| told == socket));
             // Nobody has connected from here, though somebody listens.
             let (listens, other) = (listener.local_addr().unwrap(), "127.0.0.1:9".parse().unwrap());
             assert_eq!(told(listens, other), None);
             assert_eq!(peer, client.local_addr().unwrap());
+            drop(client);
+            assert_eq!(owners_process(peer, here), None, "a closed socket has no user");
         }
     }
 
     #[test]
     fn nobody_is_taken_for_another() {
         let nobody = "127.0.0.1:1".parse().unwrap();
-        assert!(!is_owners(nobody, "127.0.0.1:2".parse().unwrap()));
-        assert!(!is_owners("192.0.2.1:9".parse().unwrap(), "127.0.0.1:2".parse().unwrap()));
+        let here = "127.0.0.1:2".parse().unwrap();
+        assert_eq!(owners_process(nobody, here), None);
+        assert_eq!(owners_process("192.0.2.1:9".parse().unwrap(), here), None);
     }
 }

@@ -10,7 +10,7 @@ use quorate_control::protocol::{Code, Failure};
 const KIND: &str = "application/problem+json";
 
 /// An answer that is none.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Problem {
     status: StatusCode,
     failure: Failure,
@@ -58,6 +58,19 @@ impl Problem {
         document.to_string()
     }
 
+    /// Says that the change that failed like this may have been made all the same.
+    pub(super) fn outcome_unknown(mut self) -> Problem {
+        if !self.failure.detail.contains_key("outcome") {
+            self.failure = self.failure.unanswered().of_a_change();
+        }
+        self
+    }
+
+    /// Whether it stands in for an answer that never came.
+    pub(super) fn is_unanswered(&self) -> bool {
+        self.failure.unanswered
+    }
+
     /// The same, with a header.
     pub(super) fn with(mut self, name: HeaderName, value: HeaderValue) -> Problem {
         self.headers.push((name, value));
@@ -85,7 +98,9 @@ impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let mut response = (self.status, self.document()).into_response();
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(KIND));
-        response.headers_mut().extend(self.headers);
+        response.headers_mut().extend(self.headers.clone());
+        // The router knows whether it is about a change.
+        response.extensions_mut().insert(self);
         response
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
+use std::time::{Duration, Instant};
 
 use axum::Json;
 use axum::body::Body;
@@ -18,10 +19,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Front;
 use super::access::Caller;
-use super::keys::{PAGE, document, stored, wants_document, whole};
+use super::content::wants_document;
+use super::keys::{PAGE, document, stored, whole};
 use super::place::{Besides, Key, Prefix, bytes};
 use super::problem::Problem;
-use super::tags::{names, tagged};
+use super::tags::{is_unmodified, met, negotiated, tagged};
 use quorate_control::cluster::{self, page};
 use quorate_control::protocol::cluster::{
     Answer, Ask, FenceDoc, GivenDoc, KeyDoc, OpDoc, ReadDoc, TxnDoc,
@@ -77,14 +79,14 @@ pub(super) async fn get(
     let answer = ask(&front, &caller, Ask::Get { key: key.blob(), read }).await?;
     let Answer::Item(item) = answer else { unreachable!("not what a get answers: {answer:?}") };
     let tag = item.mod_revision.to_string();
-    let response = if headers.get(header::IF_NONE_MATCH).is_some_and(|known| names(known, &tag)) {
+    let response = if is_unmodified(&headers, Some(&tag))? {
         StatusCode::NOT_MODIFIED.into_response()
     } else if wants_document(&headers) {
         Json(item).into_response()
     } else {
         stored(item.value.0.into())
     };
-    Ok(tagged(response, Some(&tag)))
+    Ok(negotiated(response, Some(&tag)))
 }
 
 /// Puts the body, if the conditions hold.
@@ -96,10 +98,13 @@ pub(super) async fn put(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let given = GivenDoc { previous: previous(&headers)?, fence: fence(with.fence.as_deref())? };
+    let fence = fence(with.fence.as_deref())?;
     let value = Blob(whole(body, MAX_VALUE_BYTES).await?.to_vec());
-    let put = Ask::Put { key: key.blob(), value, lease: with.lease, given };
-    let answer = ask(&front, &caller, put).await?;
+    let put = |previous| {
+        let given = GivenDoc { previous, fence: fence.clone() };
+        Ask::Put { key: key.blob(), value: value.clone(), lease: with.lease, given }
+    };
+    let answer = change_if(&front, &caller, &key, &headers, put).await?;
     let tag = match &answer {
         Answer::Written { revision, .. } => Some(revision.to_string()),
         _ => None,
@@ -115,8 +120,49 @@ pub(super) async fn delete(
     Besides(with): Besides<With>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let given = GivenDoc { previous: previous(&headers)?, fence: fence(with.fence.as_deref())? };
-    ask(&front, &caller, Ask::Delete { key: key.blob(), given }).await.map(said)
+    let fence = fence(with.fence.as_deref())?;
+    let delete = |previous| Ask::Delete {
+        key: key.blob(),
+        given: GivenDoc { previous, fence: fence.clone() },
+    };
+    change_if(&front, &caller, &key, &headers, delete).await.map(said)
+}
+
+/// Makes a change if the request's preconditions hold. The registry compares one revision, so `*` and lists are
+/// evaluated against a linearizable read, and the change is made conditional on the revision read.
+async fn change_if(
+    front: &Front,
+    caller: &Caller,
+    key: &Key,
+    headers: &HeaderMap,
+    change: impl Fn(Option<u64>) -> Ask,
+) -> Result<Answer, Problem> {
+    match Precondition::of(headers) {
+        Precondition::None => return ask(front, caller, change(None)).await,
+        Precondition::Revision(revision) => {
+            return ask(front, caller, change(Some(revision))).await;
+        }
+        Precondition::Other => {}
+    }
+    let deadline = Instant::now() + Duration::from_millis(TIMEOUT_MS);
+    while Instant::now() < deadline {
+        let read = Ask::Get { key: key.blob(), read: ReadDoc::Linearizable };
+        let revision = match by_majority(front, read).await {
+            Ok(Answer::Item(item)) => Some(item.mod_revision),
+            Ok(other) => unreachable!("not what a get answers: {other:?}"),
+            Err(Failure { code: Code::NotFound, .. }) => None,
+            Err(failure) => return Err(failure.into()),
+        };
+        met(headers, revision.map(|revision| revision.to_string()).as_deref())?;
+        let change = change(Some(revision.unwrap_or(0)));
+        authorize(front, caller, &change).await?;
+        match by_majority(front, change).await {
+            Err(Failure { code: Code::Stale, .. }) => {}
+            done => return Ok(done?),
+        }
+    }
+    let message = "other clients kept changing the key, and this change was not made: try again";
+    Err(Failure::new(Code::Refused, message).into())
 }
 
 /// Keys with what they hold, in order, a page at a time.
@@ -156,12 +202,17 @@ pub(super) async fn txn(
 
 /// Asks the cluster, if everything that the question names is the caller's to use. Nothing here asks otherwise.
 pub(super) async fn ask(front: &Front, caller: &Caller, ask: Ask) -> Result<Answer, Problem> {
-    let (keys, leases) = named(&ask);
+    authorize(front, caller, &ask).await?;
+    Ok(by_majority(front, ask).await?)
+}
+
+async fn authorize(front: &Front, caller: &Caller, ask: &Ask) -> Result<(), Problem> {
+    let (keys, leases) = named(ask);
     keys.into_iter().try_for_each(|key| caller.reaches(&key.0))?;
     for lease in leases {
         owns(front, caller, lease).await?;
     }
-    Ok(by_majority(front, ask).await?)
+    Ok(())
 }
 
 /// Notes whose a new lease is. Its number is no secret, and whoever ends a lease ends what others hold with it.
@@ -245,23 +296,31 @@ fn named(ask: &Ask) -> (Vec<&Blob>, BTreeSet<u64>) {
     (keys, leases)
 }
 
-/// The revision that the headers want the key's last change to have; 0 if it must not be there.
-fn previous(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
-    let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default().trim());
-    let read = match (text(header::IF_MATCH), text(header::IF_NONE_MATCH)) {
-        (None, None) => return Ok(None),
-        (None, Some("*")) => Some(0),
-        (Some(tag), None) => {
-            let digits = tag.trim_start_matches("W/").trim_matches('"');
-            digits.parse().ok().filter(|revision| *revision > 0)
+/// What `If-Match` and `If-None-Match` require of a key.
+#[derive(Debug, PartialEq, Eq)]
+enum Precondition {
+    None,
+    /// Exactly this revision; 0 if the key must not exist.
+    Revision(u64),
+    Other,
+}
+
+impl Precondition {
+    fn of(headers: &HeaderMap) -> Precondition {
+        let lines = |name| -> Vec<&str> {
+            let lines = headers.get_all(name).into_iter();
+            lines.map(|line| line.to_str().unwrap_or_default().trim()).collect()
+        };
+        match (&lines(header::IF_MATCH)[..], &lines(header::IF_NONE_MATCH)[..]) {
+            ([], []) => Precondition::None,
+            ([], ["*"]) => Precondition::Revision(0),
+            ([tag], []) => match tag.trim_start_matches("W/").trim_matches('"').parse::<u64>() {
+                Ok(revision @ 1..) => Precondition::Revision(revision),
+                _ => Precondition::Other,
+            },
+            _ => Precondition::Other,
         }
-        _ => None,
-    };
-    read.map(Some).ok_or_else(|| {
-        let message = "the condition of a change is `If-Match` with one revision, as in \"42\", or \
-                       `If-None-Match: *`";
-        Problem::usage(message)
-    })
+    }
 }
 
 /// A name and its token, as in `jobs:42`.
@@ -286,16 +345,16 @@ mod tests {
         let read = |name, value| {
             let mut headers = HeaderMap::new();
             headers.insert(name, HeaderValue::from_static(value));
-            previous(&headers).ok()
+            Precondition::of(&headers)
         };
-        assert_eq!(previous(&HeaderMap::new()).unwrap(), None);
-        assert_eq!(read(header::IF_MATCH, "\"42\""), Some(Some(42)));
-        assert_eq!(read(header::IF_MATCH, "W/\"42\""), Some(Some(42)));
-        assert_eq!(read(header::IF_NONE_MATCH, "*"), Some(Some(0)));
-        for bad in ["*", "\"0\"", "\"a\"", "\"1\", \"2\"", ""] {
-            assert_eq!(read(header::IF_MATCH, bad), None, "{bad}");
+        assert_eq!(Precondition::of(&HeaderMap::new()), Precondition::None);
+        assert_eq!(read(header::IF_MATCH, "\"42\""), Precondition::Revision(42));
+        assert_eq!(read(header::IF_MATCH, "W/\"42\""), Precondition::Revision(42));
+        assert_eq!(read(header::IF_NONE_MATCH, "*"), Precondition::Revision(0));
+        for other in ["*", "\"0\"", "\"a\"", "\"1\", \"2\"", ""] {
+            assert_eq!(read(header::IF_MATCH, other), Precondition::Other, "{other}");
         }
-        assert_eq!(read(header::IF_NONE_MATCH, "\"42\""), None);
+        assert_eq!(read(header::IF_NONE_MATCH, "\"42\""), Precondition::Other);
     }
 
     #[test]

@@ -5,14 +5,14 @@ use std::time::Instant;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::{Router, middleware};
 
 use super::operation::Asked;
 use super::problem::Problem;
 use super::table::ROUTES;
 use super::{Front, access};
-use quorate_control::protocol::Code;
+use quorate_control::protocol::{Code, Failure};
 
 /// Everything that is served.
 pub(super) fn router(front: Front) -> Router {
@@ -33,8 +33,16 @@ async fn pass(State(front): State<Front>, request: Request, next: Next) -> Respo
     let path = request.extensions().get::<MatchedPath>();
     let asked = path.and_then(|path| asked(path.as_str(), request.method()));
     let is_head = request.method() == Method::HEAD;
+    let is_change = !request.method().is_safe();
     let begun = Instant::now();
     let mut response = access::check(&front, asked, request, next).await;
+    if let Some(problem) = response.extensions_mut().remove::<Problem>()
+        && is_change
+        && response.status().is_server_error()
+        && (problem.is_unanswered() || front.hosted.node.has_stopped())
+    {
+        response = problem.outcome_unknown().into_response();
+    }
     if let Some(Asked { route, operation, .. }) = asked {
         let method = if is_head { "HEAD" } else { operation.method };
         front.measured.add((method, route.path), begun.elapsed(), response.status());
@@ -53,7 +61,8 @@ fn asked(path: &str, method: &Method) -> Option<Asked> {
 
 async fn nowhere(State(_): State<Front>) -> Problem {
     let message = "there is nothing at this path; /v1/openapi.json lists what there is";
-    Problem::new(StatusCode::NOT_FOUND, Code::NotFound, message)
+    // A client with a wrong base path must not take this for a missing key.
+    Failure::new(Code::NotFound, message).with("missing", "path").into()
 }
 
 async fn not_so(State(_): State<Front>) -> Problem {

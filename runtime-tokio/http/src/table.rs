@@ -6,8 +6,8 @@ use axum::routing::{delete, get, post, put};
 use super::openapi::{Header, document};
 use super::operation::{Needs, Operation, Route};
 use super::{
-    apps, changes, gateway, health, keys, locks, metrics, mirrors, page, registry, revisions,
-    rollouts, said, services, stores, typed, versions,
+    apps, backups, changes, gateway, health, keys, locks, metrics, mirrors, page, registry,
+    revisions, rollouts, said, services, stores, typed, versions,
 };
 
 const KEY: &[(&str, &str)] = &[
@@ -390,6 +390,53 @@ pub(super) const ROUTES: &[Route] = &[
                 "Which node owns a key of a ring, where it is reached, and under which token",
             )
         }],
+    },
+    Route {
+        path: "/v1/backup",
+        answers: || get(backups::download),
+        operations: &[Operation {
+            gives: "application/octet-stream",
+            ..on(
+                "GET",
+                "downloadBackup",
+                Needs::Owner,
+                "Download a backup of everything, as one unencrypted file",
+            )
+        }],
+    },
+    Route {
+        path: "/v1/backup/restore",
+        answers: || post(backups::restore),
+        operations: &[Operation {
+            query: &[
+                ("store", "Restore only this store"),
+                ("into", "Restore that store under this name"),
+                ("app", "Restore only this application"),
+                ("overwrite", "`true`: replace an existing store or application"),
+                ("stopped", "`true`: do not start the restored applications"),
+                ("allow_incomplete", "`true`: accept a backup that is marked as incomplete"),
+            ],
+            takes: Some("application/octet-stream"),
+            ..on(
+                "POST",
+                "restoreBackup",
+                Needs::Owner,
+                "Restore the unencrypted backup file in the body",
+            )
+        }],
+    },
+    Route {
+        path: "/v1/backup/schedule",
+        answers: || get(backups::status).post(backups::run),
+        operations: &[
+            on(
+                "GET",
+                "backupSchedule",
+                Needs::ReadAll,
+                "The backup schedule and the latest backup",
+            ),
+            on("POST", "runBackup", Needs::Owner, "Make the scheduled backup now"),
+        ],
     },
     Route {
         path: "/v1/rollouts",

@@ -20,18 +20,32 @@ const TAG: HeaderName = HeaderName::from_static("quorate-etag");
 
 /// Whether what the headers ask for holds of what stands there under this tag.
 pub(super) fn met(headers: &HeaderMap, tag: Option<&str>) -> Result<(), Problem> {
+    if is_unmodified(headers, tag)? { Err(stale(tag)) } else { Ok(()) }
+}
+
+/// Evaluates preconditions in the order of RFC 9110, 13.2.2: an error if `If-Match` fails, and otherwise whether
+/// `If-None-Match` names the tag.
+pub(super) fn is_unmodified(headers: &HeaderMap, tag: Option<&str>) -> Result<bool, Problem> {
     let named = |value: &HeaderValue| tag.is_some_and(|tag| names(value, tag));
     let mut wanted = headers.get_all(header::IF_MATCH).iter().peekable();
-    let fits = wanted.peek().is_none() || wanted.any(named);
-    let unwanted = headers.get_all(header::IF_NONE_MATCH).iter().any(named);
-    if fits && !unwanted {
-        return Ok(());
+    if wanted.peek().is_some() && !wanted.any(named) {
+        return Err(stale(tag));
     }
+    Ok(headers.get_all(header::IF_NONE_MATCH).iter().any(named))
+}
+
+fn stale(tag: Option<&str>) -> Problem {
     let message = match tag {
-        Some(tag) => format!("what stands there is \"{tag}\""),
-        None => "nothing stands there".to_owned(),
+        Some(tag) => format!("the precondition failed: the key's ETag is \"{tag}\""),
+        None => "the precondition failed: the key does not exist".to_owned(),
     };
-    Err(Problem::new(StatusCode::PRECONDITION_FAILED, Code::Stale, message))
+    Problem::new(StatusCode::PRECONDITION_FAILED, Code::Stale, message)
+}
+
+/// Tags the response to a read, whose form depends on `Accept`.
+pub(super) fn negotiated(mut response: Response, tag: Option<&str>) -> Response {
+    response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
+    tagged(response, tag)
 }
 
 /// Whether a list of tags names this one. Proxies that compress weaken tags: the value is the same all the same.

@@ -79,7 +79,7 @@ fn read(files: &Certificate) -> Result<TlsAcceptor, Failure> {
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(&[&rustls::version::TLS13])
         .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key))
         .map_err(|error| wrong(&files.chain, &error))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];

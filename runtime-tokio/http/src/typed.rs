@@ -44,8 +44,10 @@ pub(super) async fn count(
     };
     write(&front, &key, &headers, request).await?;
     // It was about what stood there before.
-    headers.remove(header::IF_NONE_MATCH);
-    get(State(front), key, headers).await
+    for name in [header::IF_MATCH, header::IF_NONE_MATCH, header::RANGE] {
+        headers.remove(name);
+    }
+    get(State(front), key, headers).await.map_err(Problem::outcome_unknown)
 }
 
 /// Puts members into a set and takes others out.

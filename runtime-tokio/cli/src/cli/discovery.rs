@@ -3,14 +3,22 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use quorate_app_host::services::prometheus::keep_file;
 use quorate_control::hosted::Hosted;
+use quorate_control::names;
 use quorate_control::protocol::{Code, Failure};
-use quorate_dns::Server;
+use quorate_core::apps::service::host_of;
 use quorate_dns::lan::Place;
-use quorate_http::Door;
+use quorate_dns::{Nodes, Server};
+use quorate_http::{Auth, Door};
+use quorate_runtime_tokio::Node;
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
+
+/// How often the names and addresses of nodes are refreshed for DNS.
+const REFRESH_NODES: Duration = Duration::from_secs(1);
 
 /// Where it is to be.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +29,8 @@ pub(super) struct Wanted {
     pub(super) dns: Option<String>,
     /// the one for Consul's paths,
     pub(super) consul: Option<String>,
+    /// who needs a token there,
+    pub(super) consul_auth: Auth,
     /// and the file for Prometheus.
     pub(super) file_sd: Option<PathBuf>,
 }
@@ -31,6 +41,7 @@ pub(super) struct Discovery {
     dns: Option<Server>,
     consul: Option<Door>,
     _file: Option<AbortOnDropHandle<()>>,
+    _nodes: Option<AbortOnDropHandle<()>>,
     _lan: Option<AbortOnDropHandle<()>>,
 }
 
@@ -48,7 +59,10 @@ impl Discovery {
         }
         let Some(services) = hosted.services.clone() else { return Ok(discovery) };
         if let Some(address) = &wanted.dns {
-            let opened = Server::open(address, services.known()).await;
+            let (tx, nodes) = watch::channel(Nodes::new());
+            let refreshing = tokio::spawn(refresh_nodes(hosted.node.clone(), tx));
+            discovery._nodes = Some(AbortOnDropHandle::new(refreshing));
+            let opened = Server::open_with_nodes(address, services.known(), nodes).await;
             discovery.dns = Some(opened.map_err(|error| {
                 let message = format!("cannot listen for DNS on {address}: {error}");
                 Failure::new(Code::Listen, message)
@@ -60,7 +74,8 @@ impl Discovery {
             discovery._file = Some(AbortOnDropHandle::new(keeping));
         }
         if let Some(address) = &wanted.consul {
-            discovery.consul = Door::open_for_consul(address.clone(), hosted).await?;
+            discovery.consul =
+                Door::open_for_consul_with(address.clone(), wanted.consul_auth, hosted).await?;
         }
         Ok(discovery)
     }
@@ -78,6 +93,19 @@ impl Discovery {
         if let Some(door) = self.consul {
             door.close().await;
         }
+    }
+}
+
+async fn refresh_nodes(node: Node, tx: watch::Sender<Nodes>) {
+    loop {
+        if let Ok(members) = names::members(&node).await {
+            let named = members.iter().filter_map(|member| {
+                let host = host_of(member.address.as_ref()?);
+                Some((member.name.as_ref()?.to_ascii_lowercase(), host.to_owned()))
+            });
+            tx.send_replace(named.collect());
+        }
+        tokio::time::sleep(REFRESH_NODES).await;
     }
 }
 

@@ -16,13 +16,15 @@ use super::discovery::Wanted;
 use super::input::parse_size;
 use super::log;
 use super::output::Output;
+use quorate_control::backup_state::Schedule;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::mux::upload::LEAST_BYTES_PER_S;
-use quorate_http::Certificate;
+use quorate_http::{Auth, Certificate};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
 
 use flags::{Up, age, host_and_perhaps_port, host_and_port, host_and_port_or_off};
 
+mod backup;
 pub(super) mod flags;
 
 /// The settings file in a data directory.
@@ -84,6 +86,13 @@ const HTTP_CERTIFICATE: Setting = Setting {
     flag: "--http-certificate",
     default: None,
     check: |path| Ok(path.to_owned()),
+};
+const HTTP_AUTH: Setting = Setting {
+    name: "http_auth",
+    variable: "QUORATE_HTTP_AUTH",
+    flag: "--http-auth",
+    default: Some("owner"),
+    check: flags::owner_or_token,
 };
 const HTTP_KEY: Setting = Setting {
     name: "http_key",
@@ -192,6 +201,7 @@ pub(super) struct Settings {
     pub(super) http: String,
     /// Whether somebody has said where HTTP is served.
     pub(super) http_asked_for: bool,
+    pub(super) http_auth: Auth,
     pub(super) certificate: Option<Certificate>,
     /// How long history is kept.
     pub(super) prune: Option<Duration>,
@@ -204,11 +214,12 @@ pub(super) struct Settings {
     pub(super) apps: bool,
     pub(super) discovery: Wanted,
     pub(super) log: log::Format,
+    pub(super) backup: Option<Schedule>,
     origins: Vec<(&'static str, String, Origin)>,
 }
 
 /// What a settings file may hold.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
     listen: Option<Spanned<String>>,
@@ -217,6 +228,7 @@ struct File {
     http: Option<Spanned<String>>,
     http_certificate: Option<Spanned<String>>,
     http_key: Option<Spanned<String>>,
+    http_auth: Option<Spanned<String>>,
     prune: Option<Spanned<String>>,
     long_values: Option<Spanned<String>>,
     upload: Option<Spanned<String>>,
@@ -227,13 +239,18 @@ struct File {
     consul: Option<Spanned<String>>,
     file_sd: Option<Spanned<String>>,
     log: Option<Spanned<String>>,
+    backup: Option<Spanned<toml::Value>>,
+    backup_every: Option<Spanned<toml::Value>>,
+    backup_keep: Option<Spanned<toml::Value>>,
+    backup_passphrase_file: Option<Spanned<toml::Value>>,
 }
 
 impl Settings {
     /// What a node on `data` runs with that is started with `up`.
     pub(super) fn of(data: &Path, up: &Up) -> Result<Settings, Failure> {
         let (path, text) = read(data, up.config.config.as_deref())?;
-        let file: File = parse(&path, &text)?;
+        let whole: File = parse(&path, &text)?;
+        let file = whole.clone();
         let File {
             listen, advertise, peers, http, http_certificate, http_key, rollout, apps, ..
         } = file;
@@ -260,6 +277,9 @@ impl Settings {
         // Many keep both in one file.
         let certificate =
             chain.map(|chain| Certificate { key: key.unwrap_or_else(|| chain.clone()), chain });
+        let http_auth = found.one(&HTTP_AUTH, up.http_auth.clone(), one(file.http_auth))?;
+        let http_auth =
+            if http_auth.is_some_and(|mode| mode == "token") { Auth::Token } else { Auth::Owner };
         let prune = found.one(&PRUNE, up.prune.clone(), one(prune))?;
         let long_values = found.one(&LONG_VALUES, up.long_values.clone(), one(long_values))?;
         let upload = found.one(&UPLOAD, up.upload.clone(), one(upload))?;
@@ -272,15 +292,18 @@ impl Settings {
             lan: lan.is_some_and(|lan| lan == "true"),
             dns: found.one(&DNS, up.dns.clone(), one(dns))?,
             consul: found.one(&CONSUL, up.consul.clone(), one(consul))?,
+            consul_auth: http_auth,
             file_sd: found.path(&FILE_SD, up.file_sd.as_ref(), one(file_sd))?,
         };
         let log = found.one(&LOG, up.log.clone(), one(log))?;
+        let backup = backup::schedule(&mut found, up, &whole)?;
         Ok(Settings {
             listen: listen.expect("it has a default"),
             advertise,
             peers,
             http: http.expect("it has a default"),
             http_asked_for,
+            http_auth,
             certificate,
             prune: prune.and_then(|text| parse_duration(&text).ok()),
             long_values: long_values.and_then(|size| parse_size(&size).ok()).unwrap_or_default(),
@@ -289,6 +312,7 @@ impl Settings {
             apps: apps.is_some_and(|apps| apps == "true"),
             discovery,
             log: log.and_then(|format| format.parse().ok()).unwrap_or_default(),
+            backup,
             origins: found.origins,
         })
     }

@@ -44,6 +44,8 @@ use super::settings::Settings;
 use super::settings::flags::{OFF, Up};
 use super::signals::{heed, listen, next};
 use quorate_control::address;
+use quorate_control::backup;
+use quorate_control::backup_state::{Backups, Schedule};
 use quorate_control::failures::{data_dir_failure, host_code, node_failure};
 use quorate_control::hosted::Hosted;
 use quorate_control::protocol::{Code, Failure};
@@ -92,7 +94,8 @@ pub(super) async fn run(
         ..Options::listening(set.listen.clone())
     };
     set.upload.into_iter().for_each(|bytes_per_s| options.rooms.limit_upload(bytes_per_s));
-    let parts = Parts { opened, options, settings, terms, apps: set.apps };
+    let parts =
+        Parts { opened, options, settings, terms, apps: set.apps, backup: set.backup.clone() };
     let started = async {
         let whole = parts.start(data, progress, &leaving).await?;
         server.serve(whole.hosted(data));
@@ -141,6 +144,7 @@ struct Parts {
     settings: Option<rollout::settings::Settings>,
     terms: Option<Terms>,
     apps: bool,
+    backup: Option<Schedule>,
 }
 
 /// A node, and what runs beside it.
@@ -157,6 +161,7 @@ struct Whole {
     services: Services,
     serving: RunningServices,
     events: Events,
+    backups: Backups,
 }
 
 impl Parts {
@@ -168,7 +173,7 @@ impl Parts {
         progress: Progress,
         leaving: &JoinHandle<()>,
     ) -> Result<Whole, Failure> {
-        let Parts { opened, options, settings, terms, apps } = self;
+        let Parts { opened, options, settings, terms, apps, backup } = self;
         let (seed, old_copy) = (opened.seed, opened.old_journal.is_copy());
         let rooms = options.rooms.clone();
         let telling = AbortOnDropHandle::new(tokio::spawn(tell(progress.clone())));
@@ -199,6 +204,7 @@ impl Parts {
         let identity = identity.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
         let streams = Streams::new(identity, rooms.clone());
         let events = Events::start(node.clone(), streams.clone());
+        let backups = Backups::open(data, backup, streams.clone());
         let logs = Logs::start(node.clone(), streams, data);
         let host = || Host { node: node.clone(), data, seed, rooms, guard: OWN.into() };
         let apps = apps.then(|| host().start()).transpose();
@@ -217,6 +223,7 @@ impl Parts {
             services,
             serving,
             events,
+            backups,
         };
         Ok(whole)
     }
@@ -230,6 +237,7 @@ impl Whole {
         signals: &mut Signals,
         (server, door, discovery): (Server, Option<Door>, Discovery),
     ) -> Result<(), Failure> {
+        let backing_up = AbortOnDropHandle::new(tokio::spawn(backup::serve(self.hosted(data))));
         let Whole {
             running,
             mut rollout,
@@ -246,6 +254,7 @@ impl Whole {
         let rolling = rollout.as_mut().map(|(_, running)| running);
         let result = until_told(signals, running, rolling, &mut mirroring).await;
         service::stopping();
+        drop(backing_up);
         // First of all, so that others go on with them at once.
         if let Some(apps) = apps {
             apps.stop().await;
@@ -299,6 +308,7 @@ impl Whole {
             stores: Some(self.stores.clone()),
             services: Some(self.services.clone()),
             events: Some(self.events.clone()),
+            backups: Some(self.backups.clone()),
             first: None,
             closed: None,
         }
@@ -511,5 +521,5 @@ async fn over_http(settings: &Settings, hosted: Hosted) -> Result<Option<Door>, 
     }
     let (address, asked_for) = (settings.http.clone(), settings.http_asked_for);
     let certificate = settings.certificate.clone();
-    Door::open(Listen { address, asked_for, certificate }, hosted).await
+    Door::open_with(Listen { address, asked_for, certificate }, settings.http_auth, hosted).await
 }

@@ -1,7 +1,10 @@
 //! What a node answers over HTTP.
 
+mod consul;
+mod proxies;
+
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 
 use serde_json::Value as Json;
 
@@ -81,6 +84,44 @@ fn a_key_is_put_read_listed_and_deleted() {
     assert_eq!((&page["items"][0]["key"], &page["next"]), (&"a/b c".into(), &Json::Null));
     assert_eq!(ask("DELETE", "/v1/stores/main/key?key=a//b", &[], "").status, 200);
     assert_eq!(place.run(&["get", "a//b"]).code, 3);
+}
+
+#[test]
+fn parts_of_different_values_are_never_mixed() {
+    let place = place();
+    let ask = |method: &str, headers: &[&str], body: &str| {
+        request(&place.http(), method, "/v1/stores/main/keys/film", headers, body)
+    };
+    let same = format!("If-Match: {}", ask("PUT", &[], "0123456789").header("etag").unwrap());
+    assert_eq!(ask("PUT", &["Content-Range: bytes 6-9/10"], "6789").status, 400);
+    assert_eq!(ask("PUT", &["Content-Encoding: gzip"], "zipped").status, 415);
+    let part = ask("GET", &[&same, "Range: bytes=0-3"], "");
+    assert_eq!((part.status, &part.body[..], part.header("vary")), (206, "0123", Some("accept")));
+    assert_eq!(ask("PUT", &[], "abcdefghij").status, 200);
+    assert_eq!(ask("GET", &[&same, "Range: bytes=4-"], "").status, 412);
+}
+
+#[test]
+fn a_conditional_increment_returns_the_new_number() {
+    let place = place();
+    let add = |headers: &[&str]| {
+        request(&place.http(), "POST", "/v1/stores/main/counters/n", headers, r#"{"add": 1}"#)
+    };
+    let same = format!("If-Match: {}", add(&[]).header("etag").unwrap());
+    assert_eq!(add(&[&same]).body, "2");
+    assert_eq!(add(&[&same]).status, 412);
+}
+
+#[test]
+fn a_client_that_has_stopped_sending_is_answered() {
+    let place = place();
+    let mut stream = TcpStream::connect(place.http()).unwrap();
+    let head = "PUT /v1/stores/main/keys/a HTTP/1.1\r\nHost: 127.0.0.1\r\n";
+    write!(stream, "{head}Content-Length: 1\r\n\r\n1").unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
 }
 
 /// What comes from elsewhere just then has a tag of its own.

@@ -40,7 +40,12 @@ fn keys_have_revisions_that_conditions_name() {
     assert_eq!(ask("PUT", "keys/a/b", &[&format!("If-Match: {tag}")], "2").status, 200);
     let stale = ask("DELETE", "keys/a/b", &[&format!("If-Match: {tag}")], "");
     assert_eq!((stale.status, &stale.json()["code"]), (412, &json!("stale")));
-    assert_eq!(ask("DELETE", "keys/a/b", &["If-Match: *"], "").status, 400);
+    assert_eq!(ask("GET", "keys/a/b", &[&format!("If-Match: {tag}")], "").status, 412);
+    assert_eq!(ask("PUT", "keys/any", &["If-Match: *"], "1").status, 412);
+    let first = number(&ask("PUT", "keys/any", &[], "1"), "revision");
+    let listed = format!("If-Match: {tag}, \"{first}\"");
+    assert_eq!([(); 2].map(|()| ask("PUT", "keys/any", &[&listed], "2").status), [200, 412]);
+    assert_eq!(ask("DELETE", "keys/any", &["If-Match: *"], "").status, 200);
     assert_eq!(
         ask("GET", "key?key=a/b&read=local", &["Accept: application/json"], "").json()["version"],
         2

@@ -1,6 +1,7 @@
 use quorate_core::apps::service::key;
 use serde_json::{Value, json};
 use simple_dns::Question;
+use simple_dns::rdata::OPT;
 
 use super::*;
 
@@ -34,7 +35,9 @@ fn question(name: &str, kind: QTYPE) -> Packet<'_> {
 /// What is answered, in words: why not, or the records, each as its data.
 fn said(name: &str, kind: TYPE) -> String {
     let asked = question(name, kind.into()).build_bytes_vec().unwrap();
-    let bytes = answer(&asked, Some(&catalog()), Over::Udp).unwrap();
+    let nodes = [("alpha", "192.0.2.1"), ("db1.rack", "db1.example.org")];
+    let nodes = nodes.map(|(name, host)| (name.to_owned(), host.to_owned())).into();
+    let bytes = answer_with_nodes(&asked, Some(&catalog()), &nodes, Over::Udp).unwrap();
     let told = Packet::parse(&bytes).unwrap();
     assert!(told.id() == 4 && told.has_flags(PacketFlag::RESPONSE));
     assert_eq!(told.questions[0].qname.to_string(), name);
@@ -77,6 +80,58 @@ fn who_is_well_is_found() {
     assert_eq!(said("c0000201.addr.quorate", TYPE::A), "192.0.2.1");
     assert_eq!(said("db.service.quorate", TYPE::A), "db.example.org");
     assert_eq!(said("db.service.quorate", TYPE::SRV), "db.example.org:8080");
+}
+
+#[test]
+fn consuls_forms_of_names_resolve() {
+    for datacenter in ["quorate", "dc1", "dc1.dc"] {
+        assert_eq!(said(&format!("public.web.service.{datacenter}.consul"), TYPE::A), "192.0.2.1");
+        assert_eq!(said(&format!("Alpha.node.{datacenter}.consul"), TYPE::A), "192.0.2.1");
+        assert_eq!(
+            said(&format!("_db._tcp.{datacenter}.consul"), TYPE::SRV),
+            "db.example.org:8080"
+        );
+    }
+    assert_eq!(said("_db._tcp.consul", TYPE::SRV), "db.example.org:8080");
+    assert_eq!(said("db1.rack.node.quorate", TYPE::A), "db1.example.org");
+    for missing in ["web.service.dc2.consul", "beta.node.consul", "_private.service.consul"] {
+        assert_eq!(said(missing, TYPE::A), "NameError", "{missing}");
+    }
+}
+
+/// Resolvers that minimise queries stop at the first NXDOMAIN.
+#[test]
+fn every_ancestor_of_a_name_exists() {
+    for name in [
+        "v1.2.web.service.dc1.dc.consul",
+        "_web._public.service.quorate.consul",
+        "_web._public.quorate",
+        "_web._tcp.consul",
+        "db1.rack.node.consul",
+    ] {
+        for (dot, _) in name.match_indices('.') {
+            assert_ne!(said(&name[dot + 1..], TYPE::A), "NameError", "{name} at {dot}");
+        }
+    }
+}
+
+#[test]
+fn edns_is_read_and_written_in_wire_order() {
+    let respond = |version: u8, flags: u8, records: u8| {
+        let mut query = question("web.service.quorate", TYPE::A.into()).build_bytes_vec().unwrap();
+        query[11] = records;
+        for _ in 0..records {
+            query.extend([0, 0, 41, 16, 0, 0, version, flags, 0, 0, 4, 0, 12, 0, 0]);
+        }
+        answer(&query, Some(&catalog()), Over::Udp).unwrap()
+    };
+    // The response code, the number of answers, and the TTL field of the OPT record.
+    let summary =
+        |bytes: Vec<u8>| (bytes[3] & 0xf, bytes[7], bytes[bytes.len() - 6..][..4].to_vec());
+    assert_eq!(summary(respond(0, 0, 1)), (0, 2, vec![0, 0, 0, 0]));
+    assert_eq!(summary(respond(0, 0xc0, 1)), (0, 2, vec![0, 0, 0x80, 0]), "only DO is repeated");
+    assert_eq!(summary(respond(1, 0, 1)), (0, 0, vec![1, 0, 0, 0]), "BADVERS");
+    assert_eq!(respond(0, 0, 2)[3] & 0xf, 1, "two OPT records are a format error");
 }
 
 #[test]

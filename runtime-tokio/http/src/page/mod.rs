@@ -51,6 +51,17 @@ static PARTS: LazyLock<[String; 3]> = LazyLock::new(|| {
     std::array::from_fn(|_| parts.next().expect("the shell has two places"))
 });
 
+/// The node's root as a URL relative to a page. All links are relative, so a proxy may serve the node under any path.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Root(&'static str);
+
+impl Root {
+    /// For `/stores/NAME`, with or without a final slash.
+    pub(super) fn of(path: &str) -> Root {
+        Root(if path.ends_with('/') { "../../" } else { "../" })
+    }
+}
+
 /// From where on keys are listed.
 #[derive(Debug, Deserialize)]
 pub(super) struct After {
@@ -62,6 +73,7 @@ pub(super) struct After {
 pub(super) async fn whole(
     State(front): State<Front>,
     Extension(ends): Extension<Ends>,
+    root: Option<Extension<Root>>,
     caller: Caller,
     prefix: Result<Prefix, Problem>,
     Query(after): Query<After>,
@@ -70,7 +82,8 @@ pub(super) async fn whole(
         Ok(()) => said(&front, &caller, prefix?, after).await?,
         Err(_) => ("Not for everybody".to_owned(), locked(ends.here.port())),
     };
-    let [head, middle, end] = &*PARTS;
+    let root = format!("=\"{}", root.map_or("./", |Extension(Root(root))| root));
+    let [head, middle, end] = PARTS.each_ref().map(|part| part.replace("=\"./", &root));
     let page = format!("{head}{title}{middle}{said}{end}");
     Ok(typed(page, "text/html; charset=utf-8", "no-store"))
 }
@@ -113,14 +126,12 @@ async fn said(
 fn locked(port: u16) -> String {
     let mut html = Html::default();
     html.raw("<section id=\"locked\"><h1>This node does not know you.</h1>")
-        .raw("<p>It shows itself to the user who runs it, on its own machine, and to whoever has a token.</p>")
-        .raw("<h2>You can log in to its machine</h2><p>As the user who runs the node, from here: <code>ssh -L ");
+        .raw("<p>Sign in with a token. Only the user who runs the node can do without, in a browser on the ")
+        .raw("node's own machine. A proxy or a tunnel such as <code>ssh -L ");
     html.text(port)
         .raw(":127.0.0.1:")
         .text(port)
-        .raw(" MACHINE</code>. Then open <code>http://127.0.0.1:");
-    html.text(port)
-        .raw("</code> here.</p><h2>You have a token</h2>")
+        .raw(" MACHINE</code> always needs one.</p>")
         .raw("<form id=\"token\" class=\"fields\"><label for=\"secret\">Token</label>")
         .raw(
             "<input id=\"secret\" name=\"secret\" type=\"password\" required autocomplete=\"off\">",

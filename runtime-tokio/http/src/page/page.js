@@ -3,8 +3,10 @@
 
 /** How often the node is asked for news, in milliseconds. */
 const NEWS_EVERY_MS = 3000;
-/** Where the token is kept until the browser's tab is closed. */
-const TOKEN = 'quorate-token';
+/** The path under which the node is served, without the final slash: empty unless a proxy adds one. */
+const ROOT = new URL('..', import.meta.url).pathname.replace(/\/$/, '');
+/** Where the token is kept until the browser's tab is closed. One proxy may serve several nodes. */
+const TOKEN = `quorate-token${ROOT}`;
 
 const now = /** @type {HTMLElement} */ (document.getElementById('now'));
 const live = /** @type {HTMLElement} */ (document.getElementById('live'));
@@ -30,11 +32,14 @@ async function ask(path, request = {}) {
   const headers = new Headers(request.headers);
   const token = sessionStorage.getItem(TOKEN);
   if (token) headers.set('Authorization', `Bearer ${token}`);
-  const answer = await fetch(path, /** @type {RequestInit} */ ({ ...request, headers }));
+  const unknown = request.method ? '; whether the change was made is not known' : '';
+  const answer = await fetch(path, /** @type {RequestInit} */ ({ ...request, headers })).catch(() => {
+    throw new Error(`the node does not answer${unknown}`);
+  });
   if (answer.ok) return answer;
   if (answer.status === 412) throw new Error('somebody has changed it since: look again');
   const problem = await answer.json().catch(() => ({}));
-  throw new Error(problem.detail ?? `the node answered ${answer.status}`);
+  throw new Error(problem.detail ?? `HTTP ${answer.status}${answer.status >= 500 ? unknown : ''}`);
 }
 
 /** Brings the page up to date, and leaves alone what somebody is typing in or has marked. */
@@ -96,7 +101,7 @@ async function put(form) {
   /** @type {Record<string, string>} */
   const headers = fields.has('tag') ? { 'If-Match': `"${text('tag')}"` } : {};
   const store = encodeURIComponent(text('store') || 'main');
-  await ask(`/v1/stores/${store}/key?${key}`, { method: 'PUT', headers, body });
+  await ask(`${ROOT}/v1/stores/${store}/key?${key}`, { method: 'PUT', headers, body });
   form.reset();
 }
 

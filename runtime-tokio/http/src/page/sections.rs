@@ -33,6 +33,7 @@ pub(super) fn all(view: &View) -> (String, String) {
     names(&mut html, view);
     rollouts(&mut html, view);
     mirrors(&mut html, view);
+    backups(&mut html, view);
     (title, html.into_string())
 }
 
@@ -154,7 +155,7 @@ fn stores(html: &mut Html, view: &View) {
     html.raw("</td></tr>");
     for (store, undecided) in &view.further {
         // A name has no letters that mean anything in an address.
-        html.raw("<tr><th scope=\"row\"><a href=\"/stores/").text(&store.name).raw("\">");
+        html.raw("<tr><th scope=\"row\"><a href=\"./stores/").text(&store.name).raw("\">");
         html.text(&store.name).raw("</a> <small>").text(short(&store.store));
         html.raw("</small></th><td class=\"number\">");
         html.text(store.entries.map_or_else(|| "not open here yet".to_owned(), grouped));
@@ -221,12 +222,10 @@ fn choice(html: &mut Html, n: usize, conflict: &Conflict, view: &View) {
 }
 
 fn keys(html: &mut Html, Listed { prefix, items, more }: &Listed) {
-    html.raw(
-        "<section id=\"keys\"><h2>Keys</h2><form class=\"line\" role=\"search\" action=\"/\">",
-    )
-    .raw("<label for=\"prefix\">Begin with</label>")
-    .raw("<input id=\"prefix\" name=\"prefix\" autocomplete=\"off\" autocapitalize=\"off\" ")
-    .raw("spellcheck=\"false\" value=\"");
+    html.raw("<section id=\"keys\"><h2>Keys</h2><form class=\"line\" role=\"search\">")
+        .raw("<label for=\"prefix\">Begin with</label>")
+        .raw("<input id=\"prefix\" name=\"prefix\" autocomplete=\"off\" autocapitalize=\"off\" ")
+        .raw("spellcheck=\"false\" value=\"");
     html.text(String::from_utf8_lossy(prefix))
         .raw("\"><button class=\"plain\">Show</button></form>");
     if items.is_empty() {
@@ -245,7 +244,7 @@ fn keys(html: &mut Html, Listed { prefix, items, more }: &Listed) {
     }
     html.raw("</tbody></table></div>");
     if let Some(last) = items.last().filter(|_| *more) {
-        html.raw("<p><a href=\"/?prefix_hex=").text(hex(prefix)).raw("&amp;after_hex=");
+        html.raw("<p><a href=\"?prefix_hex=").text(hex(prefix)).raw("&amp;after_hex=");
         html.text(hex(&last.key)).raw("#keys\">More keys</a></p>");
     }
     html.raw("</section>");
@@ -348,6 +347,24 @@ fn release(html: &mut Html, view: &View, standing: &RolloutDoc, proposal: &Propo
         html.raw(" <small>").text(clipped(why)).raw("</small>");
     }
     html.raw("</td></tr>");
+}
+
+fn backups(html: &mut Html, view: &View) {
+    let Some(status) = &view.status.backup else { return };
+    html.raw("<section id=\"backups\"><h2>Backups</h2><p>");
+    match &status.last {
+        Some(last) => {
+            html.raw("Latest: ").text(utc(last.created_ms)).raw(", ").text(size(last.bytes));
+            html.raw(", in ").text(&last.location).raw(".");
+        }
+        None => {
+            html.raw("None yet.");
+        }
+    }
+    if let Some(location) = &status.location {
+        html.raw(" Scheduled backups go to ").text(location).raw(".");
+    }
+    html.raw("</p></section>");
 }
 
 fn mirrors(html: &mut Html, view: &View) {

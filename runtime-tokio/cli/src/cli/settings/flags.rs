@@ -24,6 +24,9 @@ pub(in crate::cli) struct Up {
     /// The address for HTTP; port 0 lets the system choose, `off` does without [default: 127.0.0.1:4480]
     #[arg(long, value_name = "ADDR", value_parser = host_and_port_or_off)]
     pub(in crate::cli) http: Option<String>,
+    /// Who needs no token over HTTP: `owner` (the node's user and root, on this machine), or with `token` nobody [default: owner]
+    #[arg(long, value_name = "MODE", value_parser = owner_or_token)]
+    pub(in crate::cli) http_auth: Option<String>,
     /// Encrypt HTTP with this certificate and those that lead to its authority, as PEM
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) http_certificate: Option<PathBuf>,
@@ -60,6 +63,18 @@ pub(in crate::cli) struct Up {
     /// Take part in rollouts, as this file says
     #[arg(long, value_name = "CONFIG")]
     pub(in crate::cli) rollout: Option<PathBuf>,
+    /// Back up on a schedule, to this folder or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "LOCATION")]
+    pub(in crate::cli) backup: Option<String>,
+    /// The time between scheduled backups [default: 1d]
+    #[arg(long, value_name = "TIME")]
+    pub(in crate::cli) backup_every: Option<String>,
+    /// How many scheduled backups to keep, or for how long, as in 30d [default: 14]
+    #[arg(long, value_name = "N|AGE")]
+    pub(in crate::cli) backup_keep: Option<String>,
+    /// Encrypt scheduled backups with the passphrase in this file
+    #[arg(long, value_name = "FILE")]
+    pub(in crate::cli) backup_passphrase_file: Option<PathBuf>,
     #[command(flatten)]
     pub(in crate::cli) config: ConfigFile,
 }
@@ -74,6 +89,13 @@ pub(in crate::cli) fn host_and_port_or_off(text: &str) -> Result<String, String>
 /// Whether `text` is a time, as in 30d.
 pub(in crate::cli) fn age(text: &str) -> Result<String, String> {
     parse_duration(text).map(|_| text.to_owned())
+}
+
+pub(in crate::cli) fn owner_or_token(text: &str) -> Result<String, String> {
+    match text {
+        "owner" | "token" => Ok(text.to_owned()),
+        _ => Err("it must be `owner` or `token`".to_owned()),
+    }
 }
 
 fn log_format(text: &str) -> Result<String, String> {

@@ -1,0 +1,121 @@
+//! Consul's API as its clients use it, and calls through a node.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use serde_json::json;
+
+use super::{Answer, request};
+use crate::process::Place;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn cluster() -> Place {
+    let mut place = Place::new();
+    place.start_with(&["--http", "127.0.0.1:0", "--consul", "127.0.0.1:0"]);
+    place.run(&["cluster", "init"]).ok();
+    place
+}
+
+fn get(place: &Place, path: &str) -> Answer {
+    request(&place.told("consul"), "GET", &format!("/v1/{path}"), &[], "")
+}
+
+fn register(place: &Place, port: u16) {
+    let body = json!({ "port": port, "ttl": "10m", "tags": ["public"] }).to_string();
+    let done = request(&place.http(), "PUT", "/v1/services/web/instances/one", &[], &body);
+    assert_eq!(done.status, 200, "{done:?}");
+}
+
+#[test]
+fn a_watch_on_all_checks_sees_an_instance_move() {
+    let place = cluster();
+    register(&place, 80);
+    for path in ["health/service/Web?tag=PUBLIC&index=&wait=1m30s", "health/service/web?consistent"]
+    {
+        assert_eq!(get(&place, path).json()[0]["Service"]["Port"], 80, "{path}");
+    }
+    assert_eq!(get(&place, "status/leader").json(), place.listens());
+    assert_eq!(get(&place, "catalog/nodes").json()[0]["ID"], place.id);
+    assert_eq!(get(&place, "health/state/critical").json(), json!([]));
+    assert!(get(&place, "kv/a").body.contains("/v1/registry"));
+
+    let before = get(&place, "health/state/any");
+    let path = format!("health/state/any?index={}", before.header("x-consul-index").unwrap());
+    let after = thread::scope(|scope| {
+        let waiting = scope.spawn(|| get(&place, &path));
+        register(&place, 81);
+        waiting.join().unwrap()
+    });
+    assert_ne!(after.json(), before.json(), "Consul's watches skip equal results");
+}
+
+#[tokio::test]
+async fn a_node_without_a_majority_admits_it() {
+    let (place, mut other) = (cluster(), Place::up());
+    place.admit(&other);
+    place.run(&["cluster", "add", &other.id]).ok();
+    register(&place, 80);
+    assert_eq!(get(&place, "catalog/services").header("x-consul-knownleader"), Some("true"));
+    other.kill();
+    thread::scope(|scope| {
+        let consistent = scope.spawn(|| get(&place, "catalog/services?consistent"));
+        let deadline = Instant::now() + PATIENCE;
+        let stale = loop {
+            let answer = get(&place, "catalog/services");
+            if answer.header("x-consul-knownleader") == Some("false") {
+                break answer;
+            }
+            assert!(Instant::now() < deadline, "{answer:?}");
+            thread::sleep(Duration::from_millis(50));
+        };
+        assert_eq!(stale.json(), json!({ "web": ["public"] }));
+        assert_ne!(stale.header("x-consul-lastcontact"), Some("0"));
+        assert_eq!(consistent.join().unwrap().status, 503);
+    });
+}
+
+#[test]
+fn a_call_keeps_its_framing_and_reports_an_unknown_outcome() {
+    let place = cluster();
+    let program = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = program.local_addr().unwrap().port();
+    thread::spawn(move || {
+        for stream in program.incoming() {
+            let (mut stream, mut head) = (BufReader::new(stream.unwrap()), String::new());
+            while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).unwrap() > 0 {}
+            let rest = match head.split(' ').nth(1) {
+                Some("/sized") => "200 OK\r\nContent-Length: 1234\r\nKeep-Alive: timeout=1",
+                Some("/unsized") => "200 OK",
+                Some("/strict") if head.contains("content-length: 0") => "204 No Content",
+                _ => continue,
+            };
+            write!(stream.get_mut(), "HTTP/1.0 {rest}\r\n\r\n").unwrap();
+        }
+    });
+    let file = place.data.join("shop.toml");
+    let text = format!(
+        "name = \"shop\"\nrun = [\"sleep\", \"1000\"]\nservice.cart = {{ port = {port} }}\n"
+    );
+    fs::write(&file, text).unwrap();
+    place.run(&["app", "apply", file.to_str().unwrap()]).ok();
+    let call = |method: &str, path: &str| {
+        let headers = ["Quorate-Timeout: 60s", "Quorate-Leader: shop"];
+        request(&place.http(), method, &format!("/v1/call/{path}"), &headers, "")
+    };
+    let sized = call("HEAD", "cart/sized");
+    assert!(sized.head.starts_with("http/1.1 200"), "{sized:?}");
+    assert_eq!((sized.header("content-length"), sized.header("keep-alive")), (Some("1234"), None));
+    assert_eq!(call("HEAD", "cart/unsized").header("content-length"), None);
+    assert_eq!(call("POST", "cart/strict").status, 204);
+    assert_eq!(call("POST", "cart/crash").json()["outcome"], "unknown");
+
+    register(&place, port);
+    let registered = call("GET", "web/sized");
+    assert!(
+        registered.status == 404 && registered.body.contains("service register"),
+        "{registered:?}"
+    );
+}
