@@ -21,6 +21,9 @@
 //! together with it, and another one promoted. Who is not reached is not waited for longer than a moment. What was silent may be lost
 //! itself, and then nobody would run the program.
 //!
+//! **What "nothing is lost" rests on.** The owner's nodes [prove](proof) what they have, a [standby] reports only what was proven,
+//! and a [promotion] is lossless only by a handover with that proof.
+//!
 //! **Called off or claimed** is decided in the entry of the zone that wants it, so it is one of the two. The owner may hear of the
 //! one and then, late, of what was before. So what a zone says is [numbered](Said::turn), and the owner starts again only
 //! by what was said after it began to give.
@@ -39,8 +42,12 @@ use quorate_machine::Time;
 use serde::{Deserialize, Serialize};
 
 use crate::words::{Id, Name, Wrong, as_text};
+use promotion::Evidence;
 use witness::Witness;
 
+pub mod promotion;
+pub mod proof;
+pub mod standby;
 pub mod witness;
 
 /// The most zones that know an application.
@@ -138,6 +145,9 @@ pub struct Zone {
     /// Somebody had stopped the program when the owner last asked for a lease. A zone that is elected leaves it so.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub is_stopped_there: bool,
+    /// What this zone's promotions rest on.
+    #[serde(default, skip_serializing_if = "Evidence::is_empty")]
+    pub evidence: Evidence,
 }
 
 /// What a zone says to another.
@@ -173,6 +183,7 @@ impl Zone {
             witness: None,
             elected: None,
             is_stopped_there: false,
+            evidence: Evidence::default(),
         }
     }
 
@@ -366,12 +377,12 @@ pub struct Followed {
     /// What the owner has ended with, in order to give it: all of that is here.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub given: Option<Wish>,
-    /// When the owner was there last with nothing that is not here, in milliseconds since 1970 by this node's clock.
+    /// The copy has every commit acknowledged before this time, in milliseconds since 1970 by this node's clock. 0 if unknown.
     pub at_ms: u64,
-    /// Since when the owner is silent, if it is.
+    /// Since when the owner has confirmed nothing, if that is more than a few seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub silent_ms: Option<u64>,
-    /// When it was stopped in order before it fell silent, if it was. What it had then is here.
+    /// When the owner announced a clean shutdown before it fell silent. A hint only: it may have run again since.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub left_ms: Option<u64>,
     /// What is wrong, and what helps.
@@ -380,6 +391,12 @@ pub struct Followed {
     /// Where the newest database is that was set aside here.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub aside: String,
+    /// The reporting node requires [`proof`]. Nodes of earlier versions do not.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub checks_proof: bool,
+    /// The owner's node that was copied last runs an earlier version, and gives no proof.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub unconfirmed: bool,
 }
 
 impl Followed {

@@ -3,33 +3,30 @@
 use std::time::Duration;
 
 use quorate_app_host::registry::Registry;
-use quorate_app_host::zones::{Pass, VOID_TICKET};
+use quorate_app_host::zones::Pass;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{App, View};
 use quorate_core::apps::words::{Mode, Name};
 use quorate_core::apps::zone::witness::Terms;
-use quorate_core::apps::zone::{Followed, Wish, Zone, ZoneId};
-use quorate_core::machine::NodeId;
-use quorate_runtime_tokio::host::{secret, wall};
+use quorate_core::apps::zone::{Zone, ZoneId};
+use quorate_runtime_tokio::host::secret;
 use quorate_runtime_tokio::node::cluster::{ClusterError, Error};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::hosted::{Hosted, Replies, send};
-use super::protocol::zone::{PromoteDoc, ZoneAnswer, ZoneAsk};
+use super::protocol::zone::{ZoneAnswer, ZoneAsk};
 use super::protocol::{Code, Failure, Reply};
 use super::refusals::failure;
 use standing::document;
+pub(super) use standing::examine;
 
+mod promote;
 mod standing;
 
 /// Each question to the cluster is answered within so long.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// A change that others' changes come in between is tried again so often.
 const TRIES: usize = 5;
-/// Another zone has so long to give an application, beside the time that its program may take to end.
-const GIVES_WITHIN: Duration = Duration::from_secs(60);
-/// A zone that has been silent for so long is not asked once more: it may answer, and be unable to give anything.
-const SURELY_SILENT_MS: u64 = 30_000;
 /// An owner has so long to take up a witness, beside two renewals of its lease.
 const WATCHES_WITHIN: Duration = Duration::from_secs(20);
 /// So often it is looked whether it has.
@@ -116,7 +113,15 @@ impl Zones<'_> {
             })
             .await?;
         let zone = app.zone.expect("it has one by now");
-        let gates = self.apps()?.gates(&self.view(name).await?).await;
+        // In a cluster that was founded a moment ago, this node may not have announced itself yet.
+        let until = Instant::now() + TIMEOUT;
+        let gates = loop {
+            let gates = self.apps()?.gates(&self.view(name).await?).await;
+            if !gates.is_empty() || Instant::now() >= until {
+                break gates;
+            }
+            sleep(LOOK).await;
+        };
         if gates.is_empty() {
             return Err(refused(
                 "no node of this cluster runs applications: start one with `quorate up --apps`",
@@ -224,6 +229,10 @@ impl Zones<'_> {
     async fn part(&self, name: &Name) -> Result<(), Failure> {
         let part = |app: &mut App| match &app.zone {
             None => Err(alone(name)),
+            // Parting would start the program here, beside the other zone's.
+            Some(zone) if zone.gives.is_some() => Err(refused(format!(
+                "`{name}` is being handed over to another zone, which may have started it: wait for that, or take it back first with `quorate zone promote {name}`"
+            ))),
             Some(zone) if zone.owns() => {
                 app.zone = None;
                 Ok(())
@@ -261,174 +270,6 @@ impl Zones<'_> {
             Some(name) if view.app(name).is_none() => Err(missing(name)),
             _ => Ok(()),
         }
-    }
-
-    async fn promote(&self, name: &Name, yes: bool, lossless: bool) -> Result<(), Failure> {
-        let view = self.view(name).await?;
-        let app = view.app(name).ok_or_else(|| missing(name))?;
-        let zone = app.zone.as_ref().ok_or_else(|| alone(name))?;
-        if zone.is_witness() {
-            return Err(only_witness(name));
-        }
-        if zone.runs() && self.lease(name).is_none_or(|left| !left.is_zero()) {
-            return Err(refused(format!(
-                "`{name}` is this zone's already: `quorate app status {name}` says how it goes"
-            )));
-        }
-        let best = view.furthest(name).map(|(node, followed)| (node, followed.clone()));
-        let how = match &best {
-            _ if zone.runs() => "kept",
-            _ if zone.owns() => "taken_back",
-            None => {
-                let message = format!(
-                    "no node here has a whole copy of its databases yet: `quorate zone status {name}` says how far they are. If the other zone is lost for good, `quorate app remove {name}` and applying it anew goes on with the files that are here"
-                );
-                return Err(refused(message));
-            }
-            Some((_, followed)) if followed.why == VOID_TICKET => {
-                let message = format!(
-                    "the other zone has parted from this one, and goes on with `{name}`. To follow it again, `quorate app remove {name}` and take a new ticket"
-                );
-                return Err(refused(message));
-            }
-            Some((_, followed)) if self.is_there(name, zone, followed).await => "moved",
-            Some(_) => "taken",
-        };
-        if !yes {
-            let followed = best.as_ref().filter(|_| how == "taken").map(|(_, followed)| followed);
-            return self
-                .send(ZoneAnswer::Promotes(PromoteDoc {
-                    name: name.to_string(),
-                    how: how.to_owned(),
-                    at_ms: followed.map(|followed| followed.at_ms),
-                    silent_ms: followed.and_then(|followed| followed.silent_ms),
-                    left_ms: followed.and_then(|followed| followed.left_ms),
-                    changes: followed.map_or(0, |followed| followed.reach().1),
-                }))
-                .await;
-        }
-        match (how, best) {
-            ("taken", Some((_, followed))) if lossless && followed.left_ms.is_none() => {
-                let message = format!(
-                    "nothing was done: the other zone does not answer now, so that commits may be lost. `quorate zone status {name}` says more"
-                );
-                return Err(refused(message));
-            }
-            ("taken", Some((node, followed))) => self.take(name, node, &followed).await?,
-            ("kept", _) if lossless => {
-                return Err(refused(
-                    "nothing was done: another zone may have been elected, and what one of the two commits would be lost",
-                ));
-            }
-            ("moved", _) => self.ask_for_it(name, app).await?,
-            _ => {
-                let take_back = |app: &mut App| {
-                    if let Some(zone) = app.zone.as_mut().filter(|zone| zone.owns()) {
-                        zone.take_back();
-                    }
-                    Ok(())
-                };
-                drop(self.change(name, take_back).await?);
-            }
-        }
-        self.done(name, "promoted").await
-    }
-
-    /// Whether the owner can give the application. A machine that was busy for some seconds takes it for silent, and what it
-    /// has committed would be lost: so it is asked once more.
-    async fn is_there(&self, name: &Name, zone: &Zone, followed: &Followed) -> bool {
-        let Some(since) = followed.silent_ms else { return true };
-        let gates = zone.gates.get(&zone.claim.zone).cloned().unwrap_or_default();
-        if wall().0.saturating_sub(since) > SURELY_SILENT_MS || gates.is_empty() {
-            return false;
-        }
-        let (app, secret) = (name.clone(), zone.secret.clone());
-        let pass = Pass { app, secret, zone: zone.claim.zone, gates };
-        match self.apps() {
-            Ok(apps) => matches!(timeout(TIMEOUT, apps.meet(&pass)).await, Ok(Ok(_))),
-            Err(_) => false,
-        }
-    }
-
-    /// The owner is silent: this zone goes on with what a node has.
-    async fn take(&self, name: &Name, node: NodeId, followed: &Followed) -> Result<(), Failure> {
-        let failed = |error: ClusterError| self.failed(name, &error);
-        for last in (0..TRIES).rev() {
-            let read = self.registry.app(name).await.map_err(failed)?;
-            let (Some(mut app), previous, _) = read else { return Err(missing(name)) };
-            let zone = app.zone.as_mut().ok_or_else(|| alone(name))?;
-            if zone.owns() {
-                return Ok(());
-            }
-            zone.take(followed.sums());
-            app.stopped = false;
-            match self.registry.take(&app, previous, node).await {
-                Ok(()) => return Ok(()),
-                Err(error) if last == 0 => return Err(failed(error)),
-                Err(_) => {}
-            }
-        }
-        unreachable!("the last try returns")
-    }
-
-    /// The owner is there: its program ends, and this zone goes on once it has all that it did.
-    async fn ask_for_it(&self, name: &Name, app: &App) -> Result<(), Failure> {
-        let want = |app: &mut App| {
-            if let Some(zone) = app.zone.as_mut().filter(|zone| !zone.owns()) {
-                zone.want();
-            }
-            Ok(())
-        };
-        let asked = self.change(name, want).await?;
-        let wish = asked.zone.as_ref().and_then(Zone::wish);
-        let patience = GIVES_WITHIN + Duration::from_millis(app.definition.stop_within.0);
-        let until = Instant::now() + patience;
-        let why = loop {
-            let view = self.view(name).await?;
-            match view.app(name).and_then(|app| app.zone.as_ref()) {
-                Some(zone) if zone.elected.is_some() => return self.is_elected(name, wish).await,
-                Some(zone) if zone.owns() => return Ok(()),
-                Some(zone) if zone.wish() == wish => {
-                    let copy = view.furthest(name).map(|(_, followed)| followed);
-                    if let Some(followed) = copy
-                        && !self.is_there(name, zone, followed).await
-                    {
-                        break "the other zone has fallen silent before it had given it";
-                    }
-                }
-                _ => break "somebody has called it off, or another zone has it",
-            }
-            if Instant::now() >= until {
-                break "the other zone has not given it in time, and goes on with it";
-            }
-            sleep(LOOK).await;
-        };
-        if self.call_off(name, wish).await?.zone.is_some_and(|zone| zone.owns()) {
-            return Ok(());
-        }
-        let message = format!(
-            "{why}: `quorate zone status {name}` says more; once that zone is silent, this one can be promoted without it"
-        );
-        Err(Failure::new(Code::TimedOut, message))
-    }
-
-    /// The owner was lost before it had given the application. That this zone will have it all the same is no move without a loss.
-    async fn is_elected(&self, name: &Name, wish: Option<Wish>) -> Result<(), Failure> {
-        self.call_off(name, wish).await?;
-        let message = format!(
-            "the other zone fell silent before it had given `{name}`. The witness has elected this one, which goes on without the last commits: `quorate zone status {name}` says how far its copy reaches"
-        );
-        Err(Failure::new(Code::TimedOut, message))
-    }
-
-    async fn call_off(&self, name: &Name, wish: Option<Wish>) -> Result<App, Failure> {
-        let call_off = |app: &mut App| {
-            if let Some(zone) = app.zone.as_mut().filter(|zone| zone.wish() == wish) {
-                zone.call_off();
-            }
-            Ok(())
-        };
-        self.change(name, call_off).await
     }
 }
 

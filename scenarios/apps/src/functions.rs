@@ -19,6 +19,7 @@ use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, scenarios};
 use serde::{Deserialize, Serialize};
 
 use crate::databases::alone;
+use crate::zones::switchover;
 
 pub(crate) static OF_APPS: [Named; 7] = scenarios! { "apps", Functions;
     app_definitions "definitions with every option, at its limits and beyond, are read or refused as the guide says" ["read", "refused"];
@@ -34,8 +35,9 @@ pub(crate) static OF_DATABASES: [Named; 1] = scenarios! { "database", Functions;
     database_alone "one copy, whose peers, host and registry say all that they could, with changes of every size" *alone::MARKS;
 };
 
-pub(crate) static OF_ZONES: [Named; 1] = scenarios! { "zones", Functions;
+pub(crate) static OF_ZONES: [Named; 2] = scenarios! { "zones", Functions;
     zone_claims "one zone hears, is asked and is told anything, in any state, up to its limits" *claims::MARKS;
+    zone_switchover "two zones of three nodes copy step by step and are promoted with --lossless, while nodes crash, leave and lose their majority" *switchover::MARKS;
 };
 
 pub(crate) static OF_EVENTS: [Named; 1] = scenarios! { "events", Functions;
@@ -57,6 +59,7 @@ pub(crate) enum Case {
     Records(u64),
     Copy(u64),
     Claims(u64),
+    Switchover(u64),
 }
 
 /// A node that does nothing else.
@@ -92,6 +95,7 @@ impl System for Functions {
             Case::Holding(seed) => holding::judge(&mut rng(seed), &mark),
             Case::Records(seed) => records::judge(&mut rng(seed), &mark),
             Case::Copy(seed) => return alone::judge(&mut rng(seed), &mark),
+            Case::Switchover(seed) => switchover::judge(&mut rng(seed), &mark),
             Case::Claims(seed) => claims::judge(&mut rng(seed), &mark),
         };
         if let Err(wrong) = judged {
@@ -163,4 +167,8 @@ fn database_alone(seed: u64) -> (Functions, Plan<Case>) {
 
 fn zone_claims(seed: u64) -> (Functions, Plan<Case>) {
     cases(seed, &[Case::Claims], 100)
+}
+
+fn zone_switchover(seed: u64) -> (Functions, Plan<Case>) {
+    cases(seed, &[Case::Switchover], 4)
 }

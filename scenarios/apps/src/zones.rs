@@ -13,6 +13,7 @@
 mod plans;
 mod reference;
 pub(crate) mod rest;
+pub(crate) mod switchover;
 
 use std::collections::{BTreeMap, BTreeSet};
 

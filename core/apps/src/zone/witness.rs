@@ -27,7 +27,8 @@
 //!
 //! **No time is written down or sent**, only lengths of it: a zone is many nodes, whose clocks have nothing in common, and any of them
 //! may answer. What a zone has promised is in its registry, which is read anew for each answer. What a node has timed ([`Vigil`]) begins
-//! again when it starts, which only makes it wait longer.
+//! again when it starts, which only makes it wait longer. A node that the owner does not reach learns from a counter in the registry
+//! that other nodes of its zone still renew the lease.
 //!
 //! Leases are those of Gray and Cheriton (1989), and a voter without data is the witness of Pâris (1986). **Where we depart** from
 //! giving a vote only once one's own last lease is over, as in Raft's leader leases: that is twice as quick, but needs one clock
@@ -49,6 +50,8 @@ pub const TTL: [Span; 2] = [Span(5_000), Span(3_600_000)];
 const LEASE_PERCENT: u64 = 90;
 /// So often in a lease's time it is renewed.
 const RENEWALS: u64 = 10;
+/// A zone's registry records this many renewals in a lease's time, at most.
+const SHARED_RENEWALS: u64 = 3;
 
 /// What a witness goes by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -218,6 +221,8 @@ pub struct Vigil {
     /// Since when it is known that this zone is elected.
     elected: Option<(Claim, Time)>,
     lease: Option<Time>,
+    /// The zone's count of renewals, and when this node first saw that value.
+    renewals: (u64, Time),
 }
 
 /// What a zone that is not the owner has to do.
@@ -233,7 +238,7 @@ impl Vigil {
     /// That of a node that has just begun to look.
     #[must_use]
     pub fn new(now: Time) -> Vigil {
-        Vigil { asked: now, copied: None, elected: None, lease: None }
+        Vigil { asked: now, copied: None, elected: None, lease: None, renewals: (0, now) }
     }
 
     /// Whether what is asked is granted. `zone` is as the registry has it now, and what changes in it is written before anybody is
@@ -253,6 +258,30 @@ impl Vigil {
                 let may = witness.terms.allow(self.silent_ms(now), *behind_ms);
                 zone.elects(said, *witness, may || bug!(witnesses_elect_whoever_asks))
             }
+        }
+    }
+
+    /// Takes up renewals that other nodes of this zone have granted. Called before [`Vigil::answer`] and [`Vigil::due`]: otherwise
+    /// a node that alone is cut off from the owner would replace it, and take the whole time of the cut for its silence.
+    pub fn observe(&mut self, zone: &Zone, now: Time) {
+        let Some(witness) = zone.witness.filter(|_| zone.evidence.renewals != self.renewals.0)
+        else {
+            return;
+        };
+        self.renewals = (zone.evidence.renewals, now);
+        // A node that is asked itself knows the exact time.
+        if self.silent_ms(now) > 2 * witness.terms.renewal_ms() {
+            self.asked = now;
+        }
+    }
+
+    /// Records a renewal that this node has just granted for the other nodes of its zone, unless one was recorded recently.
+    pub fn share(&self, zone: &mut Zone, now: Time) {
+        let is_due = |witness: Witness| {
+            self.renewals.1.after_ms(witness.terms.ttl.0 / SHARED_RENEWALS) <= now
+        };
+        if zone.witness.is_some_and(is_due) {
+            zone.evidence.renewals += 1;
         }
     }
 

@@ -13,6 +13,7 @@ use std::fs::{self, File};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
+use quorate_core::apps::zone::standby::LocalFile;
 use quorate_core::replication::Position;
 use quorate_database::{Pages, Replica};
 use tracing::warn;
@@ -75,9 +76,10 @@ impl CopiedFile {
         Ok(file)
     }
 
-    /// The number of its last change, and the checksum of its pages; nothing while it may be anything.
-    pub(super) fn stand(&self) -> Option<(u64, u64)> {
-        (!self.is_own && self.changes > 0).then(|| (self.changes, self.replica.checksum()))
+    /// What the file holds, and whether it is a copy.
+    pub(super) fn state(&self) -> LocalFile {
+        let changes = (!self.is_own && self.changes > 0).then_some(self.changes);
+        LocalFile { changes, checksum: self.replica.checksum() }
     }
 
     /// The folder beside it, and the file.

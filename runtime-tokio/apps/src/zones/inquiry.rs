@@ -8,8 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::Desk;
-use super::follower::say_to;
-use super::speech::Answer;
+use super::owner::exchange_claims;
 use crate::RETRY;
 
 impl Desk {
@@ -51,9 +50,8 @@ impl Desk {
 
     async fn answer_of(&self, name: &Name, zone: &Zone, gate: &Gate) -> Said {
         loop {
-            let said = say_to(self, name, zone, gate, zone.says(Vec::new()), None).await;
-            if let Ok(Answer::Said { said, .. }) = said {
-                return *said;
+            if let Some(said) = exchange_claims(&self.streams, name, zone, gate, Vec::new()).await {
+                return said;
             }
             // This node's network may have begun a moment ago.
             sleep(RETRY).await;

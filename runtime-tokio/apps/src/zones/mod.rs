@@ -1,9 +1,11 @@
 //! Zones on this node ([`quorate_core::apps::zone`]): it tells other clusters whose an application is, hears it from them, and copies
 //! the databases of those that are another's.
 //!
+//! - `copies`: the copied files of one application, and the report about them.
 //! - `file`: a database that is copied, at the place where the program would have it.
 //! - `follower`: brings what the owner has.
 //! - `inquiry`: whose it is by now, where this node was away.
+//! - `owner`: finds a node of the owner that can prove what it has.
 //! - `parting`: what a node that stops in order leaves to those who follow.
 //! - `server`: answers other zones.
 //! - `speech`: what they say to each other, on streams of their own.
@@ -11,9 +13,11 @@
 //!
 //! Two nodes of a zone follow, the first of the application's table that are there. Each has a copy of its own, so one may be lost.
 
+mod copies;
 mod file;
 mod follower;
 mod inquiry;
+mod owner;
 mod parting;
 mod server;
 mod speech;
@@ -36,6 +40,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::databases::{Database, House};
 use crate::presence::Notes;
 use crate::registry::Registry;
+pub use owner::STOPPED_THERE;
 use parting::Parting;
 pub use speech::{Met, Pass, VOID_TICKET};
 pub(crate) use witness::Vigils;

@@ -41,6 +41,11 @@ impl Parting {
         self.left.borrow().contains(app)
     }
 
+    /// Waits until this node leaves an application.
+    pub(super) async fn until_leaves(&self, app: &Name) {
+        let _ = self.left.subscribe().wait_for(|left| left.contains(app)).await;
+    }
+
     /// A node of another zone has asked for more, or was told that there is no more.
     pub(super) fn follows(&self, app: &Name, node: NodeId, told: bool) {
         self.followers.send_modify(|all| {

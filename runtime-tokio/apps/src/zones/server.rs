@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use quorate_core::apps::record::{App, Key};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::record::{App, Key, Synced, View};
+use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::zone::proof::{Attestation, InSyncSet, MajorityRead, Positions};
 use quorate_core::apps::zone::{Said, Zone};
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
-use quorate_runtime_tokio::node::cluster::{ClusterError, Read};
+use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, List, Read};
 use quorate_runtime_tokio::streams::Stream;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -17,7 +18,7 @@ use tracing::debug;
 
 use super::Desk;
 use super::speech::{
-    Answer, MAX_WORD_BYTES, Met, PATIENCE, Question, ROOM, Rests, Stands, VOID_TICKET, What,
+    Answer, MAX_WORD_BYTES, Met, PATIENCE, Question, ROOM, Rests, Trailer, VOID_TICKET, What,
 };
 use crate::databases::Database;
 use crate::spoken::{hear, say};
@@ -28,6 +29,8 @@ const MAX_ASKING: usize = 64;
 const NEWS: Duration = Duration::from_secs(1);
 /// which is looked at this often.
 const LOOK: Duration = Duration::from_millis(50);
+/// A node whose majority does not answer within this time refuses, so that the asker tries another.
+const CONFIRM: Duration = Duration::from_secs(2);
 /// Sending what another zone lacks may take so long.
 const PAGES: Duration = Duration::from_secs(3_600);
 
@@ -67,17 +70,22 @@ async fn answer(
     let answer = match question.what {
         What::Meet => Answer::Met(Met::new(zone.says(Vec::new()), &app.definition)),
         What::Said(said, has) => {
-            let follows = has.is_some();
-            if follows {
+            if has.is_some() {
                 desk.parting.follows(name, peer, false);
             }
-            let answered = answered(desk, databases, name, (&zone, &said), has.clone()).await;
-            if let Ok(Answer::Said { rests: Some(Rests::Leaves), stands, .. }) = &answered
-                && follows
-            {
-                desk.parting.follows(name, peer, *stands == has);
+            let poll = Poll { desk, databases, name, said: &said, has: has.as_ref() };
+            match poll.answer(app, &zone).await {
+                Ok((answer, trailer)) => {
+                    let sent = say(&mut stream, &[(&answer, trailer)]).await;
+                    if let Answer::Said { rests: Some(Rests::Leaves), stands, .. } = answer
+                        && has.is_some()
+                    {
+                        desk.parting.follows(name, peer, stands == has);
+                    }
+                    return sent;
+                }
+                Err(why) => Answer::Refused(why),
             }
-            answered.unwrap_or_else(Answer::Refused)
         }
         What::Vote(said, ask, _) => {
             desk.vote(name, &said, &ask).await.unwrap_or_else(Answer::Refused)
@@ -125,71 +133,112 @@ async fn is_unknown(desk: &Desk, question: &Question) -> bool {
     }
 }
 
-async fn answered(
-    desk: &Desk,
-    databases: &Databases,
-    name: &Name,
-    (zone, said): (&Zone, &Said),
-    has: Option<Stands>,
-) -> Result<Answer, String> {
-    let mut zone = desk.hear(name, zone, said).await?;
-    let until = Instant::now() + NEWS;
-    loop {
-        // First of all: what stands there afterwards is all that the program did.
-        let given = match zone.gives {
-            Some(_) => {
-                zone.has_given(has_ended(desk, name).await.map_err(|error| error.to_string())?)
+/// A question about this zone's state and its databases.
+struct Poll<'a> {
+    desk: &'a Desk,
+    databases: &'a Databases,
+    name: &'a Name,
+    said: &'a Said,
+    /// What the asker has, if it copies the databases.
+    has: Option<&'a Positions>,
+}
+
+impl Poll<'_> {
+    /// Answers once there is something new to copy, or after a moment.
+    async fn answer(&self, mut app: App, zone: &Zone) -> Result<(Answer, Trailer), String> {
+        let Poll { desk, name, .. } = *self;
+        let mut zone = desk.hear(name, zone, self.said).await?;
+        let until = Instant::now() + NEWS;
+        loop {
+            let local = self.positions(&app).await.filter(|_| zone.owns());
+            if desk.parting.leaves(name) {
+                return Ok(unconfirmed(&zone, local, Some(Rests::Leaves)));
             }
-            None => None,
-        };
-        // What another one is given is nothing to whoever asks.
-        let given = given.filter(|wish| wish.claim.zone == said.zone);
-        let stands = match zone.owns() {
-            true => stands(databases, name).await,
-            false => None,
-        };
-        let leaves = desk.parting.leaves(name);
-        let waits = zone.owns() && has.is_some() && (stands == has || stands.is_none()) && !leaves;
-        if !waits || given.is_some() || Instant::now() >= until {
-            let said = Box::new(zone.says(Vec::new()));
-            let rests = match leaves {
-                true => Some(Rests::Leaves),
-                // Without a majority it could not be given either.
-                false if zone.owns() && stands.is_none() && has.is_some() => {
-                    let read = desk.registry().app(name).await;
-                    let (app, ..) = read.map_err(|error| error.to_string())?;
-                    app.filter(|app| app.stopped).map(|_| Rests::Stopped)
+            let has_news = self.has.is_none() || (local.is_some() && local.as_ref() != self.has);
+            let is_due = has_news || !zone.owns() || Instant::now() >= until;
+            if is_due || (zone.gives.is_some() && local.is_some()) {
+                let confirmed = tokio::select! {
+                    confirmed = self.confirm(&zone) => confirmed,
+                    // The last node to stop has no majority, and little time to pass on what it has.
+                    () = desk.parting.until_leaves(name) => continue,
+                };
+                match confirmed {
+                    Ok((Answer::Said { stands: Some(_), given: None, .. }, _)) if !is_due => {}
+                    Ok(answer) => return Ok(answer),
+                    // A higher claim is a fact, whoever passes it on.
+                    Err(_) if zone.claim > self.said.claim => {
+                        return Ok(unconfirmed(&zone, None, None));
+                    }
+                    Err(why) => return Err(why),
                 }
-                false => None,
-            };
-            return Ok(Answer::Said { said, stands, given, rests });
+            }
+            sleep(LOOK).await;
+            let read = desk.registry().heard_app(name).await.map_err(|error| error.to_string())?;
+            app = read.unwrap_or(app);
+            zone = app.zone.clone().unwrap_or(zone);
         }
-        sleep(LOOK).await;
-        let read = desk.registry().heard_app(name).await.map_err(|error| error.to_string())?;
-        if let Some(now) = read.and_then(|app| app.zone) {
-            zone = now;
+    }
+
+    /// Builds an answer in the order that [`quorate_core::apps::zone::proof`] requires.
+    async fn confirm(&self, known: &Zone) -> Result<(Answer, Trailer), String> {
+        let Poll { desk, name, .. } = *self;
+        let cluster = desk.house.node.cluster().with_timeout(CONFIRM);
+        let no_majority = |error| format!("this node of the zone has no majority ({error})");
+        let mut unlocked = None;
+        if known.gives.is_some() {
+            let lock = cluster.name(Key::App(name.clone()).text(), Read::Linearizable).await;
+            let is_free = lock.map_err(no_majority)?.is_none_or(|lock| lock.holder.is_none());
+            unlocked = known.gives.filter(|_| is_free);
         }
+        let view = read_app(&cluster, name).await.map_err(no_majority)?;
+        let app = view.app(name).ok_or(VOID_TICKET)?;
+        let zone = app.zone.clone().filter(|zone| zone.secret == known.secret);
+        let in_sync = |database: &Name| {
+            let Synced { primary, members, .. } = view.synced(name, database)?.clone();
+            let primary_is_open = view.copies(name, database).any(|(node, _)| node == primary.0);
+            Some(InSyncSet { primary, members, primary_is_open })
+        };
+        let read = MajorityRead {
+            zone: zone.ok_or(VOID_TICKET)?,
+            databases: app.definition.database.keys().map(|it| (it.clone(), in_sync(it))).collect(),
+            is_at_work: view.reports(name).any(|(_, report)| report.is_at_work()),
+        };
+        let local = self.positions(app).await;
+        let Attestation { positions: stands, given, in_sync } =
+            read.attest(Id(desk.house.node.id()), self.said.zone, unlocked, local);
+        let rests = (stands.is_none() && app.rests() && read.zone.owns()).then_some(Rests::Stopped);
+        let said = Box::new(read.zone.says(Vec::new()));
+        Ok((Answer::Said { said, stands, given, rests }, Trailer { is_confirmed: true, in_sync }))
+    }
+
+    /// The positions of this node's replicas, if it believes all of them to be in sync.
+    async fn positions(&self, app: &App) -> Option<Positions> {
+        let mut positions = Positions::new();
+        if !app.definition.database.is_empty() {
+            let all = self.databases.borrow().get(self.name).cloned()?;
+            for database in all {
+                positions.insert(database.name().clone(), database.stands().await?);
+            }
+        }
+        Some(positions)
     }
 }
 
-/// Whether nothing of the program is left on any node, and none may begin: whoever wins its name from now on reads that it must
-/// not.
-async fn has_ended(desk: &Desk, name: &Name) -> Result<bool, ClusterError> {
-    let view = desk.registry().view().await?;
-    if view.app(name).is_none_or(App::runs) || view.reports(name).any(|(_, it)| it.is_at_work()) {
-        return Ok(false);
-    }
-    let held =
-        desk.house.node.cluster().name(Key::App(name.clone()).text(), Read::Linearizable).await?;
-    Ok(held.is_none_or(|name| name.holder.is_none()))
+fn unconfirmed(zone: &Zone, stands: Option<Positions>, rests: Option<Rests>) -> (Answer, Trailer) {
+    let said = Box::new(zone.says(Vec::new()));
+    (Answer::Said { said, stands, given: None, rests }, Trailer::default())
 }
 
-/// How far the databases here are, if this node has every commit that the program was told of.
-async fn stands(databases: &Databases, name: &Name) -> Option<Stands> {
-    let all = databases.borrow().get(name).cloned()?;
-    let mut stands = Stands::new();
-    for database in all {
-        stands.insert(database.name().clone(), database.stands().await?);
+/// Reads the keys of one application from a majority.
+async fn read_app(cluster: &Cluster, name: &Name) -> Result<View, ClusterError> {
+    let mut list = List { prefix: Key::App(name.clone()).text().into(), ..List::default() };
+    let mut view = View::default();
+    loop {
+        let page = cluster.list(list.clone(), Read::Linearizable).await?;
+        page.items.iter().for_each(|item| view.take(&item.key, Some(&item.value[..])));
+        list.after = page.items.last().map(|item| item.key.clone());
+        if !page.more || list.after.is_none() {
+            return Ok(view);
+        }
     }
-    Some(stands)
 }

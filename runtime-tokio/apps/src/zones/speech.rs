@@ -1,20 +1,22 @@
 //! What zones say to each other: a question and its answer, on a stream to a room of the other node. Whoever asks shows the secret
 //! that zones share; which node it is makes no difference, since they are in no mesh together.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::zone::proof::Positions;
 use quorate_core::apps::zone::witness::Ask;
 use quorate_core::apps::zone::{Gate, Said, Wish, ZoneId};
 use quorate_core::ticket::{from_text, letters, to_text};
 use quorate_runtime_tokio::streams::{Stream, Streams};
 use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
-use crate::spoken::{hear, say};
+use crate::spoken::say;
 
 /// What a zone is told by one that has parted from it.
 pub const VOID_TICKET: &str = "the ticket is not good any more, or not for this cluster";
@@ -26,9 +28,6 @@ pub(super) const MAX_WORD_BYTES: usize = 1 << 20;
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 /// What the text of a [`Pass`] begins with.
 const PREFIX: &str = "quoratezone1";
-
-/// Each database by the number of its last change and the checksum of its pages.
-pub(super) type Stands = BTreeMap<Name, (u64, u64)>;
 
 /// What is asked.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -43,7 +42,7 @@ pub(super) enum What {
     /// Which application it is.
     Meet,
     /// Hear what this zone says, and answer. Who copies databases says how far they are, and waits a moment for more.
-    Said(Box<Said>, Option<Stands>),
+    Said(Box<Said>, Option<Positions>),
     /// The pages of a database. They follow in both directions, as between copies.
     Pages(Name),
     /// Hear what this zone says, and grant this or not, if you are that zone.
@@ -59,7 +58,7 @@ pub(super) enum Answer {
     Said {
         said: Box<Said>,
         /// What this node has, if the application is this zone's and the node has all of it.
-        stands: Option<Stands>,
+        stands: Option<Positions>,
         /// For whom the program has ended: what stands there is all that it did.
         given: Option<Wish>,
         /// Why the program does not run there, though nothing is wrong.
@@ -72,6 +71,15 @@ pub(super) enum Answer {
     },
     /// The zone that was asked for its vote does not know the application any more.
     Unknown,
+}
+
+/// Follows an [`Answer::Said`] in the same frame. Earlier versions ignore it, and send none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Trailer {
+    /// The answer rests on a read from the node's majority.
+    pub(super) is_confirmed: bool,
+    /// See [`quorate_core::apps::zone::proof::Attestation::in_sync`].
+    pub(super) in_sync: BTreeSet<Id>,
 }
 
 /// Why a program does not run where it is at home.
@@ -164,12 +172,51 @@ pub(super) async fn ask(
     gate: &Gate,
     question: &Question,
 ) -> io::Result<(Answer, Stream)> {
+    exchange(streams, gate, question).await.map(|(answer, _, stream)| (answer, stream))
+}
+
+/// Like [`ask`], and also returns the answer's trailer.
+pub(super) async fn exchange(
+    streams: &Streams,
+    gate: &Gate,
+    question: &Question,
+) -> io::Result<(Answer, Option<Trailer>, Stream)> {
     let room = format!("{}/{ROOM}", gate.address);
     let asked = async {
         let mut stream = streams.open(&room, gate.node.0).await?;
         say(&mut stream, std::slice::from_ref(question)).await?;
-        let answer = hear(&mut stream, MAX_WORD_BYTES).await?;
-        Ok((answer, stream))
+        let length = stream.read_u32_le().await? as usize;
+        if length > MAX_WORD_BYTES {
+            return Err(io::Error::other(format!("an answer of {length} bytes is too long")));
+        }
+        let mut frame = vec![0; length];
+        stream.read_exact(&mut frame).await?;
+        let (answer, trailer) = decode(&frame).map_err(io::Error::other)?;
+        Ok((answer, trailer, stream))
     };
     timeout(PATIENCE, asked).await?
+}
+
+fn decode(frame: &[u8]) -> postcard::Result<(Answer, Option<Trailer>)> {
+    let (answer, rest) = postcard::take_from_bytes(frame)?;
+    let trailer = (!rest.is_empty()).then(|| postcard::from_bytes(rest)).transpose()?;
+    Ok((answer, trailer))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::apps::zone::Zone;
+
+    use super::*;
+
+    #[test]
+    fn earlier_versions_ignore_the_trailer_and_are_recognised_by_its_absence() {
+        let said = Box::new(Zone::new(ZoneId([1; 16]), String::new()).says(Vec::new()));
+        let answer = Answer::Said { said, stands: None, given: None, rests: None };
+        let trailer = Trailer { is_confirmed: true, in_sync: BTreeSet::new() };
+        let new = postcard::to_allocvec(&(&answer, &trailer)).unwrap();
+        assert!(matches!(postcard::from_bytes(&new), Ok(Answer::Said { .. })));
+        assert_eq!(decode(&new).unwrap().1, Some(trailer));
+        assert_eq!(decode(&postcard::to_allocvec(&answer).unwrap()).unwrap().1, None);
+    }
 }

@@ -94,8 +94,16 @@ pub(super) async fn keep(desk: Desk, name: Name, mut known: watch::Receiver<Know
 impl Desk {
     /// Answers what another zone asks, once what comes of it is written down.
     pub(super) async fn vote(&self, name: &Name, said: &Said, ask: &Ask) -> Result<Answer, String> {
-        let answer =
-            |zone: &mut Zone| self.vigils.with(name, |it, now| it.answer(zone, said, ask, now));
+        let answer = |zone: &mut Zone| {
+            self.vigils.with(name, |vigil, now| {
+                vigil.observe(zone, now);
+                let granted = vigil.answer(zone, said, ask, now);
+                if granted && matches!(ask, Ask::Renew(..)) {
+                    vigil.share(zone, now);
+                }
+                granted
+            })
+        };
         let (zone, granted) = self.change(name, answer).await?;
         if granted && matches!(ask, Ask::Stand(..)) {
             warn!(app = %name, zone = %said.zone, "its owner is silent: this witness has elected another zone");
@@ -120,14 +128,26 @@ impl Desk {
                 }
             }
         }
+        self.vigils.with(name, |vigil, now| vigil.observe(&zone, now));
         match self.vigils.with(name, |vigil, now| vigil.due(&zone, now)) {
             Some(Due::Ask(other, ask)) => {
+                if let Ask::Stand(..) = ask {
+                    self.record_candidate(name).await?;
+                }
                 self.ask_all(name, &zone, [other].into_iter(), (&said, &ask)).join_all().await;
                 Ok(())
             }
             Some(Due::Accede(claim)) => self.accede(name, claim).await,
             None => Ok(()),
         }
+    }
+
+    /// Records how far this node's copy reaches, so that an elected zone does not continue from an older one.
+    async fn record_candidate(&self, name: &Name) -> Result<(), String> {
+        let view = self.registry().view().await.map_err(|error| error.to_string())?;
+        let own = view.followed(name).find(|(node, _)| *node == self.house.node.id());
+        let (_, copy) = own.filter(|(_, it)| it.claim.is_some()).ok_or("this node has no copy")?;
+        self.change(name, |zone| zone.stand_with(copy)).await.map(drop)
     }
 
     /// Asks each node of these zones, for each of them times the owner's silence by itself. Whoever agrees is named.
@@ -184,6 +204,9 @@ impl Desk {
         let Some(zone) = app.zone.as_mut().filter(|zone| zone.elected == Some(claim)) else {
             return Ok(());
         };
+        if !zone.may_accede_with(followed) {
+            return Err("the node whose copy was within the lag is gone".to_owned());
+        }
         zone.accede(followed.sums());
         app.stopped = std::mem::take(&mut zone.is_stopped_there);
         registry.take(&app, previous, node).await.map_err(|error| error.to_string())?;

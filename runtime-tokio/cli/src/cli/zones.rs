@@ -51,7 +51,7 @@ pub(super) enum ZoneCommand {
         /// Do not ask, whatever is lost
         #[arg(long)]
         yes: bool,
-        /// Do it if nothing is lost, without asking; and nothing otherwise
+        /// Promote without asking, but only if the owner proves that every commit is copied
         #[arg(long, conflicts_with = "yes")]
         lossless: bool,
     },
@@ -115,15 +115,19 @@ impl Show for ZoneAnswer {
 
 /// Whether nothing that was committed is lost.
 pub(super) fn keeps_all(doc: &PromoteDoc) -> bool {
-    !matches!(&doc.how[..], "taken" | "kept") || doc.left_ms.is_some()
+    doc.lossless
 }
 
 /// What a promotion would mean, for who is asked.
 pub(super) fn would_be(doc: &PromoteDoc) -> String {
-    let PromoteDoc { name, how, at_ms, silent_ms, left_ms, changes } = doc;
+    let PromoteDoc { name, how, lossless, at_ms, silent_ms, left_ms, changes } = doc;
     match &how[..] {
+        "moved" if *lossless => format!(
+            "The other zone hands {name} over to this one: the program ends there and starts here, and nothing is lost."
+        ),
         "moved" => format!(
-            "The other zone is there, and gives {name} to this one: the program ends there and starts here, and nothing is lost."
+            "The other zone hands {name} over to this one: the program ends there and starts here. A node runs an earlier version, \
+             which cannot prove that every commit was copied. Commits that were not are set aside there as a file."
         ),
         "taken_back" => format!(
             "{name} was about to be given to another zone. If that one has begun with it, what is committed there is set aside as a \
@@ -133,38 +137,43 @@ pub(super) fn would_be(doc: &PromoteDoc) -> String {
             "Neither the witness of {name} nor the other zones answer. It goes on here without them. If they are only cut off, another \
              zone may run it too, and what one of the two commits is set aside as a file once they hear each other."
         ),
-        _ if left_ms.is_some() => {
-            let left = left_ms.unwrap_or(0);
-            format!(
-                "The other zone was stopped in order at {}, {} ago. {name} goes on here with all that it had done by then (change {changes}).",
-                utc(left),
-                span(now_ms().saturating_sub(left)),
-            )
-        }
         _ => {
-            let (at, silent) = (at_ms.unwrap_or(0), silent_ms.unwrap_or(0));
-            let ago = span(now_ms().saturating_sub(silent));
-            format!(
-                "The other zone is silent since {}, {ago} ago. {name} goes on here with what had come by {} (change {changes}). What was \
-                 committed there later is lost to the program; should that zone return, it is set aside there as a file.",
-                utc(silent),
-                utc(at),
-            )
+            let copy = match at_ms.unwrap_or(0) {
+                0 => format!("a copy of unknown age (change {changes})"),
+                at => format!("every commit made before {} (change {changes})", moment(at)),
+            };
+            match left_ms {
+                Some(left) => format!(
+                    "The other zone was stopped in order at {}, and its last state was copied. {name} continues here with that state \
+                     (change {changes}). This zone cannot prove that the other one has not run since: what it committed then is lost to \
+                     the program, and is set aside there as a file when it returns.",
+                    moment(*left)
+                ),
+                None => format!(
+                    "The other zone is silent since {}. {name} continues here with {copy}. What was committed there later is lost to \
+                     the program; should that zone return, it is set aside there as a file.",
+                    moment(silent_ms.unwrap_or(0))
+                ),
+            }
         }
     }
 }
 
+fn moment(ms: u64) -> String {
+    format!("{}, {} ago", utc(ms), span(now_ms().saturating_sub(ms)))
+}
+
 impl Show for ZoneDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
-        let ZoneDoc { name, state, owner, epoch, others, copies, witness, .. } = self;
+        let ZoneDoc { name, state, owner, epoch, warning, others, copies, witness, .. } = self;
         let has_lease = witness.as_ref().is_none_or(|witness| witness.lease_ms != Some(0));
         let said = match &state[..] {
             "owns" if !has_lease => "is this zone's, and waits for a lease".to_owned(),
             "elected" => format!("comes here once the lease of the zone {} is over", short(owner)),
-            "owns" => "runs in this zone".to_owned(),
-            "gives" => "has ended here, and waits for another zone to take it".to_owned(),
-            "wants" => format!("is about to come from the zone {}", short(owner)),
-            _ => format!("runs in the zone {}", short(owner)),
+            "owns" => "is owned by this zone".to_owned(),
+            "gives" => "is being handed over to another zone".to_owned(),
+            "wants" => format!("is to be handed over by the zone {}", short(owner)),
+            _ => format!("is owned by the zone {}", short(owner)),
         };
         writeln!(out, "{name:<20} {said}, epoch {epoch}")?;
         for other in others {
@@ -189,19 +198,8 @@ impl Show for ZoneDoc {
                 false => witness.show(out)?,
             }
         }
-        if !has_lease {
-            writeln!(
-                out,
-                "  neither the witness nor the other zones answer. If they are lost for good, `quorate zone promote {name}` goes on without them"
-            )?;
-        }
-        if copies.is_empty() && matches!(&state[..], "follows" | "wants") {
-            writeln!(
-                out,
-                "  no node here has begun to copy it; if that lasts, `quorate app explain {name}` says which may"
-            )?;
-        }
-        copies.iter().try_for_each(|copy| copy.show(out))
+        copies.iter().try_for_each(|copy| copy.show(out))?;
+        warning.iter().try_for_each(|warning| writeln!(out, "  warning: {warning}"))
     }
 }
 
@@ -223,20 +221,28 @@ impl Show for WitnessDoc {
 
 impl Show for FollowedDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
-        let FollowedDoc { node, whole, changes, at_ms, silent_ms, left_ms, why, aside } = self;
-        let text = match (silent_ms, left_ms) {
-            _ if !whole => "has no whole copy yet".to_owned(),
-            (None, _) => format!("has everything, up to change {changes}"),
-            (_, Some(left)) => format!(
-                "has everything, up to change {changes}; the owner was stopped in order at {}",
-                utc(*left)
-            ),
-            (Some(since), None) => format!(
-                "has everything up to change {changes}, of {}; the owner is silent since {}",
-                utc(*at_ms),
-                utc(*since)
-            ),
+        let FollowedDoc { node, changes, at_ms, silent_ms, left_ms, why, aside, .. } = self;
+        let mut text = match self.lag_ms {
+            _ if !self.whole => "has no whole copy yet".to_owned(),
+            Some(lag) if self.current => {
+                format!(
+                    "has change {changes}, at most {} behind",
+                    span(lag.next_multiple_of(1_000))
+                )
+            }
+            _ if *at_ms == 0 => "has a copy of unknown age".to_owned(),
+            _ => format!("has change {changes}, and every commit made before {}", moment(*at_ms)),
         };
+        if self.whole && self.unconfirmed {
+            text += ", unproven";
+        }
+        match (left_ms, silent_ms) {
+            (Some(left), _) => {
+                text += &format!("; the owner was stopped in order at {}", utc(*left))
+            }
+            (None, Some(since)) => text += &format!("; the owner is silent since {}", utc(*since)),
+            (None, None) => {}
+        }
         write!(out, "  {}  {text}", column(node))?;
         if !why.is_empty() {
             write!(out, " ({})", line(&Blob::from(why.as_bytes())))?;

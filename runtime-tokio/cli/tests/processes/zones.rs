@@ -242,6 +242,22 @@ async fn what_is_stopped_in_order_is_not_lost_to_the_other_place() {
     until_zone(&places[0], &places, "it says that the owner was stopped in order", has_left).await;
     let told = places[0].run(&["zone", "promote", "shop"]).refused(4);
     assert!(told.contains("stopped in order"), "{told}");
+    let told = places[0].run(&["zone", "promote", "shop", "--lossless"]).refused(4);
+    assert!(told.contains("cannot prove that it has not run since"), "{told}");
+
+    // The standby restarts while the owner is away. Its file is still a copy, and is not reported as current.
+    assert_eq!(places[0].terminate(), 0);
+    places[0].start();
+    let zone = until_zone(&places[0], &places, "it has its copy again", has_left).await;
+    assert_eq!(
+        (&zone["copies"][0]["whole"], &zone["copies"][0]["current"]),
+        (&true.into(), &false.into())
+    );
+    let doctor = places[0].run(&["doctor"]).out;
+    assert!(
+        doctor.contains("the owner is silent") && doctor.contains("zone promote shop"),
+        "{doctor}"
+    );
     places[0].run(&["zone", "promote", "shop", "--yes"]).ok();
     until(&notes, &places, "it goes on", begun(&places[0])).await;
 }
@@ -297,6 +313,54 @@ async fn with_a_witness_a_place_that_is_lost_is_replaced_without_a_person_and_ne
         zone["state"] == "owns" && zone["witness"].is_null()
     })
     .await;
+}
+
+#[tokio::test]
+async fn an_owner_without_a_majority_confirms_nothing() {
+    let home = tempfile::tempdir().unwrap();
+    let mut places = followed(home.path()).await;
+    // The node that is left has the database open, and answers the other zone.
+    places[1].kill();
+    let is_silent = |zone: &Json| {
+        let copies = zone["copies"].as_array().cloned().unwrap_or_default();
+        let is_refused = |copy: &Json| {
+            let why = copy["why"].as_str().unwrap_or_default();
+            copy["silent_ms"].is_u64() && copy["current"] == false && why.contains("no majority")
+        };
+        copies.len() == 2 && copies.iter().all(is_refused)
+    };
+    let zone = until_zone(&places[2], &places, "the owner counts as silent", is_silent).await;
+    assert!(zone["warning"].as_str().unwrap().contains("zone promote shop"), "{zone}");
+    let told = places[2].run(&["zone", "promote", "shop", "--lossless"]).refused(4);
+    assert!(told.contains("nothing was done"), "{told}");
+}
+
+#[tokio::test]
+async fn an_application_without_a_database_moves_and_is_not_taken_back_unproven() {
+    let home = tempfile::tempdir().unwrap();
+    let places = [Place::up(), Place::up()];
+    places.iter().for_each(|place| drop(place.run(&["cluster", "init"]).ok()));
+    let file = home.path().join("shop.toml");
+    fs::write(&file, "name = \"shop\"\nrun = [\"sleep\", \"600\"]\n").unwrap();
+    places[0].run(&["app", "apply", file.to_str().unwrap()]).ok();
+    let ticket = places[0].run(&["zone", "invite", "shop"]).ok();
+    places[1].run(&["zone", "follow", ticket.trim()]).ok();
+    let is_current =
+        |zone: &Json| zone["state"] == "follows" && zone["copies"][0]["current"] == true;
+    // Each promotion follows the last at once, before the old owner need have heard of it.
+    for (to, epoch) in [(1, 2), (0, 3), (1, 4)] {
+        let promote = || places[to].run(&["zone", "promote", "shop", "--lossless"]);
+        if promote().code != 0 {
+            until_zone(&places[to], &places, "it follows", is_current).await;
+            promote().ok();
+        }
+        let zone = standing(&places[to]);
+        assert_eq!((&zone["state"], &zone["epoch"]), (&"owns".into(), &epoch.into()), "{zone}");
+        let entry = places[to].run(&["reg", "get", ".quorate/app/shop"]).ok();
+        let entry: Json = serde_json::from_str(&entry).unwrap();
+        assert_eq!(entry["zone"]["evidence"]["proven"]["epoch"], epoch, "{entry}");
+    }
+    places[1].until_shop("it runs there", |shop| shop["ready"] == 1).await;
 }
 
 fn signal(name: &str, place: &Place) {

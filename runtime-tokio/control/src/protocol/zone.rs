@@ -65,6 +65,9 @@ pub struct ZoneDoc {
     pub owner: String,
     /// Rises with each new owner.
     pub epoch: u64,
+    /// What needs attention, and the way out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
     /// Where each other zone is reached.
     pub others: Vec<OtherDoc>,
     /// The copies here of what the owner has.
@@ -100,14 +103,23 @@ pub struct FollowedDoc {
     pub node: String,
     /// Whether there is a copy of all of them.
     pub whole: bool,
+    /// The owner answers, and has confirmed the copy within the last 15 seconds.
+    #[serde(default)]
+    pub current: bool,
+    /// The most that the copy lags behind the owner. Absent if it is incomplete or of unknown age.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lag_ms: Option<u64>,
+    /// This node or the owner's runs an earlier version, so `at_ms` and `lag_ms` are unproven.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unconfirmed: bool,
     /// So many changes have led to them.
     pub changes: u64,
-    /// When the owner had nothing more, in milliseconds since 1970: the last time that was written down.
+    /// The copy has every commit acknowledged before this time, in milliseconds since 1970. 0 if unknown.
     pub at_ms: u64,
     /// Since when the owner is silent, if it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_ms: Option<u64>,
-    /// When it was stopped in order, if it was. All that it had done then is here.
+    /// When the owner announced a clean shutdown, if it did. It may have run again since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_ms: Option<u64>,
     /// What is wrong, and what helps.
@@ -122,16 +134,19 @@ pub struct FollowedDoc {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PromoteDoc {
     pub name: String,
-    /// `moved` if the owner gives it, so that nothing is lost; `taken` if the owner is silent; `taken_back` if this zone was giving it;
+    /// `moved` if the owner hands it over; `taken` if the owner is silent; `taken_back` if this zone was giving it;
     /// `kept` if it is this zone's, and gets no lease.
     pub how: String,
-    /// When the copy that would go on was equal to the owner's.
+    /// No acknowledged commit can be lost.
+    #[serde(default)]
+    pub lossless: bool,
+    /// The copy that would be used has every commit acknowledged before this time. 0 if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_ms: Option<u64>,
     /// Since when the owner is silent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_ms: Option<u64>,
-    /// When it was stopped in order, if it was: all that it had done then is here.
+    /// When the owner announced a clean shutdown, if it did. It may have run again since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_ms: Option<u64>,
     /// Of how many changes the copy is.

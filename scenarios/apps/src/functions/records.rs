@@ -64,6 +64,7 @@ fn followed(rng: &mut Rng) -> Followed {
         left_ms: Some(3),
         why: "a".to_owned(),
         aside: "b".to_owned(),
+        ..Followed::default()
     }
 }
 

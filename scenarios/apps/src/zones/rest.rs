@@ -22,6 +22,7 @@ pub(crate) fn rests(zone: &Zone, places: usize) -> Result<(), String> {
         turn: _,
         witness: _,
         is_stopped_there: _,
+        evidence: _,
     } = zone;
     if wants.is_some() || gives.is_some() || elected.is_some() {
         return Err(format!("{own} wants {wants:?}, gives {gives:?}, is elected as {elected:?}"));

@@ -124,3 +124,22 @@ fn a_zone_knows_whether_the_program_was_stopped_when_it_last_gave_a_lease() {
     assert!(ada.asks(&mut ben, &stopped, at(1)) && ben.0.is_stopped_there);
     assert!(ada.renews(&mut ben, at(2)) && !ben.0.is_stopped_there);
 }
+
+#[test]
+fn a_witness_node_that_the_owner_does_not_reach_goes_by_the_renewals_of_its_peers() {
+    let [mut ada, ben, mut wil] = three();
+    let mut cut_off = Vigil::new(at(0));
+    let stand = Ask::Stand(wil.0.witnessed().expect("it watches"), 0);
+    let mut elects = |zone: &mut Zone, now| {
+        cut_off.observe(zone, now);
+        cut_off.answer(zone, &ben.says(), &stand, now)
+    };
+    for second in 1..=60 {
+        wil.1.observe(&wil.0, at(second));
+        assert!(ada.renews(&mut wil, at(second)));
+        wil.1.share(&mut wil.0, at(second));
+        assert!(!elects(&mut wil.0, at(second)), "after {second} s");
+    }
+    assert!(wil.0.evidence.renewals <= 18, "most renewals write nothing");
+    assert!(elects(&mut wil.0, at(70)), "the owner is silent now");
+}

@@ -1,0 +1,96 @@
+//! What a node of the owning zone may state about its databases.
+//!
+//! A node that is cut off from its cluster still has a database and still believes that it is in sync. Its word alone proves
+//! nothing. A statement is therefore built in this order, after the question has arrived:
+//!
+//! 1. If the zone is handing the application over: see that nobody holds the application's lock. Whoever wins the lock later reads
+//!    the handover before it starts the program.
+//! 2. Read the zone's entry and the in-sync sets from a majority ([`MajorityRead`]).
+//! 3. Read the positions of the local replicas.
+//!
+//! A commit is acknowledged only once every member of the in-sync set has it. So a member's positions at step 3 include every
+//! commit that was acknowledged before the question was sent, and after step 1 there are no further commits.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use super::{Wish, Zone, ZoneId};
+use crate::words::{Id, Name};
+
+/// For each database, the number of its last change and the checksum of its pages.
+pub type Positions = BTreeMap<Name, (u64, u64)>;
+
+/// The replicas of one database that have every acknowledged commit.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct InSyncSet {
+    /// The node whose program wrote last.
+    pub primary: Id,
+    /// All members, including the primary.
+    pub members: BTreeSet<Id>,
+    /// The primary is up and has the database open.
+    pub primary_is_open: bool,
+}
+
+/// The registry's state of an application, from a linearizable read.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct MajorityRead {
+    /// The zone's entry.
+    pub zone: Zone,
+    /// Every database of the definition. It has no in-sync set before the program's first start.
+    pub databases: BTreeMap<Name, Option<InSyncSet>>,
+    /// Some node reports that the program runs, starts or stops there.
+    pub is_at_work: bool,
+}
+
+/// What a node may state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Attestation {
+    /// Positions that include every commit acknowledged before the read.
+    pub positions: Option<Positions>,
+    /// The program has ended for this handover, so the positions are final.
+    pub given: Option<Wish>,
+    /// The nodes that are in every in-sync set, and so have those commits too.
+    pub in_sync: BTreeSet<Id>,
+}
+
+impl MajorityRead {
+    /// What the node `me` may state to the zone `asker`.
+    ///
+    /// `unlocked` is the handover that was pending when the lock was seen to be free, before this read. `local` was read after it.
+    #[must_use]
+    pub fn attest(
+        &self,
+        me: Id,
+        asker: ZoneId,
+        unlocked: Option<Wish>,
+        local: Option<Positions>,
+    ) -> Attestation {
+        let sets = || self.databases.values().flatten();
+        let mut is_in_sync = sets().all(|set| set.members.contains(&me));
+        bug!(stale_replicas_attest => is_in_sync = true);
+        let has_ended = unlocked.is_some() && unlocked == self.zone.gives && !self.is_at_work;
+        let given = self.zone.has_given(has_ended).filter(|wish| wish.claim.zone == asker);
+        // Commits that the program did not sync may be on the primary alone, so it has the last word while it is up.
+        let defers = given.is_some() && sets().any(|set| set.primary != me && set.primary_is_open);
+        let positions = local.filter(|local| local.keys().eq(self.databases.keys()));
+        let mut in_sync = sets().next().map(|set| set.members.clone()).unwrap_or_default();
+        in_sync.retain(|node| sets().all(|set| set.members.contains(node)));
+        match positions {
+            Some(_) if self.zone.owns() && is_in_sync && !defers => {
+                Attestation { positions, given, in_sync }
+            }
+            _ => Attestation::default(),
+        }
+    }
+}
+
+/// What a node's statement rests on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Basis {
+    /// It is an [`Attestation`].
+    Majority,
+    /// The node runs an earlier version. It was seen to reach its majority, but it does not check that its replica is in sync.
+    Legacy,
+    /// The node is shutting down and offers what it has. Its majority may be gone already.
+    Shutdown,
+}

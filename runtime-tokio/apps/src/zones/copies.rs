@@ -1,0 +1,141 @@
+//! The copied files of one application on this node, and the report about them.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use quorate_core::apps::agent::Command;
+use quorate_core::apps::record::{App, Key, encode};
+use quorate_core::apps::words::Name;
+use quorate_core::apps::zone::standby::{Files, Standby};
+use quorate_core::apps::zone::{Followed, Gate, Zone};
+use tokio::task::spawn_blocking;
+use tokio::time::{Duration, Instant};
+use tracing::info;
+
+use super::Desk;
+use super::file::CopiedFile;
+use crate::databases::{path_of, until_closed};
+
+/// How often the report is published while only its positions and its time change.
+const REPORT: Duration = Duration::from_secs(5);
+/// The last report, kept for the next start. It may be older than the files, never newer.
+const SAVED: &str = "followed.json";
+
+pub(super) struct Copies {
+    pub(super) files: BTreeMap<Name, CopiedFile>,
+    pub(super) standby: Standby,
+    /// The owner's node that was copied last, which is asked first.
+    pub(super) gate: Option<Gate>,
+    /// The path of each database in the definition by which the files were opened.
+    paths: BTreeMap<Name, String>,
+    published: Option<(Followed, Instant)>,
+}
+
+impl Copies {
+    pub(super) async fn open(
+        desk: &Desk,
+        name: &Name,
+        app: &App,
+        zone: &Zone,
+    ) -> Result<Copies, String> {
+        let files = open_files(desk, name, app).await?;
+        let saved = fs::read(desk.folder(name).join(SAVED)).ok();
+        let saved = saved.and_then(|text| serde_json::from_slice(&text).ok());
+        let standby = Standby::open(saved, zone, &states(&files), desk.vigils.now());
+        Ok(Copies { files, standby, gate: None, paths: paths(app), published: None })
+    }
+
+    /// Whether exactly the files that `app` defines are open.
+    pub(super) fn are_of(&self, app: &App) -> bool {
+        self.paths == paths(app) && self.files.len() == self.paths.len()
+    }
+
+    pub(super) fn states(&self) -> Files {
+        states(&self.files)
+    }
+
+    /// Saves the report and puts it into the registry, if it has changed enough.
+    pub(super) fn publish(&mut self, desk: &Desk, name: &Name) {
+        let now = self.standby.report();
+        let is_due = match &self.published {
+            None => true,
+            Some((last, _)) if last == now => false,
+            Some((last, at)) => {
+                let same =
+                    Followed { stands: last.stands.clone(), at_ms: last.at_ms, ..now.clone() };
+                same != *last || at.elapsed() >= REPORT
+            }
+        };
+        if !is_due {
+            return;
+        }
+        self.published = Some((now.clone(), Instant::now()));
+        let (text, file) = (encode(now), desk.folder(name).join(SAVED));
+        let draft = file.with_extension("tmp");
+        // Without the file, the next start reports a copy of unknown age.
+        let _ = fs::write(&draft, &text).and_then(|()| fs::rename(&draft, &file));
+        desk.notes.set(Key::Followed(name.clone(), desk.house.node.id()).text(), Some(text));
+    }
+}
+
+fn paths(app: &App) -> BTreeMap<Name, String> {
+    app.definition.database.iter().map(|(name, it)| (name.clone(), it.path.clone())).collect()
+}
+
+fn states(files: &BTreeMap<Name, CopiedFile>) -> Files {
+    files.iter().map(|(name, file)| (name.clone(), file.state())).collect()
+}
+
+/// Takes the files, which no program has any more.
+async fn open_files(
+    desk: &Desk,
+    name: &Name,
+    app: &App,
+) -> Result<BTreeMap<Name, CopiedFile>, String> {
+    let above = desk.folder(name);
+    let mut files = BTreeMap::new();
+    for (database, definition) in &app.definition.database {
+        let path = path_of(&desk.house.folder, name, &definition.path);
+        let (folder, own) = (above.join(database.as_str()), desk.house.folder.join(name.as_str()));
+        let own = own.join("database").join(database.as_str());
+        // The log of this zone's own replica does not describe the file any more.
+        until_closed(&own).await?;
+        let file = spawn_blocking(move || {
+            if own.exists() {
+                fs::remove_dir_all(&own).map_err(|error| error.to_string())?;
+            }
+            CopiedFile::open(folder, &path)
+        });
+        files.insert(database.clone(), file.await.map_err(|error| error.to_string())??);
+    }
+    fs::create_dir_all(&above).map_err(|error| error.to_string())?;
+    Ok(files)
+}
+
+/// Turns the copies into ordinary files, which this zone's own programs may open.
+pub(super) async fn release(
+    desk: &Desk,
+    name: &Name,
+    app: &App,
+    copies: Option<Copies>,
+) -> Result<(), String> {
+    let folder = desk.folder(name);
+    if folder.is_dir() {
+        let files = match copies.filter(|copies| copies.are_of(app)) {
+            Some(copies) => copies.files,
+            // Opening completes a change that was applied in part.
+            None => open_files(desk, name, app).await?,
+        };
+        let done = spawn_blocking(move || {
+            // This releases their locks.
+            drop(files);
+            fs::remove_dir_all(&folder)
+        });
+        done.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        info!(app = %name, "the copies of its databases are this zone's own now");
+    }
+    desk.held.send_if_modified(|held| held.remove(name));
+    // The runner opens the databases at its next step.
+    let _ = desk.tell.send(Command::Changed(Vec::new())).await;
+    Ok(())
+}

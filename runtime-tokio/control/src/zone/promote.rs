@@ -1,0 +1,274 @@
+//! `quorate zone promote`: gathers the facts, and carries out what [`quorate_core::apps::zone::promotion`] decides.
+
+use std::time::Duration;
+
+use quorate_app_host::zones::VOID_TICKET;
+use quorate_core::apps::record::{App, View};
+use quorate_core::apps::words::Name;
+use quorate_core::apps::zone::promotion::{Facts, Obstacle, Owner, Plan, Progress};
+use quorate_core::apps::zone::{Claim, Followed, Wish, Zone};
+use quorate_core::machine::NodeId;
+use quorate_runtime_tokio::node::cluster::ClusterError;
+use tokio::time::{Instant, sleep};
+
+use super::{LOOK, TRIES, Zones, alone, missing, only_witness, refused};
+use crate::date::{now_ms, utc};
+use crate::protocol::zone::{PromoteDoc, ZoneAnswer};
+use crate::protocol::{Code, Failure};
+
+/// The owner has this long to hand over, in addition to the time that its program may take to end.
+const HANDOVER: Duration = Duration::from_secs(60);
+/// Right after a handover, the old owner needs a moment to hear of it and to copy. A promotion there waits this long for that.
+const SETTLE: Duration = Duration::from_secs(6);
+
+const NO_PROOF: &str = "a node of one of the two zones runs an earlier version, which cannot prove that every commit was copied";
+
+/// A plan, and the state in which it was made.
+struct Decision {
+    plan: Plan,
+    claim: Claim,
+    /// The copy that reaches furthest.
+    best: Option<(NodeId, Followed)>,
+    stop_within: Duration,
+}
+
+impl Zones<'_> {
+    pub(super) async fn promote(
+        &self,
+        name: &Name,
+        yes: bool,
+        lossless: bool,
+    ) -> Result<(), Failure> {
+        let decision = self.decide(name).await?;
+        if !yes {
+            return self.send(ZoneAnswer::Promotes(preview(name, &decision))).await;
+        }
+        if lossless && !decision.plan.is_lossless() {
+            return Err(not_lossless(name, &decision));
+        }
+        match decision.plan {
+            Plan::Failover => self.fail_over(name, &decision).await?,
+            Plan::TakeBack | Plan::WithoutLease => self.keep(name).await?,
+            _ => self.hand_over(name, lossless, decision.stop_within).await?,
+        }
+        self.done(name, "promoted").await
+    }
+
+    async fn decide(&self, name: &Name) -> Result<Decision, Failure> {
+        let until = Instant::now() + SETTLE;
+        loop {
+            let view = self.view(name).await?;
+            let app = view.app(name).ok_or_else(|| missing(name))?;
+            let zone = app.zone.as_ref().ok_or_else(|| alone(name))?;
+            let best = view.furthest(name).map(|(node, copy)| (node, copy.clone()));
+            if !zone.owns() && best.as_ref().is_some_and(|(_, copy)| copy.why == VOID_TICKET) {
+                return Err(refused(format!(
+                    "the other zone has parted from this one, and goes on with `{name}`. To follow it again, `quorate app remove {name}` and take a new ticket"
+                )));
+            }
+            match self.plan(name, &view, zone).await {
+                Ok(Plan::TakeBack) | Err(Obstacle::NoCopy) if Instant::now() < until => {
+                    sleep(LOOK).await;
+                }
+                Ok(plan) => {
+                    let stop_within = Duration::from_millis(app.definition.stop_within.0);
+                    return Ok(Decision { plan, claim: zone.claim, best, stop_within });
+                }
+                Err(obstacle) => return Err(impossible(name, obstacle)),
+            }
+        }
+    }
+
+    async fn plan(&self, name: &Name, view: &View, zone: &Zone) -> Result<Plan, Obstacle> {
+        let copies: Vec<&Followed> = view.followed(name).map(|(_, copy)| copy).collect();
+        let best = view.furthest(name).map(|(_, copy)| copy);
+        let owner = match (best.and_then(|copy| Owner::reported(copy, now_ms())), &self.hosted.apps)
+        {
+            (Some(owner), _) => owner,
+            // A busy or restarted node takes the owner for silent. A failover would then lose commits for no reason.
+            (None, Some(apps)) if best.is_some() && !zone.owns() => {
+                apps.probe_owner(name, zone).await
+            }
+            // This node cannot ask, so it goes by the report alone.
+            (None, _) if best.is_some_and(|copy| copy.silent_ms.is_none()) => Owner::Ready,
+            (None, _) => Owner::Silent,
+        };
+        let lease_expired = self.lease(name).is_some_and(|left| left.is_zero());
+        Facts { zone, copies: &copies, best, owner, lease_expired, now_ms: now_ms() }.plan()
+    }
+
+    /// This zone continues from its best copy, without the owner.
+    async fn fail_over(&self, name: &Name, decision: &Decision) -> Result<(), Failure> {
+        let (node, copy) = decision.best.as_ref().expect("a failover is planned only with a copy");
+        let failed = |error: ClusterError| self.failed(name, &error);
+        for last in (0..TRIES).rev() {
+            let read = self.registry.app(name).await.map_err(failed)?;
+            let (Some(mut app), previous, _) = read else { return Err(missing(name)) };
+            let zone = app.zone.as_mut().ok_or_else(|| alone(name))?;
+            if zone.owns() {
+                return Ok(());
+            }
+            if zone.claim != decision.claim {
+                return Err(overtaken(name));
+            }
+            zone.take(copy.sums());
+            app.stopped = false;
+            match self.registry.take(&app, previous, *node).await {
+                Ok(()) => return Ok(()),
+                Err(error) if last == 0 => return Err(failed(error)),
+                Err(_) => {}
+            }
+        }
+        unreachable!("the last try returns")
+    }
+
+    /// This zone keeps the application under a new claim.
+    async fn keep(&self, name: &Name) -> Result<(), Failure> {
+        let keep = |app: &mut App| {
+            let zone = app.zone.as_mut().filter(|zone| zone.owns());
+            zone.ok_or_else(|| overtaken(name))?.take_back();
+            Ok(())
+        };
+        self.change(name, keep).await.map(drop)
+    }
+
+    /// The owner ends its program, and this zone continues once it has copied the final state.
+    async fn hand_over(
+        &self,
+        name: &Name,
+        lossless: bool,
+        stop_within: Duration,
+    ) -> Result<(), Failure> {
+        let request = |app: &mut App| {
+            let wish = app.zone.as_mut().and_then(|zone| zone.request_handover(lossless));
+            wish.map(drop).ok_or_else(|| impossible(name, Obstacle::AlreadyOwner))
+        };
+        let requested = self.change(name, request).await?;
+        let wish = requested.zone.and_then(|zone| zone.wish()).expect("it was just requested");
+        let why = self.wait_for_handover(name, wish, lossless, HANDOVER + stop_within).await;
+        // Cancelling and completing change the same entry, so exactly one of them happens.
+        let cancel = |app: &mut App| {
+            if let Some(zone) = app.zone.as_mut().filter(|zone| zone.wish() == Some(wish)) {
+                zone.call_off();
+            }
+            Ok(())
+        };
+        let zone = match why {
+            None => return Ok(()),
+            Some(_) => self.change(name, cancel).await?.zone.ok_or_else(|| alone(name))?,
+        };
+        let message = match zone.progress(wish) {
+            Progress::Proven => return Ok(()),
+            Progress::Unproven if !lossless => return Ok(()),
+            Progress::Unproven => format!(
+                "this zone owns `{name}` now, but not by a proven handover: a witness or another command promoted it meanwhile. \
+                 Commits that it lacks are set aside in the other zone, where `quorate zone status {name}` names the file"
+            ),
+            Progress::Elected => format!(
+                "the other zone fell silent before it had handed `{name}` over. The witness has elected this one, which continues \
+                 without the last commits: `quorate zone status {name}` says how far its copy reaches"
+            ),
+            _ => format!(
+                "the handover of `{name}` was cancelled, and nothing is lost: {}. `quorate zone status {name}` says what to do next",
+                why.unwrap_or_default()
+            ),
+        };
+        Err(Failure::new(Code::TimedOut, message))
+    }
+
+    /// Returns why the wait has ended, unless the handover was completed with proof.
+    async fn wait_for_handover(
+        &self,
+        name: &Name,
+        wish: Wish,
+        lossless: bool,
+        patience: Duration,
+    ) -> Option<&'static str> {
+        let until = Instant::now() + patience;
+        while Instant::now() < until {
+            // An election in this zone's cluster does not end the handover.
+            if let Ok(view) = self.view(name).await {
+                let Some(zone) = view.app(name).and_then(|app| app.zone.as_ref()) else {
+                    return Some("the application was removed");
+                };
+                match zone.progress(wish) {
+                    Progress::Proven => return None,
+                    Progress::Pending => {}
+                    _ => return Some("another command cancelled it, or another zone was promoted"),
+                }
+                match self.plan(name, &view, zone).await {
+                    Ok(Plan::Failover) => return Some("the other zone has fallen silent"),
+                    Ok(Plan::UnconfirmedHandover) if lossless => return Some(NO_PROOF),
+                    _ => {}
+                }
+            }
+            sleep(LOOK).await;
+        }
+        Some("the other zone did not complete it in time, and keeps the application")
+    }
+}
+
+fn preview(name: &Name, Decision { plan, best, .. }: &Decision) -> PromoteDoc {
+    let how = match plan {
+        Plan::Failover => "taken",
+        Plan::TakeBack => "taken_back",
+        Plan::WithoutLease => "kept",
+        _ => "moved",
+    };
+    let copy = best.as_ref().filter(|_| *plan == Plan::Failover).map(|(_, copy)| copy);
+    PromoteDoc {
+        name: name.to_string(),
+        how: how.to_owned(),
+        lossless: plan.is_lossless(),
+        at_ms: copy.map(|copy| copy.at_ms),
+        silent_ms: copy.map(|copy| copy.silent_ms.unwrap_or(copy.at_ms)),
+        left_ms: copy.and_then(|copy| copy.left_ms),
+        changes: copy.map_or(0, |copy| copy.reach().1),
+    }
+}
+
+fn not_lossless(name: &Name, Decision { plan, best, .. }: &Decision) -> Failure {
+    let (why, remedy) = match (plan, best.as_ref().and_then(|(_, copy)| copy.left_ms)) {
+        (Plan::Failover, Some(left_ms)) => (
+            format!(
+                "the other zone was stopped in order at {}, but this zone cannot prove that it has not run since",
+                utc(left_ms)
+            ),
+            "Start it and try again",
+        ),
+        (Plan::Failover, None) => (
+            "the other zone does not confirm that every commit is copied here".to_owned(),
+            "Try again when a majority of its nodes and an in-sync replica are reachable",
+        ),
+        (Plan::TakeBack, _) => (
+            format!("this zone has offered `{name}` to another zone, which may have started it"),
+            "Try again when the zones reach each other",
+        ),
+        (Plan::WithoutLease, _) => (
+            "this zone has no lease, and the witness may have elected another zone".to_owned(),
+            "Restore the connection to the witness or to the other zones",
+        ),
+        _ => (NO_PROOF.to_owned(), "Upgrade all nodes of both zones"),
+    };
+    refused(format!(
+        "nothing was done: {why}. {remedy}, or see what is at risk with `quorate zone promote {name}`"
+    ))
+}
+
+fn impossible(name: &Name, obstacle: Obstacle) -> Failure {
+    match obstacle {
+        Obstacle::Witness => only_witness(name),
+        Obstacle::AlreadyOwner => refused(format!(
+            "`{name}` is this zone's already: `quorate app status {name}` says how it goes"
+        )),
+        _ => refused(format!(
+            "no node here has a whole copy of its databases yet: `quorate zone status {name}` says how far they are. If the other zone is lost for good, `quorate app remove {name}` and applying it anew goes on with the files that are here"
+        )),
+    }
+}
+
+fn overtaken(name: &Name) -> Failure {
+    refused(format!(
+        "nothing was done: another zone has taken `{name}` over meanwhile. See `quorate zone status {name}`, then try again"
+    ))
+}
