@@ -39,6 +39,7 @@ pub mod placement;
 pub mod planted;
 pub mod record;
 pub mod replicas;
+pub mod restore;
 pub mod ring;
 pub mod service;
 pub mod window;

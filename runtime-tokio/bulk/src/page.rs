@@ -53,6 +53,23 @@ fn length(bytes: usize) -> [u8; 4] {
     u32::try_from(bytes).expect("a page is shorter than that").to_le_bytes()
 }
 
+/// The length of the whole rows with which `bytes` begin. Backups store rows in this format, cut at any byte.
+#[must_use]
+pub fn whole_rows(bytes: &[u8]) -> usize {
+    let mut whole = 0;
+    loop {
+        let mut header = bytes.get(whole + 1..).unwrap_or_default();
+        let (Ok(key), Ok(value)) = (header.try_get_u32_le(), header.try_get_u32_le()) else {
+            return whole;
+        };
+        let length = key as usize + value as usize;
+        if length > header.len() {
+            return whole;
+        }
+        whole = bytes.len() - header.len() + length;
+    }
+}
+
 /// The rows of a page, which share its memory; `None` for what is none.
 #[must_use]
 pub fn read(mut page: Bytes) -> Option<Vec<Row>> {

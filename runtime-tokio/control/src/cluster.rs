@@ -17,8 +17,7 @@ use super::audit;
 use super::hosted::{Hosted, Replies, send};
 use super::nodes::{is_member, resolve, resolve_surely};
 use super::protocol::cluster::{
-    Answer, Ask, ChangeDoc, ClusterDoc, FenceDoc, GivenDoc, KeyDoc, OpDoc, ReadDoc, TargetDoc,
-    TxnDoc,
+    Answer, Ask, ChangeDoc, ClusterDoc, FenceDoc, GivenDoc, KeyDoc, ReadDoc, TargetDoc, TxnDoc,
 };
 use super::protocol::properties::KeyChange;
 use super::protocol::{Blob, Code, Failure, Reply};

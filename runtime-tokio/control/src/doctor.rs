@@ -59,6 +59,7 @@ pub(super) async fn examine(
         checks.extend(app::examine(hosted).await);
         checks.extend(zone::examine(hosted).await);
     }
+    checks.extend(super::backup::examine(hosted));
     let well = checks.iter().all(|check| check.ok);
     for check in checks {
         send(replies, Reply::Check(check)).await?;

@@ -27,8 +27,8 @@ use super::protocol::{Blob, Code, Failure, Pattern, Reply, Request};
 use super::token::is_listed;
 use super::writing::{changes, is_open, write};
 use super::{
-    app, cluster, doctor, event, import, long, mirror, naming, refusals, report, rollout, service,
-    snapshot, store, stores, token, zone,
+    app, backup, cluster, doctor, event, import, long, mirror, naming, refusals, report, rollout,
+    service, snapshot, store, stores, token, zone,
 };
 
 /// A request that is being carried out. Behind a pointer, since the compiler would otherwise look through everything
@@ -118,6 +118,7 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
             service::answer(hosted, timeout_ms, ask, replies).await
         }
         Request::Zone { ask } => zone::answer(hosted, ask, replies).await,
+        Request::Backup { ask } => Box::pin(backup::answer(hosted, ask, replies)).await,
         Request::Event { ask } => event::answer(hosted, ask, replies).await,
     }
 }

@@ -12,6 +12,7 @@ use quorate_runtime_tokio::rollout::Rollout;
 use quorate_runtime_tokio::stores::Stores;
 use tokio::sync::mpsc;
 
+use super::backup_state::Backups;
 use super::protocol::{Code, Failure, Reply};
 
 /// Replies that may wait for whoever asked.
@@ -38,6 +39,8 @@ pub struct Hosted {
     pub services: Option<Services>,
     /// What programs say to each other in its mesh, the same.
     pub events: Option<Events>,
+    /// Its backup schedule and results, while it runs and this is the main store.
+    pub backups: Option<Backups>,
     /// The mesh's first store, where this is a further one.
     pub first: Option<Node>,
     /// Why nothing is written to it any more, if that is so.
@@ -58,6 +61,7 @@ impl Hosted {
             stores: None,
             services: None,
             events: None,
+            backups: None,
             first,
             closed: None,
         }

@@ -63,6 +63,12 @@ pub(super) async fn answer(
     refused.map_or(Ok(()), Err)
 }
 
+/// Writes what is lacking of `rows`, and fails at the first that is refused.
+pub(super) async fn write_rows(hosted: &Hosted, rows: Vec<Row>) -> Result<(), Failure> {
+    let imported = write(hosted, rows, How { dry_run: false, keep_going: false }).await?;
+    imported.refused.into_iter().next().map_or(Ok(()), |refused| Err(refused.why))
+}
+
 async fn write(
     hosted: &Hosted,
     rows: Vec<Row>,

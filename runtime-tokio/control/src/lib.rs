@@ -7,6 +7,8 @@
 pub mod address;
 mod app;
 pub mod audit;
+pub mod backup;
+pub mod backup_state;
 pub mod cluster;
 pub mod date;
 mod doctor;

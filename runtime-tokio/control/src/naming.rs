@@ -4,6 +4,7 @@ use quorate_core::membership::State;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::rollout::keys::{npub, parse_public};
 
+use super::backup::take_over;
 use super::failures::node_failure;
 use super::hosted::{Hosted, Replies, send};
 use super::ids::full_id;
@@ -27,7 +28,11 @@ pub(super) async fn answer(
             let who = whom(&hosted.node, &who).await?;
             fits(&name)?;
             for (other, of) in all(&hosted.node).await? {
-                if of == name && other != who && !was_removed(&hosted.node, &other).await? {
+                if of == name
+                    && other != who
+                    && !was_removed(&hosted.node, &other).await?
+                    && !take_over(hosted, &other, &who).await?
+                {
                     let message = format!("`{name}` is the name of {other}");
                     return Err(Failure::new(Code::Refused, message));
                 }

@@ -7,6 +7,7 @@
 //! they are not.
 
 pub mod app;
+pub mod backup;
 mod blob;
 pub mod cluster;
 pub mod event;
@@ -29,6 +30,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use app::{AppAnswer, AppAsk};
+use backup::{BackupAnswer, BackupAsk};
 pub use blob::{Blob, unhex};
 use cluster::{Answer, Ask};
 use event::{EventAnswer, EventAsk};
@@ -210,6 +212,10 @@ tagged! { "request"
         Zone {
             ask: ZoneAsk,
         },
+        /// Needs a running node.
+        Backup {
+            ask: BackupAsk,
+        },
     }
 }
 
@@ -291,6 +297,7 @@ tagged! { "reply"
         Service(ServiceAnswer),
         Event(EventAnswer),
         Zone(ZoneAnswer),
+        Backup(BackupAnswer),
         /// The node is about to be there: so much of its log has been read. What was asked is answered then.
         Starting {
             percent: u64,

@@ -14,6 +14,7 @@ use quorate_runtime_tokio::handle::{ConnectionMetrics, Metrics, Offence, Unreach
 use quorate_runtime_tokio::node::prune::Replaced;
 use quorate_runtime_tokio::node::status::Status;
 
+use super::backup_state::Backups;
 use super::hosted::Hosted;
 use super::protocol::{
     CarriedDoc, ClassDoc, ForkDoc, LongValuesDoc, MemberDoc, OrphansDoc, PeerDoc, ReplacedDoc,
@@ -53,6 +54,11 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
         writable: node.writable,
         write_refusal: None,
         stores: Vec::new(),
+        backup: hosted
+            .backups
+            .as_ref()
+            .map(Backups::status)
+            .filter(|status| *status != Default::default()),
         suspect: status.suspect && !node.writable,
         awaits: node.awaits.iter().map(ToString::to_string).collect(),
         digest: status.digest.map(|digest| digest.to_string()),

@@ -107,7 +107,16 @@ impl Session {
     /// Reaches the node that runs on `data`, or opens the directory. Where `must_run`, only a running
     /// node will do.
     pub async fn open(data: &Path, must_run: bool) -> Result<Session, Failure> {
-        let (grace, patience) = (Instant::now() + STARTUP_GRACE, Instant::now() + LOCK_PATIENCE);
+        Session::open_within(data, must_run, Duration::ZERO).await
+    }
+
+    /// Like [`open`](Self::open), but waits briefly for a node that was only just started.
+    pub async fn open_soon(data: &Path, must_run: bool) -> Result<Session, Failure> {
+        Session::open_within(data, must_run, STARTUP_GRACE).await
+    }
+
+    async fn open_within(data: &Path, must_run: bool, grace: Duration) -> Result<Session, Failure> {
+        let (grace, patience) = (Instant::now() + grace, Instant::now() + LOCK_PATIENCE);
         loop {
             if let Some(stream) = socket::connect(data).map_err(|e| unreachable(data, &e))? {
                 let (data, stream) = (data.to_owned(), Box::new(BufReader::new(stream)));

@@ -127,7 +127,8 @@ async fn kept_on_disk(main: &Hosted) -> Result<Vec<Declared>, Failure> {
     Ok(all)
 }
 
-async fn visit_stopped<T, F>(
+/// Opens a store that no running node has open, for one visit.
+pub(super) async fn visit_stopped<T, F>(
     main: &Hosted,
     declared: Declared,
     visit: &impl Fn(Store) -> F,

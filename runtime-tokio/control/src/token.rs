@@ -26,7 +26,7 @@ use super::protocol::{Code, Failure, Reply};
 
 /// What the program's own keys begin with. Over HTTP nobody reaches them but the user to whom the node belongs.
 const RESERVED: &str = ".quorate/";
-const TOKENS: &str = ".quorate/tokens/";
+pub(super) const TOKENS: &str = ".quorate/tokens/";
 /// By what a token is known, wherever it turns up.
 const MARK: &str = "qrt_";
 const ID_DIGITS: usize = 8;

@@ -8,6 +8,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use nix::sys::statvfs::statvfs;
+use quorate_control::backup_state::Backups;
 use quorate_control::report::UNKEPT;
 use quorate_control::stores::{Store, Writability, visit_all, writability};
 use quorate_core::cluster;
@@ -54,6 +55,7 @@ pub(super) async fn metrics(
         of_cluster(&mut out, &cluster);
     }
     mirrors(&mut out, &front).await;
+    backups(&mut out, &front);
     Ok(([(header::CONTENT_TYPE, format.content_type())], out.end()).into_response())
 }
 
@@ -73,6 +75,23 @@ async fn checks(out: &mut Exposition, front: &Front) -> Result<(), Problem> {
         out.sample(&[("reason", &check.check)], u8::from(check.warning));
     }
     Ok(())
+}
+
+/// The age and size of the latest backup, and the failures of the schedule.
+fn backups(out: &mut Exposition, front: &Front) {
+    let status = front.hosted.backups.as_ref().map(Backups::status).unwrap_or_default();
+    out.gauge(
+        "quorate_backup_last_success_time_seconds",
+        "When the latest complete backup started, since 1970; 0 for none",
+    );
+    out.sample(&[], status.last.as_ref().map_or(0, |last| last.created_ms) as f64 / 1e3);
+    out.gauge("quorate_backup_bytes", "Size of the latest complete backup, before compression");
+    out.sample(&[], status.last.as_ref().map_or(0, |last| last.bytes));
+    out.counter(
+        "quorate_backup_failures_total",
+        "Scheduled backups that failed or were incomplete",
+    );
+    out.sample(&[], status.failures);
 }
 
 /// What the process takes of its machine. What the system does not tell is left out.

@@ -301,6 +301,21 @@ impl Stores {
         self.opened.clone()
     }
 
+    /// Adds a member to a store that is only for some.
+    ///
+    /// # Errors
+    ///
+    /// The main store refuses the write. A store that no longer exists, or is for all members, is no error.
+    pub async fn add_member(&self, name: &str, member: NodeId) -> Result<(), StoresError> {
+        let all = declared::all(&self.node).await?;
+        if let Some(mut store) = all.into_iter().find(|store| store.name == name)
+            && store.only_for.as_mut().is_some_and(|members| members.insert(member))
+        {
+            declared::declare(&self.node, &store).await?;
+        }
+        Ok(())
+    }
+
     /// Closes a store on all nodes. Its data stays where it is.
     ///
     /// # Errors

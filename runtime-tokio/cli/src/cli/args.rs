@@ -8,6 +8,7 @@ use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 
 use super::app::{AppCommand, NodeCommand};
+use super::backup::BackupCommand;
 use super::cluster::args::{ClusterCommand, Leader, Lock, RegCommand, StepDown, WaitLeader};
 use super::events::EventCommand;
 use super::import::Import;
@@ -177,6 +178,9 @@ pub(super) enum Command {
         /// Only keys that start so
         prefix: Option<OsString>,
     },
+    /// Back up everything to a file, a folder or S3, and restore it
+    #[command(subcommand)]
+    Backup(BackupCommand),
     /// Admit a node and print the ticket it joins with
     Invite {
         /// What `quorate id` shows there

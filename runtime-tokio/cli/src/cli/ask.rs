@@ -28,7 +28,7 @@ pub(super) async fn ask(
         Request::Cluster { timeout_ms, .. } => Some(Duration::from_millis(*timeout_ms) + LATE),
         _ => None,
     };
-    let mut session = Session::open(data, must_run).await?;
+    let mut session = Session::open_soon(data, must_run).await?;
     let names = !output.is_json() && shows_ids(&request);
     if names {
         learn_names(data, &mut session).await?;

@@ -11,6 +11,7 @@
 mod app;
 mod args;
 mod ask;
+mod backup;
 mod cluster;
 mod consent;
 mod demo;
@@ -199,6 +200,9 @@ async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Store(store::StoreCommand::Snapshot(command)) => {
             return snapshot::run(&data, command, &mut output).await;
         }
+        Command::Backup(command) => {
+            return backup::run(&data, global.store.clone(), command, &mut output).await;
+        }
         Command::Import(import) => return import::run(&data, import, &mut output).await,
         Command::Export { prefix } => {
             return export::run(&data, blob(prefix.unwrap_or_default())).await;
@@ -281,6 +285,7 @@ fn request(command: Command) -> Result<Request, Failure> {
         | Command::Mirror(_)
         | Command::Completions { .. }
         | Command::Import(_)
+        | Command::Backup(_)
         | Command::Get { .. }
         | Command::Export { .. } => unreachable!("handled before"),
     })
@@ -311,8 +316,9 @@ fn id(data: &Path, output: &mut Output) -> Result<(), Failure> {
 
 /// Where what a command is about lives: the node, or one of its stores.
 async fn place(global: &Global, command: &Command) -> Result<PathBuf, Failure> {
-    // It has an argument of this name, which is its own.
-    let names_its_own = matches!(command, Command::Mirror(MirrorCommand::Status { .. }));
+    // These interpret `--store` themselves.
+    let names_its_own =
+        matches!(command, Command::Mirror(MirrorCommand::Status { .. }) | Command::Backup(_));
     match &global.store {
         Some(name) if !names_its_own => store_dir(data_dir(global)?, name, command).await,
         _ => data_dir(global),

@@ -76,6 +76,7 @@ impl Show for Reply {
             Reply::Cluster(answer) => answer.show(output),
             Reply::Rollout(answer) => answer.show(output),
             Reply::Mirror(answer) => answer.show(output),
+            Reply::Backup(answer) => answer.show(output),
             Reply::App(answer) => answer.show(output),
             Reply::Service(answer) => answer.show(output),
             Reply::Event(answer) => answer.show(output),
@@ -227,6 +228,7 @@ impl Show for StatusDoc {
         for (n, store) in self.stores.iter().enumerate() {
             row(if n == 0 { "stores" } else { "" }, secondary_store(store));
         }
+        self.backup.iter().for_each(|backup| row("backup", super::backup::status_line(backup)));
         let orphans = &self.orphans;
         if orphans.waiting > 0 || self.gaps > 0 {
             let (waiting, parked, gaps) = (orphans.waiting, orphans.parked, self.gaps);

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod apps;
+mod backups;
 mod clients;
 mod cluster;
 mod commands;

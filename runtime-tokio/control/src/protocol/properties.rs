@@ -4,6 +4,7 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use super::app::{AppAsk, NodeChange};
+use super::backup::BackupAsk;
 use super::cluster::{Ask, OpDoc, TxnDoc};
 use super::event::EventAsk;
 use super::mirror::MirrorAsk;
@@ -174,6 +175,7 @@ impl Request {
             Request::App { ask, .. } => of_app(ask).online(),
             Request::Service { ask, .. } => of_service(ask).online(),
             Request::Zone { ask } => of_zone(ask).online(),
+            Request::Backup { ask } => of_backup(ask).online(),
         }
     }
 
@@ -372,6 +374,19 @@ fn of_zone(ask: &ZoneAsk) -> Properties<'_> {
         ZoneAsk::Part { name } => change().audited("part zones", name.as_str()),
         ZoneAsk::Promote { yes: false, .. } => read().confirmed(Confirmation::Preview),
         ZoneAsk::Promote { name, yes: true, .. } => change().audited("promote zone", name.as_str()),
+    }
+}
+
+fn of_backup(ask: &BackupAsk) -> Properties<'_> {
+    match ask {
+        BackupAsk::Status | BackupAsk::CheckRestore { .. } => read(),
+        // It changes nothing, but hands out all data.
+        BackupAsk::Export => read().audited("export backup", ""),
+        BackupAsk::Record(_) => change(),
+        BackupAsk::Run => change().audited("run scheduled backup", ""),
+        BackupAsk::Restore { options, .. } => {
+            change().audited("restore backup", &format!("{:?}", options.scope))
+        }
     }
 }
 

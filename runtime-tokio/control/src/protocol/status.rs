@@ -26,6 +26,9 @@ pub struct StatusDoc {
     /// The secondary stores that the node should have open.
     #[serde(default)]
     pub stores: Vec<StoreStatusDoc>,
+    /// The backup schedule and the latest backup, if there is either.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<super::backup::BackupStatusDoc>,
     pub suspect: bool,
     /// The mirrors for which reads wait.
     #[serde(default)]

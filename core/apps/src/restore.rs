@@ -1,0 +1,137 @@
+//! What becomes of an application when a backup is restored into a new cluster.
+//!
+//! It starts by itself only if that is known to be safe: it has its databases, and no other zone may be running it.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::ToString;
+
+use crate::record::{App, Moved};
+use crate::words::{Id, Label};
+
+/// The node on which a backup is restored.
+#[derive(Clone, Debug)]
+pub struct Target {
+    /// Its id.
+    pub node: Id,
+    /// The labels that it will have.
+    pub labels: BTreeSet<Label>,
+    /// Whether it runs applications.
+    pub runs_apps: bool,
+    /// For each node of the old cluster that has a replacement already, that replacement.
+    pub replacements: BTreeMap<Id, Id>,
+    /// The first revision of the new cluster.
+    pub revision: u64,
+}
+
+/// Why a restored application is left stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Hold {
+    /// The backup lacks one of its databases.
+    DatabaseMissing,
+    /// The target may not run it, so its databases must be restored on another node.
+    NotPlaceable,
+    /// It had standby zones, one of which may have been promoted since.
+    HadZones,
+}
+
+/// How one application is restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// Its record in the new registry.
+    pub app: App,
+    /// Whether its databases are written to the target, which then becomes their first primary.
+    pub seeds_databases: bool,
+    /// Why it is stopped although it ran.
+    pub hold: Option<Hold>,
+}
+
+/// Plans the restore of `app`; `None` if it belongs to another zone. `has_databases` says whether the backup has all of
+/// them.
+#[must_use]
+pub fn plan(mut app: App, has_databases: bool, target: &Target) -> Option<Plan> {
+    // The new cluster is none of the zones that the old one knew.
+    let zone = app.zone.take();
+    if zone.as_ref().is_some_and(|zone| !zone.owns()) {
+        return None;
+    }
+    replace_nodes(&mut app, &target.replacements);
+    let place = &app.definition.place;
+    let is_placeable = target.runs_apps
+        && (place.nodes.is_empty() || place.nodes.contains(&target.node.to_string()))
+        && place.need.iter().all(|label| target.labels.contains(label));
+    let needs_databases = !app.definition.database.is_empty();
+    let hold = match () {
+        () if needs_databases && !has_databases => Some(Hold::DatabaseMissing),
+        () if needs_databases && !is_placeable => Some(Hold::NotPlaceable),
+        () => zone.map(|_| Hold::HadZones),
+    };
+    let seeds_databases = needs_databases && has_databases && is_placeable;
+    app.moved = seeds_databases.then_some(Moved { to: target.node, at: target.revision });
+    app.stopped |= hold.is_some();
+    Some(Plan { app, seeds_databases, hold })
+}
+
+/// Pins an application to the replacements of the nodes that it was pinned to. Returns whether anything changed.
+pub fn replace_nodes(app: &mut App, replacements: &BTreeMap<Id, Id>) -> bool {
+    let mut changed = false;
+    for node in &mut app.definition.place.nodes {
+        if let Some(new) = node.parse().ok().and_then(|old| replacements.get(&old)) {
+            *node = new.to_string();
+            changed = true;
+        }
+    }
+    changed
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::format;
+
+    use quorate_machine::NodeId;
+
+    use super::*;
+
+    const OLD: Id = Id(NodeId([1; 32]));
+    const NEW: Id = Id(NodeId([2; 32]));
+
+    fn app(place: &str, zone_owner: Option<u8>) -> App {
+        let zone = zone_owner.map(|owner| {
+            let (own, owner) = ("01".repeat(16), format!("{owner:02}").repeat(16));
+            format!(r#","zone":{{"own":"{own}","secret":"s","claim":{{"epoch":1,"zone":"{owner}"}},"gates":{{}}}}"#)
+        });
+        let definition = format!(
+            r#"{{"name":"shop","run":["/bin/shop"],"place":{place},"database":{{"main":{{"path":"a.db"}}}}}}"#
+        );
+        let json =
+            format!(r#"{{"definition":{definition},"build":7{}}}"#, zone.unwrap_or_default());
+        serde_json::from_str(&json).unwrap()
+    }
+
+    fn target() -> Target {
+        let (labels, replacements) = (["disk=ssd".parse().unwrap()].into(), [(OLD, NEW)].into());
+        Target { node: NEW, labels, runs_apps: true, replacements, revision: 100 }
+    }
+
+    #[test]
+    fn an_application_starts_where_its_database_was_restored() {
+        let pinned = app(&format!(r#"{{"nodes":["{OLD}"],"need":["disk=ssd"]}}"#), None);
+        let plan = plan(pinned, true, &target()).unwrap();
+        assert!(plan.seeds_databases && !plan.app.stopped);
+        assert_eq!(plan.app.moved.map(|moved| moved.to), Some(NEW));
+        assert_eq!(plan.app.definition.place.nodes, [NEW.to_string()]);
+    }
+
+    #[test]
+    fn it_never_starts_without_its_data_or_beside_another_zone() {
+        let held = |app, has_databases| {
+            let plan = plan(app, has_databases, &target())?;
+            assert!(plan.app.stopped && plan.app.zone.is_none());
+            plan.hold
+        };
+        assert_eq!(held(app("{}", None), false), Some(Hold::DatabaseMissing));
+        assert_eq!(held(app(r#"{"need":["gpu=yes"]}"#, None), true), Some(Hold::NotPlaceable));
+        assert_eq!(held(app("{}", Some(1)), true), Some(Hold::HadZones));
+        assert_eq!(plan(app("{}", Some(2)), true, &target()), None);
+    }
+}

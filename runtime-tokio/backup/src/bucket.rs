@@ -1,0 +1,135 @@
+//! A repository in an S3-compatible object store, configured by the standard `AWS_` environment variables.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::path::Path;
+use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
+
+use crate::backend::Object;
+use crate::error::Error;
+
+/// A failed request is repeated this often, within this time.
+const RETRIES: (usize, Duration) = (8, Duration::from_secs(120));
+/// An error page is cut off after this many characters.
+const MAX_ERROR_CHARS: usize = 600;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Bucket {
+    client: Arc<AmazonS3>,
+    url: String,
+    prefix: Path,
+}
+
+impl Bucket {
+    pub(crate) fn open(bucket: &str, prefix: &str) -> Result<Bucket, Error> {
+        let url = format!("s3://{bucket}/{prefix}");
+        let usage = |why: &dyn std::fmt::Display| Error::Usage(format!("{url}: {why}"));
+        let retry = RetryConfig {
+            max_retries: RETRIES.0,
+            retry_timeout: RETRIES.1,
+            ..RetryConfig::default()
+        };
+        // Not every S3-compatible server implements bulk deletion.
+        let mut builder = AmazonS3Builder::from_env()
+            .with_bucket_name(bucket)
+            .with_retry(retry)
+            .with_config(Key::DisableBulkDelete, "true");
+        let is_set = |key| builder.get_config_value(&key).is_some_and(|value| !value.is_empty());
+        // The library falls back to the EC2 metadata service, which hangs for minutes on other machines.
+        let instance_role =
+            std::env::var("AWS_EC2_METADATA_DISABLED").is_ok_and(|is| is == "false");
+        let sources =
+            [Key::AccessKeyId, Key::WebIdentityTokenFile, Key::ContainerCredentialsRelativeUri];
+        let pod_identity = is_set(Key::ContainerCredentialsFullUri)
+            && is_set(Key::ContainerAuthorizationTokenFile);
+        let half_web_identity = is_set(Key::WebIdentityTokenFile) && !is_set(Key::RoleArn);
+        let has_source =
+            sources.into_iter().any(is_set) && (is_set(Key::AccessKeyId) || !half_web_identity);
+        if !has_source && !pod_identity && !instance_role {
+            return Err(usage(
+                &"no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
+                  AWS_EC2_METADATA_DISABLED=false for an EC2 instance role",
+            ));
+        }
+        for key in [Key::S3Endpoint, Key::Endpoint] {
+            match builder.get_config_value(&key) {
+                Some(endpoint) if endpoint.starts_with("http://") => {
+                    builder = builder.with_config(Key::Client(ClientConfigKey::AllowHttp), "true");
+                }
+                Some(endpoint) if !endpoint.starts_with("https://") => {
+                    let why =
+                        format!("the endpoint `{endpoint}` must start with https:// or http://");
+                    return Err(usage(&why));
+                }
+                _ => {}
+            }
+        }
+        // It fails only if a provider is installed already.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let client = Arc::new(builder.build().map_err(|error| usage(&error))?);
+        let prefix = Path::parse(prefix).map_err(|error| usage(&error))?;
+        Ok(Bucket { client, url, prefix })
+    }
+
+    fn path(&self, name: &str) -> Path {
+        self.prefix.parts().chain(name.split('/').map(Into::into)).collect()
+    }
+
+    fn failed(&self, error: &object_store::Error) -> Error {
+        let mut cause: &dyn std::error::Error = error;
+        while let Some(source) = cause.source() {
+            cause = source;
+        }
+        let (mut text, cause) = (error.to_string(), cause.to_string());
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+        let text: String = text.replace('\n', " ").chars().take(MAX_ERROR_CHARS).collect();
+        Error::Storage(format!(
+            "{}: {text}. Check that the bucket exists, the credentials, AWS_ENDPOINT_URL and AWS_REGION",
+            self.url
+        ))
+    }
+
+    pub(crate) async fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
+        let path = self.path(name);
+        match async { self.client.get(&path).await?.bytes().await }.await {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.failed(&error)),
+        }
+    }
+
+    pub(crate) async fn put(&self, name: &str, object: Vec<u8>) -> Result<(), Error> {
+        let put = self.client.put(&self.path(name), object.into()).await;
+        put.map(drop).map_err(|error| self.failed(&error))
+    }
+
+    pub(crate) async fn delete(&self, name: &str) -> Result<(), Error> {
+        match self.client.delete(&self.path(name)).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.failed(&error)),
+        }
+    }
+
+    pub(crate) async fn list(&self, directory: &str) -> Result<Vec<Object>, Error> {
+        let directory = self.path(directory);
+        let found: Result<Vec<_>, _> = self.client.list(Some(&directory)).try_collect().await;
+        let found = found.map_err(|error| self.failed(&error))?;
+        // A listing is recursive, and another repository may lie below this one.
+        let depth = directory.parts().count() + 1;
+        let own = found.into_iter().filter(|object| object.location.parts().count() == depth);
+        let objects = own.filter_map(|object| {
+            Some(Object {
+                name: object.location.filename()?.to_owned(),
+                bytes: object.size,
+                modified_ms: object.last_modified.timestamp_millis().try_into().ok()?,
+            })
+        });
+        Ok(objects.collect())
+    }
+}

@@ -1,0 +1,60 @@
+//! Backup repositories: where backups are stored, and in what format. What a backup contains is up to the caller.
+//!
+//! A backup is a list of *parts*, each a byte stream. Streams are cut into chunks at content-defined boundaries, and a
+//! chunk is stored under its hash, so a repeated backup stores only the chunks that changed.
+//!
+//! ```text
+//! chunks/HASH      a piece of a part, shared by all backups that contain it
+//! backups/ID       a manifest: the parts of one backup, and their chunks
+//! locks/KIND-NONCE a backup or a garbage collection that is in progress
+//! ```
+//!
+//! **The manifest is written last**, once all its chunks are durable. An interrupted backup therefore does not exist, and
+//! has changed no earlier one. A single-file backup holds the same objects in sequence and is renamed into place.
+#![forbid(unsafe_code)]
+#![deny(missing_docs)]
+
+mod archive;
+mod backend;
+#[cfg(feature = "s3")]
+mod bucket;
+mod envelope;
+mod error;
+mod folder;
+mod location;
+mod lock;
+mod manifest;
+mod repository;
+mod retention;
+mod verify;
+mod writer;
+
+pub use envelope::Passphrase;
+pub use error::Error;
+pub use location::Location;
+pub use manifest::{Contents, FileOwner, Manifest, Origin, Part};
+pub use repository::{Listing, PartReader, Repository};
+pub use retention::{Collected, Retention};
+pub use verify::Verifier;
+pub use writer::{Committed, Writer};
+
+/// Chunks that are read or written at the same time.
+const IN_FLIGHT: usize = 8;
+
+/// Runs disk or CPU work off the async threads.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    tokio::task::spawn_blocking(work).await.map_err(|_| Error::Interrupted)?
+}
+
+fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).expect("the system has a random source");
+    bytes
+}
+
+/// Eight random hexadecimal digits.
+fn nonce() -> String {
+    format!("{:08x}", u32::from_le_bytes(random()))
+}

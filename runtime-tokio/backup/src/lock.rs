@@ -1,0 +1,107 @@
+//! Keeps garbage collection from deleting chunks that a running backup relies on.
+//!
+//! Each side writes its lock and then lists the others, so at least one sees the other. A collector that sees any lock
+//! gives up; a backup that sees a collector waits. Holders rewrite their locks, and ages are measured by the storage's
+//! clock alone, so the lock of a killed process expires whatever the machines' clocks say.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::backend::{Backend, LOCKS};
+use crate::error::Error;
+use crate::nonce;
+
+pub(crate) const WRITE: &str = "write-";
+pub(crate) const COLLECT: &str = "collect-";
+
+const REFRESH_EVERY: Duration = Duration::from_secs(15);
+const EXPIRES_AFTER: Duration = Duration::from_secs(120);
+const POLL_EVERY: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+pub(crate) struct Lock {
+    backend: Backend,
+    name: String,
+    /// When the last successful refresh began; `None` once the lock may have expired.
+    refreshed: Arc<Mutex<Option<SystemTime>>>,
+    refresher: AbortOnDropHandle<()>,
+}
+
+impl Lock {
+    pub(crate) async fn take(backend: &Backend, kind: &str) -> Result<Lock, Error> {
+        let name = format!("{kind}{}", nonce());
+        let refreshed = Arc::new(Mutex::new(Some(SystemTime::now())));
+        write(backend, &name).await?;
+        let refresher =
+            tokio::spawn(refresh(backend.clone(), name.clone(), Arc::clone(&refreshed)));
+        let refresher = AbortOnDropHandle::new(refresher);
+        Ok(Lock { backend: backend.clone(), name, refreshed, refresher })
+    }
+
+    /// Whether others cannot yet have taken it for expired.
+    pub(crate) fn is_held(&self) -> bool {
+        self.refreshed.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(is_recent)
+    }
+
+    /// The names of the other live locks. Expired ones are removed.
+    pub(crate) async fn others(&self) -> Result<Vec<String>, Error> {
+        write(&self.backend, &self.name).await?;
+        let locks = self.backend.list(LOCKS).await?;
+        let own = locks.iter().find(|lock| lock.name == self.name);
+        let now_ms = own.map(|own| own.modified_ms).ok_or_else(|| {
+            Error::Storage("the storage does not list an object that was just written".into())
+        })?;
+        let mut live = Vec::new();
+        for lock in locks {
+            if lock.name == self.name
+                || ![WRITE, COLLECT].iter().any(|kind| lock.name.starts_with(kind))
+            {
+                continue;
+            }
+            if Duration::from_millis(now_ms.abs_diff(lock.modified_ms)) < EXPIRES_AFTER {
+                live.push(lock.name);
+            } else {
+                // The credentials may not allow deletions.
+                let _ = self.backend.delete(&format!("{LOCKS}/{}", lock.name)).await;
+            }
+        }
+        Ok(live)
+    }
+
+    pub(crate) async fn wait_for_collectors(&self) -> Result<(), Error> {
+        while self.others().await?.iter().any(|name| name.starts_with(COLLECT)) {
+            sleep(POLL_EVERY).await;
+        }
+        Ok(())
+    }
+
+    /// Removes the lock. One that is only dropped, or cannot be removed, expires.
+    pub(crate) async fn release(self) {
+        self.refresher.abort();
+        let _ = self.backend.delete(&format!("{LOCKS}/{}", self.name)).await;
+    }
+}
+
+async fn write(backend: &Backend, name: &str) -> Result<(), Error> {
+    // New contents each time, since some servers keep the timestamp of an identical object.
+    backend.put(&format!("{LOCKS}/{name}"), nonce().into_bytes()).await
+}
+
+/// Uses the wall clock, which also runs while the machine is suspended.
+fn is_recent(refreshed: SystemTime) -> bool {
+    refreshed.elapsed().is_ok_and(|age| age < EXPIRES_AFTER / 2)
+}
+
+async fn refresh(backend: Backend, name: String, refreshed: Arc<Mutex<Option<SystemTime>>>) {
+    loop {
+        sleep(REFRESH_EVERY).await;
+        let started = SystemTime::now();
+        if write(&backend, &name).await.is_ok() {
+            let mut refreshed = refreshed.lock().unwrap_or_else(PoisonError::into_inner);
+            *refreshed = refreshed.is_some_and(is_recent).then_some(started);
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Deleting old backups, and the chunks that no backup uses any more.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+
+use crate::IN_FLIGHT;
+use crate::backend::{BACKUPS, CHUNKS};
+use crate::error::Error;
+use crate::lock::{COLLECT, Lock};
+use crate::manifest::{Manifest, is_chunk};
+use crate::repository::Repository;
+
+/// Retention by age keeps this many in any case, so that one wrong clock reading cannot empty a repository.
+const MIN_KEPT_BY_AGE: usize = 3;
+
+/// Which backups are kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Retention {
+    /// This many of the latest.
+    Count(std::num::NonZeroUsize),
+    /// Those made within this time before the latest.
+    Age(Duration),
+}
+
+/// What a cleanup removed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Collected {
+    /// The ids of the deleted backups.
+    pub deleted: Vec<String>,
+    /// The bytes of the deleted chunks.
+    pub freed_bytes: u64,
+    /// Why unused chunks were left for a later cleanup.
+    pub postponed: Option<String>,
+}
+
+impl Retention {
+    /// The backups that expire now that `latest` exists, given all backups, oldest first.
+    ///
+    /// Only backups of the same series expire: same mesh, same node, and both scheduled or both manual. A rebuilt, empty
+    /// machine therefore cannot push out the backups of the one it replaces. An incomplete backup never pushes out a
+    /// complete one.
+    #[must_use]
+    pub fn expired<'a>(self, all: &'a [Manifest], latest: &Manifest) -> Vec<&'a Manifest> {
+        let new = &latest.origin;
+        let series = all.iter().rev().filter(|old| {
+            (&old.origin.mesh, &old.origin.node, old.origin.scheduled)
+                == (&new.mesh, &new.node, new.scheduled)
+        });
+        let (mut newer, mut newer_complete, mut expired) = (0, 0, Vec::new());
+        for old in series {
+            let rank = if old.is_complete() { newer_complete } else { newer };
+            let is_expired = match self {
+                Retention::Count(count) => rank >= count.get(),
+                Retention::Age(age) => {
+                    let old_ms = new.created_ms.saturating_sub(old.origin.created_ms);
+                    rank >= MIN_KEPT_BY_AGE && Duration::from_millis(old_ms) > age
+                }
+            };
+            if is_expired && old.id != latest.id {
+                expired.push(old);
+            }
+            newer += 1;
+            newer_complete += usize::from(old.is_complete());
+        }
+        expired
+    }
+}
+
+impl Repository {
+    /// Deletes the backups that [expire](Retention::expired) now that `latest` exists.
+    ///
+    /// # Errors
+    ///
+    /// The storage fails. No remaining backup is affected.
+    pub async fn retain(
+        &self,
+        retention: Retention,
+        latest: &Manifest,
+    ) -> Result<Collected, Error> {
+        let all = self.list().await?.backups;
+        let expired = retention.expired(&all, latest);
+        self.delete(expired.into_iter().map(|old| old.id.clone()).collect()).await
+    }
+
+    /// Deletes backups, and then all chunks that no backup uses.
+    ///
+    /// # Errors
+    ///
+    /// The storage fails. No remaining backup is affected.
+    pub async fn delete(&self, ids: Vec<String>) -> Result<Collected, Error> {
+        for id in &ids {
+            self.backend.delete(&format!("{BACKUPS}/{id}")).await?;
+        }
+        // Otherwise a power failure could bring back a manifest without its chunks.
+        self.backend.sync(BACKUPS).await?;
+        let mut collected = Collected { deleted: ids, ..Collected::default() };
+        let lock = Lock::take(&self.backend, COLLECT).await?;
+        let postponed = self.collect(&lock, &mut collected.freed_bytes).await;
+        lock.release().await;
+        Ok(Collected { postponed: postponed?, ..collected })
+    }
+
+    async fn collect(&self, lock: &Lock, freed_bytes: &mut u64) -> Result<Option<String>, Error> {
+        if !lock.others().await?.is_empty() {
+            return Ok(Some("another backup or cleanup is in progress".into()));
+        }
+        let listing = self.list().await?;
+        if let Some(id) = listing.damaged.first() {
+            return Ok(Some(format!(
+                "the manifest of backup {id} is damaged: `quorate backup delete` removes it"
+            )));
+        }
+        let parts = listing.backups.iter().flat_map(|backup| &backup.parts);
+        let used: BTreeSet<&String> = parts.flat_map(|part| &part.chunks).collect();
+        let mut unused = self.backend.list(CHUNKS).await?;
+        unused.retain(|chunk| is_chunk(&chunk.name) && !used.contains(&chunk.name));
+        for batch in unused.chunks(IN_FLIGHT) {
+            if !lock.is_held() {
+                return Ok(Some("the repository's lock could not be renewed".into()));
+            }
+            let names: Vec<String> =
+                batch.iter().map(|chunk| format!("{CHUNKS}/{}", chunk.name)).collect();
+            let mut deletions = Vec::new();
+            for name in &names {
+                deletions.push(self.backend.delete(name));
+            }
+            try_join_all(deletions).await?;
+            *freed_bytes += batch.iter().map(|chunk| chunk.bytes).sum::<u64>();
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,300 @@
+//! Writing a backup: chunks first, then the manifest that makes it exist.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::Write;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::{Bytes, BytesMut};
+use fastcdc::v2020::FastCDC;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::archive::{ArchiveWriter, PartialFile};
+use crate::backend::{BACKUPS, Backend, CHUNKS};
+use crate::envelope::{Codec, MAX_OBJECT_BYTES, Passphrase, Salt};
+use crate::error::Error;
+use crate::location::Location;
+use crate::lock::{Lock, WRITE};
+use crate::manifest::{Contents, Manifest, Origin, Part, sequence};
+use crate::repository::Repository;
+use crate::{IN_FLIGHT, blocking, nonce};
+
+/// The smallest, average and largest chunk. Smaller chunks share more between backups and cost more requests.
+const CHUNK_BYTES: (usize, usize, usize) = (128 << 10, 512 << 10, 2 << 20);
+
+/// A backup that is being written. Dropping it leaves the repository's backups as they were.
+#[derive(Debug)]
+pub struct Writer {
+    chunks: Arc<ChunkStore>,
+    location: Option<Location>,
+    lock: Option<Lock>,
+    file: Option<PartialFile>,
+    parts: Vec<Part>,
+    /// Of the current part: the bytes not yet cut, the chunks in flight, the stored ones, and the length.
+    buffer: BytesMut,
+    storing: VecDeque<AbortOnDropHandle<Result<(String, u64), Error>>>,
+    hashes: Vec<String>,
+    part_bytes: u64,
+    stored_bytes: u64,
+}
+
+/// A finished backup.
+#[derive(Debug)]
+pub struct Committed {
+    /// Its manifest.
+    pub manifest: Manifest,
+    /// Where it is; `None` for a stream.
+    pub location: Option<Location>,
+    /// The bytes that it added to the repository.
+    pub stored_bytes: u64,
+    /// The repository, for [`Repository::retain`].
+    pub repository: Repository,
+}
+
+#[derive(Debug)]
+struct ChunkStore {
+    repository: Repository,
+    salt: Option<Salt>,
+    /// The stored length of each chunk that may be reused.
+    existing: BTreeMap<String, u64>,
+    /// The chunks of this backup.
+    seen: Mutex<BTreeSet<String>>,
+}
+
+impl Writer {
+    /// Starts a backup. Unless it is `full`, it reuses the chunks that the repository has.
+    ///
+    /// # Errors
+    ///
+    /// The location cannot be written, or the passphrase is not that of its backups.
+    pub async fn create(
+        location: &Location,
+        passphrase: Option<Passphrase>,
+        full: bool,
+    ) -> Result<Writer, Error> {
+        if let Location::File(path) = location {
+            let target = path.clone();
+            let file = blocking(move || PartialFile::create(target)).await?;
+            let output = Box::new(file.file.try_clone().map_err(Error::at(path))?);
+            let writer = Writer::archive(ArchiveWriter::new(path.clone(), output), passphrase);
+            return Ok(Writer { file: Some(file), ..writer });
+        }
+        let repository = Repository::open(location, passphrase).await?;
+        let mut salt = repository.codec.new_salt();
+        for id in repository.ids().await?.iter().rev() {
+            match repository.manifest_and_salt(id).await {
+                Ok((_, shared)) => {
+                    salt = shared;
+                    break;
+                }
+                Err(Error::Damaged(_) | Error::NotFound(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if let Backend::Folder(folder) = repository.backend.clone() {
+            blocking(move || folder.prepare()).await?;
+        }
+        let lock = Lock::take(&repository.backend, WRITE).await?;
+        lock.wait_for_collectors().await?;
+        let existing = if full { Vec::new() } else { repository.backend.list(CHUNKS).await? };
+        let existing = existing.into_iter().map(|chunk| (chunk.name, chunk.bytes)).collect();
+        let writer = Writer::new(ChunkStore { repository, salt, existing, seen: Mutex::default() });
+        Ok(Writer { lock: Some(lock), location: Some(location.clone()), ..writer })
+    }
+
+    /// Starts a backup in the single-file format on `output`, which may block. Errors name it by `label`.
+    #[must_use]
+    pub fn stream(
+        label: &str,
+        output: Box<dyn Write + Send>,
+        passphrase: Option<Passphrase>,
+    ) -> Writer {
+        Writer::archive(ArchiveWriter::new(label.into(), output), passphrase)
+    }
+
+    fn archive(archive: ArchiveWriter, passphrase: Option<Passphrase>) -> Writer {
+        let codec = Arc::new(Codec::new(passphrase));
+        let salt = codec.new_salt();
+        let repository = Repository { backend: Backend::NewArchive(Arc::new(archive)), codec };
+        Writer::new(ChunkStore {
+            repository,
+            salt,
+            existing: BTreeMap::new(),
+            seen: Mutex::default(),
+        })
+    }
+
+    fn new(chunks: ChunkStore) -> Writer {
+        Writer {
+            chunks: Arc::new(chunks),
+            location: None,
+            lock: None,
+            file: None,
+            parts: Vec::new(),
+            buffer: BytesMut::new(),
+            storing: VecDeque::new(),
+            hashes: Vec::new(),
+            part_bytes: 0,
+            stored_bytes: 0,
+        }
+    }
+
+    /// Whether the backup is encrypted.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.chunks.salt.is_some()
+    }
+
+    /// Appends to the current part.
+    ///
+    /// # Errors
+    ///
+    /// The storage fails. The writer is unusable after any error.
+    pub async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        self.buffer.extend_from_slice(bytes);
+        self.part_bytes += bytes.len() as u64;
+        while self.buffer.len() >= CHUNK_BYTES.2 {
+            self.cut().await?;
+        }
+        Ok(())
+    }
+
+    /// Ends the current part. The next write starts another.
+    ///
+    /// # Errors
+    ///
+    /// The storage fails.
+    pub async fn finish_part(&mut self, contents: Contents, keys: u64) -> Result<(), Error> {
+        while !self.buffer.is_empty() {
+            self.cut().await?;
+        }
+        self.drain(0).await?;
+        let (bytes, chunks) =
+            (std::mem::take(&mut self.part_bytes), std::mem::take(&mut self.hashes));
+        self.parts.push(Part { contents, keys, bytes, chunks });
+        Ok(())
+    }
+
+    /// Drops what was written of the current part.
+    ///
+    /// # Errors
+    ///
+    /// The storage fails.
+    pub async fn discard_part(&mut self) -> Result<(), Error> {
+        // Later parts may rely on these chunks, so they are stored all the same.
+        self.drain(0).await?;
+        self.buffer.clear();
+        self.hashes.clear();
+        self.part_bytes = 0;
+        Ok(())
+    }
+
+    async fn cut(&mut self) -> Result<(), Error> {
+        let (min, average, max) = CHUNK_BYTES;
+        let (_, end) = FastCDC::new(&self.buffer, min, average, max).cut(0, self.buffer.len());
+        let chunk = self.buffer.split_to(end).freeze();
+        self.drain(IN_FLIGHT - 1).await?;
+        let store = tokio::spawn(Arc::clone(&self.chunks).store(chunk));
+        self.storing.push_back(AbortOnDropHandle::new(store));
+        Ok(())
+    }
+
+    /// Waits until at most `left` chunks are in flight.
+    async fn drain(&mut self, left: usize) -> Result<(), Error> {
+        while self.storing.len() > left
+            && let Some(store) = self.storing.pop_front()
+        {
+            let (hash, stored) = store.await.map_err(|_| Error::Interrupted)??;
+            self.hashes.push(hash);
+            self.stored_bytes += stored;
+        }
+        Ok(())
+    }
+
+    /// Writes the manifest. The backup is durable when this returns.
+    ///
+    /// # Errors
+    ///
+    /// The storage fails, or has lost a chunk meanwhile.
+    ///
+    /// # Panics
+    ///
+    /// A part was neither finished nor discarded.
+    pub async fn commit(
+        self,
+        origin: Origin,
+        missing: Vec<String>,
+        notes: Vec<String>,
+    ) -> Result<Committed, Error> {
+        assert_eq!(self.part_bytes, 0, "a part is unfinished");
+        let Writer { chunks, mut location, lock, file, parts, stored_bytes, .. } = self;
+        let repository = chunks.repository.clone();
+        let backend = &repository.backend;
+        backend.sync(CHUNKS).await?;
+        if let Some(lock) = &lock {
+            // The lock may have expired while this process was suspended.
+            lock.wait_for_collectors().await?;
+            let stored: BTreeSet<String> =
+                backend.list(CHUNKS).await?.into_iter().map(|chunk| chunk.name).collect();
+            if !parts.iter().flat_map(|part| &part.chunks).all(|hash| stored.contains(hash)) {
+                let why = "chunks were deleted while the backup was written: run it again";
+                return Err(Error::Storage(why.into()));
+            }
+        }
+        let last = repository.ids().await?.last().and_then(|id| sequence(id)).unwrap_or(0);
+        let id = format!("{:06}-{}", last.saturating_add(1), nonce());
+        let name = format!("{BACKUPS}/{id}");
+        let manifest = Manifest { id, origin, parts, missing, notes };
+        let json = serde_json::to_vec(&manifest).expect("a manifest is text and numbers");
+        if json.len() >= MAX_OBJECT_BYTES {
+            let why = format!("the backup's manifest would exceed {MAX_OBJECT_BYTES} bytes");
+            return Err(Error::Refused(why));
+        }
+        let named = name.clone();
+        let object = blocking(move || {
+            Ok(chunks.repository.codec.encode(&named, chunks.salt.as_ref(), &json))
+        });
+        let object = object.await?;
+        let stored_bytes = stored_bytes + object.len() as u64;
+        backend.put(&name, object).await?;
+        backend.sync(BACKUPS).await?;
+        if let Some(file) = file {
+            let complete = manifest.is_complete();
+            location = Some(Location::File(blocking(move || file.publish(complete)).await?));
+        }
+        if let Some(lock) = lock {
+            lock.release().await;
+        }
+        Ok(Committed { manifest, location, stored_bytes, repository })
+    }
+}
+
+impl ChunkStore {
+    /// Stores a chunk unless an intact copy exists. Returns its hash and the bytes written.
+    async fn store(self: Arc<Self>, plain: Bytes) -> Result<(String, u64), Error> {
+        let (this, bytes) = (Arc::clone(&self), plain.clone());
+        let hash =
+            blocking(move || Ok(this.repository.codec.chunk_hash(this.salt.as_ref(), &bytes)));
+        let hash = hash.await?;
+        if !self.seen.lock().unwrap_or_else(PoisonError::into_inner).insert(hash.clone()) {
+            return Ok((hash, 0));
+        }
+        // Reusing a damaged chunk would damage every later backup. A local one is cheap to read back; in a bucket, only
+        // the length is compared.
+        let existing = self.existing.get(&hash).copied();
+        let is_local = matches!(self.repository.backend, Backend::Folder(_));
+        if is_local && existing.is_some() && self.repository.chunk(hash.clone()).await.is_ok() {
+            return Ok((hash, 0));
+        }
+        let (this, name) = (Arc::clone(&self), format!("{CHUNKS}/{hash}"));
+        let named = name.clone();
+        let object =
+            blocking(move || Ok(this.repository.codec.encode(&named, this.salt.as_ref(), &plain)));
+        let object = object.await?;
+        let length = object.len() as u64;
+        if !is_local && existing == Some(length) {
+            return Ok((hash, 0));
+        }
+        self.repository.backend.put(&name, object).await?;
+        Ok((hash, length))
+    }
+}

@@ -1,0 +1,204 @@
+//! What a repository promises: a backup reads back whole or is refused, and nothing damages an earlier one.
+
+use std::fs;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorate_backup::{
+    Committed, Contents, Error, Location, Manifest, Origin, Passphrase, Repository, Retention,
+    Writer,
+};
+
+fn noise(seed: u8, bytes: usize) -> Vec<u8> {
+    let mut noise = vec![0; bytes];
+    blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut noise);
+    noise
+}
+
+fn origin() -> Origin {
+    Origin { mesh: "mesh".into(), node: "node".into(), created_ms: 0, scheduled: false }
+}
+
+fn secret(text: &str) -> Passphrase {
+    Passphrase::new(text.as_bytes()).unwrap()
+}
+
+fn keep(count: usize) -> Retention {
+    Retention::Count(NonZeroUsize::new(count).unwrap())
+}
+
+async fn start(location: &Location, passphrase: Option<Passphrase>, data: &[u8]) -> Writer {
+    let mut writer = Writer::create(location, passphrase, false).await.unwrap();
+    for piece in data.chunks(100_000) {
+        writer.write(piece).await.unwrap();
+    }
+    writer.finish_part(Contents::Registry { revision: 1 }, 0).await.unwrap();
+    writer
+}
+
+async fn back_up(location: &Location, data: &[u8]) -> Committed {
+    start(location, None, data).await.commit(origin(), Vec::new(), Vec::new()).await.unwrap()
+}
+
+/// The data of every backup, oldest first.
+async fn read_all(
+    location: &Location,
+    passphrase: Option<Passphrase>,
+) -> Result<Vec<Vec<u8>>, Error> {
+    let (repository, mut all) = (Repository::open(location, passphrase).await?, Vec::new());
+    for id in repository.ids().await? {
+        let manifest = repository.verifier().verify(&id, |_, _| {}).await?;
+        let (mut reader, mut data) = (repository.read(&manifest.parts[0]), Vec::new());
+        while let Some(chunk) = reader.next().await? {
+            data.extend_from_slice(&chunk);
+        }
+        all.push(data);
+    }
+    Ok(all)
+}
+
+fn files(directory: &Path) -> Vec<PathBuf> {
+    fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect()
+}
+
+#[tokio::test]
+async fn a_repeated_backup_stores_only_what_changed() {
+    let directory = tempfile::tempdir().unwrap();
+    let location = Location::Folder(directory.path().into());
+    let first = noise(1, 12 << 20);
+    let second = [&first[..5 << 20], b"inserted", &first[5 << 20..]].concat();
+    assert!(back_up(&location, &first).await.stored_bytes > 12 << 20);
+    assert!(back_up(&location, &first).await.stored_bytes < 8 << 10);
+    assert!(back_up(&location, &second).await.stored_bytes < 4 << 20);
+    assert!(read_all(&location, None).await.unwrap() == [first.clone(), first, second]);
+}
+
+#[tokio::test]
+async fn any_changed_byte_or_length_of_a_backup_file_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("one.backup");
+    let location = Location::parse(path.as_os_str()).unwrap();
+    back_up(&location, &noise(1, 100)).await;
+    assert_eq!(read_all(&location, None).await.unwrap(), [noise(1, 100)]);
+    let whole = fs::read(&path).unwrap();
+    let flipped = (0..whole.len()).map(|at| {
+        let mut bytes = whole.clone();
+        bytes[at] ^= 1;
+        bytes
+    });
+    let cut = (0..whole.len()).map(|length| whole[..length].to_vec());
+    for (case, bytes) in flipped.chain(cut).chain([[&whole[..], b"\n"].concat()]).enumerate() {
+        fs::write(&path, bytes).unwrap();
+        let read = read_all(&location, None).await;
+        assert!(
+            matches!(read, Err(Error::Damaged(_) | Error::Refused(_))),
+            "case {case}: {read:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_interrupted_or_incomplete_backup_leaves_the_earlier_one() {
+    let directory = tempfile::tempdir().unwrap();
+    for name in ["folder", "file.backup"] {
+        let location = Location::parse(directory.path().join(name).as_os_str()).unwrap();
+        back_up(&location, b"earlier").await;
+        drop(start(&location, None, &noise(2, 1 << 20)).await);
+        assert_eq!(read_all(&location, None).await.unwrap(), [b"earlier"]);
+        let incomplete = start(&location, None, b"later").await.commit(
+            origin(),
+            vec!["a store".into()],
+            Vec::new(),
+        );
+        incomplete.await.unwrap();
+        assert_eq!(read_all(&location, None).await.unwrap()[0], b"earlier");
+    }
+    assert_eq!(files(directory.path()).len(), 3, "the folder, the file and the incomplete file");
+    let other = directory.path().join("thesis.txt");
+    fs::write(&other, "not a backup").unwrap();
+    assert!(matches!(
+        Writer::create(&Location::File(other), None, false).await,
+        Err(Error::Refused(_))
+    ));
+}
+
+#[tokio::test]
+async fn a_damaged_chunk_is_found_and_not_reused() {
+    let directory = tempfile::tempdir().unwrap();
+    let (location, data) = (Location::Folder(directory.path().into()), noise(3, 1 << 20));
+    back_up(&location, &data).await;
+    let chunk = files(&directory.path().join("chunks")).remove(0);
+    let mut bytes = fs::read(&chunk).unwrap();
+    bytes[100] ^= 1;
+    fs::write(&chunk, bytes).unwrap();
+    assert!(matches!(read_all(&location, None).await, Err(Error::Damaged(_))));
+    back_up(&location, &data).await;
+    assert!(read_all(&location, None).await.unwrap() == [data.clone(), data]);
+    fs::remove_file(chunk).unwrap();
+    assert!(matches!(read_all(&location, None).await, Err(Error::Damaged(_))));
+}
+
+#[tokio::test]
+async fn an_encrypted_backup_needs_its_passphrase() {
+    let directory = tempfile::tempdir().unwrap();
+    let (location, data) = (Location::Folder(directory.path().into()), noise(4, 1_000));
+    start(&location, Some(secret("right")), &data)
+        .await
+        .commit(origin(), Vec::new(), Vec::new())
+        .await
+        .unwrap();
+    for file in ["chunks", "backups"].iter().flat_map(|name| files(&directory.path().join(name))) {
+        let stored = fs::read(file).unwrap();
+        assert!(!stored.windows(8).any(|window| window == &data[..8] || window == b"revision"));
+    }
+    // As an editor on Windows saves it.
+    assert_eq!(read_all(&location, Some(secret("\u{feff}right\r\n"))).await.unwrap(), [data]);
+    for wrong in [None, Some(secret("wrong"))] {
+        assert!(matches!(Writer::create(&location, wrong, false).await, Err(Error::Passphrase(_))));
+    }
+}
+
+#[tokio::test]
+async fn retention_frees_space_but_never_under_a_running_backup() {
+    let directory = tempfile::tempdir().unwrap();
+    let (location, chunks) =
+        (Location::Folder(directory.path().into()), directory.path().join("chunks"));
+    back_up(&location, b"old").await;
+    let running = start(&location, None, b"old").await;
+    let latest = back_up(&location, b"new").await;
+    let collected = latest.repository.retain(keep(1), &latest.manifest).await.unwrap();
+    assert!(collected.deleted.len() == 1 && collected.postponed.is_some(), "{collected:?}");
+    let latest = running.commit(origin(), Vec::new(), Vec::new()).await.unwrap();
+    assert_eq!(read_all(&location, None).await.unwrap(), [b"new", b"old"]);
+    fs::write(chunks.join("README"), "not ours").unwrap();
+    latest.repository.retain(keep(1), &latest.manifest).await.unwrap();
+    assert_eq!(read_all(&location, None).await.unwrap(), [b"old"]);
+    assert_eq!(files(&chunks).len(), 2);
+}
+
+#[test]
+fn only_complete_backups_of_the_same_series_push_out_complete_ones() {
+    let backup = |id: u64, mesh: &str, complete: bool| Manifest {
+        id: id.to_string(),
+        origin: Origin { mesh: mesh.into(), created_ms: id * 1_000, ..origin() },
+        parts: Vec::new(),
+        missing: if complete { Vec::new() } else { vec!["a store".into()] },
+        notes: Vec::new(),
+    };
+    let expired = |retention: Retention, all: &[Manifest]| -> Vec<String> {
+        retention.expired(all, all.last().unwrap()).iter().map(|old| old.id.clone()).collect()
+    };
+    let all = [
+        (1, "lost", true),
+        (2, "new", true),
+        (3, "new", true),
+        (4, "new", false),
+        (5, "new", false),
+    ];
+    let all = all.map(|(id, mesh, complete)| backup(id, mesh, complete));
+    assert_eq!(expired(keep(1), &all), ["4", "2"]);
+    assert!(expired(keep(2), &all).is_empty());
+    let clock_jumped = [1, 2, 3, 4, 1_000_000].map(|id| backup(id, "mesh", true));
+    assert_eq!(expired(Retention::Age(Duration::from_secs(60)), &clock_jumped), ["2", "1"]);
+}

@@ -1,0 +1,375 @@
+//! `quorate backup`. The command reads and writes the backup location itself, so the node needs no access to it.
+
+mod print;
+mod progress;
+
+use std::ffi::OsString;
+use std::num::NonZeroUsize;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use nix::sys::signal::Signal;
+use quorate_backup::{Error, Location, Manifest, Passphrase, Repository, Retention, Writer};
+use quorate_control::backup::save::{Saver, defect};
+use quorate_control::backup::{failure, stage};
+use quorate_control::protocol::backup::{
+    BackupAnswer, BackupAsk, CreatedDoc, RestoreOptions, RestoreScope,
+};
+use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::session::Session;
+use quorate_runtime_tokio::rollout::settings::parse_duration;
+
+use super::consent::goes_on;
+use super::input;
+use super::output::{Output, note};
+use super::signals::{heed, next};
+use progress::Progress;
+
+pub(super) use print::status_line;
+
+/// The environment variable that holds the passphrase itself.
+const PASSPHRASE: &str = "QUORATE_BACKUP_PASSPHRASE";
+const MAX_PASSPHRASE_FILE_BYTES: u64 = 8 << 10;
+
+const LOCATIONS: &str = "\
+LOCATION is a file (one backup), a folder (many, incremental), or s3://BUCKET/PREFIX (like a folder). A new path is a \
+file if its name has an extension. S3 is configured by AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and \
+AWS_ENDPOINT_URL.
+
+Examples:
+  quorate backup create /var/backups/quorate/ --keep 14
+  quorate backup restore /var/backups/quorate/
+  quorate backup restore s3://backups/prod --store orders --into orders-yesterday --id 12";
+
+#[derive(Clone, Debug, Subcommand)]
+pub(super) enum BackupCommand {
+    /// Back up all stores, the registry, access tokens, names, applications and their databases
+    #[command(after_help = LOCATIONS)]
+    Create {
+        /// Where to write; without it, the node makes its scheduled backup now
+        location: Option<OsString>,
+        /// Encrypt with the passphrase in this file [env: QUORATE_BACKUP_PASSPHRASE holds one directly]
+        #[arg(long, value_name = "FILE", requires = "location")]
+        passphrase_file: Option<PathBuf>,
+        /// Then delete this node's older manual backups there: keep a number, as in 14, or a time, as in 30d
+        #[arg(long, value_name = "N|AGE", value_parser = retention, requires = "location")]
+        keep: Option<Retention>,
+        /// Write everything again instead of reusing stored data; this also repairs earlier backups that share it
+        #[arg(long, requires = "location")]
+        full: bool,
+    },
+    /// List the backups at a location
+    #[command(after_help = LOCATIONS)]
+    List(Source),
+    /// Read a backup completely and check every checksum; needs no node
+    #[command(after_help = LOCATIONS)]
+    Verify {
+        #[command(flatten)]
+        source: Source,
+        /// Only this backup, by its id or number [default: all]
+        #[arg(long)]
+        id: Option<String>,
+    },
+    /// Restore everything on a new, empty node; or one store (--store) or application (--app) on any node
+    #[command(after_help = LOCATIONS)]
+    Restore(Restore),
+    /// Delete one backup from a folder or bucket
+    Delete {
+        #[command(flatten)]
+        source: Source,
+        /// Its id or number
+        #[arg(long)]
+        id: String,
+    },
+}
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct Source {
+    /// A file, a folder, or s3://BUCKET/PREFIX
+    location: OsString,
+    /// The file with the passphrase of an encrypted backup [env: QUORATE_BACKUP_PASSPHRASE holds one directly]
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct Restore {
+    #[command(flatten)]
+    source: Source,
+    /// The backup, by its id or number [default: the latest]
+    #[arg(long)]
+    id: Option<String>,
+    /// Restore only this application, with its databases
+    #[arg(long, value_name = "NAME")]
+    app: Option<String>,
+    /// With --store: restore into a store of this name instead
+    #[arg(long, value_name = "NAME")]
+    into: Option<String>,
+    /// Do not start the restored applications
+    #[arg(long)]
+    stopped: bool,
+    /// Accept a backup that is marked as incomplete
+    #[arg(long)]
+    allow_incomplete: bool,
+    /// Replace an existing store or application without asking
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Parses a number of backups, or an age.
+pub(super) fn retention(text: &str) -> Result<Retention, String> {
+    let wrong = || "it is a number of backups from 1 on, as in 14, or a time, as in 30d".to_owned();
+    match text.parse::<usize>() {
+        Ok(count) => NonZeroUsize::new(count).map(Retention::Count).ok_or_else(wrong),
+        Err(_) => parse_duration(text).map(Retention::Age).map_err(|_| wrong()),
+    }
+}
+
+/// The passphrase in `file`, or else in the environment.
+pub(super) fn passphrase(file: Option<&Path>) -> Result<Option<Passphrase>, Failure> {
+    let (text, from) = match (file, std::env::var_os(PASSPHRASE)) {
+        (Some(file), _) => {
+            (input::read(file, MAX_PASSPHRASE_FILE_BYTES)?, file.display().to_string())
+        }
+        (None, Some(text)) => (text.as_bytes().to_vec(), PASSPHRASE.to_owned()),
+        (None, None) => return Ok(None),
+    };
+    Passphrase::new(&text)
+        .map(Some)
+        .map_err(|error| Failure::new(Code::Usage, format!("{from}: {error}")))
+}
+
+impl Source {
+    async fn open(&self) -> Result<(Location, Repository), Failure> {
+        let location = Location::parse(&self.location).map_err(failure)?;
+        let repository =
+            Repository::open(&location, passphrase(self.passphrase_file.as_deref())?).await;
+        let repository = repository.map_err(failure)?;
+        if repository.ids().await.map_err(failure)?.is_empty() {
+            return Err(Failure::new(Code::NotFound, format!("there is no backup at {location}")));
+        }
+        Ok((location, repository))
+    }
+}
+
+/// Runs the command. `store` is the global `--store`.
+pub(super) async fn run(
+    data: &Path,
+    store: Option<String>,
+    command: BackupCommand,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    if store.is_some() && !matches!(command, BackupCommand::Restore(_)) {
+        return Err(Failure::new(Code::Usage, "a backup holds all stores: leave --store out"));
+    }
+    // Ending by a return rather than by the signal removes temporary files.
+    let signal =
+        |signal| heed(signal).map_err(|error| Failure::new(Code::Failed, error.to_string()));
+    let (mut interrupt, mut terminate) = (signal(Signal::SIGINT)?, signal(Signal::SIGTERM)?);
+    let interrupted = match command {
+        BackupCommand::Restore(_) => {
+            "interrupted: run the same command again to finish the restore"
+        }
+        _ => "interrupted; no earlier backup was damaged",
+    };
+    let work = async {
+        match command {
+            BackupCommand::Create { location: None, .. } => create_scheduled(data, output).await,
+            BackupCommand::Create { location: Some(location), passphrase_file, keep, full } => {
+                let location = Location::parse(&location).map_err(failure)?;
+                create(
+                    data,
+                    &location,
+                    passphrase(passphrase_file.as_deref())?,
+                    (keep, full),
+                    output,
+                )
+                .await
+            }
+            BackupCommand::List(source) => {
+                print::listing(&source.open().await?.1.list().await.map_err(failure)?, output)
+            }
+            BackupCommand::Verify { source, id } => {
+                verify(&source.open().await?.1, id, output).await
+            }
+            BackupCommand::Restore(args) => restore(data, store, args, output).await,
+            BackupCommand::Delete { source, id } => {
+                let (_, repository) = source.open().await?;
+                let id = repository.resolve(&id).await.map_err(failure)?;
+                // A wrong passphrase must fail before anything is deleted.
+                repository.list().await.map_err(failure)?;
+                print::deleted(&repository.delete(vec![id]).await.map_err(failure)?, output)
+            }
+        }
+    };
+    tokio::select! {
+        done = Box::pin(work) => return done,
+        () = next(&mut interrupt) => {}
+        () = next(&mut terminate) => {}
+    }
+    Err(Failure::new(Code::Failed, interrupted))
+}
+
+async fn ask(data: &Path, ask: BackupAsk) -> Result<Session, Failure> {
+    let mut session = Session::open_soon(data, true).await?;
+    session.ask(Request::Backup { ask }).await?;
+    Ok(session)
+}
+
+async fn create(
+    data: &Path,
+    location: &Location,
+    passphrase: Option<Passphrase>,
+    (keep, full): (Option<Retention>, bool),
+    output: &mut Output,
+) -> Result<(), Failure> {
+    if keep.is_some() && matches!(location, Location::File(_)) {
+        return Err(Failure::new(
+            Code::Usage,
+            "a file holds one backup: --keep needs a folder or a bucket",
+        ));
+    }
+    let mut session = Session::open_soon(data, true).await?;
+    let mut saver = Saver::new(Writer::create(location, passphrase, full).await.map_err(failure)?);
+    let mut progress = Progress::new(output.is_json());
+    session.ask(Request::Backup { ask: BackupAsk::Export }).await?;
+    while let Some(reply) = session.next().await? {
+        saver.take(reply).await?;
+        let (label, done, total) = saver.progress();
+        progress.show(label, done, total);
+    }
+    let created = saver.finish(false, keep).await?;
+    drop(progress);
+    if created.backup.complete {
+        let record = Request::Backup { ask: BackupAsk::Record((&created).into()) };
+        // The backup exists whether or not the node hears of it.
+        if session.ask(record).await.is_ok() {
+            let _ = session.next().await;
+        }
+    }
+    report(created, output)
+}
+
+async fn create_scheduled(data: &Path, output: &mut Output) -> Result<(), Failure> {
+    match ask(data, BackupAsk::Run).await?.next().await? {
+        Some(Reply::Backup(BackupAnswer::Created(created))) => report(*created, output),
+        _ => Err(Failure::new(Code::Failed, "the node sent an unexpected reply")),
+    }
+}
+
+fn report(created: CreatedDoc, output: &mut Output) -> Result<(), Failure> {
+    let defect = defect(&created);
+    output.reply(&Reply::Backup(BackupAnswer::Created(Box::new(created))))?;
+    output.end()?;
+    defect.map_or(Ok(()), |defect| Err(Failure::new(Code::Failed, defect)))
+}
+
+async fn verify(
+    repository: &Repository,
+    id: Option<String>,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let ids = match id {
+        Some(id) => vec![repository.resolve(&id).await.map_err(failure)?],
+        None => repository.ids().await.map_err(failure)?,
+    };
+    let (mut verifier, mut damaged) = (repository.verifier(), 0);
+    for id in &ids {
+        let (mut progress, label) = (Progress::new(output.is_json()), format!("verifying {id}"));
+        let verified =
+            verifier.verify(id, |done, total| progress.show(&label, done, Some(total))).await;
+        drop(progress);
+        match verified {
+            Ok(manifest) => print::verified(id, Ok(&manifest), output)?,
+            Err(Error::Damaged(why)) => {
+                damaged += 1;
+                print::verified(id, Err(&why), output)?;
+            }
+            Err(error) => return Err(failure(error)),
+        }
+    }
+    if damaged == 0 {
+        return Ok(());
+    }
+    let message = format!(
+        "{damaged} of {} backups are damaged: make a new one with `quorate backup create --full`",
+        ids.len()
+    );
+    Err(Failure::new(Code::Storage, message))
+}
+
+async fn restore(
+    data: &Path,
+    store: Option<String>,
+    args: Restore,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let scope = match (store, args.app, args.into) {
+        (None, None, None) => RestoreScope::All,
+        (Some(name), None, into) => {
+            RestoreScope::Store { into: into.unwrap_or_else(|| name.clone()), name }
+        }
+        (None, Some(name), None) => RestoreScope::App { name },
+        _ => {
+            return Err(Failure::new(
+                Code::Usage,
+                "give either --app, or --store with an optional --into",
+            ));
+        }
+    };
+    let (location, repository) = args.source.open().await?;
+    let listing = repository.list().await.map_err(failure)?;
+    let manifest: Manifest = match args.id {
+        Some(id) => repository
+            .manifest(&repository.resolve(&id).await.map_err(failure)?)
+            .await
+            .map_err(failure)?,
+        None => stage::latest(&listing)?.clone(),
+    };
+    let mut options = RestoreOptions {
+        scope,
+        overwrite: args.yes,
+        stopped: args.stopped,
+        allow_incomplete: args.allow_incomplete,
+        min_revision: stage::min_revision(&listing),
+    };
+    stage::check_complete(&manifest, &options)?;
+    let check =
+        BackupAsk::CheckRestore { scope: options.scope.clone(), origin: manifest.origin.clone() };
+    let mut session = ask(data, check).await?;
+    while let Some(reply) = session.next().await? {
+        if let (Reply::Backup(BackupAnswer::Overwrites { what }), false) =
+            (reply, options.overwrite)
+        {
+            tokio::task::spawn_blocking(move || goes_on(&what))
+                .await
+                .map_err(|error| Failure::new(Code::Failed, error.to_string()))??;
+            options.overwrite = true;
+        }
+    }
+    let mut progress = Progress::new(output.is_json());
+    let reading = |done, total| progress.show("reading the backup", done, Some(total));
+    let staged = stage::stage((&repository, &manifest), &options.scope, data, reading).await;
+    let staged =
+        staged.map_err(|why| Failure { message: format!("{why}; nothing was changed"), ..why })?;
+    let scope = options.scope.clone();
+    session
+        .ask(Request::Backup { ask: BackupAsk::Restore { file: stage::name_of(&staged), options } })
+        .await?;
+    let mut left = Vec::new();
+    while let Some(reply) = session.next().await? {
+        match reply {
+            Reply::Backup(BackupAnswer::Progress { label, done, total }) => {
+                progress.show(&label, done, Some(total))
+            }
+            Reply::Backup(BackupAnswer::Restored { todo }) => left = todo,
+            _ => {}
+        }
+    }
+    drop(progress);
+    if !output.is_json() {
+        manifest.missing.iter().for_each(|what| note(&format!("not restored: {what}")));
+    }
+    print::restored((&manifest, &location), &scope, &left, output)
+}

@@ -1,0 +1,158 @@
+//! The output of `quorate backup`.
+
+use std::io::{self, Write};
+
+use quorate_backup::{Collected, Listing, Location, Manifest};
+use quorate_control::protocol::Failure;
+use quorate_control::protocol::backup::{
+    BackupAnswer, BackupDoc, BackupStatusDoc, CreatedDoc, RestoreScope,
+};
+use serde_json::{Value, json};
+
+use crate::cli::output::{Output, Show};
+use crate::cli::text::{size, span, utc};
+
+impl Show for BackupAnswer {
+    fn show(&self, output: &mut Output) -> io::Result<()> {
+        let BackupAnswer::Created(created) = self else { return Ok(()) };
+        let CreatedDoc { backup, location, encrypted, stored_bytes, deleted, .. } = &**created;
+        let encrypted = if *encrypted { ", encrypted" } else { "" };
+        writeln!(output, "backup {} in {location}", backup.id)?;
+        writeln!(output, "contents  {}", contents(backup))?;
+        writeln!(
+            output,
+            "size      {}; {} written{encrypted}",
+            size(backup.bytes),
+            size(*stored_bytes)
+        )?;
+        if !deleted.is_empty() {
+            writeln!(output, "deleted   {}", deleted.join(", "))?;
+        }
+        backup.notes.iter().try_for_each(|note| writeln!(output, "note      {note}"))?;
+        backup.missing.iter().try_for_each(|what| writeln!(output, "MISSING   {what}"))
+    }
+}
+
+fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+fn contents(backup: &BackupDoc) -> String {
+    let mut parts = vec![format!(
+        "{} with {}",
+        count(backup.stores.len() as u64, "store"),
+        count(backup.keys, "key")
+    )];
+    parts.extend((backup.blobs > 0).then(|| count(backup.blobs, "blob")));
+    parts.extend(
+        backup.registry_keys.map(|keys| format!("the registry with {}", count(keys, "key"))),
+    );
+    parts.extend(
+        (!backup.databases.is_empty()).then(|| count(backup.databases.len() as u64, "database")),
+    );
+    parts.join(", ")
+}
+
+/// Prints `document` for programs, or `text` for people.
+fn either(output: &mut Output, document: &Value, text: &str) -> Result<(), Failure> {
+    let line = if output.is_json() { format!("{document}\n") } else { format!("{text}\n") };
+    output.raw(line.as_bytes())
+}
+
+pub(super) fn listing(listing: &Listing, output: &mut Output) -> Result<(), Failure> {
+    for backup in listing.backups.iter().map(BackupDoc::from) {
+        let text = format!(
+            "{}  {}  node {:.10}  {:<9}  {:>9}  {}{}",
+            backup.id,
+            utc(backup.created_ms),
+            backup.node,
+            if backup.scheduled { "scheduled" } else { "manual" },
+            size(backup.bytes),
+            if backup.complete { "" } else { "INCOMPLETE: " },
+            contents(&backup),
+        );
+        either(output, &json!(backup), &text)?;
+    }
+    for id in &listing.damaged {
+        either(output, &json!({ "id": id, "damaged": true }), &format!("{id}  DAMAGED"))?;
+    }
+    Ok(())
+}
+
+pub(super) fn verified(
+    id: &str,
+    result: Result<&Manifest, &str>,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    match result {
+        Ok(manifest) => {
+            let backup = BackupDoc::from(manifest);
+            let lacks = match backup.complete {
+                true => String::new(),
+                false => format!("; INCOMPLETE, it lacks {}", backup.missing.join("; ")),
+            };
+            let text =
+                format!("{id}  intact: {}, {}{lacks}", contents(&backup), size(backup.bytes));
+            either(
+                output,
+                &json!({ "id": id, "damaged": false, "complete": backup.complete }),
+                &text,
+            )
+        }
+        Err(why) => either(
+            output,
+            &json!({ "id": id, "damaged": true, "why": why }),
+            &format!("{id}  DAMAGED: {why}"),
+        ),
+    }
+}
+
+pub(super) fn deleted(collected: &Collected, output: &mut Output) -> Result<(), Failure> {
+    let Collected { deleted, freed_bytes, postponed } = collected;
+    let space = match postponed {
+        Some(why) => format!("its space is freed by a later cleanup, since {why}"),
+        None => format!("{} freed", size(*freed_bytes)),
+    };
+    let document =
+        json!({ "deleted": deleted, "freed_bytes": freed_bytes, "postponed": postponed });
+    either(output, &document, &format!("deleted {}; {space}", deleted.join(", ")))
+}
+
+pub(super) fn restored(
+    (manifest, location): (&Manifest, &Location),
+    scope: &RestoreScope,
+    todo: &[String],
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let backup = BackupDoc::from(manifest);
+    let what = match scope {
+        RestoreScope::Store { into, .. } => format!("store `{into}`"),
+        RestoreScope::App { name } => format!("application `{name}`"),
+        _ => contents(&backup),
+    };
+    let mut text = format!(
+        "restored {what}\nfrom backup {} of {} in {location}",
+        backup.id,
+        utc(backup.created_ms)
+    );
+    if *scope == RestoreScope::All && backup.registry_keys.is_some() {
+        text.push_str("\nThis node is the only member of a new cluster: `quorate cluster add` adds the others.");
+    }
+    for step in todo {
+        text = format!("{text}\nto do: {step}");
+    }
+    either(output, &json!({ "restored": scope, "backup": backup, "todo": todo }), &text)
+}
+
+/// The `backup` row of `quorate status`.
+pub(in crate::cli) fn status_line(status: &BackupStatusDoc) -> String {
+    let mut parts = vec![match &status.last {
+        Some(last) => format!("{} in {}", utc(last.created_ms), last.location),
+        None => "none yet".to_owned(),
+    }];
+    if let (Some(location), Some(every_ms)) = (&status.location, status.every_ms) {
+        parts.push(format!("scheduled every {} to {location}", span(every_ms)));
+    }
+    parts.extend(status.error.clone());
+    parts.join("; ")
+}

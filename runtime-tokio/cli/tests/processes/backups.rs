@@ -1,0 +1,210 @@
+//! `quorate backup` on real nodes. The drill in `tests/backup` adds applications, load and S3.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::Value as Json;
+
+use crate::http::request;
+use crate::process::{Place, packages};
+
+fn json(place: &Place, args: &[&str]) -> Json {
+    let out = place.run(&[args, &["--json"]].concat()).ok();
+    serde_json::from_str(out.lines().last().unwrap()).unwrap()
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+/// A running node with a bit of everything, and its large value.
+async fn populated() -> (Place, String) {
+    let (place, large) = (Place::up(), packages(4_000));
+    assert!(large.len() > 300_000);
+    for args in [
+        &["put", "colour", "green"][..],
+        &["counter", "add", "visits", "-7"],
+        &["set", "add", "tags", "a"],
+        &["name", &place.id, "alpha"],
+        &["store", "create", "old"],
+        &["store", "create", "orders"],
+        &["cluster", "init"],
+        &["reg", "put", "config", "1"],
+    ] {
+        place.run(args).ok();
+    }
+    for store in ["old", "orders"] {
+        place
+            .until("the store is served", |_| {
+                place.run(&["--store", store, "put", "17", store]).code == 0
+            })
+            .await;
+    }
+    place.run(&["store", "archive", "old"]).ok();
+    place.run(&["--store", "orders", "store", "seal"]).ok();
+    place.run_with(&["--store", "orders", "put", "scan", "-"], large.as_bytes()).ok();
+    (place, large)
+}
+
+#[tokio::test]
+async fn everything_comes_back_on_an_empty_node() {
+    let (old, large) = populated().await;
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("all.backup");
+    let token = json(&old, &["token", "create", "reader"])["token"].as_str().unwrap().to_owned();
+    let created = json(&old, &["backup", "create", text(&file)]);
+    assert_eq!((&created["complete"], &created["blobs"]), (&true.into(), &1.into()), "{created}");
+    assert_eq!(old.status()["backup"]["last"]["id"], created["id"]);
+    assert!(old.run(&["backup", "restore", text(&file)]).refused(4).contains("in a cluster"));
+    let lost = json(&old, &["reg", "put", "after", "the backup"])["revision"].as_u64().unwrap();
+
+    let mut new = Place::new();
+    new.start_with(&["--http", "127.0.0.1:0"]);
+    let whole = fs::read(&file).unwrap();
+    let mut damaged = whole.clone();
+    damaged[whole.len() / 2] ^= 1;
+    fs::write(&file, damaged).unwrap();
+    assert_eq!(new.run(&["backup", "verify", text(&file)]).code, 6);
+    assert!(
+        new.run(&["backup", "restore", text(&file)]).refused(6).contains("nothing was changed")
+    );
+    assert_eq!(new.run(&["export"]).ok(), "");
+    fs::write(&file, whole).unwrap();
+    new.run(&["backup", "restore", text(&file)]).ok();
+
+    assert_eq!(new.run(&["export"]).ok(), old.run(&["export"]).ok());
+    assert!(new.run(&["--store", "orders", "get", "scan"]).ok() == large);
+    assert!(!json(&new, &["--store", "orders", "store", "status"])["sealing"].is_null());
+    assert!(new.run(&["store", "list"]).ok().contains("old~archived-"));
+    assert_eq!(new.run(&["name"]).ok(), format!("{}  alpha\n", new.id));
+    let bearer = format!("Authorization: Bearer {token}");
+    assert_eq!(
+        request(&new.http(), "GET", "/v1/stores/main/keys/colour", &[&bearer], "").body,
+        "green"
+    );
+    assert_eq!(new.run(&["reg", "get", "config"]).ok(), "1");
+    new.run(&["reg", "get", "after"]).refused(3);
+    assert!(json(&new, &["reg", "put", "config", "2"])["revision"].as_u64().unwrap() > lost);
+    new.run(&["doctor"]).ok();
+}
+
+#[tokio::test]
+async fn one_store_is_reset_or_copied_alone() {
+    let (place, large) = populated().await;
+    let directory = tempfile::tempdir().unwrap();
+    let location = text(directory.path());
+    let token = json(&place, &["token", "create", "leaked"])["id"].as_str().unwrap().to_owned();
+    let before = place.run(&["export"]).ok();
+    place.run(&["backup", "create", location]).ok();
+    for args in [
+        &["put", "colour", "red"][..],
+        &["put", "zebra", "new"],
+        &["set", "add", "tags", "b"],
+        &["delete", "visits"],
+        &["put", "visits", "text"],
+        &["token", "revoke", &token],
+        &["--store", "orders", "put", "17", "later"],
+    ] {
+        place.run(args).ok();
+    }
+    assert!(
+        place.run(&["backup", "restore", location, "--store", "main"]).refused(4).contains("--yes")
+    );
+    assert_eq!(place.run(&["get", "colour"]).ok(), "red");
+    place.run(&["backup", "restore", location, "--store", "main", "--yes"]).ok();
+    assert_eq!(place.run(&["export"]).ok(), before);
+    assert!(!place.run(&["token", "list"]).ok().contains(&token));
+    place.run(&["backup", "restore", location, "--store", "orders", "--into", "copy"]).ok();
+    place
+        .until("the copy is served", |_| {
+            place.run(&["--store", "copy", "get", "scan"]).out == large
+        })
+        .await;
+    assert_eq!(place.run(&["--store", "orders", "get", "17"]).ok(), "later");
+    place.run(&["backup", "restore", location, "--store", "nothing"]).refused(3);
+}
+
+#[tokio::test]
+async fn a_backup_that_lacks_something_says_so() {
+    let (mut place, directory) = (Place::new(), tempfile::tempdir().unwrap());
+    place.run(&["put", "small", "1"]).ok();
+    place.run_with(&["put", "film", "-"], packages(4_000).as_bytes()).ok();
+    fs::remove_dir_all(place.data.join("content")).unwrap();
+    place.start();
+    let created = place.run(&["backup", "create", text(directory.path())]);
+    assert!(created.code == 1 && created.err.contains("`film`"), "{created:?}");
+    let new = Place::up();
+    assert!(
+        new.run(&["backup", "restore", text(directory.path())]).refused(4).contains("incomplete")
+    );
+    new.run(&["backup", "restore", text(directory.path()), "--allow-incomplete"]).ok();
+    assert_eq!(new.run(&["get", "small"]).ok(), "1");
+    new.run(&["get", "film"]).refused(3);
+}
+
+#[tokio::test]
+async fn the_schedule_keeps_the_latest_and_reports_failures() {
+    let (mut place, directory) = (Place::new(), tempfile::tempdir().unwrap());
+    let folder = directory.path().join("backups");
+    place.run(&["put", "k", "v"]).ok();
+    fs::write(
+        place.data.join("quorate.toml"),
+        format!("backup = {folder:?}\nbackup_every = \"1s\"\nbackup_keep = 2\n"),
+    )
+    .unwrap();
+    place.start_with(&["--http", "127.0.0.1:0"]);
+    let number = |status: &Json| {
+        status["backup"]["last"]["id"].as_str().map_or(0, |id| id[..6].parse().unwrap())
+    };
+    place.until("three backups were made", |status| number(status) >= 3).await;
+    assert!(!place.run(&["backup", "list", text(&folder)]).ok().contains("000001-"));
+    assert!(request(&place.http(), "GET", "/", &[], "").body.contains("<h2>Backups</h2>"));
+    // A file in the folder's place, as soon as no backup recreates the folder in between.
+    let blocked =
+        |_: &Json| fs::remove_dir_all(&folder).and_then(|()| fs::write(&folder, "")).is_ok();
+    place.until("the folder is blocked", blocked).await;
+    place.until("a backup has failed", |status| status["backup"]["error"].is_string()).await;
+    let doctor = place.run(&["doctor", "--strict"]);
+    assert!(doctor.code == 1 && doctor.out.contains("the backup failed"), "{doctor:?}");
+    let metrics = request(&place.http(), "GET", "/metrics", &[], "").body;
+    assert!(
+        metrics.contains("\nquorate_backup_failures_total ")
+            && !metrics.contains("\nquorate_backup_failures_total 0")
+    );
+}
+
+#[test]
+fn a_change_that_is_never_answered_has_an_unknown_outcome() {
+    let place = Place::new();
+    let listener = std::os::unix::net::UnixListener::bind(place.data.join("control.sock")).unwrap();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            // The node dies after reading the request.
+            let _ = std::io::BufRead::read_line(
+                &mut std::io::BufReader::new(stream),
+                &mut String::new(),
+            );
+        }
+    });
+    let outcome = |args: &[&str]| {
+        let failure: Json =
+            serde_json::from_str(&place.run(&[args, &["--json"]].concat()).err).unwrap();
+        failure["outcome"].clone()
+    };
+    for change in [
+        &["remove", &place.id][..],
+        &["invite", &place.id],
+        &["name", &place.id, "alpha"],
+        &["store", "create", "orders"],
+        &["store", "seal"],
+        &["rollout", "hold"],
+        &["mirror", "trust", &place.id],
+        &["doctor", "--trust-disk"],
+        &["backup", "create"],
+    ] {
+        assert_eq!(outcome(change), "unknown", "{change:?}");
+    }
+    for read in [&["get", "k"][..], &["store", "list"], &["doctor"]] {
+        assert!(outcome(read).is_null(), "{read:?}");
+    }
+}

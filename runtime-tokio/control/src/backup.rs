@@ -1,0 +1,69 @@
+//! Backups of everything that a node can reach: its stores with their blobs, the registry, and application databases.
+//!
+//! A backup is logical. It holds keys and values, not log entries, and no node's private key. A restore writes them as new
+//! entries of a new mesh, so it cannot fork a signature chain, however often it is repeated.
+//!
+//! The node streams the contents (`export`), and the caller stores them ([`save`]). For a restore the caller copies the
+//! backup into the data directory ([`stage`]), and the node applies it (`restore`). So the node needs no access to the
+//! caller's files or credentials.
+
+mod app;
+mod databases;
+mod export;
+mod health;
+mod marker;
+mod records;
+mod registry;
+mod replacement;
+mod restore;
+pub mod save;
+mod schedule;
+pub mod stage;
+mod store;
+mod support;
+
+use std::sync::Arc;
+
+pub(super) use health::examine;
+pub(super) use replacement::take_over;
+pub use support::failure;
+
+use super::hosted::{Hosted, Replies};
+use super::protocol::Failure;
+use super::protocol::backup::{BackupAnswer, BackupAsk};
+use support::{backups, reply};
+
+pub(super) async fn answer(
+    hosted: &Hosted,
+    ask: BackupAsk,
+    replies: &Replies,
+) -> Result<(), Failure> {
+    let backups = backups(hosted)?;
+    match ask {
+        BackupAsk::Export => export::export(hosted, replies).await,
+        BackupAsk::Record(last) => {
+            backups.update(|status| status.last = Some(last));
+            Ok(())
+        }
+        BackupAsk::Status => reply(replies, BackupAnswer::Status(backups.status())).await,
+        BackupAsk::Run => {
+            let created = schedule::run_now(hosted).await?;
+            reply(replies, BackupAnswer::Created(Box::new(created))).await
+        }
+        BackupAsk::CheckRestore { scope, origin } => {
+            match restore::check(hosted, &scope, &origin).await? {
+                Some(what) => reply(replies, BackupAnswer::Overwrites { what }).await,
+                None => Ok(()),
+            }
+        }
+        BackupAsk::Restore { file, options } => {
+            restore::restore(hosted, &file, &options, replies).await
+        }
+    }
+}
+
+/// Runs the node's backup schedule and serves database snapshots to other nodes, until it is dropped.
+pub async fn serve(hosted: Hosted) {
+    let hosted = Arc::new(hosted);
+    tokio::join!(databases::serve(Arc::clone(&hosted)), schedule::run(&hosted));
+}

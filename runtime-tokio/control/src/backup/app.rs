@@ -1,0 +1,230 @@
+//! Restores application databases: as files for a new cluster, or through `app restore` for a running one.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quorate_app_host::apply_ownership;
+use quorate_app_host::registry::Registry;
+use quorate_backup::{Contents, FileOwner, Part};
+use quorate_core::apps::record::{self, App};
+use quorate_core::apps::words::Name;
+use tokio::sync::mpsc;
+
+use super::registry::SavedRegistry;
+use super::support::{Source, at, blocking, cluster_failure, failure, refused};
+use crate::backup_state::TEMPORARY;
+use crate::failures::node_failure;
+use crate::hosted::{Hosted, REPLY_QUEUE};
+use crate::protocol::app::AppAsk;
+use crate::protocol::{Code, Failure};
+
+/// How long each request to the cluster may take.
+const TIMEOUT_MS: u64 = 10_000;
+
+/// A database in the backup.
+pub(super) struct SavedDatabase<'a> {
+    name: Name,
+    part: &'a Part,
+    owners: &'a [FileOwner],
+}
+
+/// The databases of `app`; `None` if the backup lacks one.
+pub(super) fn databases<'a>(source: &'a Source<'_>, app: &App) -> Option<Vec<SavedDatabase<'a>>> {
+    let find = |wanted: &Name| {
+        source.manifest.parts.iter().find_map(|part| match &part.contents {
+            Contents::Database { app: of, name, owners }
+                if of == app.definition.name.as_str() && name == wanted.as_str() =>
+            {
+                Some(SavedDatabase { name: wanted.clone(), part, owners })
+            }
+            _ => None,
+        })
+    };
+    app.definition.database.keys().map(find).collect()
+}
+
+impl SavedDatabase<'_> {
+    /// Where it belongs on this node.
+    pub(super) fn path(&self, hosted: &Hosted, app: &App) -> Result<PathBuf, Failure> {
+        let database =
+            hosted.apps.as_ref().and_then(|apps| apps.database(&app.definition, &self.name));
+        let no_apps = || refused("this node runs no applications: start it with `--apps`");
+        Ok(database.ok_or_else(no_apps)?.path().to_owned())
+    }
+
+    /// Writes the file durably at `path`, which must not be in use. Returns a warning if its owner cannot be set.
+    pub(super) async fn write(
+        &self,
+        source: &Source<'_>,
+        path: &Path,
+    ) -> Result<Option<String>, Failure> {
+        let directory = path.parent().unwrap_or(Path::new("/"));
+        let created = directory.ancestors().take_while(|above| !above.exists()).count();
+        fs::create_dir_all(directory).map_err(at(directory))?;
+        let temporary = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(directory);
+        let (file, temporary) = temporary.map_err(at(directory))?.into_parts();
+        let (file, label) = (Arc::new(file), format!("restoring database `{}`", self.name));
+        let (mut reader, mut done) = (source.repository.read(self.part), 0);
+        while let Some(chunk) = reader.next().await.map_err(failure)? {
+            done += chunk.len() as u64;
+            let file = Arc::clone(&file);
+            blocking(move || (&*file).write_all(&chunk)).await.map_err(at(path))?;
+            source.progress(&label, done, self.part.bytes).await?;
+        }
+        let target = path.to_owned();
+        let publish = move || {
+            file.sync_all()?;
+            temporary.persist(&target)?;
+            let mut changed = target.ancestors().skip(1).take(created + 1);
+            changed.try_for_each(|directory| File::open(directory)?.sync_all())
+        };
+        blocking(publish).await.map_err(at(path))?;
+        Ok(self.set_owners(path, created))
+    }
+
+    /// Gives the file, and `directories` of those above it, their original owner and mode.
+    fn set_owners(&self, path: &Path, directories: usize) -> Option<String> {
+        let mut warning = None;
+        for (path, owner) in path.ancestors().zip(self.owners).take(directories + 1) {
+            let FileOwner { user, group, mode } = owner.clone();
+            if let Err(error) = apply_ownership(path, &record::FileOwner { user, group, mode }) {
+                warning = Some(format!("set the owner of {} by hand: {error}", path.display()));
+            }
+        }
+        warning
+    }
+}
+
+/// Refuses if a file is in the way of a restored database. SQLite would apply a leftover WAL to it.
+pub(super) fn check_vacant(path: &Path) -> Result<(), Failure> {
+    for suffix in ["", "-wal", "-journal"] {
+        let mut name = path.as_os_str().to_owned();
+        name.push(suffix);
+        if fs::symlink_metadata(&name).is_ok() {
+            let name = name.to_string_lossy();
+            return Err(refused(format!(
+                "{name} exists, and a restore overwrites no database: move it away. Nothing was changed"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the cluster has this application.
+pub(super) async fn exists(hosted: &Hosted, name: &Name) -> Result<bool, Failure> {
+    let found = Registry::new(hosted.node.cluster()).app(name).await;
+    Ok(found.map_err(|error| cluster_failure(hosted, &error))?.0.is_some())
+}
+
+/// Restores one application's definition and databases into the running cluster. Returns what is left to do.
+pub(super) async fn restore(
+    hosted: &Hosted,
+    source: &Source<'_>,
+    name: &Name,
+    stay_stopped: bool,
+) -> Result<Vec<String>, Failure> {
+    let not_found =
+        |what: String| Failure::new(Code::NotFound, format!("the backup has no {what}"));
+    let saved = SavedRegistry::read(source).await?.and_then(|saved| saved.view.app(name).cloned());
+    let mut saved = saved.ok_or_else(|| not_found(format!("application `{name}`")))?;
+    let all =
+        databases(source, &saved).ok_or_else(|| not_found(format!("database of `{name}`")))?;
+    let (registry, mut todo) = (Registry::new(hosted.node.cluster()), Vec::new());
+    let failed = |error| cluster_failure(hosted, &error);
+    let (before, ..) = registry.app(name).await.map_err(failed)?;
+    if before.as_ref().and_then(|app| app.zone.as_ref()).is_some_and(|zone| !zone.runs()) {
+        return Err(refused(format!("`{name}` belongs to another zone: restore it there")));
+    }
+    if !are_members(hosted, &saved.definition.place.nodes).await? {
+        let current = before.as_ref().map(|app| app.definition.place.nodes.clone());
+        saved.definition.place.nodes = current.unwrap_or_default();
+        if before.is_none() {
+            todo.push(format!(
+                "`{name}` was pinned to nodes that this mesh does not have: set `place.nodes` again"
+            ));
+        }
+    }
+    let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(&hosted.data);
+    let directory = directory.map_err(at(&hosted.data))?;
+    let mut files = Vec::new();
+    for database in &all {
+        let (file, path) =
+            (directory.path().join(database.name.as_str()), database.path(hosted, &saved)?);
+        database.write(source, &file).await?;
+        let created = path.ancestors().take_while(|above| !above.exists()).count();
+        files.push((file, path, created));
+    }
+    let restore = |database: &SavedDatabase<'_>, file: &Path, yes| AppAsk::Restore {
+        name: name.clone(),
+        database: Some(database.name.clone()),
+        at_ms: None,
+        from: Some(file.to_string_lossy().into_owned()),
+        yes,
+    };
+    if before.is_some() {
+        perform(hosted, AppAsk::Stop { name: name.clone() }).await?;
+    }
+    define(hosted, &registry, &saved, true).await?;
+    for (database, (file, ..)) in all.iter().zip(&files) {
+        if let Err(refusal) = perform(hosted, restore(database, file, false)).await {
+            match &before {
+                Some(before) => define(hosted, &registry, before, before.stopped).await?,
+                None => drop(registry.remove_app(name).await.map_err(failed)?),
+            }
+            return Err(refusal);
+        }
+    }
+    for (database, (file, path, created)) in all.iter().zip(&files) {
+        perform(hosted, restore(database, file, true)).await.map_err(|failure| {
+            let message = format!("{failure}. `{name}` stays stopped: run the restore again");
+            Failure { message, ..failure }
+        })?;
+        if let Some(directories) = created.checked_sub(1) {
+            todo.extend(database.set_owners(path, directories));
+        }
+    }
+    if saved.zone.is_some() && before.is_none() {
+        todo.push(zones_advice(name));
+    } else if !stay_stopped && !saved.stopped {
+        perform(hosted, AppAsk::Start { name: name.clone() }).await?;
+    } else {
+        todo.push(format!("`{name}` is stopped: `quorate app start {name}`"));
+    }
+    Ok(todo)
+}
+
+pub(super) fn zones_advice(name: &Name) -> String {
+    format!(
+        "`{name}` had standby zones and is stopped. If none of them runs it, `quorate app start {name}` and invite them again"
+    )
+}
+
+async fn are_members(hosted: &Hosted, nodes: &[String]) -> Result<bool, Failure> {
+    let members = hosted.node.quick_status().await.map_err(node_failure)?.members;
+    Ok(nodes.iter().all(|node| members.iter().any(|member| member.node.to_string() == *node)))
+}
+
+/// Writes the definition of `app`, and keeps the zones of the current record.
+async fn define(
+    hosted: &Hosted,
+    registry: &Registry,
+    app: &App,
+    stopped: bool,
+) -> Result<(), Failure> {
+    let failed = |error| cluster_failure(hosted, &error);
+    let (current, previous, build) = registry.app(&app.definition.name).await.map_err(failed)?;
+    let (definition, zone) = (app.definition.clone(), current.and_then(|current| current.zone));
+    registry
+        .put_app(&App { definition, build, stopped, moved: None, zone }, previous)
+        .await
+        .map_err(failed)
+}
+
+/// Carries out an application request, and drops its replies.
+async fn perform(hosted: &Hosted, ask: AppAsk) -> Result<(), Failure> {
+    let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
+    let answer = async move { crate::app::answer(hosted, TIMEOUT_MS, ask, &sender).await };
+    tokio::join!(Box::pin(answer), async { while replies.recv().await.is_some() {} }).0
+}

@@ -1,0 +1,223 @@
+//! Database snapshots for a backup, from this node or from any other that has an in-sync replica.
+//!
+//! Between nodes the request is one line of JSON. The reply is one line, followed by the file.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_app_host::registry::Registry;
+use quorate_backup::{Contents, FileOwner};
+use quorate_core::apps::record::View;
+use quorate_core::apps::words::Name;
+use quorate_core::machine::NodeId;
+use quorate_runtime_tokio::streams::Stream;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tracing::{debug, info};
+
+use super::support::{PIECE_BYTES, backups, blocking, reply, send_bytes};
+use crate::backup_state::TEMPORARY;
+use crate::hosted::{Hosted, Replies};
+use crate::lines;
+use crate::protocol::Failure;
+use crate::protocol::backup::BackupAnswer;
+
+const ROOM: &str = "database-snapshot";
+/// Snapshots served at once. Further requests wait.
+const MAX_SERVING: usize = 4;
+/// How long taking a snapshot may last.
+const SNAPSHOT_WITHIN: Duration = Duration::from_secs(1_800);
+/// How long a transfer may stall.
+const STALL: Duration = Duration::from_secs(300);
+/// Each database is tried on all replicas this many times, with this pause, which covers a failover.
+const ROUNDS: (usize, Duration) = (3, Duration::from_secs(2));
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Header {
+    bytes: u64,
+    owners: Vec<FileOwner>,
+}
+
+/// Exports the databases of all applications in `view`.
+pub(super) async fn export(hosted: &Hosted, view: &View, replies: &Replies) -> Result<(), Failure> {
+    let unread: Vec<Name> = view.unread().cloned().collect();
+    for name in unread {
+        let what =
+            format!("the databases of `{name}`, which a newer version defined: upgrade this node");
+        reply(replies, BackupAnswer::Missing { what }).await?;
+    }
+    let apps: Vec<_> = view.apps().collect();
+    for (app, record) in apps {
+        if record.zone.as_ref().is_some_and(|zone| !zone.owns()) {
+            let text = format!("`{app}` belongs to another zone: back it up there");
+            reply(replies, BackupAnswer::Note { text }).await?;
+            continue;
+        }
+        for name in record.definition.database.keys() {
+            let Err(why) = from_any_replica(hosted, view, (app, name), replies).await? else {
+                continue;
+            };
+            let answer = match view.synced(app, name) {
+                Some(_) => {
+                    BackupAnswer::Missing { what: format!("database `{name}` of `{app}`: {why}") }
+                }
+                None => BackupAnswer::Note {
+                    text: format!("`{app}` has never run with its database `{name}`"),
+                },
+            };
+            reply(replies, answer).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The outer error ends the export. The inner one says why no replica has delivered the database.
+async fn from_any_replica(
+    hosted: &Hosted,
+    view: &View,
+    (app, name): (&Name, &Name),
+    replies: &Replies,
+) -> Result<Result<(), String>, Failure> {
+    let me = hosted.node.id();
+    let synced = view.synced(app, name);
+    let mut nodes: Vec<NodeId> = match synced {
+        Some(synced) => synced.members.iter().map(|id| id.0).collect(),
+        None => view.table(app).iter().map(|id| id.0).collect(),
+    };
+    nodes.sort_by_key(|node| (*node != me, !view.is_up(*node)));
+    let mut reasons = Vec::new();
+    for round in 0..if synced.is_some() { ROUNDS.0 } else { 1 } {
+        if round > 0 {
+            tokio::time::sleep(ROUNDS.1).await;
+        }
+        reasons.clear();
+        for node in nodes.clone() {
+            match from_replica(hosted, node, (app, name), replies).await {
+                Ok(owners) => {
+                    let (app, name) = (app.to_string(), name.to_string());
+                    let contents = Contents::Database { app, name, owners };
+                    return reply(replies, BackupAnswer::PartEnd { contents, keys: 0 })
+                        .await
+                        .map(Ok);
+                }
+                Err(error) => reasons.push(format!("node {}: {error}", node.short())),
+            }
+        }
+    }
+    Ok(Err(reasons.join("; ")))
+}
+
+async fn from_replica(
+    hosted: &Hosted,
+    node: NodeId,
+    (app, name): (&Name, &Name),
+    replies: &Replies,
+) -> io::Result<Vec<FileOwner>> {
+    let gone = |failure: Failure| io::Error::other(failure.message);
+    let start = |bytes| {
+        let label = format!("database `{name}` of `{app}`");
+        reply(replies, BackupAnswer::PartStart { label, bytes })
+    };
+    start(None).await.map_err(gone)?;
+    if node == hosted.node.id() {
+        let (header, file) = snapshot(hosted, app, name).await?;
+        start(Some(header.bytes)).await.map_err(gone)?;
+        while let Some(piece) = next_piece(&file).await? {
+            send_bytes(replies, piece.into()).await.map_err(gone)?;
+        }
+        return Ok(header.owners);
+    }
+    let contacts = hosted.node.contacts().await.map_err(io::Error::other)?;
+    let contact = contacts.into_iter().find(|contact| contact.node == node);
+    let contact = contact.ok_or_else(|| io::Error::other("its address is unknown"))?;
+    let streams = backups(hosted).map_err(gone)?.streams();
+    let mut stream =
+        BufReader::new(streams.open(&format!("{}/{ROOM}", contact.address), node).await?);
+    lines::write(&mut stream, &(app, name)).await?;
+    stream.flush().await?;
+    let header: Option<Result<Header, String>> =
+        timeout(SNAPSHOT_WITHIN, lines::read(&mut stream)).await??;
+    let header = header
+        .unwrap_or_else(|| Err("it closed the connection; it may run an older version".into()));
+    let Header { bytes, owners } = header.map_err(io::Error::other)?;
+    start(Some(bytes)).await.map_err(gone)?;
+    let mut left = bytes;
+    while left > 0 {
+        let mut piece = vec![0; left.min(PIECE_BYTES as u64) as usize];
+        timeout(STALL, stream.read_exact(&mut piece)).await??;
+        left -= piece.len() as u64;
+        send_bytes(replies, piece.into()).await.map_err(gone)?;
+    }
+    Ok(owners)
+}
+
+/// Takes a snapshot of the local replica. The file is already unlinked, so nothing is left behind.
+async fn snapshot(hosted: &Hosted, app: &Name, name: &Name) -> io::Result<(Header, Arc<File>)> {
+    let apps = hosted.apps.as_ref().ok_or_else(|| io::Error::other("it runs without --apps"))?;
+    let record =
+        Registry::new(hosted.node.cluster()).heard_app(app).await.map_err(io::Error::other)?;
+    let database = record.and_then(|record| apps.database(&record.definition, name));
+    let database = database.ok_or_else(|| io::Error::other("it has no replica"))?;
+    let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(&hosted.data)?;
+    let path = directory.path().join("snapshot.db");
+    timeout(SNAPSHOT_WITHIN, database.snapshot(&path)).await?.map_err(io::Error::other)?;
+    let file = File::open(path)?;
+    let owners = database.ownership().into_iter();
+    let owners =
+        owners.map(|owner| FileOwner { user: owner.user, group: owner.group, mode: owner.mode });
+    Ok((Header { bytes: file.metadata()?.len(), owners: owners.collect() }, Arc::new(file)))
+}
+
+async fn next_piece(file: &Arc<File>) -> io::Result<Option<Vec<u8>>> {
+    let file = Arc::clone(file);
+    blocking(move || {
+        let mut piece = Vec::with_capacity(PIECE_BYTES);
+        (&*file).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
+        Ok((!piece.is_empty()).then_some(piece))
+    })
+    .await
+}
+
+/// Serves snapshots to the other members of the cluster.
+pub(super) async fn serve(hosted: Arc<Hosted>) {
+    let Ok(backups) = backups(&hosted) else { return };
+    let (mut incoming, mut serving) = (backups.streams().listen(ROOM), JoinSet::new());
+    while let Some((peer, stream)) = incoming.next().await {
+        while serving.try_join_next().is_some() {}
+        if serving.len() >= MAX_SERVING {
+            serving.join_next().await;
+        }
+        let hosted = Arc::clone(&hosted);
+        serving.spawn(async move {
+            if let Err(error) = serve_one(&hosted, peer, stream).await {
+                debug!(peer = %peer.short(), %error, "a database snapshot was not delivered");
+            }
+        });
+    }
+}
+
+async fn serve_one(hosted: &Hosted, peer: NodeId, stream: Stream) -> io::Result<()> {
+    // A cluster member can run any program here already. Other members of the mesh have no such right.
+    let cluster = hosted.node.cluster().status().await.map_err(io::Error::other)?;
+    if !cluster.members.iter().any(|member| member.node == peer) {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
+    let mut stream = BufReader::new(stream);
+    let request: Option<(Name, Name)> = timeout(STALL, lines::read(&mut stream)).await??;
+    let (app, name) = request.ok_or(io::ErrorKind::UnexpectedEof)?;
+    match snapshot(hosted, &app, &name).await {
+        Ok((header, file)) => {
+            info!(peer = %peer.short(), %app, database = %name, "sending a database snapshot for a backup");
+            lines::write(&mut stream, &Ok::<_, String>(header)).await?;
+            while let Some(piece) = next_piece(&file).await? {
+                timeout(STALL, stream.write_all(&piece)).await??;
+            }
+        }
+        Err(error) => lines::write(&mut stream, &Err::<Header, _>(error.to_string())).await?,
+    }
+    stream.shutdown().await
+}

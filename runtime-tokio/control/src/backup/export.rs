@@ -1,0 +1,325 @@
+//! Streams the contents of a backup. Each store, the registry and each database is read at a consistent point of its own.
+//!
+//! What cannot be read is reported as missing and the export goes on, since a backup of the rest is better than none.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_backup::{Contents, Origin};
+use quorate_core::apps::record::View;
+use quorate_core::entry::Newcomers;
+use quorate_core::hash::Hash;
+use quorate_core::membership::State;
+use quorate_runtime_tokio::content::Reference;
+use quorate_runtime_tokio::content::shelf::Pin;
+use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::node::read::{Item, Keys, Snapshot, Value, VersionChange};
+use quorate_runtime_tokio::node::values::RowValue;
+use quorate_runtime_tokio::stores::{declared, directory};
+
+use super::databases;
+use super::marker::Marker;
+use super::records::{add_item, add_row};
+use super::support::{PIECE_BYTES, cluster_failure, refused, reply, send_bytes};
+use crate::date::now_ms;
+use crate::failures::node_failure;
+use crate::hosted::{Hosted, Replies};
+use crate::protocol::Failure;
+use crate::protocol::backup::BackupAnswer;
+use crate::stores::{Store, visit_all, visit_stopped};
+use crate::token::is_reserved;
+
+/// How long a store syncs with its peers before it is read.
+const SYNC_WITHIN: Duration = Duration::from_secs(5);
+/// How long the registry's read barrier may take. It covers an election.
+const REGISTRY_WITHIN: Duration = Duration::from_secs(10);
+
+/// A store at one moment.
+struct Capture {
+    store: Store,
+    snapshot: Snapshot,
+    blobs: BTreeMap<Hash, Reference>,
+    /// Keeps local blobs on disk even if their keys are overwritten meanwhile.
+    _pins: Vec<Pin>,
+    newcomers_read_all: Option<bool>,
+    /// Why the store is known to be incomplete on this node.
+    defect: Option<String>,
+    /// The number of members that were not confirmed to be in sync.
+    unsynced: usize,
+}
+
+pub(super) async fn export(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
+    let node = &hosted.node;
+    if Marker::read(&hosted.data)?.is_some() {
+        return Err(refused("a restore is unfinished on this node: see `quorate doctor`"));
+    }
+    let status = node.quick_status().await.map_err(node_failure)?;
+    let standing = node.standing(node.id()).await.map_err(node_failure)?;
+    let Some(founding) = status.founding.filter(|_| standing.is_some()) else {
+        return Err(refused("this node has not received its store yet: run `quorate sync`"));
+    };
+    let (mesh, created_ms) = (founding.store().to_string(), now_ms());
+    let origin = Origin { mesh, node: node.id().to_string(), created_ms, scheduled: false };
+    reply(replies, BackupAnswer::Exporting(origin)).await?;
+    if standing == Some(State::Removed) {
+        missing(replies, "later writes: this node was removed from the mesh".into()).await?;
+    }
+    stores(hosted, replies).await?;
+    if !status.in_cluster {
+        let text = "this node is in no cluster, so the backup has no registry and no applications";
+        let is_alone = status.members.len() == 1;
+        return if is_alone { Ok(()) } else { note(replies, text.into()).await };
+    }
+    match registry(hosted, replies).await? {
+        Some(view) => databases::export(hosted, &view, replies).await,
+        None => Ok(()),
+    }
+}
+
+async fn missing(replies: &Replies, what: String) -> Result<(), Failure> {
+    reply(replies, BackupAnswer::Missing { what }).await
+}
+
+async fn note(replies: &Replies, text: String) -> Result<(), Failure> {
+    reply(replies, BackupAnswer::Note { text }).await
+}
+
+async fn start(replies: &Replies, label: String, bytes: Option<u64>) -> Result<(), Failure> {
+    reply(replies, BackupAnswer::PartStart { label, bytes }).await
+}
+
+/// Exports every declared store, or says why not.
+async fn stores(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
+    // A store that a peer has just created must be known and open before the others are captured.
+    hosted.node.sync(None, SYNC_WITHIN).await.map_err(node_failure)?;
+    let mut left = declared::all(&hosted.node).await.map_err(node_failure)?;
+    if let Some(stores) = &hosted.stores {
+        stores.refresh().await;
+    }
+    for (name, captured) in visit_all(hosted, capture).await? {
+        left.retain(|store| store.name != name);
+        let exported = match captured {
+            Ok(captured) => store(&name, captured, replies).await,
+            Err(failure) => Err(failure),
+        };
+        if let Err(why) = exported {
+            missing(replies, format!("store `{name}`: {why}")).await?;
+        }
+    }
+    for declared in left {
+        let name = declared.name.clone();
+        if directory(&hosted.data, &declared).exists() {
+            let label = name.as_str();
+            let visit = |closed| async move { store(label, capture(closed).await?, replies).await };
+            if let Err(why) = visit_stopped(hosted, declared, &visit).await {
+                missing(replies, format!("store `{name}`: {why}")).await?;
+            }
+        } else if declared.archived || !declared.is_for(&hosted.node.id()) {
+            let text =
+                format!("store `{name}` is not on this node: back it up on one of its members");
+            note(replies, text).await?;
+        } else {
+            missing(replies, format!("store `{name}`: it is not open on this node")).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn capture(store: Store) -> Result<Capture, Failure> {
+    let node = &store.hosted.node;
+    let mut in_sync = 0;
+    if store.hosted.running {
+        let synced = node.sync(None, SYNC_WITHIN).await.map_err(node_failure)?;
+        in_sync = synced.iter().filter(|peer| peer.in_sync).count();
+    }
+    let snapshot = node.snapshot().await.map_err(node_failure)?;
+    let status = node.quick_status().await.map_err(node_failure)?;
+    let blobs = snapshot.references().await.map_err(node_failure)?;
+    let pins = node.shelf().map(|shelf| blobs.keys().map(|hash| shelf.pin(*hash)).collect());
+    let sealing = status.node.sealing;
+    let unreadable = sealing.map_or(0, |sealing| sealing.sealed + sealing.opening);
+    let is_member = status.members.iter().any(|member| member.node == node.id());
+    let defect = if unreadable > 0 {
+        Some(format!("this node cannot decrypt {unreadable} of its entries"))
+    } else if store.hosted.running && (!is_member || (status.suspect && !status.node.writable)) {
+        Some("this node is still catching up with the other members".to_owned())
+    } else {
+        None
+    };
+    let active = status.members.iter().filter(|member| member.state == State::Active).count();
+    let expected = match (store.hosted.running, status.node.large) {
+        (false, _) => 0,
+        (true, true) => 1,
+        (true, false) => active.saturating_sub(1),
+    };
+    Ok(Capture {
+        snapshot,
+        blobs,
+        _pins: pins.unwrap_or_default(),
+        newcomers_read_all: sealing.map(|sealing| sealing.newcomers == Newcomers::ReadAll),
+        defect,
+        unsynced: expected.saturating_sub(in_sync),
+        store,
+    })
+}
+
+async fn store(name: &str, mut captured: Capture, replies: &Replies) -> Result<(), Failure> {
+    let mut scanned = rows(name, &captured, replies).await;
+    if matches!(scanned, Err(ScanError::Node(NodeError::Forgotten))) {
+        // Pruning has removed an entry of the snapshot.
+        captured = capture(captured.store).await?;
+        scanned = rows(name, &captured, replies).await;
+    }
+    let blob_keys = scanned.map_err(|error| match error {
+        ScanError::Node(error) => node_failure(error),
+        ScanError::Caller(failure) => failure,
+    })?;
+    if let Some(defect) = &captured.defect {
+        missing(replies, format!("part of store `{name}`: {defect}")).await?;
+    }
+    if captured.unsynced > 0 {
+        let text = format!(
+            "store `{name}`: {} of the other members could not be synced with, so their latest writes may be absent",
+            captured.unsynced
+        );
+        note(replies, text).await?;
+    }
+    for (hash, reference) in &captured.blobs {
+        let key = blob_keys.get(hash).map_or("", String::as_str);
+        start(replies, format!("blob `{key}` of store `{name}`"), Some(reference.bytes)).await?;
+        match blob(&captured, reference, replies).await {
+            Ok(()) => {
+                let contents = Contents::Blob { store: name.to_owned(), hash: hash.to_string() };
+                reply(replies, BackupAnswer::PartEnd { contents, keys: 0 }).await?;
+            }
+            Err(why) => {
+                missing(replies, format!("the value of `{key}` in store `{name}`: {why}")).await?
+            }
+        }
+    }
+    Ok(())
+}
+
+#[allow(clippy::large_enum_variant, reason = "it is rare and short-lived")]
+enum ScanError {
+    Node(NodeError),
+    Caller(Failure),
+}
+
+impl From<NodeError> for ScanError {
+    fn from(error: NodeError) -> ScanError {
+        ScanError::Node(error)
+    }
+}
+
+impl From<Failure> for ScanError {
+    fn from(failure: Failure) -> ScanError {
+        ScanError::Caller(failure)
+    }
+}
+
+/// Sends a store's rows, preceded by the losing values of its conflicts. Returns a key for each blob, for messages.
+async fn rows(
+    name: &str,
+    captured: &Capture,
+    replies: &Replies,
+) -> Result<BTreeMap<Hash, String>, ScanError> {
+    let (mut blob_keys, mut conflicts) = (BTreeMap::new(), Vec::new());
+    let mut note_blob = |key: &[u8], value: &[u8]| {
+        if let Some(reference) = Reference::read(value) {
+            blob_keys.insert(reference.content, String::from_utf8_lossy(key).into_owned());
+        }
+    };
+    start(replies, format!("store `{name}`"), None).await?;
+    let (mut pages, mut out, mut keys) = (captured.snapshot.pages(Keys::default()), Vec::new(), 0);
+    loop {
+        let page = pages.next_rows().await?;
+        if page.is_empty() {
+            break;
+        }
+        for row in page.iter() {
+            add_row(&mut out, row.key, row.value);
+            keys += u64::from(!is_reserved(row.key));
+            if let RowValue::Register(value) = row.value {
+                note_blob(row.key, value);
+                if row.conflict && !is_reserved(row.key) {
+                    conflicts.push(row.key.to_vec());
+                }
+            }
+        }
+        send_bytes(replies, std::mem::take(&mut out).into()).await?;
+    }
+    let declared = captured.store.declared.as_ref();
+    let only_for = declared.and_then(|declared| declared.only_for.as_ref());
+    let contents = Contents::Store {
+        name: name.to_owned(),
+        newcomers_read_all: captured.newcomers_read_all,
+        only_for: only_for.map(|nodes| nodes.iter().map(ToString::to_string).collect()),
+        archived: declared.is_some_and(|declared| declared.archived),
+    };
+    // Read before the part ends, so that a retry never sends a store twice.
+    let mut losers = 0;
+    for key in conflicts {
+        for head in captured.snapshot.heads(&key).await?.into_iter().skip(1) {
+            if let (true, VersionChange::Put(value)) = (head.counts, head.change) {
+                note_blob(&key, &value);
+                add_row(&mut out, &key, RowValue::Register(&value));
+                losers += 1;
+            }
+        }
+    }
+    reply(replies, BackupAnswer::PartEnd { contents, keys }).await?;
+    if losers > 0 {
+        start(replies, format!("conflicts of store `{name}`"), None).await?;
+        send_bytes(replies, out.into()).await?;
+        let contents = Contents::Conflicts { store: name.to_owned() };
+        reply(replies, BackupAnswer::PartEnd { contents, keys: losers }).await?;
+    }
+    Ok(blob_keys)
+}
+
+/// Sends a blob, from the local disk or from the members that have it.
+async fn blob(captured: &Capture, reference: &Reference, replies: &Replies) -> Result<(), Failure> {
+    let item =
+        Item { key: Vec::new(), value: Value::Register(reference.text().into()), conflict: false };
+    let download = captured.store.hosted.node.download(&item, 0..u64::MAX);
+    let mut download = download.expect("a register can be downloaded");
+    while let Some(piece) = download.next().await.map_err(|error| node_failure(error.into()))? {
+        send_bytes(replies, piece).await?;
+    }
+    Ok(())
+}
+
+/// Sends the registry without its leased keys, and returns the applications in it.
+async fn registry(hosted: &Hosted, replies: &Replies) -> Result<Option<View>, Failure> {
+    let cluster = hosted.node.cluster().with_timeout(REGISTRY_WITHIN);
+    let snapshot = match cluster.snapshot().await {
+        Ok(snapshot) => snapshot,
+        Err(error) => {
+            let (why, local) = (cluster_failure(hosted, &error), cluster.local_snapshot().await);
+            let Ok(local) = local else {
+                missing(replies, format!("the registry and the applications: {why}")).await?;
+                return Ok(None);
+            };
+            missing(replies, format!("the registry's latest writes, if any: {why}")).await?;
+            local
+        }
+    };
+    start(replies, "the registry".into(), None).await?;
+    let (mut view, mut out, mut keys) = (View::default(), Vec::new(), 0);
+    let items: Vec<_> = snapshot.items().collect();
+    for item in items {
+        view.take(&item.key, Some(&item.value));
+        if item.lease.is_none() {
+            keys += u64::from(!is_reserved(&item.key));
+            out = add_item(out, item);
+        }
+        if out.len() >= PIECE_BYTES {
+            send_bytes(replies, std::mem::take(&mut out).into()).await?;
+        }
+    }
+    send_bytes(replies, out.into()).await?;
+    let contents = Contents::Registry { revision: snapshot.revision() };
+    reply(replies, BackupAnswer::PartEnd { contents, keys }).await?;
+    Ok(Some(view))
+}

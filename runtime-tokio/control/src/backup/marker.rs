@@ -1,0 +1,43 @@
+//! The file that exists while a whole-node restore is unfinished. It lets the same backup be restored again after an
+//! interruption, and keeps a half-restored node from passing for a healthy one.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use quorate_backup::Origin;
+use serde::{Deserialize, Serialize};
+
+use super::support::at;
+use crate::backup_state::write_json;
+use crate::protocol::Failure;
+
+const FILE: &str = "restoring.json";
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Marker {
+    /// Identifies the backup.
+    pub(super) origin: Origin,
+    /// The stores that are finished.
+    pub(super) stores: BTreeSet<String>,
+}
+
+impl Marker {
+    pub(super) fn read(data: &Path) -> Result<Option<Marker>, Failure> {
+        let path = data.join(FILE);
+        match std::fs::read(&path) {
+            Ok(json) => serde_json::from_slice(&json).map_err(|error| at(&path)(error.into())),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(at(&path)(error)),
+        }
+    }
+
+    pub(super) fn write(&self, data: &Path) -> Result<(), Failure> {
+        write_json(&data.join(FILE), self).map_err(at(data))
+    }
+
+    pub(super) fn remove(data: &Path) -> Result<(), Failure> {
+        let removed = std::fs::remove_file(data.join(FILE));
+        removed.and_then(|()| std::fs::File::open(data)?.sync_all()).map_err(at(data))
+    }
+}

@@ -1,0 +1,39 @@
+//! The registry of a backup, split into users' keys and Quorate's own records.
+
+use quorate_backup::Contents;
+use quorate_core::apps::record::{APPS, NODES, View};
+use quorate_runtime_tokio::node::cluster::Item;
+
+use super::records::read_items;
+use super::support::{Source, refused};
+use crate::protocol::Failure;
+
+pub(super) struct SavedRegistry {
+    pub(super) revision: u64,
+    /// The keys that are restored as they are.
+    pub(super) items: Vec<Item>,
+    /// Applications and nodes. Placement, replication state and ring tables describe the old nodes, and are dropped.
+    pub(super) view: View,
+}
+
+impl SavedRegistry {
+    /// `None` for the backup of a node that was in no cluster.
+    pub(super) async fn read(source: &Source<'_>) -> Result<Option<SavedRegistry>, Failure> {
+        let found = source.manifest.parts.iter().find_map(|part| match part.contents {
+            Contents::Registry { revision } => Some((part, revision)),
+            _ => None,
+        });
+        let Some((part, revision)) = found else { return Ok(None) };
+        let (mut items, mut view) = (read_items(&source.read_all(part).await?)?, View::default());
+        items.retain(|item| {
+            view.take(&item.key, Some(&item.value));
+            ![APPS, NODES].iter().any(|own| item.key.starts_with(own.as_bytes()))
+        });
+        if let Some(name) = view.unread().next() {
+            return Err(refused(format!(
+                "a newer version defined the application `{name}`: upgrade this node"
+            )));
+        }
+        Ok(Some(SavedRegistry { revision, items, view }))
+    }
+}

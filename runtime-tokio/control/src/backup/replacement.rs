@@ -1,0 +1,97 @@
+//! New nodes take the places of the nodes in a backup, by name.
+//!
+//! Labels, placement rules and restricted stores refer to node ids, and a restored mesh has new ones. What belonged to a
+//! node without a replacement waits at `.quorate/former/ID` until `quorate name` gives its name to a new node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_app_host::registry::Registry;
+use quorate_core::apps::record::Card;
+use quorate_core::apps::restore::replace_nodes;
+use quorate_core::apps::words::{Id, Name};
+use quorate_core::machine::NodeId;
+use quorate_core::store::Change;
+use quorate_runtime_tokio::node::read::Value;
+use serde::{Deserialize, Serialize};
+
+use super::support::{cluster_failure, malformed, refused};
+use crate::failures::node_failure;
+use crate::hosted::Hosted;
+use crate::names::NAMES;
+use crate::protocol::Failure;
+
+pub(super) const FORMER: &str = ".quorate/former/";
+
+/// What the replacement of a node inherits.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Inheritance {
+    pub(super) card: Option<Card>,
+    /// Whether an application is pinned to it.
+    pub(super) pinned: bool,
+    /// The restricted stores that it was a member of.
+    pub(super) stores: BTreeSet<String>,
+}
+
+/// Matches the old nodes with the current members. Equal names match; otherwise `me` replaces `origin`, which made the
+/// backup.
+pub(super) fn replacements(
+    old_names: &BTreeMap<Id, String>,
+    new_names: &BTreeMap<Id, String>,
+    (origin, me): (Id, Id),
+) -> BTreeMap<Id, Id> {
+    let same_name = |(old, name): (&Id, &String)| {
+        new_names.iter().find(|(_, of)| *of == name).map(|(new, _)| (*old, *new))
+    };
+    let mut matched: BTreeMap<Id, Id> = old_names.iter().filter_map(same_name).collect();
+    if !matched.values().any(|new| *new == me) {
+        matched.entry(origin).or_insert(me);
+    }
+    matched
+}
+
+/// If `old` is a node of a restored backup, has `new` take its place and frees its name. Returns whether it was one.
+pub(crate) async fn take_over(hosted: &Hosted, old: &str, new: &str) -> Result<bool, Failure> {
+    let (Ok(old), Ok(new)) = (old.parse::<Id>(), new.parse::<Id>()) else { return Ok(false) };
+    let key = format!("{FORMER}{old}");
+    let item = hosted.node.get(key.as_bytes()).await.map_err(node_failure)?;
+    let Some(Value::Register(json)) = item.map(|item| item.value) else { return Ok(false) };
+    let inheritance: Inheritance = serde_json::from_slice(&json).map_err(|_| malformed(&key))?;
+    let elsewhere = || {
+        refused(
+            "this name belongs to a node of the restored backup: give it on the running node that restored it",
+        )
+    };
+    if inheritance.card.is_some() || inheritance.pinned {
+        if !hosted.running || !hosted.node.quick_status().await.map_err(node_failure)?.in_cluster {
+            return Err(elsewhere());
+        }
+        in_registry(hosted, inheritance.card, old, new).await?;
+    }
+    for name in &inheritance.stores {
+        let stores = hosted.stores.as_ref().ok_or_else(elsewhere)?;
+        stores.add_member(name, new.0).await.map_err(|error| refused(error.to_string()))?;
+    }
+    let delete = |key: String| Change::Delete { key: key.into() };
+    let freed = hosted.node.write(vec![delete(key), delete(format!("{NAMES}{old}"))]).await;
+    freed.map(|_| true).map_err(node_failure)
+}
+
+async fn in_registry(hosted: &Hosted, card: Option<Card>, old: Id, new: Id) -> Result<(), Failure> {
+    let registry = Registry::new(hosted.node.cluster());
+    let failed = |error| cluster_failure(hosted, &error);
+    if let Some(card) = card {
+        let node: NodeId = new.0;
+        registry.change_card(node, |own| *own = card).await.map_err(failed)?;
+    }
+    let view = registry.view().await.map_err(failed)?;
+    let names: Vec<Name> = view.apps().map(|(name, _)| name.clone()).collect();
+    for name in names {
+        if let (Some(mut app), previous, _) = registry.app(&name).await.map_err(failed)?
+            && replace_nodes(&mut app, &[(old, new)].into())
+        {
+            registry.put_app(&app, previous).await.map_err(failed)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,142 @@
+//! The node's side of a restore: verify the backup, check the target, and only then write.
+
+mod everything;
+
+use quorate_backup::{Contents, Location, Origin, Repository};
+use quorate_core::apps::words::Name;
+use quorate_core::machine::NodeId;
+
+use super::marker::Marker;
+use super::support::{Source, backups, failure, has_user_keys, refused, reply};
+use super::{app, store};
+use crate::backup_state::TEMPORARY;
+use crate::date::utc;
+use crate::failures::node_failure;
+use crate::hosted::{Hosted, Replies};
+use crate::protocol::backup::{BackupAnswer, RestoreOptions, RestoreScope};
+use crate::protocol::{Code, Failure};
+use crate::stores::visit_all;
+
+/// Refuses a restore that the node cannot take. Otherwise describes the data that it would replace, if any.
+pub(super) async fn check(
+    hosted: &Hosted,
+    scope: &RestoreScope,
+    origin: &Origin,
+) -> Result<Option<String>, Failure> {
+    let when = utc(origin.created_ms);
+    match (scope, Marker::read(&hosted.data)?) {
+        (RestoreScope::All, Some(marker)) if marker.origin == *origin => Ok(None),
+        (_, Some(marker)) => Err(refused(format!(
+            "the restore of the backup of {} is unfinished: repeat that one, or start with an empty data directory",
+            utc(marker.origin.created_ms)
+        ))),
+        (RestoreScope::All, None) => check_empty(hosted).await.map(|()| None),
+        (RestoreScope::Store { into, .. }, None) => {
+            let Some(target) = store::find(hosted, into) else { return Ok(None) };
+            Ok(has_user_keys(&target.node).await?.then(|| {
+                format!("Store `{into}` will be reset to {when} on all members: later keys are deleted, and later values replaced.")
+            }))
+        }
+        (RestoreScope::App { name }, None) => {
+            Ok(app::exists(hosted, &app_name(name)?).await?.then(|| {
+                format!(
+                    "`{name}` will be stopped, and its definition and databases reset to {when}."
+                )
+            }))
+        }
+    }
+}
+
+fn app_name(name: &str) -> Result<Name, Failure> {
+    name.parse::<Name>().map_err(|wrong| Failure::new(Code::Usage, wrong.to_string()))
+}
+
+async fn check_empty(hosted: &Hosted) -> Result<(), Failure> {
+    let advice = "Restore on a new node with an empty data directory, or choose one part with --store or --app";
+    if hosted.node.quick_status().await.map_err(node_failure)?.in_cluster {
+        return Err(refused(format!(
+            "this node is in a cluster, and a restore founds a new one. {advice}"
+        )));
+    }
+    let has_keys =
+        |store: crate::stores::Store| async move { has_user_keys(&store.hosted.node).await };
+    for (name, has_keys) in visit_all(hosted, has_keys).await? {
+        if has_keys? {
+            return Err(refused(format!("store `{name}` of this node is not empty. {advice}")));
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn restore(
+    hosted: &Hosted,
+    file: &str,
+    options: &RestoreOptions,
+    replies: &Replies,
+) -> Result<(), Failure> {
+    if !file.starts_with(TEMPORARY) || file.contains('/') {
+        return Err(Failure::new(Code::Usage, format!("`{file}` is not a staged backup")));
+    }
+    let busy = backups(hosted)?.busy().try_lock();
+    let _busy = busy.map_err(|_| {
+        refused("a restore or a scheduled backup is running: wait for it to finish")
+    })?;
+    let path = hosted.data.join(file);
+    let repository =
+        Repository::open(&Location::File(path.clone()), None).await.map_err(failure)?;
+    // It stays readable while it is open, and is gone however this ends.
+    let _ = std::fs::remove_file(path);
+    let id = repository.ids().await.map_err(failure)?.pop().unwrap_or_default();
+    let manifest = repository.manifest(&id).await.map_err(failure)?;
+    let source = Source { repository, manifest, replies };
+    super::stage::check_complete(&source.manifest, options)?;
+    verify(&source).await?;
+    if let Some(what) = check(hosted, &options.scope, &source.manifest.origin).await?
+        && !options.overwrite
+    {
+        return Err(refused(format!("{what} Confirm that to go on")));
+    }
+    let todo = match &options.scope {
+        RestoreScope::All => everything::restore(hosted, &source, options).await?,
+        RestoreScope::Store { name, into } => one_store(hosted, &source, name, into).await?,
+        RestoreScope::App { name } => {
+            app::restore(hosted, &source, &app_name(name)?, options.stopped).await?
+        }
+    };
+    reply(replies, BackupAnswer::Restored { todo }).await
+}
+
+async fn verify(source: &Source<'_>) -> Result<(), Failure> {
+    let (mut done, total) = (0, source.manifest.bytes());
+    for part in &source.manifest.parts {
+        let mut reader = source.repository.read(part);
+        while let Some(chunk) = reader.next().await.map_err(failure)? {
+            done += chunk.len() as u64;
+            source.progress("checking the backup", done, total).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn one_store(
+    hosted: &Hosted,
+    source: &Source<'_>,
+    name: &str,
+    into: &str,
+) -> Result<Vec<String>, Failure> {
+    let Contents::Store { only_for, .. } = &store::part(source, name)?.contents else {
+        unreachable!("it is a store's part")
+    };
+    let members = hosted.node.quick_status().await.map_err(node_failure)?.members;
+    let only_for = only_for.as_ref().map(|ids| {
+        let members = members.iter().map(|member| member.node);
+        members.filter(|node: &NodeId| ids.contains(&node.to_string())).collect()
+    });
+    let is_new = store::find(hosted, into).is_none();
+    let target = store::open(hosted, into, only_for).await?;
+    match has_user_keys(&target.node).await? {
+        true => store::replace(source, name, &target).await?,
+        false => store::fill(source, name, &target, is_new && name == into).await?,
+    }
+    Ok(Vec::new())
+}

@@ -1,0 +1,319 @@
+//! Restores a whole backup on an empty node, which becomes the first member of a new mesh and cluster.
+//!
+//! Founding the cluster comes last and is atomic. Everything before it can be repeated, so an interrupted restore is
+//! finished by running it again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_backup::Contents;
+use quorate_core::apps::record::{Key, View, encode};
+use quorate_core::apps::restore::{Hold, Plan, Target, plan};
+use quorate_core::apps::words::Id;
+use quorate_core::cluster::InitialState;
+use quorate_core::machine::WallTime;
+use quorate_runtime_tokio::node::cluster::{Item, Read, first_revision_after_restore};
+use quorate_runtime_tokio::node::read::Value;
+use quorate_runtime_tokio::stores::declared::MAX_NAME_BYTES;
+
+use crate::backup::marker::Marker;
+use crate::backup::records::RowReader;
+use crate::backup::registry::SavedRegistry;
+use crate::backup::replacement::{FORMER, Inheritance, replacements};
+use crate::backup::support::{Source, cluster_failure, malformed, refused};
+use crate::backup::{app, store};
+use crate::date::now_ms;
+use crate::failures::node_failure;
+use crate::hosted::Hosted;
+use crate::names::{self, NAMES};
+use crate::protocol::Failure;
+use crate::protocol::backup::RestoreOptions;
+
+/// The nodes of the backup, and what becomes of them.
+#[derive(Default)]
+struct Nodes {
+    /// The backup's names, of nodes and of maintainers.
+    names: BTreeMap<String, String>,
+    replacements: BTreeMap<Id, Id>,
+    /// Those without a replacement yet.
+    former: BTreeMap<Id, Inheritance>,
+}
+
+/// The new cluster.
+struct Founding {
+    revision: u64,
+    items: Vec<Item>,
+    apps: Vec<Plan>,
+}
+
+/// Returns what the operator still has to do.
+pub(super) async fn restore(
+    hosted: &Hosted,
+    source: &Source<'_>,
+    options: &RestoreOptions,
+) -> Result<Vec<String>, Failure> {
+    let (resumed, mut todo) = (Marker::read(&hosted.data)?, Vec::new());
+    let mut nodes = Nodes::read(hosted, source).await?;
+    let founding = match SavedRegistry::read(source).await? {
+        Some(saved) if resumed.is_some() && is_founded(hosted, saved.revision).await? => {
+            Marker::remove(&hosted.data)?;
+            return Ok(vec!["the restore had finished already: see `quorate app status`".into()]);
+        }
+        Some(saved) => Some(Founding::plan(hosted, source, saved, &mut nodes, options, &mut todo)?),
+        None => None,
+    };
+    let mut files = Vec::new();
+    for plan in
+        founding.iter().flat_map(|founding| &founding.apps).filter(|plan| plan.seeds_databases)
+    {
+        for database in app::databases(source, &plan.app).unwrap_or_default() {
+            let path = database.path(hosted, &plan.app)?;
+            // After an interruption the file is the one that this restore wrote.
+            if resumed.is_none() {
+                app::check_vacant(&path)?;
+            }
+            files.push((database, path));
+        }
+    }
+    let fresh = || Marker { origin: source.manifest.origin.clone(), stores: BTreeSet::new() };
+    let mut marker = resumed.unwrap_or_else(fresh);
+    marker.write(&hosted.data)?;
+    stores(hosted, source, &mut nodes, &mut marker, &mut todo).await?;
+    nodes.write(hosted, &mut todo).await?;
+    for (database, path) in files {
+        todo.extend(database.write(source, &path).await?);
+    }
+    if let Some(Founding { revision, items, .. }) = founding {
+        let founded = hosted.node.cluster().restore(items, revision).await;
+        founded.map_err(|error| refused(format!("the cluster was not founded: {error}")))?;
+    }
+    Marker::remove(&hosted.data)?;
+    Ok(todo)
+}
+
+/// Whether an interrupted restore got as far as founding the cluster.
+async fn is_founded(hosted: &Hosted, saved_revision: u64) -> Result<bool, Failure> {
+    if !hosted.node.quick_status().await.map_err(node_failure)?.in_cluster {
+        return Ok(false);
+    }
+    let read = hosted.node.cluster().get("any", Read::Linearizable).await;
+    let (revision, _) = read.map_err(|error| cluster_failure(hosted, &error))?;
+    let lowest = first_revision_after_restore(saved_revision, WallTime(0), WallTime(0));
+    match lowest.is_some_and(|lowest| revision >= lowest) {
+        true => Ok(true),
+        false => Err(refused(
+            "a cluster was founded meanwhile: `quorate cluster dissolve`, and restore again",
+        )),
+    }
+}
+
+impl Nodes {
+    async fn read(hosted: &Hosted, source: &Source<'_>) -> Result<Nodes, Failure> {
+        let mut nodes = Nodes::default();
+        let mut inherited = BTreeMap::new();
+        if let Ok(main) = store::part(source, quorate_runtime_tokio::stores::FIRST) {
+            let mut reader = RowReader::new(&source.repository, main);
+            while let Some(rows) = reader.next().await? {
+                // Rows are in key order.
+                let is_past =
+                    rows.last().is_some_and(|(key, _)| &key[..] > b".quorate0".as_slice());
+                for (key, value) in rows {
+                    let (Ok(key), Value::Register(value)) = (std::str::from_utf8(&key), value)
+                    else {
+                        continue;
+                    };
+                    if let Some(who) = key.strip_prefix(NAMES) {
+                        nodes
+                            .names
+                            .insert(who.to_owned(), String::from_utf8_lossy(&value).into_owned());
+                    } else if let Some(old) =
+                        key.strip_prefix(FORMER).and_then(|id| id.parse::<Id>().ok())
+                    {
+                        inherited.insert(
+                            old,
+                            serde_json::from_slice(&value).map_err(|_| malformed(key))?,
+                        );
+                    }
+                }
+                if is_past {
+                    break;
+                }
+            }
+        }
+        let of_nodes = |names: &BTreeMap<String, String>| -> BTreeMap<Id, String> {
+            names.iter().filter_map(|(who, name)| Some((who.parse().ok()?, name.clone()))).collect()
+        };
+        let (old, mut new) = (of_nodes(&nodes.names), of_nodes(&names::all(&hosted.node).await?));
+        // An interrupted restore may have written the old names already.
+        new.retain(|node, _| !old.contains_key(node) || node.0 == hosted.node.id());
+        let origin = source.manifest.origin.node.parse().map_err(|_| malformed("the node's id"))?;
+        nodes.replacements = replacements(&old, &new, (origin, Id(hosted.node.id())));
+        nodes.former = inherited;
+        for node in old.into_keys() {
+            nodes.former.entry(node).or_default();
+        }
+        Ok(nodes)
+    }
+
+    /// Writes the names, and the inheritance of the nodes that have no replacement yet.
+    async fn write(mut self, hosted: &Hosted, todo: &mut Vec<String>) -> Result<(), Failure> {
+        let current = names::all(&hosted.node).await?;
+        let mut records = Vec::new();
+        for (old, new) in &self.replacements {
+            self.former.remove(old);
+            let name = self.names.remove(&old.to_string());
+            let is_unnamed = !current.contains_key(&new.to_string());
+            self.names.extend(name.filter(|_| is_unnamed).map(|name| (new.to_string(), name)));
+        }
+        let mut waiting = Vec::new();
+        for (old, inheritance) in &self.former {
+            let name = self.names.entry(old.to_string());
+            waiting.push(name.or_insert_with(|| format!("former-{}", old.0.short())).clone());
+            records.push((format!("{FORMER}{old}"), encode(inheritance)));
+        }
+        records.extend(
+            self.names.into_iter().map(|(who, name)| (format!("{NAMES}{who}"), name.into_bytes())),
+        );
+        for (key, value) in records {
+            hosted.node.put(key.as_bytes(), &value).await.map_err(node_failure)?;
+        }
+        if !waiting.is_empty() {
+            todo.push(format!(
+                "replace the other nodes ({}): invite a new node, and `quorate name ID NAME` gives it the old one's labels, \
+                 applications and stores",
+                waiting.join(", ")
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Founding {
+    fn plan(
+        hosted: &Hosted,
+        source: &Source<'_>,
+        SavedRegistry { revision, mut items, view }: SavedRegistry,
+        nodes: &mut Nodes,
+        options: &RestoreOptions,
+        todo: &mut Vec<String>,
+    ) -> Result<Founding, Failure> {
+        let taken = WallTime(source.manifest.origin.created_ms);
+        let revision = first_revision_after_restore(revision, taken, WallTime(now_ms()))
+            .ok_or_else(|| refused("this machine's clock is far in the future: set it"))?
+            .max(options.min_revision);
+        let item = |key: Key, value: Vec<u8>| Item {
+            key: Bytes::from(key.text()),
+            value: value.into(),
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+            lease: None,
+        };
+        let me = Id(hosted.node.id());
+        let mut labels = BTreeSet::new();
+        for node in view.nodes() {
+            if let Some(card) = view.card(node) {
+                nodes.former.entry(Id(node)).or_default().card = Some(card.clone());
+            }
+        }
+        for (old, new) in &nodes.replacements {
+            if let Some(card) = nodes.former.get(old).and_then(|former| former.card.as_ref()) {
+                items.push(item(Key::Card(new.0), encode(card)));
+                labels.extend(card.labels.iter().filter(|_| *new == me).cloned());
+            }
+        }
+        let (runs_apps, replacements) = (hosted.apps.is_some(), nodes.replacements.clone());
+        let target = Target { node: me, labels, runs_apps, replacements, revision };
+        let mut apps = plan_apps(source, &view, &target, nodes, todo);
+        for Plan { app, .. } in &mut apps {
+            app.stopped |= options.stopped;
+            items.push(item(Key::App(app.definition.name.clone()), encode(&*app)));
+        }
+        InitialState::new(items.iter().cloned(), revision)
+            .map_err(|error| refused(error.to_string()))?;
+        Ok(Founding { revision, items, apps })
+    }
+}
+
+fn plan_apps(
+    source: &Source<'_>,
+    view: &View,
+    target: &Target,
+    nodes: &mut Nodes,
+    todo: &mut Vec<String>,
+) -> Vec<Plan> {
+    let mut plans = Vec::new();
+    for (name, saved) in view.apps() {
+        for pinned in saved.definition.place.nodes.iter().filter_map(|node| node.parse().ok()) {
+            nodes.former.entry(pinned).or_default().pinned = true;
+        }
+        let Some(plan) = plan(saved.clone(), app::databases(source, saved).is_some(), target)
+        else {
+            todo.push(format!(
+                "`{name}` belongs to another zone: `quorate zone follow` with a new ticket"
+            ));
+            continue;
+        };
+        todo.extend(plan.hold.map(|hold| match hold {
+            Hold::HadZones => app::zones_advice(name),
+            Hold::NotPlaceable => format!(
+                "`{name}` is stopped and has no database yet, since this node may not run it: on a node that may, \
+                 `quorate backup restore LOCATION --app {name}`"
+            ),
+            _ => format!("`{name}` is stopped, since the backup lacks its database: `quorate app restore {name} --from FILE`"),
+        }));
+        plans.push(plan);
+    }
+    plans
+}
+
+async fn stores(
+    hosted: &Hosted,
+    source: &Source<'_>,
+    nodes: &mut Nodes,
+    marker: &mut Marker,
+    todo: &mut Vec<String>,
+) -> Result<(), Failure> {
+    let mut all = Vec::new();
+    for part in &source.manifest.parts {
+        if let Contents::Store { name, only_for, archived, newcomers_read_all } = &part.contents {
+            all.push((name, only_for, *archived, *newcomers_read_all));
+        }
+    }
+    // An archived store is recreated under its old name, which a live one may have by now.
+    all.sort_by_key(|(_, _, archived, _)| !archived);
+    for (saved, only_for, archived, newcomers_read_all) in all {
+        let name = match saved.split_once('~') {
+            None => saved.clone(),
+            Some((name, _)) if archived => name.to_owned(),
+            // The younger of two stores that got one name on two sides of a partition.
+            Some((name, id)) => format!("{}-{id}", &name[..name.len().min(MAX_NAME_BYTES - 9)]),
+        };
+        let mut members = BTreeSet::new();
+        for old in only_for.iter().flatten().filter_map(|id| id.parse::<Id>().ok()) {
+            match nodes.replacements.get(&old) {
+                Some(new) => drop(members.insert(new.0)),
+                None if archived => {}
+                None => drop(nodes.former.entry(old).or_default().stores.insert(name.clone())),
+            }
+        }
+        let is_alone = hosted.node.quick_status().await.map_err(node_failure)?.members.len() == 1;
+        if newcomers_read_all == Some(false) && is_alone && !archived {
+            todo.push(format!(
+                "store `{name}` hides its past from new members, so only this node can read what was restored"
+            ));
+        }
+        if marker.stores.contains(saved) {
+            continue;
+        }
+        let target = store::open(hosted, &name, only_for.as_ref().map(|_| members)).await?;
+        store::fill(source, saved, &target, true).await?;
+        drop(target);
+        if let (true, Some(stores)) = (archived, &hosted.stores) {
+            stores.archive(&name).await.map_err(|error| refused(error.to_string()))?;
+        }
+        marker.stores.insert(saved.clone());
+        marker.write(&hosted.data)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,120 @@
+//! Stores the replies of an export as a backup.
+
+use quorate_backup::{Committed, Contents, Origin, Retention, Writer};
+
+use super::support::failure;
+use crate::protocol::backup::{BackupAnswer, BackupDoc, CreatedDoc};
+use crate::protocol::{Code, Failure, Reply};
+
+/// A manifest lists this many missing items, and counts the rest.
+const MAX_MISSING: usize = 100;
+
+/// A backup that is being stored.
+#[derive(Debug)]
+pub struct Saver {
+    writer: Writer,
+    origin: Option<Origin>,
+    missing: Vec<String>,
+    more_missing: usize,
+    notes: Vec<String>,
+    /// The current part's description, the bytes received of it, and its length if that is known.
+    progress: (String, u64, Option<u64>),
+}
+
+impl Saver {
+    pub fn new(writer: Writer) -> Saver {
+        let (missing, notes) = (Vec::new(), Vec::new());
+        Saver {
+            writer,
+            origin: None,
+            missing,
+            more_missing: 0,
+            notes,
+            progress: Default::default(),
+        }
+    }
+
+    /// The current part's description, the bytes received of it, and its length if that is known.
+    pub fn progress(&self) -> (&str, u64, Option<u64>) {
+        (&self.progress.0, self.progress.1, self.progress.2)
+    }
+
+    /// Whether nothing is missing so far.
+    pub fn is_complete(&self) -> bool {
+        self.missing.is_empty()
+    }
+
+    /// Takes the next reply to [`BackupAsk::Export`](crate::protocol::backup::BackupAsk::Export).
+    pub async fn take(&mut self, reply: Reply) -> Result<(), Failure> {
+        match reply {
+            Reply::Piece { piece, .. } => {
+                self.progress.1 += piece.len() as u64;
+                self.writer.write(&piece).await.map_err(failure)?;
+            }
+            Reply::Backup(BackupAnswer::Exporting(origin)) => self.origin = Some(origin),
+            Reply::Backup(BackupAnswer::PartStart { label, bytes }) => {
+                self.progress = (label, 0, bytes);
+                self.writer.discard_part().await.map_err(failure)?;
+            }
+            Reply::Backup(BackupAnswer::PartEnd { contents, keys }) => {
+                if let Contents::Store { name, newcomers_read_all: Some(_), .. } = &contents
+                    && !self.writer.is_encrypted()
+                {
+                    self.notes
+                        .push(format!("store `{name}` is encrypted, but this backup of it is not"));
+                }
+                self.writer.finish_part(contents, keys).await.map_err(failure)?;
+            }
+            Reply::Backup(BackupAnswer::Missing { what }) if self.missing.len() < MAX_MISSING => {
+                self.missing.push(what);
+            }
+            Reply::Backup(BackupAnswer::Missing { .. }) => self.more_missing += 1,
+            Reply::Backup(BackupAnswer::Note { text }) => self.notes.push(text),
+            _ => return Err(Failure::new(Code::Failed, "the node sent an unexpected reply")),
+        }
+        Ok(())
+    }
+
+    /// Commits the backup after the export has ended without a failure, and then applies the retention.
+    pub async fn finish(
+        mut self,
+        scheduled: bool,
+        retention: Option<Retention>,
+    ) -> Result<CreatedDoc, Failure> {
+        let origin =
+            self.origin.ok_or_else(|| Failure::new(Code::Failed, "the node sent nothing"))?;
+        if self.more_missing > 0 {
+            self.missing.push(format!("{} more", self.more_missing));
+        }
+        self.writer.discard_part().await.map_err(failure)?;
+        let encrypted = self.writer.is_encrypted();
+        let committed =
+            self.writer.commit(Origin { scheduled, ..origin }, self.missing, self.notes).await;
+        let Committed { manifest, location, stored_bytes, repository } =
+            committed.map_err(failure)?;
+        let (deleted, retention_error) = match retention {
+            None => (Vec::new(), None),
+            Some(retention) => match repository.retain(retention, &manifest).await {
+                Ok(collected) => (collected.deleted, None),
+                Err(error) => (Vec::new(), Some(error.to_string())),
+            },
+        };
+        let location = location.map_or_else(|| "an HTTP client".to_owned(), |at| at.to_string());
+        let backup = BackupDoc::from(&manifest);
+        Ok(CreatedDoc { backup, location, encrypted, stored_bytes, deleted, retention_error })
+    }
+}
+
+/// Why a backup that was stored still needs attention.
+pub fn defect(created: &CreatedDoc) -> Option<String> {
+    if let [first, rest @ ..] = &created.backup.missing[..] {
+        let more =
+            if rest.is_empty() { String::new() } else { format!(" (and {} more)", rest.len()) };
+        return Some(format!("backup {} is incomplete. It lacks {first}{more}", created.backup.id));
+    }
+    let error = created.retention_error.as_ref()?;
+    Some(format!(
+        "backup {} is complete, but old ones were not deleted: {error}",
+        created.backup.id
+    ))
+}

@@ -1,0 +1,100 @@
+//! Scheduled backups.
+
+use std::time::Duration;
+
+use quorate_backup::Writer;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use super::export::export;
+use super::marker::Marker;
+use super::save::{Saver, defect};
+use super::support::{backups, failure, has_user_keys};
+use crate::backup_state::Schedule;
+use crate::date::now_ms;
+use crate::failures::node_failure;
+use crate::hosted::{Hosted, REPLY_QUEUE};
+use crate::protocol::backup::CreatedDoc;
+use crate::protocol::{Code, Failure};
+
+/// How often the wall clock is compared with the schedule.
+const TICK: Duration = Duration::from_secs(1);
+/// After a failure the next attempt waits this long, and twice as long after each further one, up to the interval.
+const FIRST_RETRY: Duration = Duration::from_secs(30);
+
+pub(super) async fn run(hosted: &Hosted) {
+    let Ok(backups) = backups(hosted) else { return };
+    let Some(schedule) = backups.schedule() else { return };
+    let (mut retry, mut not_before) = (FIRST_RETRY, Instant::now());
+    loop {
+        sleep(TICK).await;
+        // The absolute difference, so that a clock that was once ahead does not suspend the schedule.
+        let age = backups.status().last_scheduled_ms.map(|last| now_ms().abs_diff(last));
+        let is_due = age.is_none_or(|age| Duration::from_millis(age) >= schedule.every);
+        if !is_due || Instant::now() < not_before || awaits_data(hosted).await.unwrap_or(false) {
+            continue;
+        }
+        if run_now(hosted).await.is_ok_and(|created| created.backup.complete) {
+            retry = FIRST_RETRY;
+        } else {
+            not_before = Instant::now() + retry.min(schedule.every);
+            retry = retry.saturating_mul(2).min(schedule.every);
+        }
+    }
+}
+
+/// Whether the node is still empty or being restored. A rebuilt machine has the settings of the lost one.
+async fn awaits_data(hosted: &Hosted) -> Result<bool, Failure> {
+    if Marker::read(&hosted.data)?.is_some() {
+        return Ok(true);
+    }
+    let in_cluster = hosted.node.quick_status().await.map_err(node_failure)?.in_cluster;
+    let has_stores = hosted.stores.as_ref().is_some_and(|stores| !stores.kept().is_empty());
+    Ok(!in_cluster && !has_stores && !has_user_keys(&hosted.node).await?)
+}
+
+/// Makes a backup as the schedule describes it, and records the result.
+pub(super) async fn run_now(hosted: &Hosted) -> Result<CreatedDoc, Failure> {
+    let backups = backups(hosted)?;
+    let Some(schedule) = backups.schedule() else {
+        let message =
+            "this node has no `backup` setting: give a file, a folder or s3://BUCKET/PREFIX";
+        return Err(Failure::new(Code::Usage, message));
+    };
+    let _busy = backups.busy().lock().await;
+    let created = create(hosted, schedule).await;
+    let error = match &created {
+        Ok(created) => defect(created),
+        Err(failure) => Some(format!("the backup failed: {failure}")),
+    };
+    match (&error, &created) {
+        (None, Ok(created)) => {
+            info!(id = created.backup.id, location = created.location, "backup created")
+        }
+        _ => warn!(error = error.as_deref(), "a scheduled backup needs attention"),
+    }
+    backups.update(|status| {
+        if let Some(created) = created.as_ref().ok().filter(|created| created.backup.complete) {
+            status.last = Some(created.into());
+            status.last_scheduled_ms = Some(created.backup.created_ms);
+        }
+        status.failures += u64::from(error.is_some());
+        status.error = error;
+    });
+    created
+}
+
+async fn create(hosted: &Hosted, schedule: &Schedule) -> Result<CreatedDoc, Failure> {
+    let writer = Writer::create(&schedule.location, schedule.passphrase.clone(), false).await;
+    let mut saver = Saver::new(writer.map_err(failure)?);
+    let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
+    let save = async {
+        while let Some(reply) = replies.recv().await {
+            saver.take(reply).await?;
+        }
+        Ok(())
+    };
+    tokio::try_join!(async move { export(hosted, &sender).await }, save)?;
+    saver.finish(true, Some(schedule.retention)).await
+}

@@ -1,0 +1,124 @@
+//! The caller's side of a restore: choosing a backup, and copying it into the node's data directory.
+
+use std::os::unix::fs::{MetadataExt, fchown};
+use std::path::Path;
+
+use quorate_backup::{Contents, Listing, Manifest, Part, Repository, Writer};
+use quorate_core::machine::WallTime;
+use quorate_runtime_tokio::node::cluster::first_revision_after_restore;
+use tempfile::NamedTempFile;
+
+use super::support::{at, failure, refused};
+use crate::backup_state::TEMPORARY;
+use crate::date::{now_ms, utc};
+use crate::protocol::backup::{RestoreOptions, RestoreScope};
+use crate::protocol::{Code, Failure};
+
+/// The backup to restore when none is named: the latest, unless that could be the wrong one.
+pub fn latest(listing: &Listing) -> Result<&Manifest, Failure> {
+    let newest = listing.backups.last();
+    if let Some(id) =
+        listing.damaged.last().filter(|id| newest.is_none_or(|newest| newest.id < **id))
+    {
+        let message =
+            format!("the latest backup, {id}, is damaged: choose an earlier one with --id");
+        return Err(Failure::new(Code::Storage, message));
+    }
+    let newest = newest
+        .ok_or_else(|| Failure::new(Code::NotFound, "there is no backup at this location"))?;
+    match listing.backups.iter().rfind(|other| other.origin.mesh != newest.origin.mesh) {
+        None => Ok(newest),
+        Some(other) => Err(Failure::new(
+            Code::Usage,
+            format!(
+                "this location has backups of several meshes, such as {} of {} and {} of {}: choose one with --id",
+                newest.id,
+                utc(newest.origin.created_ms),
+                other.id,
+                utc(other.origin.created_ms)
+            ),
+        )),
+    }
+}
+
+/// A revision above everything that any of these backups' clusters can have granted.
+pub fn min_revision(listing: &Listing) -> u64 {
+    let floors = listing.backups.iter().flat_map(|backup| {
+        backup.parts.iter().filter_map(|part| match part.contents {
+            Contents::Registry { revision } => first_revision_after_restore(
+                revision,
+                WallTime(backup.origin.created_ms),
+                WallTime(now_ms()),
+            ),
+            _ => None,
+        })
+    });
+    floors.max().unwrap_or(0)
+}
+
+/// Refuses an incomplete backup, unless the caller has accepted that.
+pub fn check_complete(manifest: &Manifest, options: &RestoreOptions) -> Result<(), Failure> {
+    match manifest.is_complete() || options.allow_incomplete {
+        true => Ok(()),
+        false => Err(refused(format!(
+            "the backup is incomplete. It lacks {}. Choose another with --id, or accept this with --allow-incomplete",
+            manifest.missing.join("; ")
+        ))),
+    }
+}
+
+fn is_needed(part: &Part, scope: &RestoreScope) -> bool {
+    match (scope, &part.contents) {
+        (RestoreScope::All, _) | (RestoreScope::App { .. }, Contents::Registry { .. }) => true,
+        (
+            RestoreScope::Store { name, .. },
+            Contents::Store { name: of, .. }
+            | Contents::Conflicts { store: of }
+            | Contents::Blob { store: of, .. },
+        )
+        | (RestoreScope::App { name }, Contents::Database { app: of, .. }) => name == of,
+        _ => false,
+    }
+}
+
+/// Creates an empty staging file in the data directory `data`, owned by the node's user.
+pub fn create_file(data: &Path) -> Result<NamedTempFile, Failure> {
+    let file = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(data).map_err(at(data))?;
+    // The command may run as root, beside a node that does not.
+    let owner = data.metadata().map_err(at(data))?.uid();
+    if file.as_file().metadata().map_err(at(data))?.uid() != owner {
+        fchown(file.as_file(), Some(owner), None).map_err(at(data))?;
+    }
+    Ok(file)
+}
+
+/// The name by which the node finds a staging file.
+pub fn name_of(file: &NamedTempFile) -> String {
+    file.path().file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// Verifies and decrypts the parts that `scope` needs, into a staging file. `progress` gets the bytes done and their total.
+pub async fn stage(
+    (repository, manifest): (&Repository, &Manifest),
+    scope: &RestoreScope,
+    data: &Path,
+    mut progress: impl FnMut(u64, u64),
+) -> Result<NamedTempFile, Failure> {
+    let file = create_file(data)?;
+    let output = Box::new(file.as_file().try_clone().map_err(at(data))?);
+    let mut writer = Writer::stream(&data.to_string_lossy(), output, None);
+    let parts: Vec<&Part> = manifest.parts.iter().filter(|part| is_needed(part, scope)).collect();
+    let (mut done, total) = (0, parts.iter().map(|part| part.bytes).sum());
+    for part in parts {
+        let mut reader = repository.read(part);
+        while let Some(chunk) = reader.next().await.map_err(failure)? {
+            writer.write(&chunk).await.map_err(failure)?;
+            done += chunk.len() as u64;
+            progress(done, total);
+        }
+        writer.finish_part(part.contents.clone(), part.keys).await.map_err(failure)?;
+    }
+    let Manifest { origin, missing, notes, .. } = manifest;
+    writer.commit(origin.clone(), missing.clone(), notes.clone()).await.map_err(failure)?;
+    Ok(file)
+}

@@ -1,0 +1,105 @@
+//! Helpers shared by the backup modules.
+
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+use quorate_backup::{Error, Manifest, Part, Repository};
+use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::node::cluster::ClusterError;
+use quorate_runtime_tokio::node::read::Keys;
+
+use crate::backup_state::Backups;
+use crate::failures::node_failure;
+use crate::hosted::{Hosted, Replies, send};
+use crate::protocol::backup::BackupAnswer;
+use crate::protocol::{Code, Failure, Reply};
+use crate::refusals;
+use crate::token::is_reserved;
+
+/// The size of the pieces in which an export is sent.
+pub(super) const PIECE_BYTES: usize = 256 << 10;
+
+/// A repository's error with its exit code.
+pub fn failure(error: Error) -> Failure {
+    let code = match error {
+        Error::Usage(_) => Code::Usage,
+        Error::NotFound(_) => Code::NotFound,
+        Error::Refused(_) | Error::Passphrase(_) => Code::Refused,
+        Error::Damaged(_) | Error::Storage(_) => Code::Storage,
+        _ => Code::Failed,
+    };
+    Failure::new(code, error.to_string())
+}
+
+pub(super) fn refused(message: impl Into<String>) -> Failure {
+    Failure::new(Code::Refused, message)
+}
+
+pub(super) fn malformed(what: &str) -> Failure {
+    Failure::new(Code::Storage, format!("the backup is damaged: {what} cannot be decoded"))
+}
+
+pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> Failure + '_ {
+    move |error| Failure::new(Code::Storage, format!("{}: {error}", path.display()))
+}
+
+pub(super) fn cluster_failure(hosted: &Hosted, error: &ClusterError) -> Failure {
+    refusals::failure(hosted.node.id(), "the registry", None, error)
+}
+
+pub(super) fn backups(hosted: &Hosted) -> Result<&Backups, Failure> {
+    let message = "backups cover the whole node, and need it running: start it with `quorate up`";
+    hosted.backups.as_ref().ok_or_else(|| Failure::new(Code::Unreachable, message))
+}
+
+pub(super) async fn reply(replies: &Replies, answer: BackupAnswer) -> Result<(), Failure> {
+    send(replies, Reply::Backup(answer)).await
+}
+
+pub(super) async fn send_bytes(replies: &Replies, mut bytes: Bytes) -> Result<(), Failure> {
+    while !bytes.is_empty() {
+        send(replies, Reply::piece(bytes.split_to(bytes.len().min(PIECE_BYTES)))).await?;
+    }
+    Ok(())
+}
+
+/// Runs file system work off the async threads.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+}
+
+/// Whether a store has any key besides Quorate's own.
+pub(super) async fn has_user_keys(node: &Node) -> Result<bool, Failure> {
+    let mut pages = node.snapshot().await.map_err(node_failure)?.pages(Keys::default());
+    loop {
+        let rows = pages.next_rows().await.map_err(node_failure)?;
+        if rows.is_empty() || rows.iter().any(|row| !is_reserved(row.key)) {
+            return Ok(!rows.is_empty());
+        }
+    }
+}
+
+/// A verified backup that is being restored.
+pub(super) struct Source<'a> {
+    pub(super) repository: Repository,
+    pub(super) manifest: Manifest,
+    pub(super) replies: &'a Replies,
+}
+
+impl Source<'_> {
+    pub(super) async fn progress(&self, label: &str, done: u64, total: u64) -> Result<(), Failure> {
+        reply(self.replies, BackupAnswer::Progress { label: label.to_owned(), done, total }).await
+    }
+
+    /// Reads a whole part into memory.
+    pub(super) async fn read_all(&self, part: &Part) -> Result<Vec<u8>, Failure> {
+        let (mut reader, mut all) = (self.repository.read(part), Vec::new());
+        while let Some(chunk) = reader.next().await.map_err(failure)? {
+            all.extend_from_slice(&chunk);
+        }
+        Ok(all)
+    }
+}

@@ -1,0 +1,98 @@
+//! What a running node knows about its backups. The results are kept in `backup.json`, so that a restart neither repeats
+//! a scheduled backup nor forgets a failure.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use quorate_backup::{Location, Passphrase, Retention};
+use quorate_runtime_tokio::streams::Streams;
+use serde::Serialize;
+use tracing::warn;
+
+use super::protocol::backup::BackupStatusDoc;
+
+const FILE: &str = "backup.json";
+/// The prefix of the temporary files that backups and restores make in the data directory.
+pub const TEMPORARY: &str = "backup-tmp-";
+
+/// When and where a node backs itself up.
+#[derive(Clone, Debug)]
+pub struct Schedule {
+    pub location: Location,
+    pub every: Duration,
+    pub retention: Retention,
+    pub passphrase: Option<Passphrase>,
+}
+
+/// A node's backup state. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Backups(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    file: PathBuf,
+    schedule: Option<Schedule>,
+    streams: Streams,
+    status: Mutex<BackupStatusDoc>,
+    /// Held by a restore or a scheduled backup.
+    busy: tokio::sync::Mutex<()>,
+}
+
+impl Backups {
+    /// Loads the state of the node in `data`, and removes temporary files that a crash has left.
+    pub fn open(data: &Path, schedule: Option<Schedule>, streams: Streams) -> Backups {
+        for entry in data.read_dir().into_iter().flatten().flatten() {
+            if entry.file_name().to_string_lossy().starts_with(TEMPORARY) {
+                let path = entry.path();
+                let _ = std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path));
+            }
+        }
+        let file = data.join(FILE);
+        let saved = std::fs::read(&file).ok().and_then(|json| serde_json::from_slice(&json).ok());
+        let saved: BackupStatusDoc = saved.unwrap_or_default();
+        let location = schedule.as_ref().map(|schedule| schedule.location.to_string());
+        let every_ms = schedule.as_ref().map(|schedule| schedule.every.as_millis() as u64);
+        let status = match saved.location == location {
+            true => BackupStatusDoc { every_ms, failures: 0, ..saved },
+            false => BackupStatusDoc { location, every_ms, last: saved.last, ..Default::default() },
+        };
+        let (status, busy) = (Mutex::new(status), tokio::sync::Mutex::new(()));
+        Backups(Arc::new(Shared { file, schedule, streams, status, busy }))
+    }
+
+    pub fn status(&self) -> BackupStatusDoc {
+        self.0.status.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn update(&self, change: impl FnOnce(&mut BackupStatusDoc)) {
+        let mut status = self.0.status.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut status);
+        if let Err(error) = write_json(&self.0.file, &*status) {
+            warn!(%error, "cannot save the backup status");
+        }
+    }
+
+    pub(super) fn schedule(&self) -> Option<&Schedule> {
+        self.0.schedule.as_ref()
+    }
+
+    pub(super) fn streams(&self) -> &Streams {
+        &self.0.streams
+    }
+
+    pub(super) fn busy(&self) -> &tokio::sync::Mutex<()> {
+        &self.0.busy
+    }
+}
+
+/// Replaces a small file atomically and durably.
+pub(super) fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    let directory = path.parent().unwrap_or(Path::new("/"));
+    let mut file = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(directory)?;
+    file.write_all(&serde_json::to_vec(value)?)?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    std::fs::File::open(directory)?.sync_all()
+}

@@ -1,0 +1,149 @@
+//! Backups over HTTP: download one, restore one, and run the schedule. The body is an unencrypted single-file backup.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::{Body, Bytes};
+use axum::extract::{Query, State};
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use futures_util::StreamExt;
+use futures_util::stream::unfold;
+use quorate_backup::Writer;
+use quorate_control::backup::save::{Saver, defect};
+use quorate_control::backup::stage;
+use quorate_control::execute::execute;
+use quorate_control::hosted::REPLY_QUEUE;
+use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, RestoreOptions, RestoreScope};
+use quorate_control::protocol::{Code, Failure, Reply, Request};
+use serde::Deserialize;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{Instrument, warn};
+
+use super::problem::Problem;
+use super::{Front, documents};
+
+/// Pieces of a download that may wait for the client.
+const WAITING_PIECES: usize = 8;
+/// How long an upload may stall.
+const STALL: Duration = Duration::from_secs(60);
+
+/// The schedule, and the latest backup.
+pub(super) async fn status(State(front): State<Front>) -> Result<Response, Problem> {
+    let replies = front.ask(Request::Backup { ask: BackupAsk::Status }).await?;
+    Ok(Json(documents(&replies).pop()).into_response())
+}
+
+/// Makes the scheduled backup now.
+pub(super) async fn run(State(front): State<Front>) -> Result<Response, Problem> {
+    let replies = front.ask(Request::Backup { ask: BackupAsk::Run }).await?;
+    if let Some(Reply::Backup(BackupAnswer::Created(created))) = replies.last()
+        && let Some(defect) = defect(created)
+    {
+        return Err(Failure::new(Code::Failed, defect).into());
+    }
+    Ok(Json(documents(&replies).pop()).into_response())
+}
+
+struct BodyWriter(mpsc::Sender<io::Result<Bytes>>);
+
+impl Write for BodyWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
+        sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Streams a backup. One that fails or is incomplete ends with a broken transfer, which clients report.
+pub(super) async fn download(State(front): State<Front>) -> Result<Response, Problem> {
+    let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
+    let export =
+        execute(Arc::clone(&front.hosted), Request::Backup { ask: BackupAsk::Export }, sender);
+    let export = AbortOnDropHandle::new(tokio::spawn(export.in_current_span()));
+    let (body, pieces) = mpsc::channel(WAITING_PIECES);
+    let mut saver =
+        Saver::new(Writer::stream("the response", Box::new(BodyWriter(body.clone())), None));
+    match replies.recv().await {
+        Some(Reply::Failure(failure)) => return Err(failure.into()),
+        first => saver.take(first.unwrap_or(Reply::End)).await?,
+    }
+    let save = async move {
+        let _export = export;
+        loop {
+            match replies.recv().await {
+                Some(Reply::End) => break,
+                Some(Reply::Failure(failure)) => return Err(failure),
+                reply => saver.take(reply.unwrap_or(Reply::End)).await?,
+            }
+        }
+        let created = saver.finish(false, None).await?;
+        if let Some(defect) = defect(&created) {
+            return Err(Failure::new(Code::Failed, defect));
+        }
+        front.ask(Request::Backup { ask: BackupAsk::Record((&created).into()) }).await
+    };
+    let task = AbortOnDropHandle::new(tokio::spawn(async move {
+        if let Err(failure) = save.await {
+            warn!(%failure, "a backup download failed");
+            let _ = body.send(Err(io::Error::other(failure.message))).await;
+        }
+    }));
+    let stream = unfold((pieces, task), |(mut pieces, task)| async move {
+        Some((pieces.recv().await?, (pieces, task)))
+    });
+    let headers = [
+        (header::CONTENT_TYPE, "application/octet-stream"),
+        (header::CONTENT_DISPOSITION, "attachment; filename=\"quorate.backup\""),
+    ];
+    Ok((headers, Body::from_stream(stream)).into_response())
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct RestoreQuery {
+    store: Option<String>,
+    into: Option<String>,
+    app: Option<String>,
+    overwrite: bool,
+    stopped: bool,
+    allow_incomplete: bool,
+}
+
+/// Restores the backup in the body.
+pub(super) async fn restore(
+    State(front): State<Front>,
+    Query(query): Query<RestoreQuery>,
+    body: Body,
+) -> Result<Response, Problem> {
+    let RestoreQuery { store, into, app, overwrite, stopped, allow_incomplete } = query;
+    let scope = match (store, app, into) {
+        (None, None, None) => RestoreScope::All,
+        (Some(name), None, into) => {
+            RestoreScope::Store { into: into.unwrap_or_else(|| name.clone()), name }
+        }
+        (None, Some(name), None) => RestoreScope::App { name },
+        _ => return Err(Problem::usage("give either `app`, or `store` with an optional `into`")),
+    };
+    let (mut staged, mut pieces) =
+        (stage::create_file(&front.hosted.data)?, body.into_data_stream());
+    let cut_short = || Problem::usage("the body is cut short");
+    while let Some(piece) = timeout(STALL, pieces.next()).await.map_err(|_| cut_short())? {
+        let piece = piece.map_err(|_| cut_short())?;
+        let written = spawn_blocking(move || staged.write_all(&piece).map(|()| staged)).await;
+        let written = written.map_err(io::Error::other).and_then(|written| written);
+        staged = written.map_err(|error| Failure::new(Code::Storage, error.to_string()))?;
+    }
+    let options = RestoreOptions { scope, overwrite, stopped, allow_incomplete, min_revision: 0 };
+    let ask = BackupAsk::Restore { file: stage::name_of(&staged), options };
+    let replies = front.ask(Request::Backup { ask }).await?;
+    Ok(Json(documents(&replies[replies.len().saturating_sub(1)..]).pop()).into_response())
+}
