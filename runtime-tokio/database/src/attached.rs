@@ -1,24 +1,51 @@
 //! The files of a database that programs use, and the locks by which these leave it readable.
+//!
+//! We hold the locks of a long-lived SQLite connection:
+//!
+//! | lock | held | why |
+//! |---|---|---|
+//! | `SHARED` on the database | always | the last connection to close does not remove the WAL |
+//! | `IN_USE` | while the index is valid | the next connection does not rebuild the index, which would forget all checkpoints |
+//! | one of `SLOTS` | while the WAL may have unread frames | the WAL does not restart |
+//! | `FILE_READER` | instead of a slot, once all is read and checkpointed | the WAL can restart, but only once |
+//!
+//! While the index is invalid we hold none of its locks: SQLite 3.31 needs all slots to rebuild it.
 
+use std::fs::OpenOptions;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use quorate_replication::tail::Look;
 
 use crate::error::{Doing, Error};
 use crate::header::Header;
 use crate::image::file_page;
 use crate::index;
 use crate::locks::{self, Ask, lock};
-use crate::log::{self, Source};
-use crate::opened::{Opened, beside};
+use crate::log::{self, Evidence, Pending, Place, Source};
+use crate::opened::{Opened, sidecar};
 use crate::sums::{Sums, page_sum};
 
 /// How often a lock is asked for that a program holds for moments.
 const TRIES: u32 = 100;
 
+/// The state of the WAL index.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Index {
+    /// No program has the database open, and the next one rebuilds the index from the WAL.
+    Unused,
+    /// A program is writing or rebuilding it.
+    Changing,
+    Valid(Look, Evidence),
+}
+
 /// The open files, and what is locked of them.
 #[derive(Debug)]
 pub(crate) struct Attached {
     path: PathBuf,
+    log_path: PathBuf,
+    index_path: PathBuf,
     pub(crate) database: Opened,
     pub(crate) log: Option<Opened>,
     pub(crate) index: Option<Opened>,
@@ -27,13 +54,21 @@ pub(crate) struct Attached {
     slot: Option<i64>,
     /// Whether no checkpoint can run until the next look.
     pub(crate) still: bool,
+    /// Whether `IN_USE` is held.
+    is_joined: bool,
+    /// Whether `FILE_READER` is held.
+    is_parked: bool,
+    /// The index was created after we attached, so it is no leftover of a power failure.
+    is_recent: bool,
+    /// When the database file was last modified, as seen when no lock kept the WAL from restarting.
+    unguarded: Option<SystemTime>,
+    /// The WAL and its committed frames when frames were marked during a write transaction.
+    marked_during: Option<(u64, u32)>,
 }
 
 impl Drop for Attached {
     fn drop(&mut self) {
-        for opened in self.index.iter().chain([&self.database]) {
-            locks::free(&opened.file);
-        }
+        self.unlock();
     }
 }
 
@@ -49,27 +84,161 @@ impl Attached {
             return Err(Error::Locked { path: path.to_owned(), what });
         }
         let page_size = Header::read(&database.file, path)?.page_size;
-        let (path, slot) = (path.to_owned(), None);
-        Ok(Attached { path, database, log: None, index: None, page_size, slot, still: false })
+        let [log_path, index_path] = ["-wal", "-shm"].map(|end| sidecar(path, end));
+        Ok(Attached {
+            path: path.to_owned(),
+            log: None,
+            index: Opened::open(&index_path, true).doing("open", &index_path)?,
+            log_path,
+            index_path,
+            database,
+            page_size,
+            slot: None,
+            still: false,
+            is_joined: false,
+            is_parked: false,
+            is_recent: false,
+            unguarded: None,
+            marked_during: None,
+        })
+    }
+
+    /// Releases all locks, for good.
+    pub(crate) fn unlock(&self) {
+        for opened in self.index.iter().chain([&self.database]) {
+            locks::free(&opened.file);
+        }
     }
 
     /// Opens the log and its index as soon as they are there.
     pub(crate) fn find(&mut self) -> Result<(), Error> {
-        let [log, index] = ["-wal", "-shm"].map(|end| beside(&self.path, end));
-        Opened::renew(&mut self.log, &log, false).doing("open", &log)?;
-        if Opened::renew(&mut self.index, &index, true).doing("open", &index)? {
-            (self.slot, self.still) = (None, false);
+        Opened::renew(&mut self.log, &self.log_path, false).doing("open", &self.log_path)?;
+        if Opened::renew(&mut self.index, &self.index_path, true).doing("open", &self.index_path)? {
+            (self.slot, self.still, self.is_joined, self.is_parked) = (None, false, false, false);
+            self.is_recent = true;
         }
         Ok(())
     }
 
-    /// Whether a program has the database open.
-    pub(crate) fn is_in_use(&self) -> io::Result<bool> {
-        self.index.as_ref().map_or(Ok(false), |index| index::is_in_use(&index.file))
+    /// Reads the index. If it is valid, the WAL cannot restart from before that moment on; if not, programs are free to rebuild it.
+    pub(crate) fn join(&mut self) -> io::Result<Index> {
+        let Some(Opened { file, .. }) = &self.index else { return Ok(Index::Unused) };
+        if !self.is_joined {
+            let is_in_use = index::is_in_use(file)?;
+            let is_valid = (is_in_use || self.is_recent) && index::look(file)?.is_some();
+            if !is_valid {
+                return Ok(if is_in_use { Index::Changing } else { Index::Unused });
+            }
+            if !lock(file, Ask::Share, &locks::IN_USE)? {
+                return Ok(Index::Changing);
+            }
+            self.is_joined = true;
+        }
+        self.hold()?;
+        // Without a slot the WAL is restarting just now.
+        let (Some(Opened { file, .. }), Some(_)) = (&self.index, self.slot) else {
+            return Ok(Index::Changing);
+        };
+        // Before the header is read: a writer publishes its commit, then unlocks.
+        let is_writing = locks::is_held(file, &locks::WRITE)?;
+        let Some((look, mut evidence)) = index::header(file)? else {
+            if !is_writing && !locks::is_held(file, &locks::WRITE)? {
+                self.leave()?;
+            }
+            return Ok(Index::Changing);
+        };
+        self.marked_during = self.marked_during.filter(|_| is_writing);
+        evidence.pending = Some(match is_writing {
+            false => Pending::Nothing,
+            true if self.marked_during == Some((look.log, look.frames)) => Pending::All,
+            true => Pending::Unmarked,
+        });
+        Ok(Index::Valid(look, evidence))
+    }
+
+    /// Releases the locks of an index whose writer died while it changed the header.
+    fn leave(&mut self) -> io::Result<()> {
+        self.unguarded = self.unguarded.or(Some(self.database.file.metadata()?.modified()?));
+        self.index.iter().for_each(|index| locks::free(&index.file));
+        (self.slot, self.still, self.is_joined, self.is_parked) = (None, false, false, false);
+        Ok(())
+    }
+
+    /// Whether a checkpoint ran since the previous call while nothing kept the WAL from restarting.
+    pub(crate) fn missed_checkpoint(&mut self) -> io::Result<bool> {
+        if self.is_joined && self.unguarded.is_none() {
+            return Ok(false);
+        }
+        let modified = self.database.file.metadata()?.modified()?;
+        let before = std::mem::replace(&mut self.unguarded, (!self.is_joined).then_some(modified));
+        Ok(before.is_some_and(|before| before != modified))
+    }
+
+    /// Whether somebody else holds the checkpoint lock.
+    pub(crate) fn is_checkpointing(&self) -> io::Result<bool> {
+        self.index
+            .as_ref()
+            .map_or(Ok(false), |index| locks::is_held(&index.file, &locks::CHECKPOINT))
+    }
+
+    /// What the index says, without any change of locks.
+    pub(crate) fn look(&self) -> io::Result<Option<Look>> {
+        self.index.as_ref().map_or(Ok(None), |index| index::look(&index.file))
+    }
+
+    /// Lets the WAL restart once, if the index still says `look`. Returns whether it does.
+    pub(crate) fn park(&mut self, look: Look) -> io::Result<bool> {
+        let Some(Opened { file, .. }) = &self.index else { return Ok(false) };
+        if !lock(file, Ask::Share, &locks::FILE_READER)? {
+            return Ok(false);
+        }
+        self.is_parked = true;
+        let is_unchanged = index::look(file)? == Some(look);
+        if is_unchanged {
+            self.free_slot()?
+        } else {
+            self.hold()?
+        }
+        Ok(is_unchanged)
+    }
+
+    pub(crate) fn is_parked(&self) -> bool {
+        self.is_parked
+    }
+
+    /// Marks blank frames of the WAL that `place` is in. Returns whether that was safe: the WAL must not restart meanwhile.
+    pub(crate) fn mark(&mut self, place: &Place, frames: &[u32]) -> io::Result<bool> {
+        if frames.is_empty() {
+            return Ok(true);
+        }
+        let (Some(index), Some(_)) = (&self.index, self.slot) else { return Ok(false) };
+        let file = OpenOptions::new().read(true).write(true).open(&self.log_path)?;
+        if log::start(&file)?.is_none_or(|start| start.log != place.log) {
+            return Ok(false);
+        }
+        log::mark(&file, place, frames)?;
+        let look = index::look(&index.file)?;
+        self.marked_during = look.map(|look| (look.log, look.frames));
+        Ok(true)
     }
 
     /// Keeps the log from beginning anew, by a lock that leaves checkpoints alone if there is one.
     pub(crate) fn hold(&mut self) -> io::Result<()> {
+        // Connections lock a slot exclusively for a moment to move its mark, and all of them to restart the WAL.
+        for _ in 0..TRIES {
+            self.take_slot()?;
+            if let (Some(_), Some(index)) = (self.slot, &self.index) {
+                if std::mem::take(&mut self.is_parked) {
+                    lock(&index.file, Ask::Free, &locks::FILE_READER)?;
+                }
+                break;
+            }
+            std::thread::yield_now();
+        }
+        Ok(())
+    }
+
+    fn take_slot(&mut self) -> io::Result<()> {
         let Some(Opened { file, .. }) = &self.index else { return Ok(()) };
         if let Some(slot) = self.slot
             && index::is_unused(file, slot)?
@@ -107,7 +276,6 @@ impl Attached {
     /// Has no checkpoint begin until the next look. Whether none runs: it is not waited for long, since a program may be
     /// kept in the middle of one until this look is over.
     pub(crate) fn stop_checkpoints(&mut self) -> io::Result<bool> {
-        self.hold()?;
         let Some(Opened { file, .. }) = &self.index else { return Ok(true) };
         for _ in 0..TRIES {
             if lock(file, Ask::Own, &locks::CHECKPOINT)? {

@@ -7,7 +7,7 @@
 //! after writes while nobody read along, and after another file was put in the database's place, only what
 //! differs is a change.
 //!
-//! A shared lock on the database itself keeps the log when the last program closes it.
+//! The locks are described in `attached`, and commits without checksums in `log`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,23 +17,23 @@ use std::time::{Duration, Instant};
 use quorate_replication::Position;
 use quorate_replication::tail::{Look, Tail};
 
-use crate::attached::Attached;
+use crate::attached::{Attached, Index};
 pub use crate::change::Change;
 use crate::change::Found;
 use crate::error::{Doing, Error};
 use crate::folder::Folder;
 use crate::gathered::Gathered;
-use crate::locks::{self, Ask, lock};
-use crate::log::{self, Batch, Place, Source};
-use crate::opened::Opened;
+use crate::log::{self, Batch, Evidence, Pending, Place, Source};
 use crate::replica::Replica;
 use crate::sums::{Pages, Sums, lock_page, page_sum};
-use crate::{index, survey};
+use crate::{recovery, survey};
 
 /// A log of fewer frames need not begin anew: SQLite copies it into the database when it has as many.
 const LONG: u32 = 1_000;
 /// For how long a look waits for a moment at which a long log may begin anew.
 const WAIT: Duration = Duration::from_millis(2);
+/// How long a commit waits for a program that is in the middle of changing the index.
+const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Which commits count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,8 +59,12 @@ pub struct Capture {
     files: Attached,
     /// The end of what was read of a log.
     place: Option<Place>,
-    /// It lies beyond what the index calls committed.
-    ahead: bool,
+    /// If that lies beyond what the index calls committed: the end of what is committed.
+    ahead: Option<Place>,
+    /// The WAL may have blank frames that were never read, and so have no mark.
+    needs_sweep: bool,
+    /// Blank frames were read since the index was last synced.
+    needs_index_sync: bool,
     tail: Tail,
     sums: Sums,
     txid: u64,
@@ -70,10 +74,22 @@ pub struct Capture {
     is_lent: bool,
 }
 
+impl Drop for Capture {
+    fn drop(&mut self) {
+        // Our lock kept the last connection from its final checkpoint. A lent database is taken back as a replica, which does it.
+        if !self.is_lent && self.place.is_some_and(|place| place.is_beyond_recovery()) {
+            self.files.unlock();
+            // After a failure the next capture tries again.
+            let _ = recovery::rescue(self.files.path());
+        }
+    }
+}
+
 impl Capture {
     /// Begins to read `path` along. What `folder` does not have yet is added to it: everything, or what differs.
     pub fn open(path: &Path, folder: &Folder) -> Result<Capture, Error> {
         let newest = folder.newest()?;
+        recovery::rescue(path)?;
         let mut capture = Capture::attach(path)?;
         let survey = survey::survey(&mut capture.files)?;
         let old = match newest {
@@ -122,12 +138,14 @@ impl Capture {
             && let Some(start) = log::start(&log.file)?.filter(|start| start.log == place.log)
         {
             let mut batch = Batch::new(start);
-            log::gather(&log.file, &mut batch, Some(place.frame), 0)?;
+            log::gather(&log.file, &mut batch, Some(place.frame), Evidence::up_to(place.frame))?;
             logged = batch.pages;
         }
         let page = |number: u32, data: &mut Vec<u8>| {
             let source = logged.get(&number).map_or(&Source::File, |(_, source)| source);
-            self.files.page(&self.sums, number, source, data)
+            // If the WAL has restarted meanwhile, the page is in the file.
+            let read = self.files.page(&self.sums, number, source, data);
+            read.or_else(|_| self.files.page(&self.sums, number, &Source::File, data))
         };
         gathered.complete((self.files.page_size, &self.sums), self.txid, page)
     }
@@ -137,7 +155,9 @@ impl Capture {
         Ok(Capture {
             files: Attached::to(path)?,
             place: None,
-            ahead: false,
+            ahead: None,
+            needs_sweep: false,
+            needs_index_sync: false,
             tail: Tail::default(),
             sums: Sums::default(),
             txid: 0,
@@ -183,78 +203,131 @@ impl Capture {
 
     fn read_on(&mut self, reach: Reach) -> Result<Option<Found>, Error> {
         let path = self.files.path().to_owned();
-        if self.files.database.was_replaced(&path).doing("look at", &path)? {
-            return if self.is_lent { Err(Error::Replaced(path)) } else { self.open_anew() };
-        }
-        self.files.find()?;
-        // First the lock that keeps the log, then the one that keeps it from being copied.
-        self.files.hold().and_then(|()| self.files.free_checkpoints()).doing("lock", &path)?;
-        let in_use = self.files.is_in_use().doing("read", &path)?;
-        let look = match &self.files.index {
-            Some(index) if in_use => match index::look(&index.file).doing("read", &path)? {
-                Some(look) => Some(look),
-                None if reach == Reach::Committed => return Ok(None),
-                // Whoever waits for this answer must not take it for a no.
-                None => {
-                    return Err(Error::Locked {
-                        path,
-                        what: "its log's index does not come to rest",
-                    });
+        let mut deadline = None;
+        loop {
+            let found = match self.read_once(reach, &path)? {
+                Read::Nothing => return Ok(None),
+                Read::Batch(batch) => return Ok(self.take(batch)),
+                Read::Replaced if self.is_lent => return Err(Error::Replaced(path)),
+                Read::Replaced => self.open_anew()?,
+                Read::Unsure => {
+                    self.counts.compared += 1;
+                    let survey = survey::survey(&mut self.files)?;
+                    self.adopt(survey, true)?
                 }
-            },
-            _ => None,
-        };
-        let read = self.read_log(reach, look).doing("read the log of", &path)?;
-        let is_held = !matches!(&read, Read::Batch(batch) if !batch.is_held());
-        if let Some(look) = look.filter(|_| is_held) {
-            self.give_way(look).doing("unlock", &path)?;
-        }
-        match read {
-            Read::Nothing => Ok(None),
-            Read::Batch(batch) => Ok(self.take(batch)),
-            Read::Unsure => {
-                self.counts.compared += 1;
-                let survey = survey::survey(&mut self.files)?;
-                self.adopt(survey, true)
+                Read::Later => None,
+            };
+            // A survey stops at the last published commit. For a caller that holds a sync, `None` must mean that nothing is pending.
+            if found.is_some() || reach == Reach::Committed {
+                return Ok(found);
             }
+            if *deadline.get_or_insert_with(|| Instant::now() + PATIENCE) < Instant::now() {
+                return Err(Error::Locked {
+                    path,
+                    what: "its WAL index does not become consistent",
+                });
+            }
+            std::thread::park_timeout(Duration::from_millis(1));
         }
     }
 
-    fn read_log(&mut self, reach: Reach, look: Option<Look>) -> io::Result<Read> {
+    fn read_once(&mut self, reach: Reach, path: &Path) -> Result<Read, Error> {
+        if self.files.database.was_replaced(path).doing("look at", path)? {
+            return Ok(Read::Replaced);
+        }
+        self.files.find()?;
+        let is_idle = reach == Reach::Committed && self.files.is_parked();
+        if is_idle && self.files.look().doing("read", path)? == self.before {
+            return Ok(Read::Nothing);
+        }
+        // First the lock that keeps the log, then the one that keeps it from being copied.
+        let index = self.files.join().doing("lock", path)?;
+        self.files.free_checkpoints().doing("unlock", path)?;
+        let (look, evidence) = match index {
+            Index::Unused => (None, Evidence::default()),
+            Index::Changing => return Ok(Read::Later),
+            Index::Valid(look, evidence) => (Some(look), evidence),
+        };
+        if self.files.missed_checkpoint().doing("read", path)? {
+            return Ok(Read::Unsure);
+        }
+        if self.files.log.is_none()
+            && evidence.pending.is_some_and(|pending| pending != Pending::Nothing)
+        {
+            // It may have been created just now.
+            self.files.find()?;
+            if self.files.log.is_none() {
+                let what = "its -wal file was removed while a program writes to it".to_owned();
+                return Err(Error::Damaged { path: path.to_owned(), what });
+            }
+        }
+        let read = self.read_log(reach, look, evidence).doing("read the log of", path)?;
+        let needs_log = matches!(&read, Read::Batch(batch) if !batch.is_held());
+        if let Some(look) = look.filter(|_| !needs_log && !matches!(read, Read::Unsure)) {
+            self.give_way(reach, look).doing("unlock", path)?;
+        }
+        Ok(read)
+    }
+
+    fn read_log(
+        &mut self,
+        reach: Reach,
+        look: Option<Look>,
+        evidence: Evidence,
+    ) -> io::Result<Read> {
         let start = match &self.files.log {
             Some(log) => log::start(&log.file)?,
             None => None,
         };
-        // The index does not know of the first log before its first commit is through.
-        let first =
-            reach == Reach::Written && look.is_some_and(|look| (look.log, look.frames) == (0, 0));
-        let known = start.filter(|start| first || look.is_none_or(|look| look.log == start.log));
+        // The first commit to an empty WAL may choose new salts, which the index has only once that commit is published.
+        let is_unpublished = |start: &Place, look: Look| {
+            reach == Reach::Written && look.frames == 0 && !log::is_superseded(start.log, look.log)
+        };
+        let known = start.filter(|start| {
+            look.is_none_or(|look| look.log == start.log || is_unpublished(start, look))
+        });
         let (Some(start), Some(log)) = (known, &self.files.log) else {
             // Without a log nothing was committed. The one that the index speaks of may be about to begin.
             let is_empty = look.is_none_or(|look| look.frames == 0 && self.tail.read(&look, 0));
             return Ok(if is_empty { Read::Nothing } else { Read::Unsure });
         };
         let read = self.place.filter(|place| place.log == start.log).unwrap_or(start);
-        if self.ahead && (read == start || !log::still_has(&log.file, &read)?) {
-            // A commit that was read has failed, and another one has taken its place.
-            return Ok(Read::Unsure);
-        }
         let committed = look.map_or(u32::MAX, |look| look.frames);
         let to = look.is_some().then_some(committed).filter(|_| reach == Reach::Committed);
-        if to.is_some_and(|to| to < read.frame) {
+        if let Some(base) = self.ahead {
+            // Nothing was published since. If the pending commit has failed, the next one takes it back.
+            let is_unchanged = |look: Look| match base.log == start.log {
+                true => look.frames == base.frame,
+                false => look.frames == 0 && self.tail.read(&look, 0),
+            };
+            if reach == Reach::Committed && look.is_some_and(is_unchanged) {
+                return Ok(Read::Nothing);
+            }
+            if base.log != start.log || !log::still_has(&log.file, base, read, evidence)? {
+                // A commit that was read has failed, and another one has taken its place.
+                return Ok(Read::Unsure);
+            }
+        } else if committed < read.frame {
+            // The index was rebuilt, and lacks commits that were read.
+            return Ok(Read::Unsure);
+        }
+        if committed < read.frame {
             return Ok(Read::Nothing);
         }
         // The commits of a log that began anew are counted from its beginning.
-        let mut batch = Batch::new(if self.tail.is_of(start.log) { read } else { start });
-        log::gather(&log.file, &mut batch, to, committed)?;
+        let anew = !self.tail.is_of(start.log);
+        let mut batch = Batch::new(if anew { start } else { read });
+        log::gather(&log.file, &mut batch, to, evidence)?;
         let end = batch.end.frame;
         let seen = look.unwrap_or(Look { log: start.log, frames: end, copied: 0, commits: 0 });
-        let anew = !self.tail.is_of(start.log);
         if end < seen.frames || !self.tail.read(&seen, batch.commits) {
             return Ok(Read::Unsure);
         }
-        self.counts.restarts += u64::from(anew);
-        self.ahead = end > seen.frames;
+        self.counts.restarts += u64::from(anew && self.tail.is_of(start.log));
+        self.ahead = (end > seen.frames).then_some(batch.published);
+        if !self.secure_blank_frames(&mut batch, evidence.committed)? {
+            return Ok(Read::Unsure);
+        }
         if look.is_some() && reach == Reach::Committed {
             self.let_go(&mut batch, seen)?;
         }
@@ -262,62 +335,82 @@ impl Capture {
         Ok(Read::Batch(batch))
     }
 
+    /// Marks the blank frames that were read. Returns false if the WAL may have restarted while they were read.
+    fn secure_blank_frames(&mut self, batch: &mut Batch, committed: u32) -> io::Result<bool> {
+        // Until a WAL has a commit its salts can change, whatever lock we hold.
+        let sweeps = self.needs_sweep && committed > 0;
+        let unmarked = match &self.files.log {
+            Some(log) if sweeps => log::unmarked(&log.file, &batch.end)?,
+            _ => std::mem::take(&mut batch.unmarked),
+        };
+        batch.unmarked.clear();
+        if !self.files.mark(&batch.end, &unmarked)? {
+            return Ok(false);
+        }
+        self.needs_sweep &= !sweeps;
+        self.needs_index_sync |= !unmarked.is_empty();
+        if let Some(index) =
+            self.files.index.as_ref().filter(|_| self.needs_index_sync && self.ahead.is_none())
+        {
+            // After a power failure the index is the only evidence that they were committed.
+            index.file.sync_data()?;
+            self.needs_index_sync = false;
+        }
+        Ok(true)
+    }
+
     /// Lets a long log begin anew, if all of it was read and is in the database. While programs write all the time there are
     /// moments when that is so, each after a checkpoint. The next commit then begins the log anew, unless it had begun
-    /// itself before: then another moment is waited for. If nobody commits, the log may begin anew until the next look.
+    /// itself before: then another moment is waited for.
     fn let_go(&mut self, batch: &mut Batch, look: Look) -> io::Result<()> {
-        // Once for each change is enough: the lock that is kept meanwhile is one that programs want as well.
         if look.frames < LONG || self.before == Some(look) {
             return Ok(());
         }
         let begun = Instant::now();
         while begun.elapsed() < WAIT {
-            let (Some(index), Some(log)) = (&self.files.index, &self.files.log) else {
-                return Ok(());
-            };
-            let now = index::look(&index.file)?.filter(|now| now.log == look.log);
-            let Some(now) = now else { return Ok(()) };
-            log::gather(&log.file, batch, Some(now.frames), now.frames)?;
+            let now = self.files.look()?.filter(|now| now.log == look.log);
+            let (Some(now), Some(log)) = (now, &self.files.log) else { return Ok(()) };
+            log::gather(&log.file, batch, Some(now.frames), Evidence::up_to(now.frames))?;
             let read = batch.end.frame == now.frames && self.tail.read(&now, 0);
-            if !read || !batch.is_held() {
+            self.needs_sweep |= !batch.unmarked.is_empty();
+            if !read || !batch.is_held() || self.needs_sweep {
                 return Ok(());
             }
-            if self.tail.may_begin_anew(&now) && lock(&index.file, Ask::Own, &locks::CHECKPOINT)? {
-                self.files.still = true;
-                let mut then = index::look(&index.file)?;
-                if then == Some(now) {
-                    self.files.free_slot()?;
-                }
-                while then == Some(now) {
+            if self.tail.may_begin_anew(&now) && self.files.park(now)? {
+                while self.files.look()? == Some(now) {
                     if begun.elapsed() >= WAIT {
                         return Ok(());
                     }
                     std::hint::spin_loop();
-                    then = self
-                        .files
-                        .index
-                        .as_ref()
-                        .map_or(Ok(None), |index| index::look(&index.file))?;
                 }
-                self.files.hold().and_then(|()| self.files.free_checkpoints())?;
+                self.files.hold()?;
             }
             std::hint::spin_loop();
         }
         Ok(())
     }
 
-    /// Lets a program through that asked for a checkpoint which ends with an empty log: it has both locks, and waits for
-    /// readers to let go. Nothing is committed meanwhile; if anything is before the next look, that will show.
-    fn give_way(&mut self, look: Look) -> io::Result<()> {
-        let waits = self.before.replace(look) == Some(look) && self.tail.may_begin_anew(&look);
-        if let Some(Opened { file, .. }) =
-            self.files.index.as_ref().filter(|_| waits && !self.files.still)
-            && locks::is_held(file, &locks::CHECKPOINT)?
-            && locks::is_held(file, &locks::WRITE)?
-        {
-            return self.files.free_slot();
+    /// Lets the WAL restart if nothing in it is needed any more.
+    fn give_way(&mut self, reach: Reach, look: Look) -> io::Result<()> {
+        self.before = Some(look);
+        if self.needs_sweep && look.frames > 0 {
+            return Ok(());
         }
-        Ok(())
+        match reach {
+            // The sync that the caller holds is a checkpoint's, and so will be that of any later checkpoint: no frame is copied
+            // unread. A busy writer restarts the WAL right after this one, long before the next poll.
+            Reach::Written if self.ahead.is_none() && self.files.is_checkpointing()? => {
+                self.files.free_slot()
+            }
+            Reach::Committed if self.tail.may_begin_anew(&look) => {
+                // A checkpoint in RESTART or TRUNCATE mode waits for our slot even if the WAL is empty.
+                if look.frames > 0 && self.ahead.is_none() || self.files.is_checkpointing()? {
+                    self.files.park(look)?;
+                }
+                Ok(())
+            }
+            Reach::Written | Reach::Committed => Ok(()),
+        }
     }
 
     /// What a batch of commits comes to.
@@ -357,7 +450,8 @@ impl Capture {
             })
             .collect();
         let resized = self.sums.len() != sums.len();
-        (self.sums, self.tail, self.place, self.ahead) = (sums, tail, place, false);
+        (self.sums, self.tail, self.place, self.ahead) = (sums, tail, place, None);
+        (self.needs_sweep, self.before) = (true, None);
         if changed.len() * self.files.page_size as usize <= log::HELD_BYTES {
             self.take_up(&mut changed).doing("read", self.files.path())?;
         }
@@ -400,4 +494,8 @@ enum Read {
     Batch(Batch),
     /// Something may have been missed.
     Unsure,
+    /// A program is changing the index.
+    Later,
+    /// Another file has the database's name.
+    Replaced,
 }

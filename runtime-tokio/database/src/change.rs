@@ -6,7 +6,7 @@ use quorate_replication::Position;
 
 use crate::attached::Attached;
 use crate::log::Source;
-use crate::ltx::{self, Encoder};
+use crate::ltx::{self, Encoder, Packing};
 use crate::sums::Sums;
 
 #[derive(Debug)]
@@ -57,7 +57,16 @@ impl Change<'_> {
 
     /// Writes it, as captured at this time in milliseconds since 1970.
     pub fn write<W: Write>(&self, at_ms: u64, out: W) -> io::Result<W> {
-        let mut encoder = Encoder::new(out, self.header(at_ms))?;
+        self.encode(at_ms, out, Packing::Blocks)
+    }
+
+    /// The same for a folder.
+    pub(crate) fn write_file<W: Write>(&self, at_ms: u64, out: W) -> io::Result<W> {
+        self.encode(at_ms, out, Packing::Frames)
+    }
+
+    fn encode<W: Write>(&self, at_ms: u64, out: W, packing: Packing) -> io::Result<W> {
+        let mut encoder = Encoder::with(out, self.header(at_ms), packing)?;
         let mut data = Vec::new();
         for (number, source) in &self.found.changed {
             self.files.page(self.sums, *number, source, &mut data)?;

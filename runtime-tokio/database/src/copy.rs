@@ -9,7 +9,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use quorate_replication::Position;
@@ -19,10 +18,11 @@ use crate::folder::{Folder, To, now_ms, sync_name};
 use crate::header::Header;
 use crate::image::{Image, file_page};
 use crate::locks::{self, Ask, lock};
-use crate::log::{self, Batch, Source};
 use crate::ltx::{self, Encoder};
 use crate::opened::{Opened, beside};
 use crate::plan;
+pub(crate) use crate::recovery::put_log_into;
+use crate::recovery::remove_log;
 use crate::sums::{Sums, lock_page};
 
 /// A database that a folder's changes are applied to.
@@ -199,42 +199,4 @@ impl Copy {
         self.folder.set_applied(None)?;
         Ok(self.position())
     }
-}
-
-/// What SQLite does when it opens a database after a crash, and when it closes one.
-pub(crate) fn put_log_into(file: &File, path: &Path, header: Header) -> io::Result<()> {
-    let log = Opened::open(&beside(path, "-wal"), false)?;
-    let start = log.as_ref().map_or(Ok(None), |log| log::start(&log.file))?;
-    if let (Some(log), Some(start)) =
-        (log, start.filter(|start| start.page_size() == header.page_size))
-    {
-        let mut batch = Batch::new(start);
-        log::gather(&log.file, &mut batch, None, 0)?;
-        let mut data = vec![0; header.page_size as usize];
-        for (number, (_, source)) in &batch.pages {
-            match source {
-                Source::Held(held) => data.copy_from_slice(held),
-                Source::Frame(frame) => log::page(&log.file, *frame, &mut data)?,
-                Source::File => unreachable!("it is in the log"),
-            }
-            file.write_all_at(&data, u64::from(number - 1) * data.len() as u64)?;
-        }
-        if let Some(pages) = batch.size {
-            file.set_len(u64::from(pages) * u64::from(header.page_size))?;
-        }
-    }
-    file.sync_all()?;
-    remove_log(path)?;
-    sync_name(path)
-}
-
-/// Removes the log of a database that has all of it, and its index.
-pub(crate) fn remove_log(path: &Path) -> io::Result<()> {
-    for end in ["-wal", "-shm"] {
-        match fs::remove_file(beside(path, end)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-    }
-    Ok(())
 }

@@ -15,7 +15,7 @@ use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
 use crate::folder::now_ms;
 use crate::header::Header;
 use crate::image::file_page;
-use crate::ltx::{self, Encoder};
+use crate::ltx::{self, Encoder, Packing};
 use crate::opened::Opened;
 use crate::sums::{Pages, Sums, lock_page, page_sum};
 
@@ -147,8 +147,17 @@ impl Gathered {
 
     /// Writes a change that leads from the other copy to the state that it was made.
     pub fn write<W: Write>(&self, out: W) -> io::Result<W> {
+        self.encode(out, Packing::Blocks)
+    }
+
+    /// The same for a folder.
+    pub(crate) fn write_file<W: Write>(&self, out: W) -> io::Result<W> {
+        self.encode(out, Packing::Frames)
+    }
+
+    fn encode<W: Write>(&self, out: W, packing: Packing) -> io::Result<W> {
         let header = self.header.ok_or_else(|| io::Error::other("nobody has completed it"))?;
-        let mut encoder = Encoder::new(out, header)?;
+        let mut encoder = Encoder::with(out, header, packing)?;
         let (mut packed, mut data) = (Vec::new(), vec![0; header.page_size as usize]);
         for (number, place) in &self.places {
             packed.resize(place.size as usize, 0);

@@ -8,6 +8,7 @@ use std::os::unix::fs::FileExt;
 use quorate_replication::tail::Look;
 
 use crate::locks;
+use crate::log::Evidence;
 
 /// The header is there twice, and behind it is what checkpoints and readers need.
 const HEADER: usize = 48;
@@ -16,21 +17,28 @@ const VERSION: u32 = 3_007_000;
 /// The mark of a reader's lock that holds nothing back.
 const UNUSED: u32 = u32::MAX;
 /// A writer changes the header in less than a microsecond, unless it is put to sleep just then.
-const TRIES: u32 = 1_000;
+const TRIES: u32 = 20;
 
 /// What the index says now; `None` if somebody is changing it, or has died while doing so.
 pub(crate) fn look(file: &File) -> io::Result<Option<Look>> {
+    Ok(header(file)?.map(|(look, _)| look))
+}
+
+/// The same, with what it says about frames. It knows nothing of a pending transaction.
+pub(crate) fn header(file: &File) -> io::Result<Option<(Look, Evidence)>> {
     for _ in 0..TRIES {
         let Some(bytes) = read(file)? else { return Ok(None) };
         if let Some(look) = parse(&bytes) {
-            return Ok(Some(look));
+            let sums = [word(&bytes, 24), word(&bytes, 28)];
+            let evidence = Evidence { committed: look.frames, sums, pending: None };
+            return Ok(Some((look, evidence)));
         }
         std::thread::yield_now();
     }
     Ok(None)
 }
 
-/// Whether a program has the database open. If none has, the index may say anything.
+/// Whether somebody else has the database open.
 pub(crate) fn is_in_use(file: &File) -> io::Result<bool> {
     locks::is_held(file, &locks::IN_USE)
 }

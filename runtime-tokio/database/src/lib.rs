@@ -1,7 +1,7 @@
 //! The database of a program that knows nothing of it: read while it is in use, kept elsewhere, put back.
 //!
 //! The program writes to an SQLite file in WAL mode, as it always did. A [`Capture`] reads along, from the file's log,
-//! without SQLite and without writing anything, and gives each group of commits as a [`Change`]. A [`Folder`] keeps
+//! without SQLite and without changing any data, and gives each group of commits as a [`Change`]. A [`Folder`] keeps
 //! changes, one file each, in a format that Litestream reads too; makes snapshots; and restores the database as it was at
 //! any moment. A [`struct@Copy`] is a database file that is kept at the folder's newest state, for a program to go on with.
 //!
@@ -10,6 +10,7 @@
 //! | `header`, `index`, `log` | SQLite's three files, as its documentation describes them |
 //! | `locks` | the locks by which SQLite's processes know of each other |
 //! | `attached`, `survey` | the files of a database in use, with the locks on them; a look at everything |
+//! | `recovery` | the WAL of a database that no program has open |
 //! | [`capture`], `change` | what reads along; what came of it |
 //! | [`ltx`] | the format of a change |
 //! | [`folder`], `plan`, `tidy` | changes on the disk: which of them lead to a state, and which may go |
@@ -43,6 +44,7 @@ mod opened;
 mod origin;
 mod past;
 mod plan;
+mod recovery;
 pub mod replica;
 mod sums;
 mod survey;

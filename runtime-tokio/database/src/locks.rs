@@ -10,6 +10,8 @@ use std::ops::Range;
 /// Bytes of a database's index file.
 pub(crate) const WRITE: Range<i64> = 120..121;
 pub(crate) const CHECKPOINT: Range<i64> = 121..122;
+/// The lock of readers that ignore the WAL. It lets the WAL restart, and keeps checkpoints from writing to the database.
+pub(crate) const FILE_READER: Range<i64> = 123..124;
 /// Whoever has the database open holds this one, shared.
 pub(crate) const IN_USE: Range<i64> = 128..129;
 /// The locks of readers that may hold the log; the first is left to SQLite. The last is used least.

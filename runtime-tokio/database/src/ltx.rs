@@ -3,11 +3,15 @@
 //! A header, the pages that changed in their order, an index of them, and a checksum over all. Litestream wants the two
 //! checksums of the *database* to be absent. Ours stands where the format has an id of who made the file, a number that
 //! Litestream neither looks at nor keeps; so a reader knows which state a file leads to, and that it got there.
+//!
+//! A page is an LZ4 frame, which every Litestream 0.5 reads, or a bare LZ4 block, which needs 0.5.16. Files have frames. Messages
+//! have blocks, which are shorter, and all that earlier versions of Quorate read. The decoder takes both.
 
 use std::io::{self, Read, Write};
 
 use crc::{Digest, Table};
 use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
+use twox_hash::XxHash32;
 
 use crate::sums::{CRC, PAGE_SIZES, SET, lock_page};
 
@@ -19,6 +23,24 @@ const NO_CHECKSUM: u32 = 1 << 1;
 /// A page's header is followed by the size of what it was compressed to.
 const SIZED: u16 = 1;
 const TRAILER: usize = 16;
+/// The header of an LZ4 frame with independent blocks of up to 64 KiB and a content checksum, which Litestream expects.
+const LZ4_FRAME: [u8; 7] = [0x04, 0x22, 0x4d, 0x18, 0x64, 0x40, 0xa7];
+/// In the size of a frame's block: the block is not compressed.
+const LZ4_STORED: u32 = 1 << 31;
+
+/// How pages are compressed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Packing {
+    /// For files in a folder.
+    Frames,
+    /// For other nodes.
+    Blocks,
+}
+
+/// The end mark and the content checksum of the LZ4 frame around `data`.
+fn lz4_footer(data: &[u8]) -> [u8; 8] {
+    (u64::from(XxHash32::oneshot(0, data)) << 32).to_le_bytes()
+}
 
 /// What a change leads to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +111,7 @@ fn bad(what: impl Into<String>) -> io::Error {
 pub struct Encoder<W> {
     out: W,
     header: Header,
+    packing: Packing,
     digest: Digest<'static, u64, Table<16>>,
     written: u64,
     last: u32,
@@ -99,9 +122,14 @@ pub struct Encoder<W> {
 impl<W: Write> Encoder<W> {
     /// Begins a file.
     pub fn new(out: W, header: Header) -> io::Result<Encoder<W>> {
+        Encoder::with(out, header, Packing::Frames)
+    }
+
+    pub(crate) fn with(out: W, header: Header, packing: Packing) -> io::Result<Encoder<W>> {
         let packed = vec![0; get_maximum_output_size(header.page_size as usize)];
         let (digest, index) = (CRC.digest(), Vec::new());
-        let mut encoder = Encoder { out, header, digest, written: 0, last: 0, index, packed };
+        let mut encoder =
+            Encoder { out, header, packing, digest, written: 0, last: 0, index, packed };
         encoder.put(&header.bytes())?;
         Ok(encoder)
     }
@@ -121,15 +149,27 @@ impl<W: Write> Encoder<W> {
         assert_eq!(data.len(), page_size as usize, "a page is whole");
         let size = compress_into(data, &mut self.packed).map_err(|error| bad(error.to_string()))?;
         let begin = self.written;
-        let mut header = [0; 10];
-        header[..4].copy_from_slice(&number.to_be_bytes());
-        header[4..6].copy_from_slice(&SIZED.to_be_bytes());
-        header[6..].copy_from_slice(&(size as u32).to_be_bytes());
-        self.put(&header)?;
+        self.put(&number.to_be_bytes())?;
+        match self.packing {
+            Packing::Blocks => {
+                self.put(&SIZED.to_be_bytes())?;
+                self.put(&(size as u32).to_be_bytes())?;
+                self.out.write_all(&self.packed[..size])?;
+                self.written += size as u64;
+            }
+            Packing::Frames => {
+                self.put(&[0; 2])?;
+                let (block, flag) =
+                    if size < data.len() { (&self.packed[..size], 0) } else { (data, LZ4_STORED) };
+                let size = (block.len() as u32 | flag).to_le_bytes();
+                for part in [&LZ4_FRAME[..], &size[..], block, &lz4_footer(data)[..]] {
+                    self.out.write_all(part)?;
+                    self.written += part.len() as u64;
+                }
+            }
+        }
         // The checksum is of the page, however it was compressed.
-        self.out.write_all(&self.packed[..size])?;
         self.digest.update(data);
-        self.written += size as u64;
         for value in [u64::from(number), begin, self.written - begin] {
             push_varint(&mut self.index, value);
         }
@@ -200,25 +240,49 @@ impl<R: Read> Decoder<R> {
             return self.end().map(|()| None);
         }
         let number = u32::from_be_bytes([header[0], header[1], header[2], header[3]]);
-        if header[4..] != SIZED.to_be_bytes() {
-            return Err(bad("its pages are compressed as by old versions of Litestream"));
-        }
-        let mut size = [0; 4];
-        self.take(&mut size)?;
-        let (size, page_size) = (u32::from_be_bytes(size) as usize, self.header.page_size as usize);
+        let is_framed = header[4..] == [0; 2];
+        let (size, is_stored) = if is_framed {
+            let [frame @ .., a, b, c, d] = self.unsummed::<11>()?;
+            let size = u32::from_le_bytes([a, b, c, d]);
+            if frame != LZ4_FRAME {
+                return Err(bad(format!(
+                    "page {number} is damaged, or compressed in an unknown way"
+                )));
+            }
+            (size & !LZ4_STORED, size & LZ4_STORED != 0)
+        } else {
+            let mut size = [0; 4];
+            self.take(&mut size)?;
+            (u32::from_be_bytes(size), false)
+        };
+        let (size, page_size) = (size as usize, self.header.page_size as usize);
         let in_order = number > self.last && number <= self.header.pages;
-        if !in_order || size > get_maximum_output_size(page_size) {
+        let is_known = is_framed || header[4..] == SIZED.to_be_bytes();
+        if !in_order || !is_known || size > get_maximum_output_size(page_size) {
             return Err(bad(format!("it is damaged at page {number}")));
         }
         self.packed.resize(size, 0);
         self.input.read_exact(&mut self.packed).map_err(cut_off)?;
-        data.resize(page_size, 0);
-        if decompress_into(&self.packed, data).ok() != Some(page_size) {
+        let unpacked = if is_stored {
+            data.clone_from(&self.packed);
+            Some(size)
+        } else {
+            data.resize(page_size, 0);
+            decompress_into(&self.packed, data).ok()
+        };
+        if unpacked != Some(page_size) || is_framed && self.unsummed::<8>()? != lz4_footer(data) {
             return Err(bad(format!("page {number} is damaged")));
         }
         self.digest.update(data);
         self.last = number;
         Ok(Some(number))
+    }
+
+    /// Reads bytes of an LZ4 frame, which the file's checksum does not cover.
+    fn unsummed<const N: usize>(&mut self) -> io::Result<[u8; N]> {
+        let mut bytes = [0; N];
+        self.input.read_exact(&mut bytes).map_err(cut_off)?;
+        Ok(bytes)
     }
 
     fn take(&mut self, bytes: &mut [u8]) -> io::Result<()> {
@@ -264,8 +328,8 @@ mod tests {
     const HEAD: Header =
         Header { page_size: 512, pages: 300, first: 3, last: 4, at_ms: 5, checksum: SET | 6 };
 
-    fn file() -> Vec<u8> {
-        let mut encoder = Encoder::new(Vec::new(), HEAD).unwrap();
+    fn file(packing: Packing) -> Vec<u8> {
+        let mut encoder = Encoder::with(Vec::new(), HEAD, packing).unwrap();
         for number in [1, 2, 299] {
             let data: Vec<u8> = (0..512_u32).map(|at| ((at * at * number) >> 3) as u8).collect();
             encoder.page(number, &data).unwrap();
@@ -285,21 +349,42 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read() {
-        assert_eq!(read(&file()).unwrap(), [1, 2, 299]);
-        assert_eq!(Decoder::new(&file()[..]).unwrap().header(), HEAD);
+        for whole in [Packing::Frames, Packing::Blocks].map(file) {
+            assert_eq!(read(&whole).unwrap(), [1, 2, 299]);
+            assert_eq!(Decoder::new(&whole[..]).unwrap().header(), HEAD);
+        }
+    }
+
+    #[test]
+    fn files_have_no_page_flags_and_messages_keep_theirs() {
+        assert_eq!(file(Packing::Frames)[HEADER + 4..][..6], [0, 0, 0x04, 0x22, 0x4d, 0x18]);
+        assert_eq!(file(Packing::Blocks)[HEADER + 4..][..2], [0, 1]);
+    }
+
+    #[test]
+    fn a_page_that_does_not_compress_fits_one_block() {
+        let noise = (0..16_384_u32).flat_map(|at| XxHash32::oneshot(at, &[]).to_le_bytes());
+        let (page, mut data) = (noise.collect::<Vec<u8>>(), Vec::new());
+        let mut encoder = Encoder::new(Vec::new(), Header { page_size: 65_536, ..HEAD }).unwrap();
+        encoder.page(1, &page).unwrap();
+        let whole = encoder.finish().unwrap();
+        assert_eq!(whole[HEADER + 13..][..4], (LZ4_STORED | 65_536).to_le_bytes());
+        assert_eq!(Decoder::new(&whole[..]).unwrap().page(&mut data).unwrap(), Some(1));
+        assert_eq!(data, page);
     }
 
     #[test]
     fn whatever_is_changed_or_lacking_is_noticed() {
-        let whole = file();
-        for at in 0..whole.len() {
-            let mut bad = whole.clone();
-            bad[at] ^= 0x10;
-            // What page sizes there may be is asserted above.
-            if !(8..12).contains(&at) {
-                assert!(read(&bad).is_err(), "byte {at}");
+        for whole in [Packing::Frames, Packing::Blocks].map(file) {
+            for at in 0..whole.len() {
+                let mut bad = whole.clone();
+                bad[at] ^= 0x10;
+                // What page sizes there may be is asserted above.
+                if !(8..12).contains(&at) {
+                    assert!(read(&bad).is_err(), "byte {at}");
+                }
+                assert!(read(&whole[..at]).is_err(), "cut at {at}");
             }
-            assert!(read(&whole[..at]).is_err(), "cut at {at}");
         }
     }
 }

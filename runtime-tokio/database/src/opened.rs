@@ -63,3 +63,8 @@ pub(crate) fn beside(path: &Path, end: &str) -> PathBuf {
     name.push(end);
     PathBuf::from(name)
 }
+
+/// The path of a database's `-wal` or `-shm`. SQLite resolves symbolic links, and keeps both beside the real file.
+pub(crate) fn sidecar(database: &Path, end: &str) -> PathBuf {
+    beside(fs::canonicalize(database).as_deref().unwrap_or(database), end)
+}

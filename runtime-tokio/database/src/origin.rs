@@ -5,6 +5,9 @@
 //! put into this one, it would ruin it.
 //!
 //! So the log is followed commit by commit. One of the states on that way has to be a known one; otherwise it is another file.
+//!
+//! Nor does the database go on from there if recovery would stop short of a known state. After a power failure that can happen to
+//! commits with blank frames (see `log`), and the other replicas have them.
 
 use std::path::Path;
 
@@ -12,8 +15,8 @@ use crate::error::{Doing, Error};
 use crate::header::Header;
 use crate::image::Image;
 use crate::locks;
-use crate::log;
-use crate::opened::{Opened, beside};
+use crate::log::{self, Evidence, Frame};
+use crate::recovery::LeftLog;
 use crate::replica::own;
 use crate::sums::{lock_page, page_sum};
 
@@ -29,21 +32,23 @@ pub fn goes_on_from(path: &Path, known: &[u64]) -> Result<bool, Error> {
 
 fn follow(image: &mut Image, path: &Path, known: &[u64]) -> Result<bool, Error> {
     let Some(file) = &image.file else { return Ok(false) };
-    let page_size = Header::read(file, path)?.page_size;
-    let pages = file.metadata().doing("read", path)?.len() / u64::from(page_size);
-    image.read(page_size, pages as u32).doing("read", path)?;
+    let header = Header::read(file, path)?;
+    let (page_size, pages) =
+        (header.page_size, header.pages(file.metadata().doing("read", path)?.len()));
+    image.read(page_size, pages).doing("read", path)?;
     let sums = &mut image.sums;
     let mut found = known.contains(&sums.total());
-    let log = beside(path, "-wal");
-    let Some(Opened { file: log_file, .. }) = Opened::open(&log, false).doing("open", &log)? else {
-        return Ok(found);
-    };
-    let start = log::start(&log_file).doing("read", &log)?;
-    let Some(start) = start.filter(|start| start.page_size() == page_size) else {
-        return Ok(found);
-    };
+    let left = LeftLog::open(path, page_size).doing("read the log of", path)?;
+    let Some(left) = left.filter(LeftLog::applies) else { return Ok(found) };
+    let mut recovered = 0;
+    let walked = log::walk(&left.file, left.start, None, left.evidence, |frame| {
+        recovered = if frame.size > 0 { frame.end.frame } else { recovered };
+    });
+    walked.doing("read the log of", path)?;
     let (mut open, empty) = (Vec::new(), vec![0; page_size as usize]);
-    let walked = log::walk(&log_file, start, None, |_, page, data, size| {
+    // Any frame may be tried here: a known checksum vouches for the result.
+    let walked = log::walk(&left.file, left.start, None, Evidence::up_to(u32::MAX), |frame| {
+        let Frame { end, page, data, size, .. } = frame;
         open.push((page, page_sum(page, data)));
         if size == 0 {
             return;
@@ -58,8 +63,10 @@ fn follow(image: &mut Image, path: &Path, known: &[u64]) -> Result<bool, Error> 
             }
         }
         sums.resize(size);
-        found |= known.contains(&sums.total());
+        if known.contains(&sums.total()) {
+            found = end.frame <= recovered;
+        }
     });
-    walked.doing("read", &log)?;
+    walked.doing("read the log of", path)?;
     Ok(found)
 }

@@ -10,7 +10,6 @@ use std::mem;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::copy::{put_log_into, remove_log};
 use crate::error::{Doing, Error};
 use crate::folder::sync_name;
 use crate::gathered::Gathered;
@@ -19,6 +18,7 @@ use crate::image::{Image, file_page};
 use crate::locks::{self, Ask, lock};
 use crate::ltx::{self, Decoder};
 use crate::opened::Opened;
+use crate::recovery::{put_log_into, remove_log};
 pub use crate::sums::Pages;
 use crate::sums::{Sums, page_sum};
 

@@ -2,20 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use quorate_replication::tail::{Look, Tail};
 
-use crate::attached::Attached;
+use crate::attached::{Attached, Index};
 use crate::error::{Doing, Error};
 use crate::header::Header;
 use crate::image::file_page;
 use crate::index;
-use crate::log::{self, Batch, Place, Source};
+use crate::log::{self, Batch, Evidence, Place, Source};
 use crate::opened::Opened;
 use crate::sums::{Sums, lock_page, page_sum};
 
 /// A program may come or go meanwhile, or be about to begin its log anew.
 const TRIES: u32 = 1_000;
+/// The pause between two tries, in which a program can rebuild the index.
+const PAUSE: Duration = Duration::from_millis(2);
 
 /// What was found.
 pub(crate) struct Survey {
@@ -34,7 +37,13 @@ pub(crate) fn survey(files: &mut Attached) -> Result<Survey, Error> {
         files.find()?;
         let still = files.stop_checkpoints().doing("lock", &path)?;
         let before = files.index.is_some();
-        let found = read(files)?;
+        let index = files.join().doing("lock", &path)?;
+        files.missed_checkpoint().doing("read", &path)?;
+        let found = match index {
+            Index::Unused => read(files, None)?,
+            Index::Changing => None,
+            Index::Valid(look, _) => read(files, Some(look))?,
+        };
         // A program that has just come has made an index that nobody could lock.
         files.find()?;
         let found = found.filter(|_| files.index.is_some() == before);
@@ -44,7 +53,7 @@ pub(crate) fn survey(files: &mut Attached) -> Result<Survey, Error> {
             return Ok(found);
         }
         files.free_checkpoints().doing("unlock", &path)?;
-        std::thread::yield_now();
+        std::thread::park_timeout(PAUSE);
     }
     let what = "its log and the log's index do not fit together".to_owned();
     Err(Error::Damaged { path, what })
@@ -56,12 +65,12 @@ fn is_unchanged(files: &Attached, tail: &Tail) -> io::Result<bool> {
     Ok(!files.index.as_ref().map_or(Ok(false), beyond)?)
 }
 
-fn read(files: &Attached) -> Result<Option<Survey>, Error> {
+fn read(files: &Attached, look: Option<Look>) -> Result<Option<Survey>, Error> {
     let path = files.path();
     let file = &files.database.file;
     let header = Header::read(file, path)?;
     let length = file.metadata().doing("read", path)?.len();
-    let logged = read_log(files).doing("read the log of", path)?;
+    let logged = read_log(files, look).doing("read the log of", path)?;
     let Some((tail, batch)) = logged else { return Ok(None) };
     let (place, size, pages) = match batch {
         Some(batch) => (Some(batch.end), batch.size, batch.pages),
@@ -84,14 +93,7 @@ fn read(files: &Attached) -> Result<Option<Survey>, Error> {
 }
 
 /// What the log has, if anything; `None` while that cannot be said.
-fn read_log(files: &Attached) -> io::Result<Option<(Tail, Option<Batch>)>> {
-    let look = match &files.index {
-        Some(index) if files.is_in_use()? => match index::look(&index.file)? {
-            Some(look) => Some(look),
-            None => return Ok(None),
-        },
-        _ => None,
-    };
+fn read_log(files: &Attached, look: Option<Look>) -> io::Result<Option<(Tail, Option<Batch>)>> {
     if let Some(look) = look.filter(|look| look.frames == 0) {
         return Ok(Some((Tail::at(&look), None)));
     }
@@ -107,7 +109,8 @@ fn read_log(files: &Attached) -> io::Result<Option<(Tail, Option<Batch>)>> {
         return Ok(None);
     }
     let mut batch = Batch::new(start);
-    log::gather(file, &mut batch, look.map(|look| look.frames), 0)?;
+    let to = look.map(|look| look.frames);
+    log::gather(file, &mut batch, to, Evidence::up_to(to.unwrap_or(0)))?;
     let frames = batch.end.frame;
     let seen = look.unwrap_or(Look { log: start.log, frames, copied: 0, commits: 0 });
     Ok((seen.frames == frames).then(|| (Tail::at(&seen), Some(batch))))

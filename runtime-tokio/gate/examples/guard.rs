@@ -60,10 +60,14 @@ fn hold(
     Ok(ExitCode::SUCCESS)
 }
 
+/// A file that cannot be identified may be the WAL.
 fn is_log(held: &Held, file: &Path) -> bool {
-    let log = fs::metadata(format!("{}-wal", file.display()));
-    held.file()
-        .is_ok_and(|file| log.is_ok_and(|log| (log.dev(), log.ino()) == (file.dev(), file.ino())))
+    let log =
+        fs::canonicalize(file).and_then(|file| fs::metadata(format!("{}-wal", file.display())));
+    match (held.file(), log) {
+        (Ok(file), Ok(log)) => (log.dev(), log.ino()) == (file.dev(), file.ino()),
+        _ => true,
+    }
 }
 
 /// Looks at the log until the program has ended.

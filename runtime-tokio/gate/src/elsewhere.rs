@@ -48,6 +48,12 @@ impl Held {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// There is none.
+    #[must_use]
+    pub fn thread(&self) -> u32 {
+        0
+    }
+
     /// Does nothing.
     pub fn go_on(self) {}
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill, killpg};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::sys::wait::WaitStatus;
 use nix::unistd::{Pid, getpgid};
 use tokio::time::sleep;
 
@@ -57,7 +57,7 @@ impl Processes {
     /// Collects the children that have exited; whether any is left.
     pub(super) fn reap(&mut self) -> bool {
         loop {
-            match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+            match super::syncs::try_wait_any() {
                 Ok(WaitStatus::Exited(id, code)) if id == self.main => {
                     self.exit = Some(format!("it ended with exit code {code}"));
                 }

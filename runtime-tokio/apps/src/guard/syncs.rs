@@ -1,53 +1,114 @@
-//! The syncs by which a program commits: each waits for the node's word.
+//! The syncs by which a program commits: each waits until the node has replicated the commit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::thread;
 
-use quorate_gate::{Gate, Held};
+use nix::unistd::Pid;
+pub(super) use quorate_gate::try_wait_any;
+use quorate_gate::{Gate, Held, Restarter, Unusable};
 use tokio::sync::mpsc;
+
+use super::Spec;
 
 /// Syncs that may wait to be told to the node: a program has no more threads that commit at once.
 const QUEUE: usize = 64;
+/// With the value `0` in an application's environment its threads are not traced, so that a debugger can attach.
+const PTRACE: &str = "QUORATE_PTRACE";
 
 /// Those that wait.
 pub(super) struct Syncs {
-    come: mpsc::Receiver<(usize, Held)>,
-    held: BTreeMap<u64, Held>,
+    /// Each with the databases whose WAL it may be of.
+    come: mpsc::Receiver<(Range<usize>, Held)>,
+    /// A sync has a number for each of its databases, and happens when the last is answered.
+    held: BTreeMap<u64, Arc<Held>>,
+    /// Numbers and databases that the node has not been asked about yet.
+    unasked: VecDeque<(u64, usize)>,
     next: u64,
+    restarter: Option<Restarter>,
 }
 
 impl Syncs {
-    /// Holds back syncs of these logs by whatever this thread starts from now on. Neither it nor its threads may sync.
-    pub(super) fn hold(logs: Vec<PathBuf>) -> io::Result<Syncs> {
-        let gate = Gate::before_this_thread()?;
-        let (tell, come) = mpsc::channel(QUEUE);
+    /// Holds back syncs of the WALs in `spec` by whatever this thread starts from now on. Neither it nor its threads may sync, and it
+    /// must wait for children with [`try_wait_any`] alone. Also returns a warning for the program's output, which may be empty.
+    ///
+    /// Where the system denies seccomp, as some sandboxes do, the program runs without a gate: the node finds commits that have not
+    /// waited, replicates them, and reports that. The error says why the program must not start.
+    pub(super) fn hold(spec: &Spec) -> Result<(Option<Syncs>, String), String> {
+        if spec.logs.is_empty() {
+            return Ok((None, String::new()));
+        }
+        let traces = spec.env.get(PTRACE).is_none_or(|value| value != "0");
+        let (restarter, warning) = match traces.then(Restarter::new).transpose() {
+            Ok(restarter) => (restarter, String::new()),
+            Err(_) if !cfg!(target_arch = "x86_64") => (None, String::new()),
+            Err(error) => (None, format!("quorate: a signal can make a commit fail: {error}\n")),
+        };
+        let gate = match Gate::before_this_thread() {
+            Ok(gate) => gate,
+            Err(error) if error.get_ref().is_some_and(|inner| inner.is::<Unusable>()) => {
+                return Err(format!(
+                    "it was not started, because its commits cannot wait for replication: {error}"
+                ));
+            }
+            Err(error) => {
+                let text = "quorate: commits are copied asynchronously, for the system cannot hold them back";
+                return Ok((None, format!("{text}: {error}\n")));
+            }
+        };
+        let logs: Vec<PathBuf> = spec.logs.iter().map(|log| resolve(log)).collect();
+        let (sender, come) = mpsc::channel(QUEUE);
         thread::spawn(move || {
             let mut known = vec![None; logs.len()];
             while let Ok(Some(held)) = gate.next() {
-                match log_of(&held, &logs, &mut known) {
-                    None => held.go_on(),
-                    Some(at) => drop(tell.blocking_send((at, held))),
-                }
+                let databases = databases_of(held.file(), &logs, &mut known);
+                // If the guard has ended, the sync is dropped, and fails.
+                drop(sender.blocking_send((databases, held)));
             }
         });
-        Ok(Syncs { come, held: BTreeMap::new(), next: 0 })
+        let (held, unasked) = (BTreeMap::new(), VecDeque::new());
+        Ok((Some(Syncs { come, held, unasked, next: 0, restarter }), warning))
+    }
+
+    /// Keeps signals from failing the syncs of a thread. Any other than the program's first is covered from its first sync on.
+    pub(super) fn cover(&self, thread: Pid) {
+        // It is covered already, or a debugger has it, or the system does not allow it: the gate holds either way.
+        let _ = self
+            .restarter
+            .as_ref()
+            .map(|restarter| restarter.cover(thread.as_raw().cast_unsigned()));
     }
 
     /// The next: its number, and whose log it is. May be dropped at any await.
     pub(super) async fn next(&mut self) -> Option<(u64, usize)> {
-        let (at, held) = self.come.recv().await?;
-        self.next += 1;
-        self.held.insert(self.next, held);
-        Some((self.next, at))
+        while self.unasked.is_empty() {
+            let (databases, held) = self.come.recv().await?;
+            self.cover(Pid::from_raw(held.thread().cast_signed()));
+            if databases.is_empty() {
+                held.go_on();
+                continue;
+            }
+            let held = Arc::new(held);
+            for database in databases {
+                self.next += 1;
+                self.held.insert(self.next, Arc::clone(&held));
+                self.unasked.push_back((self.next, database));
+            }
+        }
+        self.unasked.pop_front()
     }
 
     /// Lets one happen, or has it fail.
     pub(super) fn answer(&mut self, number: u64, may: bool) {
-        if let Some(held) = self.held.remove(&number).filter(|_| may) {
+        let Some(held) = self.held.remove(&number) else { return };
+        if !may {
+            self.held.retain(|_, other| !Arc::ptr_eq(other, &held));
+        } else if let Some(held) = Arc::into_inner(held) {
             held.go_on();
         }
     }
@@ -55,17 +116,62 @@ impl Syncs {
     /// Has all fail that wait.
     pub(super) fn refuse_all(&mut self) {
         self.held.clear();
+        self.unasked.clear();
     }
 }
 
-/// Which of the logs is being synced. One that somebody has removed is still the program's: it has it open, and nobody else has what
-/// is written there.
-fn log_of(held: &Held, logs: &[PathBuf], known: &mut [Option<(u64, u64)>]) -> Option<usize> {
-    let id = |file: fs::Metadata| (file.dev(), file.ino());
-    let file = id(held.file().ok()?);
-    let now = logs.iter().position(|log| fs::metadata(log).is_ok_and(|log| id(log) == file));
-    if let Some(at) = now {
-        known[at] = Some(file);
+/// The real path of a WAL: SQLite follows a symbolic link to the database, and keeps the WAL beside its target.
+fn resolve(log: &Path) -> PathBuf {
+    let database = log.to_str().and_then(|log| fs::canonicalize(log.strip_suffix("-wal")?).ok());
+    let Some(database) = database else { return log.to_owned() };
+    let mut log = database.into_os_string();
+    log.push("-wal");
+    log.into()
+}
+
+/// The databases whose WAL `file` may be: all of them unless it is certain which, if any. A WAL that somebody has removed is still
+/// the program's: it has it open, and nobody else has what is written there.
+fn databases_of(
+    file: io::Result<fs::Metadata>,
+    logs: &[PathBuf],
+    known: &mut [Option<(u64, u64)>],
+) -> Range<usize> {
+    let id = |file: &fs::Metadata| (file.dev(), file.ino());
+    let Ok(file) = file else { return 0..logs.len() };
+    let mut is_certain = file.nlink() > 0;
+    for (at, log) in logs.iter().enumerate() {
+        match fs::metadata(log) {
+            Ok(log) if id(&log) == id(&file) => known[at] = Some(id(&file)),
+            Ok(_) => {}
+            Err(error) => is_certain &= error.kind() == io::ErrorKind::NotFound,
+        }
     }
-    now.or_else(|| known.iter().position(|known| *known == Some(file)))
+    match known.iter().position(|known| *known == Some(id(&file))) {
+        Some(at) => at..at + 1,
+        None if is_certain => 0..0,
+        None => 0..logs.len(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sync_passes_only_if_its_file_is_certainly_no_wal() {
+        let folder = tempfile::tempdir().unwrap();
+        let [first, second, other] =
+            ["a.db-wal", "b.db-wal", "other"].map(|name| folder.path().join(name));
+        let [_, second_file, other_file] =
+            [&first, &second, &other].map(|path| fs::File::create(path).unwrap());
+        let (logs, mut known) = ([first, second], [None; 2]);
+        let mut databases = |file| databases_of(file, &logs, &mut known);
+        assert_eq!(databases(other_file.metadata()), 0..0);
+        assert_eq!(databases(second_file.metadata()), 1..2);
+        assert_eq!(databases(Err(io::ErrorKind::PermissionDenied.into())), 0..2);
+        fs::remove_file(&logs[1]).unwrap();
+        assert_eq!(databases(second_file.metadata()), 1..2);
+        fs::remove_file(&other).unwrap();
+        assert_eq!(databases(other_file.metadata()), 0..2);
+    }
 }

@@ -69,7 +69,10 @@ async fn guard() -> io::Result<()> {
     let mut children = signal(SignalKind::child())?;
     set_child_subreaper(true)?;
     let Some(_lock) = lock(&mut orders).await? else { return Ok(()) };
-    let (mut syncs, warning) = hold_syncs(&spec);
+    let (mut syncs, warning) = match Syncs::hold(&spec) {
+        Ok(held) => held,
+        Err(why) => return say(&mut node, &Word::Ended(why)).await,
+    };
     let mut program = match start(&spec, &warning) {
         Ok(program) => program,
         Err(error) => {
@@ -78,6 +81,7 @@ async fn guard() -> io::Result<()> {
             return say(&mut node, &Word::Ended(why)).await;
         }
     };
+    syncs.iter().for_each(|syncs| syncs.cover(program.id));
     let (mut until, mut told, mut connected) = (spec.until, None, true);
     let mut parting = until.map(|until| begins_to_end(until, spec.stop_ms));
     let mut processes = Processes::new(program.id);
@@ -265,19 +269,6 @@ async fn passed(deadline: Option<u64>) {
             return;
         }
         sleep(left.min(LOOK)).await;
-    }
-}
-
-/// Holds back the syncs of its databases' logs, if it has any. Where the system cannot, the program runs all the same: the node
-/// finds commits that have not waited, copies them, and says so.
-fn hold_syncs(spec: &Spec) -> (Option<Syncs>, String) {
-    match (!spec.logs.is_empty()).then(|| Syncs::hold(spec.logs.clone())).transpose() {
-        Ok(syncs) => (syncs, String::new()),
-        Err(error) => {
-            let text =
-                "quorate: commits are copied asynchronously, for the system cannot hold them back";
-            (None, format!("{text}: {error}\n"))
-        }
     }
 }
 

@@ -7,3 +7,4 @@ mod past;
 mod program;
 mod refused;
 mod replica;
+mod sqlite;

@@ -1,0 +1,116 @@
+//! The WAL of a database that no program has open: which of its frames count, and their checkpoint.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use crate::error::{Doing, Error};
+use crate::folder::sync_name;
+use crate::header::Header;
+use crate::index;
+use crate::locks::{self, Ask, lock};
+use crate::log::{self, Batch, Evidence, Place, Source};
+use crate::opened::{Opened, sidecar};
+
+/// A WAL that programs have left behind.
+pub(crate) struct LeftLog {
+    pub(crate) file: File,
+    pub(crate) start: Place,
+    /// From the index that was left with it. SQLite's own recovery ignores that, and so drops commits with blank frames.
+    pub(crate) evidence: Evidence,
+    /// The index says that the WAL was checkpointed completely, and has restarted.
+    is_superseded: bool,
+}
+
+impl LeftLog {
+    /// Opens the WAL of the database at `path`; `None` if there is none that fits.
+    pub(crate) fn open(path: &Path, page_size: u32) -> io::Result<Option<LeftLog>> {
+        let Some(Opened { file, .. }) = Opened::open(&sidecar(path, "-wal"), false)? else {
+            return Ok(None);
+        };
+        let Some(start) = log::start(&file)?.filter(|start| start.page_size() == page_size) else {
+            return Ok(None);
+        };
+        let index = Opened::open(&sidecar(path, "-shm"), false)?;
+        let header = index.map_or(Ok(None), |index| index::header(&index.file))?;
+        let evidence =
+            header.filter(|(look, _)| look.log == start.log).map(|(_, evidence)| evidence);
+        let is_superseded = header.is_some_and(|(look, _)| log::is_superseded(start.log, look.log));
+        Ok(Some(LeftLog { file, start, evidence: evidence.unwrap_or_default(), is_superseded }))
+    }
+
+    /// Whether a checkpoint applies it. Replaying a part of a WAL that was checkpointed would damage the database.
+    pub(crate) fn applies(&self) -> bool {
+        !self.is_superseded
+    }
+}
+
+/// Checkpoints and removes the WAL, as SQLite does when it closes a database. The caller keeps programs out.
+pub(crate) fn put_log_into(file: &File, path: &Path, header: Header) -> io::Result<()> {
+    let page_size = u64::from(header.page_size);
+    if let Some(left) = LeftLog::open(path, header.page_size)?.filter(LeftLog::applies) {
+        let mut batch = Batch::new(left.start);
+        log::gather(&left.file, &mut batch, None, left.evidence)?;
+        let mut data = vec![0; header.page_size as usize];
+        for (number, (_, source)) in &batch.pages {
+            match source {
+                Source::Held(held) => data.copy_from_slice(held),
+                Source::Frame(frame) => log::page(&left.file, *frame, &mut data)?,
+                Source::File => unreachable!("it is in the log"),
+            }
+            file.write_all_at(&data, u64::from(number - 1) * page_size)?;
+        }
+        if let Some(pages) = batch.size {
+            file.set_len(u64::from(pages) * page_size)?;
+        }
+    }
+    // Space that was allocated in advance (`SQLITE_FCNTL_CHUNK_SIZE`) is no part of the database. A bad header is reported by
+    // whoever reads it next.
+    if let Ok(header) = Header::read(file, path) {
+        let length = file.metadata()?.len();
+        let used = u64::from(header.pages(length)) * page_size;
+        if used < length && used > 0 && !header.is_cut_off(length) {
+            file.set_len(used)?;
+        }
+    }
+    file.sync_all()?;
+    remove_log(path)?;
+    sync_name(path)
+}
+
+/// Removes the log of a database that has all of it, and its index.
+pub(crate) fn remove_log(path: &Path) -> io::Result<()> {
+    for end in ["-wal", "-shm"] {
+        match fs::remove_file(sidecar(path, end)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Checkpoints the WAL if no program has the database open, and the next one would drop commits with blank frames from it.
+pub(crate) fn rescue(path: &Path) -> Result<(), Error> {
+    // The caller reports what is no database.
+    let Ok(Some(Opened { file, .. })) = Opened::open(path, true) else { return Ok(()) };
+    let Ok(header) = Header::read(&file, path) else { return Ok(()) };
+    let is_needed = || -> io::Result<bool> {
+        let Some(left) = LeftLog::open(path, header.page_size)? else { return Ok(false) };
+        let mut is_needed = false;
+        log::walk(&left.file, left.start, None, left.evidence, |frame| {
+            is_needed |= frame.end.is_beyond_recovery();
+        })?;
+        Ok(is_needed)
+    };
+    let checkpoint = || {
+        let is_unused = !locks::is_held(&file, &locks::ALL)?;
+        if is_unused && is_needed()? && lock(&file, Ask::Own, &locks::ALL)? {
+            return put_log_into(&file, path, header);
+        }
+        Ok(())
+    };
+    let done = checkpoint().doing("put the log into", path);
+    locks::free(&file);
+    done
+}

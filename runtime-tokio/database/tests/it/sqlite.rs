@@ -1,0 +1,116 @@
+//! What SQLite does beside the plain case: blank frames, short-lived connections, preallocated files, symbolic links.
+
+use std::fs;
+
+use quorate_database::{Capture, Reach, Replica, To, goes_on_from};
+
+use crate::program::{Place, Program};
+
+/// Commits one row after a `ROLLBACK TO` of spilled pages. SQLite before 3.50.2 writes it in blank frames.
+fn commit_after_rollback(program: &mut Program, number: u64) {
+    let numbers =
+        "WITH RECURSIVE n(i) AS (SELECT 1000 UNION ALL SELECT i + 1 FROM n WHERE i < 1300)";
+    for sql in [
+        "PRAGMA cache_size=5",
+        "BEGIN",
+        "SAVEPOINT bulk",
+        &format!("{numbers} INSERT INTO t SELECT i, hex(randomblob(500)) FROM n"),
+        "UPDATE t SET text = hex(randomblob(500)) WHERE number BETWEEN 1100 AND 1250",
+        "ROLLBACK TO bulk",
+        &format!("INSERT INTO t VALUES ({number}, 'paid')"),
+        "COMMIT",
+    ] {
+        assert_eq!(program.sql(sql), "");
+    }
+}
+
+/// A database whose program was killed after such a commit and an ordinary one; its summary; and the checksum of its pages.
+fn crashed() -> (Place, String, u64) {
+    let (place, program) = Place::with_program();
+    program.quit();
+    let mut capture = Capture::follow(Replica::take(&place.database).unwrap().unwrap(), 1).unwrap();
+    let mut program = place.program();
+    commit_after_rollback(&mut program, 1);
+    program.write(2, 1);
+    while capture.poll(Reach::Committed).unwrap().is_some() {}
+    let (summary, checksum) = (program.summary(), capture.position().checksum);
+    drop(program);
+    (place, summary, checksum)
+}
+
+#[test]
+fn a_commit_after_a_partial_rollback_survives_the_program_and_the_capture() {
+    let (place, mut program) = Place::with_program();
+    let mut capture = Capture::open(&place.database, &place.folder).unwrap();
+    commit_after_rollback(&mut program, 1);
+    capture.save(&place.folder).unwrap().expect("a commit");
+    program.quit();
+    assert_eq!(place.restored(To::Newest), "1 1 4");
+    assert_eq!(place.program().summary(), "1 1 4");
+    drop(capture);
+    assert_eq!(place.program().summary(), "1 1 4");
+}
+
+#[test]
+fn a_commit_after_a_partial_rollback_survives_a_crash() {
+    let (place, summary, checksum) = crashed();
+    assert!(goes_on_from(&place.database, &[checksum]).unwrap());
+    assert_eq!(Replica::take(&place.database).unwrap().unwrap().checksum(), checksum);
+    assert_eq!(place.program().summary(), summary);
+}
+
+#[test]
+fn a_database_that_cannot_recover_a_replicated_commit_does_not_count() {
+    let (place, _, checksum) = crashed();
+    // As after a power failure: the index never reached the disk.
+    fs::remove_file(place.database.with_extension("db-shm")).unwrap();
+    let before = place.directory.path().join("before.db");
+    fs::copy(&place.database, &before).unwrap();
+    let known = [Replica::take(&before).unwrap().unwrap().checksum(), checksum];
+    let counts = goes_on_from(&place.database, &known).unwrap();
+    assert_eq!(counts, Replica::take(&place.database).unwrap().unwrap().checksum() == checksum);
+}
+
+#[test]
+fn the_wal_restarts_with_a_connection_for_each_request_and_pauses_between() {
+    let (place, mut program) = Place::with_program();
+    let mut capture = Capture::open(&place.database, &place.folder).unwrap();
+    for number in 1..=30 {
+        program.sql("PRAGMA wal_autocheckpoint=20");
+        program.write(number, 1);
+        assert_eq!(program.sql("reconnect"), "");
+        for _ in 0..3 {
+            capture.save(&place.folder).unwrap();
+        }
+    }
+    let length = fs::metadata(place.database.with_extension("db-wal")).unwrap().len();
+    assert!(length < 30 * 4_096, "the WAL has {length} bytes");
+    assert_eq!(capture.counts().compared, 0);
+    assert_eq!(place.restored(To::Newest), program.summary());
+}
+
+#[test]
+fn a_file_that_is_longer_than_its_header_says_is_the_same_database() {
+    let (place, mut program) = Place::with_program();
+    program.write(1, 10);
+    program.quit();
+    let checksum = Replica::take(&place.database).unwrap().unwrap().checksum();
+    fs::File::options().write(true).open(&place.database).unwrap().set_len((1 << 20) + 7).unwrap();
+    assert!(goes_on_from(&place.database, &[checksum]).unwrap());
+    let capture = Capture::follow(Replica::take(&place.database).unwrap().unwrap(), 1).unwrap();
+    assert_eq!(capture.position().checksum, checksum);
+}
+
+#[test]
+fn a_database_behind_a_symbolic_link_is_followed() {
+    let (place, mut program) = Place::with_program();
+    let link = place.directory.path().join("link.db");
+    std::os::unix::fs::symlink(&place.database, &link).unwrap();
+    let mut capture = Capture::open(&link, &place.folder).unwrap();
+    program.write(1, 3);
+    capture.save(&place.folder).unwrap().expect("commits");
+    assert_eq!(place.restored(To::Newest), program.summary());
+    let checksum = capture.position().checksum;
+    drop((program, capture));
+    assert_eq!(Replica::take(&link).unwrap().unwrap().checksum(), checksum);
+}
