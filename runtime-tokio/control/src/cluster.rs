@@ -24,6 +24,10 @@ use super::protocol::{Blob, Code, Failure, Reply};
 use super::refusals::{failure, gives_up};
 use super::token::is_reserved;
 
+mod upgrade;
+
+pub(crate) use upgrade::examine;
+
 /// Keys asked for at once where many are listed.
 const PAGE: u32 = 1_024;
 /// Here stands which token a lease was granted to over HTTP, where that is only for some keys.
@@ -106,7 +110,10 @@ async fn carry_out(hosted: &Hosted, timeout: Duration, ask: Ask) -> Result<Answe
         Ask::Add { node, seat } => {
             let node = resolve(&hosted.node, &node).await?;
             is_member(&hosted.node, node).await?;
-            cluster.add(node, seat.into()).await.map_err(failed)?;
+            cluster.add(node, seat.into()).await.map_err(|error| match error {
+                ClusterError::Refused(Error::WrongSeat(node)) => upgrade::too_old(node),
+                error => failed(error),
+            })?;
             Ok(Answer::Seated { node: node.to_string(), seat })
         }
         Ask::Remove { node } => {
@@ -120,6 +127,7 @@ async fn carry_out(hosted: &Hosted, timeout: Duration, ask: Ask) -> Result<Answe
             Ok(Answer::Unseated { node: node.to_string() })
         }
         Ask::Recover { without } => recover(hosted, &cluster, &without).await,
+        Ask::Upgrade => upgrade::upgrade(&cluster, me).await,
         Ask::Dissolve => {
             cluster.dissolve().await.map_err(failed)?;
             Ok(Answer::Dissolved)
@@ -132,7 +140,10 @@ async fn carry_out(hosted: &Hosted, timeout: Duration, ask: Ask) -> Result<Answe
         Ask::Status => {
             let status = cluster.status().await.map_err(failed)?;
             let cut_off = cluster.cut_off().await.map_err(failed)?;
-            Ok(Answer::Standing(Box::new(ClusterDoc::of(me.to_string(), &status, &cut_off))))
+            let levels = cluster.levels().await.map_err(failed)?;
+            let halted = cluster.halted().await.map_err(failed)?;
+            let doc = ClusterDoc::of(me.to_string(), &status, &cut_off, &levels, halted);
+            Ok(Answer::Standing(Box::new(doc)))
         }
         Ask::Cas { key, expected, value, lease, fence } => {
             let key = Bytes::from(key.0);
@@ -212,6 +223,7 @@ fn request(ask: Ask) -> Request {
         | Ask::Add { .. }
         | Ask::Remove { .. }
         | Ask::Dissolve
+        | Ask::Upgrade
         | Ask::Recover { .. }
         | Ask::Promote { .. }
         | Ask::Status
@@ -358,7 +370,8 @@ impl Stream<'_> {
                 }
                 WatchUpdate::Compacted { oldest } => {
                     let message = format!(
-                        "what changed before revision {oldest} is forgotten: list, then watch"
+                        "the history before revision {oldest} is gone: it was compacted, or the cluster was recovered \
+                         or restored and changes that you saw may be undone. List again, then watch"
                     );
                     return Err(Failure::new(Code::Stale, message).with("oldest", oldest));
                 }

@@ -56,6 +56,7 @@ pub(super) async fn examine(
     let secondary = visit_secondary(hosted, |store| store_checks(store, &called)).await?;
     checks.extend(stores::summary(&secondary, &untrusted));
     if hosted.running && status.in_cluster {
+        checks.extend(crate::cluster::examine(hosted).await);
         checks.extend(app::examine(hosted).await);
         checks.extend(zone::examine(hosted).await);
     }

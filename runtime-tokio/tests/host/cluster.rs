@@ -12,7 +12,8 @@ use quorate_core::store::WriteError;
 use quorate_runtime_tokio::journal::{Directory, HEADER_BYTES, Journal};
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, ClusterWatch, Compare, Error, Given, Happened, List, Op, Read, Refusal,
-    Relation, Role, Seat, Standing, Subject, Target, Txn, WatchUpdate,
+    Relation, RestoreError, Role, Seat, Standing, Subject, Target, Txn, WatchUpdate,
+    first_revision_after_restore,
 };
 use quorate_runtime_tokio::node::data_dir::{DataDir, JOURNAL_DIR, trust_journal, trust_log};
 use quorate_runtime_tokio::node::leadership::{Campaign, Loss};
@@ -574,4 +575,38 @@ async fn an_application_is_active_on_one_node() {
     hung(one).await.unwrap().unwrap();
     let view = hung(members[2].cluster().name("app", Read::Linearizable)).await.unwrap();
     assert!(view.is_none(), "nobody holds it, nobody waits: {view:?}");
+}
+
+#[tokio::test]
+async fn a_snapshot_of_a_follower_founds_a_cluster_that_continues_above_it() {
+    let members = cluster(2).await;
+    let leads = leader(&members).await;
+    let (leader, follower) = (members[leads].cluster(), members[1 - leads].cluster());
+    let lease = Some(leader.grant(TTL).await.unwrap());
+    leader.put("leased", "v", Given { lease, ..Given::default() }).await.unwrap();
+    let written = leader.put("kept", "v", Given::default()).await.unwrap();
+    let snapshot = follower.snapshot().await.unwrap();
+    leader.put("later", "v", Given::default()).await.unwrap();
+    let items: Vec<_> = snapshot.items().collect();
+    assert_eq!(
+        items.iter().map(|item| &item.key[..]).collect::<Vec<_>>(),
+        [&b"kept"[..], b"leased"]
+    );
+
+    let mut fresh = Member::new().await;
+    let now = quorate_core::machine::WallTime(1_800_000_000_000);
+    let first = first_revision_after_restore(snapshot.revision(), now, now).unwrap();
+    let too_low = fresh.cluster().restore(items.clone(), written.revision - 1).await;
+    assert!(matches!(too_low, Err(RestoreError::Invalid(_))), "{too_low:?}");
+    hung(fresh.cluster().restore(items.clone(), first)).await.unwrap();
+    fresh.stop().await;
+    fresh.restart().await;
+
+    let restored = fresh.cluster();
+    assert_eq!(restored.local_snapshot().await.unwrap().items().collect::<Vec<_>>(), items[..1]);
+    let swapped = restored.put("kept", "w", previous(written.revision)).await.unwrap();
+    assert!(swapped.revision > first && swapped.version == 2, "{swapped:?}");
+    let mut watch =
+        restored.watch(Target::Key("kept".into()), Some(written.revision + 1)).await.unwrap();
+    assert_eq!(hung(watch.next()).await.unwrap(), WatchUpdate::Compacted { oldest: first + 1 });
 }

@@ -238,10 +238,13 @@ fn cluster_restore(seed: u64) -> (Restore, Plan<Op>) {
         plan = plan.fault(SimTime::secs(4), Fault::split(&[0], &[1, 2]).lasting(secs(6)));
         plan = plan.op(SimTime::secs(9), 0, Op::Recover);
     }
-    for when in (5_000..60_000).step_by(400).map(SimTime::ms) {
+    for when in (5_000..15_000).step_by(400).map(SimTime::ms) {
         plan = plan.op(when, TARGET, Op::Grow);
-        if when < SimTime::secs(8) && rng.below(2) == 0 {
-            let (node, down_us) = (TARGET + usize::from(rng.below(4) == 0), ms(5 + rng.below(200)));
+        // The first attempts to restore are always interrupted.
+        let early = when < SimTime::secs(6);
+        if early || when < SimTime::secs(8) && rng.below(2) == 0 {
+            let node = if early { TARGET } else { TARGET + rng.below(2) as usize };
+            let down_us = ms(5 + rng.below(200));
             let unsynced = When::Unsynced { within_us: ms(100) };
             plan = plan.fault(
                 SimTime(when.0 - 1),

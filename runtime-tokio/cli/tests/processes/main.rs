@@ -42,4 +42,5 @@ mod stores;
 mod subjects;
 mod terminal;
 mod tokens;
+mod upgrade;
 mod zones;

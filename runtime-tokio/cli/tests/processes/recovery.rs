@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 
+use crate::events::Stream;
 use crate::process::Place;
 
 /// What a command answers in one document, whatever its exit code.
@@ -111,4 +112,26 @@ async fn one_goes_on_without_a_majority_that_is_lost() {
     .await;
     ada.run(&["cluster", "add", &ben]).ok();
     assert_eq!(back.run(&["reg", "get", "kept"]).ok(), "for ever");
+}
+
+/// The survivor was down for the last write, so the recovery undoes a change that a watcher has seen.
+#[tokio::test]
+async fn a_watch_does_not_resume_across_a_recovery() {
+    let mut places = cluster(3);
+    places[0].run(&["reg", "put", "colour", "old"]).ok();
+    places[0].terminate();
+    let put = || places[1].run(&["reg", "put", "colour", "lost"]);
+    places[1].until("the others go on", |_| put().code == 0).await;
+    let seen = document(&places[1], &["reg", "get", "colour"])["mod_revision"].as_u64().unwrap();
+    places[1..].iter_mut().for_each(Place::kill);
+    places[0].start_with(&["--http", "127.0.0.1:0"]);
+    let [ada, ben, cai] = &places[..] else { unreachable!("there are three") };
+    let recover = ["cluster", "recover", "--without", &ben.id, "--without", &cai.id];
+    ada.until("it recovers", |_| ada.run(&recover).code == 0).await;
+
+    let refusal = ada.run(&["reg", "watch", "--from", &(seen + 1).to_string()]).refused(8);
+    assert!(refusal.contains("may be undone"), "{refusal}");
+    let mut events = Stream::open(&ada.http(), "/v1/registry/watch", &seen.to_string()).unwrap();
+    assert_eq!(events.next().unwrap()["event"], "reset");
+    assert_eq!(events.next().unwrap()["value"], "old");
 }

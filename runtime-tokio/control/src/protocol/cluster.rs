@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Not;
 
 use bytes::Bytes;
-use quorate_core::cluster::{Read, Role, Seat, Status};
+use quorate_core::cluster::{Halt, Levels, Read, Role, Seat, Status};
 use quorate_core::machine::NodeId;
 use quorate_core::registry::{
     Change, Compare, Fence, Holder, Item, Op, Outcome, Relation, Subject, Target,
@@ -30,6 +30,8 @@ pub enum Ask {
         node: String,
     },
     Dissolve,
+    /// Raises the feature level to the highest that the node supports.
+    Upgrade,
     /// The node goes on alone, without these voters.
     Recover {
         without: Vec<String>,
@@ -304,6 +306,11 @@ tagged! { "answer"
         },
         /// The cluster is no more.
         Dissolved,
+        /// The cluster is at this feature level.
+        Upgraded {
+            feature_level: u8,
+            previous_level: u8,
+        },
         /// The node went on alone, as a cluster of its own.
         Recovered {
             cluster: String,
@@ -492,6 +499,15 @@ pub struct ClusterDoc {
     pub members: Vec<SeatedDoc>,
     /// What the node has counted since its start.
     pub counters: BTreeMap<String, u64>,
+    /// The cluster's feature level.
+    #[serde(default = "first_level")]
+    pub feature_level: u8,
+    /// The highest feature level that this node supports.
+    #[serde(default = "first_level")]
+    pub supported_level: u8,
+    /// Why this node has stopped taking part, if it cannot apply the log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub halted: Option<String>,
 }
 
 /// A member of a cluster.
@@ -507,10 +523,24 @@ pub struct SeatedDoc {
     pub cut_off: bool,
     /// How much of the log it holds; known to the leader alone.
     pub matched: Option<u64>,
+    /// The highest feature level that it supports, up to this node's own; unknown without a link to it.
+    #[serde(default)]
+    pub supported_level: Option<u8>,
+}
+
+/// A node that reports no level predates feature levels.
+fn first_level() -> u8 {
+    1
 }
 
 impl ClusterDoc {
-    pub fn of(node: String, status: &Status, cut_off: &[NodeId]) -> ClusterDoc {
+    pub fn of(
+        node: String,
+        status: &Status,
+        cut_off: &[NodeId],
+        levels: &Levels,
+        halted: Option<Halt>,
+    ) -> ClusterDoc {
         let role = match status.role {
             _ if status.stands_aside.is_some() => "aside",
             Role::Outside => "outside",
@@ -527,6 +557,11 @@ impl ClusterDoc {
             reachable: member.reachable,
             cut_off: cut_off.contains(&member.node),
             matched: member.matched,
+            supported_level: levels
+                .members
+                .iter()
+                .find(|(node, _)| *node == member.node)
+                .and_then(|(_, level)| *level),
         });
         ClusterDoc {
             cluster: status.cluster.map(|id| id.to_string()),
@@ -548,6 +583,9 @@ impl ClusterDoc {
             watches: status.watches as u64,
             pending: status.pending as u64,
             members: members.collect(),
+            feature_level: levels.cluster,
+            supported_level: levels.supported,
+            halted: halted.map(|reason| reason.to_string()),
             counters: [
                 ("asked", counters.asked),
                 ("forwarded", counters.forwarded),

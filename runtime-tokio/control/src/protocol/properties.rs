@@ -211,6 +211,10 @@ impl Ask {
                 .audited("remove from cluster", node)
                 .confirmed(Confirmation::AboutId("Take {} out of the cluster?", node)),
             Ask::Promote { node } => change().audited("promote in cluster", node),
+            Ask::Upgrade => {
+                let question = "Raise the cluster's feature level? Its members cannot be downgraded afterwards.";
+                change().audited("upgrade cluster", "").confirmed(Confirmation::Question(question))
+            }
             Ask::Dissolve => {
                 let question = "End the cluster? Its keys, leases and names are lost.";
                 change().audited("dissolve cluster", "").confirmed(Confirmation::Question(question))

@@ -133,7 +133,7 @@ impl Machine for Process {
             Input::Message { from, message: Message::Cluster(message) } => {
                 if self.is_old && is_new_message(&message.body) {
                     self.dropped_a_message = true;
-                } else if self.open.contains_key(&from) {
+                } else if from == cx.me || self.open.contains_key(&from) {
                     self.feed(cx, Input::Message { from, message }, fx);
                 }
             }

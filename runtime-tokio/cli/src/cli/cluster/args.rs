@@ -55,6 +55,15 @@ pub(in crate::cli) enum ClusterCommand {
         #[command(flatten)]
         limit: Limit,
     },
+    /// Finish a rolling upgrade: raise the cluster's feature level to that of this version
+    ///
+    /// Every voter, witness and learner must be running and support the new level; otherwise the command names those
+    /// that do not, and changes nothing. Until then you can return to the previous version. Afterwards an older version
+    /// refuses to start on a member's data directory, and a node that runs one cannot be added.
+    Upgrade {
+        #[command(flatten)]
+        limit: Limit,
+    },
     /// Show how this node sees the cluster; needs no quorum
     Status,
 }

@@ -54,6 +54,7 @@ pub(super) fn cluster_request(command: ClusterCommand) -> Request {
         ClusterCommand::Dissolve { limit } => within(limit, Ask::Dissolve),
         ClusterCommand::Recover { without } => asked(LOCAL_MS, Ask::Recover { without }),
         ClusterCommand::Promote { node, limit } => within(limit, Ask::Promote { node }),
+        ClusterCommand::Upgrade { limit } => within(limit, Ask::Upgrade),
         ClusterCommand::Status => asked(LOCAL_MS, Ask::Status),
     }
 }

@@ -40,6 +40,14 @@ impl Show for Answer {
                     "the cluster is no more; this node may make one, or be added to another"
                 )
             }
+            Answer::Upgraded { feature_level, previous_level }
+                if feature_level == previous_level =>
+            {
+                writeln!(out, "the cluster is already at feature level {feature_level}")
+            }
+            Answer::Upgraded { feature_level, previous_level } => {
+                writeln!(out, "raised the feature level from {previous_level} to {feature_level}")
+            }
             Answer::Recovered { cluster, revision } => writeln!(
                 out,
                 "this node goes on alone, as the cluster {cluster}, from revision {revision}\n\
@@ -154,6 +162,9 @@ fn standing(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
             "the journal may be an old copy: this node takes no part. See quorate doctor".into(),
         );
     }
+    if let Some(reason) = &status.halted {
+        row("halted", format!("{reason}. Install a newer version and restart this node"));
+    }
     let Some(cluster) = &status.cluster else {
         row("node", status.node.clone());
         row("cluster", "none: `quorate cluster init` makes one, or a member adds this node".into());
@@ -168,6 +179,7 @@ fn standing(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
     };
     row("leader", leader);
     row("health", status.health.clone());
+    row("level", level(status));
     let behind = status.commit.saturating_sub(status.revision);
     let behind = if behind > 0 { format!(", {behind} behind") } else { String::new() };
     row("revision", format!("{}{behind}", status.revision));
@@ -184,6 +196,18 @@ fn standing(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
     table(out, &rows)
 }
 
+/// The feature level, and whether it can be raised.
+fn level(status: &ClusterDoc) -> String {
+    let ClusterDoc { feature_level, supported_level, members, .. } = status;
+    if feature_level >= supported_level {
+        feature_level.to_string()
+    } else if members.iter().all(|member| member.supported_level >= Some(*supported_level)) {
+        format!("{feature_level}; all members support {supported_level}: quorate cluster upgrade")
+    } else {
+        format!("{feature_level}; this node supports {supported_level}")
+    }
+}
+
 fn seated(status: &ClusterDoc, member: &SeatedDoc) -> String {
     let seat = match (member.seat, member.aspires) {
         (SeatDoc::Voter, _) => "voter",
@@ -197,6 +221,15 @@ fn seated(status: &ClusterDoc, member: &SeatedDoc) -> String {
     }
     if let Some(matched) = member.matched.filter(|matched| *matched < status.last) {
         notes.push(format!("lacks {} entries", status.last - matched));
+    }
+    match member.supported_level {
+        Some(level) if level < status.feature_level && member.node != status.node => {
+            notes.push(format!("supports only level {level}: upgrade it"));
+        }
+        Some(level) if level < status.supported_level => {
+            notes.push(format!("supports level {level}"))
+        }
+        _ => {}
     }
     if member.node == status.node {
         notes.push("this node".to_owned());
