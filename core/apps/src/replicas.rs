@@ -55,6 +55,13 @@ impl<'a> Replicas<'a> {
         })
     }
 
+    /// Whether an in-sync node other than `me` says that it has the database, so that a lost replica could copy it from there.
+    #[must_use]
+    pub fn has_source(&self, me: NodeId) -> bool {
+        let has_it = |report: &CopyReport| !(report.lost || report.failed || report.reading);
+        self.in_sync().any(|node| node != me && self.report(node).is_some_and(has_it))
+    }
+
     /// Whether every in-sync node has said that it no longer has the database. A node that is away may still have it.
     #[must_use]
     pub fn are_all_lost(&self) -> bool {
@@ -89,5 +96,8 @@ mod tests {
         assert_eq!(put(report(other), br#"{"edited":true}"#), (true, false));
         assert_eq!(put(report(other), br#"{"failed":true}"#), (false, false));
         assert_eq!(put(report(other), br#"{"lost":true}"#), (false, true));
+        assert!(!Replicas::of(&view, &app, &main).has_source(me));
+        view.take(report(other).text().as_bytes(), Some(b"{}"));
+        assert!(Replicas::of(&view, &app, &main).has_source(me));
     }
 }

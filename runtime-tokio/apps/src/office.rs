@@ -87,6 +87,20 @@ impl Before {
         }
         until_open(shown, &voice.app).await
     }
+
+    /// Waits until these are no longer the application's databases, as after a change of `path`. Their successors cannot open
+    /// while anybody holds on to them.
+    async fn until_replaced(&mut self, app: &Name, databases: &[Database]) {
+        let is_replaced = |shown: &BTreeMap<Name, Vec<Database>>| {
+            shown.get(app).is_none_or(|now| now != databases)
+        };
+        if let Some(shown) = &mut self.databases
+            && shown.wait_for(is_replaced).await.is_ok()
+        {
+            return;
+        }
+        std::future::pending::<()>().await;
+    }
 }
 
 /// Who tells the machine of a name.
@@ -114,12 +128,17 @@ async fn hold(
     let granted = async {
         loop {
             let databases = &before.databases(voice).await;
-            are_fit(databases, voice).await;
+            tokio::select! {
+                biased;
+                () = before.until_replaced(&voice.app, databases) => continue,
+                () = are_fit(databases, voice) => {}
+            }
             let stood = tokio::select! {
                 biased;
                 stood = stand(cluster, campaign, Some(voice)) => stood,
                 // Without all commits it must not go on: others have their turn.
                 () = any_unfit(databases) => continue,
+                () = before.until_replaced(&voice.app, databases) => continue,
             };
             match stood {
                 Ok(guard) if may_run(cluster, &voice.app, &guard, &before.zones).await => {

@@ -20,6 +20,8 @@ pub(super) struct Context {
     pub(super) has_run: bool,
     /// See [`Replicas::must_wait`].
     pub(super) must_wait: bool,
+    /// See [`Replicas::has_source`].
+    pub(super) has_source: bool,
     /// See [`Replicas::are_all_lost`].
     pub(super) all_lost: bool,
     /// Owner and mode of the database on the primary, if that is another node.
@@ -37,6 +39,7 @@ impl Context {
             peers: view.table(&which.app).iter().map(|id| id.0).collect(),
             has_run: view.reports(&which.app).any(|(_, report)| report.token.is_some()),
             must_wait: replicas.must_wait(me),
+            has_source: replicas.has_source(me),
             all_lost: replicas.are_all_lost(),
             ownership: report.map(|report| report.ownership.clone()).unwrap_or_default(),
             stopped: false,

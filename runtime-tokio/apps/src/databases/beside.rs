@@ -95,7 +95,7 @@ impl Copying<'_> {
         let (me, mut context) = (self.house.node.id(), self.context.clone());
         loop {
             let Found { there, edited, .. } = *file.borrow_and_update();
-            let Context { has_run, must_wait, .. } = *context.borrow_and_update();
+            let Context { has_run, must_wait, has_source, .. } = *context.borrow_and_update();
             let is_known = known.borrow_and_update().is_some();
             let look = move |machine: &Lending, _: &mut CopyEdge| {
                 (machine.copy.may_lead(me, there), machine.is_trusted(me))
@@ -103,7 +103,9 @@ impl Copying<'_> {
             let Ok((may, is_trusted)) = self.handle.query(look).await else { return };
             // Starting would discard a change made by hand, here or on another node.
             let waits = !has_run && (must_wait || edited && !is_trusted);
-            let fit = is_known && may && !waits;
+            // A lost replica that has nobody to copy from would only fail, again and again.
+            let can_start = is_trusted || has_source || matches!(*known.borrow(), Some(None));
+            let fit = is_known && may && can_start && !waits;
             fits.send_if_modified(|known| std::mem::replace(known, fit) != fit);
             tokio::select! {
                 Ok(()) = known.changed() => {}

@@ -83,6 +83,8 @@ pub(super) struct Keeping {
     unsettled: bool,
     /// A page was found that is not what was written.
     damaged: bool,
+    /// The last change was made by a program on this node.
+    wrote_last: bool,
     /// It was said that the program does not wait for other copies.
     warned: bool,
     looked: Instant,
@@ -107,6 +109,7 @@ impl Keeper {
             durable: 0,
             unsettled: false,
             damaged: false,
+            wrote_last: false,
             warned: false,
             looked: Instant::now(),
             settled: Instant::now(),
@@ -312,7 +315,9 @@ impl Keeping {
             }
             Has::Program(_) => return Err("a change came while a program had the file".to_owned()),
         };
+        let before = replica.checksum();
         let sum = self.apply(&mut replica, record, true)?;
+        self.wrote_last &= sum == before;
         if sum != replica.checksum() {
             let txid = change.stand.position.txid;
             return Err(said(Error::Differs { path: self.keeper.path.clone(), txid }));
@@ -386,9 +391,10 @@ impl Keeping {
             Err(Error::Changed(_)) => return Err(self.begin_anew()?),
             capture => capture.map_err(said)?,
         };
+        offline::lend(&self.keeper.folder, &self.keeper.path).map_err(said)?;
         // Not before: where the file is not what was written to it, nobody may take that for a program's work.
         Mark::remove(&self.keeper.folder).map_err(said)?;
-        self.has = Has::Program(capture);
+        (self.has, self.wrote_last) = (Has::Program(capture), true);
         self.keeper.resolve_edit()?;
         self.keeper.found.send_modify(|found| found.escapes = false);
         Ok(())
@@ -446,8 +452,7 @@ impl Keeping {
         self.back()?;
         self.settle()?;
         let Has::Copy(replica) = &self.has else { return Ok(()) };
-        let primary = |machine: &Lending| Some(machine.copy.registered().in_sync.as_ref()?.primary);
-        let how = (stopped, self.keeper.query(primary)? == Some(self.keeper.me));
+        let how = (stopped, self.wrote_last);
         let Keeper { folder, path, .. } = &self.keeper;
         offline::close(folder, path, replica.checksum(), how).map_err(said)
     }

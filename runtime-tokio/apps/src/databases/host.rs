@@ -102,7 +102,7 @@ impl Machine for Lending {
         let fx = &mut Through { fx, message, record, event };
         self.copy.handle(cx, input, fx);
         if let Some(stamp) = self.stamp() {
-            self.copy.handle(cx, Input::Command(stamp), fx);
+            self.copy.handle(cx, Input::Command(stamp), &mut InOrder(fx));
         }
     }
 
@@ -112,6 +112,31 @@ impl Machine for Lending {
 
     fn check(&self) {
         self.copy.check();
+    }
+}
+
+/// Keeps events in their order. The stamp's `Durable` must not overtake the `Ready` of the same step, which would take it back.
+struct InOrder<'a>(&'a mut dyn Effects<Replication>);
+
+impl Effects<Replication> for InOrder<'_> {
+    fn persist(&mut self, record: Record) {
+        self.0.persist(record);
+    }
+
+    fn send(&mut self, to: NodeId, message: Message) {
+        self.0.send(to, message);
+    }
+
+    fn send_now(&mut self, to: NodeId, message: Message) {
+        self.0.send_now(to, message);
+    }
+
+    fn emit(&mut self, event: Event) {
+        self.0.emit(event);
+    }
+
+    fn emit_now(&mut self, event: Event) {
+        self.0.emit(event);
     }
 }
 

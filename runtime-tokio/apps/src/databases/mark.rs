@@ -7,7 +7,8 @@
 //! promised             the token below which others are refused, of a copy that has begun anew
 //! before-loss          the history that a lost replica had, in case its file comes back
 //! recovered            that history after the file has come back: the log continues it
-//! closed, offline      the file that a closed replica left, and what happened to it since (see `offline`)
+//! lent, closed         the file that a program was given, and the one that a closed replica left (see `offline`)
+//! offline              what happened to it while the replica was closed
 //! ownership, created   owner and mode on the primary, and the directories that this node created (see `ownership`)
 //! ```
 
@@ -28,6 +29,7 @@ const PROMISED: &str = "promised";
 const BEFORE_LOSS: &str = "before-loss";
 const RECOVERED: &str = "recovered";
 pub(super) const CLOSED: &str = "closed";
+pub(super) const LENT: &str = "lent";
 pub(super) const OFFLINE: &str = "offline";
 pub(super) const OWNERSHIP: &str = "ownership";
 pub(super) const CREATED: &str = "created";

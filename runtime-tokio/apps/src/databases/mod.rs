@@ -150,6 +150,13 @@ pub struct Database {
     wish: Wish,
 }
 
+impl PartialEq for Database {
+    /// Whether both are clones of one handle.
+    fn eq(&self, other: &Database) -> bool {
+        Arc::ptr_eq(&self.which, &other.which)
+    }
+}
+
 /// Asks the thread that has the file.
 async fn ask<T>(jobs: &Sender<Job>, job: impl FnOnce(Reply<T>) -> Job) -> Result<T, String> {
     let (give, take) = oneshot::channel();
@@ -249,6 +256,12 @@ impl Database {
         }
     }
 
+    /// Waits while the replica is being opened, as it is after a change of the definition.
+    async fn opened(&self) -> Result<Open, String> {
+        let _ = self.open.clone().wait_for(Option::is_some).await;
+        self.now()
+    }
+
     fn now(&self) -> Result<Open, String> {
         let open = self.open.borrow().clone();
         open.unwrap_or_else(|| Err(format!("{} is not open on this node", self.path().display())))
@@ -280,7 +293,7 @@ impl Database {
 
     /// Closes the database to whoever wrote to it before, and gets all that others have. Holding the name under `token`.
     pub(crate) async fn lead(&self, token: u64) -> Result<(), String> {
-        let Open { handle, mut told, .. } = self.now()?;
+        let Open { handle, mut told, .. } = self.opened().await?;
         let stopped = |_| "the copy of the database has failed".to_owned();
         let writes = handle.query(|machine, _| machine.copy.writes_under()).await;
         if writes.map_err(stopped)? == Some(token) {

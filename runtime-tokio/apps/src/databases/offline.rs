@@ -19,7 +19,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
-use super::mark::{self, CLOSED, Mark, OFFLINE};
+use super::mark::{self, CLOSED, LENT, Mark, OFFLINE};
 use super::{Which, aside, ownership};
 
 /// Where a database's header has its change counter and its schema cookie. SQLite only increments them.
@@ -45,7 +45,7 @@ struct Closed {
     checksum: u64,
     /// The application was stopped or removed, so no other node goes on with the database.
     stopped: bool,
-    /// This node was the last primary.
+    /// This node's program was the last to write to it.
     primary: bool,
 }
 
@@ -97,6 +97,17 @@ pub(super) fn close(
     ownership::copy(path, &sentinel)?;
     let closed = Closed { file: Fingerprint::of(path)?, checksum, stopped, primary };
     mark::write_json(folder, CLOSED, &closed)
+}
+
+/// Records the file that a program is given.
+pub(super) fn lend(folder: &Path, path: &Path) -> io::Result<()> {
+    mark::write_json(folder, LENT, &Fingerprint::of(path)?)
+}
+
+/// Whether the file cannot be the one that a program was last given.
+pub(super) fn is_another_file(folder: &Path, path: &Path) -> bool {
+    let lent = mark::read_json::<Fingerprint>(folder, LENT).ok().flatten();
+    lent.zip(Fingerprint::of(path).ok()).is_some_and(|(lent, now)| !now.may_descend_from(&lent))
 }
 
 /// Records that the application was stopped while some process still had the database open: its commits count.

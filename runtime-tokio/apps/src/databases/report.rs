@@ -19,6 +19,9 @@ use super::ownership;
 /// How often the report is renewed.
 const EVERY: Duration = Duration::from_secs(1);
 
+/// The same while it says something that is likely to end soon.
+const WHILE_STARTING: Duration = Duration::from_millis(200);
+
 /// What the machine says of the replica.
 struct Status {
     is_primary: bool,
@@ -70,12 +73,13 @@ impl Copying<'_> {
             if !std::mem::replace(&mut warned, waits) && waits {
                 warn!(app = %self.which.app, "{}", report.why);
             }
+            let pause = if report.waits || report.lost { WHILE_STARTING } else { EVERY };
             publish(report);
             if sampled.elapsed() >= EVERY {
                 (earlier, sampled) = (status.txid, Instant::now());
             }
             tokio::select! {
-                () = sleep(EVERY) => {}
+                () = sleep(pause) => {}
                 Ok(()) = known.changed() => {}
                 true = async { file.wait_for(|it| (it.read, it.there, it.edited) != shown).await.is_ok() } => {}
             }

@@ -25,6 +25,9 @@ use super::job::Job;
 use super::mark::{self, Reset};
 use super::{Database, Which, aside, ask, blocking, offline, ownership, past, said, serve};
 
+/// How long a replica may take to close. It may have to read a large database first.
+const CLOSING: Duration = Duration::from_secs(120);
+
 type Done = oneshot::Sender<Result<(), String>>;
 
 /// A file that is to take a database's place, and who waits for that.
@@ -122,7 +125,7 @@ impl Database {
                 async { cluster.campaign(campaign).await?.wait_for_leadership(patience).await };
             let restored = match lock.await {
                 Ok(guard) => {
-                    let restored = database.take_over(source, &guard, patience).await;
+                    let restored = database.take_over(source, &guard).await;
                     // Otherwise it ends with its lease.
                     let _ = guard.release().await;
                     restored
@@ -137,16 +140,11 @@ impl Database {
         result.await.map_err(said)?
     }
 
-    async fn take_over(
-        &self,
-        source: Source,
-        guard: &Guard,
-        patience: Duration,
-    ) -> Result<(), String> {
+    async fn take_over(&self, source: Source, guard: &Guard) -> Result<(), String> {
         let (which, token) = (Arc::clone(&self.which), guard.token());
         let unchanged = |why: String| format!("`{}` is unchanged: {why}", self.which.name);
         let _paused = Paused::new(&self.paused);
-        let closed = timeout(patience, serve::lock(&which.folder)).await;
+        let closed = timeout(CLOSING, serve::lock(&which.folder)).await;
         let closed = closed.map_err(|_| unchanged("its replica is still in use".to_owned()))?;
         let _closed = closed.map_err(|error| unchanged(said(error)))?;
         let from = source.clone();

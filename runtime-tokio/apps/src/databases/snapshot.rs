@@ -62,9 +62,7 @@ impl Database {
     }
 
     async fn write_snapshot(&self, to: &Path, alone: bool) -> Result<(), String> {
-        let mut open = self.open.clone();
-        let _ = open.wait_for(Option::is_some).await;
-        let Open { jobs, .. } = self.now()?;
+        let Open { jobs, .. } = self.opened().await?;
         // The thread answers once it has opened the file.
         ask(&jobs, Job::Sums).await?;
         let (path, scratch) = (self.which.path.clone(), aside::with(to, ".pages"));

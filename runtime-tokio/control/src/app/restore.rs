@@ -19,6 +19,9 @@ use crate::date::{now_ms, utc};
 use crate::protocol::app::{AppAnswer, RestoreDoc};
 use crate::protocol::{Code, Failure};
 
+/// How long nodes are given to act on a change in the registry.
+const SETTLE: Duration = Duration::from_secs(3);
+
 /// What is asked for.
 pub(super) fn source(at_ms: Option<u64>, from: Option<String>) -> Result<Source, Failure> {
     match (at_ms, from) {
@@ -66,8 +69,11 @@ impl Apps<'_> {
         if !yes {
             return self.send(AppAnswer::Restores(doc)).await;
         }
-        let patience = WAIT_MAX + Duration::from_millis(app.definition.stop_within.0);
         if !is_running {
+            // The lock is free once a program has exited or a dead node's lease has expired. Any longer, and it has started again.
+            let is_stopping = view.reports(name).any(|(_, report)| report.is_at_work());
+            let exit_ms = if is_stopping { app.definition.stop_within.0 } else { 0 };
+            let patience = SETTLE + Duration::from_millis(app.definition.ttl.0 + exit_ms);
             copy.restore_offline(source, patience).await.map_err(refused)?;
             // Only this node has the database now. A new build clears earlier failures.
             let is_placed = view.table(name).contains(&Id(me));
@@ -78,6 +84,11 @@ impl Apps<'_> {
                 Ok(App { build: at, moved, ..known })
             })
             .await?;
+            if !app.stopped {
+                // So that the next command finds it starting. The restore is complete in any case.
+                let is_idle = |view: &View| view.reports(name).all(|(_, it)| !it.is_at_work());
+                let _ = timeout(SETTLE, self.lasts(is_idle)).await;
+            }
             let note = app.stopped.then(|| {
                 format!("it is stopped, and only this node has the restored database until `quorate app start {name}`")
             });
@@ -91,6 +102,7 @@ impl Apps<'_> {
             copy.forget_wish();
             return Err(failure);
         }
+        let patience = WAIT_MAX + Duration::from_millis(app.definition.stop_within.0);
         match timeout(patience, ended).await {
             Ok(Ok(Ok(()))) => self.done(name, "restored", None).await,
             Ok(Ok(Err(why))) => Err(refused(format!("`{database}` is as it was: {why}"))),

@@ -61,3 +61,20 @@ fn any_moment_within_the_retention_can_be_restored() {
         .sum();
     assert!(files < 40, "{files} files for 60 changes");
 }
+
+#[test]
+fn a_later_change_with_an_earlier_time_is_not_restored() {
+    let (place, mut program) = Place::with_program();
+    program.write(1, 1);
+    let mut capture = Capture::open(&place.database, &place.folder).unwrap();
+    let begin = now_ms();
+    // The clock is stepped back before the third row, and a snapshot gets that time too.
+    for (row, at_ms) in [(2, begin + 2 * MINUTE_MS), (3, begin - 60 * MINUTE_MS)] {
+        program.write(row, 1);
+        let change = capture.poll(Reach::Committed).unwrap().expect("a commit");
+        place.folder.add_at(&change, at_ms).unwrap();
+    }
+    let retention = Retention { snapshots: Duration::ZERO, ..Retention::default() };
+    place.folder.tidy_at(&retention, begin + 3 * MINUTE_MS).unwrap();
+    assert!(place.restored(To::Moment(begin + MINUTE_MS)).starts_with("1 "));
+}

@@ -24,19 +24,21 @@ impl Keeping {
         let look =
             |machine: &Lending, edge: &mut CopyEdge| (machine.copy.is_lost(), edge.known.clone());
         let (lost, known) = keeper.runtime.block_on(keeper.handle.query(look)).map_err(said)?;
+        let is_another = offline::is_another_file(&keeper.folder, &keeper.path);
         if let Some(Change::Edited { base }) = offline::change(&keeper.folder).map_err(said)?
-            && base.is_none_or(|base| known.back() == Some(&base))
+            && base.map_or(!is_another, |base| known.back() == Some(&base))
         {
             return Ok(true);
         }
-        // A program that does not sync its commits may have made any number of them since. And where each commit is on this node alone,
+        // A program that does not sync its commits may have made any number of them since, but only to the file that it was given. And where each commit is on this node alone,
         // nobody could say more.
-        let knows = keeper.copies > 1 && !is_unsynced(&keeper.folder);
+        let knows = keeper.copies > 1 && (is_another || !is_unsynced(&keeper.folder));
         if lost || known.is_empty() || !knows {
             return Ok(true);
         }
         match goes_on_from(&keeper.path, &Vec::from(known)) {
             Err(error @ (Error::Locked { .. } | Error::Io { .. })) => Err(said(error)),
+            Err(Error::NotADatabase(_)) => Ok(false),
             // Whoever takes it says what is wrong.
             Err(_) => Ok(true),
             Ok(goes_on) => Ok(goes_on),
