@@ -29,6 +29,7 @@
 
 use quorate_machine::NodeId;
 
+use crate::placement::explain;
 use crate::record::{App, Report, State, View};
 use crate::words::{Id, Mode, Name};
 
@@ -134,7 +135,19 @@ fn may_renew(view: &View, name: &Name, table: &[Id], place: usize) -> bool {
         None if bug!(updates_overlook_missing_instances) => true,
         _ => is_updated(id),
     };
-    table[..place].iter().all(is_updated) && table[place + 1..].iter().all(waits_its_turn)
+    table[..place].iter().all(is_updated)
+        && table[place + 1..].iter().all(waits_its_turn)
+        && !ring_lacks_a_node(view, name, table, mine.build)
+}
+
+/// Whether a ring that is updating from `build` lacks a node that may run it. The placer leaves out a node where a build was
+/// given up, and only adds it again some time after the next build has arrived.
+fn ring_lacks_a_node(view: &View, name: &Name, table: &[Id], build: u64) -> bool {
+    let has_room = |App { definition, build: latest, .. }: &App| {
+        definition.mode == Mode::Ring && *latest != build && table.len() < definition.instances()
+    };
+    view.app(name).is_some_and(has_room)
+        && explain(view, name).iter().any(|it| it.score.is_some() && !table.contains(&Id(it.node)))
 }
 
 /// Whether some node reports a failure of this build.

@@ -158,9 +158,9 @@ fn a_program_is_never_ready() {
 fn a_pool_is_renewed_one_by_one() {
     let mut shop = app("shop", Mode::Pool, Some(2));
     let mut stage = running(&shop, 3);
-    stage.say("A pool of two gets a new build. Each waits until the one before is ready with it.");
+    stage.say("A pool of two gets a new build. Each waits until the one before is stable with it.");
     shop.build = 2;
-    define(&mut stage, &shop, 1_000);
+    define(&mut stage, &shop, 12_000);
     stage.say("B is drained, and runs on until C is ready.");
     drain(&mut stage, B, true, 30_000);
     stage.say("The next build does not come up on A: C runs on as it was.");

@@ -133,6 +133,8 @@ pub(crate) struct Apps {
     cut: BTreeSet<usize>,
     flaws: BTreeMap<(usize, Name), Flaw>,
     bad_versions: BTreeMap<Name, BadVersion>,
+    /// Whether somebody drains each node that gives an application up.
+    drains_failed_nodes: bool,
     /// Builds that have failed on some node.
     failed_builds: BTreeSet<(Name, u64)>,
     outlets: BTreeMap<usize, Outlet>,
@@ -185,6 +187,7 @@ impl Apps {
             cut: BTreeSet::new(),
             flaws: BTreeMap::new(),
             bad_versions: BTreeMap::new(),
+            drains_failed_nodes: false,
             failed_builds: BTreeSet::new(),
             outlets: BTreeMap::new(),
             hosts: (0..nodes).map(|_| Host::default()).collect(),

@@ -11,7 +11,7 @@ use quorate_core::cluster::Guard;
 use quorate_core::hooks::PARTING_PERCENT;
 use quorate_core::registry::{Command as Change, Fence};
 
-use super::acts::Flaw;
+use super::acts::{Act, Flaw};
 use super::ill::Answers;
 use super::{
     Apps, Command, Event, HostCx, Key, Name, Office, Program, SimTime, TTL_MS, Time, encode, ms,
@@ -349,6 +349,9 @@ impl Apps {
         }
         if let Some(report) = report.as_ref().filter(|it| it.failures > 0) {
             self.failed_builds.insert((app.clone(), report.build));
+        }
+        if self.drains_failed_nodes && report.as_ref().is_some_and(|it| it.state == State::Failed) {
+            self.act(node, Act::Drain(node, true), cx);
         }
         let key = Key::Report(app, cx.view().id(node)).text();
         match report {

@@ -54,8 +54,11 @@ fn app_bad_version(seed: u64) -> (Apps, Plan<Act>) {
     // Long enough for the first node to give up, rest, and try again.
     let mut plan = begun(&[kind], 110);
     plan = plan.op(SimTime::ms(10_000 + rng.below(3_000)), 0, Act::Release(0, Some(flaw)));
-    if rng.below(3) == 0 {
+    // The operator tries another version that is no better, or blames the node, or waits.
+    let reaction = rng.below(3);
+    if reaction == 0 {
         plan = plan.op(SimTime::ms(14_000 + rng.below(80_000)), 0, Act::Restart(0));
     }
-    (Apps::new(nodes, &[kind]), plan.op(SimTime::secs(105), 0, Act::Release(0, None)))
+    let apps = Apps { drains_failed_nodes: reaction == 1, ..Apps::new(nodes, &[kind]) };
+    (apps, plan.op(SimTime::secs(105), 0, Act::Release(0, None)))
 }

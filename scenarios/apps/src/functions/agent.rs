@@ -238,7 +238,9 @@ impl Desk {
                     Some(it) if it.state == State::Failed && it.failures > 11 => {
                         mark("rests for an hour");
                     }
-                    Some(it) if it.why.contains("in vain") => mark("does not answer"),
+                    Some(it) if it.why.contains("health checks in a row") => {
+                        mark("does not answer")
+                    }
                     _ => {}
                 }
                 self.registry.put(entry(&Key::Report(app, ME), report.as_ref()));

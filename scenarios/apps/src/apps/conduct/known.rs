@@ -1,5 +1,6 @@
 //! What the registry asks of a node about one application, as far as the node has heard.
 
+use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::{Report, State};
 use quorate_core::apps::words::{Id, Mode, Name};
 
@@ -33,6 +34,14 @@ impl Known<'_> {
         let Some(own) = report(&table[place]).filter(|it| it.state == State::Ready) else {
             return true;
         };
+        // A ring's table leaves out a node that has given up, which is missed all the same.
+        let has_room = self.app.is_some_and(|app| {
+            app.definition.mode == Mode::Ring && table.len() < app.definition.instances()
+        });
+        let eligible = || explain(self.view, self.name).into_iter().filter(|it| it.score.is_some());
+        if has_room && eligible().any(|it| !table.contains(&Id(it.node))) {
+            return false;
+        }
         table.iter().enumerate().filter(|(at, _)| *at != place).all(|(at, id)| match report(id) {
             Some(it) if it.build > own.build => is_stable(it),
             Some(it) => it.state == State::Ready && it.build == own.build && at > place,
