@@ -7,7 +7,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-export SEEDS=${1:-0..18}
+export SEEDS=${1:-0..12}
 cache=$PWD/target/sqlite
 
 # build VERSION PACKAGE

@@ -291,7 +291,9 @@ impl Capture {
             let is_empty = look.is_none_or(|look| look.frames == 0 && self.tail.read(&look, 0));
             return Ok(if is_empty { Read::Nothing } else { Read::Unsure });
         };
-        let read = self.place.filter(|place| place.log == start.log).unwrap_or(start);
+        // Until a WAL has a commit, another connection can rewrite its header with the same salts and another checksum.
+        let read =
+            self.place.filter(|place| place.log == start.log && place.frame > 0).unwrap_or(start);
         let committed = look.map_or(u32::MAX, |look| look.frames);
         let to = look.is_some().then_some(committed).filter(|_| reach == Reach::Committed);
         if let Some(base) = self.ahead {

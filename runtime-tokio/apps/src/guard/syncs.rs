@@ -18,8 +18,8 @@ use super::Spec;
 
 /// Syncs that may wait to be told to the node: a program has no more threads that commit at once.
 const QUEUE: usize = 64;
-/// With the value `0` in an application's environment its threads are not traced, so that a debugger can attach.
-const PTRACE: &str = "QUORATE_PTRACE";
+/// With this variable in an application's `env` its threads are not traced, so that a debugger can attach.
+const NO_PTRACE: &str = "NO_QUORATE_PTRACE";
 
 /// Those that wait.
 pub(super) struct Syncs {
@@ -43,7 +43,7 @@ impl Syncs {
         if spec.logs.is_empty() {
             return Ok((None, String::new()));
         }
-        let traces = spec.env.get(PTRACE).is_none_or(|value| value != "0");
+        let traces = !spec.env.contains_key(NO_PTRACE);
         let (restarter, warning) = match traces.then(Restarter::new).transpose() {
             Ok(restarter) => (restarter, String::new()),
             Err(_) if !cfg!(target_arch = "x86_64") => (None, String::new()),

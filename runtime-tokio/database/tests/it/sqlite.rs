@@ -72,6 +72,26 @@ fn a_database_that_cannot_recover_a_replicated_commit_does_not_count() {
 }
 
 #[test]
+fn a_wal_header_that_is_rewritten_with_the_same_salts_is_read_again() {
+    let (place, mut first) = Place::with_program();
+    let mut second = place.program();
+    // Each connection writes its own count of restarts into the header.
+    assert_eq!(second.summary(), "0 0 0");
+    assert_eq!(second.sql("PRAGMA wal_checkpoint(TRUNCATE)"), "0 0 0");
+    (0..2).for_each(|_| assert_eq!(first.sql("PRAGMA wal_checkpoint(TRUNCATE)"), "0 0 0"));
+    let mut capture = Capture::open(&place.database, &place.folder).unwrap();
+    for sql in
+        ["PRAGMA cache_size=5", "BEGIN", "INSERT INTO t VALUES (1, randomblob(200000))", "ROLLBACK"]
+    {
+        assert_eq!(first.sql(sql), "");
+    }
+    assert_eq!(capture.save(&place.folder).unwrap(), None);
+    second.write(2, 1);
+    capture.save(&place.folder).unwrap().expect("a commit");
+    assert_eq!(capture.counts().compared, 0, "behind a gate, the commit would have been missed");
+}
+
+#[test]
 fn the_wal_restarts_with_a_connection_for_each_request_and_pauses_between() {
     let (place, mut program) = Place::with_program();
     let mut capture = Capture::open(&place.database, &place.folder).unwrap();
