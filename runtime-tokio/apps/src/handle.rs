@@ -6,7 +6,8 @@ use std::time::Duration;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{Report, View};
 use quorate_core::apps::words::Name;
-use quorate_core::apps::zone::Gate;
+use quorate_core::apps::zone::promotion::Owner;
+use quorate_core::apps::zone::{Gate, Zone};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::streams::Streams;
 use tokio::sync::watch;
@@ -55,6 +56,11 @@ impl Apps {
     #[must_use]
     pub fn lease(&self, app: &Name) -> Option<Duration> {
         self.vigils.left(app)
+    }
+
+    /// Asks the zone that owns an application whether it can hand the application over now.
+    pub async fn probe_owner(&self, name: &Name, zone: &Zone) -> Owner {
+        zones::probe_owner(&self.streams, name, zone).await
     }
 
     /// Asks another zone about an application.

@@ -50,6 +50,8 @@ pub struct Attestation {
     pub given: Option<Wish>,
     /// The nodes that are in every in-sync set, and so have those commits too.
     pub in_sync: BTreeSet<Id>,
+    /// The zone has offered the application to some zone, which may be committing already.
+    pub is_handing_over: bool,
 }
 
 impl MajorityRead {
@@ -75,9 +77,12 @@ impl MajorityRead {
         let mut in_sync = sets().next().map(|set| set.members.clone()).unwrap_or_default();
         in_sync.retain(|node| sets().all(|set| set.members.contains(node)));
         match positions {
-            Some(_) if self.zone.owns() && is_in_sync && !defers => {
-                Attestation { positions, given, in_sync }
-            }
+            Some(_) if self.zone.owns() && is_in_sync && !defers => Attestation {
+                positions,
+                given,
+                in_sync,
+                is_handing_over: self.zone.gives.is_some(),
+            },
             _ => Attestation::default(),
         }
     }

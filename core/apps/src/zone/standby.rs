@@ -43,6 +43,8 @@ pub struct Statement {
     pub given: Option<Wish>,
     /// The nodes that it attests to be in sync as well.
     pub in_sync: BTreeSet<Id>,
+    /// See [`Attestation::is_handing_over`](super::proof::Attestation::is_handing_over).
+    pub is_handing_over: bool,
     /// What the statement rests on.
     pub basis: Basis,
     /// When the question was sent, in milliseconds since 1970.
@@ -149,10 +151,12 @@ impl Standby {
         }
         report.unconfirmed = statement.basis == Basis::Legacy;
         report.given = statement.given.filter(|_| is_equal);
-        if report.claim.is_some() {
+        // An owner that hands over cannot speak for the commits of its successor.
+        let is_current = report.claim.is_some() && !statement.is_handing_over;
+        if is_current {
             report.at_ms = statement.asked_ms;
         }
-        report.claim.is_some()
+        is_current
     }
 
     /// An attempt to copy has failed.

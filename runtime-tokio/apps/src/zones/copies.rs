@@ -10,10 +10,12 @@ use quorate_core::apps::zone::standby::{Files, Standby};
 use quorate_core::apps::zone::{Followed, Gate, Zone};
 use tokio::task::spawn_blocking;
 use tokio::time::{Duration, Instant};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::Desk;
 use super::file::CopiedFile;
+use super::speech::Ownership;
+use crate::apply_ownership;
 use crate::databases::{path_of, until_closed};
 
 /// How often the report is published while only its positions and its time change.
@@ -28,6 +30,8 @@ pub(super) struct Copies {
     pub(super) gate: Option<Gate>,
     /// The path of each database in the definition by which the files were opened.
     paths: BTreeMap<Name, String>,
+    /// What was last applied to the files.
+    ownership: Ownership,
     published: Option<(Followed, Instant)>,
 }
 
@@ -42,7 +46,14 @@ impl Copies {
         let saved = fs::read(desk.folder(name).join(SAVED)).ok();
         let saved = saved.and_then(|text| serde_json::from_slice(&text).ok());
         let standby = Standby::open(saved, zone, &states(&files), desk.vigils.now());
-        Ok(Copies { files, standby, gate: None, paths: paths(app), published: None })
+        Ok(Copies {
+            files,
+            standby,
+            gate: None,
+            paths: paths(app),
+            ownership: Ownership::new(),
+            published: None,
+        })
     }
 
     /// Whether exactly the files that `app` defines are open.
@@ -52,6 +63,26 @@ impl Copies {
 
     pub(super) fn states(&self) -> Files {
         states(&self.files)
+    }
+
+    /// Gives the files the owner and mode that they have on the primary, so that a program which runs as another user can open them
+    /// after a promotion. Of the directories, only those below the node's own folder for the application's files are changed.
+    pub(super) fn apply_ownership(&mut self, desk: &Desk, name: &Name, ownership: Ownership) {
+        let own = path_of(&desk.house.folder, name, "");
+        for (database, owners) in ownership {
+            let Some(file) = self.files.get(&database) else { continue };
+            if self.ownership.get(&database) == Some(&owners) {
+                continue;
+            }
+            let (_, file) = file.place();
+            let paths = file.ancestors().take_while(|path| *path == file || path.starts_with(&own));
+            for (path, owner) in paths.zip(&owners) {
+                if let Err(error) = apply_ownership(path, owner) {
+                    warn!(path = %path.display(), %error, "cannot set the owner that it has in the other zone");
+                }
+            }
+            self.ownership.insert(database, owners);
+        }
     }
 
     /// Saves the report and puts it into the registry, if it has changed enough.

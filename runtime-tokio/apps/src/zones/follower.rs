@@ -196,7 +196,7 @@ async fn look(
         _ => Vec::new(),
     };
     let last = copies.gate.take();
-    let Source { gate, statement, asked, zone } = tokio::select! {
+    let Source { gate, statement, ownership, asked, zone } = tokio::select! {
         source = find_source(desk, name, zone, gates, last, &mut copies.standby) => source?,
         // Each node of an owner that is lost takes seconds not to answer.
         () = until_anothers(known, zone.claim) => return Ok(()),
@@ -227,6 +227,7 @@ async fn look(
         }
     }
     copies.gate = Some(gate);
+    copies.apply_ownership(desk, name, ownership);
     let files = copies.states();
     if copies.standby.copied(&statement, &files) {
         desk.vigils.with(name, |vigil, _| vigil.copied(zone.claim, asked));

@@ -41,6 +41,7 @@ use crate::databases::{Database, House};
 use crate::presence::Notes;
 use crate::registry::Registry;
 pub use owner::STOPPED_THERE;
+pub(crate) use owner::probe_owner;
 use parting::Parting;
 pub use speech::{Met, Pass, VOID_TICKET};
 pub(crate) use witness::Vigils;

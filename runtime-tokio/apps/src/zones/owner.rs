@@ -15,8 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::Desk;
-use super::speech::{Answer, Question, Rests, What, ask, exchange};
-use crate::handle::Apps;
+use super::speech::{Answer, Ownership, Question, Rests, Trailer, What, ask, exchange};
 
 /// What a copy reports while an operator has stopped the application in the owning zone.
 pub const STOPPED_THERE: &str = "somebody has stopped it there";
@@ -28,7 +27,7 @@ const MISSED_HEARTBEATS: u32 = 3;
 /// One node's answer.
 enum Reply {
     /// It offers its databases.
-    Offer(Box<Statement>),
+    Offer(Box<Statement>, Ownership),
     /// It offers none. `basis` is `None` if it has no majority.
     Empty { said: Box<Said>, basis: Option<Basis>, is_stopped: bool },
 }
@@ -84,10 +83,23 @@ impl Poll {
         };
         Ok(match (stands, basis) {
             (Some(positions), Some(basis)) => {
-                let (node, in_sync) = (gate.node, trailer.unwrap_or_default().in_sync);
-                let statement =
-                    Statement { node, said: *said, positions, given, in_sync, basis, asked_ms };
-                Reply::Offer(Box::new(statement))
+                let Trailer { in_sync, is_handing_over, ownership, .. } =
+                    trailer.unwrap_or_default();
+                let (node, is_handing_over) = (gate.node, is_handing_over || given.is_some());
+                let statement = Statement {
+                    node,
+                    said: *said,
+                    positions,
+                    given,
+                    in_sync,
+                    is_handing_over,
+                    basis,
+                    asked_ms,
+                };
+                Reply::Offer(
+                    Box::new(statement),
+                    serde_json::from_slice(&ownership).unwrap_or_default(),
+                )
             }
             _ => Reply::Empty { said, basis, is_stopped: rests == Some(Rests::Stopped) },
         })
@@ -111,6 +123,7 @@ fn gates_of_owner(zone: &Zone) -> Vec<Gate> {
 pub(super) struct Source {
     pub(super) gate: Gate,
     pub(super) statement: Statement,
+    pub(super) ownership: Ownership,
     /// No later than the question was sent.
     pub(super) asked: Time,
     /// This zone's entry after it has heard the statement.
@@ -136,10 +149,10 @@ pub(super) async fn find_source(
         let (asked, mut replies) = (desk.vigils.now(), poll.ask_all(gates));
         while let Some(Ok((gate, reply))) = replies.join_next().await {
             let (rank, why) = match reply {
-                Ok(Reply::Offer(statement)) => {
+                Ok(Reply::Offer(statement, ownership)) => {
                     let zone = desk.hear(name, zone, &statement.said).await?;
                     if standby.accepts(&zone, &statement) {
-                        return Ok(Source { gate, statement: *statement, asked, zone });
+                        return Ok(Source { gate, statement: *statement, ownership, asked, zone });
                     }
                     (0, format!("{} cannot confirm its replica", gate.address))
                 }
@@ -190,24 +203,22 @@ pub(super) async fn until_unreachable(streams: &Streams, name: &Name, zone: &Zon
     }
 }
 
-impl Apps {
-    /// Asks all nodes of the zone that owns an application whether it can hand the application over now.
-    pub async fn probe_owner(&self, name: &Name, zone: &Zone) -> Owner {
-        let poll = Poll::new(&self.streams, name, zone, Vec::new(), Positions::new());
-        let (mut replies, mut best) = (poll.ask_all(gates_of_owner(zone)), Owner::Silent);
-        while let Some(Ok((_, reply))) = replies.join_next().await {
-            let (basis, can_hand_over) = match reply {
-                Ok(Reply::Offer(statement)) => (Some(statement.basis), true),
-                Ok(Reply::Empty { basis, is_stopped, .. }) => (basis, is_stopped),
-                Err(_) => continue,
-            };
-            match basis {
-                Some(Basis::Majority) if can_hand_over => return Owner::Ready,
-                Some(Basis::Legacy) if can_hand_over => return Owner::Legacy,
-                Some(Basis::Majority | Basis::Legacy) => best = Owner::NoReplica,
-                _ => {}
-            }
+/// Asks all nodes of the zone that owns an application whether it can hand the application over now.
+pub(crate) async fn probe_owner(streams: &Streams, name: &Name, zone: &Zone) -> Owner {
+    let poll = Poll::new(streams, name, zone, Vec::new(), Positions::new());
+    let (mut replies, mut best) = (poll.ask_all(gates_of_owner(zone)), Owner::Silent);
+    while let Some(Ok((_, reply))) = replies.join_next().await {
+        let (basis, can_hand_over) = match reply {
+            Ok(Reply::Offer(statement, _)) => (Some(statement.basis), true),
+            Ok(Reply::Empty { basis, is_stopped, .. }) => (basis, is_stopped),
+            Err(_) => continue,
+        };
+        match basis {
+            Some(Basis::Majority) if can_hand_over => return Owner::Ready,
+            Some(Basis::Legacy) if can_hand_over => return Owner::Legacy,
+            Some(Basis::Majority | Basis::Legacy) => best = Owner::NoReplica,
+            _ => {}
         }
-        best
     }
+    best
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use quorate_core::apps::record::{App, Key, Synced, View};
+use quorate_core::apps::record::{App, Key, Synced, View, encode};
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::apps::zone::proof::{Attestation, InSyncSet, MajorityRead, Positions};
 use quorate_core::apps::zone::{Said, Zone};
@@ -18,7 +18,8 @@ use tracing::debug;
 
 use super::Desk;
 use super::speech::{
-    Answer, MAX_WORD_BYTES, Met, PATIENCE, Question, ROOM, Rests, Trailer, VOID_TICKET, What,
+    Answer, MAX_WORD_BYTES, Met, Ownership, PATIENCE, Question, ROOM, Rests, Trailer, VOID_TICKET,
+    What,
 };
 use crate::databases::Database;
 use crate::spoken::{hear, say};
@@ -204,11 +205,18 @@ impl Poll<'_> {
             is_at_work: view.reports(name).any(|(_, report)| report.is_at_work()),
         };
         let local = self.positions(app).await;
-        let Attestation { positions: stands, given, in_sync } =
+        let Attestation { positions: stands, given, in_sync, is_handing_over } =
             read.attest(Id(desk.house.node.id()), self.said.zone, unlocked, local);
         let rests = (stands.is_none() && app.rests() && read.zone.owns()).then_some(Rests::Stopped);
         let said = Box::new(read.zone.says(Vec::new()));
-        Ok((Answer::Said { said, stands, given, rests }, Trailer { is_confirmed: true, in_sync }))
+        let reported = |database: &Name| {
+            let mut owners = view.copies(name, database).map(|(_, report)| &report.ownership);
+            Some((database.clone(), owners.find(|owners| !owners.is_empty())?.clone()))
+        };
+        let ownership: Ownership = app.definition.database.keys().filter_map(reported).collect();
+        let trailer =
+            Trailer { is_confirmed: true, in_sync, is_handing_over, ownership: encode(&ownership) };
+        Ok((Answer::Said { said, stands, given, rests }, trailer))
     }
 
     /// The positions of this node's replicas, if it believes all of them to be in sync.

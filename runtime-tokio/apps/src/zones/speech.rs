@@ -1,11 +1,12 @@
 //! What zones say to each other: a question and its answer, on a stream to a room of the other node. Whoever asks shows the secret
 //! that zones share; which node it is makes no difference, since they are in no mesh together.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::record::FileOwner;
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::apps::zone::proof::Positions;
 use quorate_core::apps::zone::witness::Ask;
@@ -73,6 +74,9 @@ pub(super) enum Answer {
     Unknown,
 }
 
+/// For each database, the owner and mode of its file on the primary, then those of the directories above it.
+pub(super) type Ownership = BTreeMap<Name, Vec<FileOwner>>;
+
 /// Follows an [`Answer::Said`] in the same frame. Earlier versions ignore it, and send none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Trailer {
@@ -80,6 +84,10 @@ pub(super) struct Trailer {
     pub(super) is_confirmed: bool,
     /// See [`quorate_core::apps::zone::proof::Attestation::in_sync`].
     pub(super) in_sync: BTreeSet<Id>,
+    /// See [`quorate_core::apps::zone::proof::Attestation::is_handing_over`].
+    pub(super) is_handing_over: bool,
+    /// [`Ownership`] as JSON.
+    pub(super) ownership: Vec<u8>,
 }
 
 /// Why a program does not run where it is at home.
@@ -213,7 +221,7 @@ mod tests {
     fn earlier_versions_ignore_the_trailer_and_are_recognised_by_its_absence() {
         let said = Box::new(Zone::new(ZoneId([1; 16]), String::new()).says(Vec::new()));
         let answer = Answer::Said { said, stands: None, given: None, rests: None };
-        let trailer = Trailer { is_confirmed: true, in_sync: BTreeSet::new() };
+        let trailer = Trailer { is_confirmed: true, ..Trailer::default() };
         let new = postcard::to_allocvec(&(&answer, &trailer)).unwrap();
         assert!(matches!(postcard::from_bytes(&new), Ok(Answer::Said { .. })));
         assert_eq!(decode(&new).unwrap().1, Some(trailer));

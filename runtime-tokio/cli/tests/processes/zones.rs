@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -212,12 +213,17 @@ async fn what_is_stopped_in_order_is_not_lost_to_the_other_place() {
     fs::create_dir_all(&files).unwrap();
     python(TABLE, &files.join("main.db"));
     python(WAL, &files.join("main.db"));
+    fs::set_permissions(files.join("main.db"), fs::Permissions::from_mode(0o640)).unwrap();
     places[0].run(&["app", "apply", &definition(home.path(), 1)]).ok();
     until(&notes, &places, "it commits", |notes| notes.told.len() > 20).await;
     let ticket = places[0].run(&["zone", "invite", "shop"]).ok();
     places[1].run(&["zone", "follow", ticket.trim()]).ok();
     let is_whole = |zone: &Json| zone["copies"][0]["whole"] == true;
     until_zone(&places[1], &places, "it is copied", is_whole).await;
+
+    let copy = places[1].data.join("apps/shop/files/main.db");
+    let has_mode = |_: &Json| fs::metadata(&copy).unwrap().permissions().mode() & 0o777 == 0o640;
+    until_zone(&places[1], &places, "the copy has the mode of the original", has_mode).await;
 
     // Somebody has stopped the program: its zone is there, and gives it.
     places[0].run(&["app", "stop", "shop"]).ok();

@@ -96,6 +96,8 @@ struct World<'a> {
     nodes: Vec<Node>,
     /// The zones reach each other.
     is_linked: bool,
+    /// Earlier versions give no proof, so nothing is promised of the lag in a history in which they take part.
+    is_lag_proven: bool,
     /// Every acknowledged commit, and when.
     acked: Vec<(u32, u64)>,
     mark: &'a dyn Fn(&'static str),
@@ -146,7 +148,7 @@ impl<'a> World<'a> {
             poll: None,
         };
         let nodes = (0..2 * NODES).map(node).collect();
-        World { now_ms: 1, registries, nodes, is_linked: true, acked: Vec::new(), mark }
+        World { now_ms: 1, registries, nodes, is_linked: true, is_lag_proven: !has_legacy, acked: Vec::new(), mark }
     }
 
     fn now(&self) -> Time {
@@ -174,8 +176,8 @@ impl<'a> World<'a> {
     }
 
     fn position(&self, node: usize) -> (u64, u64) {
-        let Node { commits, seen, .. } = &self.nodes[node];
-        (1 + commits.len().saturating_sub(seen.base) as u64, sum(commits))
+        let (commits, base) = (&self.nodes[node].commits, self.registries[node / NODES].base);
+        (1 + commits.len().saturating_sub(base) as u64, sum(commits))
     }
 
     /// The node's positions, if it believes itself to be in sync.
@@ -207,10 +209,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Earlier versions give no proof, so nothing is promised of the lag where they take part.
-    fn is_lag_proven(&self) -> bool {
-        self.nodes.iter().all(|node| !node.is_legacy)
-    }
+    
 
     fn stop(&mut self, node: usize) {
         let it = &mut self.nodes[node];
@@ -341,6 +340,7 @@ impl<'a> World<'a> {
     fn serve(&mut self, poll: &Poll, asker: usize) -> Option<Stage> {
         let (to, zone) = (poll.to, poll.to / NODES);
         let answer = |zone: &Zone, positions, (given, in_sync), basis| {
+            let is_handing_over = zone.gives.is_some();
             let (node, said, asked_ms) = (Id(node_id(to)), zone.says(Vec::new()), poll.asked_ms);
             Stage::Answered(Box::new(Statement {
                 node,
@@ -348,6 +348,7 @@ impl<'a> World<'a> {
                 positions,
                 given,
                 in_sync,
+                is_handing_over,
                 basis,
                 asked_ms,
             }))
@@ -435,7 +436,7 @@ impl<'a> World<'a> {
             (self.mark)("handed over");
             self.start_from(node);
         }
-        if !self.is_lag_proven() {
+        if !self.is_lag_proven {
             return Ok(());
         }
         let checked = self.has_commits_before(node, report.at_ms);
@@ -531,7 +532,7 @@ impl<'a> World<'a> {
         match (self.plan(zone), self.best(zone)) {
             (Ok(Plan::Failover), Some((node, copy))) => {
                 (self.mark)("failed over after a restart");
-                self.has_commits_before(node, if self.is_lag_proven() { copy.at_ms } else { 0 })
+                self.has_commits_before(node, if self.is_lag_proven { copy.at_ms } else { 0 })
             }
             (plan, _) => Err(format!("a restarted standby cannot fail over: {plan:?}")),
         }
@@ -542,7 +543,7 @@ impl<'a> World<'a> {
         let zone = self.standby_zone();
         let is_recent = |copy: &Followed| copy.lag_ms(self.now_ms).is_some_and(|lag| lag <= LAG_MS);
         let candidate = self.reports(zone).into_iter().find(|(_, copy)| is_recent(copy));
-        let Some((node, copy)) = candidate.filter(|_| self.is_lag_proven()) else { return Ok(()) };
+        let Some((node, copy)) = candidate.filter(|_| self.is_lag_proven) else { return Ok(()) };
         let mut entry = self.registries[zone].zone.clone();
         entry.stand_with(copy);
         nodes_of(zone).for_each(|node| self.mend(node));
