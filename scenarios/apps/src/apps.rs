@@ -51,7 +51,7 @@ use quorate_core::apps::words::{Id, Mode, Name, Span};
 use quorate_core::machine::{Cx, Time};
 use quorate_sim::{HostCx, Loss, SimTime, System, View, ms};
 
-use acts::{Act, Flaw, Outlet};
+use acts::{Act, BadVersion, Flaw, Outlet};
 use address::{Held, Lent};
 pub(crate) use conduct::Conduct;
 use host::Host;
@@ -64,7 +64,6 @@ use registry::Records as Registry;
 use ring::Rings;
 use services::Services;
 use still::Still;
-use updates::BadVersion;
 
 /// How long a singleton's name is kept.
 const TTL_MS: u64 = 3_000;

@@ -3,10 +3,9 @@
 use quorate_core::apps::agent::Command;
 use quorate_core::apps::record::{App, Card, Key, Moved, View as Records, encode};
 use quorate_core::apps::words::Id;
-use quorate_sim::{HostCx, System as _, ms};
+use quorate_sim::{HostCx, SimTime, System as _, ms};
 use serde::{Deserialize, Serialize};
 
-use super::updates::BadVersion;
 use super::{Apps, tables};
 
 /// What a person does, at any node that reaches the registry; or what goes wrong with it.
@@ -75,6 +74,16 @@ pub(crate) enum Flaw {
     Unreadable,
     /// It becomes ready, and exits within three seconds.
     Crashes,
+}
+
+/// A version that fails on every node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BadVersion {
+    pub(super) flaw: Flaw,
+    /// When it was applied: programs that started earlier are of the good version.
+    pub(super) since: SimTime,
+    /// How many instances were ready then.
+    pub(super) ready: usize,
 }
 
 /// What is wrong with an interface.

@@ -6,7 +6,7 @@
 use quorate_sim::trial::Named;
 use quorate_sim::{Plan, Rng, SimTime, scenarios};
 
-use super::acts::Flaw;
+use super::acts::{BadVersion, Flaw};
 use super::kind::{Kind, SINGLE, pool};
 use super::plans::begun;
 use super::{Act, Apps};
@@ -14,16 +14,6 @@ use super::{Act, Apps};
 pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "apps", Apps;
     app_bad_version "a pool or ring is updated to a version that is missing, exits, hangs, or crashes once it is ready" ["bad version applied", "given up"];
 };
-
-/// A version that fails on every node.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct BadVersion {
-    pub(super) flaw: Flaw,
-    /// When it was applied: programs that started earlier are of the good version.
-    pub(super) since: SimTime,
-    /// How many instances were ready then.
-    pub(super) ready: usize,
-}
 
 impl Apps {
     /// Ready instances of an application that started before `since`.
