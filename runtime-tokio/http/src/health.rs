@@ -42,6 +42,10 @@ pub(super) async fn readyz(State(front): State<Front>, RawQuery(query): RawQuery
         ("quorum", quorum, format!("{reached} of {voters} voters are reached")),
         ("writes", writes, refusals),
     ];
+    // A halted member keeps its links, so the count of voters does not show it.
+    if let Ok(Some(halt)) = front.hosted.node.cluster().halted().await {
+        checks.push(("cluster", false, format!("halted: {halt}")));
+    }
     let parameters: Vec<&str> = query.as_deref().unwrap_or_default().split('&').collect();
     checks.retain(|(name, ..)| {
         !parameters.iter().any(|one| one.strip_prefix("exclude=") == Some(name))

@@ -53,6 +53,7 @@ pub(super) async fn metrics(
     requests(&mut out, &front);
     if let Ok(cluster) = node.cluster().status().await {
         of_cluster(&mut out, &cluster);
+        feature_level(&mut out, &front, cluster.cluster.is_some()).await;
     }
     mirrors(&mut out, &front).await;
     backups(&mut out, &front);
@@ -382,6 +383,30 @@ fn of_cluster(out: &mut Exposition, status: &cluster::Status) {
     out.counter("quorate_cluster_unanswered_total", "Requests that nobody could answer")
         .sample(&[("reason", "unavailable")], counters.unavailable)
         .sample(&[("reason", "unknown")], counters.unknown);
+}
+
+/// How far an upgrade of the cluster has come. A node outside a cluster has no samples.
+async fn feature_level(out: &mut Exposition, front: &Front, is_member: bool) {
+    let cluster = front.hosted.node.cluster();
+    let (Ok(levels), Ok(halted)) = (cluster.levels().await, cluster.halted().await) else { return };
+    for (name, help, value) in [
+        ("quorate_cluster_feature_level", "The cluster's feature level", levels.cluster),
+        (
+            "quorate_cluster_supported_level",
+            "The highest level that this node supports",
+            levels.supported,
+        ),
+        (
+            "quorate_cluster_halted",
+            "Whether the node has halted its part in the cluster",
+            u8::from(halted.is_some()),
+        ),
+    ] {
+        out.gauge(name, help);
+        if is_member {
+            out.sample(&[], value);
+        }
+    }
 }
 
 async fn mirrors(out: &mut Exposition, front: &Front) {

@@ -54,6 +54,7 @@ fn one_write_under_a_wrong_date_is_explained() {
     place.run(&["put", "k", "2"]).refused(4);
     let said = place.run(&["doctor"]);
     assert!(said.code == 1 && said.out.contains("nothing can be written before 20"), "{said:?}");
+    assert!(said.out.contains("!!  writes") && place.status()["writable"] == false, "{said:?}");
     assert!(said.out.contains("quorate export"), "what helps: {said:?}");
 }
 

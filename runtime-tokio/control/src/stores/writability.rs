@@ -156,6 +156,13 @@ impl Store {
     }
 
     async fn explain(&self, error: NodeError) -> Result<Writability, Failure> {
+        if matches!(error, NodeError::Write(WriteError::CatchingUp))
+            && self.hosted.node.was_suspect()
+        {
+            let why = "the log was restored or damaged, and writes resume once every member has confirmed that it is \
+                       complete. If nothing newer exists anywhere, run `quorate doctor --trust-disk`";
+            return Ok(Writability::Refused(Cause::Incomplete, why.to_owned()));
+        }
         let scope = scope(&error);
         let why = write_failure(&self.hosted, error).message;
         let is_secondary = || home_of(&self.hosted.data).is_some();
