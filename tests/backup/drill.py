@@ -158,7 +158,7 @@ def serve_s3(rclone: str, root: Path, cleanup: ExitStack) -> None:
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
     command = [rclone, "serve", "s3", "-q", "--addr", f"127.0.0.1:{port}", "--auth-key", "drill,secret", f"{root}/s3"]
-    server = cleanup.enter_context(subprocess.Popen(command))
+    server = cleanup.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL))
     cleanup.callback(server.terminate)
     os.environ.update(AWS_ACCESS_KEY_ID="drill", AWS_SECRET_ACCESS_KEY="secret", NO_PROXY="127.0.0.1")
     os.environ["AWS_ENDPOINT_URL"] = f"http://127.0.0.1:{port}"

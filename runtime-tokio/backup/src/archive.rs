@@ -16,9 +16,9 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 
-use crate::backend::{BACKUPS, Object};
 use crate::error::Error;
 use crate::folder::{create_directories, sync_directory};
+use crate::layout::{BACKUPS, Object};
 
 const MAGIC: &[u8] = b"quorate backup 1\n";
 
@@ -134,7 +134,7 @@ impl ArchiveWriter {
 pub(crate) struct PartialFile {
     pub(crate) file: File,
     partial: Option<PathBuf>,
-    target: PathBuf,
+    pub(crate) target: PathBuf,
 }
 
 impl PartialFile {

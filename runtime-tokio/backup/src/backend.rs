@@ -10,21 +10,8 @@ use crate::blocking;
 use crate::bucket::Bucket;
 use crate::error::Error;
 use crate::folder::Folder;
+use crate::layout::Object;
 use crate::location::Location;
-
-pub(crate) const CHUNKS: &str = "chunks";
-pub(crate) const BACKUPS: &str = "backups";
-pub(crate) const LOCKS: &str = "locks";
-
-/// An object in a listing.
-#[derive(Clone, Debug)]
-pub(crate) struct Object {
-    /// Its name within the listed directory.
-    pub(crate) name: String,
-    pub(crate) bytes: u64,
-    /// When it was written, by the storage's clock.
-    pub(crate) modified_ms: u64,
-}
 
 /// Object names have the form `DIRECTORY/NAME`.
 #[derive(Clone, Debug)]

@@ -9,8 +9,8 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
 
-use crate::backend::Object;
 use crate::error::Error;
+use crate::layout::Object;
 
 /// A failed request is repeated this often, within this time.
 const RETRIES: (usize, Duration) = (8, Duration::from_secs(120));

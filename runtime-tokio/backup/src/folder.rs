@@ -8,8 +8,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 
-use crate::backend::{BACKUPS, CHUNKS, LOCKS, Object};
 use crate::error::Error;
+use crate::layout::{BACKUPS, CHUNKS, LOCKS, Object};
 
 /// The prefix of files that are not yet renamed into place.
 const TEMPORARY: &str = ".quorate-tmp-";

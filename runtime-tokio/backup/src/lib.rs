@@ -21,6 +21,7 @@ mod bucket;
 mod envelope;
 mod error;
 mod folder;
+mod layout;
 mod location;
 mod lock;
 mod manifest;

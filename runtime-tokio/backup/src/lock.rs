@@ -10,8 +10,9 @@ use std::time::{Duration, SystemTime};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::backend::{Backend, LOCKS};
+use crate::backend::Backend;
 use crate::error::Error;
+use crate::layout::LOCKS;
 use crate::nonce;
 
 pub(crate) const WRITE: &str = "write-";
@@ -78,16 +79,27 @@ impl Lock {
         Ok(())
     }
 
-    /// Removes the lock. One that is only dropped, or cannot be removed, expires.
+    /// Removes the lock. One that cannot be removed expires.
     pub(crate) async fn release(self) {
         self.refresher.abort();
         let _ = self.backend.delete(&format!("{LOCKS}/{}", self.name)).await;
     }
 }
 
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // After a failed backup, so that it does not delay the next cleanup.
+        if let Backend::Folder(folder) = &self.backend {
+            let _ = folder.delete(&format!("{LOCKS}/{}", self.name));
+        }
+    }
+}
+
 async fn write(backend: &Backend, name: &str) -> Result<(), Error> {
-    // New contents each time, since some servers keep the timestamp of an identical object.
-    backend.put(&format!("{LOCKS}/{name}"), nonce().into_bytes()).await
+    // An empty file fits on a full disk. Some S3 servers keep the timestamp of an object whose contents are unchanged.
+    let is_local = matches!(backend, Backend::Folder(_));
+    let contents = if is_local { Vec::new() } else { nonce().into_bytes() };
+    backend.put(&format!("{LOCKS}/{name}"), contents).await
 }
 
 /// Uses the wall clock, which also runs while the machine is suspended.

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::backend::{BACKUPS, Backend, CHUNKS};
+use crate::backend::Backend;
 use crate::envelope::{Codec, Passphrase, Salt};
 use crate::error::Error;
+use crate::layout::{BACKUPS, CHUNKS};
 use crate::location::Location;
 use crate::manifest::{Manifest, Part, is_chunk, sequence};
 use crate::{IN_FLIGHT, blocking};

@@ -6,10 +6,10 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 
 use crate::IN_FLIGHT;
-use crate::backend::{BACKUPS, CHUNKS};
 use crate::error::Error;
+use crate::layout::{BACKUPS, CHUNKS};
 use crate::lock::{COLLECT, Lock};
-use crate::manifest::{Manifest, is_chunk};
+use crate::manifest::{Contents, Manifest, is_chunk};
 use crate::repository::Repository;
 
 /// Retention by age keeps this many in any case, so that one wrong clock reading cannot empty a repository.
@@ -41,7 +41,7 @@ impl Retention {
     ///
     /// Only backups of the same series expire: same mesh, same node, and both scheduled or both manual. A rebuilt, empty
     /// machine therefore cannot push out the backups of the one it replaces. An incomplete backup never pushes out a
-    /// complete one.
+    /// complete one, and neither does a backup without the registry push out one that has it.
     #[must_use]
     pub fn expired<'a>(self, all: &'a [Manifest], latest: &Manifest) -> Vec<&'a Manifest> {
         let new = &latest.origin;
@@ -49,9 +49,11 @@ impl Retention {
             (&old.origin.mesh, &old.origin.node, old.origin.scheduled)
                 == (&new.mesh, &new.node, new.scheduled)
         });
-        let (mut newer, mut newer_complete, mut expired) = (0, 0, Vec::new());
+        let (mut newer, mut expired) = (Vec::<(bool, bool)>::new(), Vec::new());
         for old in series {
-            let rank = if old.is_complete() { newer_complete } else { newer };
+            let (complete, registry) = (old.is_complete(), has_registry(old));
+            let covers = |new: &&(bool, bool)| (new.0 || !complete) && (new.1 || !registry);
+            let rank = newer.iter().filter(covers).count();
             let is_expired = match self {
                 Retention::Count(count) => rank >= count.get(),
                 Retention::Age(age) => {
@@ -62,11 +64,14 @@ impl Retention {
             if is_expired && old.id != latest.id {
                 expired.push(old);
             }
-            newer += 1;
-            newer_complete += usize::from(old.is_complete());
+            newer.push((complete, registry));
         }
         expired
     }
+}
+
+fn has_registry(backup: &Manifest) -> bool {
+    backup.parts.iter().any(|part| matches!(part.contents, Contents::Registry { .. }))
 }
 
 impl Repository {

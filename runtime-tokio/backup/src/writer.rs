@@ -9,9 +9,10 @@ use fastcdc::v2020::FastCDC;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::archive::{ArchiveWriter, PartialFile};
-use crate::backend::{BACKUPS, Backend, CHUNKS};
+use crate::backend::Backend;
 use crate::envelope::{Codec, MAX_OBJECT_BYTES, Passphrase, Salt};
 use crate::error::Error;
+use crate::layout::{BACKUPS, CHUNKS};
 use crate::location::Location;
 use crate::lock::{Lock, WRITE};
 use crate::manifest::{Contents, Manifest, Origin, Part, sequence};
@@ -142,6 +143,31 @@ impl Writer {
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
         self.chunks.salt.is_some()
+    }
+
+    /// Refuses to replace the backup file of another mesh. A rebuilt, empty machine may still run the nightly command
+    /// of the lost one.
+    ///
+    /// # Errors
+    ///
+    /// The file holds an intact backup of another mesh, or one with another passphrase.
+    pub async fn check_replaces(&self, origin: &Origin) -> Result<(), Error> {
+        let Some(PartialFile { target, .. }) = &self.file else { return Ok(()) };
+        let Ok(backend) = Backend::open(&Location::File(target.clone())).await else {
+            return Ok(());
+        };
+        let earlier = Repository { backend, codec: Arc::clone(&self.chunks.repository.codec) };
+        let differs = match earlier.list().await {
+            Ok(listing) if listing.backups.iter().any(|old| old.origin.mesh != origin.mesh) => {
+                "of another mesh"
+            }
+            Err(Error::Passphrase(_)) => "with another passphrase",
+            _ => return Ok(()),
+        };
+        Err(Error::Refused(format!(
+            "{} holds a backup {differs}: move it away, or choose another name",
+            target.display()
+        )))
     }
 
     /// Appends to the current part.

@@ -115,6 +115,7 @@ async fn an_interrupted_or_incomplete_backup_leaves_the_earlier_one() {
         assert_eq!(read_all(&location, None).await.unwrap()[0], b"earlier");
     }
     assert_eq!(files(directory.path()).len(), 3, "the folder, the file and the incomplete file");
+    assert!(files(&directory.path().join("folder/locks")).is_empty());
     let other = directory.path().join("thesis.txt");
     fs::write(&other, "not a backup").unwrap();
     assert!(matches!(
@@ -199,6 +200,15 @@ fn only_complete_backups_of_the_same_series_push_out_complete_ones() {
     let all = all.map(|(id, mesh, complete)| backup(id, mesh, complete));
     assert_eq!(expired(keep(1), &all), ["4", "2"]);
     assert!(expired(keep(2), &all).is_empty());
+    let mut left_cluster = [1, 2, 3].map(|id| backup(id, "mesh", true));
+    let contents = Contents::Registry { revision: 1 };
+    left_cluster[0].parts.push(quorate_backup::Part {
+        contents,
+        keys: 0,
+        bytes: 0,
+        chunks: Vec::new(),
+    });
+    assert_eq!(expired(keep(1), &left_cluster), ["2"]);
     let clock_jumped = [1, 2, 3, 4, 1_000_000].map(|id| backup(id, "mesh", true));
     assert_eq!(expired(Retention::Age(Duration::from_secs(60)), &clock_jumped), ["2", "1"]);
 }

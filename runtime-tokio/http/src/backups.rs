@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::body::{Body, Bytes};
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
@@ -25,6 +25,7 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument, warn};
 
+use super::place::Besides;
 use super::problem::Problem;
 use super::{Front, documents};
 
@@ -121,7 +122,7 @@ pub(super) struct RestoreQuery {
 /// Restores the backup in the body.
 pub(super) async fn restore(
     State(front): State<Front>,
-    Query(query): Query<RestoreQuery>,
+    Besides(query): Besides<RestoreQuery>,
     body: Body,
 ) -> Result<Response, Problem> {
     let RestoreQuery { store, into, app, overwrite, stopped, allow_incomplete } = query;

@@ -70,6 +70,7 @@ async fn everything_comes_back_on_an_empty_node() {
     );
     assert_eq!(new.run(&["export"]).ok(), "");
     fs::write(&file, whole).unwrap();
+    assert!(new.run(&["backup", "create", text(&file)]).refused(4).contains("another mesh"));
     new.run(&["backup", "restore", text(&file)]).ok();
 
     assert_eq!(new.run(&["export"]).ok(), old.run(&["export"]).ok());

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quorate_app_host::apply_ownership;
 use quorate_app_host::registry::Registry;
 use quorate_backup::{Contents, FileOwner, Part};
-use quorate_core::apps::record::{self, App};
+use quorate_core::apps::record::{self, App, View};
 use quorate_core::apps::words::Name;
 use tokio::sync::mpsc;
 
@@ -137,6 +137,7 @@ pub(super) async fn restore(
     if before.as_ref().and_then(|app| app.zone.as_ref()).is_some_and(|zone| !zone.runs()) {
         return Err(refused(format!("`{name}` belongs to another zone: restore it there")));
     }
+    check_paths(&registry.view().await.map_err(failed)?, &saved)?;
     if !are_members(hosted, &saved.definition.place.nodes).await? {
         let current = before.as_ref().map(|app| app.definition.place.nodes.clone());
         saved.definition.place.nodes = current.unwrap_or_default();
@@ -193,6 +194,23 @@ pub(super) async fn restore(
         todo.push(format!("`{name}` is stopped: `quorate app start {name}`"));
     }
     Ok(todo)
+}
+
+/// Refuses if another application uses one of the database files of `saved`, as after a rename.
+fn check_paths(view: &View, saved: &App) -> Result<(), Failure> {
+    let paths = saved.definition.database.values().map(|database| Path::new(&database.path));
+    for path in paths.filter(|path| path.is_absolute()) {
+        for (name, other) in view.apps().filter(|(name, _)| **name != saved.definition.name) {
+            if other.definition.database.values().any(|database| Path::new(&database.path) == path)
+            {
+                let path = path.display();
+                return Err(refused(format!(
+                    "{path} is now the database of `{name}`: remove that application first"
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn zones_advice(name: &Name) -> String {

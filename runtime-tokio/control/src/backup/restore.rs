@@ -27,7 +27,7 @@ pub(super) async fn check(
     match (scope, Marker::read(&hosted.data)?) {
         (RestoreScope::All, Some(marker)) if marker.origin == *origin => Ok(None),
         (_, Some(marker)) => Err(refused(format!(
-            "the restore of the backup of {} is unfinished: repeat that one, or start with an empty data directory",
+            "the restore of the backup of {} is unfinished: repeat that one (`quorate backup list` shows its --id), or start with an empty data directory",
             utc(marker.origin.created_ms)
         ))),
         (RestoreScope::All, None) => check_empty(hosted).await.map(|()| None),

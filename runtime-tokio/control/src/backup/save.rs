@@ -39,11 +39,6 @@ impl Saver {
         (&self.progress.0, self.progress.1, self.progress.2)
     }
 
-    /// Whether nothing is missing so far.
-    pub fn is_complete(&self) -> bool {
-        self.missing.is_empty()
-    }
-
     /// Takes the next reply to [`BackupAsk::Export`](crate::protocol::backup::BackupAsk::Export).
     pub async fn take(&mut self, reply: Reply) -> Result<(), Failure> {
         match reply {
@@ -51,7 +46,10 @@ impl Saver {
                 self.progress.1 += piece.len() as u64;
                 self.writer.write(&piece).await.map_err(failure)?;
             }
-            Reply::Backup(BackupAnswer::Exporting(origin)) => self.origin = Some(origin),
+            Reply::Backup(BackupAnswer::Exporting(origin)) => {
+                self.writer.check_replaces(&origin).await.map_err(failure)?;
+                self.origin = Some(origin);
+            }
             Reply::Backup(BackupAnswer::PartStart { label, bytes }) => {
                 self.progress = (label, 0, bytes);
                 self.writer.discard_part().await.map_err(failure)?;

@@ -1,0 +1,15 @@
+//! The directories of a repository, and the entries of a listing.
+
+pub(crate) const CHUNKS: &str = "chunks";
+pub(crate) const BACKUPS: &str = "backups";
+pub(crate) const LOCKS: &str = "locks";
+
+/// An object in a listing.
+#[derive(Clone, Debug)]
+pub(crate) struct Object {
+    /// Its name within the listed directory.
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
+    /// When it was written, by the storage's clock.
+    pub(crate) modified_ms: u64,
+}
