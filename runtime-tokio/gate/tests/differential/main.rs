@@ -24,7 +24,7 @@ const POLL: Duration = Duration::from_millis(10);
 
 fn workload(command: &str, database: &Path) -> Command {
     let mut python = Command::new("python3");
-    python.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/differential/workload.py"));
+    python.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/differential/sql_client.py"));
     python.arg(command).arg(database).stdin(Stdio::piped()).stdout(Stdio::piped());
     python
 }

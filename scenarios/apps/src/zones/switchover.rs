@@ -148,7 +148,15 @@ impl<'a> World<'a> {
             poll: None,
         };
         let nodes = (0..2 * NODES).map(node).collect();
-        World { now_ms: 1, registries, nodes, is_linked: true, is_lag_proven: !has_legacy, acked: Vec::new(), mark }
+        World {
+            now_ms: 1,
+            registries,
+            nodes,
+            is_linked: true,
+            is_lag_proven: !has_legacy,
+            acked: Vec::new(),
+            mark,
+        }
     }
 
     fn now(&self) -> Time {
@@ -208,8 +216,6 @@ impl<'a> World<'a> {
             None => Ok(()),
         }
     }
-
-    
 
     fn stop(&mut self, node: usize) {
         let it = &mut self.nodes[node];

@@ -1,9 +1,9 @@
 """A random SQL workload that knows nothing of replication.
 
-    workload.py create DATABASE SEED            makes the database
-    workload.py work DATABASE SEED NAME STEPS   writes to it, beside other workers
-    workload.py finish DATABASE                 commits once more, and prints the digest of all rows
-    workload.py digest DATABASE                 prints the digest of all rows
+    sql_client.py create DATABASE SEED            makes the database
+    sql_client.py work DATABASE SEED NAME STEPS   writes to it, beside other workers
+    sql_client.py finish DATABASE                 commits once more, and prints the digest of all rows
+    sql_client.py digest DATABASE                 prints the digest of all rows
 
 A worker counts its commits in the table `ledger`. Now and then it prints `snapshot`, reads the path of a copy of the
 replica, and checks that the copy is sound and has every commit that was acknowledged to it.
