@@ -386,6 +386,7 @@ impl<'a> Field<'a> {
     }
 
     /// How good a node is for an application, if it may run there at all; `here` says that it is there already.
+    #[allow(clippy::too_many_lines, reason = "its steps share their state, and read best in order")]
     fn judge(
         &self,
         rules: &Rules<'_>,

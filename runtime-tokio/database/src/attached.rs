@@ -195,9 +195,9 @@ impl Attached {
         self.is_parked = true;
         let is_unchanged = index::look(file)? == Some(look);
         if is_unchanged {
-            self.free_slot()?
+            self.free_slot()?;
         } else {
-            self.hold()?
+            self.hold()?;
         }
         Ok(is_unchanged)
     }

@@ -89,6 +89,10 @@ fn node<'a>(name: &str, nodes: &'a Nodes) -> Stands<'a> {
 }
 
 /// A name below `service`.
+#[allow(
+    clippy::match_same_arms,
+    reason = "the order of the arms decides between overlapping forms"
+)]
 fn service<'a>(labels: &[&str], catalog: &'a Catalog) -> Stands<'a> {
     match labels {
         ["_tcp" | "_udp"] => Stands::Empty,

@@ -164,13 +164,13 @@ impl System for Upgrade {
                     cx.fail("an upgrade is acknowledged that nobody has proposed");
                 }
                 (Some(Request::Upgrade { .. }), Err(Error::WrongSeat(_))) => {
-                    cx.mark("outdated member")
+                    cx.mark("outdated member");
                 }
                 (Some(Request::Upgrade { .. }), Err(Error::Unreachable(_))) => {
                     cx.mark("unreachable member");
                 }
                 (Some(Request::Add { .. }), Err(Error::WrongSeat(_))) => {
-                    cx.mark("old node refused")
+                    cx.mark("old node refused");
                 }
                 _ => {}
             },

@@ -32,6 +32,7 @@ const SETTLE: Duration = Duration::from_secs(1);
 /// A larger change is not sent as a message: copies compare pages.
 const MAX_BODY: usize = 2 << 20;
 
+#[allow(clippy::large_enum_variant, reason = "there is one for each database")]
 enum Has {
     Nothing,
     Copy(Replica),

@@ -131,11 +131,13 @@ pub(super) fn inspect(folder: &Path, path: &Path) -> io::Result<()> {
     // A file that was moved to another disk is a new one; its checksum then shows that nothing has changed.
     let is_written = |now: &Fingerprint| *now != closed.file || length("-wal") > Some(0);
     match now.filter(is_written) {
-        Some(now) if was_opened && now.may_descend_from(&closed.file) => {
-            if closed.stopped || closed.primary {
-                note(folder, Change::Edited { base: Some(closed.checksum) })?;
-                Mark::remove(folder)?;
-            }
+        Some(now)
+            if was_opened
+                && now.may_descend_from(&closed.file)
+                && (closed.stopped || closed.primary) =>
+        {
+            note(folder, Change::Edited { base: Some(closed.checksum) })?;
+            Mark::remove(folder)?;
         }
         Some(_) if closed.stopped => note(folder, Change::Replaced)?,
         _ => {}

@@ -155,6 +155,7 @@ impl Server {
     }
 
     /// Keeps the replica open until it fails, or has been closed on request. `failed` is the previous failure.
+    #[allow(clippy::too_many_lines, reason = "its steps share their state, and read best in order")]
     async fn serve(&self, lock: &Arc<File>, failed: &str) -> Result<(), String> {
         let Server { house, which, .. } = self;
         if which.path.is_symlink() {

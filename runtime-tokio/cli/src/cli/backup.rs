@@ -361,7 +361,7 @@ async fn restore(
     while let Some(reply) = session.next().await? {
         match reply {
             Reply::Backup(BackupAnswer::Progress { label, done, total }) => {
-                progress.show(&label, done, Some(total))
+                progress.show(&label, done, Some(total));
             }
             Reply::Backup(BackupAnswer::Restored { todo }) => left = todo,
             _ => {}

@@ -175,6 +175,7 @@ impl Show for UpdateDoc {
 }
 
 impl Show for StatusDoc {
+    #[allow(clippy::too_many_lines, reason = "its steps share their state, and read best in order")]
     fn show(&self, output: &mut Output) -> io::Result<()> {
         let mut rows: Vec<(&str, String)> = Vec::new();
         let mut row = |name, text: String| rows.push((name, text));

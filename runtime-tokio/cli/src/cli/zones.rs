@@ -238,7 +238,7 @@ impl Show for FollowedDoc {
         }
         match (left_ms, silent_ms) {
             (Some(left), _) => {
-                text += &format!("; the owner was stopped in order at {}", utc(*left))
+                text += &format!("; the owner was stopped in order at {}", utc(*left));
             }
             (None, Some(since)) => text += &format!("; the owner is silent since {}", utc(*since)),
             (None, None) => {}

@@ -90,9 +90,9 @@ async fn a_rolling_upgrade_can_be_rolled_back_until_the_level_is_raised() {
     assert_eq!(refusal["outdated"].as_array().map(Vec::len), Some(2), "{refusal}");
 
     for (round, old) in [false, true, false].into_iter().enumerate() {
-        for n in 0..3 {
-            restart(&mut places[n], old);
-            write(&places[n], &format!("{round}/{n}")).await;
+        for (n, place) in places.iter_mut().enumerate().take(3) {
+            restart(place, old);
+            write(place, &format!("{round}/{n}")).await;
         }
     }
     upgrade(&places[1]).await;

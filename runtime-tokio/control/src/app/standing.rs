@@ -149,6 +149,7 @@ type Said = (&'static str, Option<String>, Option<String>);
 
 impl Told<'_> {
     /// Why there are fewer than there are to be. The first reason that there is outweighs the others.
+    #[allow(clippy::too_many_lines, reason = "its steps share their state, and read best in order")]
     fn lacking(&self, partly: Option<&'static str>) -> Said {
         let name = self.name;
         let first = |state| self.reports.iter().find(|(_, report)| report.state == state);

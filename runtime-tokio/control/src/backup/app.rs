@@ -119,6 +119,7 @@ pub(super) async fn exists(hosted: &Hosted, name: &Name) -> Result<bool, Failure
 }
 
 /// Restores one application's definition and databases into the running cluster. Returns what is left to do.
+#[allow(clippy::too_many_lines, reason = "its steps share their state, and read best in order")]
 pub(super) async fn restore(
     hosted: &Hosted,
     source: &Source<'_>,

@@ -193,7 +193,7 @@ async fn store(name: &str, mut captured: Capture, replies: &Replies) -> Result<(
                 reply(replies, BackupAnswer::PartEnd { contents, keys: 0 }).await?;
             }
             Err(why) => {
-                missing(replies, format!("the value of `{key}` in store `{name}`: {why}")).await?
+                missing(replies, format!("the value of `{key}` in store `{name}`: {why}")).await?;
             }
         }
     }

@@ -70,7 +70,7 @@ pub(super) async fn run_now(hosted: &Hosted) -> Result<CreatedDoc, Failure> {
     };
     match (&error, &created) {
         (None, Ok(created)) => {
-            info!(id = created.backup.id, location = created.location, "backup created")
+            info!(id = created.backup.id, location = created.location, "backup created");
         }
         _ => warn!(error = error.as_deref(), "a scheduled backup needs attention"),
     }

@@ -90,7 +90,7 @@ impl Parameters {
         for (name, value) in query {
             match &name[..] {
                 "passing" => {
-                    read.passing = !matches!(&value.to_lowercase()[..], "false" | "f" | "0")
+                    read.passing = !matches!(&value.to_lowercase()[..], "false" | "f" | "0");
                 }
                 "consistent" => read.consistent = true,
                 _ if value.is_empty() => {}

@@ -239,7 +239,7 @@ impl Desk {
                         mark("rests for an hour");
                     }
                     Some(it) if it.why.contains("health checks in a row") => {
-                        mark("does not answer")
+                        mark("does not answer");
                     }
                     _ => {}
                 }

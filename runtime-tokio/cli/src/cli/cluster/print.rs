@@ -227,7 +227,7 @@ fn seated(status: &ClusterDoc, member: &SeatedDoc) -> String {
             notes.push(format!("supports only level {level}: upgrade it"));
         }
         Some(level) if level < status.supported_level => {
-            notes.push(format!("supports level {level}"))
+            notes.push(format!("supports level {level}"));
         }
         _ => {}
     }

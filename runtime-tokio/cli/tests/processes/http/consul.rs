@@ -53,6 +53,7 @@ fn a_watch_on_all_checks_sees_an_instance_move() {
 }
 
 #[tokio::test]
+#[allow(clippy::disallowed_methods, reason = "it polls a real process from a scoped thread")]
 async fn a_node_without_a_majority_admits_it() {
     let (place, mut other) = (cluster(), Place::up());
     place.admit(&other);
