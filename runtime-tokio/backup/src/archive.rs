@@ -19,6 +19,7 @@ use bytes::Bytes;
 use crate::error::Error;
 use crate::folder::{create_directories, sync_directory};
 use crate::layout::{BACKUPS, Object};
+use crate::manifest::sequence;
 
 const MAGIC: &[u8] = b"quorate backup 1\n";
 
@@ -88,7 +89,9 @@ fn scan(file: &File) -> io::Result<BTreeMap<String, (u64, u32)>> {
             (String::from_utf8_lossy(name).into_owned(), u32::from_le_bytes(*length));
         let start = offset + 1 + header.len() as u64;
         offset = start + u64::from(length);
-        let is_manifest = name.split_once('/').is_some_and(|(directory, _)| directory == BACKUPS);
+        let is_manifest = name
+            .split_once('/')
+            .is_some_and(|(directory, id)| directory == BACKUPS && sequence(id).is_some());
         if name.is_empty() || offset > end || is_manifest != (offset == end) {
             return Err(ErrorKind::UnexpectedEof.into());
         }
