@@ -18,11 +18,11 @@ use quorate_core::mirror::books::{Terms, Trust};
 use quorate_core::mirror::{Command, Using};
 use quorate_core::node::{Body, Record, StoreRecord};
 use quorate_core::store::Founding;
-use quorate_runtime_tokio::frame::Codec;
+use quorate_runtime_tokio::disk::storage::Storage;
 use quorate_runtime_tokio::mirror::{Host, Mirror, RunningMirror, keeper};
+use quorate_runtime_tokio::net::frame::Codec;
 use quorate_runtime_tokio::node::data_dir::DataDir;
 use quorate_runtime_tokio::node::{Node, NodeCodec, Options, RunningNode};
-use quorate_runtime_tokio::storage::Storage;
 
 /// Number of owners that the mirror admits, one at a time.
 const NEWCOMERS: usize = 20;

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_runtime_tokio::storage::Storage;
+use quorate_runtime_tokio::disk::storage::Storage;
 use redb::backends::FileBackend;
 use redb::{Database, TableDefinition};
 

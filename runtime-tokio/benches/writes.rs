@@ -7,9 +7,9 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use quorate_runtime_tokio::disk::storage::Storage;
 use quorate_runtime_tokio::node::data_dir::DataDir;
 use quorate_runtime_tokio::node::{Node, Options};
-use quorate_runtime_tokio::storage::Storage;
 use redb::backends::FileBackend;
 
 const CLIENTS: [usize; 3] = [1, 16, 256];

@@ -116,6 +116,6 @@ async fn join(host: &Node, data: &Path) -> Outcome<Joined> {
 
 /// Returns the disk space allocated to the record log, in bytes.
 fn bytes(data: &Path) -> Outcome<u64> {
-    let log = std::fs::metadata(data.join(quorate_runtime_tokio::storage::FILE_NAME))?;
+    let log = std::fs::metadata(data.join(quorate_runtime_tokio::disk::storage::FILE_NAME))?;
     Ok(log.blocks() * 512)
 }

@@ -19,4 +19,4 @@ python3 tests/lint/circles.py
 [ -x "$tools/node_modules/.bin/tsc" ] || npm install --silent --prefix "$tools" typescript@5.9
 "$tools/node_modules/.bin/tsc" --noEmit --allowJs --checkJs --strict --target es2022 --module nodenext \
     --lib es2022,dom,dom.iterable,dom.asynciterable --moduleDetection force \
-    runtime-tokio/cli/clients/javascript/quorate.js runtime-tokio/http/src/page/page.js
+    runtime-tokio/clients/javascript/quorate.js runtime-tokio/http/src/page/page.js

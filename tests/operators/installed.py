@@ -88,7 +88,7 @@ exec env -i container=quorate PATH=/usr/sbin:/usr/bin:/sbin:/bin \
 
 def packages(binary: Path, out: Path) -> tuple[Path, Path]:
     """The package of this binary, and one that differs in its version."""
-    make = ROOT / "runtime-tokio/cli/package/make.py"
+    make = ROOT / "runtime-tokio/packaging/make.py"
     made, stripped = out / "made", out / "quorate"
     subprocess.run(["strip", "-o", stripped, binary], check=True)
     subprocess.run([make, "--quick", "--binary", stripped, "--out", made], check=True, stdout=subprocess.DEVNULL)

@@ -19,8 +19,10 @@ use quorate_core::quorum::signal::{self, Signal};
 use quorate_core::registry::{Act, Command, Origin, Proposal, Registry};
 use quorate_core::sigchain::{ForkProof, MAX_PROOF_RUN};
 use quorate_core::ticket::Ticket;
-use quorate_runtime_tokio::frame::{Codec, FrameReader, HEADER_BYTES, Lane, MAX_FRAME_BYTES, seal};
 use quorate_runtime_tokio::mirror::host::MirrorCodec;
+use quorate_runtime_tokio::net::frame::{
+    Codec, FrameReader, HEADER_BYTES, Lane, MAX_FRAME_BYTES, seal,
+};
 use quorate_runtime_tokio::node::NodeCodec;
 
 /// A decoder under test.

@@ -21,7 +21,7 @@ use quorate_core::quorum::signal::{Action, Artifact, Genesis, Proposal, Signal, 
 use quorate_core::registry::{self, Fence, Query};
 use quorate_core::store::{Change, Founding};
 use quorate_core::ticket::Ticket;
-use quorate_runtime_tokio::frame::{Codec, seal};
+use quorate_runtime_tokio::net::frame::{Codec, seal};
 use quorate_runtime_tokio::node::NodeCodec;
 
 use crate::control;

@@ -13,7 +13,7 @@ mod mesh;
 use std::time::Duration;
 
 use mesh::{Mesh, converge, digests, fill, has, until};
-use quorate_runtime_tokio::link::CloseReason;
+use quorate_runtime_tokio::net::link::CloseReason;
 use quorate_runtime_tokio::node::Node;
 
 /// Longer than all connection timeouts.

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use quorate_runtime_tokio::streams::Stream;
+use quorate_runtime_tokio::net::streams::Stream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

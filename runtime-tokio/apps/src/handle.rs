@@ -10,7 +10,7 @@ use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::promotion::Owner;
 use quorate_core::apps::zone::{Gate, Zone};
 use quorate_runtime_tokio::Node;
-use quorate_runtime_tokio::streams::Streams;
+use quorate_runtime_tokio::net::streams::Streams;
 use tokio::sync::watch;
 
 use crate::databases::{Database, NodeContext};

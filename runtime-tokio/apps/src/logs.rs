@@ -10,7 +10,7 @@ use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_runtime_tokio::Node;
-use quorate_runtime_tokio::streams::{Stream, Streams};
+use quorate_runtime_tokio::net::streams::{Stream, Streams};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, spawn_blocking};

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_backup::{Location, Passphrase, Retention};
-use quorate_runtime_tokio::streams::Streams;
+use quorate_runtime_tokio::net::streams::Streams;
 use serde::Serialize;
 use tracing::warn;
 

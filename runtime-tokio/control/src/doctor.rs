@@ -9,7 +9,7 @@ use quorate_core::cluster::SuspensionState;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::membership::State;
 use quorate_core::node::PeerStatus;
-use quorate_runtime_tokio::content::shelf::MIN_FREE_BYTES;
+use quorate_runtime_tokio::node::content::shelf::MIN_FREE_BYTES;
 use quorate_runtime_tokio::node::data_dir::disk;
 use quorate_runtime_tokio::node::status::Status;
 

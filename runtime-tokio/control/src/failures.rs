@@ -1,11 +1,11 @@
 //! Converts node errors into failures, each with an exit code and a one-sentence message.
 
 use quorate_core::store::WriteError;
-use quorate_runtime_tokio::content::ContentError;
+use quorate_runtime_tokio::disk::storage::StorageError;
 use quorate_runtime_tokio::host::HostError;
 use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::node::content::ContentError;
 use quorate_runtime_tokio::node::data_dir::DataDirError;
-use quorate_runtime_tokio::storage::StorageError;
 
 use super::hosted::Hosted;
 use super::protocol::{Code, Failure};

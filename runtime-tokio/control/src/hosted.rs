@@ -8,8 +8,8 @@ use quorate_app_host::logs::Logs;
 use quorate_app_host::services::Services;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::mirror::Mirror;
+use quorate_runtime_tokio::node::stores::Stores;
 use quorate_runtime_tokio::rollout::Rollout;
-use quorate_runtime_tokio::stores::Stores;
 use tokio::sync::mpsc;
 
 use super::backup_state::Backups;

@@ -11,9 +11,9 @@ use quorate_bulk::lacking::{RequiredChanges, lacking};
 use quorate_bulk::page::{self, Row};
 use quorate_core::store::{Change, WriteError};
 use quorate_runtime_tokio::Node;
-use quorate_runtime_tokio::content::shelf::Pin;
-use quorate_runtime_tokio::content::{ContentError, Reference};
 use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::node::content::shelf::Pin;
+use quorate_runtime_tokio::node::content::{ContentError, Reference};
 use quorate_runtime_tokio::node::read::{Item, Value};
 
 use super::failures::{node_failure, write_failure};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_core::bootstrap::{Credential, Joiner, SeedState, Stage};
 use quorate_core::machine::{NodeId, Time};
-use quorate_runtime_tokio::streams::Streams;
+use quorate_runtime_tokio::net::streams::Streams;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 

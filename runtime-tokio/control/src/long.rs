@@ -4,8 +4,8 @@
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use quorate_runtime_tokio::content::Reference;
 use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::node::content::Reference;
 use quorate_runtime_tokio::node::long::Upload;
 use quorate_runtime_tokio::node::read::{Item, Value};
 use tokio::io::{AsyncBufRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};

@@ -12,7 +12,7 @@ use quorate_core::mirror::statement::{Signed, Token};
 use quorate_core::mirror::{Command, Entitled, MAX_MIRRORS, Mirror as Machine, Side, Using};
 use quorate_core::store::Change;
 use quorate_core::ticket::TicketError;
-use quorate_runtime_tokio::handle::Stopped;
+use quorate_runtime_tokio::host::handle::Stopped;
 use quorate_runtime_tokio::mirror::{Mirror, TokenError};
 
 use super::failures::{node_failure, write_failure};

@@ -12,7 +12,7 @@ use quorate_core::node::{Disconnect, PeerStatus};
 use quorate_core::sigchain::Fork;
 use quorate_core::sync::Outcome;
 use quorate_runtime_tokio::Node;
-use quorate_runtime_tokio::handle::{ConnectionMetrics, Metrics, Offence, Unreached};
+use quorate_runtime_tokio::host::handle::{ConnectionMetrics, Metrics, Offence, Unreached};
 use quorate_runtime_tokio::node::prune::Replaced;
 use quorate_runtime_tokio::node::status::{Member, Status};
 

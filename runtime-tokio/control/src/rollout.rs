@@ -10,7 +10,7 @@ use quorate_core::quorum::tally::{Count, TallyResult, Vote};
 use quorate_core::quorum::{
     Certificate, Command, Outcome, PersistentState, Quorum, Refusal, Stage, Succession, kept,
 };
-use quorate_runtime_tokio::handle::Stopped;
+use quorate_runtime_tokio::host::handle::Stopped;
 use quorate_runtime_tokio::rollout::Rollout;
 use quorate_runtime_tokio::rollout::host::RolloutEvent;
 use quorate_runtime_tokio::rollout::keys::npub;

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::disk::storage::{FILE_NAME, StorageError};
 use quorate_runtime_tokio::node::data_dir::{DataDir, DataDirError, distrust_log};
+use quorate_runtime_tokio::node::stores::CLOSED_FILE;
 use quorate_runtime_tokio::node::{Options, RunningNode};
-use quorate_runtime_tokio::storage::{FILE_NAME, StorageError};
-use quorate_runtime_tokio::stores::CLOSED_FILE;
 use tokio::io::BufReader;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;

@@ -10,7 +10,7 @@ use quorate_core::node::{PeerStatus, Proposal};
 use quorate_core::store::Change;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::NodeError;
-use quorate_runtime_tokio::stores::{FIRST, Stores, StoresError};
+use quorate_runtime_tokio::node::stores::{FIRST, Stores, StoresError};
 
 use super::failures::{node_failure, write_failure};
 use super::hosted::{Hosted, Replies, send};

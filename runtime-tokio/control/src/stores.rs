@@ -14,8 +14,8 @@ use quorate_core::node::secondary::is_kept;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::Options;
 use quorate_runtime_tokio::node::data_dir::{DataDir, distrust_log};
-use quorate_runtime_tokio::stores::declared::{self, Declared};
-use quorate_runtime_tokio::stores::{FIRST, Opened, StoreStatus, directory, opened_before};
+use quorate_runtime_tokio::node::stores::declared::{self, Declared};
+use quorate_runtime_tokio::node::stores::{FIRST, Opened, StoreStatus, directory, opened_before};
 
 use super::failures::{data_dir_failure, host_code, node_failure};
 use super::hosted::Hosted;

@@ -10,9 +10,9 @@ use futures_util::StreamExt;
 use futures_util::stream::unfold;
 use quorate_core::entry::MAX_BODY_BYTES;
 use quorate_core::reference::MAX_CONTENT_BYTES;
-use quorate_runtime_tokio::content::ContentError;
-use quorate_runtime_tokio::content::shelf::Pin;
 use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::node::content::ContentError;
+use quorate_runtime_tokio::node::content::shelf::Pin;
 use quorate_runtime_tokio::node::long::Download;
 
 use super::Front;

@@ -76,7 +76,7 @@ use quorate_control::execute::execute;
 use quorate_control::hosted::{Hosted, REPLY_QUEUE};
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::token::Seen;
-use quorate_runtime_tokio::stores::FIRST;
+use quorate_runtime_tokio::node::stores::FIRST;
 
 pub use access::Auth;
 use calls::Calls;

@@ -15,9 +15,9 @@ use quorate_core::cluster;
 use quorate_core::cluster::{Role, Seat};
 use quorate_core::mirror::Mirror as Machine;
 use quorate_core::node::PeerStatus;
-use quorate_runtime_tokio::handle::{Metrics, Offence};
+use quorate_runtime_tokio::disk::storage::FILE_NAME;
+use quorate_runtime_tokio::host::handle::{Metrics, Offence};
 use quorate_runtime_tokio::node::status::Status;
-use quorate_runtime_tokio::storage::FILE_NAME;
 
 use super::Front;
 use super::exposition::{Exposition, Format};

@@ -11,8 +11,8 @@ use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use percent_encoding::percent_decode_str;
 use quorate_runtime_tokio::Node;
-use quorate_runtime_tokio::stores::declared::Declared;
-use quorate_runtime_tokio::stores::{FIRST, Opened, Stores};
+use quorate_runtime_tokio::node::stores::declared::Declared;
+use quorate_runtime_tokio::node::stores::{FIRST, Opened, Stores};
 use tracing::{Span, info_span};
 
 use super::Front;

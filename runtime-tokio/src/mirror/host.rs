@@ -17,8 +17,8 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
-use crate::edge::{Actions, Edge};
-use crate::frame::{Codec, Lane, WireError, decode, encode};
+use crate::host::edge::{Actions, Edge};
+use crate::net::frame::{Codec, Lane, WireError, decode, encode};
 
 /// Name of the endpoint on which a mirror's control plane listens.
 pub(super) const ROOM: &str = "mirror";

@@ -35,15 +35,15 @@ use tracing::{error, info, warn};
 
 use super::host::{DesiredState, DesiredStates, MirrorEdge};
 use super::wall::{MirrorDisk, StoreQuota, has_log, quarantine_log, size_at};
-use crate::files;
-use crate::handle::{Handle, Stopped};
+use crate::disk::files;
+use crate::disk::storage::StorageError;
 use crate::host::HostError;
+use crate::host::handle::{Handle, Stopped};
+use crate::net::rooms::Rooms;
 use crate::net::{Net, TokioNet};
 use crate::node::address::Addresses;
 use crate::node::keep::MirroredStoreSetup;
 use crate::node::{Node, NodeError, RunningNode};
-use crate::rooms::Rooms;
-use crate::storage::StorageError;
 
 /// Name of the directory of mirrored stores inside a mirror's data directory.
 pub const DIR: &str = "mirrored";

@@ -6,7 +6,7 @@
 //!
 //! - [`host`]: persists its records and dispatches its events.
 //! - [`keeper`]: runs the mirrored stores. Each is an ordinary node with its own host and record
-//!   log, and shares the node's listener (see [`rooms`](crate::rooms)).
+//!   log, and shares the node's listener (see [`rooms`](crate::net::rooms)).
 //! - `wall`: enforces each store's disk quota.
 //! - `own`: reports the state of this node's own store to the control plane.
 //!
@@ -43,14 +43,14 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, info_span};
 
-use crate::handle::{Handle, Stopped};
+use crate::disk::storage::{Storage, StorageError};
+use crate::host::handle::{Handle, Stopped};
 use crate::host::{HostError, Running, Settings, Setup, Starting};
+use crate::net::rooms::Rooms;
+use crate::net::tls::{Identity as TlsIdentity, TlsError};
 use crate::net::{Net, TokioNet};
 use crate::node::Node;
 use crate::node::address::Addresses;
-use crate::rooms::Rooms;
-use crate::storage::{Storage, StorageError};
-use crate::tls::{Identity as TlsIdentity, TlsError};
 
 use host::{EdgeReceivers, MirrorCodec, MirrorEdge, ROOM};
 use keeper::{MirrorContext, MirrorReconciler, SurveyError};

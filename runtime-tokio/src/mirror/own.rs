@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::host::{MirrorEdge, ROOM};
-use crate::handle::{Handle, Stopped};
+use crate::host::handle::{Handle, Stopped};
 use crate::node::keep::endpoint_of;
 use crate::node::{Node, NodeError};
 

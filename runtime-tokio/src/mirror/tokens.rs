@@ -10,8 +10,8 @@ use quorate_core::mirror::tokens::{MAX_TOKENS, Tokens};
 use tokio::sync::Mutex;
 
 use super::host::MirrorEdge;
-use crate::files;
-use crate::handle::{Handle, Stopped};
+use crate::disk::files;
+use crate::host::handle::{Handle, Stopped};
 
 const FILE: &str = "tokens";
 

@@ -23,8 +23,8 @@ use redb::backends::FileBackend;
 use tokio::sync::Notify;
 use tracing::warn;
 
-use crate::files;
-use crate::storage::{FILE_NAME, Storage, StorageError, pass_on_locks};
+use crate::disk::files;
+use crate::disk::storage::{FILE_NAME, Storage, StorageError, pass_on_locks};
 
 /// Page cache size per store, in bytes. It is small because a mirror holds many stores.
 const CACHE_BYTES: usize = 1 << 20;

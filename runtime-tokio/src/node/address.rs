@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::NodeEdge;
-use crate::handle::Handle;
+use crate::host::handle::Handle;
 use crate::net::Net;
 
 /// Interval between checks for a change of the machine's address. A check costs a few system calls.

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::{NodeEdge, NodeError, NodeShared};
-use crate::handle::Handle;
+use crate::host::handle::Handle;
 
 /// The indexes may use the machine's memory divided by this number. Other components need memory
 /// too, and parts of an index are duplicated during reads.

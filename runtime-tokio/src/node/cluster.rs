@@ -29,8 +29,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::{Node, NodeEdge};
-use crate::edge::Actions;
-use crate::handle::{Handle, Stopped};
+use crate::host::edge::Actions;
+use crate::host::handle::{Handle, Stopped};
 
 mod backup;
 mod upgrade;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use quorate_core::machine::WallTime;
 use quorate_core::node::{Body, Event, Message, Node, Record, StoreRecord};
 
-use crate::class::Class;
-use crate::frame::{Codec, Lane, WireError, decode, encode};
+use crate::net::class::Class;
+use crate::net::frame::{Codec, Lane, WireError, decode, encode};
 
 /// Number of records at the start of the log that may identify the node's store. A store is created
 /// or joined before anything else is recorded.

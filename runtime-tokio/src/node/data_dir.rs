@@ -58,10 +58,10 @@ use quorate_core::machine::NodeId;
 use tracing::{info, warn};
 
 use super::Node;
-use crate::content::shelf::{self, BlobStore};
-use crate::files;
-use crate::journal::Journal;
-use crate::storage::{FILE_NAME, Storage, StorageError, Succession, discard_half_made};
+use crate::disk::files;
+use crate::disk::journal::Journal;
+use crate::disk::storage::{FILE_NAME, Storage, StorageError, Succession, discard_half_made};
+use crate::node::content::shelf::{self, BlobStore};
 pub use old_journal::OldJournal;
 pub use secondary::home_of;
 

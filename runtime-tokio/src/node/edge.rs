@@ -23,12 +23,12 @@ use super::codec::NodeCodec;
 use super::data_dir::OldJournal;
 use super::progress::Progress;
 use super::requests::{self, FollowUp, Requests};
-use crate::content;
-use crate::content::shelf::{BlobStore, read_for_peer};
-use crate::edge::{Actions, Edge, Recall, SnapshotWriter};
-use crate::frame::{Codec, Lane};
-use crate::interfaces::is_local;
-use crate::storage::Corrupted;
+use crate::disk::storage::Corrupted;
+use crate::host::edge::{Actions, Edge, Recall, SnapshotWriter};
+use crate::net::frame::{Codec, Lane};
+use crate::net::interfaces::is_local;
+use crate::node::content;
+use crate::node::content::shelf::{BlobStore, read_for_peer};
 
 /// Capacity of a watcher's update queue: one window of unacknowledged updates from before the
 /// watcher fell behind, another from after it restarted, and the control updates in between.

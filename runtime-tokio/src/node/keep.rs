@@ -24,12 +24,12 @@ use super::data_dir::OldJournal;
 use super::edge::entry_of;
 use super::reader::SnapshotCache;
 use super::{Node, NodeCodec, NodeEdge, NodeError, NodeShared, RunningNode};
-use crate::handle::Stopped;
+use crate::disk::storage::Storage;
+use crate::host::handle::Stopped;
 use crate::host::{self, Settings, Setup};
 use crate::net::Net;
-use crate::rooms::Rooms;
-use crate::storage::Storage;
-use crate::tls;
+use crate::net::rooms::Rooms;
+use crate::net::tls;
 
 /// The parameters for starting the node of a mirrored store.
 #[derive(Debug)]
@@ -94,8 +94,8 @@ impl Node {
             moments,
             keep_history: None,
             shelf: None,
-            keeping: crate::content::BlobRetention::default(),
-            blob_cache: crate::content::Cache::default(),
+            keeping: crate::node::content::BlobRetention::default(),
+            blob_cache: crate::node::content::Cache::default(),
             capacity,
         });
         let node = Node { handle, about };

@@ -19,8 +19,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::cluster::ClusterError;
 use super::{Node, NodeEdge, NodeError};
-use crate::edge::Actions;
-use crate::relay::Members;
+use crate::host::edge::Actions;
+use crate::net::relay::Members;
 
 /// Time that a requested sync waits for the first link to a peer.
 const REACH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -361,7 +361,8 @@ impl Node {
     ///
     /// Returns [`NodeError::Stopped`] if the node has stopped.
     pub async fn block(&self, peer: NodeId, block: bool) -> Result<(), NodeError> {
-        let act = move |edge: &mut super::NodeEdge, actions: &mut crate::edge::Actions<'_, _>| {
+        let act = move |edge: &mut super::NodeEdge,
+                        actions: &mut crate::host::edge::Actions<'_, _>| {
             edge.block(peer, block, actions);
         };
         Ok(self.handle.with_edge(act).await?)

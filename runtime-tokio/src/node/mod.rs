@@ -27,6 +27,7 @@ pub(crate) mod address;
 mod capacity;
 pub mod cluster;
 mod codec;
+pub mod content;
 pub mod data_dir;
 mod edge;
 pub(crate) mod keep;
@@ -45,6 +46,8 @@ mod session;
 pub mod snapshot;
 mod start;
 pub mod status;
+pub mod store;
+pub mod stores;
 pub mod values;
 pub mod watch;
 
@@ -59,11 +62,11 @@ use quorate_core::store::{Change, TooMuch, WriteError};
 use quorate_core::watch::Pattern;
 use tokio::sync::oneshot;
 
-use crate::content::shelf::BlobStore;
-use crate::content::{BlobRetention, Cache, ContentError, is_blob_sized};
-use crate::handle::{Handle, Stopped};
 use crate::host::HostError;
-use crate::tls::TlsError;
+use crate::host::handle::{Handle, Stopped};
+use crate::net::tls::TlsError;
+use crate::node::content::shelf::BlobStore;
+use crate::node::content::{BlobRetention, Cache, ContentError, is_blob_sized};
 
 use address::Addresses;
 
@@ -327,7 +330,7 @@ impl Node {
     }
 
     /// Writes `changes` atomically as one entry, which is durable when this returns. Values that do
-    /// not fit into the entry are stored as [blobs](crate::content).
+    /// not fit into the entry are stored as [blobs](crate::node::content).
     ///
     /// # Errors
     ///

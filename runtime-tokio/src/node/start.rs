@@ -19,15 +19,15 @@ use super::long::keep::reconcile_blobs;
 use super::progress::Progress;
 use super::reader::SnapshotCache;
 use super::{Node, NodeCodec, NodeEdge, NodeError, NodeShared};
-use crate::content::{BlobRetention, Cache};
-use crate::handle::Handle;
+use crate::host::handle::Handle;
 use crate::host::{self, HostError, Running, Settings, Setup, Starting};
 use crate::net::Liveness;
+use crate::net::reach::Dialler;
+use crate::net::relay;
+use crate::net::rooms::Rooms;
+use crate::net::tls;
 use crate::net::{Listener, Net, TokioNet};
-use crate::reach::Dialler;
-use crate::relay;
-use crate::rooms::Rooms;
-use crate::tls;
+use crate::node::content::{BlobRetention, Cache};
 
 /// The default port on which a node listens.
 pub const DEFAULT_PORT: u16 = 4470;
@@ -402,7 +402,7 @@ async fn begin(
         // An offline node will never have peers, so it must not wait for them.
         handle.command(Command::TrustDisk).await?;
     }
-    let dial = move |_: &mut NodeEdge, actions: &mut crate::edge::Actions<'_, Machine>| {
+    let dial = move |_: &mut NodeEdge, actions: &mut crate::host::edge::Actions<'_, Machine>| {
         peers.into_iter().for_each(|addr| actions.dial(addr, None));
     };
     if !alone {

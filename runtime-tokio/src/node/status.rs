@@ -14,7 +14,7 @@ use super::cluster::cut_off_voters;
 use super::prune::Replaced;
 use super::read::ENDS;
 use super::{Node, NodeError};
-use crate::handle::Metrics;
+use crate::host::handle::Metrics;
 use crate::host::wall;
 
 /// Time for which the reason for disconnecting a peer is reported, in milliseconds.

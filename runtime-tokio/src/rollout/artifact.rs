@@ -29,8 +29,8 @@ use quorate_core::quorum::signal::{Artifact, ProposalId};
 use sha2::{Digest, Sha256};
 
 use super::attributes::Attributes;
-use crate::files;
-use crate::random::random_u64;
+use crate::disk::files;
+use crate::host::random::random_u64;
 
 /// Size of the copy buffer, in bytes.
 const COPY_BYTES: usize = 256 << 10;

@@ -11,7 +11,7 @@ use quorate_core::quorum::Command;
 use tokio::sync::Mutex;
 
 use super::host::RolloutEdge;
-use crate::handle::{Handle, Stopped};
+use crate::host::handle::{Handle, Stopped};
 
 /// A kind of transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

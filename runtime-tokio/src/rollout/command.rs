@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::open_files::with_the_usual_limit;
+use crate::disk::open_files::with_the_usual_limit;
 
 /// Maximum bytes of a command's output that are retained. The end of the output is kept.
 pub const MAX_OUTPUT_BYTES: usize = 64 << 10;

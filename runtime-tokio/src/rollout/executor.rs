@@ -35,9 +35,9 @@ use super::command::{self, MARK, Ran};
 use super::host::{Job, RolloutEdge};
 use super::http;
 use super::settings::{Settings, Source};
-use crate::dial::backoff_ms;
-use crate::handle::{Handle, Stopped};
-use crate::random::random_u64;
+use crate::host::handle::{Handle, Stopped};
+use crate::host::random::random_u64;
+use crate::net::dial::backoff_ms;
 
 /// Bounds on the delay before a failed fetch is retried, in milliseconds. The delay doubles each
 /// time.

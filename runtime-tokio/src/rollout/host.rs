@@ -14,8 +14,8 @@ use quorate_core::quorum::{Certificate, Event, Outcome, Quorum, Record};
 use tokio::sync::{broadcast, watch};
 use tracing::{info, warn};
 
-use crate::edge::{Actions, Edge};
-use crate::frame::{Codec, Lane, WireError, decode, encode};
+use crate::host::edge::{Actions, Edge};
+use crate::net::frame::{Codec, Lane, WireError, decode, encode};
 
 /// Number of events by which a slow subscriber can lag before it misses some.
 pub const MAX_BEHIND: usize = 256;

@@ -14,7 +14,7 @@ use quorate_core::hash::Hash;
 use quorate_core::quorum::nostr::PublicKey;
 pub use quorate_core::quorum::nostr::SecretKey;
 
-use crate::files;
+use crate::disk::files;
 
 /// Maximum number of bytes read from a key file.
 const MAX_FILE_BYTES: u64 = 1_024;

@@ -57,13 +57,13 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, info_span, warn};
 
-use crate::handle::{Handle, Stopped};
+use crate::disk::storage::{Corrupted, Storage, StorageError};
+use crate::host::handle::{Handle, Stopped};
 use crate::host::{HostError, Running, Settings as Limits, Setup, Starting};
 use crate::net::TokioNet;
+use crate::net::rooms::Rooms;
+use crate::net::tls::{Identity as TlsIdentity, TlsError};
 use crate::node::Node;
-use crate::rooms::Rooms;
-use crate::storage::{Corrupted, Storage, StorageError};
-use crate::tls::{Identity as TlsIdentity, TlsError};
 
 use artifact::{ArtifactError, Depot};
 use backlog::{BacklogTracker, Transport};
@@ -436,7 +436,7 @@ fn open(dir: &Path) -> Result<Storage, RolloutError> {
     made.map_err(|error| failed(StorageError::Io(error)))?;
     let storage = Storage::open(dir).map_err(failed)?;
     let mut reports = Vec::new();
-    crate::storage::catch_corruption(|| {
+    crate::disk::storage::catch_corruption(|| {
         for record in storage.records()? {
             if let (_, Err(report)) = record? {
                 reports.push(report);

@@ -14,7 +14,7 @@ use super::backlog::{BacklogTracker, Transport};
 use super::host::RolloutEdge;
 use super::publisher::{for_relays, next};
 use super::relay::{Incoming, Outcome, Pool, Published};
-use crate::handle::{Handle, Stopped};
+use crate::host::handle::{Handle, Stopped};
 use crate::host::wall;
 
 /// Capacity of the queue of events from the relays to the state machine.

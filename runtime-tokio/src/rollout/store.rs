@@ -32,7 +32,7 @@ use tracing::warn;
 
 use super::backlog::{BacklogTracker, Transport};
 use super::host::RolloutEdge;
-use crate::handle::{Handle, Stopped};
+use crate::host::handle::{Handle, Stopped};
 use crate::node::mesh::Incoming;
 use crate::node::read::{Item, Keys, Value};
 use crate::node::watch::{Update, WatchError};

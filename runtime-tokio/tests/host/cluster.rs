@@ -10,7 +10,7 @@ use crate::support::{HUNG, hung};
 use quorate_core::cluster::Config;
 use quorate_core::machine::NodeId;
 use quorate_core::store::WriteError;
-use quorate_runtime_tokio::journal::{Directory, HEADER_BYTES, Journal};
+use quorate_runtime_tokio::disk::journal::{Directory, HEADER_BYTES, Journal};
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, ClusterWatch, Compare, Error, Happened, List, Op, Read, Refusal,
     Relation, RestoreError, Role, Seat, Subject, SuspensionState, Target, Txn, WatchUpdate,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_runtime_tokio::content::BlobRetention;
+use quorate_runtime_tokio::node::content::BlobRetention;
 use quorate_runtime_tokio::node::data_dir::DataDir;
 use quorate_runtime_tokio::node::{Node, Options, RunningNode};
 

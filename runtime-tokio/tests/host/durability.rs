@@ -4,9 +4,9 @@
 use std::fs;
 
 use crate::support::{Command, Event, Gate, Node, hung, listening, memory, persist};
-use quorate_runtime_tokio::frame::Lane;
+use quorate_runtime_tokio::disk::storage::{FILE_NAME, Storage, StorageError};
 use quorate_runtime_tokio::host::{HostError, Settings};
-use quorate_runtime_tokio::storage::{FILE_NAME, Storage, StorageError};
+use quorate_runtime_tokio::net::frame::Lane;
 
 #[tokio::test]
 async fn a_restart_restores_the_records_in_order() {
@@ -143,11 +143,13 @@ async fn an_edge_reads_and_forgets_records() {
         };
         Command::Emit(bodies.into_iter().map(text).collect::<Vec<_>>().join(" "))
     };
-    let load =
-        move |_: &mut crate::support::Probe,
-              actions: &mut quorate_runtime_tokio::edge::Actions<'_, crate::support::Toy>| {
-            actions.read(vec![2, 1, 0, 3, 99], read);
-        };
+    let load = move |_: &mut crate::support::Probe,
+                     actions: &mut quorate_runtime_tokio::host::edge::Actions<
+        '_,
+        crate::support::Toy,
+    >| {
+        actions.read(vec![2, 1, 0, 3, 99], read);
+    };
     node.handle.with_edge(load).await.unwrap();
     node.until(Event::Told("two - zero three -".into())).await;
 }

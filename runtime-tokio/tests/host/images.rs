@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use quorate_core::hash::Hash;
 use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::disk::storage::Storage;
 use quorate_runtime_tokio::node::data_dir::DataDir;
 use quorate_runtime_tokio::node::{Options, RunningNode};
-use quorate_runtime_tokio::storage::Storage;
 
 async fn start(dir: &Path) -> (Node, RunningNode) {
     let data = DataDir::open(dir, true).unwrap();

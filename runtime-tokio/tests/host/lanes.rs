@@ -2,10 +2,10 @@
 //! replay.
 
 use crate::support::{Command, Event, Gate, Node, hung, listening, memory, persist};
-use quorate_runtime_tokio::frame::Lane;
+use quorate_runtime_tokio::disk::journal::{Journal, SEGMENT_BYTES};
+use quorate_runtime_tokio::disk::storage::{Storage, StorageError};
 use quorate_runtime_tokio::host::{HostError, Settings};
-use quorate_runtime_tokio::journal::{Journal, SEGMENT_BYTES};
-use quorate_runtime_tokio::storage::{Storage, StorageError};
+use quorate_runtime_tokio::net::frame::Lane;
 
 fn emit(text: &str) -> Command {
     Command::Emit(text.into())

@@ -5,11 +5,11 @@ use std::time::Duration;
 use crate::support::{
     Command, Event, Node, StoppedClock, hung, identity, listening, memory, stranger,
 };
-use quorate_runtime_tokio::frame::MAX_FRAME_BYTES;
-use quorate_runtime_tokio::handle::Metrics;
+use quorate_runtime_tokio::host::handle::Metrics;
 use quorate_runtime_tokio::host::{MAX_HANDSHAKES_PER_SOURCE, Settings};
-use quorate_runtime_tokio::link::CloseReason;
-use quorate_runtime_tokio::tls::TlsError;
+use quorate_runtime_tokio::net::frame::MAX_FRAME_BYTES;
+use quorate_runtime_tokio::net::link::CloseReason;
+use quorate_runtime_tokio::net::tls::TlsError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -122,7 +122,7 @@ async fn an_identity_is_its_seeds_public_key() {
         0xc4, 0x44, 0x49, 0xc5, 0x69, 0x7b, 0x32, 0x69, 0x19, 0x70, 0x3b, 0xac, 0x03, 0x1c, 0xae,
         0x7f, 0x60,
     ];
-    let id = quorate_runtime_tokio::tls::Identity::from_seed(&seed).unwrap().id();
+    let id = quorate_runtime_tokio::net::tls::Identity::from_seed(&seed).unwrap().id();
     let expected = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a";
     assert_eq!(id.to_string(), expected);
 }

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use quorate_core::machine::NodeId;
 use quorate_core::store::{Change, WriteError};
 use quorate_core::watch::{MAX_PENDING, Pattern, WINDOW};
+use quorate_runtime_tokio::disk::journal::{Journal, Memory};
+use quorate_runtime_tokio::disk::storage::Storage;
 use quorate_runtime_tokio::host::Settings;
-use quorate_runtime_tokio::journal::{Journal, Memory};
 use quorate_runtime_tokio::node::data_dir::{DataDir, OldJournal};
 use quorate_runtime_tokio::node::read::{Keys, Value, VersionChange};
 use quorate_runtime_tokio::node::watch::Update;
 use quorate_runtime_tokio::node::{Node, NodeError, Options, RunningNode};
-use quorate_runtime_tokio::storage::Storage;
 
 /// Starts a node with in-memory storage.
 async fn node(seed: u8, options: Options) -> (Node, RunningNode) {

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use quorate_runtime_tokio::storage::{Storage, StorageError, WalDisk};
+use quorate_runtime_tokio::disk::storage::{Storage, StorageError, WalDisk};
 use redb::StorageBackend;
 
 /// Sector size in bytes. A power failure keeps or loses each sector independently.

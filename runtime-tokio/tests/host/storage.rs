@@ -11,7 +11,9 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use quorate_runtime_tokio::storage::{CompactError, Corrupted, FILE_NAME, Storage, StorageError};
+use quorate_runtime_tokio::disk::storage::{
+    CompactError, Corrupted, FILE_NAME, Storage, StorageError,
+};
 use redb::backends::{FileBackend, InMemoryBackend};
 use redb::{ReadableTable, StorageBackend};
 
@@ -234,7 +236,7 @@ fn reads_run_concurrently_with_commits() {
 fn another_layout_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     drop(Storage::open(dir.path()).unwrap());
-    let file = dir.path().join(quorate_runtime_tokio::storage::FILE_NAME);
+    let file = dir.path().join(quorate_runtime_tokio::disk::storage::FILE_NAME);
     let database = redb::Database::open(&file).unwrap();
     let write = database.begin_write().unwrap();
     let meta = redb::TableDefinition::<&str, &[u8]>::new("meta");
@@ -254,7 +256,7 @@ fn a_record_at_the_wrong_place_is_not_served() {
     storage.append(&batch(0..3)).unwrap();
     drop(storage);
     // Simulate a misdirected read: the disk returns record 1 at position 2.
-    let file = dir.path().join(quorate_runtime_tokio::storage::FILE_NAME);
+    let file = dir.path().join(quorate_runtime_tokio::disk::storage::FILE_NAME);
     let database = redb::Database::open(&file).unwrap();
     let write = database.begin_write().unwrap();
     let log = redb::TableDefinition::<u64, &[u8]>::new("log");

@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};
-use quorate_runtime_tokio::edge::{Actions, Edge};
-use quorate_runtime_tokio::frame::{Codec, Lane, WireError};
-use quorate_runtime_tokio::handle::{Handle, Metrics};
+use quorate_runtime_tokio::disk::journal::{Directory, Disk, Journal};
+use quorate_runtime_tokio::disk::storage::{Corrupted, Storage};
+use quorate_runtime_tokio::host::edge::{Actions, Edge};
+use quorate_runtime_tokio::host::handle::{Handle, Metrics};
 use quorate_runtime_tokio::host::{self, HostError, Running, Settings, Setup};
-use quorate_runtime_tokio::journal::{Directory, Disk, Journal};
 use quorate_runtime_tokio::net::TokioNet;
-use quorate_runtime_tokio::rooms::Rooms;
-use quorate_runtime_tokio::storage::{Corrupted, Storage};
-use quorate_runtime_tokio::tls::Identity;
+use quorate_runtime_tokio::net::frame::{Codec, Lane, WireError};
+use quorate_runtime_tokio::net::rooms::Rooms;
+use quorate_runtime_tokio::net::tls::Identity;
 use redb::backends::InMemoryBackend;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -209,7 +209,7 @@ pub struct Node {
 impl Node {
     pub async fn start(seed: u8, storage: Storage, settings: Settings) -> Self {
         // The default on macOS is 256, too few for several tests at once.
-        let _ = quorate_runtime_tokio::open_files::raise();
+        let _ = quorate_runtime_tokio::disk::open_files::raise();
         Self::try_start(seed, storage, settings).await.unwrap()
     }
 

@@ -16,10 +16,10 @@ use std::time::Duration;
 use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
 use quorate_runtime_tokio::host::Settings;
-use quorate_runtime_tokio::journal::Journal;
+use quorate_runtime_tokio::disk::journal::Journal;
 use quorate_runtime_tokio::node::data_dir::{DataDir, OldJournal};
 use quorate_runtime_tokio::node::{Node, Options};
-use quorate_runtime_tokio::storage::Storage;
+use quorate_runtime_tokio::disk::storage::Storage;
 use tempfile::TempDir;
 use tokio::time::sleep;
 

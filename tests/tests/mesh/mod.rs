@@ -8,13 +8,13 @@ use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
 use quorate_core::hash::Hash;
+use quorate_runtime_tokio::disk::journal::Journal;
+use quorate_runtime_tokio::disk::storage::Storage;
 use quorate_runtime_tokio::host::Settings;
-use quorate_runtime_tokio::journal::Journal;
+use quorate_runtime_tokio::net::rooms::Rooms;
 use quorate_runtime_tokio::net::{Listener, Net, TokioNet};
 use quorate_runtime_tokio::node::data_dir::{DataDir, OldJournal};
 use quorate_runtime_tokio::node::{Node, Options};
-use quorate_runtime_tokio::rooms::Rooms;
-use quorate_runtime_tokio::storage::Storage;
 use tempfile::TempDir;
 use turmoil::net::{TcpListener, TcpStream};
 use turmoil::{Builder, Sim};

@@ -568,7 +568,7 @@ pub(super) fn batches<T>(all: Vec<T>, weight: impl Fn(&T) -> usize) -> Vec<Vec<T
 mod tests {
     use super::*;
 
-    /// The hosts' maximum message size: `quorate_runtime_tokio::frame::MAX_FRAME_BYTES`.
+    /// The hosts' maximum message size: `quorate_runtime_tokio::net::frame::MAX_FRAME_BYTES`.
     const FRAME: usize = 4 << 20;
 
     #[test]

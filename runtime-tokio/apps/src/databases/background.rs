@@ -10,12 +10,12 @@ use quorate_core::apps::record::{Key, Synced, encode};
 use quorate_core::apps::words::Id;
 use quorate_core::machine::NodeId;
 use quorate_core::replication::{Command, InSync};
-use quorate_runtime_tokio::edge::Actions;
-use quorate_runtime_tokio::handle::Handle;
+use quorate_runtime_tokio::host::edge::Actions;
+use quorate_runtime_tokio::host::handle::Handle;
+use quorate_runtime_tokio::net::streams::Streams;
 use quorate_runtime_tokio::node::cluster::{
     Cluster, Fence, Item, Read, Target, WatchUpdate, WriteOptions,
 };
-use quorate_runtime_tokio::streams::Streams;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info};

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use quorate_core::machine::NodeId;
 use quorate_core::replication::{ChangeId, Command, History, Position, Record};
 use quorate_database::{Capture, Error, Gathered, Pages, Reach, Replica};
-use quorate_runtime_tokio::edge::Actions;
-use quorate_runtime_tokio::handle::Handle;
+use quorate_runtime_tokio::host::edge::Actions;
+use quorate_runtime_tokio::host::handle::Handle;
 use tokio::sync::watch;
 use tracing::warn;
 

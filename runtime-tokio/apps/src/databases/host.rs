@@ -17,8 +17,8 @@ use quorate_core::replication::{
     ChangeId, Command, Event, History, InSync, Message, Position, Record, Registered, Replication,
     Why,
 };
-use quorate_runtime_tokio::edge::{Actions, Edge};
-use quorate_runtime_tokio::frame::{Codec, Lane, WireError, decode, encode};
+use quorate_runtime_tokio::host::edge::{Actions, Edge};
+use quorate_runtime_tokio::net::frame::{Codec, Lane, WireError, decode, encode};
 use tokio::sync::watch;
 use tracing::info;
 

@@ -17,7 +17,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use quorate_core::replication::{History, Position};
-use quorate_runtime_tokio::storage::FILE_NAME;
+use quorate_runtime_tokio::disk::storage::FILE_NAME;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

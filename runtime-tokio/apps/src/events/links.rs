@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_core::apps::event::{Interest, PublishedSubjects, Recent};
 use quorate_core::machine::Time;
 use quorate_runtime_tokio::Node;
-use quorate_runtime_tokio::streams::Streams;
+use quorate_runtime_tokio::net::streams::Streams;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -21,7 +21,7 @@ use quorate_core::apps::event::{
 };
 use quorate_core::providers;
 use quorate_runtime_tokio::Node;
-use quorate_runtime_tokio::streams::Streams;
+use quorate_runtime_tokio::net::streams::Streams;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;

@@ -9,7 +9,7 @@ use quorate_core::apps::event::{
 };
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
-use quorate_runtime_tokio::streams::Stream;
+use quorate_runtime_tokio::net::streams::Stream;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::debug;

@@ -35,7 +35,7 @@ use quorate_core::apps::record::{App, View};
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::apps::zone::{Gate, MAX_GATES, Zone, ZoneAnnouncement};
 use quorate_core::machine::NodeId;
-use quorate_runtime_tokio::streams::Streams;
+use quorate_runtime_tokio::net::streams::Streams;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 

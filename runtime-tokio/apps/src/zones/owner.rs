@@ -11,7 +11,7 @@ use quorate_core::apps::zone::witness::{Terms, Witness, WitnessRequest};
 use quorate_core::apps::zone::{Gate, Zone, ZoneAnnouncement};
 use quorate_core::machine::Time;
 use quorate_runtime_tokio::host::wall;
-use quorate_runtime_tokio::streams::Streams;
+use quorate_runtime_tokio::net::streams::Streams;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

@@ -13,7 +13,7 @@ use quorate_core::apps::zone::proof::Positions;
 use quorate_core::apps::zone::witness::WitnessRequest;
 use quorate_core::apps::zone::{Gate, SwitchoverRequest, ZoneAnnouncement, ZoneId};
 use quorate_core::ticket::{from_text, letters, to_text};
-use quorate_runtime_tokio::streams::{Stream, Streams};
+use quorate_runtime_tokio::net::streams::{Stream, Streams};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;

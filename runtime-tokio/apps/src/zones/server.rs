@@ -10,8 +10,8 @@ use quorate_core::apps::zone::proof::{Attestation, InSyncSet, MajorityRead, Posi
 use quorate_core::apps::zone::{Zone, ZoneAnnouncement};
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
+use quorate_runtime_tokio::net::streams::Stream;
 use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, List, Read};
-use quorate_runtime_tokio::streams::Stream;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;

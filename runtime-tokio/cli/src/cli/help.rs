@@ -71,7 +71,7 @@ fn documented(root: Command) -> Command {
 
 /// Renders the top-level commands under their headings, ending with a newline.
 ///
-/// Scripts such as `package/make.py` read the list up to the first empty line, and take each word
+/// Scripts such as `packaging/make.py` read the list up to the first empty line, and take each word
 /// that is indented by two spaces for a command. So headings are indented by one space, and the
 /// line between two groups contains a space.
 fn command_list(root: &Command) -> String {

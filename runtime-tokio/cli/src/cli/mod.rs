@@ -56,7 +56,7 @@ use std::process::ExitCode;
 use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use quorate_runtime_tokio::node::data_dir::{DataDir, node_id};
-use quorate_runtime_tokio::stores::{self, FIRST};
+use quorate_runtime_tokio::node::stores::{self, FIRST};
 
 use args::{Cli, Command, ConfigCommand, CounterCommand, Global, SetCommand, usage};
 use ask::ask;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::Progress;
-use quorate_runtime_tokio::stores::{FIRST, Opened, Stores};
+use quorate_runtime_tokio::node::stores::{FIRST, Opened, Stores};
 use tracing::{info_span, warn};
 
 use quorate_control::hosted::Hosted;

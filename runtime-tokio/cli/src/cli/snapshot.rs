@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use indicatif::ProgressBar;
-use quorate_runtime_tokio::frame::{MAX_FRAME_BYTES, seal};
+use quorate_runtime_tokio::net::frame::{MAX_FRAME_BYTES, seal};
 
 use super::destination::{Destination, Readers};
 use super::input::open;

@@ -14,19 +14,19 @@ use quorate_app_host::{Host, RunningApps};
 use quorate_core::identity::Identity;
 use quorate_core::mirror::books::Terms;
 use quorate_runtime_tokio::Node;
-use quorate_runtime_tokio::content::BlobRetention;
+use quorate_runtime_tokio::disk::open_files;
 use quorate_runtime_tokio::host::HostError;
 use quorate_runtime_tokio::mirror::{self, Mirror, MirrorError, RunningMirror};
+use quorate_runtime_tokio::net::streams::Streams;
+use quorate_runtime_tokio::net::tls;
 use quorate_runtime_tokio::node::cluster::Role;
+use quorate_runtime_tokio::node::content::BlobRetention;
 use quorate_runtime_tokio::node::data_dir::{
     DataDir, distrust_log, outdate_copies, trust_once_whole,
 };
+use quorate_runtime_tokio::node::stores::{self, RunningStores, Stores, StoresError};
 use quorate_runtime_tokio::node::{Options, Progress, RunningNode};
-use quorate_runtime_tokio::open_files;
 use quorate_runtime_tokio::rollout::{self, Rollout, RolloutError, RunningRollout};
-use quorate_runtime_tokio::stores::{self, RunningStores, Stores, StoresError};
-use quorate_runtime_tokio::streams::Streams;
-use quorate_runtime_tokio::tls;
 use tokio::signal::unix::Signal as Stream;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;

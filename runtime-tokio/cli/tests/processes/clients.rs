@@ -1,4 +1,4 @@
-//! Runs the tests of the client libraries in `clients/`. Each is skipped if its interpreter is not
+//! Runs the tests of the client libraries in `../clients`. Each is skipped if its interpreter is not
 //! installed.
 
 use std::io::{BufRead, BufReader};
@@ -22,7 +22,7 @@ async fn uses_two_nodes(interpreter: &str, test: &str) {
     ben.synced().await;
     let mut client = Command::new(interpreter)
         .env("PYTHONDONTWRITEBYTECODE", "1")
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(test))
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../clients").join(test))
         .args([&ada, &ben].map(|node| format!("http://{}", node.http())))
         .stdout(Stdio::piped())
         .spawn()

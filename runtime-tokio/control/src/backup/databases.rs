@@ -13,7 +13,7 @@ use quorate_backup::{Contents, FileOwner};
 use quorate_core::apps::record::View;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
-use quorate_runtime_tokio::streams::Stream;
+use quorate_runtime_tokio::net::streams::Stream;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::task::JoinSet;

@@ -12,12 +12,12 @@ use quorate_core::apps::record::View;
 use quorate_core::entry::Newcomers;
 use quorate_core::hash::Hash;
 use quorate_core::membership::State;
-use quorate_runtime_tokio::content::Reference;
-use quorate_runtime_tokio::content::shelf::Pin;
 use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::node::content::Reference;
+use quorate_runtime_tokio::node::content::shelf::Pin;
 use quorate_runtime_tokio::node::read::{Item, Keys, Snapshot, Value, VersionChange};
+use quorate_runtime_tokio::node::stores::{declared, directory};
 use quorate_runtime_tokio::node::values::RowValue;
-use quorate_runtime_tokio::stores::{declared, directory};
 
 use super::databases;
 use super::marker::Marker;

@@ -10,9 +10,9 @@ use quorate_bulk::page::Row;
 use quorate_core::entry::Newcomers;
 use quorate_core::machine::NodeId;
 use quorate_core::store::Change;
-use quorate_runtime_tokio::content::Reference;
-use quorate_runtime_tokio::content::shelf::Pin;
 use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::node::content::Reference;
+use quorate_runtime_tokio::node::content::shelf::Pin;
 use quorate_runtime_tokio::node::read::{Item, Keys, Value};
 use tokio::time::timeout;
 
@@ -42,7 +42,7 @@ pub(super) fn part<'a>(source: &'a Source<'_>, name: &str) -> Result<&'a Part, F
 
 /// Returns this node's store `name`, if it exists.
 pub(super) fn find(hosted: &Hosted, name: &str) -> Option<Hosted> {
-    if name == quorate_runtime_tokio::stores::FIRST {
+    if name == quorate_runtime_tokio::node::stores::FIRST {
         return Some(hosted.clone());
     }
     let opened = hosted.stores.as_ref()?.opened().borrow().get(name).cloned()?;

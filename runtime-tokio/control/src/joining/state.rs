@@ -7,7 +7,7 @@ use std::path::Path;
 
 use quorate_core::bootstrap::Stage;
 use quorate_runtime_tokio::Node;
-use quorate_runtime_tokio::streams::Streams;
+use quorate_runtime_tokio::net::streams::Streams;
 
 use crate::failures::node_failure;
 use crate::joining_state::{JoinConfig, Joining};

@@ -3,7 +3,7 @@
 use std::io;
 
 use quorate_core::bootstrap::{Proof, Request, Response};
-use quorate_runtime_tokio::streams::Stream;
+use quorate_runtime_tokio::net::streams::Stream;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::http::Method;
 use quorate_runtime_tokio::node::cluster::{NameView, Query, Read, Request as ClusterRequest};
 use quorate_runtime_tokio::node::read::{Item, Keys, Snapshot, Version, VersionChange};
-use quorate_runtime_tokio::stores::{FIRST, Opened};
+use quorate_runtime_tokio::node::stores::{FIRST, Opened};
 
 use super::super::Front;
 use super::super::access::Caller;

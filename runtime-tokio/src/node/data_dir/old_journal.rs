@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use tracing::warn;
 
 use super::{DataDirError, JOURNAL_DIR, OLD_JOURNAL_FILE, io_at, replace};
-use crate::files;
-use crate::journal::Journal;
-use crate::storage::{Storage, StorageError};
+use crate::disk::files;
+use crate::disk::journal::Journal;
+use crate::disk::storage::{Storage, StorageError};
 
 /// Metadata value in the record log once a journal exists.
 const BEGUN: &[u8] = b"begun";

@@ -14,8 +14,8 @@ use super::{
     DataDir, DataDirError, IDENTITY_FILE, INSTANCE_FILE, Instance, Role, exists, instance, io_at,
     read_seed, replace,
 };
-use crate::files;
-use crate::storage::{FILE_NAME, StorageError};
+use crate::disk::files;
+use crate::disk::storage::{FILE_NAME, StorageError};
 
 /// Name of the directory of secondary stores inside the node's data directory.
 pub(crate) const STORES_DIR: &str = "stores";

@@ -14,10 +14,10 @@ use quorate_core::node::Command;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::content::shelf::Growing;
-use crate::content::{Cache, ContentError, FetchResponse};
-use crate::handle::Handle;
+use crate::host::handle::Handle;
 use crate::node::NodeEdge;
+use crate::node::content::shelf::Growing;
+use crate::node::content::{Cache, ContentError, FetchResponse};
 
 /// Interval between reminders to the state machine to search beyond its neighbours. The machine
 /// drops that request with the fetch whenever a reader pauses.

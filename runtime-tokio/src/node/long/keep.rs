@@ -25,11 +25,11 @@ use tracing::{debug, info, warn};
 
 use super::blocking;
 use super::fetching::BlobFetch;
-use crate::content::shelf::{BlobStore, Growing};
-use crate::content::{BlobRetention, ContentError};
-use crate::handle::Handle;
+use crate::host::handle::Handle;
+use crate::host::random::random_u64;
+use crate::node::content::shelf::{BlobStore, Growing};
+use crate::node::content::{BlobRetention, ContentError};
 use crate::node::{Node, NodeEdge, NodeError};
-use crate::random::random_u64;
 
 /// Maximum number of concurrent blob fetches.
 const MAX_FETCHES: usize = 3;

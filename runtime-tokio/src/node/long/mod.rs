@@ -2,7 +2,7 @@
 //! log and fetched from any node that provides it.
 //!
 //! The entry contains a [`Reference`] to the blob. The state machine [`quorate_core::content`]
-//! decides which part to request from which peer, and the [blob store](crate::content::shelf)
+//! decides which part to request from which peer, and the [blob store](crate::node::content::shelf)
 //! defines the layout on disk. This module provides uploads and downloads, and automatic fetching
 //! and garbage collection (`keep`).
 //!
@@ -37,8 +37,8 @@ use tracing::warn;
 
 use super::read::{Item, Value};
 use super::{Node, NodeError};
-use crate::content::shelf::{BlobStore, Deposit, Pin, StoredBlob};
-use crate::content::{ContentError, Reference, is_blob_sized};
+use crate::node::content::shelf::{BlobStore, Deposit, Pin, StoredBlob};
+use crate::node::content::{ContentError, Reference, is_blob_sized};
 use fetching::BlobFetch;
 
 /// Maximum number of upload chunks queued for the disk.

@@ -25,9 +25,9 @@ use super::conversation::{Conversation, Effect, Now, Ticket};
 use super::refused::Reason;
 use super::socket::{self, Address, Received, Socket};
 use super::{Disagreement, Incoming, Outcome};
-use crate::dial::backoff_ms;
+use crate::host::random::random_u64;
 use crate::host::wall;
-use crate::random::random_u64;
+use crate::net::dial::backoff_ms;
 
 /// Bounds on the reconnect delay, in milliseconds. It doubles after each failed or short-lived
 /// connection.

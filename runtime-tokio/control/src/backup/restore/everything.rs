@@ -15,7 +15,7 @@ use quorate_core::cluster::InitialState;
 use quorate_core::machine::WallTime;
 use quorate_runtime_tokio::node::cluster::{Item, Read, first_revision_after_restore};
 use quorate_runtime_tokio::node::read::Value;
-use quorate_runtime_tokio::stores::declared::MAX_NAME_BYTES;
+use quorate_runtime_tokio::node::stores::declared::MAX_NAME_BYTES;
 
 use crate::backup::marker::Marker;
 use crate::backup::records::RowReader;
@@ -115,7 +115,7 @@ impl Nodes {
     async fn read(hosted: &Hosted, source: &Source<'_>) -> Result<Nodes, Failure> {
         let mut nodes = Nodes::default();
         let mut inherited = BTreeMap::new();
-        if let Ok(main) = store::part(source, quorate_runtime_tokio::stores::FIRST) {
+        if let Ok(main) = store::part(source, quorate_runtime_tokio::node::stores::FIRST) {
             let mut reader = RowReader::new(&source.repository, main);
             while let Some(rows) = reader.next().await? {
                 // Rows are in key order.

@@ -1,0 +1,6 @@
+//! The host's files: the record log ([`storage`]) and the consensus [`journal`].
+
+pub(crate) mod files;
+pub mod journal;
+pub mod open_files;
+pub mod storage;

@@ -1,0 +1,105 @@
+//! Keeps a restored or rolled-back node from forking its chain in any store.
+
+use std::path::Path;
+
+use quorate_core::cluster;
+use quorate_core::node::secondary::{Directory, Facts, Opening};
+use quorate_core::node::{Command, Node as Machine};
+use tracing::warn;
+
+use super::{StoreReconciler, blocking};
+use crate::node::NodeError;
+use crate::node::data_dir::{DataDir, secondary};
+use crate::node::stores::declared::Declared;
+use crate::node::stores::{StoresError, directory};
+
+impl StoreReconciler {
+    /// Opens or creates the directory of a store, and decides how the store is opened.
+    pub(super) async fn open_directory(
+        &mut self,
+        declared: &Declared,
+    ) -> Result<(DataDir, Opening), StoresError> {
+        let path = directory(&self.home, declared);
+        let missing = Facts {
+            directory: Directory::Missing,
+            is_founder: declared.founding.founder == self.node.id(),
+            opened_before: self.known.contains(&declared.founding.store().to_string()),
+            node_restored: self.restored,
+        };
+        self.remember(declared)?;
+        let (home, at) = (self.home.clone(), path.clone());
+        let open = move || {
+            if DataDir::has_secondary(&at)? {
+                let data = DataDir::open_secondary(&at)?;
+                let directory = if data.suspect { Directory::Suspect } else { Directory::Current };
+                return Ok((data, Facts { directory, ..missing }.opening()));
+            }
+            let data = match missing.opening() {
+                Opening::Join => DataDir::create_secondary(&home, &at)?,
+                _ => DataDir::open_secondary(&at)?,
+            };
+            Ok((data, missing.opening()))
+        };
+        let (data, opening) = blocking(&path, open).await?;
+        assert_eq!(
+            data.suspect,
+            opening == Opening::Recover,
+            "exactly the recovering stores are suspect"
+        );
+        Ok((data, opening))
+    }
+
+    /// Returns whether a restored node has recovered its main store, and with it every declaration
+    /// that it ever saw.
+    pub(super) async fn has_recovered(&self) -> Result<bool, NodeError> {
+        let is_whole = |machine: &Machine| machine.status().writable && !machine.is_opening();
+        Ok(self.restored && self.node.query(is_whole).await?)
+    }
+
+    /// Records that the node may have written to any store declared so far. Later ones are new to it.
+    pub(super) fn end_restore(&mut self) -> Result<(), StoresError> {
+        let me = self.node.id();
+        for declared in self.declared.clone().iter().filter(|store| store.is_for(&me)) {
+            self.remember(declared)?;
+        }
+        secondary::clear_restored(&self.home)?;
+        self.restored = false;
+        Ok(())
+    }
+
+    /// Applies the write fence to all stores if one of them was rolled back. A peer that returns a
+    /// lost entry in one store proves that the whole disk was rolled back, and the other stores'
+    /// lost entries may be on members that are offline.
+    pub(super) async fn propagate_rollback(&mut self) -> Result<(), StoresError> {
+        let mut rolled_back = false;
+        if self.main_unsuspected && self.node.was_suspect() {
+            rolled_back |= self.node.was_rolled_back().await?;
+        }
+        for open in
+            self.open.values().filter(|open| open.unsuspected && open.opened.node.was_suspect())
+        {
+            rolled_back |= open.opened.node.was_rolled_back().await.unwrap_or(false);
+        }
+        if !rolled_back {
+            return Ok(());
+        }
+        warn!(
+            "the disk was rolled back: no store takes writes until its members have confirmed that it is complete"
+        );
+        self.restored = true;
+        for open in self.open.values_mut() {
+            // Ignore the error: a stopped store is not in `running`, so it is marked on disk below.
+            let _ = open.opened.node.suspect_disk().await;
+            open.unsuspected = false;
+        }
+        self.node.suspect_disk().await?;
+        self.node
+            .command(Command::Cluster(cluster::Command::StandAside))
+            .await
+            .map_err(NodeError::from)?;
+        self.main_unsuspected = false;
+        let running = self.open.values().filter(|open| !open.opened.node.has_stopped());
+        let running: Vec<&Path> = running.map(|open| open.opened.data.as_path()).collect();
+        Ok(secondary::mark_restored(&self.home, &running)?)
+    }
+}
