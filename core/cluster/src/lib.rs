@@ -2,7 +2,8 @@
 //!
 //! [`log`] elects at most one leader at a time and replicates its log. [`registry`] is the state
 //! machine that applies the log: keys, leases and locks. [`cluster`] serves client requests against
-//! the registry, and [`hooks`] runs an application's actions when it becomes active or passive.
+//! the registry, and [`client`] is the client side of leases and locks. [`hooks`] runs an
+//! application's actions when it becomes active or passive.
 #![no_std]
 #![deny(missing_docs, clippy::missing_errors_doc)]
 // Replicas must compute bit-identical results, so only integer arithmetic is allowed.
@@ -12,6 +13,7 @@ extern crate alloc;
 #[macro_use]
 extern crate quorate_machine;
 
+pub mod client;
 pub mod cluster;
 pub mod hooks;
 pub mod log;
