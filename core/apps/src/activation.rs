@@ -241,10 +241,8 @@ impl Activation {
     ) {
         let token = self.token;
         let left = &self.steps[..top];
-        let last = match bug!(undone_from_the_first) {
-            true => left.iter().position(|planned| planned.step.leaves()),
-            false => left.iter().rposition(|planned| planned.step.leaves()),
-        };
+        let last = left.iter().rposition(|planned| planned.step.leaves());
+        bug!(undone_from_the_first => let last = left.iter().position(|it| it.step.leaves()));
         let Some(at) = last else {
             self.stage = Stage::Down;
             return fx.emit(Event::Fallen { token });
@@ -266,7 +264,8 @@ impl Activation {
         fx: &mut dyn Effects<Activation>,
     ) {
         fx.emit(Event::Failed { step: self.steps[at].step, why });
-        let top = if bug!(half_done_steps_stay) { at } else { at + 1 };
+        let top = at + 1;
+        bug!(half_done_steps_stay => let top = at);
         self.undo_step(now, top, None, fx);
     }
 

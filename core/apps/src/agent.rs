@@ -265,15 +265,11 @@ impl Agent {
         match command {
             Command::Loaded(entries) => {
                 let mut old_view = core::mem::take(&mut self.view);
-                if bug!(reloaded_views_keep_what_is_gone) {
-                    self.view = old_view.clone();
-                }
+                bug!(reloaded_views_keep_what_is_gone => self.view = old_view.clone());
                 self.apply_entries(now, entries);
                 // If a newer version wrote a definition that cannot be decoded, retain the previous
                 // one.
-                old_view.apps.retain(|name, _| {
-                    self.view.is_unread(name) && !bug!(reloaded_views_forget_the_unread)
-                });
+                old_view.apps.retain(|name, _| self.view.is_unread(name));
                 self.view.apps.append(&mut old_view.apps);
             }
             Command::Changed(entries) => self.apply_entries(now, entries),
@@ -293,7 +289,7 @@ impl Agent {
             Command::Placed(done) => {
                 let Some(placing) = &mut self.placing else { return };
                 placing.needs_plan = true;
-                let done = done || bug!(unwritten_tables_count_as_written);
+                bug!(unwritten_tables_count_as_written => let done = true);
                 let tables = placing.pending_tables.take().filter(|_| done).unwrap_or_default();
                 for (name, table) in tables {
                     match table {
@@ -379,9 +375,9 @@ impl Agent {
         placing.needs_plan = false;
         let allowance = placing.pace.allowance(now);
         let plan = plan_at(&self.view, allowance, cx.wall);
+        let opens_ms = plan.opens_ms;
+        bug!(far_windows_set_no_timer => let opens_ms = opens_ms.filter(|ms| *ms <= WINDOW_MS));
         // Cap the wait, because the wall clock may be adjusted in the meantime.
-        let opens_ms =
-            plan.opens_ms.filter(|ms| *ms <= WINDOW_MS || !bug!(far_windows_set_no_timer));
         placing.window_opens_at = opens_ms.map(|ms| now.after_ms(ms.min(WINDOW_MS)));
         placing.pace.planned(&plan);
         if !plan.tables.is_empty() {

@@ -80,10 +80,7 @@ pub fn duty(view: &View, name: &Name, me: NodeId, now: Now) -> Duty {
         Mode::Singleton => {
             let stands_by = |first: &Id| {
                 let report = view.report(name, first.0);
-                report.is_some_and(|it| {
-                    it.state == State::StandingBy
-                        && (it.priority == Some(FIRST) || bug!(gives_way_to_who_cannot_begin))
-                })
+                report.is_some_and(|it| it.state == State::StandingBy && it.priority == Some(FIRST))
             };
             let should_yield = at_work && rank != Some(0) && view.gives_way(name, me);
             let gives_way = should_yield && table.first().is_some_and(stands_by);
@@ -129,17 +126,18 @@ fn may_update(view: &View, name: &Name, table: &[Id], rank: usize) -> bool {
     let Some(mine) = report(&table[rank]).filter(|it| it.state == State::Ready) else {
         return true;
     };
-    let is_stable = |it: &Report| {
-        it.is_stable()
-            || bug!(renews_before_the_last_is_ready)
-            || bug!(updates_trust_a_fresh_start) && it.state == State::Ready
+    let is_updated = |id| {
+        let Some(it) = report(id) else { return false };
+        let is_newer = it.build > mine.build;
+        bug!(updates_trust_a_fresh_start => if it.state == State::Ready { return is_newer });
+        is_newer && it.is_stable()
     };
-    let is_updated = |id| report(id).is_some_and(|it| it.build > mine.build && is_stable(it));
-    let waits_its_turn = |id| match report(id) {
-        _ if bug!(next_build_overtakes) => true,
-        Some(it) if it.state == State::Ready && it.build == mine.build => true,
-        None if bug!(updates_overlook_missing_instances) => true,
-        _ => is_updated(id),
+    let waits_its_turn = |id| {
+        bug!(updates_overlook_missing_instances => if report(id).is_none() { return true });
+        match report(id) {
+            Some(it) if it.state == State::Ready && it.build == mine.build => true,
+            _ => is_updated(id),
+        }
     };
     table[..rank].iter().all(is_updated)
         && table[rank + 1..].iter().all(waits_its_turn)
@@ -172,7 +170,6 @@ pub fn is_proven(view: &View, name: &Name, build: u64) -> bool {
 /// Whether the nodes of the table can replace an instance. They must be stable, because a program
 /// that exits at once is also ready for a moment.
 fn replacements_are_ready(view: &View, name: &Name, table: &[Id]) -> bool {
-    bug!(leaves_before_the_next_is_ready => return true);
     let is_stable = |id: &Id| view.report(name, id.0).is_some_and(Report::is_stable);
     !table.is_empty() && table.iter().all(is_stable)
 }

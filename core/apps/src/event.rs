@@ -274,7 +274,7 @@ impl Recent {
             _ => self.first,
         };
         let skipped = usize::try_from(next - self.first).unwrap_or(usize::MAX);
-        let next = if bug!(forgotten_events_leave_no_gap) { cursor.next } else { next };
+        bug!(forgotten_events_leave_no_gap => let next = cursor.next);
         (EventCursor { next, ..end }, self.items.range(skipped..))
     }
 }

@@ -49,8 +49,8 @@ pub struct Health {
 impl Health {
     /// Records that the program has become ready.
     pub fn is_ready(&mut self, now: Time) {
-        let missed = if bug!(missed_answers_outlive_the_program) { self.failed_checks } else { 0 };
-        (self.ready, self.failed_checks) = (Some(now), missed);
+        self.ready = Some(now);
+        self.failed_checks = 0;
     }
 
     /// Returns how long the program must stay ready before it counts as stable, in milliseconds.
@@ -71,8 +71,8 @@ impl Health {
 
     /// Records a health check result. Returns whether `most` consecutive checks have now failed.
     pub fn asked(&mut self, answered: bool, most: u32) -> bool {
-        let cleared = if bug!(missed_answers_add_up) { self.failed_checks } else { 0 };
-        self.failed_checks = if answered { cleared } else { self.failed_checks.saturating_add(1) };
+        bug!(missed_answers_add_up => if answered { return self.failed_checks >= most });
+        self.failed_checks = if answered { 0 } else { self.failed_checks.saturating_add(1) };
         self.failed_checks >= most
     }
 
@@ -80,13 +80,11 @@ impl Health {
     /// history.
     pub(crate) fn ended(&mut self, now: Time) {
         let steady = |since: &Time| now.since_us(*since) >= STEADY_MS * 1_000;
-        let ready =
-            if bug!(one_steady_run_counts_for_ever) { self.ready } else { self.ready.take() };
+        let ready = self.ready.take();
+        bug!(one_steady_run_counts_for_ever => self.ready = ready);
         if ready.as_ref().is_some_and(steady) {
             self.failures = 0;
-            if !bug!(steady_runs_do_not_clear_the_rests) {
-                self.cooldowns = 0;
-            }
+            self.cooldowns = 0;
         }
     }
 

@@ -150,8 +150,8 @@ impl Holding {
     /// Returns when the address's lifetime must end if the lease is not renewed, leaving a margin
     /// for a late kernel.
     fn lifetime_limit(&self) -> Time {
-        let margin_ms = if bug!(addresses_outlive_their_lease) { 0 } else { LATE_MS };
-        Time(self.until.0.saturating_sub(margin_ms * 1_000))
+        bug!(addresses_outlive_their_lease => return self.until);
+        Time(self.until.0.saturating_sub(LATE_MS * 1_000))
     }
 
     /// Returns the longest lifetime, in seconds, that can safely be set now.
@@ -161,8 +161,9 @@ impl Holding {
         // The longest lifetime that, with `late_ms` added, ends within the lease.
         let usable_ms = (self.until.since_us(now) / 1_000).saturating_sub(ROUNDING_MS);
         let safe_s = usable_ms * WHEEL_DIVISOR / (WHEEL_DIVISOR + 1) / 1_000;
-        let is_fixed = bug!(long_loans_get_a_fixed_margin) || bug!(addresses_outlive_their_lease);
-        u32::try_from(if is_fixed { left_s } else { left_s.min(safe_s) }).unwrap_or(u32::MAX)
+        bug!(long_loans_get_a_fixed_margin => let safe_s = left_s);
+        bug!(addresses_outlive_their_lease => let safe_s = left_s);
+        u32::try_from(left_s.min(safe_s)).unwrap_or(u32::MAX)
     }
 
     /// Extends the address's lifetime if possible, removes the address if the lease is over, and
@@ -196,7 +197,7 @@ impl Holding {
     /// Announces the address, unless the lease is over. A node that wakes up late would otherwise
     /// draw clients away from the new holder.
     fn announce_once(&self, now: Time, fx: &mut dyn Effects<Holding>) {
-        if now < self.lifetime_limit() || bug!(lapsed_holders_announce) {
+        if now < self.lifetime_limit() {
             fx.emit(Event::Announce);
         }
     }
@@ -219,8 +220,7 @@ impl Holding {
         match (self.stage, result) {
             (AddressStage::Apart | AddressStage::Barred | AddressStage::Gone, _) => {}
             (AddressStage::Leaving, result) => {
-                let is_off =
-                    result.is_ok_and(|seen| !seen.there) || bug!(one_try_takes_the_address_off);
+                let is_off = result.is_ok_and(|seen| !seen.there);
                 if is_off || self.expired <= now {
                     self.finish(fx);
                 } else {
@@ -263,8 +263,8 @@ impl Holding {
             self.stage = AddressStage::Here;
             fx.emit(Event::Taken);
         }
-        let hindered =
-            if bug!(short_outages_add_up) { self.fault_since } else { self.fault_since.take() };
+        let hindered = self.fault_since.take();
+        bug!(short_outages_add_up => self.fault_since = hindered);
         if hindered.is_some() || (!was_there && seen.there) {
             self.announce(now, fx);
         }
@@ -282,9 +282,7 @@ impl Holding {
     fn on_claimed(&mut self, now: Time, by: &str, fx: &mut dyn Effects<Holding>) {
         match self.stage {
             AddressStage::Asking(_) => {
-                if !bug!(claimed_addresses_are_taken) {
-                    self.stage = AddressStage::Asking(PROBES);
-                }
+                self.stage = AddressStage::Asking(PROBES);
                 let why = format!(
                     "the address is in use by another machine, with hardware address {by}: remove \
                      it there, or choose an unused address"
@@ -329,9 +327,8 @@ impl Holding {
     fn run_timers(&mut self, now: Time, fx: &mut dyn Effects<Holding>) {
         if self.next_announcement().is_some_and(|at| at <= now) {
             self.announce_once(now, fx);
-            let most_ms =
-                if bug!(announcements_grow_ever_rarer) { u64::MAX } else { ANNOUNCE_INTERVAL_MS.1 };
-            self.last_announcement = (now, (self.last_announcement.1 * 2).min(most_ms));
+            let interval_ms = (self.last_announcement.1 * 2).min(ANNOUNCE_INTERVAL_MS.1);
+            self.last_announcement = (now, interval_ms);
         }
         if self.next.is_none_or(|next| next > now) {
             return;

@@ -157,10 +157,8 @@ fn decide(view: &View, mut allowance: Allowance, now: Option<WallTime>) -> Plan 
     let mut field = Planner { now, ..Planner::new(view) };
     let (mut tables, mut later) = (BTreeMap::new(), Deferred::default());
     for (name, app) in &view.apps {
-        let is_gone = |id: &Id| !view.is_up(id.0);
-        if bug!(gone_nodes_keep_their_programs) && view.table(name).iter().any(is_gone) {
-            continue;
-        }
+        bug!(gone_nodes_keep_their_programs =>
+            if view.table(name).iter().any(|id| !view.is_up(id.0)) { continue });
         let table = if app.rests() {
             field.assign(name, app, Vec::new());
             Table::default()
@@ -173,9 +171,7 @@ fn decide(view: &View, mut allowance: Allowance, now: Option<WallTime>) -> Plan 
             tables.insert(name.clone(), table);
         }
     }
-    let is_unread =
-        |name: &Name| view.is_unread(name) && !bug!(unread_applications_lose_their_table);
-    let stays = |name: &&Name| !view.apps.contains_key(name) && !is_unread(name);
+    let stays = |name: &&Name| !view.apps.contains_key(name) && !view.is_unread(name);
     tables.extend(view.tables.keys().filter(stays).map(|name| (name.clone(), None)));
     Plan { tables, left: allowance, postponed: later.postponed, opens_ms: later.opens_ms }
 }
@@ -284,9 +280,7 @@ impl<'a> Planner<'a> {
         for (name, app) in &view.apps {
             for other in &app.definition.place.apart_from {
                 apart.entry(name).or_default().insert(other);
-                if !bug!(apart_in_one_direction) {
-                    apart.entry(other).or_default().insert(name);
-                }
+                apart.entry(other).or_default().insert(name);
             }
             for other in &app.definition.place.beside {
                 company.entry(other).or_default().insert(name);
@@ -304,7 +298,7 @@ impl<'a> Planner<'a> {
     /// Among the closed maintenance windows of the application and of `nodes`, returns the one that
     /// opens last, with the milliseconds until then.
     fn last_closed_window(&self, app: &App, nodes: &[usize]) -> Option<(u64, Window)> {
-        let now = self.now.filter(|_| !bug!(windows_are_always_open))?;
+        let now = self.now?;
         let cards = nodes.iter().filter_map(|at| self.nodes[*at].card?.window);
         let windows = app.definition.place.window.into_iter().chain(cards);
         let waits = windows.map(|window| (window.opens_in_ms(now), window));
@@ -381,14 +375,15 @@ impl<'a> Planner<'a> {
         let leaves = |at: &usize| self.nodes[*at].card.is_some_and(|card| card.draining);
         // Ignore affinity to an application that runs nowhere, or mutual affinity on nodes being
         // drained. Otherwise each would wait for the other.
-        let is_somewhere = |(other, nodes): &(&'r Name, &'r [usize])| match nodes {
-            [] => bug!(waits_for_its_company),
-            nodes => !nodes.iter().all(leaves) || !self.follows(other, name),
+        let is_somewhere = |(other, nodes): &(&'r Name, &'r [usize])| {
+            bug!(waits_for_its_company => if nodes.is_empty() { return true });
+            !nodes.is_empty() && (!nodes.iter().all(leaves) || !self.follows(other, name))
         };
         let applied_move = self.view.tables.get(name).and_then(|table| table.moved);
         let counts = |request: &Moved| {
             let is_at_target = self.index(request.to.0).is_some_and(|at| now.contains(&at));
-            applied_move != Some(request.at) || is_at_target || bug!(old_moves_count_for_ever)
+            bug!(old_moves_count_for_ever => return true);
+            applied_move != Some(request.at) || is_at_target
         };
         Rules {
             name,

@@ -491,8 +491,8 @@ impl View {
         let is_whole =
             |followed: &Followed| followed.claim.is_some() && followed.stands.len() == databases;
         let all = self.followed(name).filter(|(_, followed)| is_whole(followed));
-        let counts = !bug!(any_whole_copy_is_the_furthest);
-        all.max_by_key(|(node, followed)| (counts.then(|| followed.reach()), *node))
+        bug!(any_whole_copy_is_the_furthest => return all.max_by_key(|(node, _)| *node));
+        all.max_by_key(|(node, followed)| (followed.reach(), *node))
     }
 
     /// Returns a ring's members and partition owners, or `None` if it has neither.

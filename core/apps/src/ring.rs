@@ -249,10 +249,8 @@ impl Ring {
         self.program = ProgramState::Away;
         self.address.clear();
         for owned in self.owned.values_mut() {
-            owned.program_notified &= bug!(restarted_programs_are_not_told);
-            if matches!(owned.stage, PartitionStage::Releasing { .. })
-                && !bug!(hand_overs_outlive_the_program)
-            {
+            owned.program_notified = false;
+            if matches!(owned.stage, PartitionStage::Releasing { .. }) {
                 owned.stage = PartitionStage::Free;
             }
         }
@@ -301,8 +299,9 @@ impl Ring {
                 if let Some(owned) =
                     self.owned.get_mut(&partition).filter(|owned| owned.program_notified)
                 {
-                    let empty = bug!(silent_releases_erase_the_word).then(String::new);
-                    if let Some(note) = note.or(empty) {
+                    bug!(silent_releases_erase_the_word =>
+                        let note = Some(note.unwrap_or_default()));
+                    if let Some(note) = note {
                         (owned.note, owned.note_saved) = (note, false);
                     }
                     owned.stage = PartitionStage::Free;
@@ -331,9 +330,7 @@ impl Ring {
             RegistryRequest::Sit(address) => self.registered_address = address,
             // An unanswered earlier request has already released one of these. The others are still
             // owned and their notes unwritten, so release them one by one.
-            RegistryRequest::Free(all)
-                if !written.held && all.len() > 1 && !bug!(refused_releases_count_as_done) =>
-            {
+            RegistryRequest::Free(all) if !written.held && all.len() > 1 => {
                 let refused =
                     self.owned.iter_mut().filter(|(partition, _)| all.contains(partition));
                 refused.for_each(|(_, owned)| owned.release_separately = true);
@@ -344,7 +341,8 @@ impl Ring {
             }
             RegistryRequest::Keep(partition, note) => {
                 if let Some(owned) = self.owned.get_mut(&partition) {
-                    owned.note_saved = owned.note == note || bug!(word_said_meanwhile_is_lost);
+                    owned.note_saved = owned.note == note;
+                    bug!(word_said_meanwhile_is_lost => owned.note_saved = true);
                 }
             }
             RegistryRequest::Claim(all) => {
@@ -354,13 +352,12 @@ impl Ring {
                     let token = match written.held {
                         true => Some(written.revision),
                         // An unanswered earlier claim by this node may have created the key.
-                        false => got
-                            .next()
-                            .flatten()
-                            .filter(|(_, value)| {
-                                self.is_own(value, here) || bug!(lost_claims_count_as_won)
-                            })
-                            .map(|own| own.0),
+                        false => {
+                            let key = got.next().flatten();
+                            let is_own = key.as_ref().is_some_and(|it| self.is_own(&it.1, here));
+                            bug!(lost_claims_count_as_won => let is_own = true);
+                            key.filter(|_| is_own).map(|own| own.0)
+                        }
                     };
                     let note = got
                         .next()
@@ -462,7 +459,6 @@ impl Ring {
                         && until.is_some_and(|until| until <= here.now) =>
                 {
                     *until = None;
-                    bug!(hand_overs_wait_for_ever => continue);
                     late.get_or_insert(partition);
                 }
                 _ => {}

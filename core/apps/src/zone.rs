@@ -218,8 +218,8 @@ impl Zone {
     /// Returns the claim that this zone would make if it were promoted now.
     #[must_use]
     pub fn next_claim(&self) -> Claim {
-        let gives = self.gives.filter(|_| !bug!(taken_back_with_the_same_epoch));
-        let given = gives.map_or(0, |request| request.claim.epoch);
+        let given = self.gives.map_or(0, |request| request.claim.epoch);
+        bug!(taken_back_with_the_same_epoch => let given = 0);
         let elected = self.elected.map_or(0, |claim| claim.epoch);
         Claim { epoch: self.claim.epoch.max(given).max(elected) + 1, zone: self.own }
     }
@@ -238,16 +238,17 @@ impl Zone {
         if announcement.zone == self.own {
             return false;
         }
-        let is_higher = match bug!(equal_epochs_stay) {
-            true => announcement.claim.epoch > self.claim.epoch,
-            false => announcement.claim > self.claim,
-        };
-        if is_higher && announcement.claim.zone == self.own && self.witness.is_some() {
+        let is_higher = announcement.claim > self.claim;
+        bug!(equal_epochs_stay => let is_higher = announcement.claim.epoch > self.claim.epoch);
+        let elects_this_zone = announcement.claim.zone == self.own && self.witness.is_some();
+        bug!(fences_are_not_heard =>
+            let is_higher = is_higher && (elects_this_zone || !self.owns()));
+        if is_higher && elects_this_zone {
             self.elected = self.elected.max(Some(announcement.claim));
         } else if announcement.claim == self.claim && announcement.zone == announcement.claim.zone {
             // A zone that learned of the claim from the witness does not have the checksums yet.
             self.began.clone_from(&announcement.began);
-        } else if is_higher && !(self.owns() && bug!(fences_are_not_heard)) {
+        } else if is_higher {
             (self.claim, self.gives) = (announcement.claim, None);
             self.elected.take_if(|elected| *elected < announcement.claim);
             self.began.clone_from(&announcement.began);
@@ -296,7 +297,8 @@ impl Zone {
     /// program has exited in this zone.
     #[must_use]
     pub fn has_given(&self, ended: bool) -> Option<SwitchoverRequest> {
-        self.gives.filter(|_| ended || bug!(given_before_it_has_ended))
+        bug!(given_before_it_has_ended => let ended = true);
+        self.gives.filter(|_| ended)
     }
 
     /// Returns whether this former primary's database, with checksum `own`, must be quarantined
@@ -304,9 +306,7 @@ impl Zone {
     /// it may have commits that the new primary does not.
     #[must_use]
     pub fn is_lost(&self, database: &Name, own: u64, owners: u64) -> bool {
-        let is_known =
-            own == owners || self.began.get(database).is_some_and(|began| began.contains(&own));
-        !is_known && !bug!(old_zones_keep_nothing)
+        own != owners && !self.began.get(database).is_some_and(|began| began.contains(&own))
     }
 
     /// Requests a switchover to this zone, and returns the claim that it will make.

@@ -483,9 +483,9 @@ struct LogEffects<'a> {
 impl LogEffects<'_> {
     /// A peer below the cluster's feature level could not decode the log, and would close the link at every attempt.
     fn can_decode(&self, to: &NodeId) -> bool {
+        bug!(downgraded_members_are_sent_the_log => return true);
         self.level == Level::V1.number()
             || self.peer_levels.get(to).is_none_or(|level| *level >= self.level)
-            || bug!(downgraded_members_are_sent_the_log)
     }
 }
 

@@ -210,7 +210,8 @@ struct LogStep<'a> {
 
 impl LogStep<'_> {
     fn emit(&mut self, event: Event) {
-        match event.at_once() && !bug!(stopped_behind_the_disk) {
+        bug!(stopped_behind_the_disk => return self.fx.emit(event));
+        match event.at_once() {
             true => self.fx.emit_now(event),
             false => self.fx.emit(event),
         }
@@ -267,7 +268,7 @@ impl Log {
     /// may still count this node's earlier vote, which covered entries that it no longer has. The
     /// node votes for no such log, not even its own.
     pub(crate) fn set_forgotten(&mut self, up_to: Position) {
-        self.forgotten = if bug!(earlier_seats_still_vote) { Position::ZERO } else { up_to };
+        self.forgotten = up_to;
     }
 
     /// Returns this node's ballot if it is the leader at `now`: it has committed an entry of its
@@ -442,8 +443,9 @@ impl Log {
     /// Installs a snapshot and persists it together with all other durable state of the log.
     fn persist_snapshot(&mut self, step: &mut LogStep<'_>, snapshot: Snapshot) {
         self.install_snapshot(snapshot.clone());
-        let tail = if bug!(checkpoint_without_tail) { Vec::new() } else { self.entries.pages() };
-        let promised = if bug!(checkpoint_without_promise) { Ballot::ZERO } else { self.promised };
+        let (tail, promised) = (self.entries.pages(), self.promised);
+        bug!(checkpoint_without_tail => let tail = Vec::new());
+        bug!(checkpoint_without_promise => let promised = Ballot::ZERO);
         let checkpoint = Checkpoint { snapshot, promised, tail };
         step.fx.persist(Record::Snapshot(Box::new(checkpoint)));
     }
@@ -452,7 +454,7 @@ impl Log {
     fn install_snapshot(&mut self, snapshot: Snapshot) {
         let at = snapshot.at;
         let agrees = self.entries.ballot(at.index) == Some(at.ballot);
-        if self.entries.last_index() > at.index && (agrees || bug!(snapshot_keeps_the_tail)) {
+        if self.entries.last_index() > at.index && agrees {
             self.entries.compact(at.index);
         } else {
             self.entries.reset(at, snapshot.members.clone());
@@ -466,8 +468,9 @@ impl Log {
             return;
         }
         let Some(ballot) = self.entries.ballot(index) else { return };
-        let of = if bug!(snapshot_of_earlier_members) { self.entries.base().index } else { index };
-        let members = self.entries.members_at(of).clone();
+        let members = self.entries.members_at(index).clone();
+        bug!(snapshot_of_earlier_members =>
+            let members = self.entries.members_at(self.entries.base().index).clone());
         let snapshot = Snapshot { at: Position { ballot, index }, members, data };
         self.persist_snapshot(step, snapshot);
     }

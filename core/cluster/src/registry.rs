@@ -134,9 +134,7 @@ impl Registry {
             }
             Act::Command(command) => self.command(&mut turn, command),
         };
-        if bug!(refusals_end_the_entry_early) && result.is_err() {
-            return result;
-        }
+        bug!(refusals_end_the_entry_early => if result.is_err() { return result });
         self.fill_vacancies(&mut turn);
         self.history.push(index, turn.changes);
         // Whether a campaign won the lock is known only now, after the grants.
@@ -157,9 +155,7 @@ impl Registry {
     /// Applies a membership change.
     pub fn members(&mut self, index: u64, members: &Members) {
         self.pass(index);
-        if !bug!(once_to_vote_always_to_vote) {
-            self.aspirants.retain(|node| members.learners.contains(node));
-        }
+        self.aspirants.retain(|node| members.learners.contains(node));
     }
 
     /// Applies an entry that raises the feature level. The level never decreases.
@@ -199,7 +195,7 @@ impl Registry {
                 Ok(Reply::Deleted { revision: self.revision, existed })
             }
             Command::Txn { compare, then, otherwise, fence } => {
-                self.check_fence(fence.as_ref().filter(|_| !bug!(transactions_need_no_token)))?;
+                self.check_fence(fence.as_ref())?;
                 self.txn(turn, compare, then, otherwise)
             }
             Command::Grant { ttl_ms, node } => self.grant_lease(*ttl_ms, *node),

@@ -105,7 +105,7 @@ impl Proof {
     pub fn shows(&self, hash: &Hash, nonce: u64) -> bool {
         let Ok(signed) = SignedHeader::decode(self.head.clone()) else { return false };
         let length = signed.header.body_bytes as usize;
-        if signed.hash != *hash && !bug!(any_entry_passes_the_audit) || length > MAX_BODY_BYTES {
+        if signed.hash != *hash || length > MAX_BODY_BYTES {
             return false;
         }
         let wanted = chunk_of(nonce, &signed.hash, length) * CHUNK_BYTES;

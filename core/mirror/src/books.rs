@@ -364,7 +364,7 @@ impl Books {
         let mirrored = self.stores.get(store);
         let leases =
             |mirrored: &MirroredStore| mirrored.leases.get(owner).is_some_and(|lease| !lease.ended);
-        if mirrored.is_some_and(leases) && !bug!(renewals_are_charged_again) {
+        if mirrored.is_some_and(leases) {
             return Ok(());
         }
         let account = self.accounts.get(owner);
@@ -375,13 +375,11 @@ impl Books {
         if charged.saturating_add(bytes) > quota {
             return Err(Refusal::OverQuota);
         }
-        if account.is_none() && full && !bug!(quotas_are_not_reserved) {
+        if account.is_none() && full {
             return Err(Refusal::Full);
         }
         // An owner whose lease has ended still counts as one of the store's owners.
-        let is_new = |mirrored: &MirroredStore| {
-            !mirrored.leases.contains_key(owner) || bug!(no_way_back_among_many)
-        };
+        let is_new = |mirrored: &MirroredStore| !mirrored.leases.contains_key(owner);
         if account.is_some_and(|account| account.stores.len() >= MAX_LEASES)
             || mirrored.is_none() && self.stores.len() >= MAX_STORES
             || mirrored

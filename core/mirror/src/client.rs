@@ -210,7 +210,7 @@ impl Side {
             return;
         }
         if !self.has_lease(step.cx.now) {
-            self.open.take_if(|_| !bug!(a_challenge_outlasts_the_lease));
+            self.open = None;
             return self.record_verdict(step, Verdict::Unknown);
         }
         if !self.linked {
@@ -329,11 +329,13 @@ impl Side {
         }
         let Some(open) = &mut self.open else { return };
         open.tries += 1;
-        if open.tries >= MAX_TRIES || bug!(silence_is_forgiven) {
-            let verdict =
-                if bug!(silence_is_forgiven) { Verdict::Contained } else { Verdict::Failed };
+        bug!(silence_is_forgiven => {
             self.open = None;
-            return self.record_verdict(step, verdict);
+            return self.record_verdict(step, Verdict::Contained);
+        });
+        if open.tries >= MAX_TRIES {
+            self.open = None;
+            return self.record_verdict(step, Verdict::Failed);
         }
         self.record_verdict(step, Verdict::Contained);
     }
@@ -510,9 +512,7 @@ impl Client {
         }
         if let Some(side) = self.sides.get_mut(&from).filter(|side| own && !side.using.leaving) {
             side.clear_lease();
-            if !bug!(lost_until_the_next_renewal) {
-                side.schedule_retry(step);
-            }
+            side.schedule_retry(step);
         }
         step.notify(MirrorNotification::Noticed(notice));
     }
@@ -532,7 +532,7 @@ impl Client {
                 let Some(side) = self.sides.get(&mirror) else { return };
                 let using = Using { leaving: true, ..side.using.clone() };
                 let hopeless = side.using.leaving || side.receipt.is_none();
-                if !side.linked && (hopeless || bug!(deleting_needs_a_link)) {
+                if !side.linked && hopeless {
                     // The mirror never had the store, or this is a repeated command. Stop waiting:
                     // any lease will expire.
                     return self.remove_mirror(step, mirror);

@@ -63,7 +63,7 @@ impl Books {
                 if left <= low_bytes {
                     return plan;
                 }
-                if has <= account.quota_bytes && !bug!(one_store_too_many_goes) {
+                if has <= account.quota_bytes {
                     break;
                 }
                 has -= mirrored.bytes;
@@ -86,9 +86,11 @@ impl Books {
         let mirrored = |store: &Hash| measured(store).map(|mirrored| (*store, mirrored));
         let mut stores: Vec<(Hash, &MirroredStore)> =
             account.stores.iter().filter_map(mirrored).collect();
-        let rank = |priority: u8| if bug!(what_is_missed_most_goes) { !priority } else { priority };
-        let priority =
-            |mirrored: &MirroredStore| mirrored.leases.get(owner).map(|lease| rank(lease.priority));
+        let priority = |mirrored: &MirroredStore| {
+            let lease = mirrored.leases.get(owner)?;
+            bug!(what_is_missed_most_goes => return Some(!lease.priority));
+            Some(lease.priority)
+        };
         stores.sort_by_key(|(store, mirrored)| (priority(mirrored), mirrored.active_ms, *store));
         stores
     }

@@ -52,9 +52,6 @@ impl Ledger {
         let (about, stays) = match body {
             Body::Clock => (RecordKey::Clock, true),
             Body::Store { founding, .. } => (RecordKey::Store(founding.store()), true),
-            Body::Lease { store, .. } if bug!(one_lease_is_kept_of_a_store) => {
-                (RecordKey::Lease(*store, NodeId([0; 32])), true)
-            }
             Body::Lease { store, owner, .. } => (RecordKey::Lease(*store, *owner), true),
             Body::Leaving { store, .. } => (RecordKey::Leaving(*store), true),
             Body::Spared(store) => (RecordKey::Leaving(*store), false),
@@ -74,9 +71,14 @@ impl Ledger {
             }
             Body::Receipt(signed) => (RecordKey::Receipt(signed.statement.mirror()), true),
         };
-        if !(matches!(body, Body::Spared(_)) && bug!(spared_until_the_restart)) {
-            self.forget(about);
-        }
+        bug!(one_lease_is_kept_of_a_store => let about = match body {
+            Body::Lease { store, .. } => RecordKey::Lease(*store, NodeId([0; 32])),
+            _ => about,
+        });
+        bug!(spared_until_the_restart => if matches!(body, Body::Spared(_)) {
+            return self.obsolete.push(*position);
+        });
+        self.forget(about);
         if stays {
             self.positions.insert(about, *position);
         } else {

@@ -207,9 +207,7 @@ impl Machine for Mirror {
     type Event = Event;
 
     fn restore(&mut self, record: Record) {
-        if !bug!(time_begins_anew_with_each_start) {
-            self.clock.restore(record.at_ms);
-        }
+        self.clock.restore(record.at_ms);
         self.ledger.note(&record);
         if let Some(server) = &mut self.server {
             server.apply(&record.body, record.at_ms);

@@ -165,7 +165,6 @@ impl Server {
         let is_known = self.knows(&peer);
         let until = (!is_known).then(|| step.cx.now.after_ms(UNKNOWN_PEER_TIMEOUT_MS));
         self.linked.insert(peer, until);
-        bug!(absent_owners_are_never_told => return);
         self.resend_notices(step, peer);
     }
 
@@ -204,9 +203,7 @@ impl Server {
             step.send(owner, Message::Refused { serial, reason });
             // Resend pending notices: if one was lost, the owner may believe that its store is
             // still mirrored.
-            if !bug!(lost_notices_wait_for_an_audit) {
-                self.resend_notices(step, owner);
-            }
+            self.resend_notices(step, owner);
             return step.notify(MirrorNotification::Refused { store, owner, reason });
         }
         if let Some(until) = self.linked.get_mut(&owner) {
@@ -231,7 +228,7 @@ impl Server {
         let Request { founding, contacts, priority, token, .. } = request;
         let store = founding.store();
         let granted = self.authorize(step, &owner, token.as_ref())?;
-        let granted = granted.filter(|_| !bug!(tokens_grant_the_usual));
+        bug!(tokens_grant_the_usual => let granted = None);
         if !self.surveyed {
             return Err(Refusal::Starting);
         }
@@ -245,9 +242,7 @@ impl Server {
         if self.books.get(&store).is_none() {
             self.record(step, Body::Store { founding, contacts: contacts.clone() });
         }
-        if self.books.get(&store).is_some_and(|mirrored| mirrored.leaving.is_some())
-            && !bug!(asked_for_too_late)
-        {
+        if self.books.get(&store).is_some_and(|mirrored| mirrored.leaving.is_some()) {
             self.record(step, Body::Spared(store));
         }
         let lease_ms = self.books.terms().lease_ms;
@@ -255,8 +250,7 @@ impl Server {
         let before = self.books.get(&store).and_then(|mirrored| mirrored.leases.get(&owner));
         let same = before.is_some_and(|lease| {
             let late = lease.until_ms + lease_ms / MIN_EXTENSION_DIVISOR >= until_ms;
-            let same = lease.priority == priority || bug!(priority_waits_for_the_renewal);
-            (!lease.ended || bug!(ended_leases_count_as_fresh)) && same && late
+            !lease.ended && lease.priority == priority && late
         });
         // The quota is recorded with each lease, so that it survives changes to trust and to the
         // terms.
@@ -356,9 +350,7 @@ impl Server {
         let lease = self.books.get(&store).and_then(|mirrored| mirrored.leases.get(&owner));
         if let Some(lease) = lease.filter(|lease| !lease.ended) {
             let lease = Lease { ended: true, ..*lease };
-            if !bug!(a_quota_ends_with_its_lease) {
-                self.persist_quota(step, owner, Some(store));
-            }
+            self.persist_quota(step, owner, Some(store));
             self.record(step, Body::Lease { store, owner, lease, granted: None });
             step.notify(MirrorNotification::Ended { store, owner });
         }
@@ -436,15 +428,11 @@ impl Server {
             Command::Trust { node, trust: None } if self.books.trusted().contains_key(&node) => {
                 // Persist the quota before revoking trust, so that a crash in between cannot lose
                 // it.
-                if !bug!(quotas_go_with_trust) {
-                    self.persist_quota(step, node, None);
-                }
+                self.persist_quota(step, node, None);
                 self.record(step, Body::Distrusted(node));
             }
             Command::Members(members) => {
-                if !bug!(members_for_ever) {
-                    self.members.clear();
-                }
+                self.members.clear();
                 self.members.extend(members);
             }
             Command::Tokens(tokens) => self.tokens = tokens,
@@ -480,7 +468,6 @@ impl Server {
     fn update_limit(&mut self, step: &mut StepContext<'_>, store: Hash) {
         let limit_bytes = self.books.limit_bytes(&store);
         let leaves = self.books.get(&store).is_none_or(|mirrored| mirrored.leaving.is_some());
-        let leaves = leaves && !bug!(what_leaves_is_told_its_limit);
         if !leaves && self.limits.insert(store, limit_bytes) != Some(limit_bytes) {
             step.fx.emit(Event::Limit { store, limit_bytes });
         }
@@ -620,8 +607,7 @@ impl Server {
         }
         if self.next_clock_record.is_some_and(|at| at <= now) {
             self.next_clock_record = Some(now.after_ms(CLOCK_EVERY_MS));
-            let leases = self.books.next_end().is_some() && !bug!(quiet_time_is_not_written_down);
-            if leases || self.books.next_gone().is_some() {
+            if self.books.next_end().is_some() || self.books.next_gone().is_some() {
                 self.record(step, Body::Clock);
             }
         }
@@ -657,13 +643,9 @@ fn granted_by(
     owner: &NodeId,
     signed: &Signed,
 ) -> Result<Option<u64>, Refusal> {
-    let anybody = bug!(tokens_work_for_whoever_shows_them);
-    let mine =
-        |of: &&super::statement::Token| of.mirror == step.cx.me && (anybody || of.owner == *owner);
+    let mine = |of: &&super::statement::Token| of.mirror == step.cx.me && of.owner == *owner;
     let token = signed.token().filter(mine).ok_or(Refusal::TokenInvalid)?;
-    if bug!(anybody_signs_tokens) {
-        return Ok(token.quota_bytes);
-    }
+    bug!(anybody_signs_tokens => return Ok(token.quota_bytes));
     if !signed.is_signed(step.config.verify) {
         return Err(Refusal::TokenInvalid);
     }

@@ -64,7 +64,7 @@ impl Tokens {
     #[must_use]
     pub fn count(&self, owner: &NodeId, signed: &Signed) -> bool {
         let given = || self.given.get(owner).is_some_and(|tokens| tokens.contains(signed));
-        !self.taken_back.contains(owner) || given() || bug!(tokens_are_for_ever)
+        !self.taken_back.contains(owner) || given()
     }
 }
 

@@ -30,7 +30,6 @@ pub(super) struct Backfill {
 impl Quorum {
     /// Returns the deadline of the backfill, or `None` if none is in progress.
     pub(super) fn backfill_deadline(&mut self, now: Time) -> Option<Time> {
-        bug!(acts_on_what_it_heard_first => return None);
         self.backfill.take_if(|listening| listening.until <= now);
         self.backfill.map(|listening| listening.until)
     }
@@ -45,8 +44,7 @@ impl Quorum {
         self.backfill.take_if(|listening| listening.until <= now);
         let since = self.backfill.map_or(now, |listening| listening.since);
         let until = now.after_us(LISTEN_US).min(since.after_us(LISTEN_MOST_US));
-        let until =
-            if bug!(listening_is_not_prolonged) { since.after_us(LISTEN_US) } else { until };
+        bug!(listening_is_not_prolonged => let until = since.after_us(LISTEN_US));
         self.backfill = Some(Backfill { since, until });
     }
 

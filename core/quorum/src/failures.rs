@@ -18,7 +18,6 @@ impl Quorum {
     /// Before a proposal runs again, counts the reports that arrived during or after its previous
     /// run.
     pub(super) fn catch_up_on_reports(&mut self, step: &StepContext<'_>, id: ProposalId) {
-        bug!(reports_during_a_run_never_count => return);
         let Some((_, reports)) = self.rollouts.iter_mut().find(|(of, _)| *of == id) else { return };
         let Config { policy, verify, .. } = &*self.config;
         if reports.queue_passed_over() && reports.verify_batch(policy, *verify, &mut self.refusals)
@@ -30,8 +29,8 @@ impl Quorum {
     pub(super) fn watch_failures(&mut self, step: &mut StepContext<'_>, proposal: ProposalId) {
         let (failures, borne) = (self.failures(proposal), self.kept.accepted_failures(proposal));
         let most = borne.saturating_add(self.config.policy.failures_max);
-        let for_good = borne > 0 && bug!(resumed_for_good);
-        if failures > most && !for_good && !self.kept.is_halted(proposal) {
+        bug!(resumed_for_good => if borne > 0 { return });
+        if failures > most && !self.kept.is_halted(proposal) {
             self.commit_record(step, Record::Halted { proposal, failures });
             step.fx.emit(Event::Halted(proposal));
         }
@@ -58,9 +57,7 @@ impl Quorum {
         let halted: Vec<ProposalId> = self.kept.halted().collect();
         for proposal in halted {
             let failures = self.failures(proposal);
-            if failures > self.kept.accepted_failures(proposal)
-                && !bug!(resume_bears_only_what_halted)
-            {
+            if failures > self.kept.accepted_failures(proposal) {
                 self.commit_record(step, Record::Halted { proposal, failures });
             }
         }

@@ -60,19 +60,18 @@ impl Floor {
     /// Returns the reason if it does not.
     pub fn admits(&self, proposal: &Proposal) -> Result<(), Below> {
         bug!(floor_is_ignored => return Ok(()));
+        bug!(newcomers_take_nothing_back => if self.0.is_none() && proposal.rollback_of.is_some() {
+            return Err(Below::NothingToTakeBack);
+        });
         let (admitted, or_else) = match (&self.0, &proposal.rollback_of) {
             (Some(floor), Some(of)) => {
-                let above = floor > of && !bug!(anything_is_taken_back);
-                (!above && *floor != proposal.version, Below::NothingToTakeBack)
+                (floor <= of && *floor != proposal.version, Below::NothingToTakeBack)
             }
-            (None, Some(_)) => (!bug!(newcomers_take_nothing_back), Below::NothingToTakeBack),
-            (None, None) => (true, Below::NotNewer),
+            (None, _) => return Ok(()),
             // A network can be rebooted with its current version or a newer one.
-            (Some(floor), None) if proposal.action == Action::Reboot => (
-                proposal.version >= *floor
-                    && !(bug!(reboots_need_a_newer_version) && proposal.version == *floor),
-                Below::NotNewer,
-            ),
+            (Some(floor), None) if proposal.action == Action::Reboot => {
+                (proposal.version >= *floor, Below::NotNewer)
+            }
             (Some(floor), None) => (proposal.version > *floor, Below::NotNewer),
         };
         if admitted { Ok(()) } else { Err(or_else) }

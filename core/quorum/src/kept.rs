@@ -209,8 +209,7 @@ impl PersistentState {
     /// Returns the reason if it may not.
     pub fn admits(&self, proposal: &Proposal) -> Result<(), Below> {
         let is_newest = self.floor.version() == Some(&proposal.version);
-        let again = (is_newest || bug!(what_may_run_again_passes_the_floor))
-            && self.runs.get(&proposal.id()).is_some_and(Run::may_run_again);
+        let again = is_newest && self.runs.get(&proposal.id()).is_some_and(Run::may_run_again);
         if again { Ok(()) } else { self.floor.admits(proposal) }
     }
 
@@ -302,7 +301,7 @@ impl PersistentState {
     pub fn is_quarantined(&self, artifact: &Artifact) -> bool {
         let bad = |run: &Run| run.outcome.as_ref().is_some_and(Outcome::blames_artifact);
         let same = |run: &Run| run.proposal.artifact == *artifact;
-        !bug!(no_quarantine) && self.runs.values().any(|run| same(run) && bad(run))
+        self.runs.values().any(|run| same(run) && bad(run))
     }
 
     pub(super) fn apply(&mut self, record: &Record) {
@@ -392,9 +391,7 @@ impl PersistentState {
         self.floor.raise(&proposal.version);
         // A late node may be below the rolled-back version, and must not run that version
         // afterwards.
-        if !bug!(taken_back_stays_above_the_floor) {
-            proposal.rollback_of.iter().for_each(|of| self.floor.raise(of));
-        }
+        proposal.rollback_of.iter().for_each(|of| self.floor.raise(of));
         let run = Run { proposal, begun: true, outcome: None, at: 0, is_back: false };
         self.insert_run(id, run);
     }
@@ -414,7 +411,7 @@ impl PersistentState {
         // The floor can be above this run only during a replay of the log, after something newer
         // was installed manually.
         let overtaken = self.floor.version() > rollback_of.as_ref().max(Some(version));
-        if *outcome == Outcome::Success && (!overtaken || bug!(old_runs_count_as_installed)) {
+        if *outcome == Outcome::Success && !overtaken {
             self.installed = Some(*artifact);
         }
     }
@@ -424,10 +421,9 @@ impl PersistentState {
     fn clear_failures(&mut self, id: ProposalId) {
         let Some(artifact) = self.runs.get(&id).map(|run| run.proposal.artifact) else { return };
         let again = Outcome::Interrupted { times: 0, reported: true };
-        let this = |run: &Run| !bug!(forgiven_under_one_name) || run.proposal.id() == id;
         let of_it = self.runs.values_mut().filter(|run| run.proposal.artifact == artifact);
-        let of_it = of_it.filter(|run| this(run));
         for run in of_it.filter(|run| run.is_through() && run.outcome != Some(Outcome::Success)) {
+            bug!(forgiven_under_one_name => if run.proposal.id() != id { continue });
             run.outcome = Some(again.clone());
         }
     }

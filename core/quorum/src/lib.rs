@@ -277,13 +277,15 @@ impl Quorum {
         for id in open {
             if self.kept.runs[&id].outcome.is_some() {
                 self.restore_previous(step, id);
-            } else if bug!(unknown_is_tried_again) {
-                self.run(step, id);
             } else {
+                bug!(unknown_is_tried_again => {
+                    self.run(step, id);
+                    continue;
+                });
                 self.end(step, id, Outcome::Unknown);
             }
         }
-        if self.stage == Stage::Waiting && !bug!(reports_end_with_a_restart) {
+        if self.stage == Stage::Waiting {
             self.report(step);
         }
         self.extend_backfill(step.cx.now);
@@ -310,20 +312,19 @@ impl Quorum {
             return Err(Refusal::NotFollowed);
         }
         let signal = Signal::parse(&event)?;
-        let other = signal.proposal.network != self.config.network;
-        if other && !bug!(other_networks_replace) {
+        if signal.proposal.network != self.config.network {
             return Err(Refusal::WrongNetwork);
         }
         let now = step.wall_s();
-        if signal.created_at > now.saturating_add(MAX_AHEAD_S) && !bug!(far_future_is_taken) {
+        if signal.created_at > now.saturating_add(MAX_AHEAD_S) {
             return Err(Refusal::FarFuture);
         }
+        bug!(expired_signals_replace_nothing => if signal.is_expired(now, self.config.lifetime_s) {
+            return Err(Refusal::Expired);
+        });
         // A vote that is past its author's own earlier expiry still replaces that author's previous
         // vote.
-        if signal.is_outlived(now, self.config.lifetime_s)
-            || bug!(expired_signals_replace_nothing)
-                && signal.is_expired(now, self.config.lifetime_s)
-        {
+        if signal.is_outlived(now, self.config.lifetime_s) {
             return Err(Refusal::Expired);
         }
         self.kept.tally.check_is_newest(&signal)?;
@@ -377,8 +378,10 @@ impl Quorum {
         }
         for text in event.values(report::SIGNAL_TAG) {
             let signal = nostr::Event::from_json(text.as_bytes());
-            match signal.and_then(|signal| self.signal(step, signal)) {
-                Err(Refusal::Duplicate) if bug!(learning_stops_at_a_known_signal) => return,
+            let result = signal.and_then(|signal| self.signal(step, signal));
+            bug!(learning_stops_at_a_known_signal =>
+                if matches!(result, Err(Refusal::Duplicate)) { return });
+            match result {
                 // A legitimate report can cause these refusals.
                 Ok(()) | Err(Refusal::Duplicate | Refusal::Superseded | Refusal::NotFollowed) => {}
                 // Any other refusal means that the attachment is untrustworthy, so skip the
@@ -488,17 +491,20 @@ impl Quorum {
         }
         self.catch_up_on_reports(step, id);
         self.watch_failures(step, id);
-        let under_way = self.stage != Stage::Waiting && bug!(a_fetch_outruns_the_hold);
-        if (self.kept.held || self.kept.is_halted(id)) && !under_way {
+        let is_paused = self.kept.held || self.kept.is_halted(id);
+        bug!(a_fetch_outruns_the_hold => let is_paused = is_paused && self.stage == Stage::Waiting);
+        if is_paused {
             return self.wait();
         }
         if self.kept.is_quarantined(&proposal.artifact) {
             return self.end(step, id, Outcome::Quarantined);
         }
         let deadline = proposal.genesis.as_ref().map(|genesis| genesis.required_by);
-        let fetches = matches!(self.stage, Stage::Fetching(of) | Stage::Fetched(of) if of == id);
-        let deadline = deadline.filter(|_| !(fetches && bug!(deadline_only_before_the_fetch)));
-        if deadline.is_some_and(|at| step.wall_s() > at) && !bug!(deadline_is_ignored) {
+        bug!(deadline_only_before_the_fetch => let deadline = match self.stage {
+            Stage::Fetching(of) | Stage::Fetched(of) if of == id => None,
+            _ => deadline,
+        });
+        if deadline.is_some_and(|at| step.wall_s() > at) {
             return self.end(step, id, Outcome::TooLate);
         }
         match self.start_decision(step.cx, id) {

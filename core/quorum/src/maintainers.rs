@@ -128,7 +128,8 @@ impl Maintainers {
     #[must_use]
     pub fn is_quorum(&self, signers: &BTreeSet<PublicKey>) -> bool {
         let count = self.keys.intersection(signers).count();
-        count >= (self.threshold as usize) - usize::from(bug!(one_short_of_a_quorum))
+        bug!(one_short_of_a_quorum => let count = count + 1);
+        count >= self.threshold as usize
     }
 
     /// Returns the event that a maintainer signs to approve this set as the successor in `network`.
@@ -168,12 +169,12 @@ impl Succession {
         let hash = next.hash().to_string();
         let signs = |event: &&Event| {
             event.kind == KIND
-                && (event.tag("network") == Ok(network) || bug!(successions_count_in_any_network))
-                && (event.tag("maintainers") == Ok(&hash) || bug!(signatures_fit_any_succession))
+                && event.tag("network") == Ok(network)
+                && event.tag("maintainers") == Ok(&hash)
                 && event.check(verify).is_ok()
         };
         let signers = signatures.iter().filter(signs).map(|event| event.pubkey).collect();
-        current.is_quorum(&signers) && (bug!(old_quorum_is_enough) || next.is_quorum(&signers))
+        current.is_quorum(&signers) && next.is_quorum(&signers)
     }
 
     /// Returns a human-readable explanation of why this is not a valid succession of `current`.

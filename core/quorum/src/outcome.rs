@@ -57,15 +57,15 @@ impl Outcome {
     /// node crash or shutdown is not the artifact's fault.
     #[must_use]
     pub fn blames_artifact(&self) -> bool {
-        let machine = bug!(the_machines_fault_is_the_artifacts);
+        bug!(the_machines_fault_is_the_artifacts =>
+            if matches!(self, Outcome::NotStarted(_)) { return true });
         matches!(self, Outcome::Failed(_) | Outcome::TimedOut)
-            || machine && matches!(self, Outcome::NotStarted(_))
     }
 
     /// Returns whether the same proposal may run again.
     #[must_use]
     pub fn allows_another(&self) -> bool {
-        let most = if bug!(interrupted_for_ever) { u32::MAX } else { MAX_INTERRUPTIONS };
-        matches!(self, Outcome::Interrupted { times, .. } if *times < most)
+        bug!(interrupted_for_ever => return matches!(self, Outcome::Interrupted { .. }));
+        matches!(self, Outcome::Interrupted { times, .. } if *times < MAX_INTERRUPTIONS)
     }
 }

@@ -208,7 +208,6 @@ impl SignedReport {
                 signature: signed.signature,
             })
             .collect();
-        bug!(forged_reports_count => return true);
         verify(&claims)
     }
 }

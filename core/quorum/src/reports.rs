@@ -95,7 +95,7 @@ impl Reports {
             // The node may have run the action again, so the later report wins. For equal times, a
             // failure wins.
             let rank = |of: &SignedReport| (of.report.at, of.report.status != Status::Success);
-            if rank(&signed) <= rank(&slot.signed) || bug!(first_report_stands) {
+            if rank(&signed) <= rank(&slot.signed) {
                 return Err(Refusal::Superseded);
             }
             if !SignedReport::signed(&[&signed], verify) {
@@ -250,7 +250,8 @@ impl Reports {
                 self.failed[self.waves.wave(&order_key)] += u32::from(!slot.away);
             }
         }
-        let counts = !slot.away || bug!(who_is_away_makes_room);
+        let counts = !slot.away;
+        bug!(who_is_away_makes_room => let counts = true);
         let before = counts && self.waves.is_before_me(&order_key, slot.cluster);
         self.finished_before_me += u32::from(before);
     }
@@ -262,11 +263,11 @@ impl Reports {
             Status::Success => self.successes[self.waves.wave(&order_key)] -= 1,
             Status::Failure(_) => {
                 self.failures -= 1;
-                let counted = !slot.away && !bug!(standstill_outlasts_the_retry);
-                self.failed[self.waves.wave(&order_key)] -= u32::from(counted);
+                self.failed[self.waves.wave(&order_key)] -= u32::from(!slot.away);
             }
         }
-        let counts = !slot.away || bug!(who_is_away_makes_room);
+        let counts = !slot.away;
+        bug!(who_is_away_makes_room => let counts = true);
         let before = counts && self.waves.is_before_me(&order_key, slot.cluster);
         self.finished_before_me -= u32::from(before);
     }
@@ -280,7 +281,6 @@ impl Reports {
 
     /// Returns the first wave with too many failures for later waves ever to start.
     pub(super) fn stalled_wave(&self, policy: &Policy) -> Option<usize> {
-        bug!(standstill_is_silent => return None);
         let hopeless = |wave: &usize| {
             let left = self.waves.size(*wave).saturating_sub(self.failed[*wave]);
             left < self.waves.required_successes(*wave, policy)

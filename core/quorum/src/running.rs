@@ -28,9 +28,7 @@ impl Quorum {
         }
         let Some((proposal, _)) = self.kept.certificate(id) else { return };
         match result {
-            Ok(hash) if hash == proposal.artifact || bug!(hash_is_not_compared) => {
-                self.stage = Stage::Fetched(id);
-            }
+            Ok(hash) if hash == proposal.artifact => self.stage = Stage::Fetched(id),
             Ok(hash) => self.end(step, id, Outcome::WrongHash(hash)),
             Err(why) => self.end(step, id, Outcome::NotFetched(why)),
         }
@@ -68,14 +66,15 @@ impl Quorum {
         if self.stage != Stage::Running(id) {
             return;
         }
+        bug!(whoever_was_stopped_is_blamed => let result = match result {
+            Err(RunError::Interrupted) => Err(RunError::Failed("interrupted".into())),
+            other => other,
+        });
         let outcome = match result {
             Ok(()) => Outcome::Success,
             Err(RunError::NotStarted(why)) => Outcome::NotStarted(why),
             Err(RunError::Failed(why)) => Outcome::Failed(why),
             Err(RunError::TimedOut) => Outcome::TimedOut,
-            Err(RunError::Interrupted) if bug!(whoever_was_stopped_is_blamed) => {
-                Outcome::Failed("interrupted".into())
-            }
             Err(RunError::Interrupted) => self.kept.interrupted(),
         };
         self.end(step, id, outcome);
@@ -98,10 +97,9 @@ impl Quorum {
 
     pub(super) fn restore_previous(&mut self, step: &mut StepContext<'_>, id: ProposalId) {
         self.stage = Stage::PuttingBack(id);
-        step.fx.emit(Event::PutBack {
-            proposal: id,
-            artifact: self.kept.installed.filter(|_| !bug!(nobody_knows_what_ran_before)),
-        });
+        let artifact = self.kept.installed;
+        bug!(nobody_knows_what_ran_before => let artifact = None);
+        step.fx.emit(Event::PutBack { proposal: id, artifact });
         bug!(reported_before_it_is_through => self.report(step));
     }
 
@@ -139,7 +137,9 @@ impl Quorum {
     /// Returns this node's signed report on a proposal, if the proposal has finished.
     pub(super) fn own_report(&self, me: NodeId, id: ProposalId) -> Option<SignedReport> {
         let run = self.kept.runs.get(&id)?;
-        if !run.is_through() && !bug!(reported_before_it_is_through) {
+        let is_through = run.is_through();
+        bug!(reported_before_it_is_through => let is_through = true);
+        if !is_through {
             return None;
         }
         let report = Report::new(&run.proposal, me, run.status()?, run.at);

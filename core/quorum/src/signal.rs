@@ -123,14 +123,14 @@ impl Proposal {
     /// Returns the proposal's ID, which is the hash of all its fields.
     #[must_use]
     pub fn id(&self) -> ProposalId {
-        let pooled = Proposal { artifact: Artifact([0; 32]), ..self.clone() };
-        let whole = if bug!(hashes_pool) { &pooled } else { self };
-        let undated = bug!(deadlines_pool).then(|| Proposal {
-            genesis: self.genesis.clone().map(|genesis| Genesis { required_by: 0, ..genesis }),
-            ..self.clone()
+        bug!(hashes_pool => if self.artifact != Artifact([0; 32]) {
+            return Proposal { artifact: Artifact([0; 32]), ..self.clone() }.id();
         });
-        let whole = undated.as_ref().unwrap_or(whole);
-        let bytes = postcard::to_allocvec(whole).expect("serializing to a Vec cannot fail");
+        bug!(deadlines_pool => if self.genesis.as_ref().is_some_and(|it| it.required_by != 0) {
+            let genesis = self.genesis.clone().map(|it| Genesis { required_by: 0, ..it });
+            return Proposal { genesis, ..self.clone() }.id();
+        });
+        let bytes = postcard::to_allocvec(self).expect("serializing to a Vec cannot fail");
         ProposalId(blake3::derive_key("quorate 2026 rollout proposal", &bytes))
     }
 }

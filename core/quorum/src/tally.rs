@@ -66,14 +66,13 @@ impl TallyResult {
         quorate.sort_by_key(|proposal| (&proposal.version, proposal.action));
         match &quorate[..] {
             [] => TallyResult::Open,
-            [.., a, b] if a != b && bug!(one_of_two_hashes_runs) => {
-                TallyResult::Quorum((*b).clone())
-            }
             [.., a, b] if (a.action, &a.version) == (b.action, &b.version) => {
                 TallyResult::Conflict(b.action, b.version.clone())
             }
-            [lowest, ..] if bug!(the_lower_of_two_runs) => TallyResult::Quorum((*lowest).clone()),
-            [.., best] => TallyResult::Quorum((*best).clone()),
+            [.., best] => {
+                bug!(the_lower_of_two_runs => let best = &quorate[0]);
+                TallyResult::Quorum((*best).clone())
+            }
         }
     }
 }
@@ -191,8 +190,7 @@ impl Signal {
     /// Returns whether the vote has expired, by its own expiry time or by the network's vote
     /// lifetime.
     pub(super) fn is_expired(&self, now: u64, lifetime_s: u64) -> bool {
-        let own = self.expires_at.filter(|_| !bug!(expirations_are_ignored));
-        self.is_outlived(now, lifetime_s) || own.is_some_and(|own| now >= own)
+        self.is_outlived(now, lifetime_s) || self.expires_at.is_some_and(|own| now >= own)
     }
 
     /// Returns whether the vote is past the network's vote lifetime, and so is any vote that it

@@ -50,13 +50,14 @@ impl Quorum {
         let Some(this) = self.rollouts.iter().position(|(of, _)| *of == id) else {
             return StartDecision::Now;
         };
-        let last = self.kept.was_reported(id) && !bug!(retried_beside_others);
+        let last = self.kept.was_reported(id);
         let at_this = if last { self.busy_cluster_peers(cx, this) } else { 0 };
         let (now, policy, reports) = (cx.now, &self.config.policy, &self.rollouts[this].1);
-        let limit = policy.at_a_time + u32::from(bug!(one_more_at_a_time));
+        let limit = policy.at_a_time;
+        bug!(one_more_at_a_time => let limit = limit + 1);
         let at_this = at_this.max(reports.unfinished_before_me());
-        let well = bug!(waves_do_not_wait) || reports.earlier_waves_are_healthy(policy);
-        if reports.waves.my_wave() > 0 && policy.soak_us > 0 && !bug!(waves_do_not_soak) {
+        let well = reports.earlier_waves_are_healthy(policy);
+        if reports.waves.my_wave() > 0 && policy.soak_us > 0 {
             let healthy = self.healthy_since.filter(|(of, _)| *of == id && well);
             let since = healthy.map_or(now, |(_, since)| since);
             self.healthy_since = well.then_some((id, since));
@@ -116,10 +117,10 @@ impl Quorum {
     /// Returns the time after which no node starts an older release, and the time after which none
     /// is still running one.
     fn previous_rollout_deadlines(&self, id: ProposalId) -> Option<(Time, Time)> {
-        bug!(each_rollout_for_itself => return None);
         let (_, since) = self.quorate_since.filter(|(of, _)| *of == id)?;
         let propagated = since.after_us(PROPAGATION_US);
-        bug!(putting_back_takes_no_time => return Some((propagated, propagated.after_us(self.config.timeout_us))));
+        bug!(putting_back_takes_no_time =>
+            return Some((propagated, propagated.after_us(self.config.timeout_us))));
         // Allow one timeout for the run and one for restoring the previous artifact.
         Some((propagated, propagated.after_us(2 * self.config.timeout_us)))
     }

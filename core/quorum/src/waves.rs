@@ -141,8 +141,8 @@ impl Waves {
         let mut waves =
             Waves { proposal, bounds, sizes: Vec::new(), mine, my_cluster, before_me: 0 };
         waves.sizes = alloc::vec![0; waves.bounds.len() + 1];
-        let is_away = |node| away.contains(node) && !bug!(whoever_is_away_is_waited_for);
-        for (key, node) in ordered.iter().filter(|(_, node)| !is_away(node)) {
+        bug!(whoever_is_away_is_waited_for => let away = &BTreeSet::new());
+        for (key, node) in ordered.iter().filter(|(_, node)| !away.contains(node)) {
             let wave = waves.wave(key);
             waves.sizes[wave] += 1;
             waves.before_me += u32::from(*key < mine && nodes[node] == my_cluster);
@@ -151,8 +151,7 @@ impl Waves {
     }
 
     pub(super) fn wave(&self, key: &OrderKey) -> usize {
-        let early = bug!(one_goes_a_wave_early);
-        self.bounds.partition_point(|bound| if early { bound < key } else { bound <= key })
+        self.bounds.partition_point(|bound| bound <= key)
     }
 
     pub(super) fn place(&self, node: &NodeId) -> OrderKey {

@@ -78,7 +78,8 @@ impl History {
         if position.txid == self.last.txid {
             return position == self.last;
         }
-        if position.txid == 0 || bug!(numbers_alone_are_compared) {
+        bug!(numbers_alone_are_compared => return position.txid < self.last.txid);
+        if position.txid == 0 {
             return position.txid < self.last.txid;
         }
         let Some(turn) = self.turns.iter().position(|(of, _)| *of == token && token > 0) else {

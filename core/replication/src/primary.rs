@@ -39,12 +39,16 @@ impl Replication {
     ) {
         let txid = change_id.position.txid;
         let in_history = match self.window.stand_at(txid) {
-            Some(here) => here == change_id || bug!(numbers_alone_are_compared),
+            Some(here) => here == change_id,
             None => self.state.history.has(change_id),
         };
+        bug!(numbers_alone_are_compared =>
+            let in_history = in_history || self.window.stand_at(txid).is_some());
         let Role::Primary(Primary { token, members, .. }) = &self.role else { return };
         let Some(peer) = self.peers.get_mut(&from) else { return };
-        peer.compares = !in_history || peer.compares && bug!(compares_for_ever);
+        let compares = !in_history;
+        bug!(compares_for_ever => let compares = compares || peer.compares);
+        peer.compares = compares;
         if !in_history {
             (peer.acked, peer.hold_down_until) = (None, None);
             peer.retransmit_at = Some(step.cx.now.after_us(RETRY_US));
@@ -110,7 +114,8 @@ impl Replication {
 
     /// Returns whether the configuration allows commits with this number of replicas.
     fn is_enough(&self, copies: usize) -> bool {
-        copies >= self.config.copies || self.config.alone || bug!(fewer_copies_will_do)
+        bug!(fewer_copies_will_do => return true);
+        copies >= self.config.copies || self.config.alone
     }
 
     /// Reports newly durable commits, and adds a replica that has caught up to the in-sync set.
@@ -118,17 +123,17 @@ impl Replication {
         let (last, me) = (self.stand().position.txid, step.cx.me);
         let Role::Primary(primary) = &self.role else { return };
         let proposed = primary.writing.iter().flat_map(|(_, members, _)| members);
-        let proposed = proposed.filter(|_| !bug!(who_is_being_added_does_not_count));
         let counts: BTreeSet<&NodeId> = primary.members.iter().chain(proposed).collect();
-        let acked = |id: &&NodeId| self.peers.get(*id).and_then(|peer| peer.acked).unwrap_or(0);
-        let silent = |id: &NodeId| self.peers.get(id).and_then(|peer| peer.acked).is_none();
-        let others = counts
-            .iter()
-            .filter(|id| ***id != me && !(bug!(silent_member_is_not_waited_for) && silent(id)));
-        let mut has: Vec<u64> = others.map(acked).collect();
+        bug!(who_is_being_added_does_not_count => let counts = primary.members.iter().collect());
+        let acked = |id: &NodeId| self.peers.get(id).and_then(|peer| peer.acked);
+        bug!(silent_member_is_not_waited_for =>
+            let counts = counts.into_iter().filter(|id| acked(id).is_some()).collect());
+        let others = counts.into_iter().filter(|id| **id != me);
+        let mut has: Vec<u64> = others.map(|id| acked(id).unwrap_or(0)).collect();
         has.sort_unstable();
-        let slowest = if bug!(half_of_them_will_do) { has.len() / 2 } else { 0 };
-        let everywhere = has.get(slowest).copied().unwrap_or(last);
+        let slowest = has.first();
+        bug!(half_of_them_will_do => let slowest = has.get(has.len() / 2));
+        let everywhere = slowest.copied().unwrap_or(last);
         let have = primary.members.len();
         let enough = self.is_enough(have);
         let Role::Primary(primary) = &mut self.role else { return };
@@ -156,8 +161,8 @@ impl Replication {
             return;
         };
         let is_complete = |peer: &Peer| {
-            let has_all =
-                peer.acked.is_some_and(|acked| acked >= *durable || bug!(added_before_it_has_all));
+            let has_all = peer.acked.is_some_and(|acked| acked >= *durable);
+            bug!(added_before_it_has_all => let has_all = peer.acked.is_some());
             has_all && peer.hold_down_until.is_none()
         };
         let new = self.peers.iter().find(|(id, peer)| !members.contains(*id) && is_complete(peer));
@@ -236,7 +241,6 @@ impl Replication {
         let has_it = |id: &&NodeId| self.peers.get(*id).is_some_and(|it| it.acked > Some(durable));
         let have = 1 + members.iter().filter(has_it).count();
         if !self.is_enough(have)
-            && !bug!(commits_wait_in_silence)
             && let Role::Primary(primary) = &mut self.role
             && primary.stuck_at.replace(durable) != Some(durable)
         {
@@ -258,16 +262,13 @@ impl Replication {
                 || self.peers.get(*id).and_then(|peer| peer.acked).is_some_and(&will_do)
         };
         let rest: BTreeSet<NodeId> = members.iter().filter(stays).copied().collect();
-        let is_enough = self.is_enough(rest.len()) || bug!(set_shrinks_below_its_copies);
-        if rest.len() == members.len() || !is_enough {
+        if rest.len() == members.len() || !self.is_enough(rest.len()) {
             return;
         }
         self.write(step, rest.clone());
-        if bug!(goes_on_before_the_registry_knows)
-            && let Role::Primary(primary) = &mut self.role
-        {
+        bug!(goes_on_before_the_registry_knows => if let Role::Primary(primary) = &mut self.role {
             primary.members = rest;
-        }
+        });
     }
 }
 

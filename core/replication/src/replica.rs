@@ -170,9 +170,11 @@ impl Replication {
     }
 
     pub(crate) fn persist_record(&mut self, step: &mut StepContext<'_>, record: Record) {
-        if self.records + 1 < SNAPSHOT_EVERY || !bug!(every_thousandth_change_is_left_out) {
-            step.fx.persist(record);
-        }
+        bug!(every_thousandth_change_is_left_out => if self.records + 1 >= SNAPSHOT_EVERY {
+            self.records += 1;
+            return self.persist_snapshot(step);
+        });
+        step.fx.persist(record);
         self.records += 1;
         if self.records >= SNAPSHOT_EVERY {
             self.persist_snapshot(step);
@@ -195,7 +197,7 @@ impl Replication {
         self.fetching = None;
         self.lost = true;
         self.persist_snapshot(step);
-        self.lost = !bug!(damaged_copies_count);
+        bug!(damaged_copies_count => self.lost = false);
         match core::mem::replace(&mut self.role, Role::Copy) {
             Role::Copy => {}
             Role::Leading(Takeover { token, .. }) => {
@@ -212,9 +214,7 @@ impl Replication {
         }
         self.state.promised = token;
         self.fetching = None;
-        if !bug!(promise_is_forgotten) {
-            self.persist_record(step, Record::Promised(token));
-        }
+        self.persist_record(step, Record::Promised(token));
         match core::mem::replace(&mut self.role, Role::Copy) {
             Role::Copy => {}
             Role::Leading(Takeover { token, .. }) => {
@@ -235,9 +235,7 @@ impl Replication {
     fn send_position(&self, step: &mut StepContext<'_>, to: NodeId) {
         let change_id = if self.lost { ChangeId::default() } else { self.stand() };
         let message = Message::Stands { token: self.state.promised, stand: change_id };
-        if bug!(acknowledged_before_it_is_durable) {
-            return step.fx.send_now(to, message);
-        }
+        bug!(acknowledged_before_it_is_durable => return step.fx.send_now(to, message));
         step.fx.send(to, message);
     }
 
@@ -341,12 +339,11 @@ impl Replication {
 
     pub(crate) fn replace(&mut self, step: &mut StepContext<'_>, change: Change, history: History) {
         let (from, to) = (self.stand(), change.stand);
-        let quarantine = !history.has(from) && !bug!(nothing_is_set_aside);
+        let quarantine = !history.has(from);
+        bug!(nothing_is_set_aside => let quarantine = false);
         self.state.history = history.clone();
         self.lost = false;
-        if !bug!(replaced_copies_keep_their_window) {
-            self.window.begin(to);
-        }
+        self.window.begin(to);
         self.persist_record(step, Record::Replaced { change, history, aside: quarantine });
         step.fx.emit(Event::Replaced { from, to, aside: quarantine });
     }
@@ -360,8 +357,7 @@ impl Replication {
             Command::Fetched { ticket, found } => self.on_fetched(step, ticket, found),
             Command::Registered(registered) => {
                 // Registry updates can arrive out of order.
-                let is_late = registered.revision < self.registered.revision;
-                if is_late && !bug!(late_news_shrinks_the_set) {
+                if registered.revision < self.registered.revision {
                     return;
                 }
                 self.registered = registered;

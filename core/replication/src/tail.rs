@@ -72,9 +72,8 @@ impl Tail {
     /// compared.
     #[must_use]
     pub fn read(&mut self, index: &WalIndexState, commits: u32) -> bool {
-        let all = self.is_of(index.log)
-            || self.commits.wrapping_add(commits) == index.commits
-            || bug!(missed_commits_are_not_counted);
+        let all = self.is_of(index.log) || self.commits.wrapping_add(commits) == index.commits;
+        bug!(missed_commits_are_not_counted => let all = true);
         if all {
             *self = Tail::at(index);
         }
@@ -87,8 +86,7 @@ impl Tail {
     pub fn may_begin_anew(&self, index: &WalIndexState) -> bool {
         // If only the commit counter differs, another program has reset it, and the next poll will
         // account for that.
-        let read = *self == Tail::at(index);
-        (read || bug!(log_begins_anew_unread)) && index.is_copied()
+        *self == Tail::at(index) && index.is_copied()
     }
 }
 

@@ -19,9 +19,7 @@ impl Replication {
     pub(crate) fn lead(&mut self, step: &mut StepContext<'_>, token: u64) {
         // A token is used only once, because after a crash there may be changes under it that this
         // node does not have.
-        let is_new =
-            token > self.state.promised || bug!(one_token_twice) && token == self.state.promised;
-        if !is_new {
+        if token <= self.state.promised {
             return step.fx.emit(Event::CannotLead { token, why: Why::Overtaken });
         }
         self.promise(step, token);
@@ -56,7 +54,7 @@ impl Replication {
                 }
                 return;
             }
-            Some(entry) if !entry.members.contains(&me) && !bug!(leads_outside_the_set) => {
+            Some(entry) if !entry.members.contains(&me) => {
                 return self.give_up(step, token, Why::NotInSync);
             }
             Some(entry) => {
@@ -152,7 +150,8 @@ impl Replication {
             // Any other non-empty member has every acknowledged commit, and this replica now
             // contains that member's state.
             let is_compared = positions.values().any(|id| *id != ChangeId::default());
-            if members.len() > 1 && !is_compared && !bug!(lost_copies_lead_uncompared) {
+            bug!(lost_copies_lead_uncompared => let is_compared = true);
+            if members.len() > 1 && !is_compared {
                 return self.give_up(step, token, Why::NotInSync);
             }
             self.lost = false;
@@ -185,16 +184,17 @@ impl Replication {
         // The member may have lost its data since it reported its position, in which case the local
         // replica has more.
         let wanted = wants.take();
-        let has_it = |history: &History| wanted.is_some_and(|id| history.has(id));
-        match found.filter(|(_, history)| has_it(history) || bug!(fetched_states_are_taken_unseen))
-        {
+        let has_it = |history: &History| {
+            bug!(fetched_states_are_taken_unseen => return true);
+            wanted.is_some_and(|id| history.has(id))
+        };
+        match found.filter(|(_, history)| has_it(history)) {
             Some((change, history)) => {
                 // Two members may have diverged from each other. To avoid alternating between them,
                 // consider only states further ahead than the fetched one, which may have been
                 // reported in the meantime.
                 if let Role::Leading(Takeover { member_positions: Some(positions), .. }) =
                     &mut self.role
-                    && !bug!(takeovers_fetch_in_circles)
                 {
                     let own = &self.state.history;
                     let is_further = |id: ChangeId| id > history.stand() && !own.has(id);
@@ -219,7 +219,6 @@ impl Replication {
             return;
         }
         leading.until = None;
-        bug!(tokens_are_written_once => if leading.member_positions.is_none() { return });
         if leading.member_positions.is_some() {
             self.fetch_or_become_primary(step);
         } else {

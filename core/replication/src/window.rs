@@ -38,9 +38,7 @@ impl Window {
         while self.bytes > WINDOW_BYTES || self.changes.len() > WINDOW_CHANGES {
             let Some(oldest) = self.changes.pop_front() else { break };
             self.bytes -= oldest.body.len();
-            if !bug!(full_windows_keep_their_beginning) {
-                self.before = oldest.stand;
-            }
+            self.before = oldest.stand;
         }
     }
 
@@ -59,7 +57,7 @@ impl Window {
         let skip = (txid - self.before.position.txid) as usize;
         let mut bytes = 0;
         let fits = |change: &&Change| {
-            let first = bytes == 0 && !bug!(large_changes_fit_no_message);
+            let first = bytes == 0;
             bytes += change.body.len().max(1);
             first || bytes <= MESSAGE_BYTES
         };

@@ -166,8 +166,7 @@ impl Instance {
     }
 
     fn must_stop(&self, duty: Duty, here: &InstanceContext<'_>) -> bool {
-        let ending = matches!(self.lock, LockState::Ending { .. });
-        if ending && !bug!(runs_on_beyond_its_lease) {
+        if matches!(self.lock, LockState::Ending { .. }) {
             return true;
         }
         match duty {
@@ -188,7 +187,8 @@ impl Instance {
 
     /// Whether a ready program keeps running because the new build has failed somewhere and is stable nowhere.
     fn distrusts(&self, build: u64, here: &InstanceContext<'_>) -> bool {
-        let is_suspect = self.suspect == Some(build) && !bug!(updates_forget_failures);
+        bug!(updates_forget_failures => return false);
+        let is_suspect = self.suspect == Some(build);
         is_suspect && self.activation.is_up() && !is_proven(here.view, here.name, build)
     }
 
@@ -248,17 +248,14 @@ impl Instance {
         };
         if self.build != app.build {
             self.build = app.build;
-            if !bug!(new_builds_inherit_the_rest) {
-                self.health = Health::default();
-            }
+            self.health = Health::default();
             self.last_failure.clear();
         }
         if self.health.is_given_up() && self.health.until().is_some() {
             // Release the lock so that other nodes can try.
             return self.leave(here);
         }
-        let is_another = self.campaign_mode != app.definition.mode && !bug!(names_outlast_the_mode);
-        if is_another && self.lock != LockState::Aside {
+        if self.campaign_mode != app.definition.mode && self.lock != LockState::Aside {
             return self.leave(here);
         }
         let token = match self.lock {
@@ -413,8 +410,7 @@ impl Instance {
                     continue;
                 }
                 activation::Event::Failed { step, why } => {
-                    self.prerequisite_failed = step < Step::Start
-                        || step == Step::Address && !bug!(names_are_kept_without_the_address);
+                    self.prerequisite_failed = step < Step::Start || step == Step::Address;
                     let ready = &self.definition.ready;
                     self.failure = Some(match (step, &self.check_error) {
                         (Step::Ready, Some(cause)) => {
@@ -431,7 +427,7 @@ impl Instance {
                     if let Some(why) = self.failure.take() {
                         self.last_failure = why;
                         self.health.failed(here.cx.now);
-                    } else if !bug!(only_failures_clear_the_record) {
+                    } else {
                         self.health.ended(here.cx.now);
                     }
                     continue;
@@ -474,7 +470,8 @@ impl Instance {
     /// fail there again.
     fn reports_failure(&self, here: &InstanceContext<'_>) -> bool {
         // Use the latest definition, because placement constraints change without a restart.
-        let app = here.view.app(here.name).filter(|_| !bug!(rests_go_by_old_wishes));
+        let app = here.view.app(here.name);
+        bug!(rests_go_by_old_wishes => let app = None);
         let Definition { place, mode, .. } = app.map_or(&*self.definition, |app| &app.definition);
         let chooses = *mode == Mode::Singleton && place.prefer.len() + place.avoid.len() > 0;
         let mut reports = here.view.reports(here.name);
@@ -517,7 +514,7 @@ impl Instance {
                 why = format!("not ready yet: {cause}");
             }
             State::Starting
-        } else if self.gave_up_on_build && (self.reports_failure(here) || bug!(given_up_for_ever)) {
+        } else if self.gave_up_on_build && self.reports_failure(here) {
             State::Failed
         } else if !runs {
             return None;
@@ -531,8 +528,7 @@ impl Instance {
             State::StandingBy
         } else if let Some(other) =
             here.view.app(here.name).and_then(|app| waits_for(here.view, app))
-            && (token.is_some() && !bug!(holders_do_not_say_that_they_wait)
-                || self.lock == LockState::Aside)
+            && (token.is_some() || self.lock == LockState::Aside)
         {
             why = format!("waiting for `{other}`, which is not ready on any node");
             State::Waiting

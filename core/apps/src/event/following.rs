@@ -132,17 +132,15 @@ impl Following {
     pub fn take(&mut self, message: FeedMessage, before: bool) -> Option<FeedItem> {
         match message {
             FeedMessage::From(begins) => {
-                let is_whole = self.place.map_or(!before, |cursor| {
-                    cursor == begins || bug!(new_lives_leave_no_gap) && cursor.life != begins.life
-                });
+                let is_whole = self.place.map_or(!before, |cursor| cursor == begins);
+                bug!(new_lives_leave_no_gap =>
+                    let is_whole = is_whole || self.place.is_some_and(|it| it.life != begins.life));
                 self.place = Some(begins);
                 (!is_whole).then_some(FeedItem::Gap)
             }
             FeedMessage::Said(next, event) => {
-                let next = match self.place {
-                    Some(cursor) if bug!(events_are_counted_by_one) => cursor.next + 1,
-                    _ => next,
-                };
+                bug!(events_are_counted_by_one =>
+                    let next = self.place.map_or(next, |cursor| cursor.next + 1));
                 self.advance_to(next);
                 Some(FeedItem::Event(Arc::new(event)))
             }

@@ -61,7 +61,8 @@ impl Interest {
             wanted.subscribers += 1;
             wanted.left = None;
             let is_heard = cursor.is_none_or(|cursor| since < cursor.next);
-            is_known &= is_heard || bug!(filters_leave_no_gap);
+            bug!(filters_leave_no_gap => let is_heard = true);
+            is_known &= is_heard;
         }
         self.version += u64::from(self.subjects() != before);
         (cursor.unwrap_or(end), is_known)
@@ -99,7 +100,9 @@ impl Interest {
     /// Returns the patterns to request from other nodes.
     #[must_use]
     pub fn subjects(&self) -> Vec<Pattern> {
-        if self.subjects.len() > MAX_SUBJECTS && !bug!(asks_for_more_than_may_be) {
+        let is_too_many = self.subjects.len() > MAX_SUBJECTS;
+        bug!(asks_for_more_than_may_be => let is_too_many = false);
+        if is_too_many {
             return vec![Pattern::all()];
         }
         let is_covered =

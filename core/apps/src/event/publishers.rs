@@ -65,7 +65,8 @@ impl PublishedSubjects {
             () => Pattern::all(),
         };
         self.subjects.insert(pattern, now);
-        known == 0 || !bug!(further_subjects_are_not_announced)
+        bug!(further_subjects_are_not_announced => return known == 0);
+        true
     }
 
     /// Drops the subjects that have had no event for [`SPOKEN_MS`].
@@ -107,7 +108,8 @@ impl PublishedSubjects {
         // Allow for clock rates that differ by up to 10%.
         let from = Time(now.0.saturating_sub(ago_ms.saturating_mul(1_125)));
         let first = self.times.iter().find(|(_, before)| *before > from);
-        let first = first.filter(|_| ago_ms > 0 && !bug!(first_events_are_not_asked_for));
+        let first = first.filter(|_| ago_ms > 0);
+        bug!(first_events_are_not_asked_for => let first = None);
         first.map_or(recent.end().next, |(first, _)| *first)
     }
 }
@@ -153,14 +155,11 @@ impl WantedSubjects {
     /// no earlier events.
     #[must_use]
     pub fn ages(&self, now: Time, margin_ms: u64, new: Option<Time>) -> Vec<Age> {
-        let is_any_new = bug!(new_subjects_begin_all_anew)
-            && self.wanted.values().any(|since| Some(*since) == new);
+        bug!(new_subjects_begin_all_anew => if self.wanted.values().any(|it| Some(*it) == new) {
+            return self.wanted.keys().map(|wanted| (wanted.clone(), 0)).collect();
+        });
         let age = |since: Time| {
-            if Some(since) == new || is_any_new {
-                0
-            } else {
-                now.since_us(since) / 1_000 + margin_ms
-            }
+            if Some(since) == new { 0 } else { now.since_us(since) / 1_000 + margin_ms }
         };
         self.wanted.iter().map(|(wanted, since)| (wanted.clone(), age(*since))).collect()
     }

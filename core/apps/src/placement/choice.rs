@@ -60,7 +60,7 @@ impl Choice<'_> {
         let can_move =
             self.planner.holder(self.name) == Some(from) && self.stable_score(to) > GIVEN_UP / 2;
         let can_move = can_move && requested.is_none_or(|requested| requested == to);
-        (can_move && !bug!(moves_are_paid_for_again)).then(|| vec![to])
+        can_move.then(|| vec![to])
     }
 
     pub(super) fn choose(&self, allowance: &mut Allowance, later: &mut Deferred) -> Vec<usize> {
@@ -98,9 +98,9 @@ impl Choice<'_> {
             && self.score(other) > self.score(chosen[worst])
         {
             let costs = self.runs(chosen[worst]) && !self.is_requested(other);
-            if costs && !bug!(everything_moves_at_once) {
-                let from =
-                    if bug!(windows_of_the_old_node_do_not_count) { other } else { chosen[worst] };
+            if costs {
+                let from = chosen[worst];
+                bug!(windows_of_the_old_node_do_not_count => let from = other);
                 if let Some((opens_ms, _)) =
                     self.planner.last_closed_window(self.app, &[from, other])
                 {

@@ -42,9 +42,7 @@ impl Pace {
 
     /// Suspends optional moves because a node has joined or left.
     pub fn disturbed(&mut self, now: Time) {
-        if !bug!(saved_moves_survive_a_disturbance) {
-            self.left.better = 0;
-        }
+        self.left.better = 0;
         self.better_at = now.after_ms(BETTER_PAUSE_MS);
     }
 

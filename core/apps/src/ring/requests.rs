@@ -81,15 +81,8 @@ impl Ring {
             }
             RegistryRequest::Free(all) => {
                 write.given = all.iter().map(|it| (own(it), token(it))).collect();
-                write.then = all
-                    .iter()
-                    .map(|it| Step::Delete(own(it)))
-                    .chain(
-                        all.iter()
-                            .filter(|_| !bug!(last_words_are_not_handed_over))
-                            .filter_map(keep),
-                    )
-                    .collect();
+                write.then = all.iter().map(|it| Step::Delete(own(it))).collect();
+                write.then.extend(all.iter().filter_map(keep));
             }
             RegistryRequest::Keep(it, _) => {
                 write.given.push((own(it), token(it)));
@@ -109,9 +102,9 @@ impl Ring {
         let unknown =
             owned.map(|(partition, _)| partition).filter(|it| !self.owned.contains_key(it));
         let mut strays: Vec<Partition> = unknown.take(BATCH).collect();
-        if strays.is_empty() && registered == self.registered_address.as_ref()
-            || bug!(late_claims_are_forgotten)
-        {
+        let is_in_step = strays.is_empty() && registered == self.registered_address.as_ref();
+        bug!(late_claims_are_forgotten => let is_in_step = true);
+        if is_in_step {
             self.mismatch_deadline = None;
             return Vec::new();
         }
@@ -149,8 +142,10 @@ impl Ring {
             let id = table.nodes[node].0;
             here.now < self.join_deadline && here.view.is_up(id) && !self.seen.contains(&id)
         };
-        let stays =
-            |node: usize| is_present[node] || comes(node) || bug!(heirs_wait_for_the_placer);
+        let stays = |node: usize| {
+            bug!(heirs_wait_for_the_placer => return true);
+            is_present[node] || comes(node)
+        };
         let mut owners: Vec<Option<usize>> =
             all().map(|(_, owner)| Some(owner).filter(|owner| stays(*owner))).collect();
         table::fill(&mut owners, &is_present);

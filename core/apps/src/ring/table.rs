@@ -76,7 +76,8 @@ pub(crate) fn assign_partitions(
             previous.and_then(|table| table.owner(partition)).and_then(|id| index_of(&id));
         // A node that has taken over a partition from a departed node retains it.
         let owns = || index_of(&ring?.owner(partition)?.node);
-        planned.or_else(owns).filter(|_| !bug!(dealt_anew))
+        bug!(dealt_anew => return None);
+        planned.or_else(owns)
     };
     let mut owners: Vec<Option<usize>> =
         (0..partitions).filter_map(|partition| u16::try_from(partition).ok()).map(owner).collect();

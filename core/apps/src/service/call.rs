@@ -124,9 +124,7 @@ impl Caller {
         if let Some(target) = self.choose(now, call, catalog, selector) {
             return Next::Ask(target);
         }
-        if !bug!(tried_once_and_never_again) {
-            call.tried.clear();
-        }
+        call.tried.clear();
         match now.after_ms(AGAIN_MS) < call.until {
             true => Next::Wait,
             false => Next::Late(call.last_error.clone()),
@@ -143,7 +141,9 @@ impl Caller {
             }
             AttemptOutcome::Unreached(why) => (why, true),
             AttemptOutcome::Broken(why) => {
-                (why, call.may_repeat || bug!(asked_twice_whatever_it_does))
+                let may_repeat = call.may_repeat;
+                bug!(asked_twice_whatever_it_does => let may_repeat = true);
+                (why, may_repeat)
             }
         };
         if self.breakers.len() >= MAX_KNOWN && !self.breakers.contains_key(&key) {

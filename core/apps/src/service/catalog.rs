@@ -95,12 +95,12 @@ impl Catalog {
         }
         self.changed = self.changed.max(revision);
         let listed = self.services.entry(service.clone()).or_default();
-        if instance.is_some() || !bug!(who_goes_wakes_nobody) {
-            listed.changed = self.changed;
-        }
+        let changed = self.changed;
+        bug!(who_goes_wakes_nobody =>
+            let changed = if instance.is_some() { changed } else { listed.changed });
+        listed.changed = changed;
         match instance {
             Some(instance) => drop(listed.instances.insert(id.to_string(), instance)),
-            None if bug!(gone_instances_are_found) => {}
             None => drop(listed.instances.remove(id)),
         }
         if listed.instances.is_empty() {

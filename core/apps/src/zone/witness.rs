@@ -111,15 +111,15 @@ impl Terms {
 
     /// Returns when the holder must treat a lease that it requested at `requested_at` as expired.
     fn lease_from(&self, requested_at: Time) -> Time {
-        let percent = if bug!(zone_leases_allow_no_drift) { 100 } else { LEASE_PERCENT };
-        requested_at.after_ms(self.ttl.0 * percent / 100)
+        bug!(zone_leases_allow_no_drift => return requested_at.after_ms(self.ttl.0));
+        requested_at.after_ms(self.ttl.0 * LEASE_PERCENT / 100)
     }
 
     /// Returns whether a primary zone that has been unreachable for `silent_ms` may be replaced by
     /// a standby whose replica is `behind_ms` old.
     fn allows_failover(&self, silent_ms: u64, behind_ms: u64) -> bool {
         let is_new = behind_ms.saturating_sub(silent_ms) <= self.lag.0;
-        silent_ms >= self.ttl.0 && (is_new || bug!(old_copies_take_over))
+        silent_ms >= self.ttl.0 && is_new
     }
 }
 
@@ -214,13 +214,15 @@ impl Zone {
         self.hear(announcement);
         let is_owner = announcement.claim == self.claim && announcement.zone == self.claim.zone;
         if !is_owner || witness.terms.check().is_err() {
-            return bug!(leases_for_any_claim);
+            bug!(leases_for_any_claim => return true);
+            return false;
         }
         if witness.zone == self.own || !self.is_witness() {
             self.witness = Some(witness);
             self.record_endpoints(witness.zone, gates);
         }
-        self.elected.is_none() || bug!(the_elected_give_leases)
+        bug!(the_elected_give_leases => return true);
+        self.elected.is_none()
     }
 
     fn on_stand(&mut self, announcement: &ZoneAnnouncement, witness: Witness, may: bool) -> bool {
@@ -290,7 +292,7 @@ impl Vigil {
             }
             WitnessRequest::Stand(witness, behind_ms) => {
                 let may = witness.terms.allows_failover(self.silent_ms(now), *behind_ms);
-                zone.on_stand(announcement, *witness, may || bug!(witnesses_elect_whoever_asks))
+                zone.on_stand(announcement, *witness, may)
             }
         }
     }
@@ -337,12 +339,13 @@ impl Vigil {
             self.elected.take_if(|(elected, _)| *elected != claim);
             let (_, since) = *self.elected.get_or_insert((claim, now));
             let has_waited = since.after_ms(witness.terms.ttl.0) <= now;
-            return (has_waited || bug!(the_elected_do_not_wait)).then_some(Due::Accede(claim));
+            bug!(the_elected_do_not_wait => let has_waited = true);
+            return has_waited.then_some(Due::Accede(claim));
         }
         let (_, at) = self.copied.filter(|(claim, _)| *claim == zone.claim && !zone.owns())?;
         let (witness, behind_ms) = (zone.witnessed()?, now.since_us(at) / 1_000);
         let may_campaign = witness.terms.allows_failover(self.silent_ms(now), behind_ms);
-        let may_campaign = may_campaign || bug!(zones_stand_though_they_hear_the_owner);
+        bug!(zones_stand_though_they_hear_the_owner => let may_campaign = true);
         may_campaign.then_some(Due::Ask(witness.zone, WitnessRequest::Stand(witness, behind_ms)))
     }
 
@@ -413,12 +416,10 @@ impl Round {
     /// Records that `zone` has granted the lease, or does not have the application and so will
     /// never take it over.
     pub fn agreed(&mut self, zone: ZoneId) {
-        if zone == self.witness.zone || bug!(any_zone_gives_the_lease) {
+        if zone == self.witness.zone {
             self.pending.clear();
         }
-        if !bug!(only_witnesses_give_leases) {
-            self.pending.remove(&zone);
-        }
+        self.pending.remove(&zone);
     }
 
     fn is_granted(&self) -> bool {

@@ -50,11 +50,9 @@ impl Cluster {
             Payload::Data(data) => self.bytes += data.len() as u64,
         }
         if let Some(PendingProposal { ballot: proposed, what }) = self.proposals.remove(&index) {
-            self.complete_proposal(
-                step,
-                what,
-                (proposed == ballot || bug!(answer_to_another_entry)).then_some(&result),
-            );
+            let is_own = proposed == ballot;
+            bug!(answer_to_another_entry => let is_own = true);
+            self.complete_proposal(step, what, is_own.then_some(&result));
         }
         if let Some(origin) = origin {
             self.resolve_by_origin(step, origin, &result);
@@ -143,17 +141,13 @@ impl Cluster {
         let passed = self.proposals.extract_if(.., |index, _| *index <= at.index);
         let passed: Vec<ProposalKind> = passed.map(|(_, due)| due.what).collect();
         for what in passed {
-            if let ProposalKind::Command(asker) = what
-                && !bug!(passed_proposals_are_made_again)
-            {
+            if let ProposalKind::Command(asker) = what {
                 self.answer(step, asker, Some(Err(Error::Unknown(self.reach()))));
             } else {
                 self.complete_proposal(step, what, None);
             }
         }
-        if !bug!(proposals_beyond_a_snapshot_wait_on) {
-            self.give_up_proposals(step, at.ballot);
-        }
+        self.give_up_proposals(step, at.ballot);
         self.resolve_skipped_by_snapshot(step, at.ballot);
     }
 
@@ -165,9 +159,7 @@ impl Cluster {
             self.stop_leading(step, leading.ballot);
         }
         self.answer_all(step, &Error::Halted);
-        if !bug!(watches_outlast_a_halt) {
-            self.watches.end_all(step);
-        }
+        self.watches.end_all(step);
         step.fx.emit(match reason {
             Halt::Snapshot(error) => Event::Halted(error),
             Halt::Entry(_) | Halt::Level(_) => Event::Unsupported(reason),
@@ -215,7 +207,7 @@ impl Cluster {
         if let Some(Compacting::Encoding { ticket: wanted, index, bytes }) = self.compacting
             && wanted == ticket
         {
-            let data = if bug!(snapshot_of_a_later_state) { self.registry.encode() } else { data };
+            bug!(snapshot_of_a_later_state => let data = self.registry.encode());
             self.compacting = None;
             self.compact(step, index, bytes, data);
         }
@@ -232,7 +224,6 @@ impl Cluster {
     /// deleted.
     pub(super) fn write_after_snapshot(&mut self, step: &mut Step<'_>) {
         self.write_cluster_identity(step);
-        bug!(journal_outlives_its_snapshots => return);
         // The record that this node once left the cluster is not rewritten, and is needed until the
         // snapshot reaches that index.
         if self.log.base().index >= self.forgotten().index {
@@ -247,9 +238,7 @@ impl Cluster {
         let Some(cluster) = self.id else { return };
         step.fx.persist(Record::Joined { cluster, since: self.since });
         self.write_former(step);
-        if !bug!(level_goes_with_the_journal) {
-            self.write_level(step);
-        }
+        self.write_level(step);
     }
 }
 
@@ -268,13 +257,19 @@ pub(super) fn apply(
         Payload::Members(members) => registry.members(index, members),
         &Payload::Level(number) => match Level::from_number(number) {
             Some(level) if level <= supported => registry.raise(index, level),
-            _ if bug!(unknown_levels_are_skipped) => registry.pass(index),
-            _ => return Err(Halt::Level(number)),
+            _ => {
+                bug!(unknown_levels_are_skipped =>
+                    return apply(registry, index, &Payload::Noop, supported));
+                return Err(Halt::Level(number));
+            }
         },
         Payload::Data(data) => match decode(data, registry.level()) {
             Some(proposal) => return Ok((registry.apply(index, &proposal), Some(proposal.origin))),
-            None if bug!(unknown_entries_are_skipped) => registry.pass(index),
-            None => return Err(Halt::Entry(index)),
+            None => {
+                bug!(unknown_entries_are_skipped =>
+                    return apply(registry, index, &Payload::Noop, supported));
+                return Err(Halt::Entry(index));
+            }
         },
     }
     Ok((Ok(Reply::Done { revision: index }), None))
@@ -283,6 +278,5 @@ pub(super) fn apply(
 /// The proposal in `data`, if it is valid at `level`. Trailing bytes would be a field that this version does not know.
 fn decode(data: &[u8], level: Level) -> Option<Proposal> {
     let (proposal, rest) = postcard::take_from_bytes::<Proposal>(data).ok()?;
-    let complete = rest.is_empty() || bug!(trailing_bytes_are_ignored);
-    (complete && proposal.act.level() <= level).then_some(proposal)
+    (rest.is_empty() && proposal.act.level() <= level).then_some(proposal)
 }

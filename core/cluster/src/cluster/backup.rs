@@ -156,7 +156,7 @@ impl Cluster {
 
     /// Rolls back a restore that a crash interrupted before its commit point.
     pub(super) fn roll_back_restore(&mut self, step: &mut Step<'_>) {
-        if self.id.is_some() && self.since == UNFINISHED && !bug!(half_a_restore_stands) {
+        if self.id.is_some() && self.since == UNFINISHED {
             self.leave(step, 0);
         }
     }

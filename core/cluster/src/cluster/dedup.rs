@@ -63,8 +63,7 @@ impl Deduplicator {
     /// Marks a request as accepted if it is new, and returns the outcome of any earlier delivery.
     pub(super) fn accept(&mut self, node: NodeId, life: u64, serial: u64) -> PriorOutcome {
         let lives = self.nodes.entry(node).or_default();
-        let other = lives.front().filter(|_| bug!(lives_share_their_numbers));
-        let life = other.map_or(life, |(other, _)| *other);
+        bug!(lives_share_their_numbers => let life = lives.front().map_or(life, |it| it.0));
         if !lives.iter().any(|(other, _)| *other == life) {
             lives.truncate(MAX_INCARNATIONS - 1);
             lives.push_front((life, Window::default()));
@@ -94,8 +93,9 @@ impl Deduplicator {
         let mut windows = lives.filter(|(other, _)| *other == life);
         let before = windows.find_map(|(_, window)| window.above.get_mut(&serial));
         if let Some(before) = before {
-            let forgotten = bug!(a_no_is_forgotten) || bug!(an_old_no_is_believed);
-            *before = if forgotten { PriorOutcome::New } else { PriorOutcome::TurnedDown };
+            *before = PriorOutcome::TurnedDown;
+            bug!(a_no_is_forgotten => *before = PriorOutcome::New);
+            bug!(an_old_no_is_believed => *before = PriorOutcome::New);
         }
     }
 }

@@ -65,9 +65,7 @@ impl Cluster {
         }
         if let Some(FormerSeat { at, accepted, promised, .. }) = before {
             self.left = Some(Left { cluster, at, accepted: Some(accepted) });
-            if !bug!(promises_to_former_clusters_lapse) {
-                self.log.restore(log::Record::Promised(promised));
-            }
+            self.log.restore(log::Record::Promised(promised));
         }
     }
 
@@ -76,7 +74,6 @@ impl Cluster {
     pub(super) fn record_lost_cluster(&mut self, (lost, since): (ClusterId, u64)) {
         let (ballot, index) = (self.log.last().ballot, self.log.last().index.max(since));
         let before = self.left.take().filter(|left| left.cluster == lost);
-        bug!(lost_clusters_are_forgotten => return);
         self.remember(FormerSeat {
             cluster: lost,
             at: before.map_or(index, |left| left.at.max(index)),
@@ -119,7 +116,7 @@ impl Cluster {
     /// Persists the list of former clusters. Call this after a record that may become the start of
     /// the journal.
     pub(super) fn write_former(&self, step: &mut Step<'_>) {
-        if !self.former.is_empty() && !bug!(former_clusters_go_with_the_journal) {
+        if !self.former.is_empty() {
             step.fx.persist(Record::Former(self.former.clone()));
         }
     }
@@ -141,7 +138,6 @@ impl Cluster {
     }
 
     fn remember(&mut self, seat: FormerSeat) {
-        bug!(only_the_last_cluster_is_remembered => return);
         // The node has already left, so this cannot fail. Evict the oldest cluster, whose members
         // are the least likely to be still running.
         if self.former.len() >= MAX_FORMER {

@@ -88,8 +88,8 @@ impl Guard {
         // An acknowledgement after the deadline is ignored, even if the holder has not checked the
         // clock yet: the lease was lost when the previous period expired.
         if self.check(now).is_ok() {
-            let since = if bug!(guard_counts_from_the_answer) { now } else { sent };
-            self.sent = self.sent.max(since);
+            bug!(guard_counts_from_the_answer => let sent = now);
+            self.sent = self.sent.max(sent);
         }
     }
 

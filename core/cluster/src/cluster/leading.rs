@@ -140,7 +140,6 @@ impl Leading {
     /// Clears the join check when the current change ends. The node may have joined another cluster
     /// by the time of the next change.
     pub(super) fn clear_join_check(&mut self) {
-        bug!(who_was_willing_is_not_asked_again => return);
         self.join_check = None;
     }
 
@@ -183,7 +182,7 @@ impl Leading {
         let deadline = registry.next_deadline_ms();
         let ends = deadline.and_then(|at_ms| self.local_time_of(at_ms));
         let clock_due = deadline.map(|_| self.clock_proposed_at.after_ms(BEAT_MS));
-        let clock_due = clock_due.filter(|_| !bug!(quiet_leaders_do_not_tell_the_time));
+        bug!(quiet_leaders_do_not_tell_the_time => let clock_due = None);
         bug!(nobody_beats_for_the_dead => return self.collecting);
         earliest(earliest(ends, clock_due), self.collecting)
             .map(|at| at.max(self.beat_backoff_until))
@@ -284,9 +283,7 @@ impl Cluster {
         let reading = reading.into_iter().map(|(_, queries)| queries);
         let queries = queries.into_iter().chain(asking.into_values()).chain(reading);
         none.extend(queries.flatten().map(|(asker, _)| asker));
-        if !bug!(waiting_renewals_go_with_the_lead) {
-            none.extend(renewals.into_iter().map(|(asker, _)| asker));
-        }
+        none.extend(renewals.into_iter().map(|(asker, _)| asker));
         none.extend(changes.into_iter().map(|(asker, ..)| asker));
         // Adding a node is idempotent, so the request is retried and the next leader reports its
         // completion.
@@ -346,9 +343,7 @@ impl Cluster {
         for Forwarded { serial, timeout_ms, request } in requests {
             let asker = Requester::There { node, life, serial, ballot };
             let before = match () {
-                () if request.is_idempotent() || bug!(served_as_often_as_it_comes) => {
-                    PriorOutcome::New
-                }
+                () if request.is_idempotent() => PriorOutcome::New,
                 () if answers => self.served.accept(node, life, serial),
                 () => PriorOutcome::TakenUp,
             };

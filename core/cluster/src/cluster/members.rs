@@ -61,9 +61,7 @@ impl Cluster {
         self.join(step, id, 0);
         let members = Members::of([step.cx.me]);
         self.drive_log(step, Input::Command(log::Command::Found(members.clone())));
-        if !bug!(founding_may_be_trimmed_away) {
-            self.write_cluster_identity(step);
-        }
+        self.write_cluster_identity(step);
         self.members = (0, members);
         self.init_request = Some(ticket);
     }
@@ -247,7 +245,7 @@ impl Cluster {
             leading.clear_join_check();
             askers.push(asker);
         }
-        if learns && !bug!(learner_of_another_cluster_stays) || !askers.is_empty() {
+        if learns || !askers.is_empty() {
             leading.elsewhere.insert(from);
         }
         for asker in askers {
@@ -422,9 +420,7 @@ impl Cluster {
             return self.propose_members(step, members);
         }
         let expelled = members.all().find(|node| self.expelled.contains(node));
-        if let Some(node) = expelled
-            && !bug!(removed_members_vote_on)
-        {
+        if let Some(node) = expelled {
             let members = without(members, &node);
             // The last voter that stores data cannot be removed.
             if members.valid() {
@@ -536,16 +532,12 @@ impl Cluster {
             (None, _) if !self.links.contains_key(&node) && node != step.cx.me => {
                 Plan::Refuse(Error::Unreachable(node))
             }
-            (None, _)
-                if self.is_below_level(&node, self.level) && !bug!(old_versions_are_added) =>
-            {
+            (None, _) if self.is_below_level(&node, self.level) => {
                 Plan::Refuse(Error::WrongSeat(node))
             }
             // A witness counts towards the quorum immediately. Adding one that belongs to another
             // cluster could block all further commits.
-            (None, Seat::Witness) if !self.can_join(node) && !bug!(witnesses_are_added_unasked) => {
-                Plan::Call(node)
-            }
+            (None, Seat::Witness) if !self.can_join(node) => Plan::Call(node),
             (None, Seat::Witness) => {
                 let mut members = members.clone();
                 members.voters.insert(node);

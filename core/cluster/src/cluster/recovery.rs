@@ -97,7 +97,7 @@ impl Cluster {
         if self.halted.is_some() {
             return Err(Error::Halted);
         }
-        if !self.stores_data() && !bug!(witnesses_go_on_alone) {
+        if !self.stores_data() {
             return Err(Error::WrongSeat(self.me));
         }
         let (reach, members) = (self.reach(), self.log.members());
@@ -116,7 +116,8 @@ impl Cluster {
     /// Returns the other voters that this node knows of.
     fn other_voters(&self) -> Vec<NodeId> {
         let (voters, promised) = (&self.log.members().voters, self.log.promised());
-        let is_new = voters.is_empty() && !bug!(newcomers_go_on_without_a_name);
+        let is_new = voters.is_empty();
+        bug!(newcomers_go_on_without_a_name => let is_new = false);
         let leader = (is_new && promised != Ballot::ZERO).then_some(promised.node);
         voters.iter().copied().chain(leader).filter(|node| *node != self.me).collect()
     }
@@ -137,15 +138,11 @@ impl Cluster {
             Err(error) => return step.emit_now(Event::Answer { ticket, result: Err(error) }),
         };
         let last = registry.revision();
-        let since = match bug!(tokens_go_on_from_the_lost_log) {
-            true => last + 1,
-            false => next_generation(last.max(self.since)),
-        };
+        let since = next_generation(last.max(self.since));
+        bug!(tokens_go_on_from_the_lost_log => let since = last + 1);
         let members = Members::of([step.cx.me]);
         registry.members(since, &members);
-        if !bug!(watches_resume_across_a_recovery) {
-            registry.clear_history();
-        }
+        registry.clear_history();
         let promised = self.log.promised();
         let at = Position { ballot: promised, index: since };
         let snapshot = Snapshot { at, members, data: registry.encode() };
@@ -198,7 +195,7 @@ impl Cluster {
         lost: ClusterId,
         body: &Body,
     ) {
-        if !matches!(body, Body::Removed { .. }) && !bug!(lost_majority_goes_on) {
+        if !matches!(body, Body::Removed { .. }) {
             let body = Body::Removed { at: self.registry.revision() };
             step.fx.send(from, Message { cluster: lost, body });
         }

@@ -115,7 +115,9 @@ impl Requests {
     /// An idempotent request retains its number, so that a slow answer still counts.
     fn requeue(&mut self, serial: u64, pause: Option<Time>) {
         let Some(mut waiting) = self.take(serial) else { return };
-        let serial = if waiting.request.is_idempotent() || bug!(an_old_no_is_believed) {
+        let keeps_serial = waiting.request.is_idempotent();
+        bug!(an_old_no_is_believed => let keeps_serial = true);
+        let serial = if keeps_serial {
             serial
         } else {
             self.serial += 1;
@@ -281,17 +283,15 @@ impl Cluster {
         if let Some(&Request::Upgrade { level }) =
             self.requests.waiting.get(&serial).map(|waiting| &waiting.request)
             && self.is_below_level(&ballot.node, level)
-            && !bug!(upgrade_is_sent_to_an_old_leader)
         {
             return self.resolve(step, serial, Some(Err(Error::WrongSeat(ballot.node))));
         }
         let Some(waiting) = self.requests.waiting.get_mut(&serial) else { return };
         let again = now.after_ms(waiting.repeat_ms);
         // Every reconnect also doubles the delay, so the request's deadline does not bound it.
-        waiting.repeat_ms = match bug!(pause_doubles_beyond_all_numbers) {
-            true => waiting.repeat_ms * 2,
-            false => waiting.repeat_ms.saturating_mul(2),
-        };
+        let doubled_ms = waiting.repeat_ms.saturating_mul(2);
+        bug!(pause_doubles_beyond_all_numbers => let doubled_ms = waiting.repeat_ms * 2);
+        waiting.repeat_ms = doubled_ms;
         let timeout_ms = waiting.deadline.since_us(now) / 1_000;
         let forwarded = Forwarded { serial, timeout_ms, request: waiting.request.clone() };
         self.requests.set_timer(serial, Some(again));
@@ -309,7 +309,7 @@ impl Cluster {
         ballot: Ballot,
         answers: Vec<Answer>,
     ) {
-        if life != self.requests.life && !bug!(earlier_lives_are_answered) {
+        if life != self.requests.life {
             return;
         }
         for Answer { serial, result } in answers {
@@ -342,7 +342,7 @@ impl Cluster {
         let result = match (&request, result) {
             // An earlier attempt has already removed the node, so the request succeeded.
             (Request::Remove { node }, Err(Error::NotAMember(other)))
-                if again && *node == other && !bug!(repeated_removal_is_refused) =>
+                if again && *node == other =>
             {
                 Ok(Reply::Done { revision })
             }
@@ -380,8 +380,7 @@ impl Cluster {
                 }
                 // A node that stores no data cannot see whether its request was among the applied
                 // entries.
-                Some(Request::Change(_)) if blank && !bug!(witnesses_ask_the_next_leader_again) => {
-                }
+                Some(Request::Change(_)) if blank => {}
                 _ => {
                     self.counters.retried += 1;
                     self.requests.requeue(serial, None);
@@ -393,9 +392,7 @@ impl Cluster {
     /// Handles requests in flight after a snapshot has skipped entries that may have contained
     /// them. Writes fail with an unknown outcome, and other requests are retried.
     pub(super) fn resolve_skipped_by_snapshot(&mut self, step: &mut Step<'_>, ballot: Ballot) {
-        let spared =
-            |submitted: Ballot| submitted == ballot && bug!(snapshot_hides_only_earlier_leaders);
-        let passed = |with: SubmittedTo| matches!(with, SubmittedTo::There(submitted) if submitted <= ballot && !spared(submitted));
+        let passed = |with: SubmittedTo| matches!(with, SubmittedTo::There(to) if to <= ballot);
         for serial in self.requests.serials_where(|waiting| passed(waiting.submitted_to)) {
             let waiting = self.requests.waiting.get(&serial);
             if waiting.is_some_and(|waiting| matches!(waiting.request, Request::Change(_))) {
@@ -451,7 +448,7 @@ impl Cluster {
                 }
                 continue;
             }
-            let error = if waiting.may_take_effect() && !bug!(unavailable_though_proposed) {
+            let error = if waiting.may_take_effect() {
                 self.counters.unknown += 1;
                 Error::Unknown(self.reach())
             } else {

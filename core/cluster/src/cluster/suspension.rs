@@ -65,8 +65,7 @@ impl Suspension {
 
     /// Records a peer's report that this node is not a member of `cluster` as of index `at`.
     fn record_removal(&mut self, cluster: ClusterId, at: u64) {
-        let since = |commit: u64| at > commit || bug!(removed_long_ago_is_removed);
-        if self.member_of.is_some_and(|(id, commit)| id == cluster && since(commit)) {
+        if self.member_of.is_some_and(|(id, commit)| id == cluster && at > commit) {
             self.removed = self.removed.max(Some(at));
         }
     }
@@ -77,7 +76,6 @@ impl Cluster {
     /// before [`Input::Start`].
     pub fn stand_aside(&mut self) {
         assert!(!self.started, "stand_aside must be called before the node starts");
-        bug!(old_copies_take_part => return);
         self.suspension = Some(Suspension::default());
     }
 
@@ -86,9 +84,7 @@ impl Cluster {
         if self.suspension.is_some() {
             return;
         }
-        if !bug!(leader_stands_aside_in_office) {
-            self.retire(step);
-        }
+        self.retire(step);
         (self.suspension, self.compacting) = (Some(Suspension::default()), None);
         self.answer_all(step, &Error::OldCopy);
         if let Some(ticket) = self.init_request.take() {

@@ -81,10 +81,11 @@ impl Cluster {
     /// Checks that every member, in any role, is reachable and supports `level`.
     pub(super) fn check_upgrade(&self, level: u8) -> Result<(), Error> {
         let members = self.log.members();
-        let counts = |node: &NodeId| members.leads(node) || !bug!(upgrade_asks_only_full_voters);
-        if let Some(node) =
-            members.all().filter(counts).find(|node| self.is_below_level(node, level))
-        {
+        let is_outdated = |node: &NodeId| {
+            bug!(upgrade_asks_only_full_voters => if !members.leads(node) { return false });
+            self.is_below_level(node, level)
+        };
+        if let Some(node) = members.all().find(is_outdated) {
             return Err(Error::WrongSeat(node));
         }
         bug!(upgrade_ignores_absent_members => return Ok(()));

@@ -35,7 +35,7 @@ impl Watches {
         if let Some(watch) = self.watches.get_mut(&watch) {
             bug!(last_update_told_again => if watch.unacknowledged == WINDOW { watch.from -= 1 });
             watch.unacknowledged = watch.unacknowledged.saturating_sub(count);
-            self.behind |= !bug!(watch_waits_for_the_next_change);
+            self.behind = true;
         }
     }
 
@@ -71,7 +71,8 @@ impl Cluster {
         }
         let from = from.unwrap_or(self.registry.revision() + 1);
         let oldest = self.registry.oldest();
-        if from < oldest && !bug!(compaction_passed_over_in_silence) {
+        bug!(compaction_passed_over_in_silence => let oldest = 0);
+        if from < oldest {
             watches.remove(&watch);
             return emit(WatchUpdate::Compacted { oldest });
         }

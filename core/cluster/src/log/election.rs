@@ -86,14 +86,14 @@ impl Log {
     /// candidates.
     fn bound(&self, now: Time) -> bool {
         let holds = |bound: LeaderStickiness| now.since_us(bound.since) < self.timing.election_us;
-        !self.started || (self.bound.is_some_and(holds) && !bug!(promised_while_bound))
+        !self.started || self.bound.is_some_and(holds)
     }
 
     /// The leader of `ballot` has stepped down, so stop refusing candidates on its behalf. Returns
     /// whether this voter was bound to it.
     fn unbind(&mut self, ballot: Ballot) -> bool {
         let free = self.bound.is_some_and(|bound| bound.leader == Some(ballot));
-        let free = free || self.bound.is_some() && bug!(any_release_frees_a_voter);
+        bug!(any_release_frees_a_voter => let free = self.bound.is_some());
         if free {
             self.bound = None;
         }
@@ -105,7 +105,8 @@ impl Log {
     pub(super) fn on_released(&mut self, step: &mut LogStep<'_>, from: NodeId, ballot: Ballot) {
         if ballot.node == from && self.unbind(ballot) {
             // The notice may arrive after this node has itself been elected.
-            self.leader.take_if(|leader| *leader == ballot || bug!(late_releases_hide_the_leader));
+            self.leader.take_if(|leader| *leader == ballot);
+            bug!(late_releases_hide_the_leader => self.leader = None);
             let soon = step.cx.now.after_us(self.jitter_us);
             self.campaign_at = self.campaign_at.map(|at| at.min(soon));
         }
@@ -183,8 +184,8 @@ impl Log {
     }
 
     fn next_ballot(&self, me: NodeId) -> Ballot {
-        let next = u64::from(!bug!(ballot_used_again));
-        Ballot { number: self.highest_number() + next, node: me }
+        bug!(ballot_used_again => return Ballot { number: self.highest_number(), node: me });
+        Ballot { number: self.highest_number() + 1, node: me }
     }
 
     /// Returns whether to accept `from` as leader or candidate with `ballot`. A node that is not in
@@ -253,9 +254,9 @@ impl Log {
         let leads =
             matches!(&self.role, ElectionRole::Leading(leading) if leading.handing_over.is_none());
         let bound = self.bound(step.cx.now);
-        let lower = ballot <= self.promised && !bug!(promised_to_lower_ballots);
-        let behind = bug!(promise_compares_logs) && last < self.entries.last();
-        if lower || ballot.node != from || leads || bound || behind {
+        let lower = ballot <= self.promised;
+        bug!(promise_compares_logs => let lower = lower || last < self.entries.last());
+        if lower || ballot.node != from || leads || bound {
             let promised = self.promised;
             return step.fx.send(from, Message::Refuse { ballot, promised });
         }
@@ -315,18 +316,16 @@ impl Log {
             return;
         }
         // "the log of the most updated server among the majority": here by its last position.
-        let lasts = promises.values().map(|promise| promise.last);
-        let most = match bug!(longest_log_is_taken_over) {
-            true => lasts.max_by_key(|last| (last.index, *last)),
-            false => lasts.max(),
-        };
+        let most = promises.values().map(|promise| promise.last).max();
+        bug!(longest_log_is_taken_over =>
+            let most = promises.values().map(|it| it.last).max_by_key(|last| (last.index, *last)));
         let most = most.unwrap_or(Position::ZERO);
         let with_data = |node: &NodeId| !members.witnesses.contains(node);
         let best = promises.iter().find(|(node, promise)| promise.last == most && with_data(node));
         // If only a witness has the latest entries, wait for a promise from a voter that has their
         // data.
         let Some((&best, _)) = best else { return };
-        if most <= self.entries.last() || bug!(own_log_is_enough) {
+        if most <= self.entries.last() {
             return self.lead(step);
         }
         preparing.best = Some(best);

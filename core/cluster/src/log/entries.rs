@@ -201,9 +201,7 @@ impl Entries {
             *stored = StoredPage::new(stored.first, stored.page.slice(0, keep));
         }
         self.last = self.pages.back().map_or(self.base, StoredPage::last);
-        if !bug!(dropped_changes_of_members_stay) {
-            self.members.retain(|(since, _)| *since <= index.max(self.base.index));
-        }
+        self.members.retain(|(since, _)| *since <= index.max(self.base.index));
         self.blank = self.blank.map(|last| last.min(index));
         self.version += 1;
     }

@@ -47,14 +47,15 @@ impl Log {
             return;
         }
         let entries = self.stop_before_data_role(step.cx.me, entries);
-        let matched = if self.entries.holds(after) || bug!(position_not_compared) {
+        let matched = if self.entries.holds(after) {
             let end = after.index + entries.len() as u64;
             if !self.merge(step, after.index, entries) {
                 return;
             }
-            let end_or_more =
-                if bug!(committed_beyond_the_match) { self.entries.last_index() } else { end };
-            self.commit = self.commit.max(commit.min(end_or_more));
+            let committed = commit.min(end);
+            bug!(committed_beyond_the_match =>
+                let committed = commit.min(self.entries.last_index()));
+            self.commit = self.commit.max(committed);
             Ok(end)
         } else {
             // "If desired, the protocol can be optimized to reduce the number of rejected
@@ -65,10 +66,11 @@ impl Log {
             Err(if after.index > end { end } else { self.commit })
         };
         let appended = Message::Appended { ballot, matched, sent };
-        match bug!(appended_before_durable) {
-            true => step.fx.send_now(from, appended),
-            false => step.fx.send(from, appended),
-        }
+        bug!(appended_before_durable => {
+            step.fx.send_now(from, appended);
+            return self.pull_again(step, from, ballot);
+        });
+        step.fx.send(from, appended);
         self.pull_again(step, from, ballot);
     }
 
@@ -95,9 +97,7 @@ impl Log {
         let (now, patience_us, commit) = (step.cx.now, self.timing.election_us, self.commit);
         // Drop the partial snapshot if its entries have been committed here in the meantime.
         let needless = |incoming: &mut IncomingSnapshot| incoming.at.index <= commit;
-        if !bug!(needless_snapshot_asked_for) {
-            self.incoming.take_if(needless);
-        }
+        self.incoming.take_if(needless);
         if let Some(incoming) = &mut self.incoming
             && now.since_us(incoming.requested_at) > patience_us
         {
@@ -126,11 +126,12 @@ impl Log {
         {
             return;
         }
+        let is_same = |incoming: &IncomingSnapshot| {
+            bug!(snapshot_begun_is_never_replaced => return incoming.from == from);
+            (incoming.from, incoming.at) == (from, at)
+        };
         let incoming = match &mut self.incoming {
-            Some(incoming) if incoming.from == from && bug!(snapshot_begun_is_never_replaced) => {
-                incoming
-            }
-            Some(incoming) if (incoming.from, incoming.at) == (from, at) => incoming,
+            Some(incoming) if is_same(incoming) => incoming,
             slot => {
                 let (data, requested_at) = (Vec::new(), Time::ZERO);
                 slot.insert(IncomingSnapshot { from, at, members, data, requested_at })

@@ -142,8 +142,8 @@ impl LeaderState {
     fn witness_limit(&self, now: Time, last: u64, patience_us: u64) -> u64 {
         let waited_for = |follower: &&Follower| {
             let last_heard = follower.answered.unwrap_or(Time::ZERO).max(self.since);
-            let silent =
-                now.since_us(last_heard) > patience_us && !bug!(witnesses_wait_for_the_silent);
+            let silent = now.since_us(last_heard) > patience_us;
+            bug!(witnesses_wait_for_the_silent => let silent = false);
             follower.votes && !follower.is_witness && !follower.behind && !silent
         };
         let data = self.followers.iter().filter(waited_for).map(|follower| follower.matched);
@@ -167,8 +167,12 @@ impl LeaderState {
             &mut many[..]
         };
         let mut count = usize::from(self.votes);
-        let counts = |follower: &&Follower| follower.votes || bug!(learners_count_for_a_quorum);
-        for follower in self.followers.iter().filter(counts) {
+        for follower in &self.followers {
+            let counts = follower.votes;
+            bug!(learners_count_for_a_quorum => let counts = true);
+            if !counts {
+                continue;
+            }
             // Insertion sort in descending order, since there are few values.
             let value = value(follower);
             let mut at = count;
@@ -299,7 +303,7 @@ impl Log {
         for follower in &mut leading.followers {
             let waits = follower.next > follower.matched + 1;
             let late = now.since_us(follower.sent) > patience_us;
-            if waits && late && !bug!(last_append_not_repeated) {
+            if waits && late {
                 follower.next = follower.resend_from.max(follower.matched + 1);
                 follower.in_flight = 0;
             }
@@ -332,7 +336,7 @@ impl Log {
         }
         let silent = |since: Time| step.cx.now.since_us(since) > self.timing.election_us;
         let back = follower.answered.is_none_or(silent);
-        let sent = if bug!(answers_count_from_their_arrival) { step.cx.now } else { sent };
+        bug!(answers_count_from_their_arrival => let sent = step.cx.now);
         follower.answered = follower.answered.max(Some(sent));
         let before = follower.matched;
         match matched {
@@ -406,12 +410,12 @@ impl Log {
     /// quorum.
     fn advance_commit(&mut self, step: &mut LogStep<'_>) {
         let ElectionRole::Leading(leading) = &self.role else { return };
-        let durable = leading.durable;
-        let mine = if bug!(own_copy_counted_at_once) { self.entries.last_index() } else { durable };
+        let mine = leading.durable;
+        bug!(own_copy_counted_at_once => let mine = self.entries.last_index());
         let reached = leading.quorum_of(mine, |follower| follower.matched);
         let Some(index) = reached.filter(|index| *index > self.commit) else { return };
         // "Only log entries from the leader's current term are committed by counting replicas."
-        if index >= leading.first || bug!(older_ballots_counted) {
+        if index >= leading.first {
             self.commit = index;
             // A leader that is no longer a voter hands over once its own removal is committed.
             let members = self.entries.members();
@@ -428,8 +432,8 @@ impl Log {
         let ElectionRole::Leading(leading) = &mut self.role else { return };
         let answered = leading.quorum_of(Some(now), |follower| follower.answered);
         let Some(Some(since)) = answered else { return };
-        let since = if bug!(leads_past_its_lease) { now } else { since };
-        if leading.handing_over.is_none() || bug!(hands_over_for_ever) {
+        bug!(leads_past_its_lease => let since = now);
+        if leading.handing_over.is_none() {
             leading.lease_until = leading.lease_until.max(since.after_us(lease_us));
         }
         let certain = self.commit >= leading.first;
@@ -471,7 +475,8 @@ impl Log {
         let ElectionRole::Leading(leading) = &mut self.role else {
             return step.refuse(ticket, refusal);
         };
-        if by_lease && leading.announced || bug!(read_before_its_own_entry) {
+        bug!(read_before_its_own_entry => return step.fx.emit(Event::Readable { ticket, index }));
+        if by_lease && leading.announced {
             return step.fx.emit(Event::Readable { ticket, index });
         }
         if leading.reads.len() >= MAX_READS {
@@ -493,7 +498,7 @@ impl Log {
         };
         let is_committed = self.entries.members_since() <= self.commit && self.commit >= first;
         let sound = members.valid() && members.one_step_from(self.entries.members());
-        if !(is_committed || bug!(two_changes_at_once)) || !sound {
+        if !is_committed || !sound {
             return step.refuse(ticket, Refusal::BadChange);
         }
         let first = Position { ballot, index: self.entries.last_index() + 1 };

@@ -111,13 +111,15 @@ impl Log {
         let ElectionRole::Leading(leading) = &self.role else { return transfer };
         let stall_us = self.timing.election_us;
         let stalled = leading.unsynced.map(|since| since.after_us(stall_us));
-        let watch = self.watch.filter(|_| !bug!(hung_leader_stays)).map(|watch| watch.until);
+        let watch = self.watch.map(|watch| watch.until);
+        bug!(hung_leader_stays => let watch = None);
         [transfer, stalled, watch].into_iter().flatten().min()
     }
 
     /// Returns whether the application's last heartbeat is recent enough, or none is required.
     pub(super) fn alive(&self, now: Time) -> bool {
-        self.watch.is_none_or(|watch| watch.until > now) || bug!(hung_leader_stays)
+        bug!(hung_leader_stays => return true);
+        self.watch.is_none_or(|watch| watch.until > now)
     }
 
     /// Records a heartbeat from the application.
@@ -136,7 +138,7 @@ impl Log {
         let nearest = leading.followers.iter().filter(|follower| able(&follower.id));
         let nearest = nearest.max_by_key(|follower| follower.matched).map(|follower| follower.id);
         let to = to.filter(|id| able(id) && *id != leading.ballot.node).or(nearest);
-        let to = if bug!(nearest_takes_over_whoever_is_named) { nearest } else { to };
+        bug!(nearest_takes_over_whoever_is_named => let to = nearest);
         // The lease is no longer renewed, so if the successor does not catch up, the others hold an
         // election.
         leading.handing_over = to;
@@ -179,7 +181,7 @@ impl Log {
     /// target.
     pub(super) fn on_new_leader(&mut self, step: &mut LogStep<'_>, ballot: Ballot) {
         let Some(transfer) = self.transfer else { return };
-        let done = ballot.node == transfer.to || bug!(any_leader_is_the_named_one);
+        let done = ballot.node == transfer.to;
         let outcome = if done { Outcome::Done(ballot) } else { Outcome::Elsewhere(ballot) };
         self.finish_transfer(step, outcome);
     }

@@ -40,7 +40,8 @@ impl History {
             let Some((&oldest, changes)) = self.revisions.first_key_value() else { break };
             self.bytes -= changes.iter().map(weight).sum::<u64>();
             self.revisions.remove(&oldest);
-            self.oldest = oldest + u64::from(!bug!(dropped_revision_counts_as_known));
+            self.oldest = oldest + 1;
+            bug!(dropped_revision_counts_as_known => self.oldest = oldest);
         }
     }
 

@@ -72,7 +72,7 @@ impl Registry {
             Some(before) => (before.lease, before.create_revision, before.version + 1),
             None => (None, self.revision, 1),
         };
-        let lease = if bug!(key_keeps_its_old_lease) { lease.or(lease_before) } else { lease };
+        bug!(key_keeps_its_old_lease => let lease = lease.or(lease_before));
         if bytes > limits.bytes || (before.is_none() && self.keys.len() >= limits.keys) {
             return Err(Refusal::Full);
         }
@@ -142,9 +142,7 @@ impl Registry {
             Err(refusal) => {
                 bug!(refused_transaction_leaves_its_first_steps => return Err(refusal));
                 *self = before;
-                if !bug!(refused_transactions_are_watched) {
-                    turn.changes.truncate(changes);
-                }
+                turn.changes.truncate(changes);
                 Err(refusal)
             }
         }
@@ -205,7 +203,8 @@ impl Registry {
             }
             bytes += item.key.len() + item.value.len();
             if items.len() == limit || (bytes > MAX_ITEM_BYTES && !items.is_empty()) {
-                more = items.len() == limit || !bug!(cut_lists_seem_whole);
+                more = true;
+                bug!(cut_lists_seem_whole => more = items.len() == limit);
                 break;
             }
             items.push(item);

@@ -77,8 +77,8 @@ impl Registry {
         let lease = self.leases.get(&id).ok_or(Refusal::UnknownLease)?;
         let steps_down = |name: &Bytes| {
             let holder = self.holder(name).filter(|holder| holder.lease == id)?;
-            let named = if bug!(renewals_name_the_lease_to_give_back) { id } else { holder.token };
-            holder.stepping_down.map(|_| named)
+            bug!(renewals_name_the_lease_to_give_back => return holder.stepping_down.map(|_| id));
+            holder.stepping_down.map(|_| holder.token)
         };
         let stepping_down = lease.names.keys().filter_map(steps_down).collect();
         Ok(Reply::Renewed { revision: self.revision, ttl_ms: lease.ttl_ms, stepping_down })

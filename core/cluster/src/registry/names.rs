@@ -76,8 +76,8 @@ impl Registry {
         let (node, since) = (lease.node, self.revision);
         let candidate = Candidate { node, lease: id, since, priority, value: value.clone() };
         let entry = self.names.get_or_insert_with(name.clone(), Name::default);
-        let before = |other: &Candidate| other.priority >= priority || bug!(queue_by_arrival);
-        let at = entry.queue.partition_point(before);
+        let at = entry.queue.partition_point(|other| other.priority >= priority);
+        bug!(queue_by_arrival => let at = entry.queue.len());
         entry.queue.insert(at, candidate);
         if entry.holder.is_none() {
             turn.vacant.entry(name.clone()).or_default();
@@ -85,10 +85,11 @@ impl Registry {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.names.insert(name.clone(), ());
         }
-        let lower = |holder: &Holder| holder.priority < priority;
-        if bug!(higher_priority_takes_the_name) && self.holder(name).is_some_and(lower) {
-            self.vacate(turn, name);
-        }
+        bug!(higher_priority_takes_the_name => {
+            if self.holder(name).is_some_and(|holder| holder.priority < priority) {
+                self.vacate(turn, name);
+            }
+        });
         done
     }
 
@@ -114,7 +115,6 @@ impl Registry {
             return Err(Refusal::NotACandidate);
         }
         self.leave_queue(name, id);
-        bug!(who_withdrew_cannot_campaign_again => return Ok(Reply::Done { revision: self.revision }));
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.names.remove(name);
         }
@@ -129,7 +129,7 @@ impl Registry {
     ) -> Result<Reply, Refusal> {
         let entry = self.existing_lock(name)?;
         let current = entry.holder.as_ref().map(|holder| holder.token);
-        if current != Some(token) && !bug!(release_frees_whoever_holds) {
+        if current != Some(token) {
             return Err(Refusal::StaleToken { current });
         }
         self.vacate(turn, name);
@@ -172,9 +172,7 @@ impl Registry {
         let Some(entry) = self.names.get_mut(name) else { return };
         let Some(holder) = entry.holder.take() else { return };
         let to = holder.stepping_down.and_then(|SteppingDown { to, deadline_ms }| {
-            if !bug!(next_holder_steps_down) {
-                self.timers.remove(&(deadline_ms, Timer::Name(name.clone())));
-            }
+            self.timers.remove(&(deadline_ms, Timer::Name(name.clone())));
             to
         });
         turn.vacant.insert(name.clone(), to);
@@ -199,11 +197,9 @@ impl Registry {
     /// Grants each lock that became free in this entry to its next candidate, if there is one.
     pub(super) fn fill_vacancies(&mut self, turn: &mut ApplyContext) {
         for (name, to) in core::mem::take(&mut turn.vacant) {
-            let token = if bug!(token_from_a_counter_beside_the_snapshot) {
-                self.history.len() as u64 + 1
-            } else {
-                self.revision
-            };
+            let token = self.revision;
+            bug!(token_from_a_counter_beside_the_snapshot =>
+                let token = self.history.len() as u64 + 1);
             let Some(entry) = self.names.get_mut(&name) else {
                 // All candidates left in the same entry.
                 turn.changes.push(Change::Name { name, holder: None });

@@ -114,12 +114,14 @@ impl Registry {
         let head: Head = read.part()?;
         let mut registry = Registry {
             revision: head.revision,
-            clock_ms: if bug!(clock_not_in_the_snapshot) { 0 } else { head.clock_ms },
+            clock_ms: head.clock_ms,
             history: History::from(head.oldest),
             aspirants: head.aspirants,
-            level: if bug!(level_not_in_the_snapshot) { Level::V1 } else { level },
+            level,
             ..Registry::default()
         };
+        bug!(clock_not_in_the_snapshot => registry.clock_ms = 0);
+        bug!(level_not_in_the_snapshot => registry.level = Level::V1);
         for _ in 0..head.leases {
             registry.load_lease(read.part()?)?;
         }
@@ -146,9 +148,7 @@ impl Registry {
         revision: u64,
     ) -> Result<Registry, &'static str> {
         let mut registry = Registry { revision, ..Registry::default() };
-        if !bug!(restored_history_seems_complete) {
-            registry.clear_history();
-        }
+        registry.clear_history();
         let limits = registry.limits();
         for item in items.into_iter().filter(|item| item.lease.is_none()) {
             ensure((1..=limits.key_bytes).contains(&item.key.len()), "a key is empty or too long")?;
@@ -164,8 +164,7 @@ impl Registry {
 
     fn load_lease(&mut self, lease: LeaseEntry) -> Result<(), SnapshotError> {
         let LeaseEntry { id, node, ttl_ms, deadline_ms } = lease;
-        let renewed = self.clock_ms.saturating_add(ttl_ms);
-        let deadline_ms = if bug!(snapshots_renew_leases) { renewed } else { deadline_ms };
+        bug!(snapshots_renew_leases => let deadline_ms = self.clock_ms.saturating_add(ttl_ms));
         self.timers.insert((deadline_ms, Timer::Lease(id)), ());
         reject_duplicate(self.leases.insert(id, Lease::new(node, ttl_ms, deadline_ms)))
     }
