@@ -60,6 +60,9 @@ macro_rules! bug {
     ($name:ident) => {
         $crate::planted::is(&crate::planted::$name)
     };
+    ($name:ident => let $local:ident = $wrong:expr) => {
+        let $local = if $crate::bug!($name) { $wrong } else { $local };
+    };
     ($name:ident => $wrong:expr) => {
         if $crate::bug!($name) {
             $wrong
