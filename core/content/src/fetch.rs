@@ -70,8 +70,7 @@ impl Fetch {
         part: Part,
         expected: Vec<Hash>,
     ) -> bool {
-        let mut same = self.wanted.values_mut().filter(|_| !bug!(each_reader_fetches));
-        if let Some(wanted) = same.find(|wanted| wanted.part == part) {
+        if let Some(wanted) = self.wanted.values_mut().find(|wanted| wanted.part == part) {
             return wanted.readers.len() < MAX_READERS && {
                 wanted.readers.insert(reader);
                 true
@@ -97,14 +96,14 @@ impl Fetch {
     pub(super) fn leave(&mut self, reader: u64, now: Time) {
         // Otherwise readers of other blobs would keep this fetch alive, including outdated negative
         // replies.
-        if self.is_idle() && !bug!(other_readers_keep_a_fetch_alive) {
+        if self.is_idle() {
             return;
         }
         for wanted in self.wanted.values_mut() {
-            let was_first = wanted.readers.first() == Some(&reader);
-            if wanted.readers.remove(&reader) && was_first {
-                bug!(fetches_belong_to_the_first => wanted.readers.clear());
-            }
+            bug!(fetches_belong_to_the_first => if wanted.readers.first() == Some(&reader) {
+                wanted.readers.clear();
+            });
+            wanted.readers.remove(&reader);
         }
         self.wanted.retain(|_, wanted| !wanted.readers.is_empty());
         self.linger(now);
@@ -184,13 +183,12 @@ impl Fetch {
     /// allows time for the peer to return.
     fn release_peer(&mut self, peer: &NodeId, now: Time) {
         for wanted in self.wanted.values_mut() {
-            if self.provider == Some(*peer) || !bug!(former_providers_owe_for_ever) {
-                wanted.asked.take_if(|(target, _)| target == peer);
-            }
+            bug!(former_providers_owe_for_ever => if self.provider != Some(*peer) { break });
+            wanted.asked.take_if(|(target, _)| target == peer);
         }
         if self.provider.take_if(|provider| provider == peer).is_some() {
             self.provider = self.quickest(|_| true);
-            if !self.is_idle() && !bug!(lost_providers_are_not_waited_for) {
+            if !self.is_idle() {
                 self.until = now.after_ms(RETURN_MS);
             }
         }
@@ -213,7 +211,7 @@ impl Fetch {
         }
         let silent =
             self.peers.values().filter(|reply| matches!(reply, FindReply::Nothing(_))).count();
-        let silent = if bug!(only_the_first_few_are_asked) { self.peers.len() } else { silent };
+        bug!(only_the_first_few_are_asked => let silent = self.peers.len());
         let unasked: BTreeSet<(u64, NodeId)> =
             linked.filter(|(_, peer)| !self.peers.contains_key(peer)).collect();
         let targets: Vec<NodeId> =

@@ -326,9 +326,10 @@ impl Content {
                 let Some(served) = self.peers.get_mut(&peer).map(|peer| &mut peer.served) else {
                     return;
                 };
-                if bytes.is_some() || !bug!(what_is_lacking_is_still_served) {
-                    *served = served.saturating_sub(1);
-                }
+                bug!(what_is_lacking_is_still_served => if bytes.is_none() {
+                    return fx.send_now(peer, Message::Lacks { content, part });
+                });
+                *served = served.saturating_sub(1);
                 let answer = match bytes {
                     Some(bytes) => Message::Part { content, part, bytes },
                     None => Message::Lacks { content, part },
@@ -389,11 +390,10 @@ impl Content {
                     self.advance(cx, fx);
                 }
             }
-            Message::Lacks { .. } if bug!(what_is_lacking_is_waited_for) => {}
-            Message::Lacks { content, .. } if bug!(who_lacks_a_part_lacks_all) => {
-                self.on_invalid_part(cx, &content, from, fx);
-            }
             Message::Lacks { content, part } => {
+                bug!(what_is_lacking_is_waited_for => return);
+                bug!(who_lacks_a_part_lacks_all =>
+                    return self.on_invalid_part(cx, &content, from, fx));
                 if let Some(fetch) = self.fetches.get_mut(&content) {
                     fetch.on_part_missing(from, part);
                     self.advance(cx, fx);
@@ -438,11 +438,11 @@ impl Content {
     ) {
         self.peers.entry(peer).and_modify(Peer::failed);
         if let Some(fetch) = self.fetches.get_mut(content) {
-            if bug!(liars_are_asked_again) {
+            bug!(liars_are_asked_again => {
                 fetch.forget(&peer, cx.now);
-            } else {
-                fetch.exclude_peer(peer, cx.now);
-            }
+                return self.advance(cx, fx);
+            });
+            fetch.exclude_peer(peer, cx.now);
         }
         self.advance(cx, fx);
     }
@@ -458,7 +458,7 @@ impl Content {
                 fx.send_now(peer, Message::Find(*content));
             }
             if let Some(again) = fetch.poll_search(cx.now)
-                && (!fetch.has_timed_out(cx.now) || bug!(what_is_given_up_is_sought))
+                && !fetch.has_timed_out(cx.now)
             {
                 fx.emit_now(Event::Seek { content: *content, again });
             }
@@ -497,14 +497,10 @@ impl Content {
     /// Returns the time at which a peer with outstanding requests counts as stalled.
     fn stall_deadline(&self, id: &NodeId, peer: &Peer) -> Option<Time> {
         let owes = self.fetches.values().any(|fetch| fetch.outstanding(id) > 0);
-        let last = if bug!(trickling_counts_as_silence) {
-            peer.last_part_at
-        } else {
-            peer.last_part_at.max(peer.last_bytes_at)
-        };
+        let last = peer.last_part_at.max(peer.last_bytes_at);
+        bug!(trickling_counts_as_silence => let last = peer.last_part_at);
         let silent = last.after_ms(STALL_MS);
-        (owes && !bug!(silence_is_waited_out))
-            .then(|| silent.min(peer.last_part_at.after_ms(TRICKLE_MS)))
+        owes.then(|| silent.min(peer.last_part_at.after_ms(TRICKLE_MS)))
     }
 
     fn tick(&mut self, cx: Cx, fx: &mut dyn Effects<Content>) {
@@ -542,9 +538,7 @@ impl Peer {
     /// Records a part's latency and adjusts the window. The window shrinks on a slow link, because
     /// other messages queue behind the parts.
     fn record_latency(&mut self, now: Time, took_us: u64) {
-        if !bug!(busy_providers_count_as_silent) {
-            self.last_part_at = now;
-        }
+        self.last_part_at = now;
         self.delay_us =
             if self.delay_us == 0 { took_us } else { (7 * self.delay_us + took_us) / 8 };
         self.quickest_us = self.quickest_us.min(took_us);
@@ -576,9 +570,7 @@ impl Machine for Content {
             }
             Input::Link { peer, up: false } => {
                 self.peers.remove(&peer);
-                if !bug!(one_peer_is_enough) {
-                    self.fetches.values_mut().for_each(|fetch| fetch.forget(&peer, cx.now));
-                }
+                self.fetches.values_mut().for_each(|fetch| fetch.forget(&peer, cx.now));
                 self.advance(cx, fx);
             }
             Input::Tick => self.tick(cx, fx),

@@ -124,8 +124,8 @@ impl Shape {
     /// for data.
     #[must_use]
     pub fn shows(&self, part: Part, expected: &[Hash], bytes: &[u8]) -> bool {
-        if self.length(part) != Some(bytes.len()) || bug!(any_bytes_will_do) {
-            return bug!(any_bytes_will_do);
+        if self.length(part) != Some(bytes.len()) {
+            return false;
         }
         match part {
             Part::Blocks => *expected == [tree::join_all(&hashes(bytes), true)],

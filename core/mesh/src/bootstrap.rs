@@ -354,9 +354,9 @@ impl<T> Joiner<T> {
     fn may_found(&self) -> bool {
         let nodes: BTreeSet<NodeId> =
             self.seeds.iter().filter_map(|seed| seed.unjoined(self.me)).collect();
-        let all = self.seeds.len();
-        let needed = if bug!(a_majority_founds) { all / 2 + 1 } else { all };
-        let is_founder = self.seeds[0].state == SeedState::Myself || bug!(every_seed_founds);
+        let needed = self.seeds.len();
+        bug!(a_majority_founds => let needed = needed / 2 + 1);
+        let is_founder = self.seeds[0].state == SeedState::Myself;
         self.plan.is_some() && is_founder && nodes.len() >= needed
     }
 

@@ -298,7 +298,7 @@ impl Detector {
                     fx.emit(Event::Dead { peer: *id });
                 }
             }
-            if peer.ping_at <= cx.now && !bug!(ping_timer_stands_still) {
+            if peer.ping_at <= cx.now {
                 peer.ping(cx, *id, &mut random, fx);
             }
             self.next = earliest(self.next, Some(peer.due(self.grace_until)));
@@ -310,7 +310,8 @@ impl Detector {
     fn detect_pause(&mut self, now: Time) {
         let late_us = self.next.map_or(0, |due| now.since_us(due.max(self.last_step)));
         self.last_step = now;
-        if late_us < PAUSE_MS * 1_000 || bug!(own_sleep_is_held_against_others) {
+        bug!(own_sleep_is_held_against_others => return);
+        if late_us < PAUSE_MS * 1_000 {
             return;
         }
         self.grace_until = now.after_ms(INTERVAL_MS);
@@ -349,7 +350,6 @@ impl Machine for Detector {
                 }
                 self.mark_alive(cx, from, fx);
             }
-            Input::Command(Command::Heard(_)) if bug!(only_answers_are_signs_of_life) => {}
             Input::Command(Command::Heard(peer)) => self.mark_alive(cx, peer, fx),
             Input::Link { peer, up: true } => self.link_up(cx, peer, fx),
             Input::Link { peer, up: false } => {
@@ -413,8 +413,7 @@ impl MonitoredPeer {
                 .after_ms(SUSPECT_INTERVALS * self.interval_ms)
                 .after_us(timeout_us),
             Status::Suspect => {
-                let bound = if bug!(suspects_have_no_least_time) { u64::min } else { u64::max };
-                self.since.after_us(bound(DEATH_TIMEOUTS * timeout_us, MIN_DEATH_MS * 1_000))
+                self.since.after_us((DEATH_TIMEOUTS * timeout_us).max(MIN_DEATH_MS * 1_000))
             }
             Status::Dead => return None,
         };
@@ -480,8 +479,9 @@ struct ClockFilter {
 
 impl ClockFilter {
     fn sample(&mut self, rtt_us: u64, theirs: WallTime, ours: WallTime) {
-        let quicker = |(rtt, _): &(u64, i64)| *rtt <= rtt_us;
-        bug!(best_clock_sample_stays => if self.samples.iter().flatten().any(quicker) { return });
+        bug!(best_clock_sample_stays => {
+            if self.samples.iter().flatten().any(|(rtt, _)| *rtt <= rtt_us) { return }
+        });
         // Assume that the pong was sent half a round trip ago.
         let theirs_ms = theirs.0.saturating_add(rtt_us / 2_000);
         let offset_ms = i128::from(theirs_ms) - i128::from(ours.0);

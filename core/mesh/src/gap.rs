@@ -264,7 +264,8 @@ impl Gaps {
         let Some(gap) = self.gaps.get_mut(&author).filter(|gap| gap.from <= through) else {
             return;
         };
-        if through >= gap.to || bug!(a_part_is_taken_for_all) {
+        bug!(a_part_is_taken_for_all => let through = gap.to);
+        if through >= gap.to {
             self.gaps.remove(&author);
             self.counters.filled += 1;
             return;
@@ -365,10 +366,7 @@ impl Gaps {
             }
         } else {
             self.linked.remove(&peer);
-            let asking = |gap: &Gap| {
-                gap.in_flight
-                    .is_some_and(|request| request.peer == peer && !bug!(gap_outlives_its_link))
-            };
+            let asking = |gap: &Gap| gap.in_flight.is_some_and(|request| request.peer == peer);
             for author in self.authors(asking) {
                 self.request_from_next(scope, author);
             }
@@ -383,8 +381,8 @@ impl Gaps {
             Message::Want { author, from, to } => {
                 let from = from.max(1);
                 let last = from.saturating_add(MAX_RANGE - 1);
-                let to =
-                    to.min(if bug!(huge_numbers_overflow) { from + MAX_RANGE - 1 } else { last });
+                bug!(huge_numbers_overflow => let last = from + MAX_RANGE - 1);
+                let to = to.min(last);
                 if from <= to {
                     scope.fx.emit(Event::Wanted { peer, author, from, to });
                 }
@@ -421,9 +419,8 @@ impl Gap {
     /// Moves `peer` to the end of the preferred peers, because it did not deliver all requested
     /// entries.
     fn deprioritize(&mut self, peer: NodeId) {
-        if let Some(at) = self.shown_by.iter().position(|source| *source == peer)
-            && !bug!(who_sent_a_part_comes_first)
-        {
+        bug!(who_sent_a_part_comes_first => return);
+        if let Some(at) = self.shown_by.iter().position(|source| *source == peer) {
             self.shown_by[at..].rotate_left(1);
         }
     }
@@ -438,7 +435,7 @@ impl Gap {
         if let Some(peer) = self.shown_by.iter().find(may_ask) {
             return Some(*peer);
         }
-        if self.announced_only || bug!(only_who_showed_a_gap_is_asked) {
+        if self.announced_only {
             return None;
         }
         let others: Vec<&NodeId> = linked.iter().filter(may_ask).collect();
@@ -507,8 +504,7 @@ impl Machine for Gaps {
             }
             Input::Link { peer, up } => self.link(scope, peer, up),
             Input::Tick => {
-                for author in self.authors(|gap| gap.due <= cx.now && !bug!(gap_timer_stands_still))
-                {
+                for author in self.authors(|gap| gap.due <= cx.now) {
                     self.request_from_next(scope, author);
                 }
             }

@@ -338,10 +338,11 @@ impl Handshake {
         if theirs.network != self.config.network {
             return Err(Reason::OtherNetwork);
         }
+        let features = self.config.features & theirs.features;
+        bug!(features_are_ones_own => let features = self.config.features);
         Ok(Agreement {
             version: theirs.version.min(self.config.version),
-            features: self.config.features
-                & if bug!(features_are_ones_own) { !0 } else { theirs.features },
+            features,
             session: theirs.session,
             address: theirs.address.clone(),
         })
@@ -385,7 +386,7 @@ impl Handshake {
         if peer.attempts == 0 {
             peer.retry_at = None;
             // An open peer that does not answer is left to the failure detector.
-            if peer.state == SessionState::Closed && !bug!(silent_strangers_never_fail) {
+            if peer.state == SessionState::Closed {
                 fx.emit(Event::Failed { peer: id, reason: Failure::Silent });
             }
             return;
@@ -518,10 +519,10 @@ impl Handshake {
     fn link(&mut self, cx: Cx, id: NodeId, up: bool, fx: &mut dyn Effects<Self>) {
         if !up {
             self.near.remove(&id);
-            if bug!(strangers_are_remembered) && !self.is_open(id) {
+            bug!(strangers_are_remembered => if !self.is_open(id) {
                 self.peers.entry(id).and_modify(|peer| peer.retry_at = None);
                 return;
-            }
+            });
             let before = self.peers.remove(&id);
             if before.is_some_and(|peer| matches!(peer.state, SessionState::Open(_))) {
                 fx.emit(Event::Closed { peer: id });

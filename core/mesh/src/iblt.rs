@@ -181,7 +181,7 @@ impl Decoder {
             }
         }
         // Every id is in cell 0, ρ(0) = 1: the difference is complete once that cell is empty.
-        if cells.first() != Some(&Cell::default()) && !bug!(half_decoded_is_enough) {
+        if cells.first() != Some(&Cell::default()) {
             return None;
         }
         difference.theirs.sort_unstable();

@@ -98,8 +98,8 @@ impl Lan {
                     *at = (*at).max(now.after_ms(QUIET_MS + chance % *pause_ms));
                 }
                 self.answers = self.answers.saturating_add(1);
-                let enough = self.answers >= ENOUGH && !bug!(everybody_answers);
-                if enough && self.answer_at.take().is_some() {
+                bug!(everybody_answers => return);
+                if self.answers >= ENOUGH && self.answer_at.take().is_some() {
                     self.quiet_until = now.after_ms(QUIET_MS);
                 }
             }
@@ -130,9 +130,7 @@ impl Lan {
         if let Some((at, pause_ms)) = &mut self.next_query {
             *at = now.after_ms(*pause_ms + chance % *pause_ms);
             // The cap is halved because jitter can double the interval.
-            let most_ms =
-                if bug!(questions_grow_rare_without_bound) { 1 << 40 } else { LAST_MS / 2 };
-            *pause_ms = u64::min(most_ms, 2 * *pause_ms);
+            *pause_ms = u64::min(LAST_MS / 2, 2 * *pause_ms);
         }
     }
 }

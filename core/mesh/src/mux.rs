@@ -279,8 +279,10 @@ impl Mux {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.left = true;
         self.unread_bytes -= core::mem::take(&mut stream.to_read).len() as u64;
-        let is_unsent = bug!(who_leaves_takes_back_the_rest) && stream.out == SendState::Ending;
-        if stream.reset || stream.out == SendState::Open || is_unsent {
+        bug!(who_leaves_takes_back_the_rest => if stream.out == SendState::Ending {
+            return self.remove_stream(id);
+        });
+        if stream.reset || stream.out == SendState::Open {
             self.remove_stream(id);
         } else {
             self.finish(id);
@@ -455,9 +457,7 @@ impl Mux {
                     let left = stream.left;
                     self.update_readiness(id);
                     self.changes.push(Change::Readable(id));
-                    if !bug!(resets_wake_no_writer) {
-                        self.changes.push(Change::Writable(id));
-                    }
+                    self.changes.push(Change::Writable(id));
                     if left {
                         self.remove_stream(id);
                     }
@@ -523,7 +523,7 @@ impl Mux {
         }
         bug!(credit_is_not_renewed => return);
         let fits = self.granted_bytes + stream.window <= ALL_BYTES && stream.window < MOST_BYTES;
-        if core::mem::take(&mut stream.peer_blocked) && fits && !bug!(window_stays_small) {
+        if core::mem::take(&mut stream.peer_blocked) && fits {
             self.granted_bytes += stream.window;
             stream.window *= 2;
         }
@@ -535,8 +535,7 @@ impl Mux {
     /// local handle has also been released.
     fn finish(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        let is_sent = stream.to_send.is_empty() || bug!(end_overtakes_the_rest);
-        if stream.out == SendState::Ending && is_sent && !stream.reset {
+        if stream.out == SendState::Ending && stream.to_send.is_empty() && !stream.reset {
             stream.out = SendState::Ended;
             self.queue_frame(END, id);
         }
@@ -549,14 +548,11 @@ impl Mux {
     /// Removes a stream, and sends a reset unless the peer already knows that it is closed.
     fn remove_stream(&mut self, id: StreamId) {
         let Some(stream) = self.streams.remove(&id) else { return };
-        if !bug!(gone_streams_keep_their_credit) {
-            self.granted_bytes -= stream.window - FIRST_BYTES;
-        }
+        self.granted_bytes -= stream.window - FIRST_BYTES;
         self.credits.remove(&id);
         self.lanes[stream.class as usize].ready.remove(&id);
         self.theirs -= usize::from(id % 2 != self.next % 2);
-        let is_over = stream.ended || bug!(ended_streams_are_left_in_silence);
-        let both_know = stream.reset || is_over && stream.out == SendState::Ended;
+        let both_know = stream.reset || stream.ended && stream.out == SendState::Ended;
         if !both_know {
             self.queue_frame(RESET, id);
         }
@@ -597,8 +593,8 @@ impl Mux {
     /// Appends one data frame of at most `most` bytes from the next ready stream of `class`.
     fn send(&mut self, class: Class, most: usize, batch: &mut Vec<u8>) {
         let lane = &mut self.lanes[class as usize];
-        let last = if bug!(one_stream_until_it_is_done) { 0 } else { lane.last };
-        let after = lane.ready.range((Bound::Excluded(last), Bound::Unbounded)).next();
+        bug!(one_stream_until_it_is_done => lane.last = 0);
+        let after = lane.ready.range((Bound::Excluded(lane.last), Bound::Unbounded)).next();
         let Some(id) = after.or(lane.ready.first()).copied() else { return };
         lane.last = id;
         let Some(stream) = self.streams.get_mut(&id) else { return };

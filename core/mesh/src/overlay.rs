@@ -278,10 +278,8 @@ impl Overlay {
         if !self.large {
             return;
         }
-        if parting && bug!(who_comes_back_is_released) {
-            return scope.fx.emit(Event::Release(peer));
-        }
         if parting {
+            bug!(who_comes_back_is_released => return scope.fx.emit(Event::Release(peer)));
             self.parted.insert(peer, scope.cx.now.after_ms(BACK_MS));
             return;
         }
@@ -376,7 +374,8 @@ impl Overlay {
     fn request_disconnects(&mut self, scope: &mut OverlayContext<'_>) {
         let full = self.links.len() > MAX_LINKS;
         self.part_at = full.then(|| scope.after_jittered(PART_MS));
-        if self.links.len() <= LINKS || bug!(links_are_never_given_up) {
+        bug!(links_are_never_given_up => return);
+        if self.links.len() <= LINKS {
             return;
         }
         let mut by_distance: Vec<(u64, NodeId)> =
@@ -385,11 +384,11 @@ impl Overlay {
         let mut others = by_distance.split_off(NEAREST);
         for _ in 0..self.links.len().saturating_sub(MAX_LINKS).max(1) {
             let (_, peer) = others.swap_remove(scope.below(others.len()));
-            if bug!(neighbours_are_thrown_out) {
+            bug!(neighbours_are_thrown_out => {
                 self.leave(scope, peer);
                 scope.fx.emit(Event::Release(peer));
                 continue;
-            }
+            });
             self.links.entry(peer).and_modify(|it| it.parting = true);
             scope.fx.send(peer, Message::Part { full });
         }
@@ -398,7 +397,8 @@ impl Overlay {
     /// Returns, for each node being dialled, the time until which it counts as a prospective
     /// neighbour.
     fn prospective_until(&self) -> impl Iterator<Item = Time> {
-        let held_up_ms = if bug!(the_gone_hold_up_others) { 0 } else { DIAL_MS - HOPE_MS };
+        let held_up_ms = DIAL_MS - HOPE_MS;
+        bug!(the_gone_hold_up_others => let held_up_ms = 0);
         self.dialled.values().map(move |until| Time(until.0 - 1_000 * held_up_ms))
     }
 
@@ -454,10 +454,7 @@ impl Overlay {
 
     /// Shuffles with the neighbour whose last shuffle is oldest, and visits another node.
     fn round(&mut self, scope: &mut OverlayContext<'_>) {
-        if self.near() < NEAREST
-            && self.quick_rounds < QUICK_ROUNDS
-            && !bug!(near_ones_are_not_sought)
-        {
+        if self.near() < NEAREST && self.quick_rounds < QUICK_ROUNDS {
             self.quick_rounds += 1;
             self.round_at = Some(scope.after_jittered(QUICK_ROUND_MS));
         } else {

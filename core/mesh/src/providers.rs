@@ -237,7 +237,7 @@ impl Providers {
         if !self.table.is_newer(&announcement) {
             return;
         }
-        if !announcement.is_sound(&network, self.verify) && !bug!(announcements_go_on_unchecked) {
+        if !announcement.is_sound(&network, self.verify) {
             self.refused += 1;
             return;
         }
@@ -266,7 +266,7 @@ impl Providers {
     ) {
         let node = announcement.node;
         let turn = self.table.put(announcement, cx.now.after_ms(left_ms));
-        let turn = if bug!(announcements_are_not_paced) { cx.now } else { turn };
+        bug!(announcements_are_not_paced => let turn = cx.now);
         self.waiting.insert(node, (turn, from));
         self.compare_at.get_or_insert(cx.now.after_ms(COMPARE_MS));
     }
@@ -293,7 +293,6 @@ impl Providers {
     }
 
     fn compare(&mut self, with: NodeId, fx: &mut dyn Effects<Providers>) {
-        bug!(tables_are_not_compared => return);
         self.peers.entry(with).and_modify(|peer| peer.requested_buckets = u16::MAX);
         fx.send_now(with, Message::Sums(self.table.sums()));
     }

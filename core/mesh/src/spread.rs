@@ -239,7 +239,6 @@ impl Spread {
         };
         let soon = self.announce_time(came, cx);
         let crosses = self.among_many && from == author && is_near && came != Arrival::Down;
-        let crosses = crosses && !bug!(entries_cross_by_word);
         let (is_child, mut ahead) = (self.trees.pushes(&author), None);
         for (peer, it) in self.peers.iter_mut().filter(|(_, it)| it.knows > Knows::Push) {
             let has = it.ahead.get(&author).copied().unwrap_or(0);
@@ -248,7 +247,9 @@ impl Spread {
             } else if has > 0 {
                 it.ahead.remove(&author);
             }
-            if (has >= height || *peer == from) && !bug!(who_has_it_is_told) {
+            let has_entry = has >= height || *peer == from;
+            bug!(who_has_it_is_told => let has_entry = false);
+            if has_entry {
                 continue;
             }
             let is_far = it.detour_us(self.nearest_us) > 0;
@@ -293,7 +294,8 @@ impl Spread {
             return false;
         }
         let full = it.ahead.len() >= MAX_AHEAD && !it.ahead.contains_key(&author);
-        if full && !bug!(any_word_is_believed) || now < it.graylisted_until {
+        bug!(any_word_is_believed => let full = false);
+        if full || now < it.graylisted_until {
             return false;
         }
         let is_new = it.ahead.insert(author, height).is_none_or(|before| before < height);
@@ -335,7 +337,8 @@ impl Spread {
             if it.ahead.remove(author).is_some() {
                 (it.broken_promises, it.penalty) =
                     (it.broken_promises + 1, MAX_UNKEPT.min(it.penalty + 1));
-                if it.penalty == MAX_UNKEPT && !bug!(liars_are_asked_on) {
+                bug!(liars_are_asked_on => continue);
+                if it.penalty == MAX_UNKEPT {
                     it.graylisted_until = now.after_ms(DOUBT_MS);
                 }
             }
@@ -438,7 +441,6 @@ impl Spread {
 #[must_use]
 pub fn is_few(entries: &[Bytes]) -> bool {
     let bytes: usize = entries.iter().map(Bytes::len).sum();
-    bug!(many_short_entries_are_few => if bytes <= MAX_NEWS_BYTES { return true });
     entries.len() <= 1 || entries.len() <= MAX_NEWS && bytes <= MAX_NEWS_BYTES
 }
 

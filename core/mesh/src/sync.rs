@@ -312,7 +312,7 @@ impl Sync {
 
     fn nudge(&mut self, scope: &mut SyncContext<'_>) {
         for peer in self.peers.values_mut().filter(|peer| peer.status.failures == 0) {
-            peer.again |= peer.ours.is_some() && !bug!(nudges_in_a_session_are_lost);
+            peer.again |= peer.ours.is_some();
             peer.due = peer.due.min(scope.after_jittered(NUDGE_MS));
         }
     }
@@ -320,7 +320,6 @@ impl Sync {
     fn tick(&mut self, scope: &mut SyncContext<'_>) {
         let now = scope.cx.now;
         for peer in self.peers.values_mut().filter(|peer| peer.status.linked) {
-            bug!(session_never_expires => continue);
             let ours = peer.ours.take_if(|session| session.expires <= now).is_some();
             let theirs = peer.theirs.take_if(|session| session.expires <= now).is_some();
             if ours || theirs {
@@ -479,8 +478,9 @@ impl SyncPeer {
 
     fn fail(&mut self, scope: &mut SyncContext<'_>, reason: Reason) {
         let doublings = self.status.failures.min(16);
-        let most_ms = if bug!(backoff_without_bound) { u64::MAX } else { BACKOFF_MAX_MS };
-        self.due = scope.after_jittered((BACKOFF_MIN_MS << doublings).min(most_ms));
+        let backoff_ms = (BACKOFF_MIN_MS << doublings).min(BACKOFF_MAX_MS);
+        bug!(backoff_without_bound => let backoff_ms = BACKOFF_MIN_MS << doublings);
+        self.due = scope.after_jittered(backoff_ms);
         self.again = false;
         self.status.failures = self.status.failures.saturating_add(1);
         self.status.failed += 1;

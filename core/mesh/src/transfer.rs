@@ -139,7 +139,8 @@ struct Pace {
 
 impl Default for Pace {
     fn default() -> Self {
-        let page_bytes = if bug!(pages_of_one_length) { PAGE_BYTES } else { FIRST_PAGE_BYTES };
+        let page_bytes = FIRST_PAGE_BYTES;
+        bug!(pages_of_one_length => let page_bytes = PAGE_BYTES);
         Self { page_bytes: page_bytes as u64, least_ms: None }
     }
 }
@@ -153,7 +154,8 @@ impl Pace {
         // justify another doubling.
         if waited_ms <= QUICK_MS && bytes >= self.page_bytes {
             self.page_bytes = (self.page_bytes * 2).min(PAGE_BYTES as u64);
-        } else if waited_ms >= SLOW_MS && !bug!(pages_of_one_length) {
+        } else if waited_ms >= SLOW_MS {
+            bug!(pages_of_one_length => return);
             self.page_bytes = (self.page_bytes / 2).max(LEAST_PAGE_BYTES as u64);
         }
     }
@@ -206,12 +208,15 @@ impl Transfer {
 
     /// Returns the next page to read from the log, if any peer has queued entries and window space.
     pub fn next_page(&mut self, chains: &Chains) -> Option<Request> {
-        bug!(one_slow_peer_holds_up_all => if self.peers.values().any(Outgoing::is_full) { return None });
+        bug!(one_slow_peer_holds_up_all =>
+            if self.peers.values().any(Outgoing::is_full) { return None });
         self.peers.iter_mut().find_map(|(peer, outgoing)| {
             if outgoing.order.is_empty() {
                 return None;
             }
-            if outgoing.is_full() && !bug!(window_ignored) {
+            let is_full = outgoing.is_full();
+            bug!(window_ignored => let is_full = false);
+            if is_full {
                 return None;
             }
             let positions = outgoing.fill(chains);
@@ -239,8 +244,7 @@ impl Transfer {
             return None;
         }
         outgoing.record_sent(serial, entries.iter().map(|entry| entry.len() as u64).sum(), now);
-        let is_read = outgoing.reading.is_empty() || bug!(last_page_comes_early);
-        let last = outgoing.ranges.is_empty() && is_read;
+        let last = outgoing.ranges.is_empty() && outgoing.reading.is_empty();
         Some(Message::Page { serial, entries, last })
     }
 
@@ -251,10 +255,7 @@ impl Transfer {
             let sent = at.and_then(|at| outgoing.in_flight.remove(at));
             let Some(InFlightPage { bytes, at, .. }) = sent else { return };
             outgoing.pace.on_ack(bytes, now.since_us(at) / 1_000);
-            if outgoing.in_flight.is_empty()
-                && outgoing.reading.is_empty()
-                && !bug!(sent_means_arrived)
-            {
+            if outgoing.in_flight.is_empty() && outgoing.reading.is_empty() {
                 outgoing.sent.clear();
             }
         }
@@ -323,26 +324,20 @@ impl Outgoing {
 
     fn record_sent(&mut self, serial: u64, bytes: u64, now: Time) {
         let waits_for: u64 = bytes + self.in_flight.iter().map(|sent| sent.bytes).sum::<u64>();
-        let waits_for = if bug!(long_pages_get_no_more_time) { 0 } else { waits_for };
+        bug!(long_pages_get_no_more_time => let waits_for = 0);
         let stalls_at = now.after_ms(STALL_MS + waits_for / LEAST_BYTES_PER_MS);
         self.in_flight.push_back(InFlightPage { serial, bytes, at: now, stalls_at });
     }
 
     fn stalls_at(&self) -> Option<Time> {
-        let stalls = self.in_flight.front().map(|sent| sent.stalls_at);
-        if bug!(stalled_transfer_kept) { None } else { stalls }
+        self.in_flight.front().map(|sent| sent.stalls_at)
     }
 
     /// Dequeues the log positions for one page, lowest clock first.
     fn fill(&mut self, chains: &Chains) -> Vec<u64> {
         let (mut positions, mut bytes) = (Vec::new(), 0);
         while bytes < self.pace.page_bytes as usize && positions.len() < PAGE_ENTRIES {
-            let turn = if bug!(pages_begin_with_the_newest_chain) {
-                self.order.pop_last()
-            } else {
-                self.order.pop_first()
-            };
-            let Some((_, author)) = turn else { break };
+            let Some((_, author)) = self.order.pop_first() else { break };
             let Some((next, to)) = self.ranges.remove(&author) else { continue };
             // Skip entries that have been truncated from the chain in the meantime.
             let chain = chains.of(&author).filter(|chain| next <= chain.height());

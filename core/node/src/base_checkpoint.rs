@@ -134,7 +134,7 @@ impl Node {
     /// this link.
     pub(super) fn send_base_once(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let is_sent = self.checkpoints.base_sent.get(&peer) == Some(&self.rests_on());
-        if !is_sent || bug!(checkpoints_answered_without_end) {
+        if !is_sent {
             self.send_base(step, peer);
         }
     }
@@ -184,7 +184,6 @@ impl Node {
             store.retained(None).map(|(position, _, ops)| (position, ops.to_vec())).collect();
         lasting.sort_unstable();
         let named = self.peers.contacts.values().filter(|(_, position)| position.is_none());
-        let named = named.filter(|_| !bug!(pruning_forgets_the_ticket));
         let record = RestRecord {
             founding: store.founding(),
             contacts: named.map(|(contact, _)| contact.clone()).collect(),
@@ -194,9 +193,7 @@ impl Node {
         let (position, wall) = (self.log.founded_at, step.cx.wall);
         let body = Body::Rest(Box::new(record));
         let record = StoreRecord { position, wall, body };
-        if !bug!(rest_not_written_down) {
-            step.fx.emit(Event::Replace(record));
-        }
+        step.fx.emit(Event::Replace(record));
         self.checkpoints.retained_missing = false;
         self.drop_overtaken_snapshot();
         step.notice(Notice::Pruned { checkpoint: digest, absent });
@@ -211,7 +208,6 @@ impl Node {
                     self.reads.in_progress.insert(ticket, read);
                 }
                 ReadPurpose::Snapshot { peer, .. } => self.send_base(step, peer),
-                ReadPurpose::Sealed if bug!(prunings_strand_an_opening) => {}
                 ReadPurpose::Sealed => self.restart_decryption(),
                 ReadPurpose::Page { .. }
                 | ReadPurpose::News { .. }

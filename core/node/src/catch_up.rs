@@ -60,7 +60,7 @@ impl Node {
     }
 
     fn wait_for(&mut self, step: &mut Step<'_>, mirrors: BTreeSet<NodeId>) {
-        if mirrors.is_empty() || self.mirror_mode || bug!(reads_wait_for_nobody) {
+        if mirrors.is_empty() || self.mirror_mode {
             return;
         }
         let at_most = step.cx.now.after_ms(CATCH_UP_WAIT_MAX_MS);
@@ -92,7 +92,6 @@ impl Node {
 
     /// Handles a disconnected peer, and notes the time if it was the last connected mirror.
     pub(super) fn catch_up_on_disconnect(&mut self, step: &mut Step<'_>, peer: NodeId) {
-        bug!(cuts_from_mirrors_go_unnoticed => return);
         if self.is_mirror(&peer) && !self.peers.open.keys().any(|peer| self.is_mirror(peer)) {
             self.catch_up.disconnected_since = Some(step.cx.now);
         }
@@ -103,7 +102,7 @@ impl Node {
         let Some(wait) = &mut self.catch_up.wait else { return };
         if !self.peers.open.contains_key(&peer)
             && wait.mirrors.remove(&peer)
-            && (wait.mirrors.is_empty() || bug!(one_lost_mirror_ends_the_wait))
+            && wait.mirrors.is_empty()
         {
             self.stop_waiting(step);
         }
@@ -112,7 +111,7 @@ impl Node {
     /// Records that this node has all entries that `peer` had at some point since it connected.
     pub(super) fn catch_up_on_synced(&mut self, peer: NodeId) {
         if let Some(wait) = &mut self.catch_up.wait
-            && (wait.mirrors.contains(&peer) || bug!(any_peer_is_as_good_as_a_mirror))
+            && wait.mirrors.contains(&peer)
         {
             wait.synced_with = Some(peer);
         }
@@ -121,7 +120,7 @@ impl Node {
     /// Resumes reads once a mirror's entries have all arrived and been decrypted.
     pub(super) fn resume_reads_if_caught_up(&mut self, step: &mut Step<'_>) {
         let has_synced = self.catch_up.wait.as_ref().is_some_and(|wait| wait.synced_with.is_some());
-        if has_synced && (!self.is_opening() || bug!(reads_do_not_wait_for_openings)) {
+        if has_synced && !self.is_opening() {
             self.stop_waiting(step);
         }
     }

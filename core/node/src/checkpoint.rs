@@ -115,8 +115,7 @@ impl Node {
         (until, absent_after_ms): (Option<WallTime>, Option<u64>),
         propose: bool,
     ) {
-        let by_roll = self.is_large() && !bug!(links_tell_who_is_there);
-        let roll = absent_after_ms.filter(|_| by_roll);
+        let roll = absent_after_ms.filter(|_| self.is_large());
         let absent_after_ms = if roll.is_some() { None } else { absent_after_ms };
         let result = self.plan(step, until, absent_after_ms);
         let result = result.map(|(certificate, electorate, plan)| {
@@ -143,7 +142,7 @@ impl Node {
     /// Ends the roll call: proposes again without the absent members, if enough members remain.
     fn finish_roll_call(&mut self, step: &mut Step<'_>) {
         let Some((_, until, after_ms)) = self.checkpoints.roll.take() else { return };
-        let until = until.filter(|_| !bug!(roll_call_forgets_the_age));
+        bug!(roll_call_forgets_the_age => let until = None);
         if self.checkpoints.pending.is_some()
             && let Ok((certificate, electorate, _)) = self.plan(step, until, Some(after_ms))
         {
@@ -236,7 +235,7 @@ impl Node {
             **node != me
                 && !signed(node)
                 && !self.peers.open.contains_key(*node)
-                && (last.saturating_add(after_ms) <= wall.0 || bug!(short_absence_is_enough))
+                && last.saturating_add(after_ms) <= wall.0
         };
         electorate.iter().filter(silent).copied().collect()
     }

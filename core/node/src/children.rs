@@ -121,7 +121,7 @@ impl Node {
             ChildEvent::Cluster(event) if event.at_once() => {
                 let leads = matches!(event, cluster::Event::Leading(_));
                 step.fx.emit_now(Event::Cluster(event));
-                if leads && !bug!(new_leaders_leave_removed_votes) {
+                if leads {
                     self.expel_removed_voters(step);
                 }
             }

@@ -6,7 +6,6 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use quorate_machine::planted::is;
 use quorate_machine::{Input, NodeId, Time, WallTime};
 use quorate_mesh::spread::{News, Spread};
 use quorate_mesh::transfer::{self, PAGE_ENTRIES, Range, Transfer};
@@ -15,7 +14,6 @@ use quorate_store::dag::SlotName;
 use quorate_store::entry::{Entry, Link};
 use quorate_store::frontier::Tip;
 use quorate_store::hlc::MAX_DRIFT_MS;
-use quorate_store::planted::duplicate_applied_twice;
 use quorate_store::store::{Arrival, Change, Outcome, Refusal, Store, WriteError};
 
 use super::{
@@ -127,8 +125,9 @@ impl Node {
     fn clock_ahead_ms(&self) -> u64 {
         let offsets =
             self.peers.open.keys().filter_map(|peer| self.children.detector.clock_offset_ms(*peer));
-        let nearest = if bug!(one_slow_clock_stops_writes) { offsets.min() } else { offsets.max() };
-        nearest.map_or(0, |nearest| u64::try_from(-nearest).unwrap_or(0))
+        bug!(one_slow_clock_stops_writes =>
+            return offsets.min().map_or(0, |it| it.min(0).unsigned_abs()));
+        offsets.max().map_or(0, |nearest| u64::try_from(-nearest).unwrap_or(0))
     }
 
     /// Handles a transfer message: a page of entries, or an acknowledgement.
@@ -187,8 +186,10 @@ impl Node {
         entries: Vec<Bytes>,
     ) -> Option<Summary> {
         let held_at = |author: &NodeId, seq| self.store.as_ref()?.hash_at(author, seq);
-        let is_stored =
-            |bytes: &Bytes| Entry::is_held(bytes, held_at) && !is(&duplicate_applied_twice);
+        let is_stored = |bytes: &Bytes| {
+            bug!(duplicate_applied_twice => return false);
+            Entry::is_held(bytes, held_at)
+        };
         let new = entries.into_iter().filter(|bytes| !is_stored(bytes));
         let Ok(batch) = new.map(Entry::decode).collect::<Result<Vec<_>, _>>() else {
             self.disconnect(step, from, Disconnect::Malformed);
@@ -229,14 +230,12 @@ impl Node {
         let mut outcomes = Vec::new();
         if let Some(store) = &mut self.store {
             store.unpark(step.cx.wall, &mut outcomes);
-            let parked = store.orphans().parked() > 0 && !bug!(parked_looked_at_once);
+            let parked = store.orphans().parked() > 0;
             self.exchange.unpark_at = parked.then(|| step.cx.now.after_ms(UNPARK_MS));
         }
         let me = self.id();
         let summary = self.record(step, outcomes, me);
-        if !bug!(parked_removals_close_no_link) {
-            self.apply_membership_change(step, &summary);
-        }
+        self.apply_membership_change(step, &summary);
         if summary.applied > 0 {
             self.sync_soon(step);
         }
@@ -293,10 +292,8 @@ impl Node {
                     step.notice(Notice::Released);
                 }
                 Outcome::Waived(link) => {
-                    if !bug!(waived_waits_again) {
-                        let position = self.next_position();
-                        self.persist(step, position, Body::Waived(link));
-                    }
+                    let position = self.next_position();
+                    self.persist(step, position, Body::Waived(link));
                     step.notice(Notice::Waived(link));
                 }
                 Outcome::Refused { link, reason, .. } => {
@@ -373,15 +370,13 @@ impl Node {
             // The membership is unknown until the pending snapshot arrives.
             Refusal::WrongStore | Refusal::NotAMember if awaits_snapshot => false,
             Refusal::WrongStore => peer.strikes.add(now) >= MAX_STRIKES,
-            Refusal::NotAMember if peer.received_all || bug!(newcomers_held_against_others) => {
-                peer.strikes.add(now) >= MAX_STRIKES
-            }
+            Refusal::NotAMember if peer.received_all => peer.strikes.add(now) >= MAX_STRIKES,
             // An honest peer may hold unsigned entries whose vouching entry has not arrived here:
             // per author, fewer than the maximum distance between two signed entries. A limit is
             // still needed, because a bad signature is expensive to check and free to send.
             Refusal::NotAuthentic => {
                 let forgeries = self.peers.forgeries.entry(from).or_default().add(now);
-                forgeries >= MAX_FORGERIES && !bug!(bad_signatures_without_end)
+                forgeries >= MAX_FORGERIES
             }
             Refusal::NotAMember | Refusal::Closed | Refusal::ClockOrder | Refusal::NoRoom => false,
         };
@@ -456,11 +451,10 @@ impl Node {
         {
             step.fx.send(peer, Message::Proof(proof));
         }
-        if diverged && !bug!(divergence_ignored) {
+        if diverged {
             self.start_fork_search(step, author, height, peer);
         } else if mine.height > height && (!closed || mine.closed) {
-            let to = mine.height - u64::from(bug!(last_entry_not_sent));
-            let range = Range { author, from: height + 1, to };
+            let range = Range { author, from: height + 1, to: mine.height };
             self.exchange.transfer.serve(peer, range, store.chains());
         }
     }
@@ -474,7 +468,6 @@ impl Node {
                 }
                 if store.tip(&author).height < from {
                     let waiting = store.orphans().of(author, from).next();
-                    let waiting = waiting.filter(|_| !bug!(own_orphans_are_not_given_back));
                     if let Some(orphan) = waiting.filter(|_| author == peer) {
                         // Return the orphan to its author, which has lost it and would otherwise
                         // fork its chain by reusing the sequence number.

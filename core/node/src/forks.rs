@@ -111,11 +111,10 @@ impl Node {
         }
         let side = ForkProof::side(&theirs, store.id(), self.config.verify);
         let other = side.is_ok_and(|first| store.hash_at(&author, seq) != Some(first.hash));
-        if !other && !bug!(stories_not_checked) {
+        if !other {
             return;
         }
-        let positions =
-            store.story_positions(&author, seq + u64::from(bug!(fork_story_begins_late)));
+        let positions = store.story_positions(&author, seq);
         if !proven && !positions.is_empty() {
             self.read(step, positions, ReadPurpose::Proof { author, theirs });
         }
@@ -157,7 +156,7 @@ impl Node {
     /// Expels a node that was removed outside this store, closing its chain at `height`.
     pub(super) fn expel(&mut self, step: &mut Step<'_>, node: NodeId, height: u64) {
         let Some(store) = &self.store else { return };
-        let prevails = |expelled_at: u64| expelled_at <= height || bug!(first_expulsion_stays);
+        let prevails = |expelled_at: u64| expelled_at <= height;
         if store.membership().expelled_at(&node).is_some_and(prevails) {
             return;
         }

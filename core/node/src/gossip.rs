@@ -73,10 +73,13 @@ impl Node {
             Plan::Sync => self.sync_soon(step),
             Plan::Push(to, news) => {
                 let fx = &mut *step.fx;
-                to.into_iter().for_each(|peer| match Message::News(news.clone()) {
-                    news if bug!(shown_before_durable) => fx.send_now(peer, news),
-                    news => fx.send(peer, news),
-                });
+                for peer in to {
+                    bug!(shown_before_durable => {
+                        fx.send_now(peer, Message::News(news.clone()));
+                        continue;
+                    });
+                    fx.send(peer, Message::News(news.clone()));
+                }
             }
         }
     }

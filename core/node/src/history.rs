@@ -81,15 +81,13 @@ impl Node {
         // Do not compete with a recent pending proposal. An old one that never completed is
         // replaced.
         let every_ms = retention.every_ms();
-        let is_new = |at: WallTime| {
-            at.0.saturating_add(every_ms) > step.cx.wall.0 || bug!(stale_proposals_keep_history)
-        };
+        let is_new = |at: WallTime| at.0.saturating_add(every_ms) > step.cx.wall.0;
         if self.checkpoints.pending.as_ref().is_some_and(|it| is_new(it.certificate.checkpoint.at))
         {
             return;
         }
-        let until =
-            Some(ago(step, if bug!(history_kept_for_no_time) { 0 } else { retention.age_ms }));
+        let until = Some(ago(step, retention.age_ms));
+        bug!(history_kept_for_no_time => let until = Some(ago(step, 0)));
         let count = |marks: &[Mark]| marks.iter().map(|mark| mark.height).sum::<u64>();
         let old = count(&store.marks_until(until));
         let baseline = count(&store.rest().marks).max(retention.old_at_last_scan);

@@ -80,14 +80,14 @@ impl Node {
         let lacks =
             self.log.damaged > 0 || !self.log.holes.is_empty() || self.checkpoints.retained_missing;
         let reads = self.checkpoints.reading.is_some() || self.checkpoints.snapshot.is_some();
-        let lacks = lacks && (self.checkpoints.retained_missing || !bug!(damaged_logs_get_images));
+        bug!(damaged_logs_get_images => let lacks = self.checkpoints.retained_missing);
         if lacks || reads || !store.is_drawable() {
             return None;
         }
         let mut again = store.undrawn();
-        if bug!(images_forget_who_waits) {
+        bug!(images_forget_who_waits => {
             again.retain(|position| store.orphans().positions().all(|waits| waits != *position));
-        }
+        });
         again.extend([self.log.founded_at, self.log.logged - 1]);
         again.extend(self.peers.contacts.values().filter_map(|(_, position)| *position));
         again.extend(self.peers.parted.values());
@@ -124,9 +124,7 @@ impl Node {
         let records: Vec<StoreRecord> = read(&again).into_iter().flatten().collect();
         let at = |position: u64| records.iter().find(|record| record.position == position);
         let is_last = |record: &&StoreRecord| record.wall == last_wall;
-        if at(next.checked_sub(1)?).filter(is_last).is_none() && !bug!(images_of_another_past) {
-            return None;
-        }
+        at(next.checked_sub(1)?).filter(is_last)?;
         let founding = at(founded_at)?.clone();
         let (identity, verify) = (self.config.identity.clone(), self.config.verify);
         let store =
@@ -164,6 +162,5 @@ fn contacts_if_same_base(founding: Body, store: &Store) -> Option<Vec<Contact>> 
     };
     let checkpoints = certificates.iter().map(|certificate| &certificate.checkpoint);
     let mine = store.rest().certificates.iter().map(|certificate| &certificate.checkpoint);
-    let same = checkpoints.eq(mine) || bug!(images_outlive_a_pruning);
-    (of == store.founding() && same).then_some(contacts)
+    (of == store.founding() && checkpoints.eq(mine)).then_some(contacts)
 }

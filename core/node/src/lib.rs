@@ -288,7 +288,7 @@ impl Node {
                 self.log.obsolete.extend(store.end_shelter());
             }
             let network = store.id();
-            let parked = store.orphans().parked() > 0 && !bug!(parked_entries_sleep_after_a_start);
+            let parked = store.orphans().parked() > 0;
             self.exchange.unpark_at = parked.then_some(now);
             self.show_invitation(step);
             self.feed_handshake(step, Input::Command(handshake::Command::Network(network)));
@@ -392,8 +392,10 @@ impl Node {
             self.feed_detector(step, Input::Command(detector::Command::Heard(from)));
         }
         // Drop entries while full. An unacknowledged page is sent again later, and may fit then.
-        let slips_in = bug!(full_nodes_take_pushes) && matches!(message, Message::News(_));
-        if self.full.is_some() && message.brings_entries() && !slips_in {
+        let is_dropped = self.full.is_some() && message.brings_entries();
+        bug!(full_nodes_take_pushes =>
+            let is_dropped = is_dropped && !matches!(message, Message::News(_)));
+        if is_dropped {
             return;
         }
         match message {
@@ -511,12 +513,11 @@ impl Node {
     /// Notifies the sync protocol of the chains whose tips have changed.
     fn advance_tips(&mut self, step: &mut Step<'_>) {
         let tips = self.store.as_mut().map(Store::take_moved_tips).unwrap_or_default();
-        if !tips.is_empty() && !bug!(late_entries_stir_no_proposal) {
+        if !tips.is_empty() {
             self.schedule_proposal_evaluation();
         }
         for tip in tips {
             self.exchange.spread.holds(&tip.author, tip.height);
-            bug!(tips_not_told_to_sync => continue);
             self.feed_sync(step, Input::Command(sync::Command::Advance(tip)));
         }
     }

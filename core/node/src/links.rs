@@ -253,7 +253,7 @@ impl Node {
         let Some(store) = &self.store else { return };
         let mut invitation = Invitation::default();
         let trusted = self.trusts(&peer);
-        if store.membership().get(&peer).is_none() && !bug!(invitations_not_looked_at) {
+        if store.membership().get(&peer).is_none() {
             invitation = Invitation::decode(extension).unwrap_or_default();
         }
         let trusted = trusted || invitation.admits(&peer, store);
@@ -262,13 +262,12 @@ impl Node {
             // restored backup, and must connect to learn about the fork.
             Some(State::Active | State::Forked | State::Mirror) => None,
             None if trusted => None,
-            Some(State::Removed) if trusted && bug!(removed_voters_are_let_in) => None,
             Some(State::Removed) => Some(Reason::Removed),
             None => Some(Reason::NotAMember),
         };
+        bug!(removed_voters_are_let_in => let reason = reason.filter(|_| !trusted));
         self.peers.forgeries.retain(|_, forgeries| !forgeries.is_over(step.cx.now));
         let forger = self.peers.forgeries.get(&peer).is_some_and(|of| of.count >= MAX_FORGERIES);
-        let forger = forger && !bug!(forgers_are_let_in_again);
         let reason = reason.or_else(|| forger.then_some(Reason::Misbehaved));
         if let Some(reason) = reason {
             let refuse = handshake::Command::Refuse { peer, reason };
@@ -328,8 +327,7 @@ impl Node {
     /// Notes that `peer` is syncing with this node. If the peer had rejected this node as removed,
     /// that removal has been undone.
     pub(super) fn on_accepted_as_member(&mut self, peer: &NodeId) {
-        if self.peers.rejected_as_removed_by.contains(peer) && !bug!(undone_removals_are_still_told)
-        {
+        if self.peers.rejected_as_removed_by.contains(peer) {
             self.peers.rejected_as_removed_by.clear();
         }
     }
@@ -364,11 +362,12 @@ impl Node {
     /// Returns whether the cluster accepts messages from the open peer `peer`.
     pub(super) fn may_coordinate(&self, peer: &NodeId) -> bool {
         let membership = self.store.as_ref().and_then(|store| store.membership().get(peer));
-        match membership.map(|member| member.state) {
+        let state = membership.map(|member| member.state);
+        bug!(forked_voters_are_not_heard => if state == Some(State::Forked) { return false });
+        match state {
             // An unknown peer was admitted by its invitation, or this node is new. Either may be
             // added to the cluster before the sync completes.
             Some(State::Active) | None => true,
-            Some(State::Forked) if bug!(forked_voters_are_not_heard) => false,
             // A forked voter is usually a restored backup, and the cluster decides whether it
             // remains a voter. If its messages were ignored, a cluster with two of three voters
             // forked could never recover. A removed voter stays connected only until its vote is
@@ -393,8 +392,7 @@ impl Node {
         self.feed_providers(step, Input::Link { peer, up: false });
         self.checkpoint_peer_closed(step, peer);
         self.catch_up_on_disconnect(step, peer);
-        let alone = self.peers.open.is_empty() && !bug!(joining_writes_wait_for_the_gone);
-        if self.own.fence == WriteFence::Joining && alone {
+        if self.own.fence == WriteFence::Joining && self.peers.open.is_empty() {
             self.reject_queued_writes(step);
         }
         step.notice(Notice::Closed(peer));
@@ -450,7 +448,6 @@ impl Node {
         let was_member = |peer: &NodeId| {
             membership.get(peer).is_some()
                 || store.chains().of(peer).is_some_and(|chain| chain.held() > 0)
-                || bug!(unknown_peers_are_called_removed)
         };
         let why = |peer| if was_member(peer) { Reason::Removed } else { Reason::NotAMember };
         let removed = self.peers.open.keys().filter(|peer| removed(peer));
@@ -510,9 +507,7 @@ impl Node {
     /// Changes this node's advertised address, for both current and future peers.
     pub(super) fn readdress(&mut self, step: &mut Step<'_>, address: Option<String>) {
         self.config.address.clone_from(&address);
-        if !bug!(moved_nodes_greet_as_before) {
-            self.feed_handshake(step, Input::Command(handshake::Command::Address(address.clone())));
-        }
+        self.feed_handshake(step, Input::Command(handshake::Command::Address(address.clone())));
         self.feed_overlay(step, Input::Command(overlay::Command::Address(address.clone())));
         self.configure_providers(step);
         let Some(address) = address else { return };
@@ -595,7 +590,7 @@ impl Node {
     fn record_address(&mut self, step: &mut Step<'_>, contact: Contact) {
         self.feed_overlay(step, Input::Command(overlay::Command::Met(contact.clone())));
         let existing = self.peers.contacts.get(&contact.node);
-        if existing.is_some_and(|(existing, _)| *existing == contact || bug!(first_address_stays)) {
+        if existing.is_some_and(|(existing, _)| *existing == contact) {
             return;
         }
         if existing.is_none() && self.peers.contacts.len() >= MAX_CONTACTS {
@@ -604,7 +599,6 @@ impl Node {
         let position = self.next_position();
         self.persist(step, position, Body::Contact(contact.clone()));
         self.remember(contact.clone(), Some(position));
-        bug!(members_met_are_dialled_late => return);
         if !self.is_large() || self.always_connected(&contact.node) {
             step.fx.emit(Event::Dial { contact, told_by: None });
         }

@@ -51,9 +51,7 @@ impl Node {
         let (keep, forget): (Vec<u64>, Vec<u64>) =
             self.log.obsolete.drain(..).partition(|position| *position == last);
         self.log.obsolete = keep;
-        let needed = |it: u64| {
-            self.checkpoints.retained_lists.need(it) && !bug!(listed_entries_are_forgotten)
-        };
+        let needed = |it: u64| self.checkpoints.retained_lists.need(it);
         let forget = forget.into_iter().filter(|it| !needed(*it));
         forget.for_each(|position| step.fx.emit(Event::Forget(position)));
     }

@@ -63,7 +63,6 @@ impl Node {
     /// In a large mesh, dials all members of this node's cluster. Called when the cluster's
     /// membership or health changes.
     pub(super) fn dial_voters(&self, step: &mut Step<'_>) {
-        bug!(voters_are_left_to_the_overlay => return);
         if self.children.overlay.is_large() {
             for contact in self.contacts().filter(|contact| self.always_connected(&contact.node)) {
                 step.fx.emit(Event::Dial { contact: contact.clone(), told_by: None });

@@ -84,10 +84,9 @@ impl Node {
         let alone = self.peers.contacts.is_empty()
             && self.peers.bootstrap.is_empty()
             && self.has_no_other_members();
-        let suspect = self.config.suspect && !bug!(restored_disk_trusted);
         self.own.propagated_at = Some(now.after_ms(SPREAD_MS));
-        let damaged = self.log.damaged > 0 && !bug!(damaged_logs_are_trusted);
-        self.own.fence = match (suspect || damaged, alone) {
+        let damaged = self.log.damaged > 0;
+        self.own.fence = match (self.config.suspect || damaged, alone) {
             (true, _) => WriteFence::Suspect,
             (false, true) => WriteFence::Whole,
             (false, false) if !self.is_known() => WriteFence::Joining,
@@ -97,8 +96,7 @@ impl Node {
 
     /// Returns the time before which a sample of members cannot vouch for a suspect disk.
     pub(super) fn propagation_deadline(&self) -> Option<Time> {
-        let suspect =
-            self.own.fence == WriteFence::Suspect && !bug!(what_spreads_is_not_waited_for);
+        let suspect = self.own.fence == WriteFence::Suspect;
         self.own.propagated_at.filter(|_| suspect && self.is_large())
     }
 
@@ -125,7 +123,7 @@ impl Node {
         {
             let all_confirmed =
                 self.peers.open.keys().all(|peer| self.own.confirmed_by.contains(peer));
-            if all_confirmed || at_most <= now || bug!(slow_members_count_as_absent) {
+            if all_confirmed || at_most <= now {
                 self.lift_write_fence(step);
             } else {
                 let until = now.after_ms(OWN_TIP_WAIT_MS).min(at_most);
@@ -181,7 +179,8 @@ impl Node {
         let whole = match self.own.fence {
             WriteFence::Suspect => self.is_vouched_for(),
             _ => self.all_or_sample(|node| {
-                self.own.confirmed_by.contains(node) || bug!(first_answer_is_enough)
+                bug!(first_answer_is_enough => return true);
+                self.own.confirmed_by.contains(node)
             }),
         };
         if whole {
@@ -198,7 +197,7 @@ impl Node {
             self.stop_voting(step);
         }
         let learning = matches!(self.own.fence, WriteFence::Joining | WriteFence::Learning { .. });
-        if learning && !bug!(own_entries_come_back_unnoticed) {
+        if learning {
             self.suspect(step);
             step.notice(Notice::GivenBack(entry));
         }
@@ -230,9 +229,8 @@ impl Node {
         }
         self.all_or_sample(|node| {
             bug!(mirrors_need_not_vouch => if self.is_mirror(node) { return true });
-            let abreast =
-                self.own.synced_with.contains(node) || bug!(the_members_of_an_old_disk_vouch);
-            abreast && self.own.confirmed_by.contains(node) || bug!(one_peer_vouches_for_the_disk)
+            bug!(one_peer_vouches_for_the_disk => return true);
+            self.own.synced_with.contains(node) && self.own.confirmed_by.contains(node)
         })
     }
 
@@ -241,7 +239,6 @@ impl Node {
     pub(super) fn suspect(&mut self, step: &mut Step<'_>) {
         self.own.fence = WriteFence::Suspect;
         self.own.propagated_at = Some(step.cx.now.after_ms(SPREAD_MS));
-        bug!(waiting_writes_outlast_suspicion => return);
         self.reject_queued_writes(step);
     }
 
@@ -257,9 +254,7 @@ impl Node {
     /// would treat those entries as a peer's orphans and eventually drop them.
     pub(super) fn lift_write_fence(&mut self, step: &mut Step<'_>) {
         self.own.fence = WriteFence::Whole;
-        if self.store.as_ref().is_none_or(|store| !store.shelters_own())
-            || bug!(lost_own_entries_leave_no_trace)
-        {
+        if self.store.as_ref().is_none_or(|store| !store.shelters_own()) {
             self.log.obsolete.append(&mut self.log.holes);
         }
         bug!(waiting_writes_reversed => self.own.waiting.make_contiguous().reverse());

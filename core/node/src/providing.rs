@@ -31,7 +31,7 @@ impl Node {
     pub(super) fn provider_opened(&mut self, step: &mut Step<'_>, peer: NodeId) {
         if self.children.handshake.knows(peer, feature::PROVIDERS)
             && !self.mirror_mode
-            && (!self.is_mirror(&peer) || bug!(mirrors_hear_announcements))
+            && !self.is_mirror(&peer)
         {
             self.feed_providers(step, Input::Link { peer, up: true });
         }

@@ -38,7 +38,8 @@ impl Node {
         let mut outcomes = Vec::new();
         // A repaired log shows no damage, but the refetched entry comes after the entries that
         // depend on it.
-        let sheltered = self.log.damaged > 0 || !bug!(mended_logs_are_taken_in_order);
+        let sheltered = true;
+        bug!(mended_logs_are_taken_in_order => let sheltered = self.log.damaged > 0);
         match (body, &mut self.store) {
             (Body::Founding { founding, contacts }, _) => {
                 self.log.founded_at = position;
@@ -66,9 +67,6 @@ impl Node {
                 store.unpark(wall, &mut outcomes);
                 store.restore_position(position);
             }
-            (Body::Waived(_), Some(store)) if bug!(waivers_forgotten) => {
-                store.restore_position(position);
-            }
             (Body::Waived(link), Some(store)) => {
                 store.waive(&link.author, link.seq, wall, &mut outcomes);
                 store.restore_position(position);
@@ -90,9 +88,7 @@ impl Node {
             (Body::Invitation(invitation), Some(store)) => {
                 store.restore_position(position);
                 self.peers.invited_at = Some(position);
-                if !bug!(restarts_forget_the_invitation) {
-                    self.peers.invitation = invitation;
-                }
+                self.peers.invitation = invitation;
             }
             (Body::Expelled(node, height), Some(store)) => {
                 store.expel(node, height, wall, &mut outcomes);
@@ -131,8 +127,8 @@ impl Node {
         let lasting = reading.left.get(&record.position).and_then(|ops| {
             let entry = Entry::decode(record.entry()?).ok()?;
             let author = entry.header().author;
-            let whole: Vec<u16> = (0..entry.ops().len() as u16).collect();
-            let ops = if bug!(entries_last_whole) { &whole } else { ops };
+            bug!(entries_last_whole =>
+                let ops = &(0..entry.ops().len() as u16).collect::<Vec<_>>());
             let at = reading.marks.binary_search_by(|mark| mark.author.cmp(&author)).ok()?;
             Retained::of(&entry, at as u32, record.position, ops)
         });
@@ -153,8 +149,7 @@ impl Node {
         let Some(reading) = self.checkpoints.reading.take_if(read) else { return };
         let BaseRestore { certificates, left, mut retained, wall, after, .. } = reading;
         retained.sort_unstable_by_key(|one| (one.author, one.seq));
-        self.checkpoints.retained_missing |=
-            !left.is_empty() && !bug!(lost_lasting_entries_are_not_missed);
+        self.checkpoints.retained_missing |= !left.is_empty();
         let (logged, mut outcomes) = (self.log.logged, Vec::new());
         if let Some(store) = &mut self.store {
             store.restore_rest(certificates, retained, wall, &mut outcomes);

@@ -142,9 +142,7 @@ impl Node {
         let Some(store) = &self.store else { return };
         let (marks, rest) = (&certificate.checkpoint.marks, store.rest());
         let covered = covers(marks, &rest.marks);
-        if covered && self.checkpoints.retained_lists.lists.is_empty()
-            || bug!(merged_checkpoints_not_served)
-        {
+        if covered && self.checkpoints.retained_lists.lists.is_empty() {
             return;
         }
         let mut new = Vec::new();

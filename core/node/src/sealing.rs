@@ -68,16 +68,14 @@ impl Node {
     /// grows with the number of members.
     pub(super) fn watch_keys(&mut self, step: &mut Step<'_>) {
         let me = self.id();
-        let keeps = self.mirror_mode && !bug!(keepers_hand_out_keys);
         let Some(store) = &mut self.store else { return };
-        if keeps || !store.take_keys_moved() || !store.membership().is_active(&me) {
+        if self.mirror_mode || !store.take_keys_moved() || !store.membership().is_active(&me) {
             return;
         }
         let members = store.membership().iter().count() as u64;
         let span_ms = (HAND_OUT_MS * members).min(HAND_OUT_MAX_MS);
         let random = rand_core::Rng::next_u64(&mut step.cx.random("hand out"));
         let soon = step.cx.now.after_ms(HAND_OUT_MS + random % span_ms);
-        bug!(nobody_hands_out_keys => return);
         self.late_keys.hand_out_at.get_or_insert(soon);
     }
 
@@ -88,15 +86,12 @@ impl Node {
         let identity = self.config.identity.clone();
         let mut outcomes = alloc::vec::Vec::new();
         let done = match &mut self.store {
-            Some(store)
-                if self.own.fence == WriteFence::Whole
-                    || bug!(keys_handed_out_from_an_old_disk) =>
-            {
+            Some(store) if self.own.fence == WriteFence::Whole => {
                 store.hand_out(&identity, step.cx.wall, &mut outcomes).is_ok()
             }
             _ => false,
         };
-        if !done && self.is_member() && !bug!(keys_are_handed_out_at_one_try) {
+        if !done && self.is_member() {
             self.late_keys.hand_out_at = Some(step.cx.now.after_ms(HAND_OUT_MAX_MS));
         }
         self.publish_own_entry(step, outcomes, me);

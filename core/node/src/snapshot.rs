@@ -311,9 +311,7 @@ impl Node {
         let (Some(snapshot), Some(store)) = (&mut self.checkpoints.snapshot, &self.store) else {
             return Ok(false);
         };
-        if !bug!(snapshots_have_one_deadline) {
-            (snapshot.until, snapshot.unanswered) = (step.cx.now.after_ms(RETRY_MS), 0);
-        }
+        (snapshot.until, snapshot.unanswered) = (step.cx.now.after_ms(RETRY_MS), 0);
         if !snapshot.is_whole() {
             return Ok(false);
         }

@@ -91,8 +91,11 @@ impl ReadPosition {
             }
             if chain.author() == write.author {
                 let part = ChainProgress { seq: write.seq - 1, op: write.op.saturating_add(1) };
-                let goes_on = change.entry_continues && !bug!(bookmarks_pass_whole_entries);
-                *reached = if goes_on { part } else { ChainProgress { seq: write.seq, op: 0 } };
+                *reached = if change.entry_continues {
+                    part
+                } else {
+                    ChainProgress { seq: write.seq, op: 0 }
+                };
             }
         }
     }

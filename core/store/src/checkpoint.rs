@@ -357,7 +357,7 @@ pub fn merge(
             if is_higher(&at.0) {
                 *one = theirs.clone();
             }
-        } else if at.1 <= height(others, &at.0) && !bug!(merged_checkpoints_bring_back) {
+        } else if at.1 <= height(others, &at.0) {
             let lasts = |op: &u16| {
                 let theirs = more.get(at).map_or(&[][..], |one| &one.effects);
                 theirs.iter().any(|(other, _)| other == op)
@@ -440,9 +440,9 @@ impl Electorate {
         let lives: Vec<&MemberActivity> =
             absent.iter().filter_map(|node| self.members.get(node)).collect();
         let Some(last) = lives.iter().map(|life| life.last).max() else { return true };
-        let last = if bug!(latecomers_count_for_a_majority) { Hlc(u64::MAX) } else { last };
+        bug!(latecomers_count_for_a_majority => let last = Hlc(u64::MAX));
         let elders = self.members.values().filter(|life| life.invited <= last).count();
-        2 * lives.len() < elders + usize::from(bug!(half_may_be_passed_over))
+        2 * lives.len() < elders
     }
 }
 

@@ -90,9 +90,7 @@ impl Late {
     pub fn add(&mut self, (position, at): (ChainPosition, u16), op: &Op<'_>) {
         let Some((name, write)) = write_of(position, at, op) else { return };
         let writes = self.writes.entry(name).or_default();
-        if !bug!(late_entry_counts_twice) {
-            writes.retain(|before| before.place != position);
-        }
+        writes.retain(|before| before.place != position);
         writes.push(write);
     }
 }
@@ -146,20 +144,17 @@ impl Dag {
     /// writes became known.
     pub fn apply_late(&mut self, late: Late, chains: &Chains) -> Vec<SlotName> {
         let mut changed = Vec::new();
-        let each = late.writes.iter().filter(|_| !bug!(late_references_are_not_noted));
         self.note_references(
-            each.flat_map(|(name, all)| all.iter().map(move |write| (name, write))),
+            late.writes.iter().flat_map(|(name, all)| all.iter().map(move |write| (name, write))),
         );
         for (name, writes) in late.writes {
-            if bug!(one_key_is_read_late) && !changed.is_empty() {
-                break;
-            }
-            if bug!(late_writes_taken_for_new) {
+            bug!(one_key_is_read_late => if !changed.is_empty() { break });
+            bug!(late_writes_taken_for_new => {
                 let last = writes.last().copied().into_iter().collect::<Vec<Write>>();
                 self.slots.change(&name, |slot| slot.heads = last.into());
                 changed.push(name);
                 continue;
-            }
+            });
             let all = self.history(&name).chain(writes).collect();
             if self.recount_slot(&name, all, chains) {
                 changed.push(name);
@@ -314,9 +309,8 @@ impl Dag {
         sort(&mut heads, chains);
         let (changed, undecided) = (*heads != *self.heads(name), is_undecided(&heads));
         self.slots.set(name, Slot { heads: heads.into(), past });
-        if undecided || !bug!(recounted_conflicts_stay_listed) {
-            self.set_undecided(name, undecided);
-        }
+        bug!(recounted_conflicts_stay_listed => if !undecided { return changed });
+        self.set_undecided(name, undecided);
         changed
     }
 
@@ -366,9 +360,7 @@ impl Dag {
     ) -> Vec<SlotName> {
         let before = core::mem::take(self);
         let mut mixed = Vec::new();
-        if !bug!(pruning_forgets_references) {
-            self.note_references(retained.iter().map(|(name, write)| (name, write)));
-        }
+        self.note_references(retained.iter().map(|(name, write)| (name, write)));
         for (name, write) in retained {
             let is_mixed = self.slots.change(&name, |slot| match slot.heads {
                 Heads::None if chains.counts(write.place) => {
@@ -418,32 +410,30 @@ fn add(slot: &mut Slot, write: Write, parents: &[ChainPosition], chains: &Chains
         return None;
     }
     let position = write.place;
-    let unseen = (bug!(set_remove_beats_unseen_add) && write.kind == Kind::SetRemove)
-        || (bug!(last_writer_wins_without_history)
-            && matches!(write.kind, Kind::Put | Kind::Refer));
     let replaces = |head: &Write| {
+        bug!(set_remove_beats_unseen_add => if write.kind == Kind::SetRemove { return true });
+        bug!(last_writer_wins_without_history => if matches!(write.kind, Kind::Put | Kind::Refer) {
+            return true;
+        });
         let covers = |cited: &ChainPosition| {
             cited.author == head.place.author && cited.seq >= head.place.seq
         };
-        unseen
-            || head.place.author == position.author
+        head.place.author == position.author
             || (!keeps(write.kind, head.kind) && parents.iter().any(covers))
     };
     let mut heads = Vec::with_capacity(slot.heads.len() + 1);
     for head in slot.heads.iter() {
         if !replaces(head) {
             heads.push(*head);
-        } else if head.place != position
-            && !(bug!(replaced_since_is_forgotten)
-                && head.place.seq <= chains.chain(head.place.author).mark())
-        {
+        } else if head.place != position {
+            bug!(replaced_since_is_forgotten => {
+                if head.place.seq <= chains.chain(head.place.author).mark() { continue }
+            });
             slot.past.push(*head);
         }
     }
     heads.push(write);
-    if bug!(tombstone_dropped_at_once) && write.kind == Kind::Delete {
-        heads.clear();
-    }
+    bug!(tombstone_dropped_at_once => if write.kind == Kind::Delete { heads.clear() });
     sort(&mut heads, chains);
     let (undecided, had_one) = (is_undecided(&heads), slot.heads.len() == 1);
     slot.heads = heads.into();
@@ -476,7 +466,7 @@ fn partition_heads(
     for write in all.iter().filter(|write| counts(write.place)) {
         let meta = chains.meta(write.place).expect("the entry of a write is stored");
         replace(&ChainPosition { seq: write.place.seq - 1, ..write.place }, &[0, 1]);
-        let adds = write.kind == Kind::Add && !bug!(counted_anew_additions_replace);
+        let adds = write.kind == Kind::Add;
         let kinds: &[usize] = if adds { &[1] } else { &[0, 1] };
         meta.parents().iter().for_each(|parent| replace(parent, kinds));
     }
@@ -500,8 +490,9 @@ fn sort(heads: &mut [Write], chains: &Chains) {
     let rank = |write: &Write| {
         let hlc = chains.meta(write.place).expect("the entry of a write is stored").hlc;
         let author = chains.chain(write.place.author).author();
-        let author = if bug!(equal_clocks_not_told_apart) { NodeId([0; 32]) } else { author };
-        (write.is_live() || bug!(later_deletion_hides_a_write), hlc, author)
+        bug!(equal_clocks_not_told_apart => let author = NodeId([0; 32]));
+        bug!(later_deletion_hides_a_write => return (true, hlc, author));
+        (write.is_live(), hlc, author)
     };
     bug!(tie_broken_by_arrival => return);
     heads.sort_by_cached_key(|write| core::cmp::Reverse(rank(write)));

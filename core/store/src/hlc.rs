@@ -94,7 +94,8 @@ pub struct Clock {
 impl Clock {
     /// Issues a timestamp for a local event, greater than every earlier one.
     pub fn tick(&mut self, wall: WallTime) -> Hlc {
-        let next = if bug!(clock_follows_the_wall) { 0 } else { self.last.0.saturating_add(1) };
+        let next = self.last.0.saturating_add(1);
+        bug!(clock_follows_the_wall => let next = 0);
         self.last = Hlc::at(wall).max(Hlc(next));
         self.last
     }
@@ -102,8 +103,7 @@ impl Clock {
     /// Advances the clock to the timestamp of an applied entry. The caller must have checked it
     /// against [`MAX_DRIFT_MS`].
     pub fn observe(&mut self, applied: Hlc) {
-        self.last =
-            if bug!(clock_forgets_what_it_saw) { self.last } else { self.last.max(applied) };
+        self.last = self.last.max(applied);
     }
 
     /// Returns the highest timestamp issued or applied.

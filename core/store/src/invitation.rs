@@ -86,7 +86,6 @@ impl Invitation {
         let path = &entries[first..];
         let counts = member(&path[0])
             .is_some_and(|by| by.limit.is_none_or(|limit| path[0].header().seq <= limit));
-        let counts = counts || bug!(tickets_outlast_their_inviter);
         let next = path[1..].iter().map(|entry| entry.header().author).chain([*guest]);
         counts
             && path.iter().zip(next).all(|(entry, next)| {

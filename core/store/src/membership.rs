@@ -228,7 +228,6 @@ impl Membership {
             Act::Remove { node, height } => {
                 let Some(of) = self.members.get(&node).copied() else { return Noted::Nothing };
                 let lowers = of.limit.is_none_or(|limit| height < limit);
-                let lowers = lowers && !bug!(second_removal_ignored);
                 let moot = of.state == State::Removed && !lowers && author != node;
                 if moot || (author != node && by.depth >= of.depth) {
                     return Noted::Nothing;
@@ -257,7 +256,6 @@ impl Membership {
             }
             Act::Remove { node, height } => {
                 let again = self.readmissions.get(&(node, author)).and_then(|seqs| seqs.last());
-                let again = again.filter(|_| !bug!(readmitted_mirrors_stay_for_good));
                 let seqs = self.removals.entry((node, author)).or_default();
                 let news = |(at, lowest): &(u64, u64)| {
                     height < *lowest || again.is_some_and(|again| at < again && *again < seq)
@@ -298,11 +296,11 @@ impl Membership {
         mirror: bool,
     ) -> Noted {
         let rank = |of: &Member| (of.mirror, of.depth, of.invited_by);
+        bug!(nearer_invitations_are_ignored => {
+            if self.members.get(&node).is_some_and(|of| !of.mirror) { return Noted::Nothing }
+        });
         match self.members.get(&node) {
             Some(_) if node == self.founder => Noted::Nothing,
-            Some(existing) if !existing.mirror && bug!(nearer_invitations_are_ignored) => {
-                Noted::Nothing
-            }
             Some(existing) if (mirror, depth, author) >= rank(existing) => {
                 let Member { depth, invited_by, .. } = *existing;
                 let again = mirror && existing.mirror && existing.state == State::Removed;
@@ -326,7 +324,7 @@ impl Membership {
         invited_by: NodeId,
         mirror: bool,
     ) -> Noted {
-        if self.acts_of(&node).next().is_some() && !bug!(guests_outlast_their_inviter) {
+        if self.acts_of(&node).next().is_some() {
             return Noted::Recount;
         }
         let member = if mirror {
@@ -523,37 +521,32 @@ impl Membership {
         fork: Option<&u64>,
     ) -> (Option<u64>, State) {
         let fork = fork.map(|seq| seq.saturating_sub(1));
-        let expelled = self
-            .expelled
-            .get(node)
-            .filter(|_| !bug!(founders_are_never_expelled) || *node != self.founder);
+        let expelled = self.expelled.get(node);
+        bug!(founders_are_never_expelled =>
+            let expelled = expelled.filter(|_| *node != self.founder));
         let removed = removed.into_iter().chain(expelled).min().copied();
         let floor = self.checkpoint_heights.get(node).copied().unwrap_or(0);
-        let floor = if bug!(cut_below_the_checkpoint) { 0 } else { floor };
+        bug!(cut_below_the_checkpoint => let floor = 0);
         let bound = fork.into_iter().chain(removed).min().map(|bound| bound.max(floor));
         let left = self
             .acts_of(node)
             .find(|(_, act)| matches!(act, Act::Remove { node: who, .. } if who == node))
             .map(|(seq, _)| seq)
-            .filter(|seq| {
-                bound.is_none_or(|bound| *seq <= bound) || bug!(leaving_undoes_a_removal)
-            });
+            .filter(|seq| bound.is_none_or(|bound| *seq <= bound));
         // A node that was removed or has left stays removed, even if it also forks.
         let state = match (left.or(removed), fork) {
-            (Some(_), Some(_)) if bug!(forks_outrank_removals) => State::Forked,
             (Some(_), _) => State::Removed,
             (None, Some(_)) => State::Forked,
             (None, None) => State::Active,
         };
+        bug!(forks_outrank_removals => let state = fork.map_or(state, |_| State::Forked));
         (left.or(bound), state)
     }
 
     /// Returns the statements of `author` up to the sequence number `limit`.
     fn effective(&self, author: &NodeId, limit: Option<u64>) -> Vec<Act> {
         let limit = limit.unwrap_or(u64::MAX);
-        let counts =
-            |seq: u64| if bug!(last_place_states_nothing) { seq < limit } else { seq <= limit };
-        self.acts_of(author).filter(|(seq, _)| counts(*seq)).map(|(_, act)| act).collect()
+        self.acts_of(author).filter(|(seq, _)| *seq <= limit).map(|(_, act)| act).collect()
     }
 
     fn acts_of(&self, author: &NodeId) -> impl Iterator<Item = (u64, Act)> {

@@ -217,7 +217,6 @@ impl Orphans {
     /// Removes and returns another author's orphan that was waiting for an entry of `author` above
     /// `height`.
     pub fn released_above(&mut self, author: NodeId, height: u64) -> Option<Orphan> {
-        bug!(cut_leaves_orphans_waiting => return None);
         let from = (Wait::Place(author, height.checked_add(1)?), NodeId([0; 32]), 0);
         let to = (Wait::Place(author, u64::MAX), NodeId([0xff; 32]), u64::MAX);
         // The author's own entries above its cut can never be applied, so release only other
@@ -327,7 +326,6 @@ impl Orphans {
     /// Depending on the quota, this is the highest orphan of that author, of that peer, or of the
     /// author with the most orphans.
     fn over_quota(&self, author: NodeId, peer: NodeId) -> Option<(NodeId, u64)> {
-        bug!(orphans_without_bound => return None);
         if self.by_author.get(&author).is_some_and(|count| *count > MAX_ORPHANS_PER_AUTHOR) {
             return self.highest_of(author);
         }

@@ -84,10 +84,8 @@ impl EntryPosition {
     fn bytes(&self) -> [u8; 72] {
         let mut bytes = [0; 72];
         bytes[..32].copy_from_slice(&self.store.0);
-        if !bug!(sealed_text_can_be_moved) {
-            bytes[32..64].copy_from_slice(&self.author.0);
-            bytes[64..].copy_from_slice(&self.seq.to_le_bytes());
-        }
+        bytes[32..64].copy_from_slice(&self.author.0);
+        bytes[64..].copy_from_slice(&self.seq.to_le_bytes());
         bytes
     }
 }

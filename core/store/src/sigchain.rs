@@ -165,7 +165,7 @@ impl Chain {
     /// it. Returns the log positions of all dropped entries.
     pub fn rest_on(&mut self, prefix: Settled) -> Vec<u64> {
         let goes_on = self.hash_at(prefix.height) == Some(prefix.hash);
-        let goes_on = goes_on && !bug!(snapshot_takes_the_place_of_all);
+        bug!(snapshot_takes_the_place_of_all => let goes_on = false);
         let (first, height) = (self.mark() + 1, self.held());
         let above = goes_on.then_some(prefix.height + 1..=height).into_iter().flatten();
         let metas: CowVec<Meta> = above.filter_map(|seq| self.get(seq).cloned()).collect();
@@ -219,7 +219,7 @@ impl Chain {
     /// Returns whether an entry at `seq` would be valid, that is, not above the cut.
     #[must_use]
     pub fn counts(&self, seq: u64) -> bool {
-        self.cut.is_none_or(|cut| seq <= cut || bug!(cut_not_heeded))
+        self.cut.is_none_or(|cut| seq <= cut)
     }
 
     /// Returns the metadata of the entry at `seq`, even if it is above the cut.
@@ -371,8 +371,7 @@ impl Chains {
     /// Records that an applied entry cites `position`. Marks the chain as overtaken if the cited entry
     /// has not arrived.
     pub fn cite(&mut self, position: ChainPosition) {
-        let next = u64::from(bug!(next_place_overtakes_nothing));
-        if self.chain(position.author).held() + next < position.seq {
+        if self.chain(position.author).held() < position.seq {
             self.chain_mut(position.author).overtaken = true;
         }
     }
@@ -423,7 +422,7 @@ pub fn authenticate(
         claims.push(entry.claim());
         true
     });
-    if verify(&claims) || bug!(signatures_not_checked) {
+    if verify(&claims) {
         return authentic;
     }
     walk(batch, &successor, |entry| entry.is_signed(verify))
@@ -443,8 +442,7 @@ fn walk<'a>(
         let next = next.map(|(_, link)| *link).or_else(|| successor(&header.author, header.seq));
         // A successor whose timestamp is not later will be rejected, so it cannot authenticate this
         // entry.
-        let linked_to = |prev| prev == entry.hash() || bug!(links_not_compared);
-        let by_link = next.is_some_and(|(prev, hlc)| linked_to(prev) && hlc > header.hlc);
+        let by_link = next.is_some_and(|(prev, hlc)| prev == entry.hash() && hlc > header.hlc);
         let must_sign = header.seq.is_multiple_of(SIGNED_EVERY);
         *authentic = if by_link && !must_sign { true } else { is_signed(entry) };
         if *authentic {

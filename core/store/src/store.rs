@@ -436,7 +436,10 @@ impl Store {
     /// Processes a batch of entries from a peer.
     pub fn ingest(&mut self, mut batch: Vec<Entry>, arrival: Arrival, out: &mut Vec<Outcome>) {
         let Arrival { from, now, wall } = arrival;
-        batch.retain(|entry| !self.has(entry) || bug!(duplicate_applied_twice));
+        batch.retain(|entry| {
+            bug!(duplicate_applied_twice => return true);
+            !self.has(entry)
+        });
         let named_prev = |author: &NodeId, seq| {
             let next = self.orphans.get(author, seq + 1)?;
             Some((next.entry.header().prev, next.entry.header().hlc))
@@ -456,7 +459,7 @@ impl Store {
             }
             if self.contradicts(&entry) {
                 // Report only an author's first conflict, which is the lowest.
-                if !conflicts.insert(link.author) || bug!(second_story_dropped) {
+                if !conflicts.insert(link.author) {
                     continue;
                 }
                 let theirs = self.branch_headers(&entry, batch.as_slice());
@@ -480,7 +483,7 @@ impl Store {
         sheltered: bool,
     ) -> Vec<Outcome> {
         let mut out = Vec::new();
-        self.next_position = position + u64::from(!bug!(record_position_off_by_one));
+        self.next_position = position + 1;
         if self.is_settled(&entry.header().author, entry.header().seq) {
             // The entry was pruned, but a crash prevented the deletion of its record.
             return alloc::vec![Outcome::Forgotten(position)];
@@ -508,10 +511,11 @@ impl Store {
         // A superseded proof precedes its replacement in the log, so replaying in order is correct.
         // Apply the proof even if its author is not a member now: it was one then, and may become
         // one again.
-        if let Ok(fork) = proof.check(self.id, self.verify)
-            && (self.membership.get(&fork.author).is_some()
-                || !bug!(proofs_against_strangers_lapse))
-        {
+        if let Ok(fork) = proof.check(self.id, self.verify) {
+            bug!(proofs_against_strangers_lapse => if self.membership.get(&fork.author).is_none() {
+                self.next_position = position + 1;
+                return out;
+            });
             self.take_proof(fork, proof, wall, &mut out);
         }
         self.next_position = position + 1;
@@ -610,7 +614,7 @@ impl Store {
     /// sequence number.
     fn take_proof(&mut self, fork: Fork, proof: ForkProof, wall: WallTime, out: &mut Vec<Outcome>) {
         let existing = self.forks.get(&fork.author);
-        if existing.is_some_and(|of| of.fork.seq <= fork.seq || bug!(first_fork_stays)) {
+        if existing.is_some_and(|of| of.fork.seq <= fork.seq) {
             return;
         }
         let position = self.take_position();

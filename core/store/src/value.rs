@@ -285,7 +285,7 @@ fn reading(value: &Heads, members: Vec<Vec<u8>>) -> Reading {
 
 /// Returns the value of a counter with these heads.
 fn sum(heads: &[Write]) -> i64 {
-    let heads = if bug!(counter_reads_the_winner) { &heads[..1] } else { heads };
+    bug!(counter_reads_the_winner => let heads = &heads[..1]);
     let additions = heads.iter().filter(|head| head.kind == Kind::Add);
     let sum: i128 = additions.map(|head| i128::from(head.total)).sum();
     i64::try_from(sum).unwrap_or(if sum > 0 { i64::MAX } else { i64::MIN })

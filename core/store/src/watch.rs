@@ -129,8 +129,8 @@ impl Watches {
         }
         let start = SlotName::prefix(pattern.prefix());
         let (pending, unacknowledged, lagged) = (VecDeque::new(), 0, false);
-        let lagged_before = self.watches.get(&id).is_some_and(|watch| watch.lagged);
-        let lagged = lagged || (lagged_before && bug!(resynced_watches_stay_lagged));
+        bug!(resynced_watches_stay_lagged =>
+            let lagged = self.watches.get(&id).is_some_and(|it| it.lagged));
         let snapshot = Some((dag.clone(), start));
         self.watches.insert(id, Watch { pattern, snapshot, pending, unacknowledged, lagged });
         true
@@ -159,8 +159,8 @@ impl Watches {
     /// Queues an update for every watch that matches `key`, whose heads have changed.
     pub fn changed(&mut self, key: &[u8], dag: &Dag) {
         for watch in self.watches.values_mut() {
-            let begins = bug!(changes_during_the_snapshot) && watch.snapshot.is_some();
-            if watch.lagged || begins || !watch.pattern.matches(key) {
+            bug!(changes_during_the_snapshot => if watch.snapshot.is_some() { continue });
+            if watch.lagged || !watch.pattern.matches(key) {
                 continue;
             }
             if watch.pending.len() >= MAX_PENDING {
@@ -169,9 +169,7 @@ impl Watches {
                 watch.pending = VecDeque::from([Update::Lagged]);
             } else {
                 let reading = read(dag, key);
-                if bug!(watch_skips_deletes) && reading.found == Found::Nothing {
-                    continue;
-                }
+                bug!(watch_skips_deletes => if reading.found == Found::Nothing { continue });
                 watch.pending.push_back(Update::Changed { key: key.to_vec(), reading });
             }
         }
@@ -208,7 +206,7 @@ impl Watch {
                 Some((dag, from)) => self.next_of_snapshot(dag, &from),
                 None => self.pending.pop_front()?,
             };
-            if update.register_write().is_none_or(is_held) || bug!(pruned_changes_are_told) {
+            if update.register_write().is_none_or(is_held) {
                 self.unacknowledged += 1;
                 return Some(update);
             }
@@ -234,7 +232,8 @@ impl Watch {
         debug_assert_ne!(reading.found, Found::Nothing);
         // A key's slot names continue with 00 01 or 00 02, so the next key's sort after 00 03.
         let mut next = SlotName::prefix(&key).into_vec();
-        next.extend_from_slice(if bug!(snapshot_skips_longer_keys) { &[0xff] } else { &[0, 3] });
+        next.extend_from_slice(&[0, 3]);
+        bug!(snapshot_skips_longer_keys => let next = [&next[..next.len() - 2], &[0xff]].concat());
         self.snapshot = Some((dag, next.into()));
         Update::Now { key, reading }
     }

@@ -14,7 +14,6 @@ pub(super) struct Shares {
 impl Shares {
     /// Marks a class as active again. It gets no compensation for the time that it was idle.
     pub(super) fn wake(&mut self, class: Class) {
-        bug!(quiet_class_makes_up_for_it => return);
         let time = &mut self.times[class as usize];
         *time = self.time.max(*time);
     }

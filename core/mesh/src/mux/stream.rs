@@ -59,9 +59,7 @@ impl Stream {
     pub(super) fn next(&self) -> (Class, u64) {
         let hurries = |class: &Class| self.priority_until[*class as usize] > self.sent;
         let class = Class::ALL.into_iter().find(hurries).unwrap_or(self.class);
-        if bug!(hurry_never_ends) {
-            return (class.min(self.class), u64::MAX);
-        }
+        bug!(hurry_never_ends => return (class.min(self.class), u64::MAX));
         (class, self.priority_until[class as usize].saturating_sub(self.sent))
     }
 

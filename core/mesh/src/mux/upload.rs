@@ -82,10 +82,8 @@ impl ClassQueue {
 
     /// Returns the longest-waiting connection of the peer that has been sent the least.
     fn next(&self) -> Option<LineId> {
-        let order = |(line, since): &(&LineId, &u64)| match &line.0 {
-            _ if bug!(first_peer_goes_on) => (0, 0),
-            peer => (self.had(peer), **since),
-        };
+        bug!(first_peer_goes_on => return self.waits.keys().next().copied());
+        let order = |(line, since): &(&LineId, &u64)| (self.had(&line.0), **since);
         self.waits.iter().min_by_key(order).map(|(line, _)| *line)
     }
 
@@ -131,19 +129,16 @@ impl Upload {
                 continue;
             }
             lane.waits.insert(line, self.request_count);
-            if !bug!(quiet_peer_makes_up_for_it) {
-                let least = lane.level.saturating_sub(OWED_BYTES);
-                let had = lane.had.get(&line.0).map_or(lane.level, |had| *had.max(&least));
-                lane.had.insert(line.0, had);
-                lane.prune_accounts();
-            }
+            let least = lane.level.saturating_sub(OWED_BYTES);
+            let had = lane.had.get(&line.0).map_or(lane.level, |had| *had.max(&least));
+            lane.had.insert(line.0, had);
+            lane.prune_accounts();
         }
     }
 
     /// Removes a closed connection.
     pub fn leave(&mut self, line: LineId) {
         self.ask(line, [false; 3]);
-        bug!(who_leaves_keeps_its_turn => return);
         self.turn.take_if(|turn| turn.line == line);
     }
 
@@ -154,12 +149,8 @@ impl Upload {
             return None;
         }
         let waits = |class: Class| !self.lanes[class as usize].waits.is_empty();
-        let class = match self.shares.next(waits)? {
-            _ if bug!(pages_go_before_votes) => {
-                Class::ALL.into_iter().rev().find(|it| waits(*it))?
-            }
-            class => class,
-        };
+        let class = self.shares.next(waits)?;
+        bug!(pages_go_before_votes => let class = Class::ALL.into_iter().rfind(|it| waits(*it))?);
         let lane = &mut self.lanes[class as usize];
         let line = lane.next()?;
         lane.level = lane.had(&line.0);
@@ -177,11 +168,9 @@ impl Upload {
         self.shares.charge(class, bytes);
         let lane = &mut self.lanes[class as usize];
         *lane.had.entry(line.0).or_default() += bytes;
-        if !bug!(quiet_time_is_saved_up) {
-            self.free_at = self.free_at.max(Time(now.0.saturating_sub(LATE_MS * 1_000)));
-        }
-        let peers = if bug!(limit_is_for_each_peer) { 1 + lane.waits.len() as u64 } else { 1 };
-        let (left, rate) = (bytes * 1_000_000 + self.rest, self.bytes_per_s * peers);
+        self.free_at = self.free_at.max(Time(now.0.saturating_sub(LATE_MS * 1_000)));
+        let (left, rate) = (bytes * 1_000_000 + self.rest, self.bytes_per_s);
+        bug!(limit_is_for_each_peer => let rate = rate * (1 + lane.waits.len() as u64));
         (self.free_at, self.rest) = (self.free_at.after_us(left / rate), left % rate);
     }
 

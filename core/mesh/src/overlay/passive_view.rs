@@ -117,9 +117,9 @@ impl PassiveView {
     pub(super) fn record_failure(&mut self, peer: &NodeId, now: Time) {
         bug!(who_is_silent_is_forgotten => drop(self.take(peer)));
         if let Some(spare) = self.get_mut(peer) {
-            let wait_ms = (DIAL_BACKOFF_MS << spare.failed_dials.min(10)).min(MAX_DIAL_BACKOFF_MS);
             let doubled_ms = DIAL_BACKOFF_MS << spare.failed_dials.min(10);
-            let wait_ms = if bug!(the_silent_rest_ever_longer) { doubled_ms } else { wait_ms };
+            let wait_ms = doubled_ms.min(MAX_DIAL_BACKOFF_MS);
+            bug!(the_silent_rest_ever_longer => let wait_ms = doubled_ms);
             spare.backoff_until = now.after_ms(wait_ms);
             spare.failed_dials += 1;
         }

@@ -75,18 +75,13 @@ impl OwnAnnouncement {
 
     pub(super) fn withdraw(&mut self, content: &Hash) {
         self.answers.remove(content);
-        self.is_changed |=
-            self.contents.remove(content).is_some() && !bug!(withdrawals_are_not_told);
+        self.is_changed |= self.contents.remove(content).is_some();
     }
 
     pub(super) fn set_subjects(&mut self, mut subjects: Vec<String>) {
         subjects.retain(|subject| subject.len() <= MAX_SUBJECT_BYTES);
         subjects.truncate(MAX_SUBJECTS);
-        self.is_changed |= if bug!(as_many_subjects_are_no_news) {
-            subjects.len() != self.subjects.len()
-        } else {
-            subjects != self.subjects
-        };
+        self.is_changed |= subjects != self.subjects;
         self.subjects = subjects;
     }
 
@@ -107,7 +102,7 @@ impl OwnAnnouncement {
     pub(super) fn answered(&mut self, content: &Hash) {
         let Some((_, others)) = self.answers.get_mut(content) else { return };
         *others += 1;
-        if *others >= ENOUGH && !bug!(all_who_have_it_answer) {
+        if *others >= ENOUGH {
             self.answers.remove(content);
         }
     }
@@ -115,7 +110,6 @@ impl OwnAnnouncement {
     /// Schedules an announcement that supersedes one with `serial`, which this node made before a
     /// restart.
     pub(super) fn supersede(&mut self, serial: u64) {
-        bug!(earlier_lives_have_the_last_word => return);
         self.serial = self.serial.max(serial);
         self.is_changed = true;
     }
@@ -136,12 +130,9 @@ impl OwnAnnouncement {
         // its previous serial number.
         self.serial = self.serial.saturating_add(1).max(cx.wall.0);
         (self.is_changed, self.not_before) = (false, cx.now.after_ms(PACE_MS));
-        let refreshes = !provides.is_empty() && !bug!(announcements_are_not_refreshed);
-        self.refresh_at = refreshes.then(|| cx.now.after_ms(REFRESH_MS));
+        self.refresh_at = (!provides.is_empty()).then(|| cx.now.after_ms(REFRESH_MS));
         let seeks = self.seeks.iter().copied().collect();
-        if !bug!(what_was_sought_stays_sought) {
-            self.seeks.clear();
-        }
+        self.seeks.clear();
         let announcement = Announcement {
             node: cx.me,
             serial: self.serial,

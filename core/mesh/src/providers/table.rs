@@ -33,8 +33,7 @@ impl StoredAnnouncement {
     /// Returns the message that relays this announcement with its remaining TTL.
     pub(super) fn to_message(&self, now: Time) -> Message {
         let left_ms = (self.until.since_us(now) / 1_000).saturating_sub(HOP_MS);
-        let left_ms =
-            if bug!(announcements_are_told_as_new) { super::LIFE_MS - HOP_MS } else { left_ms };
+        bug!(announcements_are_told_as_new => let left_ms = super::LIFE_MS - HOP_MS);
         Message::Told { announcement: Arc::clone(&self.announcement), left_ms }
     }
 }
@@ -52,10 +51,11 @@ impl Table {
     /// table has space.
     pub(super) fn is_newer(&self, announcement: &Announcement) -> bool {
         match self.by_node.get(&announcement.node) {
-            Some(stored) if bug!(any_other_announcement_is_news) => {
-                stored.announcement.serial != announcement.serial
+            Some(stored) => {
+                let (held, serial) = (stored.announcement.serial, announcement.serial);
+                bug!(any_other_announcement_is_news => return held != serial);
+                held < serial
             }
-            Some(stored) => stored.announcement.serial < announcement.serial,
             None => self.by_node.len() < MAX_ANNOUNCEMENTS,
         }
     }
@@ -89,7 +89,6 @@ impl Table {
     }
 
     pub(super) fn expire(&mut self, now: Time) {
-        bug!(announcements_never_expire => return);
         for (_, stored) in self.by_node.extract_if(.., |_, stored| stored.until <= now) {
             toggle_checksum(&mut self.sums, &stored.announcement);
         }
@@ -124,8 +123,7 @@ impl Table {
             serials.iter().take(MAX_ANNOUNCEMENTS).copied().collect();
         self.all().filter(move |stored| {
             let Announcement { node, serial, .. } = &*stored.announcement;
-            let is_older = |theirs: &u64| theirs < serial && !bug!(only_unknown_nodes_are_lacked);
-            bucket(node) == of && theirs.get(node).is_none_or(is_older)
+            bucket(node) == of && theirs.get(node).is_none_or(|theirs| theirs < serial)
         })
     }
 

@@ -34,7 +34,6 @@ pub const MANY: usize = 256;
 /// Returns the delay of IHAVEs from `me` to `peer`, if their link is long and `me` is its delaying
 /// end. Exactly one end is.
 pub(super) fn lateness_us(me: &NodeId, peer: &NodeId, rtt_us: u64) -> Option<u64> {
-    bug!(words_cross_on_long_links => return None);
     let is_late_end = || {
         let differing = me.0.iter().zip(&peer.0).fold(0, |bits, (a, b)| bits ^ a ^ b);
         differing.count_ones().is_multiple_of(2) == (me < peer)

@@ -140,7 +140,7 @@ impl Trees {
         }
         let is_settled = tree.hold_down_until <= now;
         if tree.parent != Some(from) {
-            if tree.parent.is_none() || is_settled && !bug!(dead_parent_stays) {
+            if tree.parent.is_none() || is_settled {
                 tree.failed = tree.parent.map(|parent| (parent, now.after_ms(FAILED_MS)));
                 tree.set_parent(author, from, now, &mut self.outbox);
             }
@@ -154,7 +154,7 @@ impl Trees {
             // An author pushes to all of its neighbours, regardless of their parents.
             Some(Awaited { by, .. }) if is_settled && from != author => {
                 let has_failed = tree.failed.is_some_and(|(who, until)| who == by && now < until);
-                if !has_failed || bug!(who_withholds_is_parent_again) {
+                if !has_failed {
                     tree.set_parent(author, by, now, &mut self.outbox);
                 }
             }
@@ -216,7 +216,7 @@ impl Trees {
         let Some(tree) = self.trees.get_mut(author) else { return };
         if grafted {
             tree.children.insert(peer);
-        } else if !bug!(prunes_are_not_heeded) {
+        } else {
             tree.children.remove(&peer);
         }
     }
@@ -247,7 +247,6 @@ impl Trees {
     pub(super) fn sweep(&mut self, now: Time) {
         if self.sweep_at <= now {
             self.sweep_at = now.after_ms(IDLE_MS);
-            bug!(idle_trees_are_never_forgotten => return);
             self.trees.retain(|_, tree| {
                 !tree.is_idle(now) || tree.awaited.is_some_and(|it| it.until.is_some())
             });
@@ -289,7 +288,8 @@ impl Tree {
         let before = self.parent.replace(parent).filter(|before| *before != parent);
         self.hold_down_until = now.after_ms(SETTLE_MS);
         let prune = before.map(|before| (before, Message::Prune(author)));
-        let graft = (!bug!(no_tree_grows)).then_some((parent, Message::Graft(author)));
+        let graft = Some((parent, Message::Graft(author)));
+        bug!(no_tree_grows => let graft = None);
         outbox.extend([prune, graft].into_iter().flatten().filter(|(peer, _)| *peer != author));
     }
 }

@@ -181,7 +181,7 @@ impl Snapshot {
     /// If the root does not match, or a required signature is missing.
     pub fn check(&self, founder: NodeId) -> Result<(), SnapshotError> {
         let Snapshot { certificate, retained, statements, .. } = self;
-        if root(retained) != certificate.checkpoint.root && !bug!(snapshot_root_not_compared) {
+        if root(retained) != certificate.checkpoint.root {
             return Err(SnapshotError::WrongRoot);
         }
         let electorate = Electorate::of(founder, &certificate.checkpoint.marks, statements);

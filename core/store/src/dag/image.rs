@@ -12,8 +12,8 @@ use crate::image::{Sink, Source};
 
 impl Dag {
     pub(crate) fn write_image(&self, out: &mut Sink<'_>) {
-        let slots =
-            if bug!(images_leave_out_the_past) { &self.without_past() } else { &self.slots };
+        let slots = &self.slots;
+        bug!(images_leave_out_the_past => let slots = &self.without_past());
         out.number(slots.len() as u64);
         out.number(slots.pages().count() as u64);
         for page in slots.pages() {
@@ -57,7 +57,7 @@ impl Dag {
             Some(names)
         };
         let (undecided, referring) = (names()?, names()?);
-        let referring = if bug!(images_forget_references) { CowMap::new() } else { referring };
+        bug!(images_forget_references => let referring = CowMap::new());
         Some(Dag { slots: Slots::of_pages(pages, slots, far)?, undecided, referring })
     }
 

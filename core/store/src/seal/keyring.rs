@@ -241,7 +241,8 @@ impl Keyring {
             if self.key(no).is_none() {
                 self.epoch_mut(no).key = Some(key);
                 learnt.push(no);
-                bug!(earlier_keys_open_no_further => if self.name(no) != statement.epoch { continue });
+                bug!(earlier_keys_open_no_further =>
+                    if self.name(no) != statement.epoch { continue });
                 found.extend(self.unwrap_earlier_keys(no));
             }
         }
@@ -311,7 +312,7 @@ impl Keyring {
         // order.
         let ((.., newcomers), epoch) = started.max_by_key(|((at, author, _), _)| (*at, *author))?;
         let is_spent = self.may_have(epoch).iter().any(|node| !members.is_active(node));
-        Some(CurrentEpoch { epoch, newcomers, is_spent: is_spent && !bug!(spent_key_used_on) })
+        Some(CurrentEpoch { epoch, newcomers, is_spent })
     }
 
     /// Returns all nodes that may have the key of the current epoch.
@@ -342,9 +343,7 @@ impl Keyring {
         let (mut next, mut have) = (alloc::vec![no], BTreeSet::new());
         while let Some(no) = next.pop() {
             for recorded in &self.epoch(no).recorded {
-                if recorded.begins.is_none() && bug!(handed_out_keys_are_not_spent) {
-                    continue;
-                }
+                bug!(handed_out_keys_are_not_spent => if recorded.begins.is_none() { continue });
                 have.insert(recorded.author);
                 have.extend(&recorded.members);
             }

@@ -107,7 +107,6 @@ impl Store {
     /// yet. Chains are identified by author number.
     fn open_invitations(&self) -> BTreeMap<usize, (usize, u64)> {
         let mut invitations = BTreeMap::new();
-        bug!(guests_are_settled_before_their_invitation => return invitations);
         for ((by, seq, _), act) in self.membership.acts() {
             if let Act::Invite(guest) = act
                 && self.membership.get(&guest).is_some_and(|it| it.depth > 0 && it.invited_by == by)
@@ -157,7 +156,6 @@ impl Store {
     #[must_use]
     pub fn vouches_for(&self, marks: &[Mark]) -> bool {
         let counts = |mark: &Mark| self.tip(&mark.author).height >= mark.height;
-        let counts = |mark: &Mark| counts(mark) || bug!(cut_off_entries_are_signed_for);
         self.holds(marks) && marks.iter().all(counts) && covers(marks, &self.rest.marks)
     }
 
@@ -348,9 +346,7 @@ impl Store {
         }
         for ((mark, number), retained) in marks.iter().zip(&numbers).zip(entries) {
             let Mark { height, hash, hlc, .. } = *mark;
-            if !bug!(checkpoints_leave_the_clock_behind) {
-                self.clock.observe(hlc);
-            }
+            self.clock.observe(hlc);
             let checkpointed = Settled { height, hash, hlc, retained };
             let dropped = self.chains.chain_mut(*number).rest_on(checkpointed);
             out.extend(dropped.into_iter().map(Outcome::Forgotten));
@@ -406,7 +402,6 @@ impl Store {
             let orphan = self.orphans.remove(author, seq);
             out.extend(orphan.map(|orphan| Outcome::Forgotten(orphan.position)));
         }
-        bug!(snapshots_leave_orphans_waiting => return);
         while let Some(orphan) = self.orphans.released_up_to(author, height) {
             queue.push_back(Incoming::again(orphan));
         }
@@ -456,9 +451,7 @@ impl Store {
             seen.entry(node).and_modify(|seen| *seen = at.max(*seen)).or_insert(at);
         };
         for ((author, seq, _), act) in self.membership.acts() {
-            if let crate::membership::Act::Invite(node) = act
-                && !bug!(silent_guests_count_as_absent)
-            {
+            if let crate::membership::Act::Invite(node) = act {
                 note(node, self.chains.of(&author).and_then(|chain| chain.hlc_at(seq)));
             }
         }

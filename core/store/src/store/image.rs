@@ -161,9 +161,12 @@ fn members(founder: NodeId, rest: &BaseCheckpoint, from: &mut Source<'_>) -> Opt
     for _ in 0..from.count()? {
         let (author, seq, op) = (from.id()?, from.number()?, u16::try_from(from.number()?).ok()?);
         let (kind, node, height) = (from.number()?, from.id()?, from.number()?);
+        bug!(images_make_mirrors_members => if kind == 1 {
+            acts.insert((author, seq, op), Act::Invite(node));
+            continue;
+        });
         let act = match kind {
             0 => Act::Invite(node),
-            1 if bug!(images_make_mirrors_members) => Act::Invite(node),
             1 => Act::Mirror(node),
             2 => Act::Remove { node, height },
             _ => return None,

@@ -84,7 +84,7 @@ impl Envelope {
     /// Returns the entry's final operations: the public ones of `ops`, the key distributions, and
     /// the ciphertext.
     pub(super) fn wrap_ops<'a>(&'a self, ops: &[Op<'a>]) -> Vec<Op<'a>> {
-        let public = ops.iter().filter(|op| op.is_public() || bug!(sealed_store_writes_in_clear));
+        let public = ops.iter().filter(|op| op.is_public());
         let keys = self.keys.iter().map(|keys| {
             let Keys { epoch, begins, members, earlier } = keys;
             Op::Keys { epoch: *epoch, begins: *begins, members, earlier }
@@ -274,8 +274,8 @@ impl Store {
             }
             let plain = self.keyring.open(entry);
             let lasting = self.chains.chain(author).lasting(seq);
+            bug!(sealed_entries_last_whole => let lasting = None);
             let lasts = |at: usize| lasting.is_none_or(|ops| ops.contains(&(at as u16)));
-            let lasts = |at: usize| lasts(at) || bug!(sealed_entries_last_whole);
             // Number the encrypted operations after the plaintext ones, as immediate decryption
             // does.
             let hidden = (entry.ops().len()..).zip(plain.iter().flat_map(Plain::ops));
@@ -336,9 +336,7 @@ impl Store {
         let (guests, removed) = self.admitted_and_removed(&public, &position.author);
         let begins = requested.is_some()
             || !removed.is_empty()
-            || (newcomers == Newcomers::ReadFromNow
-                && !guests.is_empty()
-                && !bug!(invitations_begin_no_epoch));
+            || (newcomers == Newcomers::ReadFromNow && !guests.is_empty());
         if !begins && hidden.is_empty() && guests.is_empty() {
             return Ok(None);
         }
@@ -360,8 +358,9 @@ impl Store {
         } else {
             let staying =
                 self.readers().filter(|node| !removed.contains(node) && *node != position.author);
-            let opens_earlier = newcomers == Newcomers::ReadAll
-                || guests.is_empty() && bug!(later_keys_open_the_past);
+            let opens_earlier = newcomers == Newcomers::ReadAll;
+            bug!(later_keys_open_the_past =>
+                let opens_earlier = opens_earlier || guests.is_empty());
             let readers = [position.author].into_iter().chain(guests).chain(staying);
             alloc::vec![self.begin_epoch(identity, &key, (newcomers, opens_earlier), readers, room)]
         };
@@ -404,8 +403,7 @@ impl Store {
     /// Iterates over the members that are entitled to the store's keys.
     fn readers(&self) -> impl Iterator<Item = NodeId> {
         let members = self.membership.iter().map(|(node, _)| *node);
-        members
-            .filter(|node| self.membership.is_active(node) || bug!(removed_members_are_given_keys))
+        members.filter(|node| self.membership.is_active(node))
     }
 
     /// Starts a new epoch with `key`, wrapped for as many of `readers` as fit in `room` wraps.

@@ -119,7 +119,8 @@ impl Store {
         let chain = self.chains.of(&author);
         let is_duplicate = chain.is_some_and(|chain| chain.get(header.seq).is_some())
             || self.orphans.get(&author, header.seq).is_some();
-        if is_duplicate && !bug!(duplicate_applied_twice) {
+        bug!(duplicate_applied_twice => let is_duplicate = false);
+        if is_duplicate {
             return Verdict::Drop;
         }
         if self.is_settled(&author, header.seq) {
@@ -136,7 +137,7 @@ impl Store {
             return Verdict::Keep(Wait::Place(author, before));
         }
         let prev = chain.and_then(|chain| chain.hash_at(before)).unwrap_or(Hash::ZERO);
-        if prev != header.prev && !bug!(predecessor_not_compared) {
+        if prev != header.prev {
             out.push(Outcome::Diverged { author, seq: before, with: shown_by });
             return Verdict::Drop;
         }
@@ -171,14 +172,15 @@ impl Store {
         // A non-member's entries have no effect. If the author becomes a member later, its chain is
         // handled as overtaken.
         let Some(member) = self.membership.get(&parent.author) else {
-            return !bug!(citations_of_strangers_are_waited_for);
+            bug!(citations_of_strangers_are_waited_for => return false);
+            return true;
         };
         if member.limit.is_some_and(|limit| parent.seq > limit) {
             return true;
         }
         let chain = self.chains.of(&parent.author);
         // A checkpointed entry is either retained or superseded, so there is nothing to wait for.
-        chain.is_some_and(|chain| parent.seq <= chain.mark() && !bug!(settled_citations_waited_for))
+        chain.is_some_and(|chain| parent.seq <= chain.mark())
             || chain.and_then(|chain| chain.hash_at(parent.seq)) == Some(parent.hash)
     }
 
@@ -294,9 +296,7 @@ impl Store {
         out: &mut Vec<Outcome>,
     ) {
         if !moved.is_empty() {
-            let cached = self.current_epoch_cache;
             self.keys_may_have_moved();
-            bug!(newest_key_outlasts_a_leaving => self.current_epoch_cache = cached);
             out.push(Outcome::Members);
             queue.extend(core::mem::take(&mut self.strays));
         }
@@ -318,11 +318,11 @@ impl Store {
         }
         let (before, after) = (before.unwrap_or(u64::MAX), cut.unwrap_or(u64::MAX));
         let seqs = before.min(after).saturating_add(1)..=before.max(after);
-        bug!(cut_leaves_heads => return);
-        let is_passed_over = after > before && bug!(lifted_cuts_give_nothing_back);
-        if self.chains.chain(number).held() >= *seqs.start() && !is_passed_over {
+        bug!(lifted_cuts_give_nothing_back => if after > before {
+            return out.push(Outcome::Cut { author, cut });
+        });
+        if self.chains.chain(number).held() >= *seqs.start() {
             let changed = self.dag.recount(number, seqs, &self.chains);
-            bug!(cuts_not_watched => return);
             out.extend((!changed.is_empty()).then_some(Outcome::Changed(changed)));
         }
         out.push(Outcome::Cut { author, cut });

@@ -50,7 +50,7 @@ impl Store {
             &ops,
             (seal::EntryPosition { store, author, seq }, at),
         )?;
-        if cover.as_ref().is_some_and(|cover| cover.has_keys()) && !bug!(new_keys_cite_no_removal) {
+        if cover.as_ref().is_some_and(|cover| cover.has_keys()) {
             parents.extend(self.removals(author));
         }
         match &cover {
@@ -98,7 +98,7 @@ impl Store {
             // taken.
             return Err(self.catching_up());
         }
-        if self.clock.last().is_future(wall) && !bug!(corrected_clocks_write_on) {
+        if self.clock.last().is_future(wall) {
             // The wall clock was once ahead and has been corrected. Every peer would park this
             // entry.
             let ahead_ms = self.clock.last().wall().0 - wall.0;
@@ -169,8 +169,6 @@ impl Store {
                 Change::Delete { key } => match read(&self.dag, key).found {
                     Found::Nothing => return Err(WriteError::NotFound { key: key.clone() }),
                     Found::Set(members) => remove(key, members),
-                    Found::Register(_) | Found::Counter(_)
-                        if bug!(delete_uncovers_a_hidden_set) => {}
                     Found::Register(_) | Found::Counter(_) => {
                         remove(key, self.hidden_members(key, *holds, 0));
                     }
@@ -183,8 +181,11 @@ impl Store {
                     let mut heads = heads.clone();
                     found.sort_unstable();
                     heads.sort_unstable();
-                    let among = !heads.is_empty() && heads.iter().all(|head| found.contains(head));
-                    if found != heads && !(among && bug!(expected_among_others)) {
+                    bug!(expected_among_others => {
+                        let among = heads.iter().all(|head| found.contains(head));
+                        if among && !heads.is_empty() { found.clone_from(&heads) }
+                    });
+                    if found != heads {
                         return Err(WriteError::NotFound { key: key.clone() });
                     }
                 }
@@ -349,8 +350,8 @@ impl Store {
         earlier: &[Op<'_>],
     ) -> Result<Op<'a>, WriteError> {
         let total = i128::from(self.own_total(author, key, earlier));
-        let own = if bug!(counter_is_set_beside_its_own) { 0 } else { total };
-        let delta = i128::from(number) - (self.others_total(author, key) + own);
+        let delta = i128::from(number) - (self.others_total(author, key) + total);
+        bug!(counter_is_set_beside_its_own => let delta = delta + total);
         let fits = i64::try_from(delta).ok().zip(i64::try_from(total + delta).ok());
         let (delta, total) = fits.ok_or_else(|| WriteError::Overflow { key: key.clone() })?;
         Ok(Op::Add { key, delta, total })
@@ -376,7 +377,7 @@ impl Store {
             Op::Delete { key: of } if *of == key => Some(0),
             _ => None,
         });
-        let in_this_write = in_this_write.filter(|_| !bug!(last_addition_alone_counts));
+        bug!(last_addition_alone_counts => let in_this_write = None);
         let heads = self.dag.heads(&SlotName::value(key));
         let counts = heads.first().is_some_and(|winner| winner.kind == Kind::Add);
         let own = heads.iter().find(|head| self.is_by(head, author) && head.kind == Kind::Add);
@@ -393,8 +394,9 @@ impl Store {
             let mut slots: Vec<SlotName> = some.filter_map(slot_of).collect();
             slots.sort_unstable();
             self.dag.heads_of(&slots, |heads| {
-                let seen = if bug!(only_the_winner_is_cited) { 1 } else { heads.len() };
-                let others = heads.iter().take(seen).filter(|head| !self.is_by(head, author));
+                bug!(only_the_winner_is_cited =>
+                    let heads = heads[..heads.len().min(1)].to_vec().into());
+                let others = heads.iter().filter(|head| !self.is_by(head, author));
                 let replaced = others.filter(|head| !adds || head.kind != Kind::Add);
                 parents.extend(replaced.map(|head| self.link(head)));
             });

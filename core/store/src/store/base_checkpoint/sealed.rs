@@ -145,11 +145,13 @@ impl Store {
     /// Returns the key statements up to `marks`, and the operations of undecrypted entries that the
     /// current base retains.
     pub(super) fn retained_sealed(&self, marks: &[Mark]) -> Vec<(NodeId, u64, u16, Effect)> {
-        let statements = self.keyring.statements().filter(|_| !bug!(keys_do_not_last));
-        let statements =
-            statements.filter(|(author, seq, _)| *seq <= checkpoint::height(marks, author));
+        let statements = self
+            .keyring
+            .statements()
+            .filter(|(author, seq, _)| *seq <= checkpoint::height(marks, author));
         let mut lasting: Vec<_> =
             statements.map(|(author, seq, op)| (author, seq, op, Effect::Keys(None))).collect();
+        bug!(keys_do_not_last => lasting.clear());
         if self.unread.sealed.is_empty() {
             return lasting;
         }
