@@ -16,6 +16,7 @@ const SOURCES: [&str; 14] = [
     "core/apps/src",
     "core/node/src",
     "core/replication/src",
+    "core/supervisor/src",
     "core/src",
     "sim/src",
     "scenarios/src",

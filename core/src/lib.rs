@@ -1,11 +1,8 @@
 //! Quorate's protocols, each a pure state machine.
 //!
 //! Each sibling directory is a separate package, so the compiler enforces which protocols may
-//! depend on which. This package re-exports them all. It adds the list of all planted bugs, and the
-//! translation of one protocol's requests into another's ([`ring`]).
+//! depend on which. This package re-exports them all, and adds the list of all planted bugs.
 #![no_std]
-
-extern crate alloc;
 
 pub use quorate_apps as apps;
 pub use quorate_cluster::{cluster, hooks, log, registry};
@@ -24,6 +21,7 @@ pub use quorate_store::{
     bookmark, checkpoint, dag, entry, frontier, hash, hlc, identity, image, invitation, membership,
     orphans, reference, seal, sigchain, store, tree, value, watch,
 };
+pub use quorate_supervisor as supervisor;
+pub use quorate_supervisor::ring;
 
 pub mod planted;
-pub mod ring;

@@ -14,6 +14,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
         quorate_apps::planted::ALL,
         quorate_replication::planted::ALL,
         quorate_content::planted::ALL,
+        quorate_supervisor::planted::ALL,
     ];
     packages.into_iter().flatten()
 }

@@ -1,0 +1,382 @@
+//! One application on this node. It joins the agent's steps with the lock, the databases and the
+//! zones, in the order that keeps a single writer:
+//!
+//! 1. The databases are open only while they are not standby replicas of another zone's.
+//! 2. The node campaigns only while they may become primaries.
+//! 3. The program starts only with every file attached, and is stopped when one no longer is.
+//! 4. The databases stay open until the program has exited.
+//! 5. The files are detached before the lock is released.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use quorate_apps::activation::Step;
+use quorate_apps::agent::{self, Office};
+use quorate_apps::definition::Definition;
+use quorate_apps::record::Key;
+use quorate_apps::ring::registry::RingKey;
+use quorate_apps::ring::{Order, RingInput};
+use quorate_apps::words::Name;
+use quorate_cluster::client::Campaign;
+use quorate_cluster::cluster::Request;
+use quorate_cluster::registry::Fence;
+use quorate_machine::Time;
+use quorate_replication::Registered;
+use quorate_replication::local::Operation;
+
+use crate::databases::{Databases, are_wanted};
+use crate::election::{Conditions, Departures, Election};
+use crate::io::{Io, Shared};
+use crate::message::{Event, Task};
+use crate::ring;
+use crate::zones::Zones;
+
+/// Maximum time that a resigning primary waits for the replicas to store its last commit, in
+/// milliseconds.
+const FLUSH_TIMEOUT_MS: u64 = 500;
+/// Timeout for taking the databases back, and then for releasing the lock, in milliseconds. After
+/// it, the lock expires with its lease.
+const LEAVE_TIMEOUT_MS: u64 = 1_000;
+/// Timeout of a ring's registry writes, in milliseconds.
+const RING_TIMEOUT_MS: u64 = 1_000;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Application {
+    election: Option<Election>,
+    departures: Departures,
+    /// The deadline that the host was last given.
+    deadline: Option<Time>,
+    pub(crate) databases: Option<Databases>,
+    step: Option<DatabaseStep>,
+    program: Option<Program>,
+    leaving: Option<Leaving>,
+    /// The tickets of a ring's writes, with the runs that requested them.
+    ring_writes: Vec<(u64, u64)>,
+    pub(crate) zones: Zones,
+}
+
+/// An activation step that performs operations on the databases, one after the other.
+#[derive(Clone, Debug)]
+struct DatabaseStep {
+    run: u64,
+    /// The operations that remain, starting with the one in progress.
+    operations: VecDeque<(Name, Operation)>,
+    ticket: Option<u64>,
+}
+
+/// A program that has databases and may be running.
+#[derive(Clone, Copy, Debug)]
+enum Program {
+    Starting(u64),
+    Running(u64),
+    /// The agent has been told that the program must stop.
+    Broken,
+    /// The operation with this id stops it.
+    Stopping(u64),
+}
+
+#[derive(Clone, Debug)]
+enum Leaving {
+    /// For each database, the operation in progress and whether it is the last one.
+    Detaching {
+        since: Time,
+        operations: Vec<(Name, u64, bool)>,
+    },
+    Releasing(Time),
+}
+
+impl Application {
+    pub(crate) fn new(now: Time, is_standby: bool) -> Application {
+        Application {
+            election: None,
+            departures: Departures::default(),
+            deadline: None,
+            databases: None,
+            step: None,
+            program: None,
+            leaving: None,
+            ring_writes: Vec::new(),
+            zones: Zones::new(now, is_standby),
+        }
+    }
+
+    /// Returns whether this node holds or is releasing the lock, or is in its queue.
+    pub(crate) fn has_candidates(&self) -> bool {
+        self.election.is_some() || self.leaving.is_some() || !self.departures.is_empty()
+    }
+
+    /// Returns whether the value is as good as new.
+    pub(crate) fn is_idle(&self) -> bool {
+        let is_busy = self.databases.is_some() || !self.ring_writes.is_empty();
+        !self.has_candidates() && !is_busy && self.zones.is_idle()
+    }
+
+    /// Observes a command on its way to the agent.
+    pub(crate) fn observe(&mut self, command: &agent::Command) {
+        let agent::Command::Ended { run, result, .. } = command else { return };
+        match self.program {
+            Some(Program::Starting(start)) if start == *run && result.is_ok() => {
+                self.program = Some(Program::Running(start));
+            }
+            Some(Program::Stopping(stop)) if stop == *run => self.program = None,
+            _ => {}
+        }
+    }
+
+    /// Handles one of the agent's events about this application.
+    pub(crate) fn on_event(
+        &mut self,
+        io: &mut Io<'_>,
+        shared: &mut Shared<'_>,
+        event: agent::Event,
+    ) {
+        match event {
+            agent::Event::Campaign { name, priority, ttl_ms, .. } => {
+                assert!(self.election.is_none(), "the agent campaigns before it has left");
+                let campaign = Campaign { priority, ..Campaign::new(name.text().into(), ttl_ms) };
+                self.election = Some(Election::new(campaign));
+            }
+            agent::Event::Leave { .. } => self.leave(io),
+            agent::Event::Do { run, step, token, ref definition, .. }
+                if shared.replicates && !definition.database.is_empty() =>
+            {
+                match self.begin_step(io, (run, step, token), definition) {
+                    Ok(true) => {}
+                    Ok(false) => io.events.push(Event::Agent(event)),
+                    Err(why) => shared.to_agent.push_back(ended(io, run, Err(why))),
+                }
+            }
+            agent::Event::Ring { order: Order::Ask { run, seat: token, write }, .. } => {
+                let Some(lease) = self.election.as_ref().and_then(Election::lease) else {
+                    return shared.to_agent.push_back(ring_answer(io, run, None));
+                };
+                let name = Key::Ring(io.app.clone(), RingKey::Seat(io.me())).text().into();
+                let txn = ring::transaction(write, Fence { name, token }, lease);
+                self.ring_writes.push((io.port.ask(Request::Change(txn), RING_TIMEOUT_MS), run));
+            }
+            event => {
+                match event {
+                    agent::Event::Undo { run, step, .. } => {
+                        self.cancel_step(io);
+                        if step == Step::Start && self.program.is_some() {
+                            self.program = Some(Program::Stopping(run));
+                        }
+                    }
+                    agent::Event::Cancel { run, .. }
+                        if self.step.as_ref().is_some_and(|step| step.run == run) =>
+                    {
+                        self.cancel_step(io);
+                    }
+                    _ => {}
+                }
+                io.events.push(Event::Agent(event));
+            }
+        }
+    }
+
+    /// Starts a step of a program that has databases. Returns whether it is a database step, which
+    /// the host need not know of.
+    fn begin_step(
+        &mut self,
+        io: &mut Io<'_>,
+        (run, step, token): (u64, Step, u64),
+        definition: &Definition,
+    ) -> Result<bool, String> {
+        let operations = match step {
+            Step::Seal => &[Operation::Lead(token)][..],
+            Step::CatchUp => &[Operation::CatchUp],
+            // Without enough replicas the first commit would wait, perhaps for minutes, and
+            // programs treat that as a failure.
+            Step::Replicate => &[Operation::AwaitCopies(token), Operation::Attach(token)],
+            Step::Start => &[],
+            Step::Ready | Step::Address | Step::Publish | Step::Own => return Ok(false),
+        };
+        self.cancel_step(io);
+        let databases = self.databases.as_ref();
+        let databases = databases.filter(|open| open.definition.database == definition.database);
+        let databases = databases.ok_or("its databases are not open on this node yet")?;
+        if step == Step::Start {
+            databases.check_attached()?;
+            self.program = Some(Program::Starting(run));
+            return Ok(false);
+        }
+        let on_each = |name: &Name| {
+            operations.iter().map(|it| (name.clone(), it.clone())).collect::<Vec<_>>()
+        };
+        let operations = databases.names().flat_map(on_each).collect();
+        self.step = Some(DatabaseStep { run, operations, ticket: None });
+        Ok(true)
+    }
+
+    fn cancel_step(&mut self, io: &mut Io<'_>) {
+        if let Some(DatabaseStep { ticket: Some(ticket), .. }) = self.step.take() {
+            io.cancel(ticket);
+        }
+    }
+
+    /// A program that is killed before its fsync leaves a commit that recovery will apply. It is
+    /// flushed while this node is still the primary, so that all replicas end up equal.
+    fn leave(&mut self, io: &mut Io<'_>) {
+        self.cancel_step(io);
+        self.program = None;
+        let Some(election) = &mut self.election else { return };
+        election.end();
+        let names = self.databases.iter().flat_map(Databases::names);
+        let flush = |name: &Name| {
+            (name.clone(), io.start(Task::Database(name.clone(), Operation::Flush)), false)
+        };
+        let operations = names.map(flush).collect();
+        self.leaving = Some(Leaving::Detaching { since: io.now(), operations });
+    }
+
+    /// `sets` are the application's in-sync sets in the mirror of the registry.
+    pub(crate) fn poll(
+        &mut self,
+        io: &mut Io<'_>,
+        shared: &mut Shared<'_>,
+        sets: Option<&BTreeMap<Name, Registered>>,
+    ) {
+        self.reconcile_databases(io, shared);
+        if let Some(databases) = &mut self.databases {
+            databases.poll(io, shared.view, sets);
+        }
+        self.zones.poll(io, shared, self.databases.as_ref(), self.deadline.is_some());
+        self.poll_election(io, shared);
+        self.poll_step(io, shared);
+        if let (Some(Program::Running(run)), Some(databases)) = (self.program, &self.databases)
+            && let Err(why) = databases.check_attached()
+        {
+            self.program = Some(Program::Broken);
+            shared.to_agent.push_back(agent::Command::Broke { app: io.app.clone(), run, why });
+        }
+        self.departures.poll(io.port);
+        self.poll_leaving(io, shared);
+        self.ring_writes.retain(|(ticket, run)| {
+            let Some(answer) = io.port.answer(*ticket) else { return true };
+            shared.to_agent.push_back(ring_answer(io, *run, answer.ok().and_then(ring::written)));
+            false
+        });
+    }
+
+    fn reconcile_databases(&mut self, io: &mut Io<'_>, shared: &mut Shared<'_>) {
+        if self.program.is_some() {
+            return;
+        }
+        let app = shared.view.app(io.app);
+        let is_wanted = shared.replicates
+            && !self.zones.is_standby()
+            && are_wanted(shared.view, io.app, io.me());
+        let is_outdated = |open: &mut Databases| {
+            !is_wanted || app.is_some_and(|app| app.definition.database != open.definition.database)
+        };
+        if let Some(open) = self.databases.take_if(is_outdated) {
+            let stopped = !is_wanted && app.is_none_or(|app| app.stopped);
+            io.events.push(Event::Close { app: io.app.clone(), stopped });
+            for database in open.names() {
+                let report = Key::Copy(io.app.clone(), database.clone(), io.me());
+                shared.presence.set(report.text(), None);
+            }
+            if let Some(DatabaseStep { run, .. }) = self.step {
+                self.cancel_step(io);
+                let why = "its databases were closed on this node".into();
+                shared.to_agent.push_back(ended(io, run, Err(why)));
+            }
+        }
+        if let Some(app) = app.filter(|_| is_wanted && self.databases.is_none()) {
+            self.databases = Some(Databases::open(io, &app.definition));
+        }
+    }
+
+    fn poll_election(&mut self, io: &mut Io<'_>, shared: &mut Shared<'_>) {
+        let mut news = None;
+        if let Some(election) = &mut self.election {
+            // Unsupported databases never open. Do not wait for them, so that the first step says why.
+            let app = shared.view.app(io.app).filter(|_| shared.replicates);
+            let needs_none = app.is_none_or(|app| app.definition.database.is_empty());
+            let conditions = Conditions {
+                is_promotable: self.databases.as_ref().map_or(needs_none, Databases::is_promotable),
+                is_zone_confirmed: self.zones.is_confirmed(),
+                zone_lease: self.zones.lease(),
+            };
+            news = election.poll(io, conditions, &mut self.departures);
+        }
+        let deadline = self.election.as_ref().and_then(|election| election.deadline);
+        if core::mem::replace(&mut self.deadline, deadline) != deadline {
+            io.events.push(Event::Deadline(io.app.clone(), deadline));
+        }
+        shared.to_agent.extend(news.map(|news| office(io, news)));
+    }
+
+    fn poll_step(&mut self, io: &mut Io<'_>, shared: &mut Shared<'_>) {
+        let Some(step) = &mut self.step else { return };
+        let mut result = Ok(());
+        if let Some(ticket) = step.ticket {
+            let Some(finished) = io.result(ticket) else { return };
+            result = finished.map(drop);
+            if let (Some((name, Operation::Attach(_))), Some(databases), Ok(())) =
+                (step.operations.pop_front(), &mut self.databases, &result)
+            {
+                databases.on_attached(&name);
+            }
+        }
+        match step.operations.front().cloned().filter(|_| result.is_ok()) {
+            Some((name, operation)) => {
+                step.ticket = Some(io.start(Task::Database(name, operation)))
+            }
+            None => {
+                shared.to_agent.push_back(ended(io, step.run, result));
+                self.step = None;
+            }
+        }
+    }
+
+    fn poll_leaving(&mut self, io: &mut Io<'_>, shared: &mut Shared<'_>) {
+        match &mut self.leaving {
+            None => {}
+            Some(Leaving::Detaching { since, operations }) => {
+                operations.retain_mut(|(name, ticket, is_last)| {
+                    let is_done = io.result(*ticket).is_some();
+                    if !*is_last && (is_done || io.reached(since.after_ms(FLUSH_TIMEOUT_MS))) {
+                        io.cancel(*ticket);
+                        let detach = Task::Database(name.clone(), Operation::Detach);
+                        (*ticket, *is_last) = (io.start(detach), true);
+                        return true;
+                    }
+                    !is_done
+                });
+                if operations.is_empty() || io.reached(since.after_ms(LEAVE_TIMEOUT_MS)) {
+                    let election = self.election.take().expect("only an election is left");
+                    // The withdrawal of a queued candidate continues in the background.
+                    let wait_ms = if election.deadline.is_some() { LEAVE_TIMEOUT_MS } else { 0 };
+                    if let Some(candidate) = election.into_candidate() {
+                        self.departures.add(io.port, candidate);
+                    }
+                    self.leaving = Some(Leaving::Releasing(io.after_ms(wait_ms)));
+                }
+            }
+            Some(Leaving::Releasing(until)) => {
+                if self.departures.is_empty() || io.reached(*until) {
+                    self.leaving = None;
+                    shared.to_agent.push_back(office(io, Office::Left));
+                }
+            }
+        }
+    }
+}
+
+fn ended(io: &Io<'_>, run: u64, result: Result<(), String>) -> agent::Command {
+    agent::Command::Ended { app: io.app.clone(), run, result }
+}
+
+fn office(io: &Io<'_>, news: Office) -> agent::Command {
+    agent::Command::Office { app: io.app.clone(), news }
+}
+
+fn ring_answer(
+    io: &Io<'_>,
+    run: u64,
+    written: Option<quorate_apps::ring::registry::Written>,
+) -> agent::Command {
+    agent::Command::Ring { app: io.app.clone(), news: RingInput::Answered { run, written } }
+}

@@ -1,0 +1,264 @@
+//! An application's replicas on this node: when they are open, whether they may become primaries,
+//! and their in-sync sets in the registry.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::sync::Arc;
+
+use quorate_apps::definition::Definition;
+use quorate_apps::record::{Key, Synced, View, encode};
+use quorate_apps::replicas::Replicas;
+use quorate_apps::words::{Id, Name};
+use quorate_cluster::registry::{Command, Fence, Item};
+use quorate_machine::{NodeId, Time};
+use quorate_replication::local::Status;
+use quorate_replication::{InSync, Registered};
+
+use crate::io::Io;
+use crate::message::{Event, Notice, ReplicaContext};
+use crate::registry::Get;
+
+/// Interval between attempts to replace a leftover in-sync set, in milliseconds.
+const START_OVER_MS: u64 = 500;
+
+/// Converts the registry's item for an in-sync set.
+pub(crate) fn registered(item: Option<&Item>) -> Registered {
+    let synced = item.and_then(|item| serde_json::from_slice(&item.value).ok());
+    let in_sync = synced.map(|Synced { token, primary, members }| InSync {
+        token,
+        primary: primary.0,
+        members: members.into_iter().map(|id| id.0).collect(),
+    });
+    Registered { revision: item.map_or(0, |item| item.mod_revision), in_sync }
+}
+
+/// Returns whether the replicas of application `name` belong on node `me`.
+pub(crate) fn are_wanted(view: &View, name: &Name, me: NodeId) -> bool {
+    // A program that is stopping may commit until it has exited.
+    let is_at_work = view.reports(name).any(|(_, report)| report.is_at_work());
+    let Some(app) = view.app(name) else { return is_at_work };
+    let mut databases = app.definition.database.keys().peekable();
+    // An in-sync replica stays open until the primary has taken it out of the set.
+    databases.peek().is_some()
+        && (app.has_copies() || is_at_work)
+        && (view.table(name).contains(&Id(me))
+            || databases.any(|of| Replicas::of(view, name, of).is_in_sync(me)))
+}
+
+/// The open replicas of one application.
+#[derive(Clone, Debug)]
+pub(crate) struct Databases {
+    pub(crate) definition: Arc<Definition>,
+    replicas: BTreeMap<Name, Replica>,
+    /// Whether any node has run the application since the replicas were opened.
+    has_run: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Replica {
+    status: Option<Status>,
+    /// The opening of the replica in which its file was last attached to a program.
+    attached_in: Option<u64>,
+    is_promotable: bool,
+    context: Option<ReplicaContext>,
+    /// The revision of the last in-sync set that was passed on from the mirror.
+    revision: Option<u64>,
+    /// The opening and serial number of the last write request that was started.
+    last_write: Option<(u64, u64)>,
+    write: Option<SetWrite>,
+    start_over: StartOver,
+}
+
+/// A compare-and-swap of the in-sync set, followed by a read of whatever is there afterwards.
+#[derive(Clone, Copy, Debug)]
+enum SetWrite {
+    Writing { ticket: u64, members: usize },
+    Reading(Get),
+}
+
+/// Makes this node the only in-sync replica if the set is left over from a removed application, all
+/// of its members have lost the database, and this node has a new one.
+#[derive(Clone, Copy, Debug)]
+enum StartOver {
+    NotBefore(Time),
+    ReadingApp(Get),
+    ReadingSet { get: Get, app_created: u64 },
+    Writing(u64),
+}
+
+impl Default for StartOver {
+    fn default() -> StartOver {
+        StartOver::NotBefore(Time::ZERO)
+    }
+}
+
+impl Databases {
+    pub(crate) fn open(io: &mut Io<'_>, definition: &Definition) -> Databases {
+        let definition = Arc::new(definition.clone());
+        io.events.push(Event::Open(Arc::clone(&definition)));
+        let replicas = definition.database.keys().map(|it| (it.clone(), Replica::default()));
+        Databases { replicas: replicas.collect(), definition, has_run: false }
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
+        self.replicas.keys()
+    }
+
+    pub(crate) fn on_status(&mut self, database: &Name, status: Option<Status>) {
+        if let Some(replica) = self.replicas.get_mut(database) {
+            replica.status = status;
+        }
+    }
+
+    /// Records that a database's file has been attached to the program.
+    pub(crate) fn on_attached(&mut self, database: &Name) {
+        if let Some(replica) = self.replicas.get_mut(database) {
+            replica.attached_in = replica.status.as_ref().map(|status| status.opening);
+        }
+    }
+
+    pub(crate) fn is_promotable(&self) -> bool {
+        self.replicas.values().all(|replica| replica.is_promotable)
+    }
+
+    /// Checks that a program's commits can still be acknowledged. The error is the reason why not.
+    pub(crate) fn check_attached(&self) -> Result<(), String> {
+        self.replicas.values().try_for_each(|replica| match &replica.status {
+            Some(status) if status.is_deposed => {
+                Err("another node has taken over its database".into())
+            }
+            Some(status) if Some(status.opening) == replica.attached_in => Ok(()),
+            _ => Err("its database replica has failed".into()),
+        })
+    }
+
+    /// `sets` are the application's in-sync sets in the mirror of the registry.
+    pub(crate) fn poll(
+        &mut self,
+        io: &mut Io<'_>,
+        view: &View,
+        sets: Option<&BTreeMap<Name, Registered>>,
+    ) {
+        let (app, me) = (io.app, io.me());
+        self.has_run |= view.reports(app).any(|(_, report)| report.token.is_some());
+        for (name, replica) in &mut self.replicas {
+            let others = Replicas::of(view, app, name);
+            let set = sets.and_then(|sets| sets.get(name));
+            let revision = set.map_or(0, |set| set.revision);
+            if replica.revision.replace(revision) != Some(revision) {
+                let set = set.cloned().unwrap_or_default();
+                io.events.push(Event::Register(app.clone(), name.clone(), set));
+            }
+            let context = context(view, app, &others, me);
+            if replica.context.as_ref() != Some(&context) {
+                io.events.push(Event::Context(app.clone(), name.clone(), context.clone()));
+                replica.context = Some(context);
+            }
+            replica.is_promotable = (replica.status.as_ref())
+                .is_some_and(|status| is_promotable(status, &others, me, self.has_run));
+            replica.poll_write(io, name);
+            replica.poll_start_over(io, name, &others);
+        }
+    }
+}
+
+fn context(view: &View, app: &Name, replicas: &Replicas<'_>, me: NodeId) -> ReplicaContext {
+    let peers = view.table(app).iter().map(|id| id.0).chain(replicas.in_sync());
+    let primary = replicas.primary().filter(|primary| *primary != me);
+    let report = primary.and_then(|primary| replicas.report(primary));
+    ReplicaContext {
+        peers: peers.filter(|peer| *peer != me).collect(),
+        ownership: report.map(|report| report.ownership.clone()).unwrap_or_default(),
+    }
+}
+
+fn is_promotable(status: &Status, replicas: &Replicas<'_>, me: NodeId, has_run: bool) -> bool {
+    let Some(has_set) = status.has_in_sync_set else { return false };
+    // Starting would discard a manual change, made on this node or another.
+    let waits = !has_run && (replicas.must_wait(me) || status.edited && !status.is_trusted);
+    // A lost replica with no source to copy from would only fail repeatedly.
+    let can_start = status.is_trusted || !has_set || replicas.has_source(me);
+    status.may_lead && can_start && !waits
+}
+
+fn put(key: &Key, synced: &Synced, previous: u64, fence: Option<Fence>) -> Command {
+    let (key, value) = (key.text().into(), encode(synced).into());
+    Command::Put { key, value, lease: None, previous: Some(previous), fence }
+}
+
+impl Replica {
+    /// Writes each in-sync set that the replication machine requests.
+    fn poll_write(&mut self, io: &mut Io<'_>, name: &Name) {
+        let key = || Key::Database(io.app.clone(), name.clone());
+        match self.write {
+            None => {
+                let Some(Status { opening, write: Some((serial, revision, set)), .. }) =
+                    &self.status
+                else {
+                    return;
+                };
+                if self.last_write.replace((*opening, *serial)) == Some((*opening, *serial)) {
+                    return;
+                }
+                let members = set.members.iter().copied().map(Id).collect();
+                let synced = Synced { token: set.token, primary: Id(set.primary), members };
+                let fence =
+                    Fence { name: Key::App(io.app.clone()).text().into(), token: set.token };
+                let ticket = io.port.change(put(&key(), &synced, *revision, Some(fence)));
+                self.write = Some(SetWrite::Writing { ticket, members: set.members.len() });
+            }
+            Some(SetWrite::Writing { ticket, members }) => {
+                let Some(answer) = io.port.answer(ticket) else { return };
+                self.write = Some(SetWrite::Reading(Get::start(io.port, &key())));
+                io.notice(Notice::InSyncSet { members, is_written: answer.is_ok() });
+            }
+            Some(SetWrite::Reading(get)) => {
+                let Some(answer) = get.poll(io.port) else { return };
+                self.write = None;
+                // If the read has failed, the replication machine repeats its request.
+                if let Ok(item) = answer {
+                    let set = registered(item.as_ref());
+                    io.events.push(Event::Register(io.app.clone(), name.clone(), set));
+                }
+            }
+        }
+    }
+
+    fn poll_start_over(&mut self, io: &mut Io<'_>, name: &Name, replicas: &Replicas<'_>) {
+        let key = || Key::Database(io.app.clone(), name.clone());
+        let next = match self.start_over {
+            StartOver::NotBefore(at) => {
+                let exists = self.status.as_ref().is_some_and(|status| status.exists);
+                if !(exists && replicas.are_all_lost() && io.port.reached(at)) {
+                    return;
+                }
+                Some(StartOver::ReadingApp(Get::app(io.port, io.app)))
+            }
+            StartOver::ReadingApp(get) => {
+                let Some(app) = get.poll(io.port) else { return };
+                app.ok().flatten().map(|app| StartOver::ReadingSet {
+                    get: Get::start(io.port, &key()),
+                    app_created: app.create_revision,
+                })
+            }
+            StartOver::ReadingSet { get, app_created } => {
+                let Some(set) = get.poll(io.port) else { return };
+                let leftover = set.ok().flatten().filter(|set| set.mod_revision < app_created);
+                let Registered { revision, in_sync } = registered(leftover.as_ref());
+                in_sync.map(|InSync { token, .. }| {
+                    let me = Id(io.port.me());
+                    let synced = Synced { token, primary: me, members: [me].into() };
+                    StartOver::Writing(io.port.change(put(&key(), &synced, revision, None)))
+                })
+            }
+            StartOver::Writing(ticket) => {
+                let Some(answer) = io.port.answer(ticket) else { return };
+                if answer.is_ok() {
+                    io.notice(Notice::StartedOver);
+                }
+                None
+            }
+        };
+        self.start_over = next.unwrap_or_else(|| StartOver::NotBefore(io.after_ms(START_OVER_MS)));
+    }
+}

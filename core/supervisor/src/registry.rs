@@ -1,0 +1,240 @@
+//! Procedures that read and write application records in the registry.
+
+use alloc::boxed::Box;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+use bytes::Bytes;
+use quorate_apps::record::{App, Key, Synced, View, encode};
+use quorate_apps::words::{Id, Name};
+use quorate_cluster::client::{Port, TIMEOUT_MS};
+use quorate_cluster::cluster::{Error, Read, Request};
+use quorate_cluster::registry::{
+    Command, Compare, Item, Op, Query, Refusal, Relation, Reply, Subject,
+};
+use quorate_machine::NodeId;
+
+/// Maximum attempts to update a record when concurrent writes conflict.
+const MAX_ATTEMPTS: u32 = 5;
+
+/// Returns the transaction that writes `app` if its revision is still `previous`. With `first`,
+/// this zone takes the application over from another: that node, which alone has the databases,
+/// becomes the only member of each in-sync set.
+#[must_use]
+pub fn write_app(app: &App, previous: u64, first: Option<NodeId>) -> Command {
+    let name = &app.definition.name;
+    let put = |key: Key, value: Vec<u8>| Op::Put {
+        key: key.text().into(),
+        value: value.into(),
+        lease: None,
+    };
+    let mut then = vec![put(Key::App(name.clone()), encode(app))];
+    if let Some(first) = first.map(Id) {
+        let synced = encode(&Synced { token: 0, primary: first, members: [first].into() });
+        let keys = app.definition.database.keys().map(|of| Key::Database(name.clone(), of.clone()));
+        then.extend(keys.map(|key| put(key, synced.clone())));
+    }
+    let unchanged = Compare {
+        key: Key::App(name.clone()).text().into(),
+        subject: Subject::ModRevision(previous),
+        relation: Relation::Equal,
+    };
+    Command::Txn { compare: vec![unchanged], then, otherwise: Vec::new(), fence: None }
+}
+
+/// The error for a reply of the wrong kind, which says nothing about the request's outcome.
+fn bad_reply() -> Error {
+    Error::Unknown(<_>::default())
+}
+
+/// A linearizable read of one key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Get(u64);
+
+impl Get {
+    pub(crate) fn start(port: &mut Port, key: &Key) -> Get {
+        Get(port.query(Query::Get { key: key.text().into() }))
+    }
+
+    pub(crate) fn app(port: &mut Port, name: &Name) -> Get {
+        Get::start(port, &Key::App(name.clone()))
+    }
+
+    pub(crate) fn poll(self, port: &mut Port) -> Option<Result<Option<Item>, Error>> {
+        Some(port.answer(self.0)?.and_then(|reply| match reply {
+            Reply::Value { item, .. } => Ok(item),
+            _ => Err(bad_reply()),
+        }))
+    }
+
+    /// Returns the application and the revision of its last change, which is 0 if it does not
+    /// exist. A record that a later version wrote has a revision but no application.
+    pub(crate) fn poll_app(self, port: &mut Port) -> Option<Result<(Option<App>, u64), Error>> {
+        let decode = |item: Item| {
+            let app =
+                view_of(core::slice::from_ref(&item)).apps().next().map(|(_, app)| app.clone());
+            (app, item.mod_revision)
+        };
+        Some(self.poll(port)?.map(|item| item.map_or((None, 0), decode)))
+    }
+}
+
+/// Lists all keys with some prefixes, page by page.
+#[derive(Clone, Debug)]
+pub(crate) struct List {
+    /// The prefixes that remain, the current one last.
+    prefixes: Vec<Bytes>,
+    read: Read,
+    timeout_ms: u64,
+    ticket: u64,
+    revision: Option<u64>,
+    items: Vec<Item>,
+}
+
+impl List {
+    pub(crate) fn start(
+        port: &mut Port,
+        prefixes: Vec<Bytes>,
+        read: Read,
+        timeout_ms: u64,
+    ) -> List {
+        let mut list =
+            List { prefixes, read, timeout_ms, ticket: 0, revision: None, items: Vec::new() };
+        list.request(port, None);
+        list
+    }
+
+    /// Starts a linearizable read of the keys of one application.
+    pub(crate) fn app(port: &mut Port, name: &Name) -> List {
+        List::start(
+            port,
+            vec![Key::App(name.clone()).text().into()],
+            Read::Linearizable,
+            TIMEOUT_MS,
+        )
+    }
+
+    fn request(&mut self, port: &mut Port, after: Option<Bytes>) {
+        let prefix = self.prefixes.last().expect("a prefix remains").clone();
+        let query = Query::List { prefix, after, limit: u32::MAX, keys_only: false };
+        self.ticket = port.ask(Request::Query { query, read: self.read }, self.timeout_ms);
+    }
+
+    /// Returns the revision of the first page, and all items.
+    pub(crate) fn poll(&mut self, port: &mut Port) -> Option<Result<(u64, Vec<Item>), Error>> {
+        let (revision, items, more) = match port.answer(self.ticket)? {
+            Ok(Reply::Items { revision, items, more }) => (revision, items, more),
+            other => return Some(Err(other.err().unwrap_or_else(bad_reply))),
+        };
+        let first = *self.revision.get_or_insert(revision);
+        let after = items.last().filter(|_| more).map(|item| item.key.clone());
+        self.items.extend(items);
+        if after.is_none() {
+            self.prefixes.pop();
+        }
+        if self.prefixes.is_empty() {
+            return Some(Ok((first, core::mem::take(&mut self.items))));
+        }
+        self.request(port, after);
+        None
+    }
+
+    pub(crate) fn poll_view(&mut self, port: &mut Port) -> Option<Result<View, Error>> {
+        Some(self.poll(port)?.map(|(_, items)| view_of(&items)))
+    }
+}
+
+fn view_of(items: &[Item]) -> View {
+    let mut view = View::default();
+    items.iter().for_each(|item| view.take(&item.key, Some(&item.value[..])));
+    view
+}
+
+/// What to do with an application record that an [`Update`] has read and changed.
+pub(crate) enum Edit {
+    /// Write it, if it has changed.
+    Write,
+    /// Write it, and make this node the only in-sync replica: see [`write_app`].
+    TakeOver(NodeId),
+    /// Leave the registry as it is.
+    Abort,
+}
+
+/// Why an [`Update`] failed.
+#[derive(Clone, Debug)]
+pub(crate) enum UpdateError {
+    /// The application does not exist.
+    Missing,
+    Aborted,
+    Cluster(Error),
+}
+
+impl UpdateError {
+    pub(crate) fn text(&self) -> String {
+        match self {
+            UpdateError::Missing => "the application was removed".to_string(),
+            UpdateError::Aborted => "the application has changed".to_string(),
+            UpdateError::Cluster(error) => format!("cannot update the registry: {error}"),
+        }
+    }
+}
+
+/// A linearizable read-modify-write of an application record, retried on conflicts.
+#[derive(Clone, Debug)]
+pub(crate) struct Update {
+    attempts: u32,
+    phase: UpdatePhase,
+}
+
+#[derive(Clone, Debug)]
+enum UpdatePhase {
+    Reading(Get),
+    Writing { ticket: u64, app: Box<App>, previous: u64 },
+}
+
+impl Update {
+    pub(crate) fn start(port: &mut Port, name: &Name) -> Update {
+        Update { attempts: 1, phase: UpdatePhase::Reading(Get::app(port, name)) }
+    }
+
+    /// Returns the record as it is in the registry afterwards. `change` is called after each read.
+    pub(crate) fn poll(
+        &mut self,
+        port: &mut Port,
+        change: impl FnOnce(&mut App) -> Edit,
+    ) -> Option<Result<App, UpdateError>> {
+        match &self.phase {
+            UpdatePhase::Reading(get) => {
+                let (before, previous) = match get.poll_app(port)? {
+                    Ok((Some(app), previous)) => (app, previous),
+                    Ok((None, _)) => return Some(Err(UpdateError::Missing)),
+                    Err(error) => return Some(Err(UpdateError::Cluster(error))),
+                };
+                let mut app = Box::new(before.clone());
+                let first = match change(&mut app) {
+                    Edit::Abort => return Some(Err(UpdateError::Aborted)),
+                    Edit::Write if *app == before => return Some(Ok(before)),
+                    Edit::Write => None,
+                    Edit::TakeOver(node) => Some(node),
+                };
+                let ticket = port.change(write_app(&app, previous, first));
+                self.phase = UpdatePhase::Writing { ticket, app, previous };
+                None
+            }
+            UpdatePhase::Writing { ticket, app, previous } => {
+                let error = match port.answer(*ticket)? {
+                    Ok(Reply::Txn { held: true, .. }) => return Some(Ok((**app).clone())),
+                    Ok(_) => Error::Refused(Refusal::StaleRevision { current: *previous }),
+                    Err(error) => error,
+                };
+                if self.attempts == MAX_ATTEMPTS {
+                    return Some(Err(UpdateError::Cluster(error)));
+                }
+                self.attempts += 1;
+                self.phase = UpdatePhase::Reading(Get::app(port, &app.definition.name));
+                None
+            }
+        }
+    }
+}

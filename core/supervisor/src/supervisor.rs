@@ -1,0 +1,389 @@
+//! The machine itself: routes inputs to the agent and to the applications, and shuts them down.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use quorate_apps::agent::{self, Agent};
+use quorate_apps::record::{Key, View, encode};
+use quorate_apps::words::Name;
+use quorate_apps::zone::Zone;
+use quorate_cluster::client::{Port, Response, Session};
+use quorate_cluster::cluster::ClusterId;
+use quorate_machine::{Cx, Effects, Events, Input, Machine, Never, NodeId, Time, earliest};
+
+use crate::application::Application;
+use crate::io::{Finished, Io, Shared};
+use crate::message::{Command, Event, ZoneReply};
+use crate::mirror::Mirror;
+use crate::placer::Placer;
+use crate::zones::protocol::ZoneResponse;
+
+/// TTL of the lease under which a node reports, in milliseconds. A node that does not renew it in
+/// time is considered down.
+pub const PRESENCE_TTL_MS: u64 = 5_000;
+/// Maximum wait for [`Command::AwaitPublished`], in milliseconds. Without a quorum nothing is
+/// published, and a program must still start, or stop in time.
+const PUBLISH_TIMEOUT_MS: u64 = 300;
+/// Maximum wait at shutdown for the followers in other zones, in milliseconds.
+const HANDOVER_TIMEOUT_MS: u64 = 2_000;
+/// Maximum wait at shutdown for leases to be revoked, in milliseconds.
+const REVOKE_TIMEOUT_MS: u64 = 1_000;
+/// Maximum number of requests from other zones that are served concurrently.
+const MAX_ZONE_REQUESTS: usize = 64;
+/// The bits of a ticket above this many identify its application.
+const TICKET_BITS: u32 = 40;
+
+/// What a supervisor must know at startup.
+#[derive(Clone, Debug, Default)]
+pub struct Config {
+    /// Whether this node's platform can replicate databases.
+    pub replicates: bool,
+    /// The applications whose database files are marked as standby replicas.
+    pub standby: BTreeSet<Name>,
+}
+
+/// The state machine for a node's applications. See the [crate documentation](crate).
+#[derive(Clone, Debug)]
+pub struct Supervisor {
+    config: Config,
+    agent: Agent,
+    /// The port of the mirror, the placer and the presence.
+    port: Port,
+    mirror: Mirror,
+    placer: Placer,
+    presence: Session,
+    publications: Vec<(u64, Vec<String>, Time)>,
+    applications: BTreeMap<Name, (Port, Application)>,
+    /// The application that owns each range of tickets.
+    ranges: BTreeMap<u64, Name>,
+    last_range: u64,
+    cluster: Option<ClusterId>,
+    addresses: BTreeMap<NodeId, String>,
+    shutdown: Option<Shutdown>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Shutdown {
+    StoppingPrograms,
+    /// The followers in other zones fetch the last changes.
+    HandingOver(Time),
+    RevokingLeases(Time),
+    Done,
+}
+
+/// The work of one step.
+struct Step {
+    cx: Cx,
+    to_agent: VecDeque<agent::Command>,
+    events: Vec<Event>,
+}
+
+/// What an application is polled for.
+#[derive(Default)]
+struct Arrival {
+    response: Option<Response>,
+    finished: Option<Finished>,
+    event: Option<agent::Event>,
+}
+
+impl Supervisor {
+    /// Creates the supervisor of node `me`.
+    #[must_use]
+    pub fn new(me: NodeId, config: Config) -> Supervisor {
+        Supervisor {
+            config,
+            agent: Agent::default(),
+            port: Port::new(me, 0),
+            mirror: Mirror::new(),
+            placer: Placer::new(PRESENCE_TTL_MS),
+            presence: Session::new(PRESENCE_TTL_MS),
+            publications: Vec::new(),
+            applications: BTreeMap::new(),
+            ranges: BTreeMap::new(),
+            last_range: 0,
+            cluster: None,
+            addresses: BTreeMap::new(),
+            shutdown: None,
+        }
+    }
+
+    /// Returns this node's view of the registry, which may be stale.
+    #[must_use]
+    pub fn view(&self) -> &View {
+        self.agent.view()
+    }
+
+    /// Returns whether any application has zones, so that [`Command::Addresses`] matters.
+    #[must_use]
+    pub fn has_zones(&self) -> bool {
+        self.view().apps().any(|(_, app)| app.zone.is_some())
+    }
+
+    fn application(&mut self, cx: Cx, name: &Name) -> &mut Application {
+        if !self.applications.contains_key(name) {
+            self.last_range = self.last_range % (u64::MAX >> TICKET_BITS) + 1;
+            self.ranges.insert(self.last_range, name.clone());
+            let port = Port::new(cx.me, self.last_range << TICKET_BITS);
+            let application = Application::new(cx.now, self.config.standby.remove(name));
+            self.applications.insert(name.clone(), (port, application));
+        }
+        &mut self.applications.get_mut(name).expect("it was just inserted").1
+    }
+
+    fn poll_application(&mut self, step: &mut Step, name: &Name, arrival: Arrival) {
+        let Arrival { response, mut finished, mut event } = arrival;
+        self.application(step.cx, name);
+        let (port, application) = self.applications.get_mut(name).expect("it was just created");
+        let view = self.agent.view();
+        let mut shared = Shared {
+            view,
+            is_loaded: self.mirror.is_loaded,
+            cluster: self.cluster,
+            addresses: &self.addresses,
+            presence: &mut self.presence,
+            to_agent: &mut step.to_agent,
+            replicates: self.config.replicates,
+            is_stopping: self.shutdown.is_some(),
+        };
+        let (wall_ms, events) = (step.cx.wall.0, &mut step.events);
+        port.step(step.cx.now, response, |port| {
+            let io = &mut Io { port, app: name, wall_ms, finished: &mut finished, events };
+            application.poll(io, &mut shared, self.mirror.sets.get(name));
+            if let Some(event) = event.take() {
+                application.on_event(io, &mut shared, event);
+                io.port.progress();
+            }
+        });
+        events.extend(port.take_calls().into_iter().map(Event::Call));
+        if application.is_idle() && view.app(name).is_none() {
+            self.applications.remove(name);
+            self.ranges.retain(|_, owner| owner != name);
+        }
+    }
+
+    fn poll_applications(&mut self, step: &mut Step, is_due: impl Fn(&Port) -> bool) {
+        let due = self.applications.iter().filter(|(_, (port, _))| is_due(port));
+        for name in due.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.poll_application(step, &name, Arrival::default());
+        }
+    }
+
+    fn poll_node(&mut self, step: &mut Step, response: Option<Response>) {
+        self.port.step(step.cx.now, response, |port| {
+            let token = self.placer.poll(port, &mut step.to_agent);
+            self.mirror.poll(port, token, &mut step.to_agent);
+            self.presence.poll(port);
+            self.publications.retain(|(id, keys, until)| {
+                let is_done = keys.iter().all(|key| self.presence.is_written(key));
+                if is_done || port.reached(*until) {
+                    step.events.push(Event::Published(*id));
+                    return false;
+                }
+                true
+            });
+        });
+        step.events.extend(self.port.take_calls().into_iter().map(Event::Call));
+    }
+
+    fn on_command(&mut self, step: &mut Step, command: Command) {
+        let owner = |ticket: u64| self.ranges.get(&(ticket >> TICKET_BITS)).cloned();
+        let (name, arrival) = match command {
+            Command::Response(response) if response.id() >> TICKET_BITS == 0 => {
+                return self.poll_node(step, Some(response));
+            }
+            Command::Response(response) => {
+                (owner(response.id()), Arrival { response: Some(response), ..Arrival::default() })
+            }
+            Command::Done { ticket, result } => {
+                (owner(ticket), Arrival { finished: Some((ticket, result)), ..Arrival::default() })
+            }
+            Command::Membership(cluster) => {
+                self.cluster = cluster;
+                return self.mirror.on_membership(&mut self.port, cluster.is_some());
+            }
+            Command::Addresses(addresses) => return self.addresses = addresses,
+            Command::Agent(command) => return step.to_agent.push_back(command),
+            Command::Replica { app, database, status } => {
+                if let Some(databases) = &mut self.application(step.cx, &app).databases {
+                    databases.on_status(&database, status);
+                }
+                (Some(app), Arrival::default())
+            }
+            Command::Publish(key, value) => return self.presence.set(key, value),
+            Command::AwaitPublished { id, keys } => {
+                let until = step.cx.now.after_ms(PUBLISH_TIMEOUT_MS);
+                return self.publications.push((id, keys, until));
+            }
+            Command::Request { id, from, request } => {
+                let served = self.applications.values().map(|(_, it)| it.zones.server.requests());
+                if served.sum::<usize>() >= MAX_ZONE_REQUESTS {
+                    let busy =
+                        ZoneResponse::Refused("the node is serving too many requests".into());
+                    return step.events.push(Event::Reply(id, ZoneReply::Send(busy.into(), None)));
+                }
+                let name = request.app.clone();
+                self.application(step.cx, &name).zones.server.accept(id, from, request);
+                (Some(name), Arrival::default())
+            }
+            Command::Stop => {
+                self.shutdown.get_or_insert(Shutdown::StoppingPrograms);
+                return step.to_agent.push_back(agent::Command::Stop);
+            }
+        };
+        if let Some(name) = name {
+            self.poll_application(step, &name, arrival);
+        }
+    }
+
+    fn step_agent(&mut self, step: &mut Step, input: Input<Agent>) {
+        let mut view_changes = false;
+        if let Input::Command(command) = &input {
+            match command {
+                agent::Command::Ended { app, .. } if self.applications.contains_key(app) => {
+                    self.application(step.cx, app).observe(command);
+                    // The databases may have to be reopened before the agent starts the program again.
+                    self.poll_application(step, app, Arrival::default());
+                }
+                agent::Command::Loaded(_)
+                | agent::Command::Changed(_)
+                | agent::Command::Placed(_) => {
+                    view_changes = true;
+                }
+                _ => {}
+            }
+        }
+        let mut events = Events::<Agent>::default();
+        self.agent.handle(step.cx, input, &mut events);
+        if view_changes {
+            let names = self.view().apps().map(|(name, _)| name);
+            let new = names.filter(|name| !self.applications.contains_key(*name));
+            for name in new.cloned().collect::<Vec<_>>() {
+                self.application(step.cx, &name);
+            }
+            self.poll_applications(step, |_| true);
+        }
+        events.0.into_iter().for_each(|event| self.on_agent_event(step, event));
+    }
+
+    fn on_agent_event(&mut self, step: &mut Step, event: agent::Event) {
+        match event {
+            agent::Event::TakePart(takes_part) => {
+                self.presence.set(Key::Up(step.cx.me).text(), takes_part.then(|| b"{}".to_vec()));
+                self.placer.takes_part = takes_part;
+            }
+            agent::Event::Place { token, tables } => {
+                self.placer.place(&mut self.port, token, tables)
+            }
+            agent::Event::Report { ref app, ref report } => {
+                let key = Key::Report(app.clone(), step.cx.me).text();
+                self.presence.set(key, report.as_ref().map(encode));
+                step.events.push(Event::Agent(event));
+            }
+            agent::Event::Campaign { ref app, .. }
+            | agent::Event::Leave { ref app }
+            | agent::Event::Do { ref app, .. }
+            | agent::Event::Undo { ref app, .. }
+            | agent::Event::Cancel { ref app, .. }
+            | agent::Event::Halt { ref app, .. }
+            | agent::Event::Ring { ref app, .. } => {
+                let name = app.clone();
+                self.poll_application(
+                    step,
+                    &name,
+                    Arrival { event: Some(event), ..Arrival::default() },
+                );
+            }
+        }
+    }
+
+    /// Returns the next phase of the shutdown, if the current one is over.
+    fn advance_shutdown(&mut self, step: &mut Step) -> Option<Shutdown> {
+        let (now, me) = (step.cx.now, step.cx.me);
+        let mut applications = self.applications.values().map(|(_, application)| application);
+        match self.shutdown? {
+            Shutdown::StoppingPrograms if self.agent.is_idle() => {
+                let view = self.agent.view();
+                for (name, (_, application)) in &mut self.applications {
+                    let zone = view.app(name).and_then(|app| app.zone.as_ref());
+                    let mut others = view.reports(name).filter(|(node, _)| *node != me);
+                    let is_last = !others.any(|(_, report)| report.is_at_work());
+                    application.zones.shut_down(zone.is_some_and(Zone::owns) && is_last);
+                }
+                self.poll_applications(step, |_| true);
+                Some(Shutdown::HandingOver(now.after_ms(HANDOVER_TIMEOUT_MS)))
+            }
+            // A follower that was not notified in time sees this node as unresponsive.
+            Shutdown::HandingOver(until)
+                if until <= now || applications.all(|it| it.zones.server.is_handed_over(now)) =>
+            {
+                Some(Shutdown::RevokingLeases(now.after_ms(REVOKE_TIMEOUT_MS)))
+            }
+            Shutdown::RevokingLeases(until) => {
+                let is_done = self.presence.is_idle()
+                    && self.placer.is_idle()
+                    && !self.applications.values().any(|(_, it)| it.has_candidates());
+                (is_done || until <= now).then(|| {
+                    step.events.push(Event::Stopped);
+                    Shutdown::Done
+                })
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Machine for Supervisor {
+    type Message = Never;
+    type Record = Never;
+    type Command = Command;
+    type Event = Event;
+
+    fn restore(&mut self, record: Never) {
+        match record {}
+    }
+
+    fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
+        if self.shutdown == Some(Shutdown::Done) {
+            return;
+        }
+        let step = &mut Step { cx, to_agent: VecDeque::new(), events: Vec::new() };
+        match input {
+            Input::Command(command) => self.on_command(step, command),
+            Input::Message { message, .. } => match message {},
+            Input::Tick => {
+                let is_due = |deadline: Option<Time>| deadline.is_some_and(|at| at <= cx.now);
+                self.poll_applications(step, |port| is_due(port.deadline()));
+                if is_due(self.agent.deadline()) {
+                    self.step_agent(step, Input::Tick);
+                }
+            }
+            Input::Start | Input::Link { .. } => {}
+        }
+        loop {
+            while let Some(command) = step.to_agent.pop_front() {
+                self.step_agent(step, Input::Command(command));
+            }
+            if let Some(Shutdown::RevokingLeases(_)) = self.shutdown {
+                self.presence.clear();
+            }
+            self.poll_node(step, None);
+            match self.advance_shutdown(step) {
+                Some(next) => self.shutdown = Some(next),
+                None if step.to_agent.is_empty() => break,
+                None => {}
+            }
+        }
+        step.events.drain(..).for_each(|event| fx.emit(event));
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        let shutdown = match self.shutdown {
+            Some(Shutdown::Done) => return None,
+            Some(Shutdown::HandingOver(until) | Shutdown::RevokingLeases(until)) => Some(until),
+            Some(Shutdown::StoppingPrograms) | None => None,
+        };
+        let ports = self.applications.values().map(|(port, _)| port).chain([&self.port]);
+        ports.map(Port::deadline).fold(earliest(shutdown, self.agent.deadline()), earliest)
+    }
+}

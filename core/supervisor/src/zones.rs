@@ -1,0 +1,193 @@
+//! This node's part in an application that several [zones](quorate_apps::zone) share.
+//!
+//! - `claims`: exchanges claims about the primary zone, at startup and then periodically.
+//! - `follower`: replicates the primary zone's databases, and completes a switchover; `source` finds
+//!   a node to replicate from.
+//! - `server`: answers other zones' requests.
+//! - `witness`: leases and elections, if a zone witness arbitrates.
+//! - [`promotion`]: an operator's promotion of this zone.
+//! - [`protocol`]: the messages between zones; `exchange` sends them.
+//!
+//! Two nodes of a standby zone replicate: the first two live nodes in the application's placement
+//! table. Each has its own replica, so one of them may be lost.
+
+mod claims;
+mod exchange;
+mod follower;
+pub mod promotion;
+pub mod protocol;
+mod server;
+mod source;
+mod witness;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use quorate_apps::record::{App, View};
+use quorate_apps::words::{Id, Name};
+use quorate_apps::zone::witness::Vigil;
+use quorate_apps::zone::{Gate, MAX_GATES};
+use quorate_machine::{NodeId, Time};
+
+use crate::databases::Databases;
+use crate::io::{Io, Shared};
+use crate::message::Event;
+use claims::{Announcer, Confirmation};
+use follower::Follower;
+use server::Server;
+use witness::Rounds;
+
+/// Number of nodes in a standby zone that replicate the primary zone's databases.
+const FOLLOWERS: usize = 2;
+/// Interval between heartbeats between zones, in milliseconds.
+const HEARTBEAT_MS: u64 = 1_000;
+
+/// Returns a zone's endpoints: the addresses of its nodes that are up and run applications.
+#[must_use]
+pub fn endpoints(view: &View, addresses: &BTreeMap<NodeId, String>) -> Vec<Gate> {
+    let live = addresses.iter().filter(|(node, _)| view.is_up(**node)).take(MAX_GATES);
+    live.map(|(node, address)| Gate { node: Id(*node), address: address.clone() }).collect()
+}
+
+/// This node's role for an application.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    None,
+    /// The node announces to other zones that this zone is the primary.
+    Announcer,
+    /// The node replicates the databases. The first follower also sends this zone's endpoints.
+    Follower {
+        is_first: bool,
+    },
+}
+
+impl Role {
+    fn of(view: &View, name: &Name, app: &App, me: NodeId, is_open: bool) -> Role {
+        let mut live = view.table(name).iter().filter(|id| view.is_up(id.0));
+        match (&app.zone, live.position(|id| id.0 == me)) {
+            (Some(zone), Some(0)) if zone.owns() => Role::Announcer,
+            // A program that is still stopping keeps the databases open.
+            (Some(zone), Some(position)) if !zone.owns() && !is_open && position < FOLLOWERS => {
+                Role::Follower { is_first: position == 0 }
+            }
+            _ => Role::None,
+        }
+    }
+}
+
+/// The state on which the procedures act. A change ends their pauses.
+#[derive(Clone, Debug)]
+struct Known {
+    app: App,
+    role: Role,
+    up: BTreeSet<NodeId>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Zones {
+    /// `None` unless the application has or had zones.
+    known: Option<Known>,
+    vigil: Vigil,
+    /// The lease that the host was last told of.
+    lease: Option<Time>,
+    confirmation: Confirmation,
+    announcer: Announcer,
+    follower: Follower,
+    rounds: Rounds,
+    pub(crate) server: Server,
+}
+
+impl Zones {
+    pub(crate) fn new(now: Time, is_standby: bool) -> Zones {
+        Zones {
+            known: None,
+            vigil: Vigil::new(now),
+            lease: None,
+            confirmation: Confirmation::default(),
+            announcer: Announcer::default(),
+            follower: Follower::new(is_standby),
+            rounds: Rounds::default(),
+            server: Server::default(),
+        }
+    }
+
+    /// Returns whether the database files are standby replicas, which no program may open.
+    pub(crate) fn is_standby(&self) -> bool {
+        self.follower.is_standby
+    }
+
+    /// Returns whether this node has confirmed which zone is the primary since it was last down.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.confirmation.is_confirmed()
+    }
+
+    /// Returns the time until which the program may run, if it needs a lease from a zone witness.
+    pub(crate) fn lease(&self) -> Option<Time> {
+        self.lease
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.known.is_none() && self.follower.is_idle() && self.server.requests() == 0
+    }
+
+    /// Starts a graceful shutdown. With `hands_over`, the followers in other zones are told.
+    pub(crate) fn shut_down(&mut self, hands_over: bool) {
+        self.server.is_leaving = hands_over;
+    }
+
+    /// `runs` is whether this node holds the application's lock.
+    pub(crate) fn poll(
+        &mut self,
+        io: &mut Io<'_>,
+        shared: &mut Shared<'_>,
+        databases: Option<&Databases>,
+        runs: bool,
+    ) {
+        self.observe(io, shared.view, databases.is_some());
+        let zone = self.known.as_ref().and_then(|known| known.app.zone.as_ref());
+        self.vigil.align(zone, runs, io.now());
+        self.confirmation.poll(io, zone);
+        self.server.poll(io, shared, databases, &mut self.vigil);
+        let is_ready = zone.is_none() || self.confirmation.is_confirmed();
+        self.follower.poll(io, shared, self.known.as_ref(), is_ready, &mut self.vigil);
+        let known = self.known.as_ref();
+        let announces = is_ready && known.is_some_and(|known| known.role == Role::Announcer);
+        self.announcer.poll(io, shared, zone.filter(|_| announces));
+        // The witness protocol runs wherever the program may run, and on the zone's endpoints.
+        let takes_part = known.is_some_and(|known| {
+            let is_endpoint = known.up.iter().take(MAX_GATES).any(|node| *node == io.me());
+            runs || is_endpoint || shared.view.table(io.app).contains(&Id(io.me()))
+        });
+        let witness = zone.and_then(|zone| zone.witness).filter(|_| takes_part);
+        self.rounds.poll(io, shared, witness, &mut self.vigil);
+        if core::mem::replace(&mut self.lease, self.vigil.lease()) != self.lease {
+            io.events.push(Event::ZoneLease(io.app.clone(), self.lease));
+        }
+    }
+
+    fn observe(&mut self, io: &Io<'_>, view: &View, is_open: bool) {
+        let Some(app) = view.app(io.app) else {
+            if let Some(known) = self.known.take() {
+                self.follower.on_removed(&known.app);
+                (self.vigil, self.rounds) = (Vigil::new(io.now()), Rounds::default());
+            }
+            return;
+        };
+        if self.known.is_none() {
+            if app.zone.is_none() && !self.is_standby() {
+                return;
+            }
+            self.vigil = Vigil::new(io.now());
+        }
+        let role = Role::of(view, io.app, app, io.me(), is_open);
+        let mut up = view.nodes();
+        up.retain(|node| view.is_up(*node));
+        if self.known.as_ref().is_none_or(|it| it.role != role || it.up != up || it.app != *app) {
+            self.known = Some(Known { app: app.clone(), role, up });
+            self.follower.on_change(role);
+            self.announcer.wake();
+            self.rounds.wake();
+        }
+    }
+}

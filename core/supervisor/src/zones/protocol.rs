@@ -1,0 +1,131 @@
+//! The protocol between zones: one request and its response. The requester authenticates with the
+//! secret that the zones share. Its node identity is irrelevant, because the zones are not in the
+//! same mesh.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use quorate_apps::definition::Definition;
+use quorate_apps::record::{FileOwner, encode};
+use quorate_apps::words::{Id, Name};
+use quorate_apps::zone::proof::Positions;
+use quorate_apps::zone::witness::WitnessRequest;
+use quorate_apps::zone::{SwitchoverRequest, ZoneAnnouncement, ZoneId};
+use serde::{Deserialize, Serialize};
+
+/// The refusal that a zone receives from a zone that has unlinked from it. It is sent on the wire
+/// and compared, so its text must not change.
+pub const VOID_TICKET: &str = "the ticket is not good any more, or not for this cluster";
+/// The reason that a standby replica reports while an operator has stopped the application in the
+/// primary zone. It is stored in the registry and compared, so its text must not change.
+pub const STOPPED_THERE: &str = "somebody has stopped it there";
+/// Timeout for a response, in milliseconds.
+pub const REQUEST_TIMEOUT_MS: u64 = 5_000;
+
+/// A request to another zone.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ZoneRequest {
+    /// The application.
+    pub app: Name,
+    /// See [`Zone::secret`](quorate_apps::zone::Zone::secret).
+    pub secret: String,
+    /// What is requested.
+    pub what: RequestKind,
+}
+
+/// What a [`ZoneRequest`] asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum RequestKind {
+    /// Requests the application's definition and current primary zone.
+    Meet,
+    /// Sends this zone's announcement and requests the receiver's. A follower includes its database
+    /// positions, which makes the request a long poll.
+    Status(Box<ZoneAnnouncement>, Option<Positions>),
+    /// Requests the pages of a database. The page comparison follows on the stream, as between
+    /// replicas.
+    Pages(Name),
+    /// Sends this zone's announcement and requests a vote. The `ZoneId` is the zone that the
+    /// request is meant for.
+    Vote(Box<ZoneAnnouncement>, WitnessRequest, ZoneId),
+}
+
+/// A response to another zone.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ZoneResponse {
+    /// The request was refused for this reason.
+    Refused(String),
+    /// Answers [`RequestKind::Meet`].
+    Met(Met),
+    /// Answers [`RequestKind::Status`].
+    Status {
+        /// The responding zone's announcement.
+        announcement: Box<ZoneAnnouncement>,
+        /// This node's database positions, if its zone is the primary and its replicas are in sync.
+        positions: Option<Positions>,
+        /// The switchover request for which the program was stopped. The positions then include all
+        /// of its commits.
+        given: Option<SwitchoverRequest>,
+        /// The reason why the program is not running, if that is not a failure.
+        idle: Option<IdleReason>,
+    },
+    /// The page comparison follows.
+    Pages,
+    /// Answers [`RequestKind::Vote`].
+    Voted {
+        /// The responding zone's announcement.
+        announcement: Box<ZoneAnnouncement>,
+        /// Whether the request is granted.
+        granted: bool,
+    },
+    /// The zone whose vote was requested no longer shares the application.
+    Unknown,
+}
+
+/// For each database, the owner and mode of its file on the primary, followed by those of its
+/// parent directories.
+pub type Ownership = BTreeMap<Name, Vec<FileOwner>>;
+
+/// Follows a [`ZoneResponse::Status`] in the same frame. Earlier versions ignore it, and send none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Trailer {
+    /// Whether the answer is backed by a quorum read.
+    pub is_confirmed: bool,
+    /// See [`Attestation::in_sync`](quorate_apps::zone::proof::Attestation::in_sync).
+    pub in_sync: BTreeSet<Id>,
+    /// See [`Attestation::is_handing_over`](quorate_apps::zone::proof::Attestation::is_handing_over).
+    pub is_handing_over: bool,
+    /// [`Ownership`] as JSON.
+    pub ownership: Vec<u8>,
+}
+
+/// The reason why a program is not running in its primary zone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum IdleReason {
+    /// An operator has stopped the application.
+    Stopped,
+    /// The node is shutting down gracefully, and knows of no other node that runs the program.
+    ShuttingDown,
+}
+
+/// A zone's response to a cluster that is joining as a standby zone.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Met {
+    /// The zone's announcement of the application's primary zone.
+    pub said: ZoneAnnouncement,
+    /// The application's definition, as JSON.
+    definition: Vec<u8>,
+}
+
+impl Met {
+    pub(super) fn new(announcement: ZoneAnnouncement, definition: &Definition) -> Met {
+        Met { said: announcement, definition: encode(definition) }
+    }
+
+    /// Returns the application's definition, if this version can parse it.
+    #[must_use]
+    pub fn definition(&self) -> Option<Definition> {
+        serde_json::from_slice(&self.definition).ok()
+    }
+}

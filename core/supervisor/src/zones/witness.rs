@@ -1,0 +1,216 @@
+//! A node's part in automatic failover with a [zone witness](quorate_apps::zone::witness). In each
+//! round it renews the primary zone's lease, campaigns to replace an unresponsive primary, or offers
+//! its service as the witness. A zone without a quorum does nothing, and so appears unresponsive.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use quorate_apps::zone::witness::{Due, Round, Vigil, Witness, WitnessRequest};
+use quorate_apps::zone::{Claim, Followed, Zone, ZoneId};
+use quorate_machine::{NodeId, Time};
+
+use super::endpoints;
+use super::exchange::{Exchange, Record, ZoneUpdate};
+use super::protocol::{RequestKind, ZoneResponse};
+use crate::io::{Io, Shared};
+use crate::message::Notice;
+use crate::registry::{Edit, Get, List, Update};
+
+/// Maximum number of concurrent rounds. Requests to unresponsive zones take a while to time out.
+const MAX_ROUNDS: usize = 32;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Rounds {
+    running: Vec<Phase>,
+    next: Time,
+}
+
+#[derive(Clone, Debug)]
+enum Phase {
+    /// Has the time before the read, from which a lease counts.
+    Reading(Get, Time),
+    /// Collects votes: for a lease if there is a `Round`.
+    Voting(Box<Zone>, Vec<Vote>, Option<Round>),
+    /// Before a campaign, the position of this node's replica is recorded, so that an elected zone
+    /// does not continue from an older one.
+    ReadingOwnReplica(List, Ballot),
+    RecordingOwnReplica(ZoneUpdate, Box<Followed>, Ballot),
+    /// This zone was elected for the claim, and the old primary's leases have expired.
+    ReadingReplicas(List, Claim),
+    Acceding(Update, Claim, NodeId, Box<Followed>),
+}
+
+/// A vote request, with the record of this zone on which it is based and the zone to ask.
+type Ballot = Box<(Zone, ZoneId, WitnessRequest)>;
+
+/// A vote request to one node of another zone.
+#[derive(Clone, Debug)]
+enum Vote {
+    Sent(ZoneId, Exchange),
+    Recording(ZoneId, Record, bool),
+    /// The zone no longer has the application, which counts as consent once it is recorded.
+    Forgetting(ZoneId, ZoneUpdate),
+}
+
+impl Vote {
+    /// Asks every node of the zones `others`, because each node times the primary's silence
+    /// separately.
+    fn request(
+        io: &mut Io<'_>,
+        shared: &Shared<'_>,
+        zone: &Zone,
+        others: impl Fn(ZoneId) -> bool,
+        request: &WitnessRequest,
+    ) -> Vec<Vote> {
+        let announcement = Box::new(zone.says(endpoints(shared.view, shared.addresses)));
+        let zones = zone.gates.iter().filter(|(other, _)| others(**other));
+        let nodes = zones.flat_map(|(other, gates)| gates.iter().map(|gate| (*other, gate)));
+        let send = |(other, gate)| {
+            let what = RequestKind::Vote(announcement.clone(), request.clone(), other);
+            Vote::Sent(other, Exchange::start(io, zone, gate, what))
+        };
+        nodes.map(send).collect()
+    }
+
+    /// Returns the zone that was asked, and whether it agrees.
+    fn poll(&mut self, io: &mut Io<'_>, zone: &Zone) -> Option<(ZoneId, bool)> {
+        *self = match self {
+            Vote::Sent(other, exchange) => match exchange.poll(io)? {
+                Ok((ZoneResponse::Voted { announcement, granted }, _))
+                    if announcement.zone == *other =>
+                {
+                    Vote::Recording(*other, Record::start(io, zone, &announcement), granted)
+                }
+                Ok((ZoneResponse::Unknown, _)) => Vote::Forgetting(*other, ZoneUpdate::start(io)),
+                _ => return Some((*other, false)),
+            },
+            Vote::Recording(other, record, granted) => {
+                return Some((*other, record.poll(io)?.is_ok() && *granted));
+            }
+            Vote::Forgetting(other, update) => {
+                return Some((*other, update.poll(io, |zone| zone.is_unknown_to(*other))?.is_ok()));
+            }
+        };
+        None
+    }
+}
+
+impl Rounds {
+    pub(super) fn wake(&mut self) {
+        self.next = Time::ZERO;
+    }
+
+    /// `witness` is `None` unless this node takes part in the protocol.
+    pub(super) fn poll(
+        &mut self,
+        io: &mut Io<'_>,
+        shared: &Shared<'_>,
+        witness: Option<Witness>,
+        vigil: &mut Vigil,
+    ) {
+        self.running.retain_mut(|phase| phase.poll(io, shared, vigil).is_none());
+        if let Some(witness) = witness
+            && io.reached(self.next)
+        {
+            self.next = io.after_ms(witness.terms.renewal_ms().max(1));
+            if self.running.len() < MAX_ROUNDS {
+                self.running.push(Phase::Reading(Get::app(io.port, io.app), io.now()));
+            }
+        }
+    }
+}
+
+impl Phase {
+    /// Returns `Some` when the round is over. A round that fails is simply over.
+    fn poll(&mut self, io: &mut Io<'_>, shared: &Shared<'_>, vigil: &mut Vigil) -> Option<()> {
+        let next = match self {
+            Phase::Reading(get, started) => {
+                let app = get.poll_app(io.port)?.ok().and_then(|(app, _)| app);
+                app.and_then(|app| begin(io, shared, vigil, (app.zone?, app.stopped), *started))
+            }
+            Phase::Voting(zone, votes, round) => {
+                votes.retain_mut(|vote| {
+                    let Some((other, agrees)) = vote.poll(io, zone) else { return true };
+                    round.iter_mut().filter(|_| agrees).for_each(|round| round.agreed(other));
+                    false
+                });
+                round.iter().for_each(|round| vigil.renewed(round));
+                return votes.is_empty().then_some(());
+            }
+            Phase::ReadingOwnReplica(list, ballot) => {
+                list.poll_view(io.port)?.ok().and_then(|view| {
+                    let mut reports = view.followed(io.app);
+                    let (_, own) =
+                        reports.find(|(node, it)| *node == io.me() && it.claim.is_some())?;
+                    Some(Phase::RecordingOwnReplica(
+                        ZoneUpdate::start(io),
+                        own.clone().into(),
+                        ballot.clone(),
+                    ))
+                })
+            }
+            Phase::RecordingOwnReplica(update, own, ballot) => {
+                let recorded = update.poll(io, |zone| zone.stand_with(own))?;
+                recorded.ok().map(|_| ask(io, shared, ballot))
+            }
+            Phase::ReadingReplicas(list, claim) => list.poll_view(io.port)?.ok().and_then(|view| {
+                let (node, best) = view.furthest(io.app)?;
+                Some(Phase::Acceding(
+                    Update::start(io.port, io.app),
+                    *claim,
+                    node,
+                    best.clone().into(),
+                ))
+            }),
+            Phase::Acceding(update, claim, node, best) => {
+                let acceded = update.poll(io.port, |app| match &mut app.zone {
+                    Some(zone) if zone.elected == Some(*claim) && zone.may_accede_with(best) => {
+                        zone.accede(best.sums());
+                        app.stopped = core::mem::take(&mut zone.is_stopped_there);
+                        Edit::TakeOver(*node)
+                    }
+                    _ => Edit::Abort,
+                })?;
+                if acceded.is_ok() {
+                    io.notice(Notice::FailedOver(claim.epoch));
+                }
+                None
+            }
+        };
+        let Some(next) = next else { return Some(()) };
+        *self = next;
+        None
+    }
+}
+
+/// Starts the renewal, vote request or promotion that is due.
+fn begin(
+    io: &mut Io<'_>,
+    shared: &Shared<'_>,
+    vigil: &mut Vigil,
+    (zone, is_stopped): (Zone, bool),
+    started: Time,
+) -> Option<Phase> {
+    if let Some(round) = Round::begin(&zone, started) {
+        let request = round.ask(&zone, is_stopped);
+        let votes = Vote::request(io, shared, &zone, |other| other != zone.own, &request);
+        return Some(Phase::Voting(Box::new(zone), votes, Some(round)));
+    }
+    vigil.observe(&zone, io.now());
+    Some(match vigil.due(&zone, io.now())? {
+        Due::Ask(other, request @ WitnessRequest::Stand(..)) => {
+            Phase::ReadingOwnReplica(List::app(io.port, io.app), Box::new((zone, other, request)))
+        }
+        Due::Ask(other, request) => ask(io, shared, &(zone, other, request)),
+        Due::Accede(claim) => Phase::ReadingReplicas(List::app(io.port, io.app), claim),
+    })
+}
+
+fn ask(
+    io: &mut Io<'_>,
+    shared: &Shared<'_>,
+    (zone, to, request): &(Zone, ZoneId, WitnessRequest),
+) -> Phase {
+    let votes = Vote::request(io, shared, zone, |other| other == *to, request);
+    Phase::Voting(Box::new(zone.clone()), votes, None)
+}
