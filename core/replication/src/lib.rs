@@ -50,6 +50,7 @@
 //! replicas unless the configuration allows it. Commits wait instead.
 //!
 //! - [`Replication`]: the state machine, one on each node that has a replica.
+//! - [`local`]: the database file of one node: who may write to it, and whether it can be trusted.
 //! - [`tail`]: tracks how far a WAL that restarts periodically has been read, and whether any
 //!   commit was missed.
 #![no_std]
@@ -62,6 +63,7 @@ extern crate alloc;
 extern crate quorate_machine;
 
 mod history;
+pub mod local;
 mod message;
 pub mod planted;
 mod position;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use quorate_core::apps::record::{Key, Synced, encode};
 use quorate_core::apps::words::Id;
 use quorate_core::machine::NodeId;
+use quorate_core::replication::local::{ReplicaCommand, ReplicaMachine, ReplicaProgress, Status};
 use quorate_core::replication::{Command, InSync};
 use quorate_runtime_tokio::host::edge::Actions;
 use quorate_runtime_tokio::host::handle::Handle;
@@ -21,8 +22,8 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
 use super::all::Context;
-use super::file::FileStatus;
-use super::host::{ReplicaCommand, ReplicaEdge, ReplicaMachine, ReplicaProgress, registered};
+use super::file::FileReport;
+use super::host::{ReplicaEdge, registered};
 use super::job::Job;
 use super::{DatabaseSpec, NodeContext, pages, run_job};
 use crate::RETRY;
@@ -41,7 +42,7 @@ pub(super) struct BackgroundTasks<'a> {
     pub(super) room: &'a str,
     pub(super) handle: &'a Handle<ReplicaEdge>,
     pub(super) jobs: &'a Sender<Job>,
-    pub(super) found: &'a watch::Sender<FileStatus>,
+    pub(super) found: &'a watch::Sender<FileReport>,
     pub(super) context: &'a watch::Receiver<Context>,
     /// The error with which the replica failed when it was last open, or empty.
     pub(super) failed: &'a str,
@@ -88,31 +89,24 @@ impl BackgroundTasks<'_> {
     /// Keeps `fits` up to date with whether this replica may become the primary.
     pub(super) async fn track_promotable(
         &self,
-        mut known: watch::Receiver<Option<Option<InSync>>>,
-        mut file: watch::Receiver<FileStatus>,
+        mut status: watch::Receiver<Option<Status>>,
         fits: &watch::Sender<bool>,
     ) {
-        let (me, mut context) = (self.node_context.node.id(), self.context.clone());
+        let mut context = self.context.clone();
         loop {
-            let FileStatus { exists, edited, .. } = *file.borrow_and_update();
+            let Status { edited, may_lead, is_trusted, has_in_sync_set, .. } =
+                status.borrow_and_update().clone().unwrap_or_default();
             let Context { has_run, must_wait, has_source, .. } = *context.borrow_and_update();
-            let is_known = known.borrow_and_update().is_some();
-            let query = move |machine: &ReplicaMachine, _: &mut ReplicaEdge| {
-                (machine.copy.may_lead(me, exists), machine.is_trusted(me))
-            };
-            let Ok((may, is_trusted)) = self.handle.query(query).await else { return };
             // Starting would discard a manual change, made on this node or another.
             let waits = !has_run && (must_wait || edited && !is_trusted);
             // A lost replica with no source to copy from would only fail repeatedly.
-            let can_start = is_trusted || has_source || matches!(*known.borrow(), Some(None));
-            let is_promotable = is_known && may && can_start && !waits;
+            let can_start = is_trusted || has_source || has_in_sync_set == Some(false);
+            let is_promotable = has_in_sync_set.is_some() && may_lead && can_start && !waits;
             fits.send_if_modified(|known| std::mem::replace(known, is_promotable) != is_promotable);
             tokio::select! {
-                Ok(()) = known.changed() => {}
-                Ok(()) = file.changed() => {}
+                Ok(()) = status.changed() => {}
                 Ok(()) = context.changed() => {}
-                // Also poll, because the replicas from which a lost one can recover come and go.
-                () = sleep(POLL_INTERVAL) => {}
+                else => return,
             }
         }
     }
@@ -159,7 +153,7 @@ impl BackgroundTasks<'_> {
     /// all of its members have lost the database, and this node has a new one.
     pub(super) async fn start_over(&self, cluster: &Cluster) {
         loop {
-            let is_due = self.context.borrow().all_lost && self.found.borrow().exists;
+            let is_due = self.context.borrow().all_lost && self.found.borrow().status.exists;
             if is_due && self.replace_leftover_set(cluster).await.is_some() {
                 info!(app = %self.spec.app, "the application starts over with the database on this node");
             }
@@ -259,7 +253,7 @@ impl BackgroundTasks<'_> {
             // Connect only once the file has been read. Otherwise commits would wait for a replica
             // that keeps failing.
             let mut ready = self.found.subscribe();
-            let _ = ready.wait_for(|found| found.read).await;
+            let _ = ready.wait_for(|found| found.status.read).await;
         }
         loop {
             let mut peers = self.context.borrow().peers.clone();

@@ -15,6 +15,7 @@ use std::time::Duration;
 use quorate_core::apps::record::Synced;
 use quorate_core::apps::words::Id;
 use quorate_core::replication::Position;
+use quorate_core::replication::local::ReplicaMachine;
 use quorate_database::{Folder, Gathered, Past, Retention};
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::node::cluster::{Cluster, Read};
@@ -23,7 +24,7 @@ use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::background::BackgroundTasks;
-use super::host::{ReplicaEdge, ReplicaMachine};
+use super::host::ReplicaEdge;
 use super::job::Job;
 use super::pages::disk_space;
 use super::timeline::{Check, Timeline};
@@ -98,11 +99,12 @@ impl BackgroundTasks<'_> {
     async fn position_if_in_sync(&self, cluster: &Cluster) -> Option<Position> {
         let me = self.node_context.node.id();
         let query = move |machine: &ReplicaMachine, _: &mut ReplicaEdge| {
-            let entry = machine.copy.registered().in_sync.as_ref();
+            let entry = machine.replication().registered().in_sync.as_ref();
             let counts = entry.is_some_and(|entry| entry.members.contains(&me));
-            (counts && !machine.copy.is_lost()).then(|| machine.copy.stand().position)
+            (counts && !machine.replication().is_lost())
+                .then(|| machine.replication().stand().position)
         };
-        self.handle.query(query).await.ok()?.filter(|_| self.found.borrow().exists)?;
+        self.handle.query(query).await.ok()?.filter(|_| self.found.borrow().status.exists)?;
         let item = cluster.get(self.spec.key(), Read::Linearizable).await.ok()?.1?;
         let synced: Synced = serde_json::from_slice(&item.value).ok()?;
         self.handle.query(query).await.ok()?.filter(|_| synced.members.contains(&Id(me)))

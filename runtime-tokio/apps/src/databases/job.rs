@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use quorate_core::replication::{ChangeId, History, Record};
+use quorate_core::replication::local::{FileJob, Step};
+use quorate_core::replication::{History, Record};
 use quorate_database::{Gathered, Pages};
 use tokio::sync::oneshot;
 
@@ -14,20 +15,8 @@ pub(super) enum Job {
     /// Apply a record that is in the log, or is about to be. `redo` is set if it is replayed at
     /// startup.
     Record { position: u64, record: Box<Record>, redo: bool },
-    /// Compare every page with its checksum.
-    Verify(Reply<()>),
-    /// Verify that the file has reached this position, and fsync it.
-    CatchUp(ChangeId, Reply<()>),
-    /// Attach the file to a program.
-    Lend(ChangeId, Reply<()>),
-    /// A program is blocked in an fsync of its WAL. Replies with the transaction ID that must
-    /// become durable.
-    Sync(Reply<u64>),
-    /// The program has exited. Replies with the ID of the last transaction that it wrote, or 0 if
-    /// the file is not attached.
-    Flush(Reply<u64>),
-    /// Detach the file from the program, which has exited.
-    Back(Reply<()>),
+    /// Execute a step of an operation, and return the next one.
+    Step(FileJob, Reply<Step>),
     /// Return the page checksums, in order to fetch changes. Fails while a program has the file.
     Pages(Reply<Pages>),
     /// Return the page checksums, even while a program has the file.

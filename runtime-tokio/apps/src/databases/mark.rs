@@ -4,10 +4,11 @@
 //! applied              log position up to which the file is current; absent if a program wrote last
 //! fetched-SUM.ltx      pages received from another replica, until they are applied
 //! unsynced             the program that has the file does not fsync each commit
+//! anew                 requests a reset of the replica; then renamed to `promised`
 //! promised             the lowest fencing token that a replica accepts after a reset
 //! before-loss          the history that a lost replica had, in case its file comes back
 //! recovered            that history after the file has come back; the log continues it
-//! lent, closed         fingerprints of the file as given to a program and as closed (see `offline`)
+//! lent, closed         fingerprints of the file as given to a program and as closed
 //! offline              how the file was changed while the replica was closed
 //! ownership, created   owner and mode on the primary, and directories created here (see `ownership`)
 //! ```
@@ -16,26 +17,12 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use quorate_core::replication::{History, Position};
-use quorate_runtime_tokio::disk::storage::FILE_NAME;
+use quorate_core::replication::local::{AppliedMark, State, StateFile};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-const APPLIED: &str = "applied";
-const UNSYNCED: &str = "unsynced";
-/// The file that requests a reset of the replica. It contains the lowest fencing token to accept.
-const RESET: &str = "anew";
-const PROMISED: &str = "promised";
-const BEFORE_LOSS: &str = "before-loss";
-const RECOVERED: &str = "recovered";
-pub(super) const CLOSED: &str = "closed";
-pub(super) const LENT: &str = "lent";
-pub(super) const OFFLINE: &str = "offline";
 pub(super) const OWNERSHIP: &str = "ownership";
 pub(super) const CREATED: &str = "created";
-/// The files that survive a reset of the replica.
-const SURVIVE_RESET: [&str; 7] =
-    [RESET, PROMISED, BEFORE_LOSS, RECOVERED, OFFLINE, OWNERSHIP, CREATED];
 
 /// The warning for commits that bypassed the commit gate, because they were not fsynced or the
 /// writer was not intercepted.
@@ -45,42 +32,59 @@ pub(super) const UNSYNCED_WARNING: &str = "the latest commits were replicated, b
      use FULL. If the system cannot intercept fsync (`quorate app logs` reports that), it happens \
      with every program";
 
-/// The contents of the `applied` file.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AppliedMark {
-    pub(crate) applied: u64,
-    pub(crate) page_size: u32,
-    pub(crate) checksum: u64,
+fn name(file: StateFile) -> &'static str {
+    match file {
+        StateFile::Applied => "applied",
+        StateFile::Unsynced => "unsynced",
+        StateFile::Reset => "anew",
+        StateFile::Promised => "promised",
+        StateFile::BeforeLoss => "before-loss",
+        StateFile::Recovered => "recovered",
+        StateFile::Closed => "closed",
+        StateFile::Lent => "lent",
+        StateFile::Offline => "offline",
+    }
 }
 
-impl AppliedMark {
-    /// Writes the mark durably.
-    pub(crate) fn write(&self, folder: &Path) -> io::Result<()> {
-        let AppliedMark { applied, page_size, checksum } = self;
-        put(folder, APPLIED, &format!("{applied} {page_size} {checksum}"))
-    }
+pub(super) fn path(folder: &Path, file: StateFile) -> PathBuf {
+    folder.join(name(file))
+}
 
-    /// Removes the mark durably. From then on the database counts as last written by a program.
-    pub(crate) fn remove(folder: &Path) -> io::Result<()> {
-        if is_unsynced(folder) {
-            fs::remove_file(folder.join(UNSYNCED))?;
+/// Replaces a state file atomically and durably.
+pub(super) fn write(folder: &Path, state: &State) -> io::Result<()> {
+    let name = name(state.file());
+    match state {
+        State::Applied(AppliedMark { applied, page_size, checksum }) => {
+            put(folder, name, &format!("{applied} {page_size} {checksum}"))
         }
-        remove(&folder.join(APPLIED))?;
-        File::open(folder)?.sync_all()
+        State::Unsynced => put(folder, name, ""),
+        State::Reset(token) | State::Promised(token) => put(folder, name, &token.to_string()),
+        State::BeforeLoss(history) | State::Recovered(history) => write_json(folder, name, history),
+        State::Closed(closed) => write_json(folder, name, closed),
+        State::Lent(fingerprint) => write_json(folder, name, fingerprint),
+        State::Offline(change) => write_json(folder, name, change),
     }
 }
 
-/// Records that the program which has the file does not fsync each commit.
-pub(crate) fn note_unsynced(folder: &Path) -> io::Result<()> {
-    if is_unsynced(folder) {
-        return Ok(());
-    }
-    put(folder, UNSYNCED, "")
-}
-
-/// Returns whether `note_unsynced` has been called since the file was given to the program.
-pub(crate) fn is_unsynced(folder: &Path) -> bool {
-    folder.join(UNSYNCED).exists()
+/// Reads a state file. Returns `None` if it is missing, or is a damaged JSON file.
+pub(super) fn read(folder: &Path, file: StateFile) -> io::Result<Option<State>> {
+    let name = name(file);
+    let text = || match fs::read_to_string(folder.join(name)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => text.map(Some),
+    };
+    let token = || text()?.map(|text| text.trim().parse().map_err(io::Error::other)).transpose();
+    Ok(match file {
+        StateFile::Applied => text()?.as_deref().map(parse_mark).transpose()?.map(State::Applied),
+        StateFile::Unsynced => text()?.map(|_| State::Unsynced),
+        StateFile::Reset => token()?.map(State::Reset),
+        StateFile::Promised => token()?.map(State::Promised),
+        StateFile::BeforeLoss => read_json(folder, name)?.map(State::BeforeLoss),
+        StateFile::Recovered => read_json(folder, name)?.map(State::Recovered),
+        StateFile::Closed => read_json(folder, name)?.map(State::Closed),
+        StateFile::Lent => read_json(folder, name)?.map(State::Lent),
+        StateFile::Offline => read_json(folder, name)?.map(State::Offline),
+    })
 }
 
 fn put(folder: &Path, name: &str, text: &str) -> io::Result<()> {
@@ -113,95 +117,42 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Reads the `applied` file, or returns `None` if it does not exist.
-pub(crate) fn read_mark(folder: &Path) -> io::Result<Option<AppliedMark>> {
-    let text = match fs::read_to_string(folder.join(APPLIED)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        text => text?,
-    };
+fn parse_mark(text: &str) -> io::Result<AppliedMark> {
     let mut numbers = text.split_whitespace().map(str::parse::<u64>);
     let mut next = || numbers.next().and_then(Result::ok);
     let (Some(applied), Some(page_size), Some(checksum)) = (next(), next(), next()) else {
         return Err(io::Error::other("the file `applied` is damaged"));
     };
-    Ok(Some(AppliedMark { applied, page_size: page_size as u32, checksum }))
+    Ok(AppliedMark { applied, page_size: page_size as u32, checksum })
 }
 
-/// The state in which a replica starts after its log has been discarded.
-#[derive(Debug)]
-pub(super) enum Reset {
-    /// The replica is lost. Contains its previous history, if known.
-    Lost(Option<History>),
-    /// The replica resumes the history that it had before it was lost.
-    Recovered(History),
-}
-
-/// Arranges for the replica's log to be discarded when it is next opened. The replica keeps
-/// rejecting tokens below `promised`.
-pub(super) fn reset(folder: &Path, promised: u64, reset: &Reset) -> io::Result<()> {
-    remove(&folder.join(RECOVERED))?;
-    match reset {
-        Reset::Lost(None) => remove(&folder.join(BEFORE_LOSS))?,
-        Reset::Lost(Some(history)) => write_json(folder, BEFORE_LOSS, history)?,
-        Reset::Recovered(history) => write_json(folder, RECOVERED, history)?,
-    }
-    put(folder, RESET, &promised.to_string())
-}
-
-/// Returns whether the log is about to be discarded.
-pub(super) fn is_reset(folder: &Path) -> bool {
-    folder.join(RESET).exists()
-}
-
-/// Marks a replica that has no log as lost. Its disk may have been wiped while it is still in the
-/// in-sync set, so a file at the database's path proves nothing.
-pub(super) fn distrust_if_new(folder: &Path) -> io::Result<()> {
-    if folder.join(FILE_NAME).exists() || is_reset(folder) {
-        return Ok(());
-    }
-    let promised = clear(folder)?.unwrap_or(0);
-    reset(folder, promised, &Reset::Lost(None))
-}
-
-/// Returns the history that a lost replica had.
-pub(super) fn history_before_loss(folder: &Path) -> io::Result<Option<History>> {
-    read_json(folder, BEFORE_LOSS)
-}
-
-/// Durably removes the history that a lost replica had, and returns it.
-pub(super) fn take_history_before_loss(folder: &Path) -> io::Result<Option<History>> {
-    let history = history_before_loss(folder)?;
-    remove(&folder.join(BEFORE_LOSS))?;
-    File::open(folder)?.sync_all()?;
-    Ok(history)
-}
-
-/// Returns the history that the log continues, if the replica was recovered.
-pub(super) fn recovered_history(folder: &Path) -> io::Result<Option<History>> {
-    read_json(folder, RECOVERED)
-}
-
-/// Performs a pending [`reset`]. Returns the lowest fencing token that the replica accepts, if it
-/// has ever been reset.
-pub(super) fn clear(folder: &Path) -> io::Result<Option<u64>> {
-    let (reset, promised) = (folder.join(RESET), folder.join(PROMISED));
-    if reset.exists() {
-        for file in fs::read_dir(folder)? {
-            let file = file?;
-            if SURVIVE_RESET.iter().all(|name| file.file_name() != *name) {
-                fs::remove_file(file.path())?;
-            }
+/// Removes all files other than `keep` and those about ownership, and completes a reset.
+pub(super) fn discard_log(folder: &Path, keep: &[StateFile]) -> io::Result<()> {
+    for file in fs::read_dir(folder)? {
+        let file = file?;
+        let mut kept = keep.iter().copied().map(name).chain([OWNERSHIP, CREATED]);
+        if kept.all(|name| file.file_name() != name) {
+            fs::remove_file(file.path())?;
         }
-        fs::rename(reset, &promised)?;
-        File::open(folder)?.sync_all()?;
     }
-    match fs::read_to_string(promised) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        text => text?.trim().parse().map(Some).map_err(io::Error::other),
-    }
+    fs::rename(path(folder, StateFile::Reset), path(folder, StateFile::Promised))?;
+    File::open(folder)?.sync_all()
 }
 
-/// Returns the path of the file for the fetched pages that lead to position `to`.
-pub(crate) fn fetched(folder: &Path, to: Position) -> PathBuf {
-    folder.join(format!("fetched-{:016x}.ltx", to.checksum))
+/// Returns the path of the file for the fetched pages that lead to `checksum`.
+pub(super) fn fetched(folder: &Path, checksum: u64) -> PathBuf {
+    folder.join(format!("fetched-{checksum:016x}.ltx"))
+}
+
+/// Returns the checksum in the name of a file of fetched pages, if there is such a file.
+pub(super) fn any_fetched(folder: &Path) -> io::Result<Option<u64>> {
+    let checksum = |name: &str| {
+        u64::from_str_radix(name.strip_prefix("fetched-")?.strip_suffix(".ltx")?, 16).ok()
+    };
+    for file in fs::read_dir(folder)? {
+        if let Some(checksum) = file?.file_name().to_str().and_then(checksum) {
+            return Ok(Some(checksum));
+        }
+    }
+    Ok(None)
 }

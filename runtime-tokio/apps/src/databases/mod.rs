@@ -1,18 +1,18 @@
 //! Replicated application databases, with a replica on each node that may run the program.
 //!
-//! The state machine in [`quorate_core::replication`] decides which replica may become the primary
-//! and when a commit is durable. The in-sync set is stored in the cluster's registry. The modules
-//! around the state machine are:
+//! [`quorate_core::replication`] decides which replica may become the primary, when a commit is
+//! durable, and whether a file can be trusted. The in-sync set is stored in the cluster's registry.
+//! These modules execute the decisions:
 //!
 //! - `all`: the set of replicas that are open on this node; `serve`: the task that keeps one open.
 //! - `host`: the machine's records and events. Each replica has its own host, record log, and
 //!   endpoint behind the node's listener.
-//! - `file`: the database file, accessed only by a dedicated thread.
+//! - `file`: the database file, accessed only by a dedicated thread; `disk`, `mark`: the primitive
+//!   operations on it and on its state files.
 //! - `background`: the machine's requests to the registry and to other nodes; `report`: the status that
 //!   the node publishes for its replica.
 //! - `pages`: comparing pages with another node.
 //! - `quarantine`: quarantined databases, which diverged from the other replicas.
-//! - `offline`: manual changes made while the replica was closed.
 //! - `ownership`: the owner and mode of the files.
 //! - `history`, `timeline`: point-in-time history, and the period for which each state is valid;
 //!   `restore` restores one of those states.
@@ -26,15 +26,15 @@
 
 mod all;
 mod background;
+pub(crate) mod disk;
 mod file;
 mod history;
 mod host;
 mod job;
-pub(crate) mod mark;
-mod offline;
+mod mark;
 pub(crate) mod ownership;
 pub(crate) mod pages;
-pub(crate) mod quarantine;
+mod quarantine;
 mod report;
 pub(crate) mod restore;
 mod serve;
@@ -53,7 +53,9 @@ use quorate_core::apps::definition::{self, Definition};
 use quorate_core::apps::record::Key;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
-use quorate_core::replication::{Command, Why};
+use quorate_core::replication::local::{
+    LeadOutcome, Operation, ReplicaMachine, ReplicaProgress, Status, Step,
+};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::host::edge::Actions;
 use quorate_runtime_tokio::host::handle::{Handle, Stopped};
@@ -70,7 +72,8 @@ use crate::RETRY;
 use crate::presence::EphemeralKeys;
 use all::Context;
 pub(crate) use all::Databases;
-use host::{LeadOutcome, ReplicaCommand, ReplicaEdge, ReplicaMachine, ReplicaProgress};
+use disk::DatabaseDisk;
+use host::ReplicaEdge;
 use job::{Job, Reply};
 use restore::PendingRestore;
 use serve::ReplicaTask;
@@ -127,6 +130,10 @@ impl DatabaseSpec {
         })
     }
 
+    fn disk(&self) -> DatabaseDisk {
+        DatabaseDisk::new(&self.folder, &self.path)
+    }
+
     /// Returns the registry key of the in-sync set.
     fn key(&self) -> String {
         Key::Database(self.app.clone(), self.name.clone()).text()
@@ -154,6 +161,7 @@ pub struct Database {
     spec: Arc<DatabaseSpec>,
     /// `None` while the replica is closed or being opened; an error after it has failed.
     open: watch::Receiver<Option<Result<OpenReplica, String>>>,
+    status: watch::Receiver<Option<Status>>,
     promotable: watch::Receiver<bool>,
     context: watch::Sender<Context>,
     /// Number of callers that currently need the replica closed.
@@ -215,10 +223,12 @@ impl Database {
         context: Context,
     ) -> (Database, ReplicaTask) {
         let (open, promotable) = (watch::Sender::new(None), watch::Sender::new(false));
+        let status = watch::Sender::new(None);
         let database = Database {
             node_context: node_context.clone(),
             spec: Arc::new(spec),
             open: open.subscribe(),
+            status: status.subscribe(),
             promotable: promotable.subscribe(),
             context: watch::Sender::new(context),
             paused: watch::Sender::new(0),
@@ -228,7 +238,16 @@ impl Database {
         let spec = Arc::clone(&database.spec);
         (
             database,
-            ReplicaTask { node_context, spec, open, promotable, context, paused, notes: None },
+            ReplicaTask {
+                node_context,
+                spec,
+                open,
+                status,
+                promotable,
+                context,
+                paused,
+                notes: None,
+            },
         )
     }
 
@@ -301,11 +320,10 @@ impl Database {
     pub(crate) async fn in_sync_position(&self) -> Option<(u64, u64)> {
         let OpenReplica { handle, .. } = self.now().ok().filter(|_| *self.promotable.borrow())?;
         let me = self.node_context.node.id();
-        let query = move |machine: &ReplicaMachine, _: &mut ReplicaEdge| {
-            machine.is_trusted(me).then(|| machine.copy.stand().position)
-        };
+        let query =
+            move |machine: &ReplicaMachine, _: &mut ReplicaEdge| machine.in_sync_position(me);
         let position = handle.query(query).await.ok()??;
-        (position.txid > 0).then_some((position.txid, position.checksum))
+        Some((position.txid, position.checksum))
     }
 
     /// Sends another zone the pages that differ from its own.
@@ -322,103 +340,85 @@ impl Database {
         pages::serve(stream, &jobs, (scratch_path, self.path()), Some(now)).await
     }
 
-    /// Makes this replica the primary under the lock's fencing token `token`: fences the previous
-    /// primary and fetches all changes that other replicas have.
-    pub(crate) async fn lead(&self, token: u64) -> Result<(), String> {
-        let OpenReplica { handle, jobs, mut progress } = self.opened().await?;
-        let stopped = |_| "the database replica has failed".to_owned();
-        let writes = handle.query(|machine, _| machine.copy.writes_under()).await;
-        if writes.map_err(stopped)? == Some(token) {
-            return Ok(());
-        }
-        // A takeover removes unreachable members from the in-sync set. If this file turned out to
-        // be corrupt afterwards, the only intact replica might be among them.
-        run_job(&jobs, Job::Verify).await?;
-        let forget = |edge: &mut ReplicaEdge, _: &mut Actions<'_, ReplicaMachine>| {
-            edge.progress.send_modify(|progress| progress.lead = None);
+    /// Subscribes to the replica's status, which is `None` while it is closed, being opened, or
+    /// has failed.
+    #[must_use]
+    pub fn status(&self) -> watch::Receiver<Option<Status>> {
+        self.status.clone()
+    }
+
+    /// Executes an operation on the replica. Dropping the future cancels its remaining steps.
+    pub(crate) async fn perform(&self, operation: Operation) -> Result<(), String> {
+        let open = if operation.waits_until_open() { self.opened().await } else { self.now() };
+        let OpenReplica { handle, jobs, mut progress } = open?;
+        let stopped = |error: Stopped| match operation {
+            Operation::Lead(_) => "the database replica has failed".to_owned(),
+            _ => error.to_string(),
         };
-        handle.with_edge(forget).await.map_err(stopped)?;
-        handle.command(ReplicaCommand::Copy(Command::Lead(token))).await.map_err(stopped)?;
-        let lead = progress
-            .wait_for(|progress| progress.lead.is_some())
-            .await
-            .map(|progress| progress.lead);
-        match lead.map_err(|_| "the database replica has failed".to_owned())? {
-            Some(LeadOutcome::Ready) => Ok(()),
-            Some(LeadOutcome::Cannot(Why::NotInSync)) => {
-                Err("the database replica may be missing commits".to_owned())
-            }
-            _ => Err("another node has taken over the database".to_owned()),
-        }
-    }
-
-    /// Waits until every change in the replica's log is applied to the database file, then performs
-    /// any pending restore.
-    pub(crate) async fn catch_up(&self) -> Result<(), String> {
-        let OpenReplica { handle, jobs, .. } = self.now()?;
-        let change_id = handle.query(|machine, _| machine.copy.stand()).await;
-        let change_id = change_id.map_err(|error| error.to_string())?;
-        run_job(&jobs, |reply| Job::CatchUp(change_id, reply)).await?;
-        self.apply_pending_restore(&jobs).await;
-        Ok(())
-    }
-
-    /// Hands the database file to the program, and replicates its commits from then on.
-    ///
-    /// First waits until as many replicas are ready as a commit requires. Otherwise the first
-    /// commit would wait for them, which takes minutes for a large database, and programs treat
-    /// that as a failure.
-    pub(crate) async fn attach(&self, token: u64) -> Result<(), String> {
-        let OpenReplica { handle, jobs, .. } = self.now()?;
-        let failed = |error: Stopped| error.to_string();
+        let mut step = operation.start();
         loop {
-            let query = |machine: &ReplicaMachine, _: &mut ReplicaEdge| {
-                (machine.copy.writes_under(), machine.copy.ready_copies())
+            step = match step {
+                Step::Query(query) => {
+                    handle.query(move |machine, _| query.answer(machine)).await.map_err(stopped)?
+                }
+                Step::File(job) => run_job(&jobs, |reply| Job::Step(job, reply)).await?,
+                Step::Command(command, next) => {
+                    handle.command(command).await.map_err(stopped)?;
+                    *next
+                }
+                Step::ClearLead(next) => {
+                    let clear = |edge: &mut ReplicaEdge, _: &mut Actions<'_, ReplicaMachine>| {
+                        edge.progress.send_modify(|progress| progress.lead = None);
+                        edge.publish();
+                    };
+                    handle.with_edge(clear).await.map_err(stopped)?;
+                    *next
+                }
+                Step::Sleep(next) => {
+                    sleep(RETRY).await;
+                    *next
+                }
+                Step::Wait(wait) => {
+                    let ended = progress.wait_for(|progress| wait.poll(progress).is_some()).await;
+                    let result = ended.ok().and_then(|progress| wait.poll(&progress));
+                    return result.unwrap_or_else(|| Err(wait.interrupted()));
+                }
+                Step::Restore => {
+                    self.apply_pending_restore(&jobs).await;
+                    return Ok(());
+                }
+                Step::Done(result) => return result,
             };
-            let (writes, ready) = handle.query(query).await.map_err(failed)?;
-            if writes != Some(token) || ready >= self.spec.copies {
-                break;
-            }
-            sleep(RETRY).await;
         }
-        handle.command(ReplicaCommand::Lend(token)).await.map_err(failed)?;
-        let query = |machine: &ReplicaMachine, _: &mut ReplicaEdge| {
-            (machine.attached, machine.copy.stand())
-        };
-        let (is_attached, change_id) = handle.query(query).await.map_err(failed)?;
-        if !is_attached {
-            return Err("another node has taken over the database".to_owned());
-        }
-        run_job(&jobs, |reply| Job::Lend(change_id, reply)).await
+    }
+
+    /// See [`Operation::Lead`].
+    pub(crate) async fn lead(&self, token: u64) -> Result<(), String> {
+        self.perform(Operation::Lead(token)).await
+    }
+
+    /// See [`Operation::CatchUp`].
+    pub(crate) async fn catch_up(&self) -> Result<(), String> {
+        self.perform(Operation::CatchUp).await
+    }
+
+    /// Hands the database file to the program, once enough replicas are ready.
+    pub(crate) async fn attach(&self, token: u64) -> Result<(), String> {
+        self.perform(Operation::AwaitCopies(token)).await?;
+        self.perform(Operation::Attach(token)).await
     }
 
     /// Takes the database file back after the program has exited, before the lock is released.
     pub(crate) async fn detach(&self) {
-        let Ok(OpenReplica { jobs, mut progress, .. }) = self.now() else { return };
-        // A program that is killed before its fsync leaves a commit that recovery will apply.
-        // Replicate it while this node is still the primary, so that all replicas end up equal.
-        if let Ok(txid) = run_job(&jobs, Job::Flush).await {
-            let is_done =
-                |now: &ReplicaProgress| now.lead != Some(LeadOutcome::Ready) || now.durable >= txid;
-            let _ = timeout(FLUSH_TIMEOUT, progress.wait_for(is_done)).await;
-        }
-        if let Err(error) = run_job(&jobs, Job::Back).await {
+        let _ = timeout(FLUSH_TIMEOUT, self.perform(Operation::Flush)).await;
+        if let Err(error) = self.perform(Operation::Detach).await {
             debug!(%error, "cannot cleanly take the database back from the program");
         }
     }
 
-    /// Called while the program is blocked in an fsync of the WAL. Returns once the in-sync set has
-    /// the commits that the fsync covers.
+    /// See [`Operation::Commit`].
     pub(crate) async fn synced(&self) -> Result<(), String> {
-        let OpenReplica { jobs, mut progress, .. } = self.now()?;
-        let txid = run_job(&jobs, Job::Sync).await?;
-        let deposed = |progress: &ReplicaProgress| progress.lead != Some(LeadOutcome::Ready);
-        let reached =
-            progress.wait_for(|progress| deposed(progress) || progress.durable >= txid).await;
-        match reached {
-            Ok(progress) if !deposed(&progress) => Ok(()),
-            _ => Err("another node has taken over the database".to_owned()),
-        }
+        self.perform(Operation::Commit).await
     }
 
     /// Waits until the program's commits can no longer be acknowledged, so that it must be stopped.

@@ -84,7 +84,7 @@ pub(crate) async fn fetch(
     let header = ltx::Decoder::new(&begin[..])?.header();
     let size = u64::from(header.pages) * u64::from(header.page_size);
     check_free_space(path, size)?;
-    let path = fetched(folder, history.stand().position);
+    let path = fetched(folder, history.stand().position.checksum);
     let temp_path = path.with_extension("tmp");
     let mut file = File::create(&temp_path)?;
     file.write_all(&begin)?;

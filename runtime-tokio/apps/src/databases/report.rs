@@ -6,13 +6,14 @@ use quorate_core::apps::record::CopyReport;
 use quorate_core::apps::words::Id;
 use quorate_core::machine::NodeId;
 use quorate_core::replication::InSync;
+use quorate_core::replication::local::{ReplicaMachine, ReportFlags};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::background::BackgroundTasks;
-use super::file::FileStatus;
-use super::host::{ReplicaEdge, ReplicaMachine};
+use super::file::FileReport;
+use super::host::ReplicaEdge;
 use super::mark::UNSYNCED_WARNING;
 use super::ownership;
 
@@ -45,20 +46,20 @@ impl BackgroundTasks<'_> {
             (self.node_context.node.id(), self.spec.copies, self.found.subscribe());
         if !self.failed.is_empty() {
             // Leave the previous failure's report in place until the file has been read.
-            let _ = file.wait_for(|found| found.read).await;
+            let _ = file.wait_for(|found| found.status.read).await;
         }
         // Measure lag against an earlier sample, so that changes in flight do not count.
         let (mut earlier, mut sampled, mut warned) = (0, Instant::now(), false);
         loop {
             let query = move |machine: &ReplicaMachine, edge: &mut ReplicaEdge| {
-                let (copy, ready) = (&machine.copy, machine.copy.ready_copies());
-                let short = match machine.attached {
+                let (copy, ready) = (machine.replication(), machine.replication().ready_copies());
+                let short = match machine.is_attached() {
                     true => edge.progress.borrow().short,
                     false => Some((ready, wanted)).filter(|_| ready < wanted),
                 };
                 ReplicaStatus {
                     is_primary: copy.writes_under().is_some(),
-                    is_attached: machine.attached,
+                    is_attached: machine.is_attached(),
                     is_trusted: machine.is_trusted(me),
                     txid: copy.stand().position.txid,
                     acknowledged: copy.copies(),
@@ -67,7 +68,7 @@ impl BackgroundTasks<'_> {
             };
             let (found, entry) = (file.borrow().clone(), in_sync_rx.borrow_and_update().clone());
             let Ok(status) = self.handle.query(query).await else { return };
-            let reported = (found.read, found.exists, found.edited);
+            let reported = (found.status.read, found.status.exists, found.status.edited);
             let report = self.compose(&status, found, entry.as_ref().map(Option::as_ref), earlier);
             let waits = status.is_attached && status.short.is_some();
             if !std::mem::replace(&mut warned, waits) && waits {
@@ -82,7 +83,7 @@ impl BackgroundTasks<'_> {
             tokio::select! {
                 () = sleep(pause) => {}
                 Ok(()) = in_sync_rx.changed() => {}
-                true = async { file.wait_for(|it| (it.read, it.exists, it.edited) != reported).await.is_ok() } => {}
+                true = async { file.wait_for(|it| (it.status.read, it.status.exists, it.status.edited) != reported).await.is_ok() } => {}
             }
         }
     }
@@ -92,7 +93,7 @@ impl BackgroundTasks<'_> {
     fn compose(
         &self,
         status: &ReplicaStatus,
-        found: FileStatus,
+        found: FileReport,
         entry: Option<Option<&InSync>>,
         earlier: u64,
     ) -> CopyReport {
@@ -100,11 +101,14 @@ impl BackgroundTasks<'_> {
         let is_member = entry.flatten().is_some_and(|entry| entry.members.contains(&me));
         // Report a quarantined file until an operator removes it.
         let quarantined = found.quarantined.filter(|quarantined| quarantined.exists());
+        let ReportFlags { reading, edited, lost, absent, failed } =
+            ReportFlags::of(&found.status, is_member, status.is_trusted);
         let mut report = CopyReport {
-            reading: !found.read,
-            edited: found.edited,
-            lost: found.read && is_member && !(found.exists && status.is_trusted),
-            absent: found.read && !found.exists && found.why.is_empty(),
+            reading,
+            edited,
+            lost,
+            absent,
+            failed,
             aside: quarantined
                 .map(|quarantined| quarantined.display().to_string())
                 .unwrap_or_default(),
@@ -118,7 +122,7 @@ impl BackgroundTasks<'_> {
         // immediately.
         let is_first =
             entry.is_some_and(|entry| entry.is_none_or(|it| it.members.iter().eq([&me])));
-        if found.exists && (status.is_primary || is_first) {
+        if found.status.exists && (status.is_primary || is_first) {
             report.ownership = ownership::describe(&self.spec.folder, &self.spec.path);
         }
         report.why = if let Some((have, want)) = status.short {
@@ -136,13 +140,13 @@ impl BackgroundTasks<'_> {
                 "the program is waiting to start"
             };
             format!("{what}: {have} of {want} replicas are in sync. {help}")
-        } else if found.unsynced_commits && status.is_primary {
+        } else if found.status.unsynced_commits && status.is_primary {
             UNSYNCED_WARNING.to_owned()
         } else if !found.copying.is_empty() {
             found.copying
-        } else if !found.why.is_empty() {
-            found.why
-        } else if !found.read {
+        } else if !found.status.why.is_empty() {
+            found.status.why
+        } else if !found.status.read {
             format!("{path} is being read")
         } else if report.absent && entry.is_some() {
             format!("{path} does not exist")
@@ -161,8 +165,10 @@ impl BackgroundTasks<'_> {
         let (folder, path) = (&self.spec.folder, &self.spec.path);
         let mut context = self.context.clone();
         let mut remembered = ownership::remembered(folder);
-        while let Ok(leads) = self.handle.query(|it, _| it.copy.writes_under().is_some()).await {
-            let exists = self.found.borrow().exists;
+        while let Ok(leads) =
+            self.handle.query(|it, _| it.replication().writes_under().is_some()).await
+        {
+            let exists = self.found.borrow().status.exists;
             let reported = context.borrow_and_update().ownership.clone();
             let now = if leads && exists { ownership::describe(folder, path) } else { reported };
             if !now.is_empty() && now != remembered && ownership::remember(folder, &now).is_ok() {

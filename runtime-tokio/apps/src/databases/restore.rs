@@ -1,7 +1,7 @@
 //! Restores a program's database, either to a point in time or from a file.
 //!
 //! **While the program runs on this node**, the new database is prepared next to the current one.
-//! The program is restarted, and the two files are swapped while it is down (`file::origin`). The
+//! The program is restarted, and the two files are swapped while it is down. The
 //! other replicas receive the swap like any other change.
 //!
 //! **While the program is not running anywhere**, a restore works even if no replica is left. This
@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use quorate_core::apps::record::{Key, Synced, encode};
 use quorate_core::apps::words::{Id, Name};
+use quorate_core::replication::local;
 use quorate_database::{Folder, To, copy_backup};
 use quorate_runtime_tokio::node::cluster::WriteOptions;
 use quorate_runtime_tokio::node::leadership::{Campaign, Guard};
@@ -24,10 +25,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use super::job::Job;
-use super::mark::{self, Reset};
 use super::{
-    Database, DatabaseSpec, blocking, error_text, history, offline, ownership, quarantine, run_job,
-    serve,
+    Database, DatabaseSpec, blocking, error_text, history, ownership, quarantine, run_job, serve,
 };
 
 /// Timeout for closing a replica, which may have to finish reading a large database first.
@@ -255,7 +254,7 @@ fn install(
     source: &Source,
     token: u64,
 ) -> std::io::Result<()> {
-    let DatabaseSpec { folder, path, .. } = spec;
+    let path = &spec.path;
     match source {
         _ if path.exists() => ownership::copy(path, prepared)?,
         Source::File(from) => {
@@ -266,12 +265,7 @@ fn install(
         }
         Source::Time(_) => {}
     }
-    mark::reset(folder, token, &Reset::Lost(None))?;
-    offline::resolve(folder)?;
-    quarantine::replace(path, prepared)?;
-    quarantine::prune(path);
-    ownership::apply_remembered(folder, path);
-    Ok(())
+    local::install(&mut spec.disk(), &prepared.to_owned(), token).map_err(std::io::Error::other)
 }
 
 fn remove(file: &Path) {

@@ -5,13 +5,16 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use quorate_core::apps::record::{CopyReport, encode};
 use quorate_core::hash::Hash;
-use quorate_core::machine::Machine;
-use quorate_core::replication::{Config, Record, ReplicaState, Replication};
+use quorate_core::replication::Config;
+use quorate_core::replication::local::{
+    self, Disk, Loaded, ReplicaFile, ReplicaProgress, StateFile, Status,
+};
 use quorate_runtime_tokio::disk::storage::{Storage, StorageError};
 use quorate_runtime_tokio::host::{Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
@@ -21,11 +24,10 @@ use tracing::{debug, warn};
 
 use super::all::Context;
 use super::background::BackgroundTasks;
-use super::file::{FileStatus, FileThread};
-use super::host::{ReplicaCodec, ReplicaEdge, ReplicaMachine, ReplicaProgress};
+use super::file::{FileReport, FileThread};
+use super::host::{ReplicaCodec, ReplicaEdge};
 use super::job::Job;
-use super::mark::{self, AppliedMark};
-use super::{DatabaseSpec, NodeContext, OpenReplica, error_text, offline, ownership};
+use super::{DatabaseSpec, NodeContext, OpenReplica, error_text};
 use crate::RETRY;
 use crate::presence::EphemeralKeys;
 
@@ -34,12 +36,17 @@ const REOPEN_DELAY: Duration = Duration::from_secs(1);
 /// Interval between attempts to lock a directory that another task has locked.
 const LOCK_POLL: Duration = Duration::from_millis(20);
 
+/// Counts the openings of all replicas, so that a status also differs from that of an earlier
+/// handle to the same database.
+static OPENINGS: AtomicU64 = AtomicU64::new(1);
+
 /// The replica task's ends of the channels to a [`Database`](super::Database).
 pub(super) struct ReplicaTask {
     pub(super) node_context: NodeContext,
     pub(super) spec: Arc<DatabaseSpec>,
     /// `None` while the replica is being opened; an error after it has failed.
     pub(super) open: watch::Sender<Option<Result<OpenReplica, String>>>,
+    pub(super) status: watch::Sender<Option<Status>>,
     pub(super) promotable: watch::Sender<bool>,
     pub(super) context: watch::Receiver<Context>,
     /// Number of callers that need the replica closed. The channel closes when the last handle is
@@ -95,6 +102,7 @@ impl ReplicaTask {
                 Ok(lock) => self.serve(lock, &last).await,
                 Err(why) => Err(why.clone()),
             };
+            self.status.send_replace(None);
             self.open.send_replace(result.clone().err().map(Err));
             self.promotable.send_replace(false);
             let Err(why) = result else {
@@ -106,14 +114,14 @@ impl ReplicaTask {
                 warn!(%app, %database, why, "a database replica has failed");
                 last.clone_from(&why);
             }
-            let edited = offline::is_changed(&self.spec.folder);
+            let edited = self.spec.disk().has(StateFile::Offline);
             let why = with_hint(&why);
             self.report(Some(CopyReport { why, failed: true, edited, ..CopyReport::default() }));
             let _ = timeout(REOPEN_DELAY, self.until_unwanted()).await;
             if locked.is_ok() && paused.has_changed().is_err() {
                 self.report(None);
                 if self.context.borrow().stopped
-                    && let Err(error) = offline::note_still_in_use(&self.spec)
+                    && let Err(error) = local::note_still_in_use(&mut self.spec.disk())
                 {
                     debug!(%error, "cannot record the state of a closed replica");
                 }
@@ -135,36 +143,17 @@ impl ReplicaTask {
         }
     }
 
-    /// Returns the state machine as it is before its log is replayed, and the file's applied
-    /// position.
-    async fn load(&self) -> Result<(Replication, Option<AppliedMark>), String> {
+    async fn load(&self) -> Result<Loaded, String> {
         let DatabaseSpec { folder, path, copies, .. } = &*self.spec;
-        mark::distrust_if_new(folder).map_err(error_text)?;
+        local::distrust_if_new(&mut self.spec.disk())?;
         // The previous host may still be stopping.
         drop(storage(folder).await.map_err(error_text)?);
-        let mut copy = Replication::new(Config { copies: *copies, ..Config::default() });
-        if let Some(promised) = mark::clear(folder).map_err(error_text)? {
-            if let Some(history) = mark::recovered_history(folder).map_err(error_text)? {
-                copy.restore(Record::Kept(Box::new(ReplicaState { promised, history })));
-            } else {
-                copy.restore(Record::Promised(promised));
-                // Replaying the log overrides this if the replica has since received another
-                // replica's state.
-                copy.restore(Record::Lost);
-            }
-        }
-        // Create directories only inside the data directory. An absolute path may be mistyped, or
-        // on a volume that is not mounted yet.
-        if path.starts_with(&self.node_context.folder) {
-            ownership::create_directories(folder, path).map_err(error_text)?;
-        }
-        offline::inspect(folder, path).map_err(error_text)?;
-        Ok((copy, mark::read_mark(folder).map_err(error_text)?))
+        let config = Config { copies: *copies, ..Config::default() };
+        local::load(&mut self.spec.disk(), config, path.starts_with(&self.node_context.folder))
     }
 
     /// Keeps the replica open until it fails or is closed on request. `failed` is the previous
     /// failure, or empty.
-    #[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
     async fn serve(&self, lock: &Arc<File>, failed: &str) -> Result<(), String> {
         let ReplicaTask { node_context, spec, .. } = self;
         if spec.path.is_symlink() {
@@ -172,16 +161,15 @@ impl ReplicaTask {
             let path = spec.path.display();
             return Err(format!("{path} is a symbolic link: set `path` to the file itself"));
         }
-        let (copy, mark) = self.load().await?;
-        let (jobs, todo) = channel();
-        let mut edge = ReplicaEdge::new(jobs.clone(), mark.map_or(0, |mark| mark.applied));
-        edge.record_checksum(copy.stand().position);
+        let Loaded { machine, log, mark } = self.load().await?;
+        let ((jobs, todo), opening) = (channel(), OPENINGS.fetch_add(1, Ordering::Relaxed));
+        let edge = ReplicaEdge::new(jobs.clone(), log, self.status.clone(), opening);
         let (progress, waiting) = (edge.progress.subscribe(), Arc::clone(&edge.waiting));
-        let mut overrun = progress.clone();
+        let mut overrun = edge.overrun.subscribe();
         let room = Hash::of(format!("{}/{}", spec.app, spec.name).as_bytes()).to_string();
         let room = format!("db-{}", &room[..32]);
         let setup = Setup {
-            machine: ReplicaMachine { copy, attached: mark.is_none(), before_loss: None },
+            machine,
             edge,
             net: TokioNet,
             rooms: node_context.rooms.clone(),
@@ -193,22 +181,26 @@ impl ReplicaTask {
         };
         let mut running = quorate_runtime_tokio::host::start(setup).await.map_err(error_text)?;
         let handle = running.handle();
-        let edited = offline::is_changed(&spec.folder);
-        let (found, file) = watch::channel(FileStatus { edited, ..FileStatus::default() });
+        let disk = spec.disk();
+        let file = ReplicaFile::new(node_context.node.id(), spec.copies, &disk);
+        let status = file.status().clone();
+        let found = watch::Sender::new(FileReport { status, ..FileReport::default() });
         let file_thread = FileThread {
-            me: node_context.node.id(),
-            path: spec.path.clone(),
-            folder: spec.folder.clone(),
+            disk,
             handle: handle.clone(),
             runtime: tokio::runtime::Handle::current(),
             waiting,
             found: found.clone(),
-            copies: spec.copies,
         };
-        let mut ended = spawn_locked(lock, move || file_thread.run(mark, &todo))?;
+        let status = file.status().clone();
+        handle.tell_edge(|edge, _| edge.set_file_status(status)).await.map_err(error_text)?;
+        let mut ended = spawn_locked(lock, move || file_thread.run(file, mark, &todo))?;
         let open =
             OpenReplica { handle: handle.clone(), jobs: jobs.clone(), progress: progress.clone() };
         self.open.send_replace(Some(Ok(open)));
+        self.status.send_replace(Some(Status { opening, ..Status::default() }));
+        // If the host has stopped, that is noticed below.
+        let _ = handle.tell_edge(|edge, _| edge.publish()).await;
         let copy = BackgroundTasks {
             node_context,
             spec,
@@ -224,16 +216,17 @@ impl ReplicaTask {
             () = self.until_unwanted() => None,
             ended = &mut ended => Some(ended.map_err(early).flatten()),
             stopped = running.stopped() => Some(stopped.map_err(error_text)),
-            Ok(_) = overrun.wait_for(|progress| progress.overrun) => {
+            Ok(_) = overrun.wait_for(|overrun| *overrun) => {
                 Some(Err("changes arrive faster than the disk can apply them".to_owned()))
             }
-            () = self.run_tasks(&copy, &progress, file) => Some(Ok(())),
+            () = self.run_tasks(&copy, &progress) => Some(Ok(())),
         };
         if let Some(result) = result {
             // Abort explicitly, because handles that are still in use keep the channel open.
             let _ = jobs.send(Job::Abort);
             return result.and(Err("the replica's host has stopped".to_owned()));
         }
+        self.status.send_replace(None);
         self.promotable.send_replace(false);
         let stopped = self.context.borrow().stopped;
         let _ = jobs.send(Job::Close { stopped });
@@ -245,7 +238,6 @@ impl ReplicaTask {
         &self,
         copy: &BackgroundTasks<'_>,
         progress: &watch::Receiver<ReplicaProgress>,
-        file: watch::Receiver<FileStatus>,
     ) {
         let cluster = self.node_context.node.cluster();
         let (entry, in_sync_rx) = watch::channel(None);
@@ -259,7 +251,7 @@ impl ReplicaTask {
             () = copy.start_over(&cluster) => {}
             () = copy.sync_ownership() => {}
             () = copy.report(in_sync_rx.clone(), |report| self.report(Some(report))) => {}
-            () = copy.track_promotable(in_sync_rx.clone(), file, &self.promotable) => {}
+            () = copy.track_promotable(self.status.subscribe(), &self.promotable) => {}
         }
     }
 }

@@ -293,7 +293,7 @@ fn apply(
     database: &Name,
     to: Position,
 ) -> Result<(StandbyFile, Option<PathBuf>), String> {
-    let lost = file.is_own && zone.is_lost(database, file.checksum(), to.checksum);
+    let lost = file.is_own() && zone.is_lost(database, file.checksum(), to.checksum);
     let quarantined = lost.then(|| file.quarantine()).transpose()?;
     file.apply(to)?;
     Ok((file, quarantined))

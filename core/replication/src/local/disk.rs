@@ -1,0 +1,275 @@
+//! The primitive operations on a database file and on the state files in its replica's directory.
+
+use alloc::string::String;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{History, Position};
+
+/// The state of a replica's file after its last fsync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct AppliedMark {
+    /// All records before this log position are applied. For a standby replica, the number of its
+    /// last change.
+    pub applied: u64,
+    /// The page size in bytes, or zero before the first change.
+    pub page_size: u32,
+    /// The checksum over all pages.
+    pub checksum: u64,
+}
+
+/// Identifies a file and its version without reading its pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Fingerprint {
+    /// Inode number and creation time. A new file often reuses the inode number of a deleted one.
+    pub identity: (u64, u64),
+    /// Length and modification time.
+    pub version: (u64, u64),
+    /// The change counter and the schema cookie, which SQLite only ever increments.
+    pub counters: [u32; 2],
+}
+
+/// The state of the database file when its replica closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Closed {
+    pub(super) file: Fingerprint,
+    pub(super) checksum: u64,
+    /// Whether the application was stopped or removed, so that no other node takes over the
+    /// database.
+    pub(super) stopped: bool,
+    /// Whether this node's program was the last writer.
+    pub(super) primary: bool,
+}
+
+/// What happened to a database while its replica was closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OfflineChange {
+    /// SQLite has committed to the database.
+    Edited {
+        /// The checksum of the state that the commits build on; `None` if the program itself never
+        /// closed the file.
+        base: Option<u64>,
+    },
+    /// The database was overwritten or replaced.
+    Replaced,
+}
+
+/// Names a state file. See [`State`] for the meaning of each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[expect(missing_docs, reason = "documented in `State`")]
+pub enum StateFile {
+    Applied,
+    Unsynced,
+    Reset,
+    Promised,
+    BeforeLoss,
+    Recovered,
+    Closed,
+    Lent,
+    Offline,
+}
+
+/// The contents of a state file.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum State {
+    /// How far the file is current. Absent if a program wrote last.
+    Applied(AppliedMark),
+    /// The program that has the file does not fsync each commit.
+    Unsynced,
+    /// The log must be discarded. Contains the lowest fencing token to accept afterwards.
+    Reset(u64),
+    /// The lowest fencing token that the replica accepts since its last reset.
+    Promised(u64),
+    /// The history that a lost replica had, in case its file comes back.
+    BeforeLoss(History),
+    /// That history after the file has come back. The log continues it.
+    Recovered(History),
+    /// The file as it was closed.
+    Closed(Closed),
+    /// The file as it was given to a program.
+    Lent(Fingerprint),
+    /// How the file was changed while the replica was closed.
+    Offline(OfflineChange),
+}
+
+impl State {
+    /// Returns the file that stores this value.
+    #[must_use]
+    pub fn file(&self) -> StateFile {
+        match self {
+            State::Applied(_) => StateFile::Applied,
+            State::Unsynced => StateFile::Unsynced,
+            State::Reset(_) => StateFile::Reset,
+            State::Promised(_) => StateFile::Promised,
+            State::BeforeLoss(_) => StateFile::BeforeLoss,
+            State::Recovered(_) => StateFile::Recovered,
+            State::Closed(_) => StateFile::Closed,
+            State::Lent(_) => StateFile::Lent,
+            State::Offline(_) => StateFile::Offline,
+        }
+    }
+}
+
+/// The cause of a [`FileError`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum FileErrorKind {
+    /// The file does not exist.
+    Missing,
+    /// Another process has the file open.
+    Locked,
+    /// An I/O operation failed.
+    Io,
+    /// The file is not a database.
+    NotADatabase,
+    /// The database or its WAL is corrupt.
+    Damaged,
+    /// A page differs from what was last written to it.
+    Changed,
+    /// The WAL or its index was removed or replaced while a program had it open.
+    WalReplaced,
+    /// Any other cause.
+    Other,
+}
+
+/// An error from a [`Disk`] whose cause affects what happens next.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct FileError {
+    /// The cause.
+    pub kind: FileErrorKind,
+    /// The message for the operator.
+    pub message: String,
+}
+
+impl From<FileError> for String {
+    fn from(error: FileError) -> String {
+        error.message
+    }
+}
+
+/// Selects the commits that [`Disk::capture`] includes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Reach {
+    /// Only the commits that are visible to other programs.
+    Committed,
+    /// Also a commit that is written, but still waits for its fsync.
+    Written,
+}
+
+/// A database file, and the directory with its replica's log and state files.
+///
+/// The file is closed, open as a replica (after [`open`](Self::open) or [`take`](Self::take)), or
+/// followed (after [`follow`](Self::follow)). The caller keeps track of which.
+#[expect(clippy::missing_errors_doc, reason = "each method fails if its I/O does")]
+pub trait Disk {
+    /// The name of another database file: a quarantined one, or one prepared for a restore.
+    type Name;
+
+    /// Reads a state file. Returns `None` if it is missing.
+    fn read(&self, file: StateFile) -> Result<Option<State>, String>;
+    /// Returns whether a state file exists.
+    fn has(&self, file: StateFile) -> bool;
+    /// Replaces a state file atomically and durably, and makes earlier removals durable.
+    fn write(&mut self, state: State) -> Result<(), String>;
+    /// Removes a state file, if it exists. The removal is not durable yet.
+    fn remove(&mut self, file: StateFile) -> Result<(), String>;
+    /// Makes the removals of state files durable.
+    fn sync_directory(&mut self) -> Result<(), String>;
+    /// Returns whether the replica has a log.
+    fn has_log(&self) -> bool;
+    /// Removes the log, the fetched pages, and the state files other than `keep`. Then durably
+    /// renames [`StateFile::Reset`] to [`StateFile::Promised`].
+    fn discard_log(&mut self, keep: &[StateFile]) -> Result<(), String>;
+
+    /// Returns the database's path, for messages.
+    fn path(&self) -> String;
+    /// Returns whether a file exists at the database's path.
+    fn exists(&self) -> bool;
+    /// Returns the fingerprint of the file at the database's path.
+    fn fingerprint(&self) -> Result<Fingerprint, FileError>;
+    /// Returns whether the closed database, including its WAL, passed through one of these states.
+    fn goes_on_from(&self, checksums: &[u64]) -> Result<bool, FileError>;
+    /// Returns whether a WAL exists and is not empty.
+    fn has_wal(&self) -> bool;
+    /// Moves the WAL out of the way, and removes its index.
+    fn move_wal(&mut self) -> Result<(), String>;
+    /// Creates the sentinel: an empty WAL index, which SQLite fills or removes when it opens the
+    /// database.
+    fn create_sentinel(&mut self) -> Result<(), String>;
+    /// Returns whether the sentinel exists and is still empty.
+    fn has_sentinel(&self) -> bool;
+    /// Removes the sentinel.
+    fn remove_sentinel(&mut self) -> Result<(), String>;
+    /// Creates the database's missing parent directories.
+    fn create_directories(&mut self) -> Result<(), String>;
+    /// Gives the database the owner and mode that it has on the primary.
+    fn apply_ownership(&mut self);
+    /// Gives another file the owner and mode of the database.
+    fn copy_ownership(&mut self, to: &Self::Name) -> Result<(), String>;
+
+    /// Opens and locks the file as it is. Makes it empty if it is missing or `page_size` is zero.
+    fn open(&mut self, page_size: u32) -> Result<(), String>;
+    /// Opens and locks a file that a program wrote last, and checkpoints its WAL. Returns `false`
+    /// if it is missing or empty.
+    fn take(&mut self) -> Result<bool, FileError>;
+    /// Closes the file and releases its locks.
+    fn release(&mut self);
+    /// Returns the checksum over all pages of the replica, as last read or written.
+    fn checksum(&self) -> u64;
+    /// Returns the replica's page size, or zero before its first change.
+    fn page_size(&self) -> u32;
+    /// Returns whether the replica's metadata is the same as after its last fsync.
+    fn is_untouched(&self) -> bool;
+    /// Reads the whole replica, and compares each page with its checksum.
+    fn verify(&mut self) -> Result<(), FileError>;
+    /// Writes a change's pages to the replica, without an fsync.
+    fn apply(&mut self, body: &[u8]) -> Result<(), String>;
+    /// Fsyncs the replica.
+    fn fsync(&mut self) -> Result<(), String>;
+
+    /// Returns the resulting checksum of some stored set of fetched pages, if there is one.
+    fn fetched(&self) -> Result<Option<u64>, String>;
+    /// Writes the fetched pages that lead to `checksum` to the replica, without an fsync. Returns
+    /// the number of their last change.
+    fn apply_fetched(&mut self, checksum: u64) -> Result<u64, String>;
+    /// Removes the fetched pages that lead to `checksum`.
+    fn remove_fetched(&mut self, checksum: u64) -> Result<(), String>;
+
+    /// Fsyncs, verifies and unlocks the replica, and starts capturing the commits after `txid`.
+    fn follow(&mut self, txid: u64) -> Result<(), FileError>;
+    /// Returns the program's next change, if any. Its body is empty if it is too large for a
+    /// message.
+    fn capture(&mut self, reach: Reach) -> Result<Option<(Position, Bytes)>, FileError>;
+    /// Returns the position after the last captured change.
+    fn captured(&self) -> Position;
+
+    /// Durably saves a quarantined copy of the replica.
+    fn quarantine_copy(&mut self) -> Result<Self::Name, String>;
+    /// Moves the closed file into quarantine, unless it is missing or empty.
+    fn quarantine_existing(&mut self) -> Result<Option<Self::Name>, String>;
+    /// Durably replaces the closed file with `new`, and quarantines the old one, if any.
+    fn replace(&mut self, new: &Self::Name) -> Result<Option<Self::Name>, String>;
+    /// Deletes the oldest quarantined files beyond the limit.
+    fn prune_quarantined(&mut self);
+}
+
+impl AppliedMark {
+    pub(super) fn read(disk: &impl Disk) -> Result<Option<AppliedMark>, String> {
+        let Some(State::Applied(mark)) = disk.read(StateFile::Applied)? else { return Ok(None) };
+        Ok(Some(mark))
+    }
+
+    /// Durably records the open replica's current state.
+    pub(super) fn write(disk: &mut impl Disk, applied: u64) -> Result<(), String> {
+        let (page_size, checksum) = (disk.page_size(), disk.checksum());
+        disk.write(State::Applied(AppliedMark { applied, page_size, checksum }))
+    }
+
+    /// Removes the mark durably. From then on the database counts as last written by a program.
+    pub(super) fn remove(disk: &mut impl Disk) -> Result<(), String> {
+        disk.remove(StateFile::Unsynced)?;
+        disk.remove(StateFile::Applied)?;
+        disk.sync_directory()
+    }
+}

@@ -1,0 +1,421 @@
+//! The owner of a database file. The file is either a replica, to which changes are applied, or
+//! attached to a program, whose commits are captured from the WAL.
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::String;
+
+use quorate_machine::{NodeId, Time};
+
+use super::disk::{AppliedMark, Disk, FileErrorKind, State, StateFile};
+use super::log::ReplicaLog;
+use super::machine::{ReplicaCommand, ReplicaMachine};
+use super::offline;
+use super::operation::{FileJob, Step, Wait};
+use super::status::FileStatus;
+use crate::{ChangeId, Position, Record};
+
+mod origin;
+mod program;
+mod transfer;
+
+/// Interval at which a program's WAL is polled between its fsyncs, so that SQLite can restart the
+/// WAL, in microseconds.
+const WAL_POLL_INTERVAL_US: u64 = 10_000;
+/// Interval between fsyncs of applied changes, in microseconds.
+const FSYNC_INTERVAL_US: u64 = 1_000_000;
+
+type FileResult<T = ()> = Result<T, String>;
+
+/// A notification from a [`ReplicaFile`] to its host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice<Name> {
+    /// The file's status has changed.
+    Status(FileStatus),
+    /// A database that diverged from the other replicas was quarantined under this name.
+    Quarantined(Name),
+    /// A commit has bypassed the commit gate, for the first time since the replica was opened.
+    UnsyncedCommits,
+    /// The file no longer needs the records before this position. See [`ReplicaLog::trim`].
+    Applied(u64),
+}
+
+/// The environment of a [`ReplicaFile`]: its disk and its state machine.
+pub trait Host {
+    /// The disk's type.
+    type Disk: Disk;
+
+    /// Returns the disk.
+    fn disk(&mut self) -> &mut Self::Disk;
+
+    /// Evaluates `query` after all earlier commands, and returns once every record persisted by
+    /// then is durable.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the state machine has stopped.
+    fn query<T: Send + 'static>(
+        &mut self,
+        query: impl FnOnce(&ReplicaMachine, &ReplicaLog) -> T + Send + 'static,
+    ) -> Result<T, String>;
+
+    /// Submits a command to the state machine.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the state machine has stopped.
+    fn command(&mut self, command: ReplicaCommand) -> Result<(), String>;
+
+    /// Handles a notification.
+    fn notify(&mut self, notice: Notice<<Self::Disk as Disk>::Name>);
+}
+
+/// Who has the database file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileMode {
+    /// There is no usable file.
+    Nothing,
+    /// The file is a replica, and locked.
+    Copy,
+    /// The file is attached to a program.
+    Program,
+}
+
+/// The state of an open replica's file. Unless stated otherwise, an error from a method means that
+/// the replica has failed and must be reopened.
+#[derive(Clone, Debug)]
+pub struct ReplicaFile {
+    me: NodeId,
+    /// Minimum number of nodes that store each commit.
+    copies: usize,
+    mode: FileMode,
+    status: FileStatus,
+    /// Changes that were captured from the file and whose records have not come back from the log
+    /// yet.
+    own: VecDeque<Position>,
+    /// All records before this log position are applied to the file.
+    applied: u64,
+    /// All records before this log position are known to be in the log.
+    durable: u64,
+    dirty: bool,
+    /// Whether a page has failed its checksum.
+    damaged: bool,
+    /// Whether the last change was made by a program on this node.
+    wrote_last: bool,
+    /// Whether [`Notice::UnsyncedCommits`] has been sent.
+    warned: bool,
+    trimmed_at: Time,
+}
+
+/// Returns whether a record is an empty change, which modifies no page. Only valid for records that
+/// were not captured from this file. See `ReplicaMachine::stamp`.
+fn is_stamp(record: &Record) -> bool {
+    matches!(record, Record::Change(change) if change.body.is_empty())
+}
+
+fn missing(disk: &impl Disk) -> String {
+    format!("{} does not exist or is empty", disk.path())
+}
+
+fn differs(disk: &impl Disk, txid: u64) -> String {
+    format!("{} has the wrong checksum after change {txid}", disk.path())
+}
+
+/// Reports a newly quarantined database, and deletes the oldest ones.
+fn report_quarantined<H: Host>(host: &mut H, name: <H::Disk as Disk>::Name) {
+    host.disk().prune_quarantined();
+    host.notify(Notice::Quarantined(name));
+}
+
+/// Applies one record, and returns the checksum that the database must have afterwards.
+fn apply(host: &mut impl Host, record: &Record, intact: bool) -> FileResult<u64> {
+    let disk = host.disk();
+    match record {
+        Record::Change(change) if is_stamp(record) => Ok(change.stand.position.checksum),
+        Record::Change(change) => disk.apply(&change.body).map(|()| change.stand.position.checksum),
+        Record::Replaced { change, aside, .. } => {
+            let checksum = change.stand.position.checksum;
+            if *aside && intact && disk.checksum() != checksum && disk.page_size() > 0 {
+                let name = disk.quarantine_copy()?;
+                report_quarantined(host, name);
+            }
+            host.disk().apply_fetched(checksum).map(|_| checksum)
+        }
+        Record::Promised(_) | Record::Kept(_) | Record::Lost => Ok(disk.checksum()),
+    }
+}
+
+impl ReplicaFile {
+    /// Returns the state of a file that is not open yet. Call [`open`](Self::open) next.
+    #[must_use]
+    pub fn new(me: NodeId, copies: usize, disk: &impl Disk) -> ReplicaFile {
+        ReplicaFile {
+            me,
+            copies,
+            mode: FileMode::Nothing,
+            status: FileStatus { edited: disk.has(StateFile::Offline), ..FileStatus::default() },
+            own: VecDeque::new(),
+            applied: 0,
+            durable: 0,
+            dirty: false,
+            damaged: false,
+            wrote_last: false,
+            warned: false,
+            trimmed_at: Time::ZERO,
+        }
+    }
+
+    /// Returns who has the file.
+    #[must_use]
+    pub fn mode(&self) -> FileMode {
+        self.mode
+    }
+
+    /// Returns the file's status.
+    #[must_use]
+    pub fn status(&self) -> &FileStatus {
+        &self.status
+    }
+
+    fn update(&mut self, host: &mut impl Host, change: impl FnOnce(&mut FileStatus)) {
+        let before = self.status.clone();
+        change(&mut self.status);
+        if self.status != before {
+            host.notify(Notice::Status(self.status.clone()));
+        }
+    }
+
+    fn set_exists(&mut self, host: &mut impl Host) {
+        self.update(host, |status| (status.exists, status.why) = (true, String::new()));
+    }
+
+    /// Clears the record of a manual change that has been adopted or discarded, or that changed
+    /// nothing.
+    fn resolve_edit(&mut self, host: &mut impl Host) -> FileResult {
+        if self.status.edited {
+            offline::resolve(host.disk())?;
+            self.update(host, |status| status.edited = false);
+        }
+        Ok(())
+    }
+
+    /// Opens the file and replays `redo`: the records that were queued while the log was replayed,
+    /// which may have been applied only partly.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is in use or unreadable, or is not the one that the log describes.
+    pub fn open(
+        &mut self,
+        host: &mut impl Host,
+        mark: Option<AppliedMark>,
+        redo: impl Iterator<Item = (u64, Record)>,
+    ) -> FileResult {
+        if let Some(mark) = mark {
+            self.open_replica(host, mark, redo)?;
+        } else {
+            // A file that a program wrote last already contains everything in the log.
+            redo.for_each(drop);
+            if !self.was_left_by_program(host)? {
+                // The WAL belongs to the file that was previously at this path.
+                host.disk().move_wal()?;
+                return Err(origin::mark_lost(host)?);
+            }
+            self.adopt_file(host)?;
+        }
+        self.update(host, |status| status.read = true);
+        Ok(())
+    }
+
+    fn open_replica(
+        &mut self,
+        host: &mut impl Host,
+        mark: AppliedMark,
+        redo: impl Iterator<Item = (u64, Record)>,
+    ) -> FileResult {
+        // Opening a missing database would create an empty file.
+        if mark.page_size > 0 && !host.disk().exists() {
+            return Err(origin::mark_lost(host)?);
+        }
+        host.disk().open(mark.page_size)?;
+        self.applied = mark.applied;
+        let mut expected = mark.checksum;
+        for (position, record) in redo {
+            // If the file differs from its expected state, it was already quarantined before the
+            // restart.
+            let intact = expected == host.disk().checksum();
+            expected = apply(host, &record, intact)?;
+            (self.applied, self.dirty) = (position + 1, true);
+        }
+        if expected != 0 && expected != host.disk().checksum() {
+            return Err(origin::mark_lost(host)?);
+        }
+        self.mode = FileMode::Copy;
+        self.set_exists(host);
+        self.fsync(host)?;
+        self.resolve_if_unchanged(host)
+    }
+
+    /// Executes a step of an operation, and returns the next one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the replica has failed. The operation ends with the same error.
+    pub fn run(&mut self, host: &mut impl Host, job: FileJob) -> FileResult<Step> {
+        Ok(match job {
+            FileJob::Verify(token) => self.verify(host).map(|()| Step::take_over(token))?,
+            FileJob::CatchUp(change_id) => match self.has_all(host, change_id) {
+                Ok(()) => Step::Restore,
+                failed => Step::Done(failed),
+            },
+            FileJob::Attach(change_id) => Step::Done(Ok(self.attach(host, change_id)?)),
+            FileJob::Commit => Step::Wait(Wait::Commit(self.on_wal_fsync(host)?)),
+            FileJob::Flush => Step::Wait(Wait::Flush(self.capture_written(host)?)),
+            FileJob::Detach => Step::Done(Ok(self.detach(host)?)),
+        })
+    }
+
+    /// Applies a record that is in the log at `position`, or is about to be.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be written, or has the wrong checksum afterwards.
+    pub fn record(&mut self, host: &mut impl Host, position: u64, record: &Record) -> FileResult {
+        let (Record::Change(change) | Record::Replaced { change, .. }) = record else {
+            return Ok(());
+        };
+        let to = change.stand.position;
+        let is_own = self.own.pop_front_if(|own| *own == to).is_some();
+        if is_own || is_stamp(record) {
+            self.applied = self.applied.max(position + 1);
+            return Ok(());
+        }
+        if position >= self.durable {
+            self.durable = host.query(|_, log| log.next)?;
+        }
+        match core::mem::replace(&mut self.mode, FileMode::Nothing) {
+            FileMode::Copy => {}
+            FileMode::Nothing => create_replica(host, position)?,
+            FileMode::Program => {
+                return Err("a change arrived while a program was using the file".into());
+            }
+        }
+        let before = host.disk().checksum();
+        let sum = apply(host, record, true)?;
+        self.wrote_last &= sum == before;
+        if sum != host.disk().checksum() {
+            return Err(differs(host.disk(), to.txid));
+        }
+        (self.mode, self.applied, self.dirty) = (FileMode::Copy, position + 1, true);
+        if let Record::Replaced { .. } = record {
+            self.fsync(host)?;
+            // A leftover file does no harm.
+            let _ = host.disk().remove_fetched(to.checksum);
+            host.disk().apply_ownership();
+            self.resolve_edit(host)?;
+        }
+        self.set_exists(host);
+        Ok(())
+    }
+
+    fn verify(&self, host: &mut impl Host) -> FileResult {
+        if self.mode != FileMode::Copy {
+            return Ok(());
+        }
+        match host.disk().verify() {
+            Err(error) if error.kind == FileErrorKind::Changed => Err(origin::mark_lost(host)?),
+            verified => Ok(verified?),
+        }
+    }
+
+    fn has_all(&mut self, host: &mut impl Host, change_id: ChangeId) -> FileResult {
+        let disk = host.disk();
+        match self.mode {
+            FileMode::Program => Ok(()),
+            FileMode::Nothing => Err(missing(disk)),
+            FileMode::Copy if disk.checksum() == change_id.position.checksum => self.fsync(host),
+            FileMode::Copy => Err(differs(disk, change_id.position.txid)),
+        }
+    }
+
+    /// Closes the file cleanly and records its fingerprint. `stopped` is set if the application was
+    /// stopped or removed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is still in use, or cannot be written.
+    pub fn close(&mut self, host: &mut impl Host, stopped: bool) -> FileResult {
+        self.detach(host)?;
+        self.fsync(host)?;
+        if self.mode != FileMode::Copy {
+            return Ok(());
+        }
+        let checksum = host.disk().checksum();
+        offline::record_closed(host.disk(), checksum, (stopped, self.wrote_last))
+    }
+
+    /// Returns the interval between calls of [`poll`](Self::poll), in microseconds.
+    #[must_use]
+    pub fn poll_interval_us(&self) -> u64 {
+        if self.mode == FileMode::Program { WAL_POLL_INTERVAL_US } else { FSYNC_INTERVAL_US }
+    }
+
+    /// Performs the periodic work.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read or written, or another process has changed it.
+    pub fn poll(&mut self, host: &mut impl Host, now: Time) -> FileResult {
+        match self.mode {
+            FileMode::Program => {
+                self.read_unsynced(host)?;
+                if now.since_us(self.trimmed_at) >= FSYNC_INTERVAL_US {
+                    self.trimmed_at = now;
+                    // The program's file is authoritative, so no record needs to be replayed into
+                    // it.
+                    host.notify(Notice::Applied(u64::MAX));
+                }
+                Ok(())
+            }
+            FileMode::Copy => self.fsync(host),
+            // The file may have been created in the meantime.
+            FileMode::Nothing => self.adopt_file(host),
+        }
+    }
+
+    /// Fsyncs the applied changes, so that their records can be deleted from the log.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be written, or another process has changed it.
+    pub fn fsync(&mut self, host: &mut impl Host) -> FileResult {
+        if self.mode != FileMode::Copy {
+            return Ok(());
+        }
+        let disk = host.disk();
+        if self.damaged || !self.dirty && !disk.is_untouched() {
+            // Failing reopens the replica, which reads and compares the whole file.
+            let path = disk.path();
+            return Err(format!("another process has written to {path}, so it will be read again"));
+        }
+        if core::mem::take(&mut self.dirty) {
+            disk.fsync()?;
+            AppliedMark::write(disk, self.applied)?;
+            host.notify(Notice::Applied(self.applied));
+        }
+        Ok(())
+    }
+}
+
+/// Creates an empty replica, to which the record at `position` will be applied.
+fn create_replica(host: &mut impl Host, position: u64) -> FileResult {
+    if let Some(name) = host.disk().quarantine_existing()? {
+        report_quarantined(host, name);
+    }
+    let disk = host.disk();
+    bug!(partial_file_has_no_mark => return disk.open(0));
+    // Write the mark first, so that after a crash the partial file is not mistaken for a program's.
+    disk.write(State::Applied(AppliedMark { applied: position, page_size: 0, checksum: 0 }))?;
+    disk.create_directories()?;
+    disk.open(0)
+}

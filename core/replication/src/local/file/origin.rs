@@ -1,0 +1,181 @@
+//! Determines whether the file at a database's path was left by the program that wrote last, or put
+//! there by an operator.
+//!
+//! After a crash, a node treats the file that its program left as the newest state. So it must
+//! verify that the file really is the program's: a backup copied there in the meantime would roll
+//! back acknowledged commits. Such a file is treated like a damaged one: it is compared with the
+//! other replicas and quarantined. An operator who does want it must request a restore, which this
+//! module also performs.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::{FileMode, FileResult, Host, ReplicaFile, report_quarantined};
+use crate::local::disk::{AppliedMark, Disk, FileErrorKind, OfflineChange, State, StateFile};
+use crate::local::machine::ReplicaCommand;
+use crate::local::offline;
+use crate::local::state::{self, Reset};
+use crate::{ChangeId, Command, History, Position};
+
+/// Marks the replica as lost because its file has changed or disappeared, and returns the error
+/// message.
+///
+/// This node cannot become the primary until the file has been compared with another in-sync
+/// replica, if there is one. The file stays in place until then, and is then quarantined. The
+/// replica keeps rejecting old fencing tokens.
+pub(super) fn mark_lost(host: &mut impl Host) -> FileResult<String> {
+    reset(host, Reset::Lost)?;
+    let path = host.disk().path();
+    Ok(match host.disk().exists() {
+        true => format!(
+            "{path} was changed from outside or is damaged, and is compared with the other replicas"
+        ),
+        false => format!("{path} does not exist"),
+    })
+}
+
+/// Takes the replica out of service and arranges for its log to be discarded when it is next
+/// opened. `make_reset` receives the history that the replica had when it was last intact.
+fn reset(host: &mut impl Host, make_reset: impl FnOnce(Option<History>) -> Reset) -> FileResult {
+    // Do this first: after a crash, the history from an earlier loss must not be mistaken for this
+    // one's.
+    let earlier = state::history_before_loss(host.disk())?;
+    host.disk().remove(StateFile::BeforeLoss)?;
+    host.disk().sync_directory()?;
+    host.command(ReplicaCommand::Lose)?;
+    let (promised, before) = host.query(|it, _| (it.copy.promised(), it.before_loss.clone()))?;
+    state::reset(host.disk(), promised, make_reset(before.or(earlier)))
+}
+
+impl ReplicaFile {
+    /// Returns whether the file may be the one that the last program to write left behind.
+    pub(super) fn was_left_by_program(&self, host: &mut impl Host) -> FileResult<bool> {
+        bug!(file_replaced_after_a_crash_is_trusted => return Ok(true));
+        let (lost, checksums) = host.query(|it, log| (it.copy.is_lost(), log.known.clone()))?;
+        let disk = host.disk();
+        let is_another = offline::is_another_file(disk);
+        if let Some(State::Offline(OfflineChange::Edited { base })) =
+            disk.read(StateFile::Offline)?
+            && base.map_or(!is_another, |base| checksums.back() == Some(&base))
+        {
+            return Ok(true);
+        }
+        // A program that does not fsync its commits may have made any number of unknown ones, but
+        // only to the file that it was given. And with a single replica, no other node has better
+        // information.
+        let knows = self.copies > 1 && (is_another || !disk.has(StateFile::Unsynced));
+        if lost || checksums.is_empty() || !knows {
+            return Ok(true);
+        }
+        disk.goes_on_from(&Vec::from(checksums)).or_else(|error| match error.kind {
+            FileErrorKind::Locked | FileErrorKind::Io => Err(error.message),
+            FileErrorKind::NotADatabase => Ok(false),
+            // `adopt_file` reports the error.
+            _ => Ok(true),
+        })
+    }
+
+    /// Recovers a lost replica whose file is back unchanged, for example after a mistyped path or
+    /// an unmounted volume. Returns an error in that case, so that the replica is reopened as
+    /// intact. A lost replica acknowledges nothing, so it missed no commit while it was in the
+    /// in-sync set.
+    fn recover_if_back(&mut self, host: &mut impl Host, checksum: u64) -> FileResult {
+        bug!(returned_file_stays_lost => return Ok(()));
+        let is_it = |history: &History| history.stand().position.checksum == checksum;
+        if !state::history_before_loss(host.disk())?.as_ref().is_some_and(is_it) {
+            return Ok(());
+        }
+        // Another replica's state may have arrived since.
+        reset(host, |history| match history {
+            Some(history) if is_it(&history) => Reset::Recovered(history),
+            other => Reset::Lost(other),
+        })?;
+        self.resolve_edit(host)?;
+        Err(format!("{} is back and will be reopened", host.disk().path()))
+    }
+
+    /// Clears the record of a manual change if the file's contents are unchanged.
+    pub(super) fn resolve_if_unchanged(&mut self, host: &mut impl Host) -> FileResult {
+        if self.status.edited
+            && host.query(|it, _| !it.copy.is_lost() && it.copy.stand().token != 0)?
+        {
+            self.resolve_edit(host)?;
+        }
+        Ok(())
+    }
+
+    /// Takes the file over from its last writer. Any contents that the replica did not know about
+    /// become a new change.
+    pub(super) fn adopt_file(&mut self, host: &mut impl Host) -> FileResult {
+        let (change_id, lost) = host.query(|it, _| (it.copy.stand(), it.copy.is_lost()))?;
+        let (is_taken, why) = match host.disk().take() {
+            Err(error) if !lost || error.kind == FileErrorKind::Locked => return Err(error.message),
+            // The file will be replaced from another replica, if there is one.
+            Err(error) => {
+                if matches!(error.kind, FileErrorKind::NotADatabase | FileErrorKind::Damaged) {
+                    self.resolve_edit(host)?;
+                }
+                (false, error.message)
+            }
+            Ok(false) => {
+                self.resolve_edit(host)?;
+                (false, String::new())
+            }
+            Ok(true) => (true, String::new()),
+        };
+        self.update(host, |status| status.why = why);
+        if is_taken {
+            let checksum = host.disk().checksum();
+            if lost {
+                self.recover_if_back(host, checksum)?;
+            }
+            if checksum != change_id.position.checksum {
+                let position = Position { txid: change_id.position.txid + 1, checksum };
+                self.own.push_back(position);
+                let body = Bytes::new();
+                host.command(ReplicaCommand::Copy(Command::Changed { position, body }))?;
+            }
+            self.mode = FileMode::Copy;
+            self.applied = host.query(|_, log| log.next)?;
+            self.dirty = true;
+            self.fsync(host)?;
+            self.resolve_if_unchanged(host)?;
+            self.set_exists(host);
+        } else if change_id != ChangeId::default() {
+            return Err(mark_lost(host)?);
+        }
+        host.command(ReplicaCommand::Back)
+    }
+
+    /// Replaces the database with the file `other`, and quarantines the old one. No program may be
+    /// using it. The replacement is replicated like any other change.
+    ///
+    /// # Errors
+    ///
+    /// The outer error means that the replica has failed, and the inner one that only the restore
+    /// has.
+    pub fn put<H: Host>(
+        &mut self,
+        host: &mut H,
+        other: &<H::Disk as Disk>::Name,
+    ) -> FileResult<FileResult> {
+        if self.mode == FileMode::Program {
+            self.back_to_replica(host)?;
+        }
+        if self.mode != FileMode::Copy {
+            return Ok(Err("there is no database to replace yet".into()));
+        }
+        let disk = host.disk();
+        // Without the mark, the file is treated as written by a program.
+        AppliedMark::remove(disk)?;
+        self.mode = FileMode::Nothing;
+        disk.release();
+        let replaced = disk.copy_ownership(other).and_then(|()| disk.replace(other));
+        let done = replaced.map(|old| old.into_iter().for_each(|it| report_quarantined(host, it)));
+        self.adopt_file(host)?;
+        Ok(done)
+    }
+}

@@ -1,0 +1,116 @@
+//! Hands the file to a program, captures its commits, and takes the file back.
+
+use alloc::format;
+use alloc::string::String;
+
+use super::origin::mark_lost;
+use super::{FileMode, FileResult, Host, Notice, ReplicaFile};
+use crate::local::disk::{AppliedMark, Disk, FileError, FileErrorKind, Reach, State, StateFile};
+use crate::local::machine::ReplicaCommand;
+use crate::{ChangeId, Command};
+
+impl ReplicaFile {
+    /// Hands the file to a program and starts capturing its commits.
+    pub(super) fn attach(&mut self, host: &mut impl Host, change_id: ChangeId) -> FileResult {
+        self.has_all(host, change_id)?;
+        if self.mode == FileMode::Program {
+            // The program is being restarted and the file is still attached.
+            return Ok(());
+        }
+        self.mode = FileMode::Nothing;
+        match host.disk().follow(change_id.position.txid) {
+            Err(error) if error.kind == FileErrorKind::Changed => return Err(mark_lost(host)?),
+            followed => followed?,
+        }
+        let disk = host.disk();
+        disk.write(State::Lent(disk.fingerprint()?))?;
+        // Remove the mark only now: a file that was changed externally must not be mistaken for a
+        // program's.
+        AppliedMark::remove(disk)?;
+        (self.mode, self.wrote_last) = (FileMode::Program, true);
+        self.resolve_edit(host)?;
+        self.update(host, |status| status.unsynced_commits = false);
+        Ok(())
+    }
+
+    /// Passes the program's new commits to the state machine. Returns the last transaction ID.
+    fn capture_commits(&mut self, host: &mut impl Host, reach: Reach) -> FileResult<u64> {
+        if self.mode != FileMode::Program {
+            return Err("the database is not attached to a program".into());
+        }
+        loop {
+            let (position, body) = match host.disk().capture(reach) {
+                Ok(Some(change)) => change,
+                Ok(None) => return Ok(host.disk().captured().txid),
+                Err(error) => return Err(on_capture_error(host, error)),
+            };
+            self.own.push_back(position);
+            host.command(ReplicaCommand::Copy(Command::Changed { position, body }))?;
+        }
+    }
+
+    /// Captures everything that the program has written. Returns the last transaction ID, or zero
+    /// if the file is not attached.
+    pub(super) fn capture_written(&mut self, host: &mut impl Host) -> FileResult<u64> {
+        match self.mode {
+            FileMode::Program => self.capture_commits(host, Reach::Written),
+            FileMode::Nothing | FileMode::Copy => Ok(0),
+        }
+    }
+
+    /// Captures the commit for which a program is blocked in an fsync. Returns its transaction ID.
+    pub(super) fn on_wal_fsync(&mut self, host: &mut impl Host) -> FileResult<u64> {
+        // A program that does not fsync each commit fsyncs them later, when it closes the database.
+        let before = self.read_unsynced(host)?;
+        let after = self.capture_commits(host, Reach::Written)?;
+        if after > before {
+            self.update(host, |status| status.unsynced_commits = false);
+        }
+        Ok(after)
+    }
+
+    /// Captures commits that became visible without passing the commit gate, and records that such
+    /// commits exist. Returns the last transaction ID.
+    pub(super) fn read_unsynced(&mut self, host: &mut impl Host) -> FileResult<u64> {
+        let before = if self.mode == FileMode::Program { host.disk().captured().txid } else { 0 };
+        let after = self.capture_commits(host, Reach::Committed)?;
+        if after > before && !self.status.unsynced_commits {
+            self.update(host, |status| status.unsynced_commits = true);
+            if !host.disk().has(StateFile::Unsynced) {
+                host.disk().write(State::Unsynced)?;
+            }
+            if !core::mem::replace(&mut self.warned, true) {
+                host.notify(Notice::UnsyncedCommits);
+            }
+        }
+        Ok(after)
+    }
+
+    /// Takes the file back after the program has exited, and resigns as the primary.
+    pub(super) fn detach(&mut self, host: &mut impl Host) -> FileResult {
+        let was_lent = self.mode == FileMode::Program;
+        if was_lent {
+            self.capture_commits(host, Reach::Committed)?;
+        }
+        host.command(ReplicaCommand::Copy(Command::Resign))?;
+        if was_lent { self.back_to_replica(host) } else { Ok(()) }
+    }
+
+    /// Takes the file back from a program that has exited.
+    pub(super) fn back_to_replica(&mut self, host: &mut impl Host) -> FileResult {
+        self.capture_commits(host, Reach::Committed)?;
+        self.mode = FileMode::Nothing;
+        host.disk().release();
+        self.adopt_file(host)
+    }
+}
+
+/// Returns the message for a failed capture. A file whose WAL was deleted or damaged may be missing
+/// acknowledged commits, so it must be compared with the other replicas.
+fn on_capture_error(host: &mut impl Host, FileError { kind, message }: FileError) -> String {
+    let has_lost_wal = matches!(kind, FileErrorKind::WalReplaced | FileErrorKind::Damaged);
+    if has_lost_wal && let Err(failure) = mark_lost(host) {
+        return format!("{message}; {failure}");
+    }
+    message
+}

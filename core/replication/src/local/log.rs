@@ -1,0 +1,70 @@
+//! Bookkeeping for a replica's log: which records the file needs, and which can be deleted.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use crate::{Position, Record};
+
+/// Number of checksums retained in `ReplicaLog::known`.
+const KNOWN_CHECKSUMS: usize = 2;
+
+/// What a host knows about the records in a replica's log.
+#[derive(Clone, Debug)]
+pub struct ReplicaLog {
+    /// All records before this position were applied to the file when the replica was opened.
+    applied: u64,
+    /// Positions of the records still in the log.
+    logged: VecDeque<u64>,
+    /// The position of the latest record that supersedes all earlier ones.
+    snapshot_at: u64,
+    /// The position of the next record.
+    pub(super) next: u64,
+    /// The database's checksums after the latest changes. A program's crash may roll back the last
+    /// change, which in that case was never acknowledged.
+    pub(super) known: VecDeque<u64>,
+}
+
+impl ReplicaLog {
+    pub(super) fn new(applied: u64, start: Position) -> ReplicaLog {
+        let (logged, known) = (VecDeque::new(), VecDeque::new());
+        let mut log = ReplicaLog { applied, logged, snapshot_at: 0, next: 0, known };
+        log.record_checksum(start);
+        log
+    }
+
+    fn record_checksum(&mut self, Position { txid, checksum }: Position) {
+        if txid > 0 && self.known.back() != Some(&checksum) {
+            self.known.push_back(checksum);
+            if self.known.len() > KNOWN_CHECKSUMS {
+                self.known.pop_front();
+            }
+        }
+    }
+
+    /// Notes a record that is being replayed or persisted. Returns whether the host must queue it
+    /// for the file.
+    pub fn record(&mut self, position: u64, record: &Record) -> bool {
+        self.logged.push_back(position);
+        self.next = position + 1;
+        match record {
+            Record::Kept(state) => {
+                self.record_checksum(state.history.stand().position);
+                self.snapshot_at = position;
+                false
+            }
+            Record::Promised(_) | Record::Lost => false,
+            Record::Change(change) | Record::Replaced { change, .. } => {
+                self.record_checksum(change.stand.position);
+                position >= self.applied
+            }
+        }
+    }
+
+    /// Returns the positions of the records to delete, given that all records before `applied` are
+    /// durable in the file.
+    pub fn trim(&mut self, applied: u64) -> Vec<u64> {
+        let before = applied.min(self.snapshot_at);
+        let count = self.logged.partition_point(|position| *position < before);
+        self.logged.drain(..count).collect()
+    }
+}

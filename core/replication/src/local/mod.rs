@@ -1,0 +1,38 @@
+//! One node's replica of a database: who may write to the file, and which file counts after a
+//! crash.
+//!
+//! A host runs two activities for each open replica:
+//!
+//! - [`ReplicaMachine`] is the state machine. The host folds its events into a [`ReplicaProgress`],
+//!   and passes its records to a [`ReplicaLog`].
+//! - [`ReplicaFile`] owns the file. It processes one queue of records and [`FileJob`]s, in order,
+//!   and blocks on a [`Disk`] and on its [`Host`]. Neither of these traits makes a decision.
+//!
+//! [`load`] opens a replica. Any error from [`ReplicaFile`] closes it, and the host opens it again.
+//! The supervisor of the program requests [`Operation`]s and observes the [`Status`]. A
+//! [`StandbyFile`] replaces all of this while another zone has the primary.
+
+mod disk;
+mod file;
+mod log;
+mod machine;
+mod offline;
+mod operation;
+mod progress;
+mod standby;
+mod state;
+mod status;
+
+pub use disk::{
+    AppliedMark, Closed, Disk, FileError, FileErrorKind, Fingerprint, OfflineChange, Reach, State,
+    StateFile,
+};
+pub use file::{FileMode, Host, Notice, ReplicaFile};
+pub use log::ReplicaLog;
+pub use machine::{MachineStatus, ReplicaCommand, ReplicaEvent, ReplicaMachine};
+pub use offline::{inspect, note_still_in_use, record_closed};
+pub use operation::{FileJob, Operation, Query, Step, Wait};
+pub use progress::{LeadOutcome, ReplicaProgress};
+pub use standby::StandbyFile;
+pub use state::{Loaded, distrust_if_new, install, load};
+pub use status::{FileStatus, ReportFlags, Status};

@@ -1,0 +1,104 @@
+//! Manual changes to a database while its replica is closed, such as a migration after `quorate app
+//! stop`.
+//!
+//! When a replica closes, it records the file's fingerprint and creates an empty `-shm` file next
+//! to it. SQLite removes or fills that file when it opens the database; `cp` and `mv` do not. The
+//! next start can therefore distinguish three cases:
+//!
+//! | the file | is treated as |
+//! |---|---|
+//! | is the same one, and SQLite has written to it | [`OfflineChange::Edited`]: one more commit, which the other replicas receive |
+//! | was overwritten or replaced | [`OfflineChange::Replaced`]: it may be missing commits, so the operator must decide |
+//! | differs, but was not written to | damaged: it is repaired from another replica |
+//!
+//! The verdict is stored in the replica's directory until the program starts with the file, or the
+//! file is replaced.
+
+use alloc::string::String;
+
+use super::disk::{
+    AppliedMark, Closed, Disk, FileErrorKind, Fingerprint, OfflineChange, State, StateFile,
+};
+
+fn may_descend(now: &Fingerprint, earlier: &Fingerprint) -> bool {
+    let mut counters = now.counters.iter().zip(&earlier.counters);
+    now.identity == earlier.identity && counters.all(|(now, then)| now >= then)
+}
+
+/// Records the state of the file when its replica closes. The caller must still hold the file's
+/// lock. `stopped` is set if the application was stopped or removed, and `primary` if this node's
+/// program wrote last.
+///
+/// # Errors
+///
+/// Fails if the database cannot be read, or a file cannot be written.
+pub fn record_closed(
+    disk: &mut impl Disk,
+    checksum: u64,
+    (stopped, primary): (bool, bool),
+) -> Result<(), String> {
+    disk.create_sentinel()?;
+    let file = disk.fingerprint()?;
+    disk.write(State::Closed(Closed { file, checksum, stopped, primary }))
+}
+
+/// Returns whether the file cannot be the one that was last given to a program.
+pub(super) fn is_another_file(disk: &impl Disk) -> bool {
+    let Ok(Some(State::Lent(attached))) = disk.read(StateFile::Lent) else { return false };
+    disk.fingerprint().is_ok_and(|now| !may_descend(&now, &attached))
+}
+
+/// Records that the application was stopped while a process still had the database open, so that
+/// the process's commits are adopted.
+///
+/// # Errors
+///
+/// Fails if a state file cannot be read or written.
+pub fn note_still_in_use(disk: &mut impl Disk) -> Result<(), String> {
+    let is_the_programs = AppliedMark::read(disk)?.is_none() && disk.exists();
+    if is_the_programs && !disk.has(StateFile::Offline) && !disk.has(StateFile::Reset) {
+        disk.write(State::Offline(OfflineChange::Edited { base: None }))?;
+    }
+    Ok(())
+}
+
+/// Compares the file with its state at close, and records the verdict. Must be called before the
+/// replica accepts any change.
+///
+/// # Errors
+///
+/// Fails if the database cannot be read, or a state file cannot be read or written.
+pub fn inspect(disk: &mut impl Disk) -> Result<(), String> {
+    let Some(State::Closed(closed)) = disk.read(StateFile::Closed)? else { return Ok(()) };
+    let was_opened = !disk.has_sentinel();
+    let now = match disk.fingerprint() {
+        Err(error) if error.kind == FileErrorKind::Missing => None,
+        now => Some(now?),
+    };
+    // A file that was moved to another disk has a new identity. Its checksum shows later that
+    // nothing has changed.
+    match now.filter(|now| *now != closed.file || disk.has_wal()) {
+        Some(now)
+            if was_opened
+                && may_descend(&now, &closed.file)
+                && (closed.stopped || closed.primary) =>
+        {
+            disk.write(State::Offline(OfflineChange::Edited { base: Some(closed.checksum) }))?;
+            AppliedMark::remove(disk)?;
+        }
+        Some(_) if closed.stopped => disk.write(State::Offline(OfflineChange::Replaced))?,
+        _ => {}
+    }
+    disk.remove(StateFile::Closed)?;
+    disk.sync_directory()?;
+    if !was_opened {
+        disk.remove_sentinel()?;
+    }
+    Ok(())
+}
+
+/// Deletes the recorded verdict.
+pub(super) fn resolve(disk: &mut impl Disk) -> Result<(), String> {
+    disk.remove(StateFile::Offline)?;
+    disk.sync_directory()
+}

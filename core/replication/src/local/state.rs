@@ -1,0 +1,132 @@
+//! The state files of a replica, and the order in which they are written.
+
+use alloc::boxed::Box;
+use alloc::string::String;
+
+use super::disk::{AppliedMark, Disk, State, StateFile};
+use super::log::ReplicaLog;
+use super::machine::ReplicaMachine;
+use super::offline;
+use crate::{Config, History, Record, ReplicaState, Replication};
+use quorate_machine::Machine;
+
+/// The state files that survive a reset of the replica.
+const SURVIVE_RESET: [StateFile; 5] = [
+    StateFile::Reset,
+    StateFile::Promised,
+    StateFile::BeforeLoss,
+    StateFile::Recovered,
+    StateFile::Offline,
+];
+
+/// The state in which a replica starts after its log has been discarded.
+#[derive(Clone, Debug)]
+pub(super) enum Reset {
+    /// The replica is lost. Contains its previous history, if known.
+    Lost(Option<History>),
+    /// The replica resumes the history that it had before it was lost.
+    Recovered(History),
+}
+
+/// Arranges for the replica's log to be discarded when it is next opened. The replica keeps
+/// rejecting tokens below `promised`.
+pub(super) fn reset(disk: &mut impl Disk, promised: u64, reset: Reset) -> Result<(), String> {
+    disk.remove(StateFile::Recovered)?;
+    match reset {
+        Reset::Lost(None) => disk.remove(StateFile::BeforeLoss)?,
+        Reset::Lost(Some(history)) => disk.write(State::BeforeLoss(history))?,
+        Reset::Recovered(history) => disk.write(State::Recovered(history))?,
+    }
+    disk.write(State::Reset(promised))
+}
+
+/// Performs a pending [`reset`]. Returns the lowest fencing token that the replica accepts, if it
+/// has ever been reset.
+fn finish_reset(disk: &mut impl Disk) -> Result<Option<u64>, String> {
+    if disk.has(StateFile::Reset) {
+        disk.discard_log(&SURVIVE_RESET)?;
+    }
+    let Some(State::Promised(token)) = disk.read(StateFile::Promised)? else { return Ok(None) };
+    Ok(Some(token))
+}
+
+/// Returns the history that a lost replica had.
+pub(super) fn history_before_loss(disk: &impl Disk) -> Result<Option<History>, String> {
+    let Some(State::BeforeLoss(it)) = disk.read(StateFile::BeforeLoss)? else { return Ok(None) };
+    Ok(Some(it))
+}
+
+/// Marks a replica that has no log as lost. Its disk may have been wiped while it is still in the
+/// in-sync set, so a file at the database's path proves nothing. Must be called before the log is
+/// opened, which creates it.
+///
+/// # Errors
+///
+/// Fails if a state file cannot be read or written.
+pub fn distrust_if_new(disk: &mut impl Disk) -> Result<(), String> {
+    bug!(wiped_replica_trusts_its_file => return Ok(()));
+    if disk.has_log() || disk.has(StateFile::Reset) {
+        return Ok(());
+    }
+    let promised = finish_reset(disk)?.unwrap_or(0);
+    reset(disk, promised, Reset::Lost(None))
+}
+
+/// A replica before its log is replayed into `machine` and `log`.
+#[derive(Clone, Debug)]
+pub struct Loaded {
+    /// The state machine.
+    pub machine: ReplicaMachine,
+    /// The log's bookkeeping.
+    pub log: ReplicaLog,
+    /// The file's state after its last fsync, or `None` if a program wrote last.
+    pub mark: Option<AppliedMark>,
+}
+
+/// Prepares a replica for opening, after [`distrust_if_new`]. Its log must be closed.
+///
+/// Parent directories are created only if the database `is_in_data_directory`. Any other path may
+/// be mistyped, or on a volume that is not mounted yet.
+///
+/// # Errors
+///
+/// Fails if a state file cannot be read or written.
+pub fn load(
+    disk: &mut impl Disk,
+    config: Config,
+    is_in_data_directory: bool,
+) -> Result<Loaded, String> {
+    let mut copy = Replication::new(config);
+    if let Some(promised) = finish_reset(disk)? {
+        if let Some(State::Recovered(history)) = disk.read(StateFile::Recovered)? {
+            copy.restore(Record::Kept(Box::new(ReplicaState { promised, history })));
+        } else {
+            copy.restore(Record::Promised(promised));
+            // Replaying the log overrides this if the replica has since received another replica's
+            // state.
+            copy.restore(Record::Lost);
+        }
+    }
+    if is_in_data_directory {
+        disk.create_directories()?;
+    }
+    offline::inspect(disk)?;
+    let mark = AppliedMark::read(disk)?;
+    let log = ReplicaLog::new(mark.map_or(0, |mark| mark.applied), copy.stand().position);
+    Ok(Loaded { machine: ReplicaMachine::new(copy, mark.is_none()), log, mark })
+}
+
+/// Replaces a closed replica's database with the file `prepared`, under the lock's fencing token.
+/// The replica counts as lost until the registry lists it as the only member of the in-sync set.
+///
+/// # Errors
+///
+/// Fails if a file cannot be written.
+pub fn install<D: Disk>(disk: &mut D, prepared: &D::Name, token: u64) -> Result<(), String> {
+    reset(disk, token, Reset::Lost(None))?;
+    offline::resolve(disk)?;
+    disk.replace(prepared)?;
+    disk.prune_quarantined();
+    disk.apply_ownership();
+    Ok(())
+}

@@ -1,0 +1,355 @@
+//! The primitive operations on a database file and its state files. The decisions are made in
+//! [`quorate_core::replication::local`].
+
+use std::fs::{self, File};
+use std::io::{self, BufReader};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use quorate_core::replication::Position;
+use quorate_core::replication::local::{
+    Disk, FileError, FileErrorKind, Fingerprint, Reach, State, StateFile,
+};
+use quorate_database::{Capture, Error, Gathered, Pages, Replica, goes_on_from};
+use quorate_runtime_tokio::disk::storage::FILE_NAME;
+
+use super::{error_text, mark, ownership, quarantine};
+
+/// Maximum size of a change that is sent in a message, in bytes. For a larger one, replicas compare
+/// pages instead.
+const MAX_BODY: usize = 2 << 20;
+/// Offsets of the change counter and the schema cookie in a database's header.
+const COUNTERS: [u64; 2] = [24, 40];
+
+/// A database file and its replica's directory. Dropping it releases the file's locks.
+#[derive(Debug)]
+pub(crate) struct DatabaseDisk {
+    pub(crate) folder: PathBuf,
+    pub(crate) path: PathBuf,
+    replica: Option<Replica>,
+    capture: Option<Capture>,
+}
+
+fn fingerprint(path: &Path) -> io::Result<Fingerprint> {
+    let file = File::open(path)?;
+    let metadata = file.metadata()?;
+    let nanos = |time: io::Result<SystemTime>| {
+        let since = time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        since.map_or(0, |since| since.as_nanos() as u64)
+    };
+    let counter = |at| {
+        let mut bytes = [0; 4];
+        file.read_exact_at(&mut bytes, at).map_or(0, |()| u32::from_be_bytes(bytes))
+    };
+    Ok(Fingerprint {
+        identity: (metadata.ino(), nanos(metadata.created())),
+        version: (metadata.len(), nanos(metadata.modified())),
+        counters: COUNTERS.map(counter),
+    })
+}
+
+fn classify(error: &Error, path: &Path) -> FileError {
+    let kind = match error {
+        Error::Locked { .. } => FileErrorKind::Locked,
+        Error::Io { .. } => FileErrorKind::Io,
+        Error::NotADatabase(_) => FileErrorKind::NotADatabase,
+        Error::Damaged { .. } => FileErrorKind::Damaged,
+        Error::Changed(_) => FileErrorKind::Changed,
+        Error::Replaced(file) if file != path => FileErrorKind::WalReplaced,
+        _ => FileErrorKind::Other,
+    };
+    FileError { kind, message: error.to_string() }
+}
+
+fn classify_io(error: &io::Error) -> FileError {
+    let kind = match error.kind() {
+        io::ErrorKind::NotFound => FileErrorKind::Missing,
+        io::ErrorKind::InvalidData => FileErrorKind::Changed,
+        _ => FileErrorKind::Io,
+    };
+    FileError { kind, message: error.to_string() }
+}
+
+impl DatabaseDisk {
+    pub(crate) fn new(folder: &Path, path: &Path) -> DatabaseDisk {
+        let (folder, path) = (folder.to_owned(), path.to_owned());
+        DatabaseDisk { folder, path, replica: None, capture: None }
+    }
+
+    fn replica(&self) -> &Replica {
+        self.replica.as_ref().expect("the file is open as a replica")
+    }
+
+    fn replica_mut(&mut self) -> &mut Replica {
+        self.replica.as_mut().expect("the file is open as a replica")
+    }
+
+    fn beside(&self, suffix: &str) -> PathBuf {
+        quarantine::with_suffix(&self.path, suffix)
+    }
+
+    /// Returns the checksums of the pages. A closed file has none.
+    pub(crate) fn pages(&self) -> Pages {
+        let captured = || self.capture.as_ref().map(Capture::pages);
+        self.replica.as_ref().map(Replica::pages).or_else(captured).unwrap_or_default()
+    }
+
+    /// Updates the gathered pages to the open file's state, which has the transaction ID `txid`.
+    pub(super) fn fill(&self, mut gathered: Gathered, txid: u64) -> Result<Gathered, FileError> {
+        let filled = match &self.capture {
+            Some(capture) => capture.complete(&mut gathered),
+            None => self.replica().complete(&mut gathered, txid),
+        };
+        filled.map(|()| gathered).map_err(|error| classify_io(&error))
+    }
+}
+
+impl Disk for DatabaseDisk {
+    type Name = PathBuf;
+
+    fn read(&self, file: StateFile) -> Result<Option<State>, String> {
+        mark::read(&self.folder, file).map_err(error_text)
+    }
+
+    fn has(&self, file: StateFile) -> bool {
+        mark::path(&self.folder, file).exists()
+    }
+
+    fn write(&mut self, state: State) -> Result<(), String> {
+        mark::write(&self.folder, &state).map_err(error_text)
+    }
+
+    fn remove(&mut self, file: StateFile) -> Result<(), String> {
+        mark::remove(&mark::path(&self.folder, file)).map_err(error_text)
+    }
+
+    fn sync_directory(&mut self) -> Result<(), String> {
+        File::open(&self.folder).and_then(|folder| folder.sync_all()).map_err(error_text)
+    }
+
+    fn has_log(&self) -> bool {
+        self.folder.join(FILE_NAME).exists()
+    }
+
+    fn discard_log(&mut self, keep: &[StateFile]) -> Result<(), String> {
+        mark::discard_log(&self.folder, keep).map_err(error_text)
+    }
+
+    fn path(&self) -> String {
+        self.path.display().to_string()
+    }
+
+    fn exists(&self) -> bool {
+        self.path.exists()
+    }
+
+    fn fingerprint(&self) -> Result<Fingerprint, FileError> {
+        fingerprint(&self.path).map_err(|error| classify_io(&error))
+    }
+
+    fn goes_on_from(&self, checksums: &[u64]) -> Result<bool, FileError> {
+        goes_on_from(&self.path, checksums).map_err(|error| classify(&error, &self.path))
+    }
+
+    fn has_wal(&self) -> bool {
+        fs::metadata(self.beside("-wal")).is_ok_and(|wal| wal.len() > 0)
+    }
+
+    fn move_wal(&mut self) -> Result<(), String> {
+        match fs::rename(self.beside("-wal"), self.beside(".log-of-before")) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error_text(error)),
+            _ => {}
+        }
+        let _ = fs::remove_file(self.beside("-shm"));
+        Ok(())
+    }
+
+    fn create_sentinel(&mut self) -> Result<(), String> {
+        self.remove_sentinel()?;
+        let sentinel = self.beside("-shm");
+        File::create_new(&sentinel).map_err(error_text)?;
+        // Any user who may write to the database must be able to write to this file too.
+        self.copy_ownership(&sentinel)
+    }
+
+    fn has_sentinel(&self) -> bool {
+        fs::metadata(self.beside("-shm")).is_ok_and(|index| index.len() == 0)
+    }
+
+    fn remove_sentinel(&mut self) -> Result<(), String> {
+        mark::remove(&self.beside("-shm")).map_err(error_text)
+    }
+
+    fn create_directories(&mut self) -> Result<(), String> {
+        ownership::create_directories(&self.folder, &self.path).map_err(error_text)
+    }
+
+    fn apply_ownership(&mut self) {
+        ownership::apply_remembered(&self.folder, &self.path);
+    }
+
+    fn copy_ownership(&mut self, to: &PathBuf) -> Result<(), String> {
+        ownership::copy(&self.path, to).map_err(error_text)
+    }
+
+    fn open(&mut self, page_size: u32) -> Result<(), String> {
+        self.replica = Some(Replica::open(&self.path, page_size).map_err(error_text)?);
+        Ok(())
+    }
+
+    fn take(&mut self) -> Result<bool, FileError> {
+        self.replica = Replica::take(&self.path).map_err(|error| classify(&error, &self.path))?;
+        Ok(self.replica.is_some())
+    }
+
+    fn release(&mut self) {
+        (self.replica, self.capture) = (None, None);
+    }
+
+    fn checksum(&self) -> u64 {
+        self.replica().checksum()
+    }
+
+    fn page_size(&self) -> u32 {
+        self.replica().page_size()
+    }
+
+    fn is_untouched(&self) -> bool {
+        self.replica().is_untouched()
+    }
+
+    fn verify(&mut self) -> Result<(), FileError> {
+        self.replica_mut().verify().map_err(|error| classify(&error, &self.path))
+    }
+
+    fn apply(&mut self, body: &[u8]) -> Result<(), String> {
+        self.replica_mut().apply(body).map(drop).map_err(error_text)
+    }
+
+    fn fsync(&mut self) -> Result<(), String> {
+        self.replica_mut().settle().map_err(error_text)
+    }
+
+    fn fetched(&self) -> Result<Option<u64>, String> {
+        mark::any_fetched(&self.folder).map_err(error_text)
+    }
+
+    fn apply_fetched(&mut self, checksum: u64) -> Result<u64, String> {
+        let file = File::open(mark::fetched(&self.folder, checksum)).map_err(error_text)?;
+        Ok(self.replica_mut().apply(BufReader::new(file)).map_err(error_text)?.last)
+    }
+
+    fn remove_fetched(&mut self, checksum: u64) -> Result<(), String> {
+        fs::remove_file(mark::fetched(&self.folder, checksum)).map_err(error_text)
+    }
+
+    fn follow(&mut self, txid: u64) -> Result<(), FileError> {
+        let replica = self.replica.take().expect("the file is open as a replica");
+        let capture = Capture::follow(replica, txid);
+        self.capture = Some(capture.map_err(|error| classify(&error, &self.path))?);
+        Ok(())
+    }
+
+    fn capture(&mut self, reach: Reach) -> Result<Option<(Position, Bytes)>, FileError> {
+        let reach = match reach {
+            Reach::Committed => quorate_database::Reach::Committed,
+            Reach::Written => quorate_database::Reach::Written,
+        };
+        let capture = self.capture.as_mut().expect("the file is followed");
+        let change = capture.poll(reach).map_err(|error| classify(&error, &self.path))?;
+        let Some(change) = change else { return Ok(None) };
+        let (position, mut body) = (change.position(), Vec::new());
+        if change.bytes() <= MAX_BODY {
+            let written = change.write(quorate_runtime_tokio::host::wall().0, body);
+            body = written.map_err(|error| FileError {
+                kind: FileErrorKind::Other,
+                message: error.to_string(),
+            })?;
+        }
+        Ok(Some((position, body.into())))
+    }
+
+    fn captured(&self) -> Position {
+        self.capture.as_ref().expect("the file is followed").position()
+    }
+
+    fn quarantine_copy(&mut self) -> Result<PathBuf, String> {
+        let name = quarantine::name(&self.path, self.checksum());
+        self.replica().set_aside(&name).map_err(error_text)?;
+        Ok(name)
+    }
+
+    fn quarantine_existing(&mut self) -> Result<Option<PathBuf>, String> {
+        quarantine::quarantine_existing(&self.path).map_err(error_text)
+    }
+
+    fn replace(&mut self, new: &PathBuf) -> Result<Option<PathBuf>, String> {
+        quarantine::replace(&self.path, new).map_err(error_text)
+    }
+
+    fn prune_quarantined(&mut self) {
+        quarantine::prune(&self.path);
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use quorate_core::replication::local::{OfflineChange as Change, inspect, record_closed};
+
+    use super::*;
+
+    /// Returns the verdict after `meddle` has modified the closed database.
+    fn verdict(flags: (bool, bool), meddle: impl Fn(&Path)) -> Option<Change> {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("main.db");
+        fs::write(&path, [5; 100]).unwrap();
+        let disk = &mut DatabaseDisk::new(folder.path(), &path);
+        record_closed(disk, 7, flags).unwrap();
+        meddle(&path);
+        inspect(disk).unwrap();
+        let Some(State::Offline(change)) = disk.read(StateFile::Offline).unwrap() else {
+            return None;
+        };
+        Some(change)
+    }
+
+    #[test]
+    fn only_commits_by_sqlite_to_the_same_file_are_edits() {
+        let (stopped, edited) = ((true, false), Some(Change::Edited { base: Some(7) }));
+        let open = |path: &Path| fs::remove_file(quarantine::with_suffix(path, "-shm")).unwrap();
+        let write = |path: &Path, byte| fs::write(path, [byte; 200]).unwrap();
+        let commit = |path: &Path| {
+            open(path);
+            write(path, 6);
+        };
+        assert_eq!(verdict(stopped, |_| {}), None);
+        assert_eq!(verdict(stopped, open), None);
+        assert_eq!(verdict(stopped, |path| fs::remove_file(path).unwrap()), None);
+        assert_eq!(verdict(stopped, commit), edited);
+        let crash = |path: &Path| {
+            write(&quarantine::with_suffix(path, "-shm"), 1);
+            write(&quarantine::with_suffix(path, "-wal"), 1);
+        };
+        assert_eq!(verdict(stopped, crash), edited);
+
+        assert_eq!(verdict(stopped, |path| write(path, 6)), Some(Change::Replaced));
+        let older = |path: &Path| {
+            open(path);
+            write(path, 4);
+        };
+        assert_eq!(verdict(stopped, older), Some(Change::Replaced));
+        let moved = |path: &Path| {
+            open(path);
+            write(&quarantine::with_suffix(path, ".new"), 6);
+            fs::rename(quarantine::with_suffix(path, ".new"), path).unwrap();
+        };
+        assert_eq!(verdict(stopped, moved), Some(Change::Replaced));
+
+        // Only the node was stopped, so the application may have failed over.
+        assert_eq!(verdict((false, true), commit), edited);
+        assert_eq!(verdict((false, false), commit), None);
+        assert_eq!(verdict((false, true), moved), None);
+    }
+}
