@@ -1,0 +1,265 @@
+//! A simulated disk with one database.
+//!
+//! Every write becomes a [`DiskRecord`], of which a crash keeps a prefix. A write that production
+//! does not fsync is recorded either at once or only at the next fsync, at random, so a crash keeps
+//! any subset of those.
+
+use std::collections::BTreeSet;
+
+use quorate_core::replication::Record;
+use quorate_core::replication::local::{FileError, FileErrorKind};
+use quorate_sim::Rng;
+
+pub(crate) mod pages;
+mod primitives;
+mod storage;
+
+use pages::{Delta, PAGES, Pages, Sums, page_sum};
+use storage::{Directory, File, Storage};
+pub(crate) use storage::{DiskRecord, Owner};
+
+const PATH: &str = "main.db";
+
+/// Something that an operator or a faulty disk does to the files.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum FileFault {
+    /// Moves a file to the database's path: the initial database, an older copy, or a foreign one.
+    Replace(Pages),
+    /// Copies a database over the existing file, which keeps its inode.
+    Overwrite(Pages),
+    Delete,
+    /// Corrupts the page with this index, without changing the file's metadata.
+    Corrupt(usize),
+    /// Empties the application's directory.
+    Wipe,
+}
+
+/// The node's handle to the database file.
+#[derive(Clone, Debug, Default)]
+struct Handle {
+    sums: Sums,
+    has_pages: bool,
+    /// The file's inode and modification time after the last fsync.
+    stamp: Option<(u64, u64)>,
+    /// The last captured transaction, while the file is followed.
+    followed: Option<u64>,
+    /// The open file, once it is no longer at the database's path.
+    unlinked: Option<File>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct SimulatedDisk {
+    /// The files as processes see them.
+    storage: Storage,
+    /// Records that the machine has yet to persist.
+    journal: Vec<DiskRecord>,
+    /// Removals that wait for an fsync of their directory.
+    removals: Vec<DiskRecord>,
+    /// Set by every operation in which production waits for an fsync.
+    pub(crate) has_synced: bool,
+    /// The directory that the primitive operations use.
+    pub(crate) owner: Owner,
+    pub(crate) rng: Rng,
+    handle: Option<Handle>,
+    /// The inode of the file that a program has open.
+    program: Option<u64>,
+}
+
+fn error(kind: FileErrorKind, what: &str) -> FileError {
+    FileError { kind, message: format!("{PATH} {what}") }
+}
+
+impl SimulatedDisk {
+    pub(crate) fn new() -> SimulatedDisk {
+        SimulatedDisk {
+            storage: Storage::default(),
+            journal: Vec::new(),
+            removals: Vec::new(),
+            has_synced: false,
+            owner: Owner::Replica,
+            rng: Rng::new(0),
+            handle: None,
+            program: None,
+        }
+    }
+
+    pub(crate) fn restore(&mut self, record: DiskRecord) {
+        self.storage.apply(record);
+    }
+
+    pub(crate) fn take_journal(&mut self) -> Vec<DiskRecord> {
+        std::mem::take(&mut self.journal)
+    }
+
+    /// Returns the database at the path, including its WAL.
+    pub(crate) fn contents(&self) -> Option<Pages> {
+        self.storage.file.as_ref().map(File::contents)
+    }
+
+    /// Returns the rows of every file that was quarantined, even if it has been pruned since.
+    pub(crate) fn quarantined_rows(&self) -> BTreeSet<u32> {
+        self.storage.quarantined.iter().chain(&self.storage.pruned).flat_map(Pages::rows).collect()
+    }
+
+    pub(crate) fn is_standby(&self) -> bool {
+        self.storage.is_standby
+    }
+
+    fn directory(&self) -> &Directory {
+        &self.storage.directories[self.owner as usize]
+    }
+
+    fn record(&mut self, record: DiskRecord) {
+        self.storage.apply(record.clone());
+        self.journal.push(record);
+    }
+
+    /// Makes a write and all earlier removals durable.
+    pub(crate) fn sync(&mut self, record: DiskRecord) {
+        self.sync_removals();
+        self.record(record);
+    }
+
+    fn sync_removals(&mut self) {
+        self.journal.append(&mut self.removals);
+        self.has_synced = true;
+    }
+
+    fn is_written_back(&mut self) -> bool {
+        self.rng.below(2) == 0
+    }
+
+    fn remove_lazily(&mut self, record: DiskRecord) {
+        self.storage.apply(record.clone());
+        if self.is_written_back() { self.journal.push(record) } else { self.removals.push(record) }
+    }
+
+    /// Makes the current state of the file at the path durable.
+    pub(crate) fn sync_file(&mut self) {
+        self.journal.push(DiskRecord::File(self.storage.file.clone()));
+        self.has_synced = true;
+    }
+
+    /// Durably puts a new file at the path, or none.
+    fn relink(&mut self, pages: Option<Pages>) {
+        let inode = self.rng.next_u64();
+        let new = pages.map(|pages| File { inode, pages, ..File::default() });
+        let old = std::mem::replace(&mut self.storage.file, new);
+        if let Some(Handle { unlinked: unlinked @ None, .. }) = &mut self.handle {
+            *unlinked = old;
+        }
+        self.sync_file();
+    }
+
+    fn handle(&self) -> &Handle {
+        self.handle.as_ref().expect("the file is open")
+    }
+
+    fn handle_mut(&mut self) -> &mut Handle {
+        self.handle.as_mut().expect("the file is open")
+    }
+
+    fn open_file(&self) -> &File {
+        self.handle().unlinked.as_ref().or(self.storage.file.as_ref()).expect("an open file exists")
+    }
+
+    fn write_pages(&mut self, delta: Delta) {
+        for (index, page) in delta {
+            let handle = self.handle_mut();
+            (handle.sums[index], handle.has_pages) = (page_sum(&page), true);
+            if let Some(file) = &mut handle.unlinked {
+                file.put(index, page);
+            } else if self.is_written_back() {
+                self.record(DiskRecord::Page(index, page));
+            } else {
+                self.storage.apply(DiskRecord::Page(index, page));
+            }
+        }
+    }
+
+    /// Opens the replica's log, creating it if necessary, and returns its records.
+    pub(crate) fn open_log(&mut self) -> Vec<(u64, Record)> {
+        if self.directory().log.is_none() {
+            self.sync(DiskRecord::CreateLog);
+        }
+        self.directory().log.iter().flatten().map(|(at, record)| (*at, record.clone())).collect()
+    }
+
+    /// Appends a record to the replica's log, and returns its position.
+    pub(crate) fn append(&mut self, record: Record) -> u64 {
+        self.record(DiskRecord::Append(record));
+        self.directory().next_position - 1
+    }
+
+    pub(crate) fn forget(&mut self, positions: Vec<u64>) {
+        if !positions.is_empty() {
+            self.record(DiskRecord::Forget(positions));
+        }
+    }
+
+    /// Returns the checksums of the pages. Those of a closed file match no page.
+    pub(crate) fn sums(&self) -> Sums {
+        self.handle.as_ref().map_or([u64::MAX; PAGES], |handle| handle.sums)
+    }
+
+    /// Reads the pages that differ from `theirs`.
+    pub(crate) fn gather(&self, theirs: &Sums) -> Result<Delta, FileError> {
+        let (sums, file) = (self.sums(), self.open_file());
+        let read = |index: usize| {
+            let mut versions = file.wal.get(&index).into_iter().chain([&file.pages.0[index]]);
+            let page = versions.find(|page| page_sum(page) == sums[index]);
+            let page = page.ok_or_else(|| error(FileErrorKind::Changed, "has a corrupt page"))?;
+            Ok((index, page.clone()))
+        };
+        (0..PAGES).filter(|index| sums[*index] != theirs[*index]).map(read).collect()
+    }
+
+    pub(crate) fn store_fetched(&mut self, checksum: u64, txid: u64, pages: Delta) {
+        self.sync(DiskRecord::Fetched(self.owner, checksum, Some((txid, pages))));
+    }
+
+    /// Writes a program's commit to the WAL, without an fsync. The program has the file open from
+    /// then on. Returns `false` if the program gets an error instead.
+    pub(crate) fn program_writes(&mut self, row: u32) -> bool {
+        let is_barred = |it: &Handle| it.followed.is_none() || it.unlinked.is_some();
+        let Some(file) = &mut self.storage.file else { return false };
+        if self.handle.as_ref().is_some_and(is_barred)
+            || *self.program.get_or_insert(file.inode) != file.inode
+        {
+            return false;
+        }
+        let Some(commit) = file.contents().insert(row) else { return false };
+        file.checkpoint();
+        (file.wal, file.has_sentinel) = (commit, false);
+        if self.is_written_back() {
+            self.journal.push(DiskRecord::File(self.storage.file.clone()));
+        }
+        true
+    }
+
+    pub(crate) fn program_exits(&mut self) {
+        self.program = None;
+    }
+
+    pub(crate) fn inject(&mut self, fault: FileFault) {
+        match (fault, &mut self.storage.file) {
+            (FileFault::Overwrite(pages), Some(file)) => {
+                (file.pages, file.wal, file.modified) = (pages, Delta::new(), file.modified + 1);
+                self.sync_file();
+            }
+            (FileFault::Replace(pages) | FileFault::Overwrite(pages), _) => {
+                self.relink(Some(pages))
+            }
+            (FileFault::Delete, _) => self.relink(None),
+            (FileFault::Corrupt(index), Some(file)) => {
+                file.pages.corrupt(index);
+                self.sync_file();
+            }
+            (FileFault::Corrupt(_), None) => {}
+            (FileFault::Wipe, _) => {
+                assert!(self.handle.is_none(), "the file must be closed first");
+                self.sync(DiskRecord::Wipe);
+            }
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! The primitive operations that the production file logic uses.
+
+use bytes::Bytes;
+use quorate_core::replication::Position;
+use quorate_core::replication::local::{
+    Disk, FileError, FileErrorKind, Fingerprint, Reach, State, StateFile,
+};
+
+use super::pages::{Pages, decode, encode, page_sum, total};
+use super::storage::{DiskRecord, File};
+use super::{Handle, PATH, SimulatedDisk, error};
+
+/// Maximum number of quarantined files.
+const MAX_QUARANTINED: usize = 4;
+/// One change in this many is too large for a message.
+const LARGE_EVERY: u64 = 50;
+
+fn stamp(file: &File) -> (u64, u64) {
+    (file.inode, file.modified)
+}
+
+impl SimulatedDisk {
+    fn file(&self) -> Result<&File, FileError> {
+        self.storage.file.as_ref().ok_or_else(|| error(FileErrorKind::Missing, "does not exist"))
+    }
+
+    fn check_unlocked(&self) -> Result<(), FileError> {
+        assert!(self.handle.is_none(), "the file is already open");
+        match self.file().is_ok_and(|file| self.program == Some(file.inode)) {
+            true => Err(error(FileErrorKind::Locked, "is locked: a program has it open")),
+            false => Ok(()),
+        }
+    }
+
+    fn unlocked_database(&self) -> Result<&File, FileError> {
+        self.check_unlocked()?;
+        let file = Some(self.file()?).filter(|file| file.pages.has_header());
+        file.ok_or_else(|| error(FileErrorKind::NotADatabase, "is not a database"))
+    }
+
+    fn nonempty_contents(&self) -> Option<Pages> {
+        self.contents().filter(|pages| !pages.is_empty())
+    }
+
+    fn read_file(&mut self) {
+        let file = self.file().expect("the caller has checked that it exists");
+        let (sums, stamp) = (file.pages.sums(), Some(stamp(file)));
+        self.handle = Some(Handle { sums, has_pages: true, stamp, ..Handle::default() });
+    }
+
+    /// Durably modifies the file at the path, if there is one.
+    fn modify(&mut self, change: impl FnOnce(&mut File)) {
+        if let Some(file) = &mut self.storage.file {
+            change(file);
+            self.sync_file();
+        }
+    }
+}
+
+impl Disk for SimulatedDisk {
+    /// Other files never change, so their contents can stand for them.
+    type Name = Pages;
+
+    fn read(&self, file: StateFile) -> Result<Option<State>, String> {
+        Ok(self.directory().states.get(&file).cloned())
+    }
+
+    fn has(&self, file: StateFile) -> bool {
+        self.directory().states.contains_key(&file)
+    }
+
+    fn write(&mut self, state: State) -> Result<(), String> {
+        self.sync(DiskRecord::Write(self.owner, state));
+        Ok(())
+    }
+
+    fn remove(&mut self, file: StateFile) -> Result<(), String> {
+        if self.has(file) {
+            self.remove_lazily(DiskRecord::Remove(self.owner, file));
+        }
+        Ok(())
+    }
+
+    fn sync_directory(&mut self) -> Result<(), String> {
+        self.sync_removals();
+        Ok(())
+    }
+
+    fn has_log(&self) -> bool {
+        self.directory().log.is_some()
+    }
+
+    fn discard_log(&mut self, keep: &[StateFile]) -> Result<(), String> {
+        let Some(State::Reset(token)) = self.read(StateFile::Reset)? else {
+            return Err("no reset was requested".to_owned());
+        };
+        let (directory, owner) = (self.directory(), self.owner);
+        let states = directory.states.keys().filter(|file| !keep.contains(file));
+        let states = states.map(|file| DiskRecord::Remove(owner, *file));
+        let fetched = directory.fetched.keys().map(|sum| DiskRecord::Fetched(owner, *sum, None));
+        let removals: Vec<_> = states.chain(fetched).chain([DiskRecord::RemoveLog]).collect();
+        removals.into_iter().for_each(|removal| self.remove_lazily(removal));
+        self.sync(DiskRecord::FinishReset(token));
+        Ok(())
+    }
+
+    fn path(&self) -> String {
+        PATH.to_owned()
+    }
+
+    fn exists(&self) -> bool {
+        self.storage.file.is_some()
+    }
+
+    fn fingerprint(&self) -> Result<Fingerprint, FileError> {
+        let (inode, modified) = stamp(self.file()?);
+        Ok(Fingerprint { identity: (inode, 0), version: (0, modified), counters: [0; 2] })
+    }
+
+    fn goes_on_from(&self, checksums: &[u64]) -> Result<bool, FileError> {
+        let file = self.unlocked_database()?;
+        Ok([&file.pages, &file.contents()].iter().any(|it| checksums.contains(&it.checksum())))
+    }
+
+    fn has_wal(&self) -> bool {
+        self.file().is_ok_and(|file| !file.wal.is_empty())
+    }
+
+    fn move_wal(&mut self) -> Result<(), String> {
+        self.modify(|file| file.wal.clear());
+        self.remove_sentinel()
+    }
+
+    fn create_sentinel(&mut self) -> Result<(), String> {
+        self.modify(|file| file.has_sentinel = true);
+        Ok(())
+    }
+
+    fn has_sentinel(&self) -> bool {
+        self.file().is_ok_and(|file| file.has_sentinel)
+    }
+
+    fn remove_sentinel(&mut self) -> Result<(), String> {
+        self.modify(|file| file.has_sentinel = false);
+        Ok(())
+    }
+
+    // The simulated disk has no parent directories and no owners.
+    fn create_directories(&mut self) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn apply_ownership(&mut self) {}
+
+    fn copy_ownership(&mut self, _: &Pages) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn open(&mut self, page_size: u32) -> Result<(), String> {
+        self.check_unlocked()?;
+        if page_size > 0 && self.exists() {
+            self.read_file();
+        } else {
+            self.relink(Some(Pages::default()));
+            self.handle = Some(Handle::default());
+        }
+        Ok(())
+    }
+
+    fn take(&mut self) -> Result<bool, FileError> {
+        if self.nonempty_contents().is_none() {
+            return Ok(false);
+        }
+        if !self.unlocked_database()?.wal.is_empty() {
+            self.modify(File::checkpoint);
+        }
+        self.read_file();
+        Ok(true)
+    }
+
+    fn release(&mut self) {
+        self.handle = None;
+    }
+
+    fn checksum(&self) -> u64 {
+        total(&self.handle().sums)
+    }
+
+    fn page_size(&self) -> u32 {
+        u32::from(self.handle().has_pages)
+    }
+
+    fn is_untouched(&self) -> bool {
+        self.handle().stamp.is_none_or(|synced| self.file().ok().map(stamp) == Some(synced))
+    }
+
+    fn verify(&mut self) -> Result<(), FileError> {
+        match self.open_file().pages.sums() == self.handle().sums {
+            true => Ok(()),
+            false => Err(error(FileErrorKind::Changed, "has changed")),
+        }
+    }
+
+    fn apply(&mut self, body: &[u8]) -> Result<(), String> {
+        self.write_pages(decode(body));
+        Ok(())
+    }
+
+    fn fsync(&mut self) -> Result<(), String> {
+        self.handle_mut().stamp = Some(stamp(self.open_file()));
+        self.sync_file();
+        Ok(())
+    }
+
+    fn fetched(&self) -> Result<Option<u64>, String> {
+        Ok(self.directory().fetched.keys().next().copied())
+    }
+
+    fn apply_fetched(&mut self, checksum: u64) -> Result<u64, String> {
+        let fetched = self.directory().fetched.get(&checksum).cloned();
+        let (txid, pages) = fetched.ok_or("the fetched pages do not exist")?;
+        self.write_pages(pages);
+        Ok(txid)
+    }
+
+    fn remove_fetched(&mut self, checksum: u64) -> Result<(), String> {
+        self.remove_lazily(DiskRecord::Fetched(self.owner, checksum, None));
+        Ok(())
+    }
+
+    fn follow(&mut self, txid: u64) -> Result<(), FileError> {
+        let sums = self.handle.take().expect("the file is open").sums;
+        self.sync_file();
+        if self.unlocked_database()?.contents().sums() != sums {
+            return Err(error(FileErrorKind::Changed, "has changed"));
+        }
+        self.handle = Some(Handle { sums, followed: Some(txid), ..Handle::default() });
+        Ok(())
+    }
+
+    fn capture(&mut self, reach: Reach) -> Result<Option<(Position, Bytes)>, FileError> {
+        if self.handle().unlinked.is_some() {
+            return Err(error(FileErrorKind::Other, "was removed or replaced"));
+        }
+        // The simulated program fsyncs every commit, so none is visible before it is captured.
+        let (wal, sums) = (self.open_file().wal.clone(), self.handle().sums);
+        if reach == Reach::Committed || wal.iter().all(|(at, page)| sums[*at] == page_sum(page)) {
+            return Ok(None);
+        }
+        let handle = self.handle_mut();
+        wal.iter().for_each(|(index, page)| handle.sums[*index] = page_sum(page));
+        handle.followed = handle.followed.map(|txid| txid + 1);
+        let body = if self.rng.below(LARGE_EVERY) == 0 { Vec::new() } else { encode(&wal) };
+        Ok(Some((self.captured(), body.into())))
+    }
+
+    fn captured(&self) -> Position {
+        let txid = self.handle().followed.expect("the file is followed");
+        Position { txid, checksum: self.checksum() }
+    }
+
+    fn quarantine_copy(&mut self) -> Result<Pages, String> {
+        let pages = self.file()?.pages.clone();
+        if !self.storage.quarantined.contains(&pages) {
+            self.sync(DiskRecord::Quarantine(pages.clone()));
+        }
+        Ok(pages)
+    }
+
+    fn quarantine_existing(&mut self) -> Result<Option<Pages>, String> {
+        let Some(old) = self.nonempty_contents() else { return Ok(None) };
+        self.sync(DiskRecord::Quarantine(old.clone()));
+        self.relink(None);
+        Ok(Some(old))
+    }
+
+    fn replace(&mut self, new: &Pages) -> Result<Option<Pages>, String> {
+        let old = self.nonempty_contents();
+        if let Some(old) = &old {
+            self.sync(DiskRecord::Quarantine(old.clone()));
+        }
+        self.relink(Some(new.clone()));
+        Ok(old)
+    }
+
+    fn prune_quarantined(&mut self) {
+        while self.storage.quarantined.len() > MAX_QUARANTINED {
+            self.record(DiskRecord::PruneOldest);
+        }
+    }
+}

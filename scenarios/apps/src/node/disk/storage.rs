@@ -1,0 +1,135 @@
+//! The files of one database on one node, and the records that change them.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use quorate_core::replication::Record;
+use quorate_core::replication::local::{State, StateFile};
+
+use super::pages::{Delta, Page, Pages};
+
+/// A database file, with its WAL and its sentinel.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct File {
+    pub(super) inode: u64,
+    pub(super) modified: u64,
+    pub(super) pages: Pages,
+    /// The last commit, until it is checkpointed.
+    pub(super) wal: Delta,
+    pub(super) has_sentinel: bool,
+}
+
+impl File {
+    /// Returns the database as a program sees it.
+    pub(super) fn contents(&self) -> Pages {
+        self.pages.with(&self.wal)
+    }
+
+    pub(super) fn checkpoint(&mut self) {
+        if !self.wal.is_empty() {
+            (self.pages, self.wal) = (self.contents(), Delta::new());
+            self.modified += 1;
+        }
+    }
+
+    pub(super) fn put(&mut self, index: usize, page: Page) {
+        self.pages.0[index] = page;
+        self.modified += 1;
+    }
+}
+
+/// One of the two state directories of a database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) enum Owner {
+    #[default]
+    Replica,
+    Standby,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Directory {
+    pub(super) states: BTreeMap<StateFile, State>,
+    /// The number of the last change and the pages, by resulting checksum.
+    pub(super) fetched: BTreeMap<u64, (u64, Delta)>,
+    pub(super) log: Option<BTreeMap<u64, Record>>,
+    pub(super) next_position: u64,
+}
+
+/// An atomic write to the disk.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum DiskRecord {
+    File(Option<File>),
+    Page(usize, Page),
+    Quarantine(Pages),
+    PruneOldest,
+    Write(Owner, State),
+    Remove(Owner, StateFile),
+    Fetched(Owner, u64, Option<(u64, Delta)>),
+    /// Renames the request for a reset, which contains this token.
+    FinishReset(u64),
+    CreateLog,
+    Append(Record),
+    Forget(Vec<u64>),
+    RemoveLog,
+    MarkStandby,
+    RemoveDirectory(Owner),
+    Wipe,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Storage {
+    pub(super) file: Option<File>,
+    pub(super) quarantined: VecDeque<Pages>,
+    /// Quarantined files that were deleted to stay within the limit.
+    pub(super) pruned: Vec<Pages>,
+    /// Indexed by [`Owner`].
+    pub(super) directories: [Directory; 2],
+    /// Whether the standby replica's directory exists.
+    pub(super) is_standby: bool,
+}
+
+impl Storage {
+    pub(super) fn apply(&mut self, record: DiskRecord) {
+        let directories = &mut self.directories;
+        let own = &mut directories[Owner::Replica as usize];
+        match record {
+            DiskRecord::File(file) => self.file = file,
+            DiskRecord::Page(index, page) => {
+                self.file.as_mut().expect("a file is created durably").put(index, page);
+            }
+            DiskRecord::Quarantine(pages) => self.quarantined.push_back(pages),
+            DiskRecord::PruneOldest => self.pruned.extend(self.quarantined.pop_front()),
+            DiskRecord::Write(owner, state) => {
+                directories[owner as usize].states.insert(state.file(), state);
+            }
+            DiskRecord::Remove(owner, file) => {
+                directories[owner as usize].states.remove(&file);
+            }
+            DiskRecord::Fetched(owner, checksum, Some(pages)) => {
+                directories[owner as usize].fetched.insert(checksum, pages);
+            }
+            DiskRecord::Fetched(owner, checksum, None) => {
+                directories[owner as usize].fetched.remove(&checksum);
+            }
+            DiskRecord::FinishReset(token) => {
+                own.states.remove(&StateFile::Reset);
+                own.states.insert(StateFile::Promised, State::Promised(token));
+            }
+            DiskRecord::CreateLog => (own.log, own.next_position) = (Some(BTreeMap::new()), 0),
+            DiskRecord::Append(record) => {
+                own.log.as_mut().expect("the log is open").insert(own.next_position, record);
+                own.next_position += 1;
+            }
+            DiskRecord::Forget(positions) => {
+                let log = own.log.as_mut().expect("the log is open");
+                log.retain(|position, _| positions.binary_search(position).is_err());
+            }
+            DiskRecord::RemoveLog => own.log = None,
+            DiskRecord::MarkStandby => self.is_standby = true,
+            DiskRecord::RemoveDirectory(owner) => {
+                directories[owner as usize] = Directory::default();
+                self.is_standby &= owner != Owner::Standby;
+            }
+            DiskRecord::Wipe => *self = Storage::default(),
+        }
+    }
+}

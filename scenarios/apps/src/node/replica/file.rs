@@ -1,0 +1,148 @@
+//! The file thread. Each job runs after a random delay, in one step. If it has waited for the disk
+//! in production, its results and the next job wait until its records are durable.
+
+use quorate_core::machine::NodeId;
+use quorate_core::replication::Record;
+use quorate_core::replication::local::{
+    AppliedMark, FileJob, Host, Notice, ReplicaCommand, ReplicaFile, ReplicaLog, ReplicaMachine,
+    Step,
+};
+
+use super::SimulatedDatabase;
+use super::interface::{Caller, DatabaseEvent, Held};
+use crate::node::disk::SimulatedDisk;
+use crate::node::disk::pages::{Pages, Sums};
+
+/// The usual maximum delay of a job, and that of one job in `SLOW_EVERY`, in microseconds.
+const JOB_DELAY_US: u64 = 1_000;
+const SLOW_JOB_DELAY_US: u64 = 200_000;
+const SLOW_EVERY: u64 = 100;
+/// Minimum interval between polls, in microseconds. More frequent ones would only cost steps.
+const MIN_POLL_INTERVAL_US: u64 = 250_000;
+
+#[derive(Clone, Debug)]
+pub(super) enum Job {
+    /// Opens the file and replays these records.
+    Open(Option<AppliedMark>, Vec<(u64, Record)>),
+    Record(u64, Record),
+    Step(Caller, FileJob),
+    Put {
+        caller: Caller,
+        ticket: u64,
+        pages: Pages,
+    },
+    /// Reads the page checksums, and requests the pages that differ.
+    Fetch {
+        ticket: u64,
+        from: NodeId,
+    },
+    /// Sends another node the pages that differ from `sums`.
+    Serve {
+        to: NodeId,
+        transfer: u64,
+        sums: Sums,
+    },
+    Poll,
+    Close {
+        stopped: bool,
+    },
+}
+
+impl Host for SimulatedDatabase {
+    type Disk = SimulatedDisk;
+
+    fn disk(&mut self) -> &mut SimulatedDisk {
+        &mut self.disk
+    }
+
+    fn query<T: Send + 'static>(
+        &mut self,
+        query: impl FnOnce(&ReplicaMachine, &ReplicaLog) -> T + Send + 'static,
+    ) -> Result<T, String> {
+        self.disk.has_synced = true;
+        let open = self.replica();
+        Ok(query(&open.machine, &open.log))
+    }
+
+    fn command(&mut self, command: ReplicaCommand) -> Result<(), String> {
+        self.submit(command);
+        Ok(())
+    }
+
+    fn notify(&mut self, notice: Notice<Pages>) {
+        // The status is published when the job ends, and the other notices are only logged.
+        if let Notice::Applied(applied) = notice {
+            let obsolete = self.replica().log.trim(applied);
+            self.disk.forget(obsolete);
+        }
+    }
+}
+
+impl SimulatedDatabase {
+    pub(super) fn schedule_job(&mut self) {
+        let Some(open) = &mut self.open else { return };
+        if open.job_at.is_none() && !open.is_blocked && !open.jobs.is_empty() {
+            let rng = &mut self.disk.rng;
+            let limit = if rng.below(SLOW_EVERY) == 0 { SLOW_JOB_DELAY_US } else { JOB_DELAY_US };
+            open.job_at = Some(self.cx.now.after_us(1 + rng.below(limit)));
+        }
+    }
+
+    pub(super) fn run_file_thread(&mut self) {
+        let (now, Some(open)) = (self.cx.now, &mut self.open) else { return };
+        if open.poll_at.take_if(|at| *at <= now).is_some() {
+            open.jobs.push_front(Job::Poll);
+        }
+        if open.job_at.take_if(|at| *at <= now).is_none() {
+            return;
+        }
+        let job = open.jobs.pop_front().expect("a job was scheduled");
+        let mut file = open.file.take().expect("jobs do not nest");
+        let (session, polls) = (open.session, matches!(job, Job::Open(..) | Job::Poll));
+        self.disk.has_synced = false;
+        let is_last = matches!(job, Job::Close { .. });
+        let reply = match self.run_job(&mut file, job) {
+            Ok(reply) if !is_last => reply,
+            ended => return self.on_closed(ended.map(drop)),
+        };
+        let (status, has_synced) = (file.status().clone(), self.disk.has_synced);
+        let open = self.replica();
+        if polls {
+            open.poll_at = Some(now.after_us(file.poll_interval_us().max(MIN_POLL_INTERVAL_US)));
+        }
+        (open.file, open.is_blocked) = (Some(file), true);
+        let reply = reply.map(|(caller, step)| Held::Step(session, caller, step));
+        for held in [Held::JobDone(session, status)].into_iter().chain(reply) {
+            if has_synced { self.hold(held) } else { self.on_durable(held) }
+        }
+    }
+
+    /// Returns the next step of the operation that waits for the job, if there is one.
+    fn run_job(
+        &mut self,
+        file: &mut ReplicaFile,
+        job: Job,
+    ) -> Result<Option<(Caller, Step)>, String> {
+        match job {
+            Job::Open(mark, redo) => file.open(self, mark, redo.into_iter())?,
+            Job::Record(position, record) => file.record(self, position, &record)?,
+            Job::Step(caller, job) => return Ok(Some((caller, file.run(self, job)?))),
+            Job::Put { caller, ticket, pages } => {
+                let put = file.put(self, &pages);
+                self.emit(DatabaseEvent::Done { ticket, result: put.clone().flatten() });
+                return put.map(|_| Some((caller, Step::Done(Ok(())))));
+            }
+            Job::Fetch { ticket, from } if file.may_fetch().is_ok() => {
+                self.request_pages(ticket, from, false);
+            }
+            Job::Fetch { ticket, .. } => self.on_fetched(ticket, None),
+            Job::Serve { to, transfer, sums } => {
+                let pages = file.complete(self, |disk, _| disk.gather(&sums));
+                self.send_pages(to, transfer, pages.ok());
+            }
+            Job::Poll => file.poll(self, self.cx.now)?,
+            Job::Close { stopped } => file.close(self, stopped)?,
+        }
+        Ok(None)
+    }
+}
