@@ -19,7 +19,7 @@ const SUSPENDED_MS: u64 = 5_000;
 
 /// An exchange of claims with one node.
 #[derive(Clone, Debug)]
-enum Greeting {
+pub(super) enum Greeting {
     NotBefore(Time),
     Sent(Exchange),
     Recording(Box<ZoneAnnouncement>, Record),
