@@ -8,7 +8,7 @@
 extern crate alloc;
 
 pub use quorate_apps as apps;
-pub use quorate_cluster::{cluster, hooks, log, registry};
+pub use quorate_cluster::{client, cluster, hooks, log, registry};
 pub use quorate_content as content;
 pub use quorate_machine as machine;
 pub use quorate_machine::cow;

@@ -18,6 +18,8 @@
 mod candidate;
 mod port;
 mod session;
+#[cfg(test)]
+mod tests;
 
 pub use candidate::{Campaign, Candidate, Stage};
 pub use port::{Call, Port, Response, TIMEOUT_MS};

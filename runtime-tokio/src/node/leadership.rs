@@ -32,17 +32,18 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_core::client::{self, Candidate, Port, Response, Stage};
 use quorate_core::cluster;
 use quorate_core::machine::Time;
+use quorate_core::registry::Reply;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
-use super::cluster::{Cluster, ClusterError, ClusterWatch, Fence, Target, WatchUpdate, millis};
-use super::observe::{RETRY, holder_of};
-pub use super::session::{Campaign, DEFAULT_TTL};
-use super::session::{CandidateSession, CandidateState, is_gone, micros};
+use super::cluster::{Cluster, ClusterError, Fence, millis};
+use super::port::Calls;
 use crate::clock::Clock;
+use crate::host::handle::Stopped;
 
 pub use quorate_core::cluster::Loss;
 
@@ -52,6 +53,36 @@ pub const FOREVER: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// Timeout for withdrawing a candidacy while a caller is waiting.
 pub(super) const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Default time to live of a candidate's lease, counted from each renewal.
+pub const DEFAULT_TTL: Duration = Duration::from_secs(10);
+
+/// The parameters of a candidacy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Campaign {
+    /// The name of the election.
+    pub name: Bytes,
+    /// A value that clients see when they look up the holder.
+    pub value: Bytes,
+    /// Candidates with a higher priority are granted the lock first. Priority never preempts the
+    /// current holder.
+    pub priority: u8,
+    /// The lease's time to live: how long an unresponsive holder keeps the lock.
+    pub ttl: Duration,
+    /// If set, the application must call [`Guard::heartbeat`]
+    /// at least this often, so that a hung application is replaced.
+    pub heartbeat: Option<Duration>,
+}
+
+impl Campaign {
+    /// Creates a campaign for `name` with [`DEFAULT_TTL`], priority 0, an empty value and no
+    /// heartbeat.
+    #[must_use]
+    pub fn new(name: impl Into<Bytes>) -> Campaign {
+        let (name, value, priority, ttl) = (name.into(), Bytes::new(), 0, DEFAULT_TTL);
+        Campaign { name, value, priority, ttl, heartbeat: None }
+    }
+}
+
 impl Cluster {
     /// Enters an election with a new lease. The candidate becomes the leader immediately, or joins
     /// the queue.
@@ -60,9 +91,108 @@ impl Cluster {
     ///
     /// Returns the cluster's error.
     pub async fn campaign(&self, campaign: Campaign) -> Result<Candidacy, ClusterError> {
-        let mut session = CandidateSession::new(self.clone(), campaign);
-        let state = session.enter().await?;
-        Ok(Candidacy { standing: Some(session), stand: state })
+        let Campaign { name, value, priority, ttl, heartbeat } = campaign;
+        let candidate = Candidate::new(client::Campaign {
+            name: name.clone(),
+            value,
+            priority,
+            ttl_ms: millis(ttl),
+            heartbeat_ms: heartbeat.map(millis),
+            timeout_ms: millis(self.timeout()),
+        });
+        let mut driver = Driver::new(self, Clock::start());
+        let mut entry = Entry { cluster: self.clone(), clock: driver.clock, candidate: None };
+        let candidate = entry.candidate.insert(candidate);
+        loop {
+            driver.step(candidate);
+            driver.wait().await?;
+            match &driver.response {
+                Some(Response::Answer(_, Ok(Reply::Granted { .. }))) => {}
+                Some(Response::Answer(_, Err(error))) => return Err(error.clone().into()),
+                _ => return Ok(Candidacy { name, entry, driver }),
+            }
+        }
+    }
+}
+
+/// Runs a [`Candidate`] on the clock and the node of this process.
+#[derive(Debug)]
+struct Driver {
+    clock: Clock,
+    port: Port,
+    calls: Calls,
+    /// The response for the next step.
+    response: Option<Response>,
+}
+
+impl Driver {
+    fn new(cluster: &Cluster, clock: Clock) -> Driver {
+        let (port, calls) = (Port::new(cluster.me, 0), Calls::new(cluster.clone()));
+        Driver { clock, port, calls, response: None }
+    }
+
+    fn step(&mut self, candidate: &mut Candidate) {
+        self.port.step(self.clock.now(), self.response.take(), |port| candidate.poll(port));
+        self.port.take_calls().into_iter().for_each(|call| self.calls.perform(call));
+    }
+
+    /// Waits until the next step is due. Cancel safe.
+    async fn wait(&mut self) -> Result<(), Stopped> {
+        let deadline = self.port.deadline();
+        tokio::select! {
+            biased;
+            response = self.calls.next() => self.response = Some(response?),
+            () = self.clock.until(deadline.unwrap_or_default()), if deadline.is_some() => {}
+        }
+        Ok(())
+    }
+
+    /// Runs `candidate` until it is granted the lock, has failed or has left.
+    async fn run(&mut self, candidate: &mut Candidate) -> Result<(), ClusterError> {
+        loop {
+            self.step(candidate);
+            match candidate.stage() {
+                Stage::Granted(_) | Stage::Left(Ok(())) => return Ok(()),
+                Stage::Failed(error) | Stage::Left(Err(error)) => return Err(error.into()),
+                _ => self.wait().await?,
+            }
+        }
+    }
+}
+
+/// A candidate that has to leave its election. Dropping the entry does that in the background.
+#[derive(Debug)]
+struct Entry {
+    cluster: Cluster,
+    clock: Clock,
+    candidate: Option<Candidate>,
+}
+
+impl Entry {
+    fn leave(&mut self) -> impl Future<Output = Result<(), ClusterError>> + use<> {
+        let (cluster, clock, candidate) = (self.cluster.clone(), self.clock, self.candidate.take());
+        async move {
+            let Some(mut candidate) = candidate else { return Ok(()) };
+            // A departure needs no response to an earlier call, so it can have a driver of its own.
+            let mut driver = Driver::new(&cluster, clock);
+            candidate.leave(&mut driver.port);
+            driver.run(&mut candidate).await
+        }
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        if self.candidate.is_some()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let left = self.leave();
+            drop(runtime.spawn(async move {
+                if let Err(error) = left.await {
+                    debug!(%error, "cannot revoke the lease; it will expire");
+                }
+            }));
+        }
     }
 }
 
@@ -70,15 +200,18 @@ impl Cluster {
 /// the candidacy.
 #[derive(Debug)]
 pub struct Candidacy {
-    standing: Option<CandidateSession>,
-    stand: CandidateState,
+    name: Bytes,
+    entry: Entry,
+    /// Holds back the answer to the campaign, so that a grant is validated, and its heartbeat
+    /// starts, only when the caller asks for the guard.
+    driver: Driver,
 }
 
 impl Candidacy {
     /// Returns whether this candidate is already the leader.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        matches!(self.stand, CandidateState::Held(_))
+        matches!(self.driver.response, Some(Response::Answer(_, Ok(Reply::Held { .. }))))
     }
 
     /// Waits until this candidate is the leader, renewing its lease to keep its position in the
@@ -89,23 +222,18 @@ impl Candidacy {
     /// Returns [`ClusterError::TimedOut`] after `limit`, which withdraws the candidacy, or the
     /// cluster's error.
     pub async fn wait_for_leadership(mut self, limit: Duration) -> Result<Guard, ClusterError> {
-        let state = self.stand;
-        let Some(session) = &mut self.standing else { return Err(ClusterError::Stopped) };
-        let granted = timeout(limit, session.granted(state)).await;
-        let token = granted.unwrap_or(Err(ClusterError::TimedOut));
-        let Some(session) = self.standing.take() else { return Err(ClusterError::Stopped) };
-        match token {
-            Ok(token) => Ok(Guard::begin(session, token)),
-            Err(error) => {
-                // If no quorum is available for the withdrawal, the lease simply expires.
-                match timeout(WITHDRAW_TIMEOUT, session.leave(None)).await {
-                    Ok(Ok(())) => {}
-                    Ok(Err(error)) => debug!(%error, "cannot revoke the lease; it will expire"),
-                    Err(_) => debug!("cannot revoke the lease; it will expire"),
-                }
-                Err(error)
+        let Some(candidate) = &mut self.entry.candidate else { return Err(ClusterError::Stopped) };
+        let granted = timeout(limit, self.driver.run(candidate)).await;
+        if let Err(error) = granted.unwrap_or(Err(ClusterError::TimedOut)) {
+            // If no quorum is available for the withdrawal, the lease simply expires.
+            if timeout(WITHDRAW_TIMEOUT, self.entry.leave()).await.ok() != Some(Ok(())) {
+                debug!("cannot revoke the lease; it will expire");
             }
+            return Err(error);
         }
+        let held = Arc::new(GuardState::new(self.name, self.driver.clock, candidate.clone()));
+        drop(tokio::spawn(keep_renewing(self.driver, Arc::clone(&held))));
+        Ok(Guard { held, entry: Some(self.entry) })
     }
 
     /// Withdraws the candidacy.
@@ -114,21 +242,7 @@ impl Candidacy {
     ///
     /// Returns the cluster's error. The lease then expires on its own.
     pub async fn withdraw(mut self) -> Result<(), ClusterError> {
-        let token = self.token();
-        let Some(session) = self.standing.take() else { return Ok(()) };
-        session.leave(token).await
-    }
-
-    fn token(&self) -> Option<u64> {
-        if let CandidateState::Held(token) = self.stand { Some(token) } else { None }
-    }
-}
-
-impl Drop for Candidacy {
-    fn drop(&mut self) {
-        if let Some(session) = self.standing.take() {
-            session.leave_in_background(self.token());
-        }
+        self.entry.leave().await
     }
 }
 
@@ -136,7 +250,8 @@ impl Drop for Candidacy {
 #[derive(Debug)]
 pub struct Guard {
     held: Arc<GuardState>,
-    standing: Option<CandidateSession>,
+    /// A copy of the candidate for releasing the lock, which does not depend on the renewal task.
+    entry: Option<Entry>,
 }
 
 /// State shared between a guard and the task that renews its lease.
@@ -146,28 +261,12 @@ struct GuardState {
     token: u64,
     lease: u64,
     clock: Clock,
-    guard: Mutex<cluster::Guard>,
+    /// Stays in [`Stage::Granted`], so that it always has a guard.
+    candidate: Mutex<Candidate>,
     changed: Notify,
 }
 
 impl Guard {
-    fn begin(session: CandidateSession, token: u64) -> Guard {
-        let CandidateSession { campaign, clock, lease, sent, .. } = &session;
-        let mut guard =
-            cluster::Guard::new(*sent, millis(campaign.ttl), campaign.heartbeat.map(millis));
-        guard.alive(session.now());
-        let state = Arc::new(GuardState {
-            name: campaign.name.clone(),
-            token,
-            lease: *lease,
-            clock: *clock,
-            guard: Mutex::new(guard),
-            changed: Notify::new(),
-        });
-        drop(tokio::spawn(keep_renewing(session.clone(), Arc::clone(&state))));
-        Guard { held: state, standing: Some(session) }
-    }
-
     /// Returns the name of the lock or election.
     #[must_use]
     pub fn name(&self) -> &Bytes {
@@ -204,7 +303,7 @@ impl Guard {
     /// Returns the instant at which the lock expires unless it is renewed.
     #[must_use]
     pub fn valid_until(&self) -> Instant {
-        self.held.clock.at(self.held.lock().valid_until())
+        self.held.clock.at(self.held.with_guard(|guard, _| guard.valid_until()))
     }
 
     /// Waits until the lock is lost, which is detected even without any message from the cluster.
@@ -239,8 +338,7 @@ impl Guard {
 
     /// Reports that the application is alive. See [`Campaign::heartbeat`].
     pub fn heartbeat(&self) {
-        let now = self.held.now();
-        self.held.lock().alive(now);
+        self.held.with_guard(cluster::Guard::alive);
     }
 
     /// Releases the lock, which passes immediately to the next candidate. A holder that was [asked
@@ -251,36 +349,41 @@ impl Guard {
     /// Returns the cluster's error. The lease then expires on its own.
     pub async fn release(mut self) -> Result<(), ClusterError> {
         self.held.lose(Loss::Released);
-        let Some(session) = self.standing.take() else { return Ok(()) };
-        session.leave(Some(self.held.token)).await
+        let Some(entry) = &mut self.entry else { return Ok(()) };
+        entry.leave().await
     }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
         self.held.lose(Loss::Released);
-        if let Some(session) = self.standing.take() {
-            session.leave_in_background(Some(self.held.token));
-        }
     }
 }
 
 impl GuardState {
-    fn now(&self) -> Time {
-        self.clock.now()
+    fn new(name: Bytes, clock: Clock, candidate: Candidate) -> GuardState {
+        let (Stage::Granted(token), Some(lease)) = (candidate.stage(), candidate.lease()) else {
+            unreachable!("only a candidate that was granted the lock gets a guard");
+        };
+        let (candidate, changed) = (Mutex::new(candidate), Notify::new());
+        GuardState { name, token, lease, clock, candidate, changed }
     }
 
-    fn lock(&self) -> MutexGuard<'_, cluster::Guard> {
-        self.guard.lock().expect("the mutex is poisoned")
+    fn lock(&self) -> MutexGuard<'_, Candidate> {
+        self.candidate.lock().expect("the mutex is poisoned")
+    }
+
+    /// Calls `f` with the guard and the current time.
+    fn with_guard<T>(&self, f: impl FnOnce(&mut cluster::Guard, Time) -> T) -> T {
+        f(self.lock().guard().expect("the candidate was granted the lock"), self.clock.now())
     }
 
     fn check(&self) -> Result<(), Loss> {
-        let now = self.now();
-        self.lock().check(now)
+        self.with_guard(cluster::Guard::check)
     }
 
     fn lose(&self, loss: Loss) {
-        self.lock().lose(loss);
+        self.with_guard(|guard, _| guard.lose(loss));
         self.changed.notify_waiters();
     }
 
@@ -297,12 +400,11 @@ impl GuardState {
         loop {
             let mut changed = pin!(self.changed.notified());
             changed.as_mut().enable();
-            let until = {
-                let guard = self.lock();
-                let lease = guard.lease_until().0.saturating_sub(micros(margin));
-                Time(lease).min(guard.valid_until())
-            };
-            if self.check().is_err() || until <= self.now() {
+            let margin = u64::try_from(margin.as_micros()).unwrap_or(u64::MAX);
+            let until = self.with_guard(|guard, _| {
+                Time(guard.lease_until().0.saturating_sub(margin)).min(guard.valid_until())
+            });
+            if self.check().is_err() || until <= self.clock.now() {
                 return;
             }
             tokio::select! {
@@ -314,88 +416,21 @@ impl GuardState {
 }
 
 /// Renews the lease of a held lock and watches the lock, until it is lost.
-async fn keep_renewing(mut session: CandidateSession, state: Arc<GuardState>) {
-    let mut watch = None;
+async fn keep_renewing(mut driver: Driver, state: Arc<GuardState>) {
     let loss = loop {
-        let renew_at = state.lock().renew_at();
-        let Some(renew_at) = renew_at else { break state.lost().await };
         tokio::select! {
             biased;
             loss = state.lost() => break loss,
-            news = watch_for_loss(&session, &mut watch, state.token) => match news {
-                Ok(None) => {}
-                Ok(Some(loss)) => state.lose(loss),
-                Err(error) => {
-                    debug!(%error, "cannot watch the lock");
-                    tokio::select! {
-                        _ = state.lost() => {}
-                        () = sleep(RETRY) => {}
-                    }
-                }
+            due = driver.wait() => match due {
+                Ok(()) => driver.step(&mut state.lock()),
+                Err(Stopped) => break state.lost().await,
             },
-            () = state.clock.until(renew_at) => {
-                tokio::select! {
-                    biased;
-                    _ = state.lost() => {}
-                    () = renew(&mut session, &state) => {}
-                }
-            }
         }
     };
+    state.changed.notify_waiters();
     if loss != Loss::Released {
         let name = String::from_utf8_lossy(&state.name);
         warn!(%name, token = state.token, %loss, "lost");
-    }
-}
-
-async fn renew(session: &mut CandidateSession, state: &GuardState) {
-    match session.renew().await {
-        Ok(stepping_down) => {
-            state.lock().renewed(session.sent, session.now());
-            if stepping_down.contains(&state.token) {
-                state.lose(Loss::SteppedDown);
-            }
-        }
-        Err(error) if is_gone(&error) => state.lose(Loss::Taken),
-        Err(error) => {
-            debug!(%error, "cannot renew the lease");
-            sleep(RETRY).await;
-        }
-    }
-}
-
-/// Waits for the next watch update on the lock. Returns the reason if that update ends the grant
-/// `token`.
-async fn watch_for_loss(
-    session: &CandidateSession,
-    watch: &mut Option<ClusterWatch>,
-    token: u64,
-) -> Result<Option<Loss>, ClusterError> {
-    let open = match watch {
-        Some(open) => open,
-        None => {
-            let target = Target::Name(session.campaign.name.clone());
-            watch.insert(session.cluster.watch(target, Some(token)).await?)
-        }
-    };
-    match open.next().await? {
-        WatchUpdate::Changed { changes, .. } => {
-            let holders = changes.iter().filter_map(holder_of);
-            Ok(holders.last().and_then(|holder| match holder {
-                Some(holder) if holder.token == token => {
-                    holder.stepping_down.map(|_| Loss::SteppedDown)
-                }
-                // The watch may also deliver changes from before this grant.
-                Some(holder) if holder.token < token => None,
-                _ => Some(Loss::Taken),
-            }))
-        }
-        WatchUpdate::Began { .. } => Ok(None),
-        WatchUpdate::Compacted { .. } | WatchUpdate::Ended(_) => {
-            // Lease renewals also report a loss, but later.
-            *watch = None;
-            Err(ClusterError::TimedOut)
-        }
     }
 }
 
@@ -407,15 +442,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn work_under_a_lock_stops_when_its_lease_expires() {
         let (clock, ttl) = (Clock::start(), Duration::from_secs(2));
-        let state = GuardState {
-            name: "n".into(),
-            token: 1,
-            lease: 1,
-            clock,
-            guard: Mutex::new(cluster::Guard::new(clock.now(), millis(ttl), None)),
-            changed: Notify::new(),
-        };
-        let guard = Guard { held: Arc::new(state), standing: None };
+        let mut candidate = Candidate::new(client::Campaign::new("n".into(), millis(ttl)));
+        let mut port = Port::new(quorate_core::machine::NodeId([1; 32]), 0);
+        port.step(clock.now(), None, |port| candidate.poll(port));
+        for reply in [Reply::Granted { lease: 1, ttl_ms: millis(ttl) }, Reply::Held { token: 2 }] {
+            let Some(client::Call::Ask(asked)) = port.take_calls().pop() else { panic!() };
+            let answer = Response::Answer(asked.ticket, Ok(reply));
+            port.step(clock.now(), Some(answer), |port| candidate.poll(port));
+        }
+        let state = GuardState::new("n".into(), clock, candidate);
+        let guard = Guard { held: Arc::new(state), entry: None };
         let (go_on, receiver) = tokio::sync::oneshot::channel();
         let mut work = pin!(guard.while_held(receiver));
         tokio::select! {

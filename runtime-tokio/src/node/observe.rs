@@ -145,7 +145,7 @@ impl Observer {
 }
 
 /// Returns the holder after `change`, or `None` if the change is not about a lock or election.
-pub(super) fn holder_of(change: &Happened) -> Option<Option<&Holder>> {
+fn holder_of(change: &Happened) -> Option<Option<&Holder>> {
     match change {
         Happened::Name { holder, .. } => Some(holder.as_ref()),
         Happened::Put(_) | Happened::Deleted { .. } => None,

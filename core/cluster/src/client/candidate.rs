@@ -5,7 +5,7 @@ use quorate_machine::Time;
 
 use super::is_gone;
 use super::port::{Port, TIMEOUT_MS};
-use crate::cluster::{Error, Guard, Loss, Request, WatchUpdate};
+use crate::cluster::{Error, Guard, Loss, Read, Request, WatchUpdate};
 use crate::registry::{Change, Command, Holder, Query, Refusal, Reply, Target};
 
 /// Delay before a failed renewal is retried, and between polls of a lock that cannot be watched, in
@@ -87,7 +87,7 @@ enum State {
         guard: Guard,
     },
     Failed(Error),
-    /// `reenters` is set if the grant came too late to be used.
+    /// `reenters` is set if the grant came too late to be used, or was already wanted back.
     Releasing {
         ticket: u64,
         reenters: bool,
@@ -104,6 +104,19 @@ enum State {
 enum Renewal {
     NotBefore(Time),
     Sent { ticket: u64, at: Time },
+}
+
+/// The result of a renewal.
+enum Renewed {
+    InTime,
+    /// The lease still exists, but had expired by this process's clock. A request to step down ends
+    /// a grant and not its lease, so a grant may have come and gone unnoticed. A watch that lags
+    /// would still report it.
+    AfterLapse,
+    /// The lease holds the lock, and is asked to release it.
+    SteppingDown,
+    Gone,
+    Failed(Error),
 }
 
 /// How a candidate learns who holds the lock.
@@ -154,6 +167,12 @@ impl Candidate {
         self.lease
     }
 
+    /// Returns the time until which the current lease lasts at least, by this process's clock.
+    #[must_use]
+    pub fn lease_until(&self) -> Time {
+        Guard::new(self.sent, self.campaign.ttl_ms, None).lease_until()
+    }
+
     /// Returns the guard of a granted lock. Check it before every protected action.
     pub fn guard(&mut self) -> Option<&mut Guard> {
         if let State::Holding { guard, .. } = &mut self.state { Some(guard) } else { None }
@@ -181,7 +200,7 @@ impl Candidate {
             State::Granting { ticket, sent } => match port.answer(ticket) {
                 Some(Ok(Reply::Granted { lease, .. })) => {
                     (self.lease, self.sent) = (Some(lease), sent);
-                    self.join_queue(port, lease);
+                    self.join_queue(port);
                 }
                 Some(other) => self.fail(port, other),
                 None => {}
@@ -198,9 +217,10 @@ impl Candidate {
             },
             State::Queued => self.poll_queue(port),
             State::Validating(token) => match self.poll_renewal(port) {
-                Some(Ok(_)) => self.hold(port, token),
-                Some(Err(error)) if is_gone(&error) => self.release(port, Some(token), true),
-                Some(Err(error)) => self.fail(port, Err(error)),
+                Some(Renewed::InTime | Renewed::SteppingDown) => self.hold(port, token),
+                Some(Renewed::AfterLapse) => self.join_queue(port),
+                Some(Renewed::Gone) => self.release(port, Some(token), true),
+                Some(Renewed::Failed(error)) => self.fail(port, Err(error)),
                 None => {}
             },
             State::Holding { token, .. } => self.poll_holder(port, token),
@@ -221,7 +241,8 @@ impl Candidate {
     }
 
     /// Campaigns with the existing lease, which is idempotent.
-    fn join_queue(&mut self, port: &mut Port, lease: u64) {
+    fn join_queue(&mut self, port: &mut Port) {
+        let lease = self.lease.expect("only a candidate with a lease campaigns");
         self.stop_observing(port);
         self.renewal = Renewal::NotBefore(Time::ZERO);
         let Campaign { name, value, priority, .. } = self.campaign.clone();
@@ -231,8 +252,7 @@ impl Candidate {
 
     fn fail(&mut self, port: &mut Port, answer: Result<Reply, Error>) {
         self.stop_observing(port);
-        // A reply of the wrong kind says nothing about the request's outcome.
-        self.state = State::Failed(answer.err().unwrap_or_else(|| Error::Unknown(<_>::default())));
+        self.state = State::Failed(error_of(answer));
     }
 
     fn watch(&mut self, port: &mut Port, from: Option<u64>) {
@@ -253,9 +273,8 @@ impl Candidate {
         self.renewal = Renewal::Sent { ticket, at: port.now() };
     }
 
-    /// Renews the lease when that is due. Returns the answer: the tokens of the locks whose holder
-    /// is asked to step down.
-    fn poll_renewal(&mut self, port: &mut Port) -> Option<Result<alloc::vec::Vec<u64>, Error>> {
+    /// Renews the lease when that is due, and returns the result when it arrives.
+    fn poll_renewal(&mut self, port: &mut Port) -> Option<Renewed> {
         match self.renewal {
             Renewal::NotBefore(at) => {
                 if port.reached(at.max(self.sent.after_ms(self.campaign.ttl_ms / 3))) {
@@ -266,22 +285,28 @@ impl Candidate {
             Renewal::Sent { ticket, at } => {
                 let answer = port.answer(ticket)?;
                 self.renewal = Renewal::NotBefore(port.now().after_ms(RETRY_MS));
-                let Ok(Reply::Renewed { stepping_down, .. }) = answer else {
-                    return answer.err().map(Err);
-                };
-                // A holder that was asked to step down gains no time, even if it has not learned of
-                // its grant yet, because the cluster's deadline runs from that request.
-                if stepping_down.is_empty() {
-                    (self.sent, self.renewal) = (self.sent.max(at), Renewal::NotBefore(at));
-                }
-                Some(Ok(stepping_down))
+                Some(match answer {
+                    Ok(Reply::Renewed { stepping_down, .. }) if stepping_down.is_empty() => {
+                        let has_lapsed = self.lease_until() <= port.now();
+                        (self.sent, self.renewal) = (self.sent.max(at), Renewal::NotBefore(at));
+                        if has_lapsed { Renewed::AfterLapse } else { Renewed::InTime }
+                    }
+                    // This gains no time, because the cluster's deadline runs from its request.
+                    Ok(Reply::Renewed { .. }) => Renewed::SteppingDown,
+                    Err(error) if is_gone(&error) => Renewed::Gone,
+                    other => Renewed::Failed(error_of(other)),
+                })
             }
         }
     }
 
     fn poll_queue(&mut self, port: &mut Port) {
-        if self.poll_renewal(port).is_some_and(|renewed| renewed.is_err_and(|it| is_gone(&it))) {
-            return self.enter(port);
+        match self.poll_renewal(port) {
+            Some(Renewed::Gone) => return self.enter(port),
+            Some(Renewed::AfterLapse) => return self.join_queue(port),
+            // The lock was granted and is already wanted back, so starting work is pointless.
+            Some(Renewed::SteppingDown) => return self.release(port, None, true),
+            Some(Renewed::InTime | Renewed::Failed(_)) | None => {}
         }
         let lease = self.lease.expect("a queued candidate has a lease");
         let own_token = |holder: &Holder| (holder.lease == lease).then_some(holder.token);
@@ -292,7 +317,7 @@ impl Candidate {
                 Some(WatchUpdate::Changed { changes, .. }) => {
                     granted = changes.iter().filter_map(holder_of).flatten().find_map(own_token);
                 }
-                Some(WatchUpdate::Compacted { .. }) => self.join_queue(port, lease),
+                Some(WatchUpdate::Compacted { .. }) => self.join_queue(port),
                 Some(WatchUpdate::Ended(_)) => {
                     self.stop_observing(port);
                     self.observer = sleep;
@@ -301,14 +326,15 @@ impl Candidate {
             },
             Observer::Sleeping(until) if port.reached(until) => {
                 let name = self.campaign.name.clone();
-                self.observer = Observer::Polling(port.query(Query::Name { name }));
+                let read = Request::Query { query: Query::Name { name }, read: Read::Linearizable };
+                self.observer = Observer::Polling(port.ask(read, self.campaign.timeout_ms));
             }
             Observer::Polling(ticket) => {
                 let Some(answer) = port.answer(ticket) else { return };
                 self.observer = sleep;
                 match answer {
                     Ok(Reply::Name { name, .. }) => {
-                        granted = name.holder.as_ref().and_then(own_token)
+                        granted = name.holder.as_ref().and_then(own_token);
                     }
                     Err(Error::Unavailable(_) | Error::Refused(Refusal::UnknownName)) => {}
                     other => self.fail(port, other),
@@ -349,10 +375,8 @@ impl Candidate {
         }
         let (renewed, mut loss) = (self.poll_renewal(port), self.watch_for_loss(port, token));
         match renewed {
-            Some(Ok(stepping_down)) if stepping_down.contains(&token) => {
-                loss = loss.or(Some(Loss::SteppedDown));
-            }
-            Some(Err(error)) if is_gone(&error) => loss = loss.or(Some(Loss::Taken)),
+            Some(Renewed::SteppingDown) => loss = loss.or(Some(Loss::SteppedDown)),
+            Some(Renewed::Gone) => loss = loss.or(Some(Loss::Taken)),
             _ => {}
         }
         let sent = self.sent;
@@ -430,6 +454,12 @@ impl Candidate {
             _ => {}
         }
     }
+}
+
+/// Returns the error of an answer that is not the expected one. A reply of the wrong kind says
+/// nothing about the request's outcome.
+fn error_of(answer: Result<Reply, Error>) -> Error {
+    answer.err().unwrap_or_else(|| Error::Unknown(<_>::default()))
 }
 
 /// Returns the new holder, or `Some(None)` for none, if `change` concerns a lock.

@@ -1,31 +1,26 @@
 //! Acquires and holds a lock or leadership on behalf of this process.
 //!
-//! The process itself is the holder. It requests a lease from its node, campaigns with it, renews
-//! it, and tracks its expiry in a [`Guard`] on its own clock, measured from before each request was
-//! sent. If the connection to the node breaks, the process reconnects (also to a restarted node)
-//! for as long as the guard is valid. It never contacts another node.
+//! The process itself is the holder. It runs a [`Candidate`] on its own clock, and translates the
+//! candidate's calls into control requests. If the connection to the node breaks, the process
+//! reconnects (also to a restarted node) for as long as the lease lasts. It never contacts another
+//! node.
 
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_core::cluster::{Guard, Loss};
-use quorate_core::machine::Time;
+use quorate_control::protocol::cluster::HolderDoc;
+use quorate_control::protocol::{Blob, Failure};
+use quorate_core::client::{Campaign, Candidate, Port, Response, Stage};
+use quorate_core::cluster::Loss;
+use quorate_core::machine::{NodeId, Time};
+use quorate_core::registry::Reply;
 use quorate_runtime_tokio::clock::Clock;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::cli::ask::{REPLY_GRACE, no_reply};
-use quorate_control::protocol::cluster::{Answer, Ask, ChangeDoc, HolderDoc, TargetDoc};
-use quorate_control::protocol::{Blob, Code, Failure, Reply, Request};
-use quorate_control::session::{Session, ended};
+use super::calls::{BEST_EFFORT_TIMEOUT, Calls, holder, millis};
+use crate::cli::ask::REPLY_GRACE;
 
-/// Timeout for a request whose result the caller needs.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for a best-effort request, and the minimum timeout when little time is left.
-pub(super) const BEST_EFFORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Delay before retrying a failed request.
-pub(super) const RETRY: Duration = Duration::from_millis(100);
 /// The clock against which this process measures its lease.
 static CLOCK: LazyLock<Clock> = LazyLock::new(Clock::start);
 
@@ -43,8 +38,15 @@ pub(super) struct CampaignParams {
 pub(super) struct Candidacy {
     data: PathBuf,
     wanted: CampaignParams,
-    lease: u64,
-    guard: Mutex<Guard>,
+    candidate: Mutex<Candidate>,
+    driver: tokio::sync::Mutex<Driver>,
+}
+
+/// Connects the candidate to the node.
+#[derive(Debug)]
+struct Driver {
+    port: Port,
+    calls: Calls,
 }
 
 /// An acquired lock, with its fencing token.
@@ -52,6 +54,7 @@ pub(super) struct Candidacy {
 pub(super) struct HeldLock {
     pub(super) candidacy: Candidacy,
     pub(super) token: u64,
+    lease: u64,
 }
 
 /// The immediate result of a campaign.
@@ -67,23 +70,29 @@ pub(super) async fn campaign(
     wanted: CampaignParams,
     limit: Duration,
 ) -> Result<CampaignOutcome, Failure> {
-    let mut line = NodeConnection::new(data);
-    let ttl_ms = u64::try_from(wanted.ttl.as_millis()).unwrap_or(u64::MAX);
-    let sent = CLOCK.now();
-    let lease = match line.ask(Ask::Grant { ttl_ms }, limit).await? {
-        Answer::Granted { lease, .. } => lease,
-        other => return Err(unexpected(&other)),
-    };
-    let guard = Mutex::new(Guard::new(sent, ttl_ms, None));
-    let candidacy = Candidacy { data: data.to_owned(), wanted: wanted.clone(), lease, guard };
-    let CampaignParams { name, value, priority, .. } = wanted;
-    match line.ask(Ask::Campaign { name, lease, priority, value }, limit).await {
-        Ok(Answer::Held { token }) => Ok(CampaignOutcome::Held(HeldLock { candidacy, token })),
-        Ok(Answer::Queued { before, .. }) => Ok(CampaignOutcome::Queued(candidacy, before)),
-        Ok(other) => Err(unexpected(&other)),
-        Err(failure) => {
+    let candidate = Mutex::new(Candidate::new(Campaign {
+        value: wanted.value.0.clone().into(),
+        priority: wanted.priority,
+        timeout_ms: millis(limit),
+        ..Campaign::new(wanted.name.0.clone().into(), millis(wanted.ttl))
+    }));
+    // The node replaces this placeholder with its own id.
+    let port = Port::new(NodeId([0; 32]), 0);
+    let driver = Driver { port, calls: Calls::new(data) }.into();
+    let candidacy = Candidacy { data: data.to_owned(), wanted, candidate, driver };
+    let answered = candidacy.run(|_, response| match response? {
+        Response::Answer(_, Ok(Reply::Held { token })) => Some(Some(Ok(*token))),
+        Response::Answer(_, Ok(Reply::Queued { before, .. })) => Some(Some(Err(*before))),
+        Response::Answer(_, Err(_)) => Some(None),
+        _ => None,
+    });
+    match answered.await {
+        Some(Ok(token)) => Ok(CampaignOutcome::Held(candidacy.hold(token))),
+        Some(Err(before)) => Ok(CampaignOutcome::Queued(candidacy, before)),
+        None => {
+            let failure = candidacy.driver.lock().await.calls.take_failure();
             candidacy.leave().await;
-            Err(failure)
+            Err(failure.expect("a request has failed"))
         }
     }
 }
@@ -91,124 +100,91 @@ pub(super) async fn campaign(
 impl Candidacy {
     /// Returns the lock's current holder.
     pub(super) async fn holder(&self) -> Result<Option<HolderDoc>, Failure> {
-        let name = self.wanted.name.clone();
-        match NodeConnection::new(&self.data).ask(Ask::Name { name }, BEST_EFFORT_TIMEOUT).await? {
-            Answer::Name { holder, .. } => Ok(holder),
-            other => Err(unexpected(&other)),
-        }
+        holder(&self.data, self.wanted.name.clone()).await
     }
 
     /// Waits until the lock is granted to this lease and returns the fencing token. Fails if the
-    /// lease is lost first.
+    /// lease is lost first, so that the caller can report why it has to queue again.
     pub(super) async fn granted(&self) -> Result<u64, Loss> {
-        let mine = |holder: Option<&HolderDoc>| {
-            holder.filter(|holder| holder.lease == self.lease).map(|holder| holder.token)
-        };
+        let granted = self.run(|candidate, _| match candidate.stage() {
+            Stage::Queued => None,
+            Stage::Granted(token) => Some(Ok(token)),
+            // A candidate keeps its lease until it has given back a grant that it cannot use.
+            _ if candidate.lease().is_some() => Some(Err(Loss::SteppedDown)),
+            _ => Some(Err(Loss::Taken)),
+        });
         tokio::select! {
             biased;
             () = self.near_expiry(Duration::ZERO) => Err(Loss::Expired),
-            loss = self.keep_alive() => Err(loss),
-            token = self.watch_holder(mine) => Ok(token),
+            granted = granted => granted,
         }
     }
 
     pub(super) fn hold(self, token: u64) -> HeldLock {
-        HeldLock { candidacy: self, token }
+        let lease = self.candidate().lease().expect("a granted lock has a lease");
+        HeldLock { candidacy: self, token, lease }
     }
 
-    /// Leaves the queue by revoking the lease.
+    /// Leaves the queue and revokes the lease. If that fails, the lease expires on its own.
     pub(super) async fn leave(&self) {
-        // If the revocation fails, the lease expires on its own.
-        let _ = NodeConnection::new(&self.data)
-            .ask(Ask::Revoke { lease: self.lease }, BEST_EFFORT_TIMEOUT)
-            .await;
+        let _ = timeout(BEST_EFFORT_TIMEOUT + REPLY_GRACE, self.depart()).await;
     }
 
-    fn guard(&self) -> MutexGuard<'_, Guard> {
-        self.guard.lock().unwrap_or_else(PoisonError::into_inner)
+    async fn depart(&self) -> Result<(), Failure> {
+        let mut driver = self.driver.lock().await;
+        self.candidate().leave(&mut driver.port);
+        drop(driver);
+        let left = self.run(|candidate, _| match candidate.stage() {
+            Stage::Left(left) => Some(left),
+            _ => None,
+        });
+        match left.await {
+            Ok(()) => Ok(()),
+            Err(_) => self.driver.lock().await.calls.take_failure().map_or(Ok(()), Err),
+        }
+    }
+
+    fn candidate(&self) -> MutexGuard<'_, Candidate> {
+        self.candidate.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs the candidate until `verdict`, which sees it after each step with that step's response,
+    /// returns a value. The calls of the last step wait for the next run. Cancel safe.
+    async fn run<T>(&self, verdict: impl Fn(&mut Candidate, Option<&Response>) -> Option<T>) -> T {
+        let mut driver = self.driver.lock().await;
+        let Driver { port, calls } = &mut *driver;
+        let mut response = None;
+        loop {
+            port.step(CLOCK.now(), response.clone(), |port| self.candidate().poll(port));
+            if let Some(reached) = verdict(&mut self.candidate(), response.take().as_ref()) {
+                return reached;
+            }
+            port.take_calls().into_iter().for_each(|call| calls.perform(call));
+            let deadline = port.deadline();
+            tokio::select! {
+                biased;
+                next = calls.next() => response = Some(next),
+                () = CLOCK.until(deadline.unwrap_or_default()), if deadline.is_some() => {}
+            }
+        }
     }
 
     /// Waits until at most `margin` of the lease remains.
     async fn near_expiry(&self, margin: Duration) {
         let margin = u64::try_from(margin.as_micros()).unwrap_or(u64::MAX);
         loop {
-            let at = Time(self.guard().valid_until().0.saturating_sub(margin));
+            let at = Time(self.candidate().lease_until().0.saturating_sub(margin));
             if CLOCK.now() >= at {
                 return;
             }
             CLOCK.until(at).await;
         }
     }
-
-    /// Renews the lease until it is lost or a step-down is requested. The request can also reach a
-    /// candidate that does not know yet that it holds the lock. The cluster's step-down deadline is
-    /// already running then, so further renewals would not help.
-    async fn keep_alive(&self) -> Loss {
-        let mut line = NodeConnection::new(&self.data);
-        loop {
-            let at = self.guard().renew_at();
-            let Some(at) = at else { return std::future::pending().await };
-            CLOCK.until(at).await;
-            let sent = CLOCK.now();
-            match line.ask(Ask::KeepAlive { lease: self.lease }, self.wanted.ttl / 3).await {
-                Ok(Answer::Renewed { stepping_down, .. }) if stepping_down.is_empty() => {
-                    self.guard().renewed(sent, CLOCK.now());
-                }
-                // The lease is used for only one lock, so any step-down request concerns that lock.
-                Ok(Answer::Renewed { .. }) => return Loss::SteppedDown,
-                Err(Failure { code: Code::NotFound, .. }) => return Loss::Taken,
-                Ok(_) | Err(_) => sleep(RETRY).await,
-            }
-        }
-    }
-
-    /// Calls `verdict` with the lock's holder, now and after each change, until it returns a value.
-    async fn watch_holder<T>(&self, verdict: impl Fn(Option<&HolderDoc>) -> Option<T>) -> T {
-        loop {
-            match self.watch_holder_once(&verdict).await {
-                Ok(reached) => return reached,
-                Err(failure) => tracing::debug!(%failure, "cannot watch the lock's holder"),
-            }
-            sleep(RETRY).await;
-        }
-    }
-
-    async fn watch_holder_once<T>(
-        &self,
-        verdict: impl Fn(Option<&HolderDoc>) -> Option<T>,
-    ) -> Result<T, Failure> {
-        let mut line = NodeConnection::new(&self.data);
-        let name = self.wanted.name.clone();
-        let revision = match line.ask(Ask::Name { name: name.clone() }, REQUEST_TIMEOUT).await {
-            Ok(Answer::Name { revision, holder, .. }) => {
-                if let Some(reached) = verdict(holder.as_ref()) {
-                    return Ok(reached);
-                }
-                revision
-            }
-            Ok(other) => return Err(unexpected(&other)),
-            Err(failure) => {
-                let is_vacant = failure.code == Code::NotFound;
-                return verdict(None).filter(|_| is_vacant).ok_or(failure);
-            }
-        };
-        let target = TargetDoc::Name(name);
-        let session =
-            line.send(Ask::Watch { target, from: Some(revision + 1) }, REQUEST_TIMEOUT).await?;
-        loop {
-            let Some(reply) = session.next().await? else { return Err(ended()) };
-            if let Reply::Cluster(Answer::Change(ChangeDoc::Name { holder, .. })) = reply
-                && let Some(reached) = verdict(holder.as_ref())
-            {
-                return Ok(reached);
-            }
-        }
-    }
 }
 
 impl HeldLock {
     pub(super) fn lease(&self) -> u64 {
-        self.candidacy.lease
+        self.lease
     }
 
     pub(super) fn name(&self) -> &Blob {
@@ -217,30 +193,22 @@ impl HeldLock {
 
     /// Returns whether the lock is still held, according to this process's clock.
     pub(super) fn is_valid(&self) -> bool {
-        self.candidacy.guard().check(CLOCK.now()).is_ok()
+        loss(&mut self.candidacy.candidate()).is_none()
     }
 
     /// Renews the lease until the lock is lost, or until only `margin` of the lease remains because
     /// no renewal succeeded.
     pub(super) async fn lost(&self, margin: Duration) -> Loss {
-        let verdict = |holder: Option<&HolderDoc>| match holder {
-            Some(holder) if holder.token == self.token && !holder.stepping_down => None,
-            Some(holder) if holder.token == self.token => Some(Loss::SteppedDown),
-            _ => Some(Loss::Taken),
-        };
-        let loss = tokio::select! {
+        tokio::select! {
             biased;
             () = self.candidacy.near_expiry(margin) => Loss::Expired,
-            loss = self.candidacy.keep_alive() => loss,
-            loss = self.candidacy.watch_holder(verdict) => loss,
-        };
-        self.candidacy.guard().lose(loss);
-        loss
+            loss = self.candidacy.run(|candidate, _| loss(candidate)) => loss,
+        }
     }
 
     /// Returns whether the lease has expired, so that the lock may have another holder.
     pub(super) fn is_expired(&self) -> bool {
-        CLOCK.now() >= self.candidacy.guard().valid_until()
+        CLOCK.now() >= self.candidacy.candidate().lease_until()
     }
 
     /// Waits until the lease expires, without renewing it.
@@ -256,71 +224,11 @@ impl HeldLock {
 
     /// Releases the lock and revokes the lease.
     pub(super) async fn release(&self) -> Result<(), Failure> {
-        let (name, token) = (self.name().clone(), self.token);
-        let mut line = NodeConnection::new(&self.candidacy.data);
-        let released = line.ask(Ask::Release { name, token }, REQUEST_TIMEOUT).await;
-        self.candidacy.leave().await;
-        released.map(drop)
+        self.candidacy.depart().await
     }
 }
 
-/// A connection to the running node that is reopened whenever it breaks.
-#[derive(Debug)]
-struct NodeConnection {
-    data: PathBuf,
-    session: Option<Session>,
-}
-
-impl NodeConnection {
-    fn new(data: &Path) -> NodeConnection {
-        NodeConnection { data: data.to_owned(), session: None }
-    }
-
-    /// Sends a request that has a single reply, and waits for at most `limit` plus a short grace
-    /// period.
-    async fn ask(&mut self, request: Ask, limit: Duration) -> Result<Answer, Failure> {
-        let answered = {
-            let work = pin!(self.ask_once(request, limit));
-            timeout(limit + REPLY_GRACE, work).await
-        };
-        match answered {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(failure)) => {
-                if failure.code == Code::Unreachable {
-                    self.session = None;
-                }
-                Err(failure)
-            }
-            Err(_) => Err(match self.session.take() {
-                Some(session) => session.explained(no_reply()),
-                None => no_reply(),
-            }),
-        }
-    }
-
-    async fn ask_once(&mut self, request: Ask, limit: Duration) -> Result<Answer, Failure> {
-        let session = self.send(request, limit).await?;
-        let mut answer = None;
-        while let Some(reply) = session.next().await? {
-            if let Reply::Cluster(one) = reply {
-                answer = Some(one);
-            }
-        }
-        answer.ok_or_else(ended)
-    }
-
-    async fn send(&mut self, request: Ask, limit: Duration) -> Result<&mut Session, Failure> {
-        let session = match self.session.take() {
-            Some(session) => session,
-            None => Session::open(&self.data, true).await?,
-        };
-        let session = self.session.insert(session);
-        let timeout_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
-        session.ask(Request::Cluster { timeout_ms, ask: Box::new(request) }).await?;
-        Ok(session)
-    }
-}
-
-fn unexpected(answer: &Answer) -> Failure {
-    Failure::new(Code::Failed, format!("unexpected reply from the node: {answer:?}"))
+/// Returns why a candidate that was granted the lock does not hold it now.
+fn loss(candidate: &mut Candidate) -> Option<Loss> {
+    candidate.guard().map_or(Some(Loss::Expired), |guard| guard.check(CLOCK.now()).err())
 }

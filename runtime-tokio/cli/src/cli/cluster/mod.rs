@@ -4,6 +4,7 @@
 //! lock ([`hold`]) and run a child process while they hold it ([`child`]).
 
 pub(super) mod args;
+mod calls;
 mod child;
 pub(super) mod hold;
 pub(super) mod print;
@@ -28,11 +29,9 @@ use args::{
     ClusterCommand, Leader, LeaseCommand, Lock, ReadArgs, RegCommand, RequestTimeout, StepDown,
     WaitLeader,
 };
+use calls::{BEST_EFFORT_TIMEOUT, REQUEST_TIMEOUT, RETRY, millis};
 use child::Child;
-use hold::{
-    BEST_EFFORT_TIMEOUT, CampaignOutcome, CampaignParams, Candidacy, HeldLock, REQUEST_TIMEOUT,
-    RETRY, campaign,
-};
+use hold::{CampaignOutcome, CampaignParams, Candidacy, HeldLock, campaign};
 use quorate_control::protocol::cluster::{
     Ask, GivenDoc, HolderDoc, ReadDoc, SeatDoc, TargetDoc, TxnDoc,
 };
@@ -142,10 +141,6 @@ fn read(ReadArgs { local, by_lease }: ReadArgs) -> ReadDoc {
         (_, true) => ReadDoc::ByLease,
         _ => ReadDoc::Linearizable,
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Runs `quorate leader`.

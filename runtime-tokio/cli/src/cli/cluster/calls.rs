@@ -1,0 +1,260 @@
+//! Performs the calls of a lock's candidate over the control socket.
+
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::time::Duration;
+
+use quorate_control::protocol::cluster::{Answer, Ask, ChangeDoc, HolderDoc, TargetDoc};
+use quorate_control::protocol::{Blob, Code, Failure, Reply, Request};
+use quorate_control::session::{Session, ended};
+use quorate_core::client::{Call, Response};
+use quorate_core::cluster::{self, ClientRequest, Error, Reach, WatchUpdate};
+use quorate_core::machine::NodeId;
+use quorate_core::registry::{self, Change, Command, Holder, Refusal, SteppingDown, Target};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::cli::ask::{REPLY_GRACE, no_reply};
+
+/// Timeout for a request whose result the caller needs.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a best-effort request, and the minimum timeout when little time is left.
+pub(super) const BEST_EFFORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Delay before retrying a failed request.
+pub(super) const RETRY: Duration = Duration::from_millis(100);
+
+/// The calls in flight of one candidate. Dropping it cancels them.
+#[derive(Debug)]
+pub(super) struct Calls {
+    data: PathBuf,
+    requests: JoinSet<(u64, NodeConnection, Result<registry::Reply, Failure>)>,
+    /// The connection of the last request, which the next one reuses.
+    idle: Option<NodeConnection>,
+    /// The updates of the candidate's only watch, and its task.
+    watch: Option<(mpsc::Receiver<Response>, JoinSet<()>)>,
+    failure: Option<Failure>,
+}
+
+impl Calls {
+    pub(super) fn new(data: &Path) -> Calls {
+        let (data, requests) = (data.to_owned(), JoinSet::new());
+        Calls { data, requests, idle: None, watch: None, failure: None }
+    }
+
+    pub(super) fn perform(&mut self, call: Call) {
+        match call {
+            Call::Ask(asked) => {
+                let (ticket, (ask, limit)) = (asked.ticket, to_ask(asked));
+                let mut line = self.idle.take().unwrap_or_else(|| NodeConnection::new(&self.data));
+                self.requests.spawn(async move {
+                    let answer = line.ask(ask, limit).await;
+                    (ticket, line, answer.and_then(to_reply))
+                });
+            }
+            Call::Watch { watch, target: Target::Name(name), .. } => {
+                let ((sender, updates), mut task) = (mpsc::channel(1), JoinSet::new());
+                let (data, name) = (self.data.clone(), Blob(name.to_vec()));
+                task.spawn(HolderWatch { data, name, watch, sender }.run());
+                self.watch = Some((updates, task));
+            }
+            Call::Watch { .. } => unreachable!("a candidate watches only its lock"),
+            Call::Unwatch(_) => self.watch = None,
+        }
+    }
+
+    /// Returns the next response. Cancel safe.
+    pub(super) async fn next(&mut self) -> Response {
+        let update = async { self.watch.as_mut()?.0.recv().await };
+        let (ticket, line, answer) = tokio::select! {
+            biased;
+            Some(update) = update => return update,
+            Some(done) = self.requests.join_next() => done.expect("a request does not panic"),
+            else => std::future::pending().await,
+        };
+        self.idle = Some(line);
+        // A candidate needs to know only whether its lease or grant is gone.
+        let answer = answer.map_err(|failure| match self.failure.insert(failure).code {
+            Code::NotFound => Error::Refused(Refusal::UnknownLease),
+            _ => Error::Unknown(Reach::default()),
+        });
+        Response::Answer(ticket, answer)
+    }
+
+    /// Takes the failure of the last request that failed, as the node reported it.
+    pub(super) fn take_failure(&mut self) -> Option<Failure> {
+        self.failure.take()
+    }
+}
+
+/// Returns the current holder of the lock `name`.
+pub(super) async fn holder(data: &Path, name: Blob) -> Result<Option<HolderDoc>, Failure> {
+    match NodeConnection::new(data).ask(Ask::Name { name }, BEST_EFFORT_TIMEOUT).await? {
+        Answer::Name { holder, .. } => Ok(holder),
+        other => Err(unexpected(&other)),
+    }
+}
+
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Translates a candidate's request, and returns it with its timeout.
+fn to_ask(asked: ClientRequest) -> (Ask, Duration) {
+    let limit = Duration::from_millis(asked.timeout_ms);
+    let command = match asked.request {
+        cluster::Request::KeepAlive { lease } => return (Ask::KeepAlive { lease }, limit),
+        cluster::Request::Change(command) => command,
+        other => unreachable!("a candidate whose watch never ends does not send {other:?}"),
+    };
+    match command {
+        Command::Grant { ttl_ms, .. } => (Ask::Grant { ttl_ms }, limit),
+        Command::Campaign { name, lease, priority, value } => {
+            let (name, value) = (Blob(name.to_vec()), Blob(value.to_vec()));
+            (Ask::Campaign { name, lease, priority, value }, limit)
+        }
+        Command::Release { name, token } => {
+            (Ask::Release { name: Blob(name.to_vec()), token }, REQUEST_TIMEOUT)
+        }
+        Command::Withdraw { name, lease } => {
+            (Ask::Withdraw { name: Blob(name.to_vec()), lease }, BEST_EFFORT_TIMEOUT)
+        }
+        Command::Revoke { lease } => (Ask::Revoke { lease }, BEST_EFFORT_TIMEOUT),
+        other => unreachable!("a candidate does not send {other:?}"),
+    }
+}
+
+fn to_reply(answer: Answer) -> Result<registry::Reply, Failure> {
+    use registry::Reply as R;
+    Ok(match answer {
+        Answer::Granted { lease, ttl_ms } => R::Granted { lease, ttl_ms },
+        // The control protocol omits the revision, which a candidate does not use.
+        Answer::Renewed { ttl_ms, stepping_down } => {
+            R::Renewed { revision: 0, ttl_ms, stepping_down }
+        }
+        Answer::Held { token } => R::Held { token },
+        Answer::Queued { revision, before, token } => R::Queued { revision, before, token },
+        Answer::Done { revision } => R::Done { revision },
+        other => return Err(unexpected(&other)),
+    })
+}
+
+/// A watch of a lock's holder that never ends. It starts, and resumes after any failure, with a
+/// linearizable read, so it also survives a restart of the node and works on a witness.
+struct HolderWatch {
+    data: PathBuf,
+    name: Blob,
+    watch: u64,
+    sender: mpsc::Sender<Response>,
+}
+
+impl HolderWatch {
+    async fn run(self) {
+        loop {
+            let Err(failure) = self.follow().await;
+            tracing::debug!(%failure, "cannot watch the lock's holder");
+            sleep(RETRY).await;
+        }
+    }
+
+    async fn follow(&self) -> Result<std::convert::Infallible, Failure> {
+        let mut line = NodeConnection::new(&self.data);
+        let read = line.ask(Ask::Name { name: self.name.clone() }, REQUEST_TIMEOUT).await;
+        if read.as_ref().is_err_and(|failure| failure.code == Code::NotFound) {
+            self.report(0, None).await;
+        }
+        let (revision, holder) = match read? {
+            Answer::Name { revision, holder, .. } => (revision, holder),
+            other => return Err(unexpected(&other)),
+        };
+        self.report(revision, holder).await;
+        let (target, from) = (TargetDoc::Name(self.name.clone()), Some(revision + 1));
+        let session = line.send(Ask::Watch { target, from }, REQUEST_TIMEOUT).await?;
+        while let Some(reply) = session.next().await? {
+            if let Reply::Cluster(Answer::Change(ChangeDoc::Name { revision, holder, .. })) = reply
+            {
+                self.report(revision, holder).await;
+            }
+        }
+        Err(ended())
+    }
+
+    async fn report(&self, revision: u64, holder: Option<HolderDoc>) {
+        // A candidate uses neither the holder's node nor the terms of a request to step down.
+        let holder = holder.map(|holder| Holder {
+            node: NodeId([0; 32]),
+            lease: holder.lease,
+            token: holder.token,
+            priority: holder.priority,
+            value: holder.value.0.into(),
+            stepping_down: holder
+                .stepping_down
+                .then_some(SteppingDown { to: None, deadline_ms: 0 }),
+        });
+        let changes = vec![Change::Name { name: self.name.0.clone().into(), holder }];
+        let update = WatchUpdate::Changed { revision, changes };
+        // This fails only if the watch is being cancelled.
+        let _ = self.sender.send(Response::Watched(self.watch, update)).await;
+    }
+}
+
+/// A connection to the running node that is reopened whenever it breaks.
+#[derive(Debug)]
+struct NodeConnection {
+    data: PathBuf,
+    session: Option<Session>,
+}
+
+impl NodeConnection {
+    fn new(data: &Path) -> NodeConnection {
+        NodeConnection { data: data.to_owned(), session: None }
+    }
+
+    /// Sends a request that has a single reply, and waits for at most `limit` plus a short grace
+    /// period.
+    async fn ask(&mut self, request: Ask, limit: Duration) -> Result<Answer, Failure> {
+        let answered = {
+            let work = pin!(self.ask_once(request, limit));
+            timeout(limit + REPLY_GRACE, work).await
+        };
+        match answered {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(failure)) => {
+                if failure.code == Code::Unreachable {
+                    self.session = None;
+                }
+                Err(failure)
+            }
+            Err(_) => Err(match self.session.take() {
+                Some(session) => session.explained(no_reply()),
+                None => no_reply(),
+            }),
+        }
+    }
+
+    async fn ask_once(&mut self, request: Ask, limit: Duration) -> Result<Answer, Failure> {
+        let session = self.send(request, limit).await?;
+        let mut answer = None;
+        while let Some(reply) = session.next().await? {
+            if let Reply::Cluster(one) = reply {
+                answer = Some(one);
+            }
+        }
+        answer.ok_or_else(ended)
+    }
+
+    async fn send(&mut self, request: Ask, limit: Duration) -> Result<&mut Session, Failure> {
+        let session = match self.session.take() {
+            Some(session) => session,
+            None => Session::open(&self.data, true).await?,
+        };
+        let session = self.session.insert(session);
+        let timeout_ms = millis(limit);
+        session.ask(Request::Cluster { timeout_ms, ask: Box::new(request) }).await?;
+        Ok(session)
+    }
+}
+
+fn unexpected(answer: &Answer) -> Failure {
+    Failure::new(Code::Failed, format!("unexpected reply from the node: {answer:?}"))
+}
