@@ -34,7 +34,6 @@ mod history;
 pub(crate) mod holders;
 mod hosts;
 mod keys;
-mod lease_model;
 pub(crate) mod lifecycle;
 mod limits;
 mod liveness;

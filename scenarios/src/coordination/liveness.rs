@@ -9,12 +9,12 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::client::Stage;
 use quorate_core::cluster::{BEAT_MS, REPEAT_MS};
 use quorate_core::log::Members;
 use quorate_sim::{SimTime, View, ms};
 
 use super::checks::{contenders, leaders};
-use super::contender::ContenderStage;
 use super::{ClusterNode, Coordination};
 
 /// Interval between checks.
@@ -96,7 +96,7 @@ impl Coordination {
             let since = (*soon.granted.entry(token).or_insert(now)).max(stable_at);
             let waits = |(node, one): &(usize, &super::Contender)| {
                 let here = soon.group.iter().any(|(member, _)| member == node);
-                here && one.lease() == Some(lease) && *one.stage() == ContenderStage::Waiting
+                here && one.lease() == Some(lease) && one.stage() == Some(Stage::Queued)
             };
             if since.after_us(TIMEOUTS * election_us) < now
                 && let Some((node, _)) = contenders(view).find(waits)

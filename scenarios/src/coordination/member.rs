@@ -5,16 +5,19 @@
 //! the contenders' events back ([`ClusterMemberCommand::Heard`]). So no contender acts on state that a crash could
 //! undo.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_core::client::{Call, Response};
 use quorate_core::cluster::{self, ClientRequest, Cluster, Command, Event, Message, Record};
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
 
-use super::contender::{CampaignSpec, Contender, ContenderEvent, Purpose};
+use super::contender::{CampaignSpec, Contender, ContenderEvent};
 use super::step_checker::ClusterChecker;
 
 /// First request and watch id of the range reserved for contenders.
 pub(super) const FIRST_CONTENDER_ID: u64 = 1 << 48;
+/// Number of ids reserved for each contender.
+const IDS_PER_CONTENDER: u64 = 1 << 32;
 
 /// A node of the cluster under test, with its contenders.
 #[derive(Clone, Debug)]
@@ -27,10 +30,8 @@ pub struct ClusterNode {
     pub(super) contenders: Vec<Contender>,
     /// The deadline of each pending request.
     waiting: BTreeMap<u64, Time>,
-    /// The contender, purpose and send time of each pending contender request.
-    asked: BTreeMap<u64, (usize, Purpose, Time)>,
-    watches: BTreeMap<u64, usize>,
-    names: u64,
+    /// The contenders' watches.
+    watches: BTreeSet<u64>,
     /// Number of records restored. `known` is the number that the host knows were durable.
     restored: u64,
     known: u64,
@@ -70,9 +71,7 @@ impl ClusterNode {
             seen: ClusterChecker::new(config),
             contenders: Vec::new(),
             waiting: BTreeMap::new(),
-            asked: BTreeMap::new(),
-            watches: BTreeMap::new(),
-            names: FIRST_CONTENDER_ID,
+            watches: BTreeSet::new(),
             restored: 0,
             known: min_records,
         }
@@ -125,48 +124,33 @@ impl ClusterNode {
         );
     }
 
-    fn heard(&mut self, now: Time, event: Event) {
-        match event {
-            Event::Answer { ticket, result } => {
-                if let Some((n, purpose, sent)) = self.asked.remove(&ticket) {
-                    self.contenders[n].answered(now, purpose, sent, result);
-                }
-            }
-            Event::Watched { watch, update } => {
-                if let Some(n) = self.watches.get(&watch) {
-                    self.contenders[*n].watched(now, watch, update);
-                }
-            }
-            _ => {}
-        }
-    }
-
-    /// Lets each contender perform its due actions.
-    fn turn(&mut self, cx: Cx, fx: &mut dyn Effects<ClusterNode>) {
+    /// Gives `response` to its contender, and lets each contender perform its due actions.
+    fn turn(&mut self, cx: Cx, mut response: Option<Response>, fx: &mut dyn Effects<ClusterNode>) {
         for n in 0..self.contenders.len() {
-            let wants = self.contenders[n].turn(cx.now);
-            for event in wants.said {
+            let owner =
+                |response: &Response| (response.id() - FIRST_CONTENDER_ID) / IDS_PER_CONTENDER;
+            let response = response.take_if(|response| owner(response) == n as u64);
+            let (events, calls) = self.contenders[n].step(cx.now, response);
+            for event in events {
                 fx.emit(ClusterMemberEvent::Contender(event));
             }
+            // As in production, the requests of one step reach the node as a batch.
             let mut batch = Vec::new();
-            for (purpose, timeout_ms, request) in wants.requests {
-                self.names += 1;
-                self.asked.insert(self.names, (n, purpose, cx.now));
-                batch.push(ClientRequest { ticket: self.names, timeout_ms, request });
+            for call in calls {
+                match call {
+                    Call::Ask(request) => batch.push(request),
+                    Call::Watch { watch, target, from } => {
+                        self.watches.insert(watch);
+                        self.step(cx, Input::Command(Command::Watch { watch, target, from }), fx);
+                    }
+                    Call::Unwatch(watch) => {
+                        self.watches.remove(&watch);
+                        self.step(cx, Input::Command(Command::Unwatch(watch)), fx);
+                    }
+                }
             }
             if !batch.is_empty() {
                 self.step(cx, Input::Command(Command::Ask(batch)), fx);
-            }
-            if let Some(watch) = wants.unwatch {
-                self.watches.remove(&watch);
-                self.step(cx, Input::Command(Command::Unwatch(watch)), fx);
-            }
-            if let Some((target, from)) = wants.watch {
-                self.names += 1;
-                let watch = self.names;
-                self.watches.insert(watch, n);
-                self.contenders[n].watches(watch);
-                self.step(cx, Input::Command(Command::Watch { watch, target, from }), fx);
             }
         }
     }
@@ -185,6 +169,7 @@ impl Machine for ClusterNode {
     }
 
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
+        let mut response = None;
         match input {
             Input::Start => {
                 if self.is_old() {
@@ -205,7 +190,8 @@ impl Machine for ClusterNode {
                 self.step(cx, Input::Command(command), fx);
             }
             Input::Command(ClusterMemberCommand::Campaign(spec)) => {
-                self.contenders.push(Contender::new(spec, cx.now));
+                let ids = FIRST_CONTENDER_ID + self.contenders.len() as u64 * IDS_PER_CONTENDER;
+                self.contenders.push(Contender::new(spec, cx.now, ids));
             }
             Input::Command(ClusterMemberCommand::Finish) => {
                 self.contenders.iter_mut().for_each(Contender::finish);
@@ -213,16 +199,18 @@ impl Machine for ClusterNode {
             Input::Command(ClusterMemberCommand::Hang(ms)) => {
                 self.contenders.iter_mut().for_each(|one| one.hang(cx.now.after_ms(ms)));
             }
-            Input::Command(ClusterMemberCommand::Heard(event)) => {
-                if let Event::Watched { watch, .. } = event
-                    && self.watches.contains_key(&watch)
-                {
+            Input::Command(ClusterMemberCommand::Heard(Event::Answer { ticket, result })) => {
+                response = Some(Response::Answer(ticket, result));
+            }
+            Input::Command(ClusterMemberCommand::Heard(Event::Watched { watch, update })) => {
+                if self.watches.contains(&watch) {
                     self.step(cx, Input::Command(Command::Taken { watch, count: 1 }), fx);
                 }
-                self.heard(cx.now, event);
+                response = Some(Response::Watched(watch, update));
             }
+            Input::Command(ClusterMemberCommand::Heard(_)) => {}
         }
-        self.turn(cx, fx);
+        self.turn(cx, response, fx);
     }
 
     fn deadline(&self) -> Option<Time> {
