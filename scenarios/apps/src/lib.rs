@@ -8,6 +8,7 @@ mod apps;
 mod databases;
 mod events;
 mod fuzz;
+mod node;
 mod witnesses;
 mod zones;
 
@@ -18,7 +19,7 @@ pub use events::{Act as EventAct, Events};
 pub use zones::{Act as ZoneAct, Places};
 
 /// The scenario table of each system. To add a system, give it its own file with a similar table.
-pub static SYSTEMS: [&[Named]; 17] = [
+pub static SYSTEMS: [&[Named]; 18] = [
     &apps::activation::SCENARIOS,
     &apps::SCENARIOS,
     &apps::pairs::SCENARIOS,
@@ -31,6 +32,7 @@ pub static SYSTEMS: [&[Named]; 17] = [
     &databases::SCENARIOS,
     &databases::LOGS,
     &fuzz::OF_DATABASES,
+    &node::SCENARIOS,
     &zones::SCENARIOS,
     &witnesses::SCENARIOS,
     &fuzz::OF_ZONES,

@@ -82,7 +82,6 @@ pub(crate) struct SimulatedDatabase {
     registered: Option<Registered>,
     operations: BTreeMap<Caller, Pending>,
     program: Program,
-    restore: Option<(u64, Pages)>,
     transfer: Option<Transfer>,
     standby: Option<StandbyFile>,
     status: Option<Status>,
@@ -107,7 +106,6 @@ impl SimulatedDatabase {
             registered: None,
             operations: BTreeMap::new(),
             program: Program::default(),
-            restore: None,
             transfer: None,
             standby: None,
             status: None,
@@ -133,11 +131,6 @@ impl SimulatedDatabase {
     /// Returns whether the file is marked as a standby replica. Valid from `Input::Start` on.
     pub(crate) fn is_standby(&self) -> bool {
         self.disk.is_standby()
-    }
-
-    /// Returns the status that was last emitted.
-    pub(crate) fn status(&self) -> Option<&Status> {
-        self.status.as_ref()
     }
 
     fn replica(&mut self) -> &mut OpenReplica {
@@ -183,16 +176,6 @@ impl SimulatedDatabase {
             }
             DatabaseCommand::Write { ticket, row } => self.program.writes.push_back((ticket, row)),
             DatabaseCommand::ProgramExited => self.on_program_exit(),
-            DatabaseCommand::Restore { ticket, pages } => {
-                if let Some((ticket, _)) = self.restore.replace((ticket, pages)) {
-                    let result = Err("another restore was requested".to_owned());
-                    self.emit(DatabaseEvent::Done { ticket, result });
-                }
-            }
-            DatabaseCommand::Install { .. } => {
-                self.request_close();
-                self.deferred.push_back(command);
-            }
             DatabaseCommand::ReleaseStandby { ticket } if !self.is_standby() => {
                 self.emit(DatabaseEvent::Done { ticket, result: Ok(()) });
             }

@@ -9,7 +9,7 @@ use quorate_core::replication::local::{
 };
 
 use super::SimulatedDatabase;
-use super::interface::{Caller, DatabaseEvent, Held};
+use super::interface::{Caller, Held};
 use crate::node::disk::SimulatedDisk;
 use crate::node::disk::pages::{Pages, Sums};
 
@@ -26,11 +26,6 @@ pub(super) enum Job {
     Open(Option<AppliedMark>, Vec<(u64, Record)>),
     Record(u64, Record),
     Step(Caller, FileJob),
-    Put {
-        caller: Caller,
-        ticket: u64,
-        pages: Pages,
-    },
     /// Reads the page checksums, and requests the pages that differ.
     Fetch {
         ticket: u64,
@@ -127,11 +122,6 @@ impl SimulatedDatabase {
             Job::Open(mark, redo) => file.open(self, mark, redo.into_iter())?,
             Job::Record(position, record) => file.record(self, position, &record)?,
             Job::Step(caller, job) => return Ok(Some((caller, file.run(self, job)?))),
-            Job::Put { caller, ticket, pages } => {
-                let put = file.put(self, &pages);
-                self.emit(DatabaseEvent::Done { ticket, result: put.clone().flatten() });
-                return put.map(|_| Some((caller, Step::Done(Ok(())))));
-            }
             Job::Fetch { ticket, from } if file.may_fetch().is_ok() => {
                 self.request_pages(ticket, from, false);
             }

@@ -9,7 +9,7 @@ use quorate_core::replication::local::{
 use quorate_core::replication::{History, Message, Position, Registered};
 
 use crate::node::disk::FileFault;
-use crate::node::disk::pages::{Page, Pages, Sums};
+use crate::node::disk::pages::{Page, Sums};
 
 /// A request to a simulated database. Tickets of pending `Perform` commands must be distinct.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -47,17 +47,6 @@ pub(crate) enum DatabaseCommand {
     },
     /// The program has closed the file. Its pending commits fail.
     ProgramExited,
-    /// Requests a restore, which the next `CatchUp` performs. Answered by `Done`.
-    Restore {
-        ticket: u64,
-        pages: Pages,
-    },
-    /// Closes the replica, restores it offline, and reopens it. Answered by `Done`.
-    Install {
-        ticket: u64,
-        token: u64,
-        pages: Pages,
-    },
     /// Waits until the replica is closed, discards its directory, and opens the file as a standby
     /// replica. Answered by `Standby`.
     OpenStandby {
@@ -92,7 +81,6 @@ pub(crate) enum DatabaseCommand {
 pub(crate) struct StandbyState {
     pub(crate) changes: Option<u64>,
     pub(crate) checksum: u64,
-    pub(crate) is_own: bool,
     pub(crate) is_untouched: bool,
 }
 

@@ -86,13 +86,6 @@ impl SimulatedDatabase {
         }
         while let Some(command) = self.deferred.pop_front() {
             match command {
-                DatabaseCommand::Install { ticket, token, pages } => {
-                    let result = match self.standby {
-                        Some(_) => Err("the file is a standby replica".to_owned()),
-                        None => local::install(&mut self.disk, &pages, token),
-                    };
-                    self.emit(DatabaseEvent::Done { ticket, result });
-                }
                 DatabaseCommand::OpenStandby { ticket } => {
                     let opened = self.open_standby();
                     self.answer_standby(ticket, opened);

@@ -79,13 +79,8 @@ impl SimulatedDatabase {
                 }
                 Step::Sleep(next) => break Pending::Sleep(self.cx.now.after_ms(SLEEP_MS), *next),
                 Step::Wait(wait) => break Pending::Progress(wait),
-                Step::Restore => match self.restore.take() {
-                    None => Step::Done(Ok(())),
-                    Some((ticket, pages)) => {
-                        self.replica().jobs.push_back(Job::Put { caller, ticket, pages });
-                        break Pending::Reply;
-                    }
-                },
+                // The simulated operator requests no restores.
+                Step::Restore => Step::Done(Ok(())),
                 Step::Done(result) => return self.finish(caller, result),
             };
         };

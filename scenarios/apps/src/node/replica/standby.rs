@@ -59,7 +59,6 @@ impl SimulatedDatabase {
             Ok(StandbyState {
                 changes: file.changes(),
                 checksum: self.disk.checksum(),
-                is_own: file.is_own(),
                 is_untouched: self.disk.is_untouched(),
             })
         });

@@ -1,0 +1,465 @@
+//! A whole node. Like the daemon, it executes the events of the production machines: it routes
+//! cluster calls, runs programs, opens databases, and sends requests to other zones.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use quorate_core::apps::words::Name;
+use quorate_core::apps::zone::Followed;
+use quorate_core::client::{Call, Response, TIMEOUT_MS};
+use quorate_core::cluster::{self, ClientRequest, Cluster, WatchUpdate};
+use quorate_core::log::Timing;
+use quorate_core::machine::{
+    Cx, Effects, Events, Input, Lift, Machine, NodeId, Time, WallTime, earliest,
+};
+use quorate_core::supervisor::zones::promotion::Options;
+use quorate_core::supervisor::{Command, Config, Event, Promotion, Supervisor};
+use quorate_sim::Rng;
+
+use super::disk::FileFault;
+use super::replica::{DatabaseCommand, DatabaseEvent, SimulatedDatabase};
+use super::sites::{Sites, node_id, node_index};
+
+mod interface;
+mod programs;
+mod requests;
+mod tasks;
+
+pub(super) use interface::{NodeCommand, NodeEvent, NodeMessage, NodeRecord};
+use programs::Process;
+use requests::Outgoing;
+use tasks::Gathering;
+
+/// Slower than the default, because heartbeats would dominate the cost of a run.
+const TIMING: Timing = Timing { heartbeat_us: 120_000, election_us: 600_000 };
+/// Flags that distinguish the tickets of a promotion and of the operator from the supervisor's.
+const PROMOTION: u64 = 1 << 63;
+const OPERATOR: u64 = 1 << 62;
+/// The bits of a promotion's ticket above this many identify the promotion.
+const PROMOTION_BITS: u32 = 32;
+/// Maximum number of times that timers fire in one step.
+const MAX_TICKS: usize = 16;
+
+type Fx<'a> = &'a mut dyn Effects<Node>;
+
+/// An event of a child machine that has yet to be executed.
+#[derive(Clone, Debug)]
+enum Work {
+    Cluster(cluster::Event),
+    Supervisor(Event),
+    Promotion(u64, Event),
+    Database(usize, DatabaseEvent),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Node {
+    sites: Arc<Sites>,
+    /// The context and the random numbers of the current step.
+    cx: Cx,
+    rng: Rng,
+    work: VecDeque<Work>,
+    pub(super) cluster: Cluster,
+    /// `None` once the node has shut down.
+    supervisor: Option<Supervisor>,
+    promotion: Option<(u64, Promotion)>,
+    pub(super) databases: Vec<SimulatedDatabase>,
+    /// What has happened to the files while the node was down.
+    offline_faults: Vec<(usize, FileFault)>,
+    saved_report: Option<Box<Followed>>,
+    processes: BTreeMap<Name, Process>,
+    /// The singleton's deadline, while this node holds its lock.
+    lock: Option<Time>,
+    zone_lease: Option<Time>,
+    links: BTreeSet<NodeId>,
+    outgoing: BTreeMap<u64, Outgoing>,
+    /// The sender and its id for each request that is being served.
+    incoming: BTreeMap<u64, (NodeId, u64)>,
+    tasks: BTreeMap<u64, Gathering>,
+    last_id: u64,
+}
+
+/// Like [`Lift`], for one of several databases.
+struct DatabaseEffects<'a> {
+    index: usize,
+    fx: Fx<'a>,
+    work: &'a mut VecDeque<Work>,
+}
+
+impl Effects<SimulatedDatabase> for DatabaseEffects<'_> {
+    fn persist(&mut self, record: <SimulatedDatabase as Machine>::Record) {
+        self.fx.persist(NodeRecord::Database(self.index, record));
+    }
+
+    fn send(&mut self, to: NodeId, message: <SimulatedDatabase as Machine>::Message) {
+        self.fx.send(to, NodeMessage::Database(self.index, message));
+    }
+
+    fn send_now(&mut self, to: NodeId, message: <SimulatedDatabase as Machine>::Message) {
+        self.fx.send_now(to, NodeMessage::Database(self.index, message));
+    }
+
+    fn emit(&mut self, event: DatabaseEvent) {
+        self.emit_now(event);
+    }
+
+    fn emit_now(&mut self, event: DatabaseEvent) {
+        self.work.push_back(Work::Database(self.index, event));
+    }
+}
+
+impl Node {
+    pub(super) fn new(sites: Arc<Sites>, offline_faults: Vec<(usize, FileFault)>) -> Node {
+        let config =
+            cluster::Config { timing: TIMING, compact_entries: 128, keep_entries: 16, priority: 0 };
+        Node {
+            cx: Cx { me: NodeId([0; 32]), now: Time::ZERO, wall: WallTime::ZERO, entropy: 0 },
+            rng: Rng::new(0),
+            work: VecDeque::new(),
+            cluster: Cluster::new(config),
+            supervisor: None,
+            promotion: None,
+            databases: sites.databases.iter().map(|_| SimulatedDatabase::new()).collect(),
+            offline_faults,
+            saved_report: None,
+            processes: BTreeMap::new(),
+            lock: None,
+            zone_lease: None,
+            links: BTreeSet::new(),
+            outgoing: BTreeMap::new(),
+            incoming: BTreeMap::new(),
+            tasks: BTreeMap::new(),
+            last_id: 0,
+            sites,
+        }
+    }
+
+    pub(super) fn holds_lock(&self) -> bool {
+        self.lock.is_some()
+    }
+
+    pub(super) fn is_promoting(&self) -> bool {
+        self.promotion.is_some()
+    }
+
+    pub(super) fn is_shut_down(&self) -> bool {
+        self.supervisor.is_none()
+    }
+
+    fn child_cx(&mut self) -> Cx {
+        Cx { entropy: self.rng.next_u64(), ..self.cx }
+    }
+
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    fn step_cluster(&mut self, input: Input<Cluster>, fx: Fx<'_>) {
+        if self.is_shut_down() {
+            return;
+        }
+        let cx = self.child_cx();
+        let (message, record, event) = (NodeMessage::Cluster, NodeRecord::Cluster, Work::Cluster);
+        self.cluster.handle(
+            cx,
+            input,
+            &mut Lift { fx, bus: &mut self.work, message, record, event },
+        );
+    }
+
+    fn step_supervisor(&mut self, input: Input<Supervisor>) {
+        let (cx, mut events) = (self.child_cx(), Events::<Supervisor>::default());
+        if let Some(supervisor) = &mut self.supervisor {
+            supervisor.handle(cx, input, &mut events);
+        }
+        self.work.extend(events.0.into_iter().map(Work::Supervisor));
+    }
+
+    fn step_promotion(&mut self, input: Input<Promotion>, fx: Fx<'_>) {
+        let (cx, mut events) = (self.child_cx(), Events::<Promotion>::default());
+        let Some((id, promotion)) = &mut self.promotion else { return };
+        promotion.handle(cx, input, &mut events);
+        self.work.extend(events.0.into_iter().map(|event| Work::Promotion(*id, event)));
+        if let Some(outcome) = promotion.outcome() {
+            fx.emit_now(NodeEvent::Promotion(*id, outcome.clone()));
+            self.promotion = None;
+        }
+    }
+
+    fn step_database(&mut self, index: usize, input: Input<SimulatedDatabase>, fx: Fx<'_>) {
+        let cx = self.child_cx();
+        let effects = &mut DatabaseEffects { index, fx, work: &mut self.work };
+        self.databases[index].handle(cx, input, effects);
+    }
+
+    fn tell(&mut self, command: Command) {
+        self.step_supervisor(Input::Command(command));
+    }
+
+    fn tell_database(&mut self, index: usize, command: DatabaseCommand, fx: Fx<'_>) {
+        self.step_database(index, Input::Command(command), fx);
+    }
+
+    fn tell_databases(&mut self, command: &DatabaseCommand, fx: Fx<'_>) {
+        (0..self.databases.len()).for_each(|index| self.tell_database(index, command.clone(), fx));
+    }
+
+    /// Delivers a command to the owner of `ticket`. `command` receives the owner's own ticket.
+    fn answer(&mut self, ticket: u64, command: impl FnOnce(u64) -> Command, fx: Fx<'_>) {
+        let promotion = self.promotion.as_ref().map(|(id, _)| promotion_ticket(*id, 0));
+        if ticket < OPERATOR {
+            self.tell(command(ticket));
+        } else if let Some(base) = promotion.filter(|base| (base ^ ticket) >> PROMOTION_BITS == 0) {
+            self.step_promotion(Input::Command(command(ticket - base)), fx);
+        }
+    }
+
+    fn start(&mut self, fx: Fx<'_>) {
+        for (index, fault) in std::mem::take(&mut self.offline_faults) {
+            self.tell_database(index, DatabaseCommand::Fault(fault), fx);
+        }
+        let is_standby = self.databases.iter().any(SimulatedDatabase::is_standby);
+        let standby = is_standby.then(|| self.sites.singleton.clone()).into_iter().collect();
+        self.supervisor = Some(Supervisor::new(self.cx.me, Config { replicates: true, standby }));
+        self.step_cluster(Input::Start, fx);
+        self.step_supervisor(Input::Start);
+        self.tell(Command::Membership(self.cluster.id()));
+        let peers = self.sites.members(self.sites.zone_of(node_index(self.cx.me)));
+        self.tell(Command::Addresses(peers.map(|it| (node_id(it), format!("n{it}"))).collect()));
+    }
+
+    fn on_command(&mut self, command: NodeCommand, fx: Fx<'_>) {
+        match command {
+            NodeCommand::Visit => fx.emit_now(NodeEvent::Visited),
+            NodeCommand::Init => {
+                let ticket = OPERATOR | self.next_id();
+                self.step_cluster(Input::Command(cluster::Command::Init { ticket }), fx);
+            }
+            NodeCommand::Ask(request) => {
+                let ticket = OPERATOR | self.next_id();
+                self.call(Call::Ask(ClientRequest { ticket, timeout_ms: TIMEOUT_MS, request }), fx);
+            }
+            NodeCommand::Promote { .. } if self.is_shut_down() => {}
+            NodeCommand::Promote { id, is_confirmed, lossless } => {
+                let lease_expired = self.zone_lease.is_some_and(|until| until <= self.cx.now);
+                let options = Options { is_confirmed, lossless, can_probe: true, lease_expired };
+                let promotion = Promotion::new(self.cx.me, self.sites.singleton.clone(), options);
+                self.promotion = Some((id, promotion));
+                self.step_promotion(Input::Start, fx);
+            }
+            NodeCommand::Write { pid, database, row } => self.write(pid, database, row, fx),
+            NodeCommand::Crash(pid) => self.crash_process(pid, fx),
+            NodeCommand::Damage(index, fault) => {
+                self.tell_database(index, DatabaseCommand::Fault(fault), fx);
+            }
+            NodeCommand::Shutdown => self.tell(Command::Stop),
+        }
+    }
+
+    fn on_link(&mut self, peer: NodeId, up: bool, fx: Fx<'_>) {
+        if self.sites.zone_of(node_index(peer)) == self.sites.zone_of(node_index(self.cx.me)) {
+            self.step_cluster(Input::Link { peer, up }, fx);
+        }
+        for index in 0..self.databases.len() {
+            self.step_database(index, Input::Link { peer, up }, fx);
+        }
+        if up {
+            self.links.insert(peer);
+        } else {
+            self.links.remove(&peer);
+        }
+    }
+
+    fn call(&mut self, call: Call, fx: Fx<'_>) {
+        let command = match call {
+            Call::Ask(request) => cluster::Command::Ask(vec![request]),
+            Call::Watch { watch, target, from } => cluster::Command::Watch { watch, target, from },
+            Call::Unwatch(watch) => cluster::Command::Unwatch(watch),
+        };
+        self.step_cluster(Input::Command(command), fx);
+    }
+
+    fn on_cluster_event(&mut self, event: cluster::Event, fx: Fx<'_>) {
+        match event {
+            cluster::Event::Answer { ticket, result } => {
+                self.answer(ticket, |own| Command::Response(Response::Answer(own, result)), fx);
+            }
+            cluster::Event::Watched { watch, update } => {
+                if let WatchUpdate::Changed { changes, .. } = &update {
+                    fx.emit_now(NodeEvent::Changed(changes.clone()));
+                }
+                self.tell(Command::Response(Response::Watched(watch, update)));
+                self.step_cluster(Input::Command(cluster::Command::Taken { watch, count: 1 }), fx);
+            }
+            cluster::Event::Encode { ticket, state } => {
+                let encoded = cluster::Command::Encoded { ticket, data: state.encode() };
+                self.step_cluster(Input::Command(encoded), fx);
+            }
+            cluster::Event::Joined(_)
+            | cluster::Event::Left(_)
+            | cluster::Event::LeaderChanged(_)
+            | cluster::Event::HealthChanged(_) => self.tell(Command::Membership(self.cluster.id())),
+            _ => {}
+        }
+    }
+
+    fn on_supervisor_event(&mut self, event: Event, fx: Fx<'_>) {
+        match event {
+            Event::Call(call) => self.call(call, fx),
+            Event::Agent(event) => self.on_agent_event(event, fx),
+            Event::Deadline(_, until) => self.set_deadline(until),
+            Event::ZoneLease(_, until) => self.zone_lease = until,
+            Event::Open(definition) => {
+                for (name, database) in &definition.database {
+                    let open = DatabaseCommand::Open { copies: database.copies as usize };
+                    self.tell_database(self.sites.database_index(name), open, fx);
+                }
+            }
+            Event::Close { stopped, .. } => {
+                self.tell_databases(&DatabaseCommand::Close { stopped }, fx);
+            }
+            Event::Context(_, name, context) => {
+                let peers = DatabaseCommand::Peers(context.peers);
+                self.tell_database(self.sites.database_index(&name), peers, fx);
+            }
+            Event::Register(_, name, set) => {
+                let register = DatabaseCommand::Register(set);
+                self.tell_database(self.sites.database_index(&name), register, fx);
+            }
+            Event::Task { ticket, task, .. } => self.start_task(ticket, task, fx),
+            Event::Cancel(ticket) => self.cancel_task(ticket, fx),
+            Event::SaveStandby(_, report) => {
+                self.save_report(Some(Box::new(report.clone())), fx);
+                fx.emit_now(NodeEvent::Followed(Box::new(report)));
+            }
+            Event::CloseStandby(_) => self.tell_databases(&DatabaseCommand::CloseStandby, fx),
+            Event::Reply(id, reply) => self.reply(id, reply, fx),
+            Event::Notice(_, notice) => fx.emit_now(NodeEvent::Notice(notice)),
+            Event::Stopped => {
+                (self.supervisor, self.promotion) = (None, None);
+                self.tell_databases(&DatabaseCommand::Close { stopped: false }, fx);
+                self.tell_databases(&DatabaseCommand::CloseStandby, fx);
+                fx.emit_now(NodeEvent::ShutDown);
+            }
+            // Simulated files have no owners, and simulated programs no services.
+            Event::Chown(..) | Event::Published(_) => {}
+        }
+    }
+
+    fn on_promotion_event(&mut self, id: u64, event: Event, fx: Fx<'_>) {
+        match event {
+            Event::Call(Call::Ask(request)) => {
+                let ticket = promotion_ticket(id, request.ticket);
+                self.call(Call::Ask(ClientRequest { ticket, ..request }), fx);
+            }
+            Event::Task { ticket, task, .. } => {
+                self.start_task(promotion_ticket(id, ticket), task, fx);
+            }
+            other => panic!("a promotion only makes calls and sends requests, not {other:?}"),
+        }
+    }
+
+    fn save_report(&mut self, report: Option<Box<Followed>>, fx: Fx<'_>) {
+        self.saved_report.clone_from(&report);
+        fx.persist(NodeRecord::Standby(report));
+    }
+
+    fn tick(&mut self, fx: Fx<'_>) {
+        let now = self.cx.now;
+        let is_due = |deadline: Option<Time>| deadline.is_some_and(|at| at <= now);
+        if is_due(self.cluster.deadline()) {
+            self.step_cluster(Input::Tick, fx);
+        }
+        if is_due(self.supervisor.as_ref().and_then(Machine::deadline)) {
+            self.step_supervisor(Input::Tick);
+        }
+        if is_due(self.promotion.as_ref().and_then(|(_, it)| it.deadline())) {
+            self.step_promotion(Input::Tick, fx);
+        }
+        for index in 0..self.databases.len() {
+            if is_due(self.databases[index].deadline()) {
+                self.step_database(index, Input::Tick, fx);
+            }
+        }
+        self.advance_processes(fx);
+        self.time_out_requests(fx);
+    }
+
+    fn drain(&mut self, fx: Fx<'_>) {
+        while let Some(work) = self.work.pop_front() {
+            match work {
+                Work::Cluster(event) => self.on_cluster_event(event, fx),
+                Work::Supervisor(event) => self.on_supervisor_event(event, fx),
+                Work::Promotion(id, event) => self.on_promotion_event(id, event, fx),
+                Work::Database(index, event) => self.on_database_event(index, event, fx),
+            }
+        }
+    }
+}
+
+fn promotion_ticket(id: u64, ticket: u64) -> u64 {
+    PROMOTION | id << PROMOTION_BITS | ticket
+}
+
+impl Machine for Node {
+    type Message = NodeMessage;
+    type Record = NodeRecord;
+    type Command = NodeCommand;
+    type Event = NodeEvent;
+
+    fn restore(&mut self, record: NodeRecord) {
+        match record {
+            NodeRecord::Cluster(record) => self.cluster.restore(record),
+            NodeRecord::Database(index, record) => self.databases[index].restore(record),
+            NodeRecord::Standby(report) => self.saved_report = report,
+        }
+    }
+
+    fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
+        (self.cx, self.rng) = (cx, Rng::new(cx.entropy));
+        // The watchdog has acted on time, even if the node was paused.
+        self.run_watchdog(fx);
+        let is_tick = matches!(input, Input::Tick);
+        match input {
+            Input::Start => self.start(fx),
+            Input::Command(command) => self.on_command(command, fx),
+            Input::Link { peer, up } => self.on_link(peer, up, fx),
+            Input::Message { from, message } => match message {
+                NodeMessage::Cluster(message) => {
+                    self.step_cluster(Input::Message { from, message }, fx);
+                }
+                NodeMessage::Database(index, message) => {
+                    self.step_database(index, Input::Message { from, message }, fx);
+                }
+                NodeMessage::Request(id, request) => self.on_request(from, id, request, fx),
+                NodeMessage::Reply(id, reply) => self.on_reply(id, reply, fx),
+            },
+            Input::Tick => self.tick(fx),
+        }
+        self.drain(fx);
+        // One machine's tick can make another one due.
+        for _ in 0..MAX_TICKS {
+            if !is_tick || self.deadline().is_none_or(|at| at > cx.now) {
+                break;
+            }
+            self.run_watchdog(fx);
+            self.tick(fx);
+            self.drain(fx);
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        let machines = self.supervisor.as_ref().and_then(|supervisor| {
+            let promotion = self.promotion.as_ref().and_then(|(_, it)| it.deadline());
+            earliest(earliest(supervisor.deadline(), promotion), self.cluster.deadline())
+        });
+        let databases = self.databases.iter().map(Machine::deadline);
+        let processes = self.processes.values().map(Process::deadline);
+        let requests = self.outgoing.values().map(|request| Some(request.deadline));
+        databases.chain(processes).chain(requests).fold(machines, earliest)
+    }
+
+    fn check(&self) {
+        self.databases.iter().for_each(Machine::check);
+    }
+}

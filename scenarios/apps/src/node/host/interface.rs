@@ -1,0 +1,77 @@
+//! The messages, records, commands and events of a whole node.
+
+use quorate_core::apps::words::Name;
+use quorate_core::apps::zone::Followed;
+use quorate_core::cluster::{self, Request};
+use quorate_core::registry::Change;
+use quorate_core::supervisor::zones::promotion::Outcome;
+use quorate_core::supervisor::zones::protocol::ZoneRequest;
+use quorate_core::supervisor::{Notice, ZoneReply};
+
+use crate::node::disk::{DiskRecord, FileFault};
+use crate::node::replica::DatabaseMessage;
+
+/// Databases are identified by their index.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum NodeMessage {
+    Cluster(cluster::Message),
+    Database(usize, DatabaseMessage),
+    Request(u64, Box<ZoneRequest>),
+    /// `None` if the connection was refused.
+    Reply(u64, Option<ZoneReply>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum NodeRecord {
+    Cluster(cluster::Record),
+    Database(usize, DiskRecord),
+    Standby(Option<Box<Followed>>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum NodeCommand {
+    /// Emits [`NodeEvent::Visited`].
+    Visit,
+    Init,
+    /// An operator's request to the cluster, whose answer is ignored.
+    Ask(Request),
+    /// Starts a promotion, and abandons any earlier one on this node.
+    Promote {
+        id: u64,
+        is_confirmed: bool,
+        lossless: bool,
+    },
+    /// Makes the singleton's process `pid` commit a row, if it is still running.
+    Write {
+        pid: u64,
+        database: usize,
+        row: u32,
+    },
+    /// Makes the process exit, if it is still running.
+    Crash(u64),
+    Damage(usize, FileFault),
+    Shutdown,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum NodeEvent {
+    Visited,
+    /// The singleton's program has started, with this process id.
+    Started(u64),
+    Committed {
+        pid: u64,
+        row: u32,
+        ok: bool,
+    },
+    /// The report that the node publishes about its standby replicas.
+    Followed(Box<Followed>),
+    Promotion(u64, Outcome),
+    Notice(Notice),
+    /// A process has exited, for this reason.
+    Exited(Name, &'static str),
+    ShutDown,
+    /// For traces: the reason why a replica has failed.
+    ReplicaFailed(usize, String),
+    /// For traces: the registry's changes as the supervisor learns of them.
+    Changed(Vec<Change>),
+}

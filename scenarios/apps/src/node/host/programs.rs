@@ -1,0 +1,145 @@
+//! Simulated processes and their watchdog. A process takes time to start and to stop, may ignore
+//! the request to stop, and dies with its node.
+
+use quorate_core::apps::activation::Step;
+use quorate_core::apps::agent;
+use quorate_core::apps::words::Name;
+use quorate_core::machine::{Time, earliest};
+use quorate_core::supervisor::Command;
+
+use super::{Fx, Node, NodeEvent};
+use crate::node::replica::DatabaseCommand;
+
+/// Maximum time that a process takes to start, to become ready, or to stop, in microseconds.
+const DELAY_US: u64 = 400_000;
+/// One process in this many ignores the request to stop.
+const HANGS_EVERY: u64 = 3;
+
+#[derive(Clone, Debug)]
+pub(super) struct Process {
+    pid: u64,
+    /// The agent's operation that started it.
+    started_by: u64,
+    /// The operation that waits for its start or its readiness, and when that ends.
+    starting: Option<(u64, Time)>,
+    /// The operation that waits for its exit, and when it exits unless it hangs.
+    stopping: Option<(u64, Option<Time>)>,
+    /// When the watchdog kills it.
+    until: Option<Time>,
+    /// The row whose commit it is waiting for.
+    row: Option<u32>,
+}
+
+impl Process {
+    pub(super) fn deadline(&self) -> Option<Time> {
+        let (ready, exit) = (self.starting.map(|(_, at)| at), self.stopping.and_then(|(_, at)| at));
+        earliest(earliest(ready, exit), self.until)
+    }
+}
+
+impl Node {
+    /// Returns the process id of an application's program, if it runs at `now` by this node's clock.
+    pub(in crate::node) fn process(&self, app: &Name, now: Time) -> Option<u64> {
+        let process = self.processes.get(app)?;
+        process.until.is_none_or(|until| now < until).then_some(process.pid)
+    }
+
+    pub(super) fn set_deadline(&mut self, until: Option<Time>) {
+        self.lock = until;
+        if let Some(process) = self.processes.get_mut(&self.sites.singleton) {
+            process.until = until.or(process.until);
+        }
+    }
+
+    pub(super) fn on_agent_event(&mut self, event: agent::Event, fx: Fx<'_>) {
+        let at = self.cx.now.after_us(1 + (self.rng.below(DELAY_US) >> self.rng.below(6)));
+        match event {
+            agent::Event::Do { app, run, step: Step::Start, .. } => self.spawn(app, run, at, fx),
+            agent::Event::Do { app, run, .. } => {
+                if let Some(process) = self.processes.get_mut(&app) {
+                    process.starting = Some((run, at));
+                }
+            }
+            agent::Event::Undo { app, run, step } => match self.processes.get_mut(&app) {
+                Some(process) if step == Step::Start => {
+                    let exit = (self.rng.below(HANGS_EVERY) != 0).then_some(at);
+                    (process.starting, process.stopping) = (None, Some((run, exit)));
+                }
+                _ => self.tell(Command::Agent(agent::Command::Ended { app, run, result: Ok(()) })),
+            },
+            agent::Event::Halt { app, .. } => self.exit(&app, "program killed on stop", fx),
+            _ => {}
+        }
+    }
+
+    fn spawn(&mut self, app: Name, run: u64, at: Time, fx: Fx<'_>) {
+        let (pid, is_singleton) = (self.rng.next_u64(), app == self.sites.singleton);
+        let until = is_singleton.then(|| self.lock.expect("a singleton starts under its lock"));
+        let starting = Some((run, at));
+        let process = Process { pid, started_by: run, starting, stopping: None, until, row: None };
+        let earlier = self.processes.insert(app, process);
+        assert!(earlier.is_none(), "a program must not be started twice on one node");
+        if is_singleton && until > Some(self.cx.now) {
+            fx.emit_now(NodeEvent::Started(pid));
+        }
+    }
+
+    fn exit(&mut self, app: &Name, why: &'static str, fx: Fx<'_>) {
+        let Some(process) = self.processes.remove(app) else { return };
+        if *app == self.sites.singleton {
+            self.tell_databases(&DatabaseCommand::ProgramExited, fx);
+        }
+        fx.emit_now(NodeEvent::Exited(app.clone(), why));
+        let (app, why) = (app.clone(), why.to_owned());
+        self.tell(Command::Agent(match (process.stopping, process.starting) {
+            (Some((run, _)), _) => agent::Command::Ended { app, run, result: Ok(()) },
+            (_, Some((run, _))) if run == process.started_by => {
+                agent::Command::Ended { app, run, result: Err(why) }
+            }
+            _ => agent::Command::Broke { app, run: process.started_by, why },
+        }));
+    }
+
+    fn find(&self, wanted: impl Fn(&Process) -> bool) -> Option<Name> {
+        self.processes.iter().find(|(_, process)| wanted(process)).map(|(app, _)| app.clone())
+    }
+
+    pub(super) fn crash_process(&mut self, pid: u64, fx: Fx<'_>) {
+        if let Some(app) = self.find(|process| process.pid == pid) {
+            self.exit(&app, "program crashed", fx);
+        }
+    }
+
+    pub(super) fn run_watchdog(&mut self, fx: Fx<'_>) {
+        if let Some(app) = self.find(|it| it.until.is_some_and(|until| until <= self.cx.now)) {
+            self.exit(&app, "program killed by its watchdog", fx);
+        }
+    }
+
+    pub(super) fn advance_processes(&mut self, fx: Fx<'_>) {
+        let now = self.cx.now;
+        if let Some(app) = self.find(|it| matches!(it.stopping, Some((_, Some(at))) if at <= now)) {
+            self.exit(&app, "program stopped", fx);
+        }
+        let started = self.processes.iter_mut().find_map(|(app, process)| {
+            Some((process.starting.take_if(|(_, at)| *at <= now)?.0, app.clone()))
+        });
+        if let Some((run, app)) = started {
+            self.tell(Command::Agent(agent::Command::Ended { app, run, result: Ok(()) }));
+        }
+    }
+
+    pub(super) fn write(&mut self, pid: u64, database: usize, row: u32, fx: Fx<'_>) {
+        if let Some(process) = self.processes.values_mut().find(|process| process.pid == pid) {
+            process.row = Some(row);
+            self.tell_database(database, DatabaseCommand::Write { ticket: row.into(), row }, fx);
+        }
+    }
+
+    /// A commit is acknowledged only if its process is still there to see it succeed.
+    pub(super) fn on_committed(&mut self, row: u32, ok: bool, fx: Fx<'_>) {
+        if let Some(process) = self.processes.values().find(|process| process.row == Some(row)) {
+            fx.emit_now(NodeEvent::Committed { pid: process.pid, row, ok });
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Executes the supervisor's tasks on the databases, and passes on what the databases report.
+
+use quorate_core::apps::record::{CopyReport, Key, encode};
+use quorate_core::apps::zone::proof::Positions;
+use quorate_core::apps::zone::standby::{Files, LocalFile};
+use quorate_core::replication::local::ReportFlags;
+use quorate_core::supervisor::{Command, Output, Task};
+
+use super::{Fx, Node, NodeEvent};
+use crate::node::replica::{DatabaseCommand, DatabaseEvent, StandbyState};
+
+/// A task that needs an answer from several databases.
+#[derive(Clone, Debug)]
+pub(super) struct Gathering {
+    remaining: usize,
+    result: Result<Output, String>,
+}
+
+impl Node {
+    pub(super) fn start_task(&mut self, ticket: u64, task: Task, fx: Fx<'_>) {
+        let (output, command) = match task {
+            Task::Send(gate, request) => {
+                return self.send_request((ticket, false), gate.node.0, request, fx);
+            }
+            Task::Fetch(gate, request) => {
+                return self.send_request((ticket, true), gate.node.0, request, fx);
+            }
+            Task::Database(name, operation) => {
+                let perform = DatabaseCommand::Perform { ticket, operation };
+                self.tasks.insert(ticket, Gathering { remaining: 1, result: Ok(Output::Done) });
+                return self.tell_database(self.sites.database_index(&name), perform, fx);
+            }
+            Task::Apply { database, to, is_lost } => {
+                self.gather(ticket, Output::Files(Files::new(), None));
+                for index in 0..self.databases.len() {
+                    let command = match self.sites.databases[index] == database {
+                        true => DatabaseCommand::ApplyStandby { ticket, to, is_lost },
+                        false => DatabaseCommand::InspectStandby { ticket },
+                    };
+                    self.tell_database(index, command, fx);
+                }
+                return;
+            }
+            Task::Positions => {
+                (Output::Positions(Some(Positions::new())), DatabaseCommand::Position { ticket })
+            }
+            Task::OpenStandby(_) => {
+                let saved = self.saved_report.as_deref().cloned();
+                (Output::Standby(saved, Files::new()), DatabaseCommand::OpenStandby { ticket })
+            }
+            Task::InspectStandby => {
+                (Output::Files(Files::new(), None), DatabaseCommand::InspectStandby { ticket })
+            }
+            Task::ReleaseStandby(_) => {
+                self.save_report(None, fx);
+                (Output::Done, DatabaseCommand::ReleaseStandby { ticket })
+            }
+        };
+        self.gather(ticket, output);
+        self.tell_databases(&command, fx);
+    }
+
+    fn gather(&mut self, ticket: u64, empty: Output) {
+        self.tasks.insert(ticket, Gathering { remaining: self.databases.len(), result: Ok(empty) });
+    }
+
+    pub(super) fn cancel_task(&mut self, ticket: u64, fx: Fx<'_>) {
+        self.tasks.remove(&ticket);
+        self.outgoing.retain(|_, request| request.ticket != ticket);
+        self.tell_databases(&DatabaseCommand::Cancel { ticket }, fx);
+    }
+
+    pub(super) fn finish_task(&mut self, ticket: u64, result: Result<Output, String>, fx: Fx<'_>) {
+        self.answer(ticket, |ticket| Command::Done { ticket, result }, fx);
+    }
+
+    /// Adds one database's answer to a task's output, and finishes the task after the last one.
+    fn collect(
+        &mut self,
+        ticket: u64,
+        add: impl FnOnce(&mut Output) -> Result<(), String>,
+        fx: Fx<'_>,
+    ) {
+        let Some(mut task) = self.tasks.remove(&ticket) else { return };
+        task.result = task.result.and_then(|mut output| add(&mut output).map(|()| output));
+        task.remaining -= 1;
+        if task.remaining == 0 {
+            return self.finish_task(ticket, task.result, fx);
+        }
+        self.tasks.insert(ticket, task);
+    }
+
+    pub(super) fn on_database_event(&mut self, index: usize, event: DatabaseEvent, fx: Fx<'_>) {
+        let (app, database) = (self.sites.singleton.clone(), self.sites.databases[index].clone());
+        match event {
+            DatabaseEvent::Status(status) => self.tell(Command::Replica { app, database, status }),
+            DatabaseEvent::Report(flags) => {
+                let report = flags.map(|ReportFlags { reading, edited, lost, absent, failed }| {
+                    CopyReport { reading, edited, lost, absent, failed, ..CopyReport::default() }
+                });
+                let key = Key::Copy(app, database, self.cx.me).text();
+                self.tell(Command::Publish(key, report.as_ref().map(encode)));
+            }
+            DatabaseEvent::Done { ticket, result } => self.collect(ticket, |_| result, fx),
+            DatabaseEvent::Position { ticket, position } => {
+                let add = |output: &mut Output| {
+                    match (&mut *output, position) {
+                        (Output::Positions(Some(all)), Some(it)) => {
+                            all.insert(database, (it.txid, it.checksum));
+                        }
+                        _ => *output = Output::Positions(None),
+                    }
+                    Ok(())
+                };
+                self.collect(ticket, add, fx);
+            }
+            DatabaseEvent::Standby { ticket, result } => {
+                let add = |output: &mut Output| -> Result<(), String> {
+                    let StandbyState { changes, checksum, is_untouched } = result?;
+                    if let Output::Standby(_, files) | Output::Files(files, _) = output {
+                        files.insert(database, LocalFile { changes, checksum });
+                    }
+                    is_untouched.then_some(()).ok_or("another process has changed the file".into())
+                };
+                self.collect(ticket, add, fx);
+            }
+            DatabaseEvent::Fetched { ticket, result } => {
+                self.finish_task(ticket, result.map(Output::Fetched), fx);
+            }
+            DatabaseEvent::Committed { ticket, ok } => self.on_committed(ticket as u32, ok, fx),
+            DatabaseEvent::Failed(why) => fx.emit_now(NodeEvent::ReplicaFailed(index, why)),
+        }
+    }
+}

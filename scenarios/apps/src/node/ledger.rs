@@ -1,0 +1,188 @@
+//! What users were promised: which rows were acknowledged, and which promotions may have lost some.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::apps::zone::promotion::Progress;
+use quorate_core::apps::zone::{Claim, Zone, ZoneId};
+use quorate_core::machine::WallTime;
+use quorate_core::supervisor::zones::protocol::REQUEST_TIMEOUT_MS;
+use quorate_sim::{SimTime, ms};
+
+use super::sites::TERMS;
+
+/// Stands for the claim of an application without zones.
+pub(super) const NO_CLAIM: Claim = Claim { epoch: 0, zone: ZoneId([0; 16]) };
+/// Maximum span of the commits that an election loses: the lag limit, a valid lease and a request
+/// in flight, measured by slow clocks.
+const ELECTION_LOSS_MS: u64 = (TERMS.lag.0 + TERMS.ttl.0 + REQUEST_TIMEOUT_MS) * 11 / 10;
+
+/// How a zone became the primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    First,
+    /// A handover with proof.
+    Handover,
+    Election,
+    /// An operator has accepted the loss of commits.
+    Forced,
+    /// As `Forced`, in the zone that was the primary already.
+    Kept,
+}
+
+/// The period in which one claim is valid in its zone.
+#[derive(Clone, Debug)]
+pub(super) struct Epoch {
+    pub(super) origin: Origin,
+    pub(super) since: SimTime,
+    /// The claim that the zone knew before.
+    parent: Claim,
+    /// The acknowledged rows that its programs have committed or found.
+    rows: BTreeSet<u32>,
+    has_started: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Acknowledgement {
+    at: SimTime,
+    /// The same time by each node's wall clock.
+    walls: Vec<WallTime>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Ledger {
+    pub(super) epochs: BTreeMap<Claim, Epoch>,
+    acknowledged: BTreeMap<u32, Acknowledgement>,
+}
+
+impl Ledger {
+    pub(super) fn begin(&mut self, claim: Claim, parent: Claim, origin: Origin, since: SimTime) {
+        let epoch = Epoch { origin, since, parent, rows: BTreeSet::new(), has_started: false };
+        self.epochs.insert(claim, epoch);
+    }
+
+    /// Records that a zone has claimed the application. `is_forced` is whether an operator has
+    /// confirmed a promotion there that may lose commits.
+    pub(super) fn promoted(
+        &mut self,
+        (before, after): (&Zone, &Zone),
+        is_forced: bool,
+        now: SimTime,
+    ) -> Result<Origin, String> {
+        let claim = after.claim;
+        let origin = match before.wish().map(|request| after.progress(request)) {
+            Some(Progress::Proven) => Origin::Handover,
+            _ if before.elected == Some(claim) => Origin::Election,
+            _ if is_forced && before.owns() => Origin::Kept,
+            _ if is_forced => Origin::Forced,
+            _ => {
+                return Err(format!(
+                    "a zone must take over only with proof, by election, or with an operator's \
+                     consent: {before:?} became {after:?}"
+                ));
+            }
+        };
+        self.begin(claim, before.claim, origin, now);
+        Ok(origin)
+    }
+
+    /// Returns the rows that the databases must have under `claim`.
+    fn required(&self, mut claim: Claim) -> BTreeSet<u32> {
+        let mut rows = BTreeSet::new();
+        while let Some(epoch) = self.epochs.get(&claim) {
+            rows.extend(&epoch.rows);
+            if !matches!(epoch.origin, Origin::Handover | Origin::Kept) {
+                break;
+            }
+            claim = epoch.parent;
+        }
+        rows
+    }
+
+    pub(super) fn check_rows(&self, claim: Claim, rows: &BTreeSet<u32>) -> Result<(), String> {
+        let lost: Vec<u32> = self.required(claim).difference(rows).copied().collect();
+        if lost.is_empty() {
+            return Ok(());
+        }
+        Err(format!("acknowledged rows must not be lost: {lost:?} are missing under {claim:?}"))
+    }
+
+    /// Returns whether `later` follows `earlier` without an operator having forced it, so that their
+    /// programs must not overlap.
+    pub(super) fn excludes(&self, earlier: Claim, mut later: Claim) -> bool {
+        while let Some(Epoch { origin: Origin::Handover | Origin::Election, parent, .. }) =
+            self.epochs.get(&later)
+        {
+            if *parent == earlier {
+                return true;
+            }
+            later = *parent;
+        }
+        false
+    }
+
+    /// Checks that a program may be running under `claim`.
+    fn check_current(&self, claim: Claim) -> Result<(), String> {
+        let mut later = self.epochs.range(claim..);
+        match later.find(|(later, epoch)| epoch.has_started && self.excludes(claim, **later)) {
+            Some((later, _)) => Err(format!(
+                "a replaced zone must not run the program: it runs under {claim:?} after {later:?}"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Records that a program has started under `claim`, and found `rows`.
+    pub(super) fn started(&mut self, claim: Claim, rows: &BTreeSet<u32>) -> Result<(), String> {
+        self.check_current(claim)?;
+        self.check_rows(claim, rows)?;
+        let epoch = &self.epochs[&claim];
+        if epoch.origin == Origin::Election {
+            let earlier = self.required(epoch.parent);
+            let times = earlier.difference(rows).map(|row| self.acknowledged[row].at);
+            if let (Some(first), Some(last)) = (times.clone().min(), times.max())
+                && last > first.after_us(ms(ELECTION_LOSS_MS))
+            {
+                return Err(format!(
+                    "an election must lose only what its lag allows: it lost {first} to {last}"
+                ));
+            }
+        }
+        let epoch = self.epochs.get_mut(&claim).expect("a program runs under a known claim");
+        epoch.rows.extend(rows.iter().filter(|row| self.acknowledged.contains_key(row)));
+        epoch.has_started = true;
+        Ok(())
+    }
+
+    pub(super) fn acknowledge(
+        &mut self,
+        claim: Claim,
+        row: u32,
+        (at, walls): (SimTime, Vec<WallTime>),
+    ) -> Result<(), String> {
+        self.acknowledged.insert(row, Acknowledgement { at, walls });
+        self.epochs.get_mut(&claim).expect("a program runs under a known claim").rows.insert(row);
+        self.check_current(claim)
+    }
+
+    /// Checks a standby's report: that it has every row of `claim` from before `at_ms`.
+    pub(super) fn check_report(
+        &self,
+        (node, claim, at_ms): (usize, Claim, u64),
+        rows: &BTreeSet<u32>,
+    ) -> Result<(), String> {
+        let required = self.required(claim);
+        match required.difference(rows).find(|row| self.acknowledged[*row].walls[node].0 < at_ms) {
+            Some(row) => Err(format!(
+                "a standby must have every commit from before the time that it reports: it \
+                 reports {at_ms}, and lacks row {row} from {}",
+                self.acknowledged[row].walls[node].0
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the acknowledged rows that are not among `rows`.
+    pub(super) fn missing(&self, rows: &BTreeSet<u32>) -> Vec<u32> {
+        self.acknowledged.keys().filter(|row| !rows.contains(row)).copied().collect()
+    }
+}

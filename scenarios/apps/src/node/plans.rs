@@ -1,0 +1,291 @@
+//! Draws a deployment, its faults and its operator's commands from a seed. Each seed leaves out
+//! whole kinds of both, so that the remaining ones meet more often.
+
+use quorate_core::apps::words::Span as Duration;
+use quorate_sim::trial::Named;
+use quorate_sim::{
+    Action, Fault, Kind, NetworkConditions, Plan, Ratio, Rng, SimTime, Span, Swarm, ms, scenarios,
+    secs,
+};
+
+use super::disk::pages::PAGES;
+use super::sites::{Sites, WITNESS, name};
+use super::system::{Assumptions, Damage, Deployment, Op};
+
+pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "whole nodes", Deployment;
+    node_cluster "a singleton with databases and a pool on three whole nodes, with an operator, damaged files and all faults" ["started on another node", "damaged", "replica failed", "shut down", "program killed on stop"];
+    node_zones "two zones of whole nodes, with promotions, site outages and all faults" ["handed over", "forced promotion", "lossless promotion refused", "standby report checked", "lost rows are quarantined"];
+    node_witness "two zones of whole nodes and a zone witness, with promotions, site outages and all faults" ["elected", "zone lease ended", "handed over"];
+};
+
+/// No fault is injected and no command is given before this time.
+const SET_UP: SimTime = SimTime::secs(3);
+/// Maximum time between the start of a graceful shutdown and the end of the process, in
+/// microseconds.
+const SHUTDOWN_US: u64 = secs(5);
+
+fn node_cluster(seed: u64) -> (Deployment, Plan<Op>) {
+    draw(seed, &[&[3]], SimTime::secs(30))
+}
+
+fn node_zones(seed: u64) -> (Deployment, Plan<Op>) {
+    draw(seed, &[&[3, 3], &[3, 1], &[3, 1], &[1, 3], &[1, 1]], SimTime::secs(40))
+}
+
+fn node_witness(seed: u64) -> (Deployment, Plan<Op>) {
+    draw(seed, &[&[3, 3, 1], &[3, 1, 1], &[1, 3, 1], &[1, 1, 1], &[1, 1, 1]], SimTime::secs(50))
+}
+
+/// A recurring fault or command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Incident {
+    Lossless,
+    Forced,
+    Preview,
+    StopAndStart,
+    Command(Op),
+    Damage,
+    /// A node, or all nodes of a zone, lose power or are shut down.
+    Outage {
+        is_site: bool,
+        is_graceful: bool,
+    },
+    /// A node cannot reach the rest of its zone.
+    NodeCut,
+    /// Two zones cannot reach each other.
+    LinkCut,
+    /// A zone can reach no other. Its links fail and return at different times.
+    SiteCut,
+}
+
+const INCIDENTS: [Incident; 16] = [
+    Incident::Lossless,
+    Incident::Forced,
+    Incident::Preview,
+    Incident::StopAndStart,
+    Incident::Command(Op::Move),
+    Incident::Command(Op::Apply),
+    Incident::Command(Op::CrashPrograms),
+    Incident::Command(Op::Backup),
+    Incident::Damage,
+    Incident::Outage { is_site: false, is_graceful: false },
+    Incident::Outage { is_site: false, is_graceful: true },
+    Incident::Outage { is_site: true, is_graceful: false },
+    Incident::Outage { is_site: true, is_graceful: true },
+    Incident::NodeCut,
+    Incident::LinkCut,
+    Incident::SiteCut,
+];
+
+struct Script<'a> {
+    sites: &'a Sites,
+    rng: Rng,
+    plan: Plan<Op>,
+}
+
+fn draw(seed: u64, layouts: &[&[usize]], active: SimTime) -> (Deployment, Plan<Op>) {
+    let mut rng = Rng::stream(seed, "whole nodes", 0);
+    let sizes = rng.pick(layouts).expect("there are layouts").to_vec();
+    let sites = Sites {
+        singleton: name("shop"),
+        pool: (sizes.len() == 1 && rng.below(2) == 0).then(|| name("web")),
+        databases: ["main", "more"]
+            .into_iter()
+            .take(1 + rng.below(3) as usize / 2)
+            .map(name)
+            .collect(),
+        ttl: Duration(2_000 + 1_000 * rng.below(4)),
+        stop_within: Duration(500 << rng.below(4)),
+        legacy: (rng.below(8) == 0).then_some(0),
+        sizes,
+    };
+    let single_cuts = sites.sizes.len() > WITNESS && rng.below(10) == 0;
+    let reliable_links = !single_cuts && rng.below(5) == 0;
+    let steady_clocks = rng.below(4) != 0;
+    let mut swarm = swarm(steady_clocks);
+    swarm.on = Ratio::new(*rng.pick(&[0, 1, 1, 2, 2, 4, 8]).expect("not empty"), 16);
+    if single_cuts || reliable_links {
+        swarm.on = Ratio::NEVER;
+    }
+    let system =
+        Deployment::new(sites.clone(), Assumptions { steady_clocks, reliable_links, single_cuts });
+    let mut plan = Plan { swarm, settle_us: secs(180), poll_us: ms(250), ..Plan::new(active) };
+    plan.script = plan.draw(&system, seed).schedule;
+    plan.script.retain(|(at, _)| *at >= SET_UP);
+    plan.swarm.timed.clear();
+    let mut script = Script { sites: &sites, rng, plan };
+    if single_cuts {
+        script.cut_single_links();
+    } else {
+        let is_cut =
+            |it: &Incident| matches!(it, Incident::NodeCut | Incident::LinkCut | Incident::SiteCut);
+        INCIDENTS
+            .into_iter()
+            .filter(|it| !(reliable_links && is_cut(it)))
+            .for_each(|it| script.repeat(it));
+        script.skew_clocks();
+    }
+    (system, script.plan)
+}
+
+/// Returns the simulator's faults, on a network that is good enough for requests to succeed.
+fn swarm(steady_clocks: bool) -> Swarm {
+    let all = Swarm::default();
+    let network = NetworkConditions {
+        latency_us: Span::new(100, 40_000),
+        loss: Ratio::per_mille(20),
+        corrupt: Ratio::per_mille(1),
+        bytes_per_ms: 0,
+        ..all.network
+    };
+    let swarm = Swarm { network, sync_us: Span::new(50, 20_000), ..all };
+    match steady_clocks {
+        true => swarm.without(Kind::WallJump).without(Kind::WallWave).without(Kind::WallSteps),
+        false => swarm,
+    }
+}
+
+impl Script<'_> {
+    fn op(&mut self, at: SimTime, node: usize, op: Op) {
+        if at < self.plan.active {
+            self.plan.script.push((at, Action::Op { node, op }));
+        }
+    }
+
+    fn fault(&mut self, at: SimTime, fault: Fault) {
+        self.plan.script.push((at, Action::Fault(fault)));
+    }
+
+    /// Returns a duration of up to `max_us`. Short ones are the most likely.
+    fn duration(&mut self, max_us: u64) -> u64 {
+        1 + (self.rng.below(max_us) >> self.rng.below(4))
+    }
+
+    fn below(&mut self, limit: usize) -> usize {
+        self.rng.below(limit as u64) as usize
+    }
+
+    fn node_of(&mut self, zone: usize) -> usize {
+        self.sites.members(zone).start + self.below(self.sites.sizes[zone])
+    }
+
+    /// Gives each node a clock rate at the documented bound, in some seeds.
+    fn skew_clocks(&mut self) {
+        if self.below(3) == 0 {
+            for node in 0..self.sites.nodes() {
+                let monotonic_ppm = [-50_000, 50_000][self.below(2)];
+                let lasts_us = self.plan.active.0;
+                self.fault(SET_UP, Fault::Drift { node, wall_ppm: 0, monotonic_ppm, lasts_us });
+            }
+        }
+    }
+
+    fn cut(&mut self, at: SimTime, zones: (usize, usize), lasts_us: u64) {
+        let [left, right] = [zones.0, zones.1].map(|it| Vec::from_iter(self.sites.members(it)));
+        self.fault(at, Fault::split(&left, &right).lasting(lasts_us));
+    }
+
+    /// Cuts one link for most of the run, once the witness has been contacted.
+    fn cut_single_links(&mut self) {
+        let (zone, at) = (self.below(3), SET_UP.after_us(self.rng.below(secs(10))));
+        self.cut(at, (zone, (zone + 1) % 3), secs(30));
+    }
+
+    fn repeat(&mut self, incident: Incident) {
+        let zones = self.sites.sizes.len();
+        let (chance, gap_us) = match incident {
+            Incident::Lossless | Incident::Forced | Incident::Preview if zones == 1 => return,
+            Incident::LinkCut | Incident::SiteCut if zones == 1 => return,
+            Incident::Lossless => (Ratio::new(2, 3), secs(10)),
+            Incident::Forced => (Ratio::new(1, 2), secs(16)),
+            Incident::Damage if zones == 1 => (Ratio::new(3, 4), secs(8)),
+            Incident::Command(_) => (Ratio::new(1, 3), secs(16)),
+            _ if zones == 1 => (Ratio::new(1, 2), secs(30)),
+            Incident::NodeCut | Incident::SiteCut => (Ratio::new(1, 2), secs(40)),
+            _ => (Ratio::new(1, 4), secs(40)),
+        };
+        if !self.rng.chance(chance) {
+            return;
+        }
+        let mut at = SET_UP.after_us(self.rng.below(gap_us));
+        while at < self.plan.active {
+            // The witness is rarely the target.
+            let among = if self.below(4) == 0 { zones } else { zones.min(WITNESS) };
+            let zone = self.below(among);
+            self.add(incident, at, zone);
+            at = at.after_us(self.rng.below(gap_us));
+        }
+    }
+
+    fn add(&mut self, incident: Incident, at: SimTime, zone: usize) {
+        let (node, zones) = (self.node_of(zone), self.sites.sizes.len());
+        let lasts_us = self.duration(if zones == 1 { secs(12) } else { secs(36) });
+        match incident {
+            Incident::Lossless => self.promote(at, zone, true),
+            Incident::Forced => self.promote(at, zone, false),
+            Incident::Preview => {
+                self.op(at, node, Op::Promote { is_confirmed: false, lossless: false });
+            }
+            Incident::StopAndStart => {
+                self.op(at, node, Op::Stop);
+                self.op(at.after_us(lasts_us / 2), node, Op::Start);
+            }
+            Incident::Command(op) => self.op(at, node, op),
+            Incident::Damage => self.damage(at, node),
+            Incident::Outage { is_site, is_graceful } => {
+                for node in if is_site { self.sites.members(zone) } else { node..node + 1 } {
+                    let at = at.after_us(self.duration(secs(1)));
+                    self.outage(at, node, is_graceful, lasts_us);
+                }
+            }
+            Incident::NodeCut => {
+                let rest: Vec<_> = self.sites.members(zone).filter(|it| *it != node).collect();
+                self.fault(at, Fault::split(&[node], &rest).lasting(lasts_us));
+            }
+            Incident::LinkCut => self.cut(at, (zone, (zone + 1) % zones), lasts_us),
+            Incident::SiteCut => {
+                for other in (0..zones).filter(|other| *other != zone) {
+                    let (at, lasts_us) = (at.after_us(self.duration(secs(4))), secs(2) + lasts_us);
+                    self.cut(at, (zone, other), lasts_us);
+                }
+            }
+        }
+    }
+
+    /// An operator in haste promotes again, here or in the other zone, without waiting.
+    fn promote(&mut self, mut at: SimTime, mut zone: usize, lossless: bool) {
+        for _ in 0..[1, 1, 2, 3][self.below(4)] {
+            let node = self.node_of(zone);
+            self.op(at, node, Op::Promote { is_confirmed: true, lossless });
+            (at, zone) = (at.after_us(self.duration(secs(3))), self.below(WITNESS));
+        }
+    }
+
+    fn damage(&mut self, at: SimTime, node: usize) {
+        let (database, page) = (self.below(self.sites.databases.len()), self.below(PAGES));
+        let kinds = [
+            Damage::Delete,
+            Damage::OlderCopy,
+            Damage::Foreign,
+            Damage::Wipe,
+            Damage::WipeAndForeign,
+            Damage::Corrupt(page),
+        ];
+        let damage = kinds[self.below(kinds.len())];
+        // Files are often tampered with while their node is down.
+        if self.below(3) == 0 {
+            let down_us = ms(1) + self.duration(secs(4));
+            self.fault(at, Fault::crash(node).lasting(down_us));
+        }
+        self.op(at.after_us(1), node, Op::Damage(database, damage));
+    }
+
+    fn outage(&mut self, mut at: SimTime, node: usize, is_graceful: bool, down_us: u64) {
+        if is_graceful && at.after_us(SHUTDOWN_US) < self.plan.active {
+            self.op(at, node, Op::Shutdown);
+            at = at.after_us(1 + self.rng.below(SHUTDOWN_US));
+        }
+        let down_us = down_us + self.duration(secs(2));
+        self.fault(at, Fault::crash(node).lasting(down_us));
+    }
+}

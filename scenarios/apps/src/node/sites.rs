@@ -1,0 +1,81 @@
+//! A deployment: its zones, their nodes, and the applications' definitions.
+
+use std::ops::Range;
+
+use quorate_core::apps::definition::{Database, Definition};
+use quorate_core::apps::words::{Mode, Name, Span};
+use quorate_core::apps::zone::witness::Terms;
+use quorate_core::machine::NodeId;
+
+/// The shortest terms that a witness accepts, so that runs are short.
+pub(super) const TERMS: Terms = Terms { ttl: Span(5_000), lag: Span(5_000) };
+/// Index of the witness's zone. Zone 0 is the first primary, and zone 1 its standby.
+pub(super) const WITNESS: usize = 2;
+pub(super) const POOL_SIZE: u32 = 2;
+
+#[derive(Clone, Debug)]
+pub(super) struct Sites {
+    /// The number of nodes in each zone. Nodes are numbered zone by zone.
+    pub(super) sizes: Vec<usize>,
+    pub(super) singleton: Name,
+    pub(super) pool: Option<Name>,
+    pub(super) databases: Vec<Name>,
+    pub(super) ttl: Span,
+    pub(super) stop_within: Span,
+    /// A node that answers other zones without a trailer, as earlier versions do.
+    pub(super) legacy: Option<usize>,
+}
+
+pub(super) fn name(text: &str) -> Name {
+    text.parse().expect("a valid name")
+}
+
+pub(super) fn node_id(node: usize) -> NodeId {
+    let mut id = [0; 32];
+    id[4] = node as u8;
+    NodeId(id)
+}
+
+pub(super) fn node_index(id: NodeId) -> usize {
+    usize::from(id.0[4])
+}
+
+impl Sites {
+    pub(super) fn nodes(&self) -> usize {
+        self.sizes.iter().sum()
+    }
+
+    pub(super) fn members(&self, zone: usize) -> Range<usize> {
+        let first = self.sizes[..zone].iter().sum();
+        first..first + self.sizes[zone]
+    }
+
+    pub(super) fn zone_of(&self, node: usize) -> usize {
+        (0..self.sizes.len()).find(|zone| self.members(*zone).contains(&node)).expect("a node")
+    }
+
+    pub(super) fn database_index(&self, database: &Name) -> usize {
+        self.databases.iter().position(|it| it == database).expect("a defined database")
+    }
+
+    pub(super) fn singleton_definition(&self, zone: usize) -> Definition {
+        let copies = self.sizes[zone].min(2) as u32;
+        let database = |name: &Name| {
+            (name.clone(), Database { path: format!("{name}.db"), copies, keep: Span(0) })
+        };
+        Definition {
+            database: self.databases.iter().map(database).collect(),
+            ..self.definition(&self.singleton)
+        }
+    }
+
+    pub(super) fn pool_definition(&self) -> Option<Definition> {
+        let definition = self.definition(self.pool.as_ref()?);
+        Some(Definition { mode: Mode::Pool, count: Some(POOL_SIZE), ..definition })
+    }
+
+    fn definition(&self, name: &Name) -> Definition {
+        let definition = Definition::new(name.clone(), vec![format!("/opt/{name}")]);
+        Definition { ttl: self.ttl, stop_within: self.stop_within, ..definition }
+    }
+}

@@ -1,0 +1,349 @@
+//! The deployment under test, with its clients and the checks of what they observe.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_core::apps::record::{App, Key, View as Records};
+use quorate_core::apps::zone::{Claim, Followed, Zone};
+use quorate_core::machine::NodeId;
+use quorate_core::registry::Change;
+use quorate_core::supervisor::Notice;
+use quorate_sim::{HostCx, SimTime, System, View, ms, secs};
+
+use super::disk::FileFault;
+use super::disk::pages::Pages;
+use super::host::{Node, NodeCommand, NodeEvent};
+use super::ledger::{Ledger, NO_CLAIM, Origin};
+use super::replica::SimulatedDatabase;
+use super::sites::{Sites, node_id};
+
+mod convergence;
+mod operator;
+
+use operator::PendingPromotion;
+pub(super) use operator::{Damage, Op};
+
+/// Maximum pause between a program's commits, in microseconds.
+const COMMIT_PAUSE_US: u64 = 600_000;
+/// Number of commits that a program makes once the faults have ended.
+const FINAL_COMMITS: u32 = 4;
+
+/// What the faults of a run leave intact. Some promises hold only under these conditions.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Assumptions {
+    /// No wall clock jumps.
+    pub(super) steady_clocks: bool,
+    /// Running nodes always reach each other in time.
+    pub(super) reliable_links: bool,
+    /// At most one link between two sites is down at a time, and nothing else fails.
+    pub(super) single_cuts: bool,
+}
+
+/// A zone as its most advanced node knows it.
+#[derive(Clone, Debug, Default)]
+struct Site {
+    revision: u64,
+    records: Records,
+    /// The last claim that this zone has made.
+    claim: Option<Claim>,
+    /// The only node whose files are damaged during the run.
+    victim: Option<usize>,
+}
+
+/// The singleton's last process on a node.
+#[derive(Clone, Copy, Debug)]
+struct Client {
+    pid: u64,
+    claim: Claim,
+    final_commits: u32,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Deployment {
+    sites: Arc<Sites>,
+    assumptions: Assumptions,
+    zones: Vec<Site>,
+    ledger: Ledger,
+    clients: BTreeMap<usize, Client>,
+    booted: BTreeMap<usize, SimTime>,
+    last_row: u32,
+    promotions: BTreeMap<u64, PendingPromotion>,
+    last_promotion: u64,
+    backups: BTreeMap<usize, Pages>,
+    /// Damage to the files of nodes that are down.
+    offline_damage: BTreeMap<usize, (usize, Damage)>,
+    /// When the operator first saw that the faults had ended.
+    healed_at: Option<SimTime>,
+}
+
+fn rows(node: &Node) -> BTreeSet<u32> {
+    node.databases.iter().flat_map(SimulatedDatabase::rows).collect()
+}
+
+impl Deployment {
+    pub(super) fn new(sites: Sites, assumptions: Assumptions) -> Deployment {
+        Deployment {
+            zones: vec![Site::default(); sites.sizes.len()],
+            sites: Arc::new(sites),
+            assumptions,
+            ledger: Ledger::default(),
+            clients: BTreeMap::new(),
+            booted: BTreeMap::new(),
+            last_row: 0,
+            promotions: BTreeMap::new(),
+            last_promotion: 0,
+            backups: BTreeMap::new(),
+            offline_damage: BTreeMap::new(),
+            healed_at: None,
+        }
+    }
+
+    fn app(&self, zone: usize) -> Option<&App> {
+        self.zones[zone].records.app(&self.sites.singleton)
+    }
+
+    fn zone(&self, zone: usize) -> Option<&Zone> {
+        self.app(zone)?.zone.as_ref()
+    }
+
+    /// Iterates over the nodes on which the singleton's program is running.
+    fn running(&self, view: &View<'_, Self>) -> impl Iterator<Item = (usize, Client)> {
+        let clients = self.clients.iter().map(|(node, client)| (*node, *client));
+        clients.filter(move |(node, client)| {
+            let (machine, now) = (view.machine(*node), view.monotonic(*node));
+            machine.and_then(|it| it.process(&self.sites.singleton, now)) == Some(client.pid)
+        })
+    }
+
+    /// Follows the registry of `node`'s zone, if that node has applied something new.
+    fn observe(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
+        let (zone, Some(machine)) = (self.sites.zone_of(node), view.machine(node)) else {
+            return Ok(());
+        };
+        let (registry, known) = (machine.cluster.registry(), self.zones[zone].revision);
+        if registry.revision() <= known {
+            return Ok(());
+        }
+        self.zones[zone].revision = registry.revision();
+        let from = if known == 0 { registry.oldest() } else { known + 1 };
+        let revisions = registry.changes(from).expect("the first node to apply has a history");
+        for change in revisions.flat_map(|(_, changes)| changes) {
+            let (key, value) = match change {
+                Change::Put(item) => (&item.key, Some(&item.value[..])),
+                Change::Deleted { key } => (key, None),
+                Change::Name { .. } => continue,
+            };
+            let is_app = matches!(Key::read(key), Some(Key::App(_)));
+            let before = self.zone(zone).filter(|_| is_app).cloned();
+            self.zones[zone].records.take(key, value);
+            if is_app {
+                self.on_app_changed(zone, before, view)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn on_app_changed(
+        &mut self,
+        zone: usize,
+        before: Option<Zone>,
+        view: &View<'_, Self>,
+    ) -> Result<(), String> {
+        let after = self.zone(zone).cloned();
+        let claim = after.as_ref().map_or(NO_CLAIM, |after| after.claim);
+        if after.as_ref().is_some_and(|it| !it.owns()) || self.zones[zone].claim == Some(claim) {
+            return Ok(());
+        }
+        self.zones[zone].claim = Some(claim);
+        let (Some(before), Some(after)) = (before, after) else {
+            self.ledger.begin(claim, NO_CLAIM, Origin::First, view.now());
+            return Ok(());
+        };
+        let is_forced = self.promotions.values().any(|it| it.zone == zone && it.is_forced());
+        match self.ledger.promoted((&before, &after), is_forced, view.now())? {
+            Origin::Election if self.assumptions.single_cuts => {
+                return Err("the loss of one link must not cause an election".to_owned());
+            }
+            Origin::Election => view.mark("elected"),
+            Origin::Handover => view.mark("handed over"),
+            Origin::Forced => view.mark("forced promotion"),
+            Origin::Kept | Origin::First => {
+                view.mark("kept by force");
+                // A running program continues under the new claim.
+                let clients = self.clients.range_mut(self.sites.members(zone));
+                clients.for_each(|(_, client)| client.claim = claim);
+            }
+        }
+        Ok(())
+    }
+
+    fn on_started(
+        &mut self,
+        node: usize,
+        pid: u64,
+        cx: &mut HostCx<'_, Self>,
+    ) -> Result<(), String> {
+        let (zone, view) = (self.sites.zone_of(node), cx.view());
+        let claim = self.zones[zone].claim.ok_or("only a primary zone must run the program")?;
+        for (other, client) in self.running(&view) {
+            if self.sites.zone_of(other) == zone || self.ledger.excludes(client.claim, claim) {
+                return Err(format!(
+                    "one program must run at a time: it still runs on node {other}"
+                ));
+            }
+            view.mark("split brain");
+        }
+        self.check_return(node, claim, &view)?;
+        self.ledger.started(claim, &view.machine(node).map(rows).unwrap_or_default())?;
+        if self.clients.keys().any(|other| *other != node && self.sites.zone_of(*other) == zone) {
+            view.mark("started on another node");
+        }
+        self.clients.insert(node, Client { pid, claim, final_commits: 0 });
+        self.write(pid, cx);
+        Ok(())
+    }
+
+    /// Checks that a node does not start the program if it could have learned of a later claim when
+    /// it booted.
+    fn check_return(&self, node: usize, claim: Claim, view: &View<'_, Self>) -> Result<(), String> {
+        let is_earlier = |at: SimTime| at.after_us(secs(2)) < self.booted[&node];
+        let knows_better = |zone: usize| {
+            let later = self.zones[zone].claim.filter(|later| *later > claim);
+            let mut nodes = self.sites.members(zone);
+            later.is_some_and(|later| is_earlier(self.ledger.epochs[&later].since))
+                && nodes.all(|it| {
+                    view.machine(it).is_some_and(|it| !it.is_shut_down())
+                        && is_earlier(self.booted[&it])
+                })
+        };
+        if self.assumptions.reliable_links && (0..self.zones.len()).any(knows_better) {
+            return Err("a returning zone must not start the program of a reachable primary".into());
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, pid: u64, cx: &mut HostCx<'_, Self>) {
+        self.last_row += 1;
+        let (row, rng) = (self.last_row, cx.rng());
+        let pause_us = rng.below(COMMIT_PAUSE_US) >> rng.below(3);
+        let database = row as usize % self.sites.databases.len();
+        cx.command_after(pause_us, NodeCommand::Write { pid, database, row });
+    }
+
+    fn on_committed(
+        &mut self,
+        node: usize,
+        row: u32,
+        cx: &mut HostCx<'_, Self>,
+    ) -> Result<(), String> {
+        let (view, client) = (cx.view(), self.clients.get_mut(&node).expect("it has started"));
+        view.mark("committed");
+        let walls = (0..view.nodes()).map(|node| view.wall(node)).collect();
+        self.ledger.acknowledge(client.claim, row, (view.now(), walls))?;
+        client.final_commits += u32::from(view.healed().is_some());
+        if client.final_commits < FINAL_COMMITS {
+            let pid = client.pid;
+            self.write(pid, cx);
+        }
+        Ok(())
+    }
+
+    fn on_report(
+        &self,
+        node: usize,
+        report: &Followed,
+        view: &View<'_, Self>,
+    ) -> Result<(), String> {
+        let is_intact = self.zones[self.sites.zone_of(node)].victim != Some(node);
+        match (report.claim, view.machine(node)) {
+            (Some(claim), Some(machine)) if self.assumptions.steady_clocks && is_intact => {
+                view.mark("standby report checked");
+                self.ledger.check_report((node, claim, report.at_ms), &rows(machine))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn on_event(
+        &mut self,
+        node: usize,
+        event: NodeEvent,
+        cx: &mut HostCx<'_, Self>,
+    ) -> Result<(), String> {
+        self.observe(node, &cx.view())?;
+        match event {
+            NodeEvent::Visited => self.visit(node, cx),
+            NodeEvent::Started(pid) => self.on_started(node, pid, cx)?,
+            NodeEvent::Committed { row, ok: true, .. } => self.on_committed(node, row, cx)?,
+            NodeEvent::Committed { pid, .. } => {
+                cx.mark("commit failed");
+                let delay_us = cx.rng().below(secs(2));
+                cx.command_after(delay_us, NodeCommand::Crash(pid));
+            }
+            NodeEvent::Followed(report) => self.on_report(node, &report, &cx.view())?,
+            NodeEvent::Promotion(id, outcome) => self.on_outcome(id, &outcome, &cx.view())?,
+            NodeEvent::Exited(_, why) => cx.mark(why),
+            NodeEvent::ShutDown => cx.mark("shut down"),
+            NodeEvent::ReplicaFailed(..) => cx.mark("replica failed"),
+            NodeEvent::Notice(Notice::ZoneLeaseEnding) => cx.mark("zone lease ended"),
+            NodeEvent::Notice(_) | NodeEvent::Changed(_) => {}
+        }
+        Ok(())
+    }
+}
+
+impl System for Deployment {
+    type Machine = Node;
+    type Op = Op;
+
+    fn nodes(&self) -> usize {
+        self.sites.nodes()
+    }
+
+    fn id(&self, node: usize) -> NodeId {
+        node_id(node)
+    }
+
+    fn boot(&self, node: usize) -> Node {
+        let faults = if node == 0 && !self.booted.contains_key(&node) {
+            let create = |index| (index, FileFault::Replace(Pages::new(index as u32)));
+            (0..self.sites.databases.len()).map(create).collect()
+        } else {
+            let damage = self.offline_damage.get(&node).filter(|_| self.may_damage(node));
+            damage.map(|(database, damage)| self.faults(*database, *damage)).unwrap_or_default()
+        };
+        Node::new(Arc::clone(&self.sites), faults)
+    }
+
+    fn restarted(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {
+        self.booted.insert(node, cx.now());
+        self.offline_damage.remove(&node);
+        cx.command_after(ms(1), NodeCommand::Visit);
+    }
+
+    fn op(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
+        self.operate(node, op, cx);
+    }
+
+    fn event(&mut self, node: usize, event: NodeEvent, cx: &mut HostCx<'_, Self>) {
+        if let Err(violation) = self.on_event(node, event, cx) {
+            cx.fail(violation);
+        }
+    }
+
+    fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
+        self.observe(node, view)
+    }
+
+    fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
+        self.check_converged(view)
+    }
+
+    fn excuse(&self, view: &View<'_, Self>) -> Option<String> {
+        self.reason_for_outage(view).map(str::to_owned)
+    }
+
+    fn finished(&mut self, view: &View<'_, Self>) -> Result<(), String> {
+        self.check_final_rows(view)
+    }
+}

@@ -1,0 +1,96 @@
+//! What must hold once the faults have ended.
+
+use quorate_sim::View;
+
+use super::{Deployment, FINAL_COMMITS, rows};
+use crate::node::host::Node;
+use crate::node::replica::SimulatedDatabase;
+use crate::node::sites::{POOL_SIZE, WITNESS, node_index};
+
+/// Number of nodes of a standby zone that have a replica.
+const FOLLOWERS: usize = 2;
+
+impl Deployment {
+    pub(super) fn check_converged(&self, view: &View<'_, Self>) -> Result<(), String> {
+        let running: Vec<_> = self.running(view).collect();
+        let [(primary, client)] = running[..] else {
+            return Err(format!("exactly one program must run, not {}", running.len()));
+        };
+        if client.final_commits < FINAL_COMMITS {
+            return Err("the program's commits must succeed".to_owned());
+        }
+        if view.machines().any(|(_, node)| node.is_promoting()) {
+            return Err("every promotion must end".to_owned());
+        }
+        for zone in 0..self.zones.len() {
+            self.check_zone(zone, primary, view)?;
+        }
+        let Some(pool) = &self.sites.pool else { return Ok(()) };
+        let instances = view.machines().filter_map(|(at, it)| it.process(pool, view.monotonic(at)));
+        if instances.count() != POOL_SIZE as usize {
+            return Err("a pool must have its number of instances".to_owned());
+        }
+        Ok(())
+    }
+
+    fn check_zone(&self, zone: usize, primary: usize, view: &View<'_, Self>) -> Result<(), String> {
+        let (home, records) = (self.sites.zone_of(primary), &self.zones[zone].records);
+        if self.app(zone).is_none_or(|app| app.stopped) {
+            return Err("every zone must have the application, and have it started".to_owned());
+        }
+        if let Some(record) = self.zone(zone) {
+            if Some(record.claim) != self.zones[home].claim {
+                return Err("all zones must know the primary zone".to_owned());
+            }
+            if record.wants.is_some() || record.gives.is_some() || record.elected.is_some() {
+                return Err("no handover or election must be pending".to_owned());
+            }
+            if self.zones.len() > WITNESS && record.witnessed().is_none() {
+                return Err("the witness must supervise the primary zone".to_owned());
+            }
+        }
+        let replicas = match zone {
+            WITNESS => 0,
+            _ if zone == home => self.sites.sizes[zone],
+            _ => self.sites.sizes[zone].min(FOLLOWERS),
+        };
+        let files = |node: usize| {
+            let databases = view.machine(node).into_iter().flat_map(|it| &it.databases);
+            databases.map(SimulatedDatabase::contents)
+        };
+        let placed = records.table(&self.sites.singleton).iter().take(replicas);
+        if placed.filter(|id| files(node_index(id.0)).eq(files(primary))).count() == replicas {
+            return Ok(());
+        }
+        let kind = if zone == home { "replicas" } else { "standby replicas" };
+        Err(format!("all {kind} must equal the primary's databases"))
+    }
+
+    pub(super) fn reason_for_outage(&self, view: &View<'_, Self>) -> Option<&'static str> {
+        let is_alone = |zone: usize| {
+            let owns = self.zone(zone).is_none_or(|zone| zone.owns());
+            owns && self.zones[zone].victim.is_some_and(|node| !self.has_replicas_beside(node))
+        };
+        if view.machines().any(|(_, node)| node.is_shut_down()) {
+            return Some("a node was shut down and not restarted");
+        }
+        (0..self.zones.len()).any(is_alone).then_some("the only in-sync replica is damaged")
+    }
+
+    pub(super) fn check_final_rows(&self, view: &View<'_, Self>) -> Result<(), String> {
+        let (primary, client) = self.running(view).next().expect("the deployment has converged");
+        let live = view.machine(primary).map(rows).unwrap_or_default();
+        self.ledger.check_rows(client.claim, &live)?;
+        if !self.ledger.missing(&live).is_empty() {
+            view.mark("lost rows are quarantined");
+        }
+        let kept = |node: &Node| {
+            let quarantined = node.databases.iter().flat_map(SimulatedDatabase::quarantined_rows);
+            quarantined.chain(rows(node)).collect::<Vec<_>>()
+        };
+        match &self.ledger.missing(&view.machines().flat_map(|(_, it)| kept(it)).collect())[..] {
+            [] => Ok(()),
+            lost => Err(format!("rows that a promotion loses must be quarantined: {lost:?}")),
+        }
+    }
+}
