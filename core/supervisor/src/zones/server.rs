@@ -52,8 +52,14 @@ pub(crate) struct Server {
 #[derive(Clone, Debug)]
 enum Served {
     New(Box<ZoneRequest>),
-    /// A quorum must confirm that this zone does not have the application with this secret.
-    Disowning(Get, String),
+    /// A quorum must confirm that this zone does not have the application with this secret, because
+    /// the view of a node that has just started is incomplete.
+    Disowning {
+        get: Get,
+        secret: String,
+        /// Whether the request is for this zone's vote.
+        is_vote: bool,
+    },
     Voting {
         update: ZoneUpdate,
         announcement: Box<ZoneAnnouncement>,
@@ -117,16 +123,9 @@ impl Server {
                     }
                     Err(answer) => Some(answer),
                 },
-                Served::Disowning(get, secret) => get.poll_app(io.port).map(|read| match read {
-                    Ok((Some(app), _))
-                        if app.zone.as_ref().is_none_or(|it| !has_secret(it, secret)) =>
-                    {
-                        reply(ZoneResponse::Unknown)
-                    }
-                    // A record that exists but cannot be parsed was written by a later version.
-                    Ok((None, 0)) => reply(ZoneResponse::Unknown),
-                    _ => refuse(VOID_TICKET),
-                }),
+                Served::Disowning { get, secret, is_vote } => {
+                    get.poll_app(io.port).map(|read| disown(read, secret, *is_vote))
+                }
                 Served::Voting { update, announcement, request, granted } => {
                     vote(io, update, (announcement, request), granted, vigil)
                 }
@@ -167,12 +166,10 @@ impl Server {
         let zone =
             app.and_then(|app| app.zone.as_ref()).filter(|zone| has_secret(zone, &request.secret));
         let (Some(app), Some(zone)) = (app, zone) else {
-            return match &request.what {
-                RequestKind::Vote(.., to) if shared.cluster.is_some_and(|own| own.0 == to.0) => {
-                    Ok(Served::Disowning(Get::app(io.port, io.app), request.secret.clone()))
-                }
-                _ => Err(refuse(VOID_TICKET)),
-            };
+            let is_vote = matches!(&request.what, RequestKind::Vote(.., to)
+                if shared.cluster.is_some_and(|own| own.0 == to.0));
+            let (get, secret) = (Get::app(io.port, io.app), request.secret.clone());
+            return Ok(Served::Disowning { get, secret, is_vote });
         };
         match request.what.clone() {
             RequestKind::Meet => {
@@ -206,6 +203,19 @@ impl Server {
                 })))
             }
         }
+    }
+}
+
+/// Answers a request whose secret this node does not know, given a quorum's `read`.
+fn disown(read: Result<(Option<App>, u64), Error>, secret: &str, is_vote: bool) -> ZoneReply {
+    match read {
+        Ok((Some(app), _)) if app.zone.as_ref().is_some_and(|it| has_secret(it, secret)) => {
+            refuse("the node has not caught up with its cluster's registry yet")
+        }
+        Ok((Some(_), _) | (None, 0)) if is_vote => reply(ZoneResponse::Unknown),
+        // A record that exists but cannot be parsed was written by a later version.
+        Ok(_) => refuse(VOID_TICKET),
+        Err(_) => refuse("this node of the zone has no quorum"),
     }
 }
 
@@ -418,7 +428,9 @@ fn attest(
     let (name, app) = (io.app, view.app(io.app)?);
     let in_sync = |database: &Name| {
         let Synced { primary, members, .. } = view.synced(name, database)?.clone();
-        let primary_is_open = view.copies(name, database).any(|(node, _)| node == primary.0);
+        // A primary that has lost its file attests nothing, so the others must not defer to it.
+        let mut reports = view.copies(name, database);
+        let primary_is_open = reports.any(|(node, report)| node == primary.0 && !report.lost);
         Some(InSyncSet { primary, members, primary_is_open })
     };
     let read = MajorityRead {

@@ -32,6 +32,10 @@ pub(crate) enum FileFault {
     Corrupt(usize),
     /// Empties the application's directory.
     Wipe,
+    /// Hides a cleanly closed file, as an unmounted volume does.
+    Unmount,
+    /// Puts a hidden file back, unless there is another one.
+    Mount,
 }
 
 /// The node's handle to the database file.
@@ -255,7 +259,13 @@ impl SimulatedDisk {
                 file.pages.corrupt(index);
                 self.sync_file();
             }
-            (FileFault::Corrupt(_), None) => {}
+            (FileFault::Unmount, Some(file)) if file.has_sentinel && self.handle.is_none() => {
+                self.sync(DiskRecord::Unmount);
+            }
+            (FileFault::Mount, None) if self.storage.unmounted.is_some() => {
+                self.sync(DiskRecord::Mount);
+            }
+            (FileFault::Corrupt(_) | FileFault::Unmount | FileFault::Mount, _) => {}
             (FileFault::Wipe, _) => {
                 assert!(self.handle.is_none(), "the file must be closed first");
                 self.sync(DiskRecord::Wipe);

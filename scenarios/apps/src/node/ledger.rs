@@ -81,6 +81,10 @@ impl Ledger {
                 ));
             }
         };
+        let is_given = |it: &Epoch| it.origin == Origin::Handover && it.parent == before.claim;
+        if origin == Origin::Kept && self.epochs.range(claim..).any(|(_, it)| is_given(it)) {
+            return Err(format!("taking back must supersede the handover: {claim:?} does not"));
+        }
         self.begin(claim, before.claim, origin, now);
         Ok(origin)
     }

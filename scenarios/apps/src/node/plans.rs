@@ -42,6 +42,7 @@ enum Incident {
     Lossless,
     Forced,
     Preview,
+    /// The application is stopped and started. In between, its volumes may be unmounted.
     StopAndStart,
     Command(Op),
     Damage,
@@ -50,12 +51,22 @@ enum Incident {
         is_site: bool,
         is_graceful: bool,
     },
-    /// A node cannot reach the rest of its zone.
+    /// A node cannot reach the rest of its zone, or the other zones.
     NodeCut,
     /// Two zones cannot reach each other.
     LinkCut,
     /// A zone can reach no other. Its links fail and return at different times.
     SiteCut,
+}
+
+impl Incident {
+    fn is_cut(self) -> bool {
+        matches!(self, Incident::NodeCut | Incident::LinkCut | Incident::SiteCut)
+    }
+
+    fn is_failure(self) -> bool {
+        self.is_cut() || matches!(self, Incident::Outage { .. })
+    }
 }
 
 const INCIDENTS: [Incident; 16] = [
@@ -79,6 +90,8 @@ const INCIDENTS: [Incident; 16] = [
 
 struct Script<'a> {
     sites: &'a Sites,
+    /// The incidents that the run's assumptions allow.
+    incidents: Vec<Incident>,
     rng: Rng,
     plan: Plan<Op>,
 }
@@ -94,7 +107,7 @@ fn draw(seed: u64, layouts: &[&[usize]], active: SimTime) -> (Deployment, Plan<O
             .take(1 + rng.below(3) as usize / 2)
             .map(name)
             .collect(),
-        ttl: Duration(2_000 + 1_000 * rng.below(4)),
+        ttl: Duration([2_000, 3_000, 5_000, 12_000][rng.below(4) as usize]),
         stop_within: Duration(500 << rng.below(4)),
         legacy: (rng.below(8) == 0).then_some(0),
         sizes,
@@ -113,16 +126,13 @@ fn draw(seed: u64, layouts: &[&[usize]], active: SimTime) -> (Deployment, Plan<O
     plan.script = plan.draw(&system, seed).schedule;
     plan.script.retain(|(at, _)| *at >= SET_UP);
     plan.swarm.timed.clear();
-    let mut script = Script { sites: &sites, rng, plan };
+    let is_allowed = |it: &Incident| !(reliable_links && it.is_cut());
+    let incidents: Vec<_> = INCIDENTS.into_iter().filter(is_allowed).collect();
+    let mut script = Script { sites: &sites, incidents: incidents.clone(), rng, plan };
     if single_cuts {
         script.cut_single_links();
     } else {
-        let is_cut =
-            |it: &Incident| matches!(it, Incident::NodeCut | Incident::LinkCut | Incident::SiteCut);
-        INCIDENTS
-            .into_iter()
-            .filter(|it| !(reliable_links && is_cut(it)))
-            .for_each(|it| script.repeat(it));
+        incidents.into_iter().for_each(|incident| script.repeat(incident));
         script.skew_clocks();
     }
     (system, script.plan)
@@ -158,7 +168,7 @@ impl Script<'_> {
 
     /// Returns a duration of up to `max_us`. Short ones are the most likely.
     fn duration(&mut self, max_us: u64) -> u64 {
-        1 + (self.rng.below(max_us) >> self.rng.below(4))
+        1 + (self.rng.below(max_us) >> [0, 0, 1, 3][self.below(4)])
     }
 
     fn below(&mut self, limit: usize) -> usize {
@@ -182,7 +192,16 @@ impl Script<'_> {
 
     fn cut(&mut self, at: SimTime, zones: (usize, usize), lasts_us: u64) {
         let [left, right] = [zones.0, zones.1].map(|it| Vec::from_iter(self.sites.members(it)));
-        self.fault(at, Fault::split(&left, &right).lasting(lasts_us));
+        self.separate(at, (&left, &right), lasts_us);
+    }
+
+    /// Drops the messages between two groups of nodes, or delays them until the end.
+    fn separate(&mut self, at: SimTime, (left, right): (&[usize], &[usize]), lasts_us: u64) {
+        let fault = match Fault::split(left, right) {
+            Fault::Cut { lanes, .. } if self.below(3) == 0 => Fault::Clog { lanes, lasts_us },
+            cut => cut.lasting(lasts_us),
+        };
+        self.fault(at, fault);
     }
 
     /// Cuts one link for most of the run, once the witness has been contacted.
@@ -196,12 +215,17 @@ impl Script<'_> {
         let (chance, gap_us) = match incident {
             Incident::Lossless | Incident::Forced | Incident::Preview if zones == 1 => return,
             Incident::LinkCut | Incident::SiteCut if zones == 1 => return,
-            Incident::Lossless => (Ratio::new(2, 3), secs(10)),
-            Incident::Forced => (Ratio::new(1, 2), secs(16)),
+            Incident::Lossless | Incident::Forced if zones > WITNESS => {
+                (Ratio::new(1, 4), secs(20))
+            }
+            Incident::SiteCut if zones > WITNESS => (Ratio::new(3, 4), secs(30)),
+            Incident::Lossless => (Ratio::new(1, 2), secs(10)),
+            Incident::Forced => (Ratio::new(1, 3), secs(16)),
             Incident::Damage if zones == 1 => (Ratio::new(3, 4), secs(8)),
             Incident::Command(_) => (Ratio::new(1, 3), secs(16)),
             _ if zones == 1 => (Ratio::new(1, 2), secs(30)),
             Incident::NodeCut | Incident::SiteCut => (Ratio::new(1, 2), secs(40)),
+            Incident::Outage { .. } => (Ratio::new(1, 3), secs(40)),
             _ => (Ratio::new(1, 4), secs(40)),
         };
         if !self.rng.chance(chance) {
@@ -212,14 +236,28 @@ impl Script<'_> {
             // The witness is rarely the target.
             let among = if self.below(4) == 0 { zones } else { zones.min(WITNESS) };
             let zone = self.below(among);
-            self.add(incident, at, zone);
+            let node = self.node_of(zone);
+            self.add(incident, at, node);
             at = at.after_us(self.rng.below(gap_us));
         }
     }
 
-    fn add(&mut self, incident: Incident, at: SimTime, zone: usize) {
-        let (node, zones) = (self.node_of(zone), self.sites.sizes.len());
-        let lasts_us = self.duration(if zones == 1 { secs(12) } else { secs(36) });
+    fn add(&mut self, incident: Incident, at: SimTime, node: usize) {
+        let (zone, zones) = (self.sites.zone_of(node), self.sites.sizes.len());
+        let lasts_us = self.duration(if zones == 1 { secs(12) } else { secs(30) });
+        // One failure often leads to another.
+        if incident.is_failure() && self.below(5) < 2 {
+            let next =
+                self.incidents.iter().filter(|it| it.is_failure() || **it == Incident::Damage);
+            let next = *self.rng.pick(&next.copied().collect::<Vec<_>>()).expect("outages exist");
+            let at = at.after_us(self.rng.below(lasts_us));
+            self.add(next, at, node);
+        }
+        // The operator often reacts to a failure by promoting the other zone.
+        if incident.is_failure() && zones > 1 && zone < WITNESS && self.below(zones) == 0 {
+            let (at, lossless) = (at.after_us(self.rng.below(lasts_us)), self.below(2) == 0);
+            self.promote(at, 1 - zone, lossless);
+        }
         match incident {
             Incident::Lossless => self.promote(at, zone, true),
             Incident::Forced => self.promote(at, zone, false),
@@ -228,20 +266,33 @@ impl Script<'_> {
             }
             Incident::StopAndStart => {
                 self.op(at, node, Op::Stop);
-                self.op(at.after_us(lasts_us / 2), node, Op::Start);
+                let start = at.after_us(lasts_us / 2);
+                self.op(start, node, Op::Start);
+                if zones == 1 && self.below(2) == 0 {
+                    for node in self.sites.members(zone) {
+                        self.op(at.after_us(lasts_us * 2 / 5), node, Op::Unmount);
+                        let mount = start.after_us(self.duration(secs(4)));
+                        self.op(mount, node, Op::Mount);
+                    }
+                }
             }
             Incident::Command(op) => self.op(at, node, op),
             Incident::Damage => self.damage(at, node),
             Incident::Outage { is_site, is_graceful } => {
                 for node in if is_site { self.sites.members(zone) } else { node..node + 1 } {
                     let at = at.after_us(self.duration(secs(1)));
+                    let is_graceful = is_graceful && self.below(4) != 0;
                     self.outage(at, node, is_graceful, lasts_us);
                 }
             }
             Incident::NodeCut => {
-                let rest: Vec<_> = self.sites.members(zone).filter(|it| *it != node).collect();
-                self.fault(at, Fault::split(&[node], &rest).lasting(lasts_us));
+                let is_inside = zones == 1 || self.below(4) != 0;
+                let is_cut =
+                    |it: &usize| *it != node && (self.sites.zone_of(*it) == zone) == is_inside;
+                let rest: Vec<_> = (0..self.sites.nodes()).filter(is_cut).collect();
+                self.separate(at, (&[node], &rest), lasts_us);
             }
+            Incident::LinkCut if zones == 1 => {}
             Incident::LinkCut => self.cut(at, (zone, (zone + 1) % zones), lasts_us),
             Incident::SiteCut => {
                 for other in (0..zones).filter(|other| *other != zone) {

@@ -8,6 +8,7 @@ use quorate_core::apps::zone::{Claim, Followed, Zone};
 use quorate_core::machine::NodeId;
 use quorate_core::registry::Change;
 use quorate_core::supervisor::Notice;
+use quorate_core::supervisor::zones::protocol::VOID_TICKET;
 use quorate_sim::{HostCx, SimTime, System, View, ms, secs};
 
 use super::disk::FileFault;
@@ -66,6 +67,8 @@ pub(crate) struct Deployment {
     ledger: Ledger,
     clients: BTreeMap<usize, Client>,
     booted: BTreeMap<usize, SimTime>,
+    /// The nodes that have reported a complete standby replica, with their zone's last claim then.
+    standbys: BTreeMap<usize, Option<Claim>>,
     last_row: u32,
     promotions: BTreeMap<u64, PendingPromotion>,
     last_promotion: u64,
@@ -80,6 +83,13 @@ fn rows(node: &Node) -> BTreeSet<u32> {
     node.databases.iter().flat_map(SimulatedDatabase::rows).collect()
 }
 
+fn check_consistent(node: &Node) -> Result<(), String> {
+    match node.databases.iter().all(|it| it.contents().is_some_and(|it| it.is_consistent())) {
+        true => Ok(()),
+        false => Err("a database in use must not be corrupt or partly written".to_owned()),
+    }
+}
+
 impl Deployment {
     pub(super) fn new(sites: Sites, assumptions: Assumptions) -> Deployment {
         Deployment {
@@ -89,6 +99,7 @@ impl Deployment {
             ledger: Ledger::default(),
             clients: BTreeMap::new(),
             booted: BTreeMap::new(),
+            standbys: BTreeMap::new(),
             last_row: 0,
             promotions: BTreeMap::new(),
             last_promotion: 0,
@@ -194,7 +205,9 @@ impl Deployment {
             view.mark("split brain");
         }
         self.check_return(node, claim, &view)?;
-        self.ledger.started(claim, &view.machine(node).map(rows).unwrap_or_default())?;
+        let machine = view.machine(node).expect("the node has emitted an event");
+        self.ledger.started(claim, &rows(machine))?;
+        check_consistent(machine)?;
         if self.clients.keys().any(|other| *other != node && self.sites.zone_of(*other) == zone) {
             view.mark("started on another node");
         }
@@ -249,19 +262,33 @@ impl Deployment {
     }
 
     fn on_report(
-        &self,
+        &mut self,
         node: usize,
         report: &Followed,
         view: &View<'_, Self>,
     ) -> Result<(), String> {
-        let is_intact = self.zones[self.sites.zone_of(node)].victim != Some(node);
-        match (report.claim, view.machine(node)) {
-            (Some(claim), Some(machine)) if self.assumptions.steady_clocks && is_intact => {
-                view.mark("standby report checked");
-                self.ledger.check_report((node, claim, report.at_ms), &rows(machine))
-            }
-            _ => Ok(()),
+        let zone = self.sites.zone_of(node);
+        let (site, machine) = (&self.zones[zone], view.machine(node).expect("it has reported"));
+        if report.why == VOID_TICKET {
+            return Err("a standby must not report that a valid ticket was revoked".to_owned());
         }
+        if site.victim == Some(node) {
+            return Ok(());
+        }
+        let is_complete = report.stands.len() == self.sites.databases.len();
+        if !is_complete && self.standbys.get(&node) == Some(&site.claim) {
+            return Err("a standby must keep its replica until its zone is promoted".to_owned());
+        }
+        let Some(claim) = report.claim else { return Ok(()) };
+        if claim.epoch > 0 && self.zone(zone).is_some_and(|zone| !zone.owns()) {
+            self.standbys.insert(node, site.claim);
+        }
+        check_consistent(machine)?;
+        if !self.assumptions.steady_clocks {
+            return Ok(());
+        }
+        view.mark("standby report checked");
+        self.ledger.check_report((node, claim, report.at_ms), &rows(machine))
     }
 
     fn on_event(

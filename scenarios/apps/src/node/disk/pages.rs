@@ -45,6 +45,15 @@ impl Pages {
         words.copied().filter(|row| *row != GARBAGE).collect()
     }
 
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.0.iter().any(|page| page.contains(&GARBAGE))
+    }
+
+    /// Returns whether the pages are intact and belong together: the header counts the rows.
+    pub(crate) fn is_consistent(&self) -> bool {
+        !self.is_corrupt() && self.has_header() && self.0[0][1] as usize == self.rows().len()
+    }
+
     pub(crate) fn checksum(&self) -> u64 {
         total(&self.sums())
     }

@@ -73,11 +73,14 @@ pub(crate) enum DiskRecord {
     MarkStandby,
     RemoveDirectory(Owner),
     Wipe,
+    Unmount,
+    Mount,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Storage {
     pub(super) file: Option<File>,
+    pub(super) unmounted: Option<File>,
     pub(super) quarantined: VecDeque<Pages>,
     /// Quarantined files that were deleted to stay within the limit.
     pub(super) pruned: Vec<Pages>,
@@ -92,7 +95,12 @@ impl Storage {
         let directories = &mut self.directories;
         let own = &mut directories[Owner::Replica as usize];
         match record {
-            DiskRecord::File(file) => self.file = file,
+            DiskRecord::File(file) => {
+                self.unmounted.take_if(|_| file.is_some());
+                self.file = file;
+            }
+            DiskRecord::Unmount => self.unmounted = self.file.take(),
+            DiskRecord::Mount => self.file = self.unmounted.take(),
             DiskRecord::Page(index, page) => {
                 self.file.as_mut().expect("a file is created durably").put(index, page);
             }

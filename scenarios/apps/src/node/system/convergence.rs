@@ -1,5 +1,6 @@
 //! What must hold once the faults have ended.
 
+use quorate_core::apps::zone::Zone;
 use quorate_sim::View;
 
 use super::{Deployment, FINAL_COMMITS, rows};
@@ -58,8 +59,13 @@ impl Deployment {
             let databases = view.machine(node).into_iter().flat_map(|it| &it.databases);
             databases.map(SimulatedDatabase::contents)
         };
+        // Nothing reads a replica's pages until it is reopened, copied or takes over.
+        let is_equal = |node: usize| {
+            let is_rotten = || files(node).flatten().any(|file| file.is_corrupt());
+            files(node).eq(files(primary)) || self.zones[zone].victim == Some(node) && is_rotten()
+        };
         let placed = records.table(&self.sites.singleton).iter().take(replicas);
-        if placed.filter(|id| files(node_index(id.0)).eq(files(primary))).count() == replicas {
+        if placed.filter(|id| is_equal(node_index(id.0))).count() == replicas {
             return Ok(());
         }
         let kind = if zone == home { "replicas" } else { "standby replicas" };
@@ -68,7 +74,8 @@ impl Deployment {
 
     pub(super) fn reason_for_outage(&self, view: &View<'_, Self>) -> Option<&'static str> {
         let is_alone = |zone: usize| {
-            let owns = self.zone(zone).is_none_or(|zone| zone.owns());
+            // A promotion starts from a single replica.
+            let owns = self.zone(zone).is_some_and(Zone::owns);
             owns && self.zones[zone].victim.is_some_and(|node| !self.has_replicas_beside(node))
         };
         if view.machines().any(|(_, node)| node.is_shut_down()) {

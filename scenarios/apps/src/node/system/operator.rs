@@ -41,6 +41,9 @@ pub(crate) enum Op {
     /// Copies the node's databases, for [`Damage::OlderCopy`].
     Backup,
     Damage(usize, Damage),
+    /// Hides the files of a stopped application.
+    Unmount,
+    Mount,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -115,6 +118,12 @@ impl Deployment {
             Op::Backup => {
                 let files = machine.iter().flat_map(|it| it.databases.iter().enumerate());
                 self.backups.extend(files.filter_map(|(index, it)| Some((index, it.contents()?))));
+            }
+            Op::Unmount | Op::Mount => {
+                let fault = if op == Op::Mount { FileFault::Mount } else { FileFault::Unmount };
+                for index in 0..self.sites.databases.len() {
+                    cx.command(NodeCommand::Damage(index, fault.clone()));
+                }
             }
             // The guarantees do not cover a file that is changed under its running program.
             Op::Damage(..)
@@ -256,6 +265,9 @@ impl Deployment {
         for index in (0..self.sites.databases.len()).filter(is_replaced) {
             cx.mark("remedy: replaced file deleted");
             cx.command(NodeCommand::Damage(index, FileFault::Delete));
+        }
+        if self.zones.len() == 1 {
+            self.operate(node, Op::Mount, cx);
         }
         if is_first && self.app(zone).is_some_and(|app| app.stopped) {
             self.operate(node, Op::Start, cx);
