@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Lints Python with ruff and mypy, and JavaScript with the TypeScript compiler, all installed into `target`. Also
-# checks that Rust modules have no dependency cycles.
+# checks that Rust modules have no dependency cycles, and that planted bugs are statements.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -15,6 +15,10 @@ mapfile -t sources < <(git ls-files '*.py')
 "$tools/bin/ruff" format --check --line-length 120 "${sources[@]}"
 "$tools/bin/mypy" --strict "${sources[@]}"
 python3 tests/lint/circles.py
+if git grep -nE '\bbug!\([a-z_0-9]+\)' -- core runtime-tokio ':!core/machine'; then
+    echo "write each planted bug as a statement of its own: bug!(name => wrong);" >&2
+    exit 1
+fi
 
 [ -x "$tools/node_modules/.bin/tsc" ] || npm install --silent --prefix "$tools" typescript@5.9
 "$tools/node_modules/.bin/tsc" --noEmit --allowJs --checkJs --strict --target es2022 --module nodenext \

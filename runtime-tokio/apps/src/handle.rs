@@ -7,37 +7,38 @@ use std::time::Duration;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{Report, View};
 use quorate_core::apps::words::Name;
-use quorate_core::apps::zone::promotion::Owner;
-use quorate_core::apps::zone::{Gate, Zone};
+use quorate_core::apps::zone::Gate;
+use quorate_core::supervisor::zones::endpoints;
+use quorate_core::supervisor::zones::promotion::{Options, Outcome};
+use quorate_core::supervisor::zones::protocol::Met;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::Streams;
-use tokio::sync::watch;
+use quorate_runtime_tokio::node::cluster::ClusterError;
 
 use crate::databases::{Database, NodeContext};
-use crate::zones::{self, LeaseTrackers, Met, ZoneTicket};
+use crate::runner::LocalState;
+use crate::zones::{ZoneTicket, addresses, promote};
 
 /// Handle to the applications of a running node. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Apps {
     pub(crate) node: Node,
     pub(crate) streams: Streams,
-    pub(crate) here: watch::Receiver<BTreeMap<Name, Report>>,
-    pub(crate) databases: watch::Receiver<BTreeMap<Name, Vec<Database>>>,
+    pub(crate) local: LocalState,
     pub(crate) node_context: NodeContext,
-    pub(crate) zone_leases: LeaseTrackers,
 }
 
 impl Apps {
     /// Returns the status of each application on this node, from local state.
     #[must_use]
     pub fn here(&self) -> BTreeMap<Name, Report> {
-        self.here.borrow().clone()
+        self.local.reports.borrow().clone()
     }
 
     /// Returns this node's open replicas of an application's databases.
     #[must_use]
     pub fn databases(&self, app: &Name) -> Vec<Database> {
-        self.databases.borrow().get(app).cloned().unwrap_or_default()
+        self.local.databases.borrow().get(app).cloned().unwrap_or_default()
     }
 
     /// Returns this node's replica of one database, even while the application is stopped or is not
@@ -50,20 +51,15 @@ impl Apps {
     /// Returns the zone endpoints: the addresses at which another zone reaches this zone's nodes
     /// that run applications.
     pub async fn gates(&self, view: &View) -> Vec<Gate> {
-        let up = view.nodes().into_iter().filter(|node| view.is_up(*node)).collect();
-        zones::gates(&self.node, &up).await
+        endpoints(view, &addresses(&self.node).await)
     }
 
     /// Returns how long an application with a zone witness may keep running here without another
     /// renewal, or `None` if it needs no such lease.
     #[must_use]
     pub fn lease(&self, app: &Name) -> Option<Duration> {
-        self.zone_leases.remaining(app)
-    }
-
-    /// Queries the application's primary zone about whether it can hand the application over now.
-    pub async fn probe_owner(&self, name: &Name, zone: &Zone) -> Owner {
-        zones::probe_owner(&self.streams, name, zone).await
+        let until = *self.local.zone_leases.borrow().get(app)?;
+        Some(Duration::from_micros(until.since_us(self.local.clock.now())))
     }
 
     /// Queries the zone that issued the zone ticket `pass` about the application.
@@ -74,4 +70,23 @@ impl Apps {
     pub async fn meet(&self, pass: &ZoneTicket) -> Result<Met, String> {
         pass.meet(&self.streams).await
     }
+}
+
+/// Makes this node's zone the primary of application `name`, or unless `is_confirmed` previews that.
+/// With `lossless`, refuses any method that can lose commits. `apps` is `None` on a node that runs
+/// no applications.
+///
+/// # Errors
+///
+/// Fails if the node stops.
+pub async fn promote_zone(
+    node: &Node,
+    apps: Option<&Apps>,
+    name: &Name,
+    is_confirmed: bool,
+    lossless: bool,
+) -> Result<Outcome, ClusterError> {
+    let lease_expired = apps.and_then(|apps| apps.lease(name)).is_some_and(|left| left.is_zero());
+    let options = Options { is_confirmed, lossless, can_probe: apps.is_some(), lease_expired };
+    promote(node, apps.map(|apps| &apps.streams), name, options).await
 }

@@ -1,15 +1,14 @@
 //! Runs a cluster's applications on this node.
 //!
-//! The decisions are made by a state machine, [`quorate_core::apps::agent`]. This crate is its
-//! host. It watches the registry ([`registry`], `follow`), registers the node under a lease
-//! (`presence`), campaigns for locks (`election`), and performs the steps that start and stop an
-//! instance (`steps`). Replicated databases, which a program's commits wait for, are in
+//! The decisions are made by a state machine, the [supervisor](quorate_core::supervisor). This crate
+//! is its host (`runner`), and performs the steps that start and stop an instance (`steps`).
+//! Replicated databases, which a program's commits wait for, are in
 //! [`databases`](self), and virtual IPs are in `address`. Each program runs under a watchdog
 //! ([`guard`]): a small process of this same binary that stops the program before its lease
 //! expires, even if the node has died.
 //!
 //! [`output`] stores the output of programs, and [`logs`] serves it to other nodes. [`events`]
-//! implements publish/subscribe between programs. `zones` communicates with the other clusters that
+//! implements publish/subscribe between programs. [`zones`] communicates with the other clusters that
 //! share an application.
 //!
 //! `backend` implements the three ways to run a program: as a process, a systemd unit or a
@@ -35,7 +34,6 @@ mod address;
 mod address;
 mod backend;
 mod databases;
-mod election;
 pub mod events;
 mod follow;
 mod framing;
@@ -57,7 +55,7 @@ pub mod zones;
 pub use databases::Database;
 pub use databases::ownership::apply_ownership;
 pub use databases::restore::{RestoreError, Source};
-pub use handle::Apps;
+pub use handle::{Apps, promote_zone};
 pub use quorate_database::find_corruption;
 pub use support::check_platform;
 
@@ -124,16 +122,8 @@ impl Host<'_> {
         let (identity, folder) = (Identity::from_seed(&seed)?, data.join(DIR));
         let streams = Streams::new(identity.clone(), rooms.clone());
         let node_context = NodeContext { node: node.clone(), identity, rooms, folder };
-        let runner = Runner::new(node_context.clone(), guard);
-        let (here, databases) = (runner.here(), runner.databases());
-        let apps = Apps {
-            node,
-            streams,
-            here,
-            databases,
-            node_context,
-            zone_leases: runner.zone_leases(),
-        };
+        let runner = Runner::new(node_context.clone(), streams.clone(), guard);
+        let apps = Apps { node, streams, local: runner.local.clone(), node_context };
         let task = tokio::spawn(runner.serve(stop.clone()));
         Ok(RunningApps { stop, task, apps })
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
+use quorate_core::replication::local::Operation;
 use quorate_runtime_tokio::disk::open_files::with_the_usual_limit;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
@@ -187,7 +188,7 @@ async fn supervise(
                     while syncs.try_join_next().is_some() {}
                     syncs.spawn(async move {
                         let may = match database {
-                            Some(database) => database.synced().await.is_ok(),
+                            Some(database) => database.perform(Operation::Commit).await.is_ok(),
                             None => false,
                         };
                         let _ = synced.send(WatchdogCommand::Synced(number, may)).await;

@@ -1,28 +1,21 @@
-//! All registry operations for applications. An alternative backing store would have to implement
-//! these calls.
+//! Registry operations for the commands that manage applications.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
 use quorate_core::apps::agent::Entry;
-use quorate_core::apps::record::{
-    APPS, App, Card, Key, NODES, PLACER, Synced, Table, View, encode,
-};
+use quorate_core::apps::record::{APPS, App, Card, Key, NODES, View, encode};
 use quorate_core::apps::ring::Partition;
 use quorate_core::apps::ring::registry::{Owner, RingKey, Seat};
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
-use quorate_core::registry::MAX_OPS;
+use quorate_core::registry::{MAX_OPS, Reply};
+use quorate_core::supervisor::registry::write_app;
 use quorate_runtime_tokio::node::cluster::{
-    Cluster, ClusterError, ClusterWatch, Compare, Error, Fence, Item, List, Op, Read, Refusal,
-    Relation, Subject, Target, Txn, WriteOptions,
+    Cluster, ClusterError, ClusterWatch, Error, Item, List, Op, Read, Refusal, Request, Target,
+    Txn, WriteOptions,
 };
 
 /// Prefix of Quorate's own keys. A watch on it also delivers changes by other subsystems, which are
 /// ignored here.
 const KEY_PREFIX: &str = ".quorate/";
-/// Maximum number of placement tables written in one transaction.
-const TABLES_PER_TXN: usize = 64;
 
 /// Access to the application and node records in a cluster's registry.
 #[derive(Clone, Debug)]
@@ -143,25 +136,9 @@ impl Registry {
     ///
     /// Fails if the application has changed since `previous`, or the cluster returns an error.
     pub async fn take(&self, app: &App, previous: u64, first: NodeId) -> Result<(), ClusterError> {
-        let name = &app.definition.name;
-        let key = |key: Key| Bytes::from(key.text());
-        let first = Id(first);
-        let synced = Synced { token: 0, primary: first, members: [first].into() };
-        let put = |key, value: Vec<u8>| Op::Put { key, value: value.into(), lease: None };
-        let databases = app.definition.database.keys();
-        let databases =
-            databases.map(|of| (Key::Database(name.clone(), of.clone()), encode(&synced)));
-        let mut then = vec![put(key(Key::App(name.clone())), encode(app))];
-        then.extend(databases.map(|(of, synced)| put(key(of), synced)));
-        let unchanged = Compare {
-            key: key(Key::App(name.clone())),
-            subject: Subject::ModRevision(previous),
-            relation: Relation::Equal,
-        };
-        let txn = Txn { compare: vec![unchanged], then, ..Txn::default() };
-        match self.cluster.txn(txn).await?.held {
-            true => Ok(()),
-            false => Err(Error::Refused(Refusal::StaleRevision { current: previous }).into()),
+        match self.cluster.request(Request::Change(write_app(app, previous, Some(first)))).await? {
+            Reply::Txn { held: true, .. } => Ok(()),
+            _ => Err(Error::Refused(Refusal::StaleRevision { current: previous }).into()),
         }
     }
 
@@ -249,26 +226,5 @@ impl Registry {
         let given = WriteOptions { previous: Some(previous), ..WriteOptions::default() };
         self.cluster.put(key, encode(&card), given).await?;
         Ok(card)
-    }
-
-    /// Writes placement tables, fenced by the placement lock's `token`.
-    pub(crate) async fn place(
-        &self,
-        token: u64,
-        tables: BTreeMap<Name, Option<Table>>,
-    ) -> Result<(), ClusterError> {
-        let write = |(name, table): (Name, Option<Table>)| {
-            let key = Key::Table(name).text().into();
-            match table {
-                Some(table) => Op::Put { key, value: encode(&table).into(), lease: None },
-                None => Op::Delete { key },
-            }
-        };
-        let all: Vec<Op> = tables.into_iter().map(write).collect();
-        for part in all.chunks(TABLES_PER_TXN) {
-            let fence = Some(Fence { name: PLACER.into(), token });
-            self.cluster.txn(Txn { then: part.to_vec(), fence, ..Txn::default() }).await?;
-        }
-        Ok(())
     }
 }

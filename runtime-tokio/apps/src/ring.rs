@@ -12,13 +12,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_core::apps::agent::Command;
-use quorate_core::apps::ring::registry::{Write, Written};
 use quorate_core::apps::ring::words::{FromProgram, MAX_WORD_BYTES, ToProgram};
 use quorate_core::apps::ring::{MAX_PARTITIONS, RingInput};
 use quorate_core::apps::words::{Name, Ready};
-use quorate_core::ring;
 use quorate_platform::socket::ShortPath;
-use quorate_runtime_tokio::node::cluster::{Cluster, Fence, Request};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
@@ -39,8 +36,6 @@ const MAX_LINE_BYTES: u64 = MAX_WORD_BYTES as u64 + 64;
 /// Delay before a closed connection is reported. The program may be exiting, and its exit status is
 /// the better explanation.
 const EXIT_WAIT: Duration = Duration::from_secs(1);
-/// Timeout of a registry request, after which it is retried.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The node's end of a ring program's socket. Dropping it closes the socket.
 #[derive(Debug)]
@@ -191,22 +186,6 @@ pub(crate) fn address(node: Option<&str>, ready: &Ready) -> Option<String> {
         Ready::Started | Ready::Notify => None,
     };
     Some(port.map_or_else(|| host.to_owned(), |port| format!("{host}:{port}")))
-}
-
-/// Writes a ring change to the registry. Returns `None` if the outcome is unknown.
-pub(crate) async fn change(
-    cluster: Cluster,
-    (fence, lease): (Fence, u64),
-    write: Write,
-) -> Option<Written> {
-    let txn = Request::Change(ring::transaction(write, fence, lease));
-    match cluster.with_timeout(REQUEST_TIMEOUT).request(txn).await {
-        Ok(reply) => ring::written(reply),
-        Err(error) => {
-            debug!(%error, "cannot write a ring change to the registry");
-            None
-        }
-    }
 }
 
 #[cfg(test)]

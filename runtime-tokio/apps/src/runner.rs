@@ -1,181 +1,295 @@
-//! The host of the agent, the state machine that runs this node's applications. Feeds it inputs and
-//! performs its effects.
+//! The host of the [supervisor](quorate_core::supervisor): feeds it inputs and performs its effects.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_core::apps::agent::{Agent, Command, Event};
-use quorate_core::apps::record::{Key, Report, State, encode};
-use quorate_core::apps::ring::registry::RingKey;
-use quorate_core::apps::ring::{Order, RingInput};
+use quorate_core::apps::agent;
+use quorate_core::apps::record::{Report, State};
+use quorate_core::apps::ring::Order;
 use quorate_core::apps::words::Name;
-use quorate_core::machine::{Cx, Events, Input, Machine, NodeId};
+use quorate_core::client::Response;
+use quorate_core::machine::{Cx, Events, Input, Machine, NodeId, Time};
+use quorate_core::supervisor::{Command, Config, Event, Output, Supervisor, Task, ZoneReply};
 use quorate_runtime_tokio::clock::Clock;
 use quorate_runtime_tokio::host::wall;
-use quorate_runtime_tokio::node::cluster::{Cluster, Fence};
-use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, timeout};
+use quorate_runtime_tokio::net::streams::Streams;
+use quorate_runtime_tokio::node::port::Calls;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use crate::databases::{Database, Databases, NodeContext};
-use crate::election::{Election, Preconditions, placer};
-use crate::follow::follow;
-use crate::presence::Presence;
-use crate::registry::Registry;
-use crate::ring;
+use crate::guard::boot_ns;
+use crate::presence::{EphemeralKeys, KeyRequest};
 use crate::services::offers::Offers;
 use crate::steps::Steps;
-use crate::support::check_platform;
-use crate::zones::{LeaseTrackers, Zones};
+use crate::zones::{self, IncomingRequest, Standbys};
 
-/// Capacity of the agent's command queue.
+/// Capacity of each of the runner's queues.
 const QUEUE: usize = 1_024;
-/// Delay before a failed write is retried. Also the timeout for taking databases back before a lock
-/// is released.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Interval at which the peers' addresses are read while an application has zones.
+const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for the last answers to other zones to leave the machine at shutdown.
+const LINGER: Duration = Duration::from_millis(50);
+
+/// The application, ticket and result of a finished task.
+type Finished = (Name, u64, Result<Output, String>);
+
+/// The local state that [`Apps`](crate::Apps) reads.
+#[derive(Clone, Debug)]
+pub(crate) struct LocalState {
+    pub(crate) clock: Clock,
+    /// The status of each application, available even if it cannot be written to the registry.
+    pub(crate) reports: watch::Sender<BTreeMap<Name, Report>>,
+    /// The end of each lease from a zone witness, by `clock`.
+    pub(crate) zone_leases: watch::Sender<BTreeMap<Name, Time>>,
+    pub(crate) databases: watch::Receiver<BTreeMap<Name, Vec<Database>>>,
+}
+
+struct Receivers {
+    programs: mpsc::Receiver<agent::Command>,
+    keys: mpsc::UnboundedReceiver<KeyRequest>,
+    /// The applications whose replicas have a new status.
+    replicas: mpsc::Receiver<Name>,
+    finished: mpsc::Receiver<Finished>,
+}
 
 pub(crate) struct Runner {
     me: NodeId,
-    cluster: Cluster,
-    clock: Clock,
-    agent: Agent,
-    command_tx: mpsc::Sender<Command>,
-    command_rx: mpsc::Receiver<Command>,
-    presence: Presence,
-    /// The fencing token of the placement lock, while this node holds it.
-    token: watch::Sender<Option<u64>>,
-    placer: Option<AbortOnDropHandle<()>>,
-    elections: BTreeMap<Name, Election>,
+    node_context: NodeContext,
+    streams: Streams,
+    supervisor: Supervisor,
+    pub(crate) local: LocalState,
+    receivers: Receivers,
+    calls: Calls,
     steps: Steps,
     databases: Databases,
-    zones: Zones,
-    /// The status of each application on this node, available even if it cannot be written to the
-    /// registry.
-    here: watch::Sender<BTreeMap<Name, Report>>,
+    standbys: Standbys,
+    /// For each lock that is held, its program's deadline on the [`boot_ns`] clock.
+    deadlines: BTreeMap<Name, watch::Sender<Option<u64>>>,
+    tasks: BTreeMap<u64, AbortOnDropHandle<()>>,
+    finished: mpsc::Sender<Finished>,
+    last_id: u64,
+    publications: BTreeMap<u64, oneshot::Sender<()>>,
+    requests: BTreeMap<u64, IncomingRequest>,
+    has_stopped: bool,
 }
 
 impl Runner {
-    pub(crate) fn new(node_context: NodeContext, guard: PathBuf) -> Runner {
-        let (cluster, me) = (node_context.node.cluster(), node_context.node.id());
-        let (command_tx, command_rx) = mpsc::channel(QUEUE);
-        let presence = Presence::new(cluster.clone());
-        let offers = Offers::new(node_context.node.clone(), presence.notes());
-        let databases = Databases::new(node_context.clone(), presence.notes());
-        let zones = Zones::new(
-            node_context.clone(),
-            presence.notes(),
-            command_tx.clone(),
-            databases.shown(),
-        );
+    pub(crate) fn new(node_context: NodeContext, streams: Streams, guard: PathBuf) -> Runner {
+        let NodeContext { node, folder, .. } = &node_context;
+        let ((program_tx, programs), (keys_tx, keys)) =
+            (mpsc::channel(QUEUE), EphemeralKeys::new());
+        let ((replica_tx, replicas), (finished_tx, finished)) =
+            (mpsc::channel(QUEUE), mpsc::channel(QUEUE));
+        let offers = Offers::new(node.clone(), keys_tx.clone());
+        let databases = Databases::new(node_context.clone(), keys_tx, replica_tx);
+        let standbys = Standbys::new(folder.clone(), streams.clone());
+        let config =
+            Config { replicates: !quorate_platform::is_portable(), standby: standbys.marked() };
         Runner {
-            me,
-            clock: Clock::start(),
-            agent: Agent::default(),
-            token: watch::Sender::new(None),
-            placer: None,
-            elections: BTreeMap::new(),
-            steps: Steps::new(
-                node_context.node.clone(),
-                node_context.folder.clone(),
-                guard,
-                command_tx.clone(),
-                offers,
-            ),
+            me: node.id(),
+            streams,
+            supervisor: Supervisor::new(node.id(), config),
+            local: LocalState {
+                clock: Clock::start(),
+                reports: watch::Sender::default(),
+                zone_leases: watch::Sender::default(),
+                databases: databases.subscribe(),
+            },
+            receivers: Receivers { programs, keys, replicas, finished },
+            calls: Calls::new(node.cluster()),
+            steps: Steps::new(node.clone(), folder.clone(), guard, program_tx, offers),
             databases,
-            zones,
-            presence,
-            cluster,
-            command_tx,
-            command_rx,
-            here: watch::Sender::default(),
+            standbys,
+            deadlines: BTreeMap::new(),
+            tasks: BTreeMap::new(),
+            finished: finished_tx,
+            last_id: 0,
+            publications: BTreeMap::new(),
+            requests: BTreeMap::new(),
+            has_stopped: false,
+            node_context,
         }
-    }
-
-    /// Subscribes to the status of the applications on this node.
-    pub(crate) fn here(&self) -> watch::Receiver<BTreeMap<Name, Report>> {
-        self.here.subscribe()
-    }
-
-    /// Subscribes to the database replicas that are open on this node.
-    pub(crate) fn databases(&self) -> watch::Receiver<BTreeMap<Name, Vec<Database>>> {
-        self.databases.shown()
-    }
-
-    /// Returns this node's lease trackers for applications that have a zone witness.
-    pub(crate) fn zone_leases(&self) -> LeaseTrackers {
-        self.zones.context.leases.clone()
     }
 
     /// Runs until `stop` is cancelled and all applications have then stopped gracefully.
     pub(crate) async fn serve(mut self, stop: CancellationToken) {
         self.steps.kill_leftovers().await;
-        let following =
-            follow(self.cluster.clone(), self.token.subscribe(), self.command_tx.clone());
-        let _following = AbortOnDropHandle::new(tokio::spawn(following));
-        let mut stopping = false;
-        while !(stopping && self.agent.is_idle()) {
-            let (clock, deadline) = (self.clock, self.agent.deadline());
-            let input = tokio::select! {
-                biased;
-                () = stop.cancelled(), if !stopping => {
-                    stopping = true;
-                    Input::Command(Command::Stop)
+        let node = self.node_context.node.clone();
+        let Ok(mut membership) = node.cluster().life().await else { return };
+        membership.mark_changed();
+        let (mut zone_requests, _listener) = zones::listen(&self.streams);
+        let (mut is_stopping, mut has_node) = (false, true);
+        let read_addresses = |delay| {
+            let node = node.clone();
+            async move {
+                sleep(delay).await;
+                zones::addresses(&node).await
+            }
+        };
+        let mut addresses = Box::pin(read_addresses(Duration::ZERO));
+        self.step(Input::Start);
+        while !self.has_stopped {
+            let (clock, deadline) = (self.local.clock, self.supervisor.deadline());
+            let command = tokio::select! {
+                () = stop.cancelled(), if !is_stopping => {
+                    is_stopping = true;
+                    Command::Stop
                 }
-                // The runner holds a sender itself, so the channel never closes.
-                Some(command) = self.command_rx.recv() => Input::Command(command),
-                () = clock.until(deadline.unwrap_or_default()), if deadline.is_some() => Input::Tick,
+                response = self.calls.next(), if has_node => {
+                    // Without the node the leases expire, which stops the programs.
+                    has_node = response.is_ok();
+                    let Ok(response) = response else { continue };
+                    Command::Response(response)
+                }
+                Ok(()) = membership.changed() => Command::Membership(membership.borrow().cluster),
+                Some(command) = self.receivers.programs.recv() => Command::Agent(command),
+                Some(request) = self.receivers.keys.recv() => match request {
+                    KeyRequest::Set(key, value) => Command::Publish(key, value),
+                    KeyRequest::Await(keys, reply) => {
+                        self.last_id += 1;
+                        self.publications.insert(self.last_id, reply);
+                        Command::AwaitPublished { id: self.last_id, keys }
+                    }
+                    KeyRequest::End => continue,
+                },
+                Some(app) = self.receivers.replicas.recv() => {
+                    self.report_replicas(&app);
+                    continue;
+                }
+                Some((app, ticket, result)) = self.receivers.finished.recv() => {
+                    self.tasks.remove(&ticket);
+                    self.report_replicas(&app);
+                    Command::Done { ticket, result }
+                }
+                Some((from, request, incoming)) = zone_requests.recv() => {
+                    self.last_id += 1;
+                    self.requests.insert(self.last_id, incoming);
+                    Command::Request { id: self.last_id, from, request }
+                }
+                read = &mut addresses, if self.supervisor.has_zones() => {
+                    addresses.set(read_addresses(ADDRESS_INTERVAL));
+                    Command::Addresses(read)
+                }
+                () = clock.until(deadline.unwrap_or_default()), if deadline.is_some() => {
+                    self.step(Input::Tick);
+                    continue;
+                }
             };
-            self.step(input);
+            self.step(Input::Command(command));
         }
-        self.placer = None;
-        self.zones.leave(self.agent.view()).await;
-        self.presence.end().await;
+        if self.supervisor.has_zones() {
+            sleep(LINGER).await;
+        }
     }
 
-    fn step(&mut self, input: Input<Agent>) {
-        let cx = Cx { me: self.me, now: self.clock.now(), wall: wall(), entropy: 0 };
-        if let Input::Command(Command::Asked { app, answer, .. }) = &input {
+    fn report_replicas(&mut self, app: &Name) {
+        for (database, status) in self.databases.new_statuses(app) {
+            self.step(Input::Command(Command::Replica { app: app.clone(), database, status }));
+        }
+    }
+
+    fn step(&mut self, input: Input<Supervisor>) {
+        if let Input::Command(Command::Agent(agent::Command::Asked { app, answer, .. })) = &input {
             self.steps.offers.on_health_check(app, answer.as_ref().err());
         }
-        let mut events = Events::<Agent>::default();
-        self.agent.handle(cx, input, &mut events);
-        self.databases.reconcile(self.agent.view(), |app| self.zones.is_standby(app));
-        let runs = |app: &Name| {
-            self.elections.get(app).is_some_and(|election| election.until.borrow().is_some())
-        };
-        self.zones.reconcile(self.agent.view(), |app| self.databases.has(app), runs);
-        events.0.into_iter().for_each(|event| self.act(event));
-        self.steps.offers.reconcile(self.agent.view());
+        let may_change_services = matches!(
+            input,
+            Input::Command(Command::Agent(_) | Command::Response(Response::Watched(..)))
+        );
+        let cx = Cx { me: self.me, now: self.local.clock.now(), wall: wall(), entropy: 0 };
+        let mut events = Events::<Supervisor>::default();
+        self.supervisor.handle(cx, input, &mut events);
+        events.0.into_iter().for_each(|event| self.perform(event));
+        if may_change_services {
+            self.steps.offers.reconcile(self.supervisor.view());
+        }
     }
 
-    #[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
-    fn act(&mut self, event: Event) {
+    fn perform(&mut self, event: Event) {
         match event {
-            Event::TakePart(takes_part) => {
-                let up = takes_part.then(|| b"{}".to_vec());
-                self.presence.set(Key::Up(self.me).text(), up);
-                let campaign = || placer(self.cluster.clone(), self.token.clone());
-                self.placer = takes_part.then(campaign);
-                if !takes_part {
-                    self.token.send_replace(None);
+            Event::Call(call) => self.calls.perform(call),
+            Event::Agent(event) => self.perform_for_program(event),
+            Event::Deadline(app, None) => drop(self.deadlines.remove(&app)),
+            Event::Deadline(app, Some(deadline)) => {
+                // The boot clock is read first, so any delay only makes the deadline earlier.
+                let boot = boot_ns();
+                let left_ns = deadline.since_us(self.local.clock.now()).saturating_mul(1_000);
+                self.deadlines
+                    .entry(app)
+                    .or_default()
+                    .send_replace(Some(boot.saturating_add(left_ns)));
+            }
+            Event::ZoneLease(app, lease) => self.local.zone_leases.send_modify(|all| {
+                match lease {
+                    Some(lease) => all.insert(app, lease),
+                    None => all.remove(&app),
+                };
+            }),
+            Event::Open(definition) => self.databases.open(&definition),
+            Event::Close { app, stopped } => self.databases.close(&app, stopped),
+            Event::Context(app, database, context) => {
+                self.databases.get(&app, &database).inspect(|it| it.set_context(context));
+            }
+            Event::Register(app, database, set) => {
+                self.databases.get(&app, &database).inspect(|it| it.register(set));
+            }
+            Event::Task { ticket, app, task } => self.start(ticket, app, task),
+            Event::Cancel(ticket) => drop(self.tasks.remove(&ticket)),
+            Event::SaveStandby(app, report) => self.standbys.save(&app, report),
+            Event::Chown(app, ownership) => self.standbys.chown(&app, ownership),
+            Event::CloseStandby(app) => self.standbys.close(&app),
+            Event::Reply(id, reply) => {
+                let Some(incoming) = self.requests.remove(&id) else { return };
+                match reply {
+                    ZoneReply::Send(response, trailer) => incoming.respond(*response, trailer),
+                    ZoneReply::Pages(app, database) => {
+                        self.databases
+                            .get(&app, &database)
+                            .inspect(|it| incoming.send_pages((*it).clone()));
+                    }
                 }
             }
-            Event::Place { token, tables } => {
-                let (registry, command_tx) =
-                    (Registry::new(self.cluster.clone()), self.command_tx.clone());
-                tokio::spawn(async move {
-                    let written = registry.place(token, tables).await;
-                    if let Err(error) = &written {
-                        warn!(%error, "cannot write the placement to the registry");
-                        sleep(RETRY_DELAY).await;
-                    }
-                    let _ = command_tx.send(Command::Placed(written.is_ok())).await;
-                });
-            }
-            Event::Report { app, report } => {
+            Event::Published(id) => drop(self.publications.remove(&id)),
+            Event::Notice(app, notice) if notice.is_warning() => warn!(%app, "{notice}"),
+            Event::Notice(app, notice) => info!(%app, "{notice}"),
+            Event::Stopped => self.has_stopped = true,
+        }
+    }
+
+    fn start(&mut self, ticket: u64, app: Name, task: Task) {
+        let work: std::pin::Pin<Box<dyn Future<Output = Result<Output, String>> + Send>> =
+            match task {
+                Task::Database(name, operation) => {
+                    let database = self.databases.get(&app, &name).cloned();
+                    Box::pin(async move {
+                        let database = database.ok_or("its databases are not open on this node")?;
+                        database.perform(operation).await.map(|()| Output::Done)
+                    })
+                }
+                Task::Positions => {
+                    let databases = self.databases.of(&app);
+                    Box::pin(
+                        async move { Ok(Output::Positions(Database::positions(&databases).await)) },
+                    )
+                }
+                Task::Send(gate, request) => {
+                    Box::pin(zones::send(self.streams.clone(), gate, request))
+                }
+                task => Box::pin(self.standbys.start(&app, task)),
+            };
+        let finished = self.finished.clone();
+        let run = async move { drop(finished.send((app, ticket, work.await)).await) };
+        self.tasks.insert(ticket, AbortOnDropHandle::new(tokio::spawn(run)));
+    }
+
+    fn perform_for_program(&mut self, event: agent::Event) {
+        match event {
+            agent::Event::Report { app, report } => {
                 if let Some(report) = &report {
                     let why = (!report.why.is_empty()).then_some(report.why.as_str());
                     info!(%app, state = ?report.state, token = report.token, why, "application");
@@ -185,80 +299,24 @@ impl Runner {
                         drop(self.steps.offers.publish(&app));
                     }
                 }
-                self.here.send_modify(|here| match &report {
-                    Some(report) => drop(here.insert(app.clone(), report.clone())),
-                    None => drop(here.remove(&app)),
+                self.local.reports.send_modify(|reports| match report {
+                    Some(report) => drop(reports.insert(app, report)),
+                    None => drop(reports.remove(&app)),
                 });
-                let report = report.map(|report| encode(&report));
-                self.presence.set(Key::Report(app, self.me).text(), report);
             }
-            Event::Campaign { app, name, priority, ttl_ms } => {
-                let options = (priority, Duration::from_millis(ttl_ms));
-                let (cluster, command_tx) = (self.cluster.clone(), self.command_tx.clone());
-                let before = self.preconditions(&app);
-                let election =
-                    Election::campaign(cluster, (app.clone(), &name), options, command_tx, before);
-                self.elections.insert(app, election);
-            }
-            Event::Leave { app } => {
-                if let Some(election) = self.elections.remove(&app) {
-                    let databases = self.databases.of(&app);
-                    tokio::spawn(async move {
-                        let back = async {
-                            for database in databases {
-                                database.detach().await;
-                            }
-                        };
-                        // If this takes longer, release the lock without waiting for it.
-                        let _ = timeout(RETRY_DELAY, back).await;
-                        election.leave();
-                    });
-                }
-            }
-            Event::Do { app, run, step, token, definition } => {
-                let until = self.elections.get(&app).map(|election| election.until.clone());
+            agent::Event::Do { app, run, step, token, definition } => {
+                let until = self.deadlines.get(&app).map(watch::Sender::subscribe);
                 let databases = self.databases.of(&app);
                 self.steps.begin(&app, (run, step, token), &definition, until, databases);
             }
-            Event::Undo { app, run, step } => self.steps.undo(&app, run, step),
-            Event::Cancel { app, run } => self.steps.cancel(&app, run),
-            Event::Halt { app, .. } => {
+            agent::Event::Undo { app, run, step } => self.steps.undo(&app, run, step),
+            agent::Event::Cancel { app, run } => self.steps.cancel(&app, run),
+            agent::Event::Halt { app, .. } => {
                 warn!(%app, "the application did not stop in time and is being killed");
                 self.steps.halt(&app);
             }
-            Event::Ring { app, order } => self.on_ring_order(app, order),
+            agent::Event::Ring { app, order: Order::Tell(line) } => self.steps.tell(&app, &line),
+            other => unreachable!("the supervisor handles {other:?} itself"),
         }
-    }
-
-    /// Returns the preconditions for campaigning for an application's lock.
-    fn preconditions(&self, app: &Name) -> Preconditions {
-        let app = self.agent.view().app(app);
-        let databases = app.filter(|app| !app.definition.database.is_empty());
-        // Unsupported databases never open. Do not wait for them, so that the first step says why.
-        let databases = databases.filter(|app| check_platform(&app.definition).is_ok());
-        Preconditions {
-            databases: databases.map(|_| self.databases.shown()),
-            zones: self.zones.context.clone(),
-        }
-    }
-
-    /// Sends a line to a ring's program, or writes to the registry for it, fenced by the node's
-    /// lock in the ring.
-    fn on_ring_order(&self, app: Name, order: Order) {
-        let (run, token, write) = match order {
-            Order::Tell(tell) => return self.steps.tell(&app, &tell),
-            Order::Ask { run, seat, write } => (run, seat, write),
-        };
-        let lease = self.elections.get(&app).and_then(|election| election.lease.get().copied());
-        let name = Key::Ring(app.clone(), RingKey::Seat(self.me)).text().into();
-        let (cluster, tell) = (self.cluster.clone(), self.command_tx.clone());
-        tokio::spawn(async move {
-            let written = match lease {
-                Some(lease) => ring::change(cluster, (Fence { name, token }, lease), write).await,
-                None => None,
-            };
-            let news = RingInput::Answered { run, written };
-            let _ = tell.send(Command::Ring { app, news }).await;
-        });
     }
 }

@@ -19,7 +19,6 @@ use quorate_core::apps::ring::words::ToProgram;
 use quorate_core::apps::words::{Mode, Name, Ready};
 use quorate_runtime_tokio::Node;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
@@ -123,27 +122,15 @@ impl Steps {
         if let Err(why) = check_platform(definition) {
             return self.spawn(app, run, async move { Err(why) });
         }
-        let touches = matches!(step, Step::Seal | Step::CatchUp | Step::Replicate | Step::Start);
-        if touches && databases.len() < definition.database.len() {
-            let why = "its databases are not open on this node yet".to_owned();
-            return self.spawn(app, run, async move { Err(why) });
-        }
         match step {
             Step::Start => {
                 self.offers.begin(app, definition);
                 self.start(app, (run, token), definition, until, databases);
             }
             Step::Ready => self.wait_until_ready(app, run, Arc::clone(definition)),
-            Step::Seal | Step::CatchUp | Step::Replicate => self.spawn(app, run, async move {
-                for database in &databases {
-                    match step {
-                        Step::Seal => database.lead(token).await?,
-                        Step::CatchUp => database.catch_up().await?,
-                        _ => database.attach(token).await?,
-                    }
-                }
-                Ok(())
-            }),
+            Step::Seal | Step::CatchUp | Step::Replicate => {
+                unreachable!("the supervisor performs the database steps")
+            }
             Step::Own => {
                 let Some(connected) = self.ring_sockets.get(app).map(RingSocket::connected) else {
                     return;
@@ -204,7 +191,7 @@ impl Steps {
         }
         let probe = matches!(definition.ready, Ready::Tcp(_) | Ready::Http { .. })
             .then(|| Probe::of_app(definition, self.node.address()));
-        let started = Program::start(&self.guard, &folder, spec, until, databases.clone(), probe);
+        let started = Program::start(&self.guard, &folder, spec, until, databases, probe);
         let program = match started {
             Ok(program) => program,
             Err(error) => {
@@ -219,10 +206,7 @@ impl Steps {
             let runs = result.is_ok();
             let _ = command_tx.send(Command::Ended { app: name.clone(), run, result }).await;
             if runs {
-                let why = tokio::select! {
-                    why = program.ended() => why,
-                    why = any_lost(&databases) => why,
-                };
+                let why = program.ended().await;
                 let _ = command_tx.send(Command::Broke { app: name, run, why }).await;
             }
         };
@@ -366,19 +350,5 @@ impl Steps {
         if let Some((_, program)) = self.programs.get(app) {
             program.kill();
         }
-    }
-}
-
-/// Waits until the program can no longer commit to one of its databases, as after a takeover by
-/// another node. Returns the reason.
-async fn any_lost(databases: &[Database]) -> String {
-    let mut all = JoinSet::new();
-    for database in databases {
-        let database = database.clone();
-        all.spawn(async move { database.until_lost().await });
-    }
-    match all.join_next().await {
-        Some(Ok(why)) => why,
-        _ => std::future::pending().await,
     }
 }

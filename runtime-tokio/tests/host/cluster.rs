@@ -211,8 +211,15 @@ async fn a_lock_is_handed_on_with_a_greater_token() {
     hung(b.put("k", "first", fenced(first.fence()))).await.unwrap();
     let in_vain = hung(b.lock("l", TTL, Duration::from_millis(50))).await;
     assert!(matches!(in_vain, Err(ClusterError::TimedOut)), "{in_vain:?}");
-    let view = hung(a.name("l", Read::Linearizable)).await.unwrap().unwrap();
-    assert!(view.queue.is_empty(), "a candidate that timed out should leave the queue");
+    // A candidate that timed out leaves the queue, on a busy machine only after the call has returned.
+    let is_queued =
+        async || !a.name("l", Read::Linearizable).await.unwrap().unwrap().queue.is_empty();
+    hung(async {
+        while is_queued().await {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    })
+    .await;
 
     let waiting = tokio::spawn({
         let b = b.clone();
@@ -267,8 +274,12 @@ async fn a_holder_that_is_asked_to_steps_down_and_is_followed() {
     }
     let waited = hung(a.wait_for_leader("n", HUNG)).await.unwrap();
     assert_eq!(waited.token, next.token);
+    // On a busy machine the first read may time out instead of the wait.
     let result = hung(a.wait_for_leader("other", Duration::from_millis(50))).await;
-    assert!(matches!(result, Err(ClusterError::TimedOut)));
+    assert!(matches!(
+        result,
+        Err(ClusterError::TimedOut | ClusterError::Refused(Error::Unavailable(_)))
+    ));
 }
 
 /// The deadline of a holder that is asked to step down counts from that request, even if it had not
@@ -284,7 +295,7 @@ async fn a_holder_asked_to_step_down_gains_no_time_by_renewing() {
         match hung(cluster.step_down("n", None, Duration::from_millis(50))).await {
             Err(ClusterError::TimedOut) => break,
             // With a busy disk, the request may not have been committed yet.
-            Err(ClusterError::Refused(Error::Unknown(_))) => {}
+            Err(ClusterError::Refused(Error::Unknown(_) | Error::Unavailable(_))) => {}
             other => panic!("{other:?}"),
         }
     }

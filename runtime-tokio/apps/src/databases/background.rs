@@ -1,34 +1,28 @@
-//! Background tasks of a replica. They pass the in-sync set from the registry to the state machine,
-//! write its changes back, connect to the other replicas, and compare pages with them.
+//! Background tasks of a replica. They pass the in-sync set to the state machine, connect to the
+//! other replicas, and compare pages with them.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use quorate_core::apps::record::{Key, Synced, encode};
-use quorate_core::apps::words::Id;
 use quorate_core::machine::NodeId;
-use quorate_core::replication::local::{ReplicaCommand, ReplicaMachine, ReplicaProgress, Status};
-use quorate_core::replication::{Command, InSync};
+use quorate_core::replication::local::{ReplicaCommand, ReplicaMachine, ReplicaProgress};
+use quorate_core::replication::{Command, InSync, Registered};
 use quorate_runtime_tokio::host::edge::Actions;
 use quorate_runtime_tokio::host::handle::Handle;
 use quorate_runtime_tokio::net::streams::Streams;
-use quorate_runtime_tokio::node::cluster::{
-    Cluster, Fence, Item, Read, Target, WatchUpdate, WriteOptions,
-};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tracing::{debug, info};
+use tracing::debug;
 
 use super::all::Context;
 use super::file::FileReport;
-use super::host::{ReplicaEdge, registered};
+use super::host::ReplicaEdge;
 use super::job::Job;
 use super::{DatabaseSpec, NodeContext, pages, run_job};
-use crate::RETRY;
 
-/// Interval between checks of the other replicas' addresses and state.
+/// Interval between checks of the other replicas' addresses.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for transferring pages between replicas.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
@@ -49,127 +43,22 @@ pub(super) struct BackgroundTasks<'a> {
 }
 
 impl BackgroundTasks<'_> {
-    /// Passes the registry's in-sync set to the state machine, and returns it.
-    async fn forward_in_sync_set(&self, item: Option<Item>) -> Option<InSync> {
-        let revision = item.as_ref().map_or(0, |item| item.mod_revision);
-        let in_sync = item.and_then(|item| serde_json::from_slice::<Synced>(&item.value).ok());
-        let in_sync = in_sync.map(|Synced { token, primary, members }| InSync {
-            token,
-            primary: primary.0,
-            members: members.into_iter().map(|id| id.0).collect(),
-        });
-        let _ = self.handle.command(registered(revision, in_sync.clone())).await;
-        in_sync
-    }
-
-    /// Watches the in-sync set in the registry and passes on every change.
-    pub(super) async fn follow(
+    /// Passes each in-sync set from the supervisor to the state machine, and then to `entry`.
+    pub(super) async fn forward_in_sync_set(
         &self,
-        cluster: &Cluster,
+        mut registered: watch::Receiver<Option<Registered>>,
         entry: &watch::Sender<Option<Option<InSync>>>,
     ) {
-        loop {
-            if let Ok(mut watch) = cluster.watch(Target::Key(self.spec.key().into()), None).await {
-                // Read the key once the watch is established, and again after each change.
-                while let Ok(update) = watch.next().await {
-                    let Ok((_, item)) = cluster.get(self.spec.key(), Read::Local).await else {
-                        break;
-                    };
-                    let in_sync = self.forward_in_sync_set(item).await;
-                    entry.send_replace(Some(in_sync));
-                    if let WatchUpdate::Ended(_) | WatchUpdate::Compacted { .. } = update {
-                        break;
-                    }
-                }
-            }
-            sleep(RETRY).await;
-        }
-    }
-
-    /// Keeps `fits` up to date with whether this replica may become the primary.
-    pub(super) async fn track_promotable(
-        &self,
-        mut status: watch::Receiver<Option<Status>>,
-        fits: &watch::Sender<bool>,
-    ) {
-        let mut context = self.context.clone();
-        loop {
-            let Status { edited, may_lead, is_trusted, has_in_sync_set, .. } =
-                status.borrow_and_update().clone().unwrap_or_default();
-            let Context { has_run, must_wait, has_source, .. } = *context.borrow_and_update();
-            // Starting would discard a manual change, made on this node or another.
-            let waits = !has_run && (must_wait || edited && !is_trusted);
-            // A lost replica with no source to copy from would only fail repeatedly.
-            let can_start = is_trusted || has_source || has_in_sync_set == Some(false);
-            let is_promotable = has_in_sync_set.is_some() && may_lead && can_start && !waits;
-            fits.send_if_modified(|known| std::mem::replace(known, is_promotable) != is_promotable);
-            tokio::select! {
-                Ok(()) = status.changed() => {}
-                Ok(()) = context.changed() => {}
-                else => return,
+        registered.mark_changed();
+        while registered.changed().await.is_ok() {
+            let Some(set) = registered.borrow_and_update().clone() else { continue };
+            let command = ReplicaCommand::Copy(Command::Registered(set.clone()));
+            if self.handle.command(command).await.is_ok() {
+                entry.send_replace(Some(set.in_sync));
             }
         }
-    }
-
-    /// Writes each in-sync set that the state machine requests to the registry, with a
-    /// compare-and-swap.
-    pub(super) async fn write(
-        &self,
-        mut progress: watch::Receiver<ReplicaProgress>,
-        cluster: &Cluster,
-    ) {
-        let mut last = 0;
-        loop {
-            let next = progress
-                .wait_for(|progress| progress.writes != last)
-                .await
-                .map(|progress| progress.clone());
-            let Ok(ReplicaProgress { writes, write: Some((revision, in_sync)), .. }) = next else {
-                return;
-            };
-            last = writes;
-            let token = in_sync.token;
-            let synced = Synced {
-                token,
-                primary: Id(in_sync.primary),
-                members: in_sync.members.into_iter().map(Id).collect(),
-            };
-            let fence = Fence { name: Key::App(self.spec.app.clone()).text().into(), token };
-            let given = WriteOptions {
-                previous: Some(revision),
-                fence: Some(fence),
-                ..WriteOptions::default()
-            };
-            let written = cluster.put(self.spec.key(), encode(&synced), given).await;
-            info!(app = %self.spec.app, members = synced.members.len(), ok = written.is_ok(), "writing the in-sync set");
-            // If this read fails, the state machine repeats its request.
-            if let Ok((_, item)) = cluster.get(self.spec.key(), Read::Linearizable).await {
-                self.forward_in_sync_set(item).await;
-            }
-        }
-    }
-
-    /// Makes this node the only in-sync replica if the set is left over from a removed application,
-    /// all of its members have lost the database, and this node has a new one.
-    pub(super) async fn start_over(&self, cluster: &Cluster) {
-        loop {
-            let is_due = self.context.borrow().all_lost && self.found.borrow().status.exists;
-            if is_due && self.replace_leftover_set(cluster).await.is_some() {
-                info!(app = %self.spec.app, "the application starts over with the database on this node");
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    async fn replace_leftover_set(&self, cluster: &Cluster) -> Option<()> {
-        let (me, app) = (Id(self.node_context.node.id()), Key::App(self.spec.app.clone()).text());
-        let app = cluster.get(app, Read::Linearizable).await.ok()?.1?;
-        let set = cluster.get(self.spec.key(), Read::Linearizable).await.ok()?.1;
-        let set = set.filter(|set| set.mod_revision < app.create_revision)?;
-        let Synced { token, .. } = serde_json::from_slice(&set.value).ok()?;
-        let synced = Synced { token, primary: me, members: [me].into() };
-        let given = WriteOptions { previous: Some(set.mod_revision), ..WriteOptions::default() };
-        cluster.put(self.spec.key(), encode(&synced), given).await.ok().map(drop)
+        // The last handle is gone, which closes the replica cleanly.
+        std::future::pending::<()>().await;
     }
 
     /// Returns the address of a peer's replica endpoint.
@@ -244,11 +133,8 @@ impl BackgroundTasks<'_> {
     }
 
     /// Maintains the connections to the other replicas.
-    pub(super) async fn maintain_connections(
-        &self,
-        in_sync_rx: watch::Receiver<Option<Option<InSync>>>,
-    ) {
-        let (me, mut met) = (self.node_context.node.id(), BTreeMap::<NodeId, String>::new());
+    pub(super) async fn maintain_connections(&self) {
+        let (mut context, mut met) = (self.context.clone(), BTreeMap::<NodeId, String>::new());
         if !self.failed.is_empty() {
             // Connect only once the file has been read. Otherwise commits would wait for a replica
             // that keeps failing.
@@ -256,11 +142,7 @@ impl BackgroundTasks<'_> {
             let _ = ready.wait_for(|found| found.status.read).await;
         }
         loop {
-            let mut peers = self.context.borrow().peers.clone();
-            if let Some(Some(in_sync)) = &*in_sync_rx.borrow() {
-                peers.extend(&in_sync.members);
-            }
-            peers.remove(&me);
+            let peers = context.borrow_and_update().others.peers.clone();
             let mut now = BTreeMap::new();
             for peer in &peers {
                 if let Some(address) = self.address(*peer).await {
@@ -285,7 +167,10 @@ impl BackgroundTasks<'_> {
             if self.handle.with_edge(align).await.is_err() {
                 return;
             }
-            sleep(POLL_INTERVAL).await;
+            tokio::select! {
+                () = sleep(POLL_INTERVAL) => {}
+                Ok(()) = context.changed() => {}
+            }
         }
     }
 }

@@ -155,8 +155,3 @@ impl Edge for ReplicaEdge {
         let _ = self.jobs.send(Job::Record { position, record, redo });
     }
 }
-
-/// Builds the command that passes the registry's in-sync set to the state machine.
-pub(super) fn registered(revision: u64, in_sync: Option<InSync>) -> ReplicaCommand {
-    ReplicaCommand::Copy(Command::Registered(Registered { revision, in_sync }))
-}

@@ -41,7 +41,6 @@ mod serve;
 mod snapshot;
 mod timeline;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -52,10 +51,10 @@ use std::time::Duration;
 use quorate_core::apps::definition::{self, Definition};
 use quorate_core::apps::record::Key;
 use quorate_core::apps::words::Name;
+use quorate_core::apps::zone::proof::Positions;
 use quorate_core::machine::NodeId;
-use quorate_core::replication::local::{
-    LeadOutcome, Operation, ReplicaMachine, ReplicaProgress, Status, Step,
-};
+use quorate_core::replication::Registered;
+use quorate_core::replication::local::{Operation, ReplicaMachine, ReplicaProgress, Status, Step};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::host::edge::Actions;
 use quorate_runtime_tokio::host::handle::{Handle, Stopped};
@@ -65,8 +64,7 @@ use quorate_runtime_tokio::net::tls::Identity;
 use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
-use tracing::debug;
+use tokio::time::sleep;
 
 use crate::RETRY;
 use crate::presence::EphemeralKeys;
@@ -78,9 +76,6 @@ use job::{Job, Reply};
 use restore::PendingRestore;
 use serve::ReplicaTask;
 pub(crate) use serve::until_closed;
-
-/// Maximum time that a resigning primary waits for the replicas to store its last commit.
-const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Counts page requests from other zones, to give each a unique temporary file.
 static PAGE_REQUESTS: AtomicU64 = AtomicU64::new(0);
@@ -162,7 +157,8 @@ pub struct Database {
     /// `None` while the replica is closed or being opened; an error after it has failed.
     open: watch::Receiver<Option<Result<OpenReplica, String>>>,
     status: watch::Receiver<Option<Status>>,
-    promotable: watch::Receiver<bool>,
+    /// The registry's in-sync set, once it is known.
+    registered: watch::Sender<Option<Registered>>,
     context: watch::Sender<Context>,
     /// Number of callers that currently need the replica closed.
     paused: watch::Sender<usize>,
@@ -183,20 +179,6 @@ async fn run_job<T>(jobs: &Sender<Job>, job: impl FnOnce(Reply<T>) -> Job) -> Re
     let message = "the database replica has failed: `quorate app status` shows the cause";
     jobs.send(job(sender)).map_err(|_| message.to_owned())?;
     receiver.await.unwrap_or_else(|_| Err(message.to_owned()))
-}
-
-/// Waits until this node has an application's databases open for its program, rather than as
-/// standby replicas of another zone's.
-pub(crate) async fn until_open(
-    databases: &mut watch::Receiver<BTreeMap<Name, Vec<Database>>>,
-    app: &Name,
-) -> Vec<Database> {
-    let open = databases.wait_for(|databases| databases.contains_key(app)).await;
-    let Some(open) = open.ok().map(|databases| databases[app].clone()) else {
-        // The node is shutting down.
-        return std::future::pending().await;
-    };
-    open
 }
 
 /// Returns the path of a database file on this node.
@@ -222,20 +204,19 @@ impl Database {
         spec: DatabaseSpec,
         context: Context,
     ) -> (Database, ReplicaTask) {
-        let (open, promotable) = (watch::Sender::new(None), watch::Sender::new(false));
-        let status = watch::Sender::new(None);
+        let (open, status) = (watch::Sender::new(None), watch::Sender::new(None));
         let database = Database {
             node_context: node_context.clone(),
             spec: Arc::new(spec),
             open: open.subscribe(),
             status: status.subscribe(),
-            promotable: promotable.subscribe(),
+            registered: watch::Sender::new(None),
             context: watch::Sender::new(context),
             paused: watch::Sender::new(0),
             pending_restore: PendingRestore::default(),
         };
         let (context, paused) = (database.context.subscribe(), database.paused.subscribe());
-        let spec = Arc::clone(&database.spec);
+        let (spec, registered) = (Arc::clone(&database.spec), database.registered.subscribe());
         (
             database,
             ReplicaTask {
@@ -243,7 +224,7 @@ impl Database {
                 spec,
                 open,
                 status,
-                promotable,
+                registered,
                 context,
                 paused,
                 notes: None,
@@ -295,14 +276,6 @@ impl Database {
         log.into()
     }
 
-    /// Waits until the replica's eligibility to become the primary equals `wanted`.
-    pub(crate) async fn until_promotable(&self, wanted: bool) {
-        let mut promotable = self.promotable.clone();
-        if promotable.wait_for(|promotable| *promotable == wanted).await.is_err() && wanted {
-            std::future::pending::<()>().await;
-        }
-    }
-
     /// Waits until the replica has been opened. It is reopened after a change of the definition,
     /// for example.
     async fn opened(&self) -> Result<OpenReplica, String> {
@@ -315,15 +288,17 @@ impl Database {
         open.unwrap_or_else(|| Err(format!("{} is not open on this node", self.path().display())))
     }
 
-    /// Returns the replica's last transaction ID and page checksum, if it has every acknowledged
-    /// commit.
-    pub(crate) async fn in_sync_position(&self) -> Option<(u64, u64)> {
-        let OpenReplica { handle, .. } = self.now().ok().filter(|_| *self.promotable.borrow())?;
-        let me = self.node_context.node.id();
-        let query =
-            move |machine: &ReplicaMachine, _: &mut ReplicaEdge| machine.in_sync_position(me);
-        let position = handle.query(query).await.ok()??;
-        Some((position.txid, position.checksum))
+    /// Returns the last transaction ID and page checksum of each replica, if all are trusted.
+    pub(crate) async fn positions(databases: &[Database]) -> Option<Positions> {
+        let mut positions = Positions::new();
+        for database in databases {
+            let me = database.node_context.node.id();
+            let query =
+                move |machine: &ReplicaMachine, _: &mut ReplicaEdge| machine.in_sync_position(me);
+            let position = database.now().ok()?.handle.query(query).await.ok()??;
+            positions.insert(database.name().clone(), (position.txid, position.checksum));
+        }
+        Some(positions).filter(|positions| !positions.is_empty())
     }
 
     /// Sends another zone the pages that differ from its own.
@@ -338,13 +313,6 @@ impl Database {
         }
         let now = run_job(&jobs, Job::Sums).await.map_err(io::Error::other)?;
         pages::serve(stream, &jobs, (scratch_path, self.path()), Some(now)).await
-    }
-
-    /// Subscribes to the replica's status, which is `None` while it is closed, being opened, or
-    /// has failed.
-    #[must_use]
-    pub fn status(&self) -> watch::Receiver<Option<Status>> {
-        self.status.clone()
     }
 
     /// Executes an operation on the replica. Dropping the future cancels its remaining steps.
@@ -391,80 +359,14 @@ impl Database {
             };
         }
     }
-
-    /// See [`Operation::Lead`].
-    pub(crate) async fn lead(&self, token: u64) -> Result<(), String> {
-        self.perform(Operation::Lead(token)).await
-    }
-
-    /// See [`Operation::CatchUp`].
-    pub(crate) async fn catch_up(&self) -> Result<(), String> {
-        self.perform(Operation::CatchUp).await
-    }
-
-    /// Hands the database file to the program, once enough replicas are ready.
-    pub(crate) async fn attach(&self, token: u64) -> Result<(), String> {
-        self.perform(Operation::AwaitCopies(token)).await?;
-        self.perform(Operation::Attach(token)).await
-    }
-
-    /// Takes the database file back after the program has exited, before the lock is released.
-    pub(crate) async fn detach(&self) {
-        let _ = timeout(FLUSH_TIMEOUT, self.perform(Operation::Flush)).await;
-        if let Err(error) = self.perform(Operation::Detach).await {
-            debug!(%error, "cannot cleanly take the database back from the program");
-        }
-    }
-
-    /// See [`Operation::Commit`].
-    pub(crate) async fn synced(&self) -> Result<(), String> {
-        self.perform(Operation::Commit).await
-    }
-
-    /// Waits until the program's commits can no longer be acknowledged, so that it must be stopped.
-    /// Returns the reason.
-    pub(crate) async fn until_lost(&self) -> String {
-        let Ok(OpenReplica { mut progress, .. }) = self.now() else {
-            return "its database replica has failed".to_owned();
-        };
-        match progress.wait_for(|progress| progress.lead == Some(LeadOutcome::Deposed)).await {
-            Ok(_) => "another node has taken over its database".to_owned(),
-            Err(_) => "its database replica has failed".to_owned(),
-        }
-    }
 }
 
-fn error_text(error: impl std::fmt::Display) -> String {
+pub(crate) fn error_text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     spawn_blocking(work).await.map_err(error_text)?
-}
-
-#[cfg(test)]
-mod tests {
-    use std::pin::Pin;
-    use std::task::Poll;
-
-    use super::*;
-
-    async fn now<T>(future: &mut (impl Future<Output = T> + Unpin)) -> Poll<T> {
-        std::future::poll_fn(|cx| Poll::Ready(Pin::new(&mut *future).poll(cx))).await
-    }
-
-    /// A program that started earlier would write to a file that is not being replicated.
-    #[tokio::test]
-    async fn until_open_waits_for_a_standby_database() {
-        let (app, databases) = ("shop".parse::<Name>().unwrap(), watch::Sender::default());
-        let mut receiver = databases.subscribe();
-        let mut open = Box::pin(until_open(&mut receiver, &app));
-        databases
-            .send_modify(|databases| drop(databases.insert("other".parse().unwrap(), Vec::new())));
-        assert!(now(&mut open).await.is_pending());
-        databases.send_modify(|databases| drop(databases.insert(app.clone(), Vec::new())));
-        assert!(now(&mut open).await.is_ready());
-    }
 }

@@ -169,7 +169,7 @@ impl BackgroundTasks<'_> {
             self.handle.query(|it, _| it.replication().writes_under().is_some()).await
         {
             let exists = self.found.borrow().status.exists;
-            let reported = context.borrow_and_update().ownership.clone();
+            let reported = context.borrow_and_update().others.ownership.clone();
             let now = if leads && exists { ownership::describe(folder, path) } else { reported };
             if !now.is_empty() && now != remembered && ownership::remember(folder, &now).is_ok() {
                 remembered = now;

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use quorate_core::apps::record::{CopyReport, encode};
 use quorate_core::hash::Hash;
-use quorate_core::replication::Config;
 use quorate_core::replication::local::{
     self, Disk, Loaded, ReplicaFile, ReplicaProgress, StateFile, Status,
 };
+use quorate_core::replication::{Config, Registered};
 use quorate_runtime_tokio::disk::storage::{Storage, StorageError};
 use quorate_runtime_tokio::host::{Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
@@ -47,7 +47,7 @@ pub(super) struct ReplicaTask {
     /// `None` while the replica is being opened; an error after it has failed.
     pub(super) open: watch::Sender<Option<Result<OpenReplica, String>>>,
     pub(super) status: watch::Sender<Option<Status>>,
-    pub(super) promotable: watch::Sender<bool>,
+    pub(super) registered: watch::Receiver<Option<Registered>>,
     pub(super) context: watch::Receiver<Context>,
     /// Number of callers that need the replica closed. The channel closes when the last handle is
     /// dropped.
@@ -104,7 +104,6 @@ impl ReplicaTask {
             };
             self.status.send_replace(None);
             self.open.send_replace(result.clone().err().map(Err));
-            self.promotable.send_replace(false);
             let Err(why) = result else {
                 self.report(None);
                 continue;
@@ -227,7 +226,6 @@ impl ReplicaTask {
             return result.and(Err("the replica's host has stopped".to_owned()));
         }
         self.status.send_replace(None);
-        self.promotable.send_replace(false);
         let stopped = self.context.borrow().stopped;
         let _ = jobs.send(Job::Close { stopped });
         ended.await.map_err(early).flatten()
@@ -242,16 +240,13 @@ impl ReplicaTask {
         let cluster = self.node_context.node.cluster();
         let (entry, in_sync_rx) = watch::channel(None);
         tokio::select! {
-            () = copy.follow(&cluster, &entry) => {}
-            () = copy.write(progress.clone(), &cluster) => {}
+            () = copy.forward_in_sync_set(self.registered.clone(), &entry) => {}
             () = copy.fetch(progress.clone()) => {}
             () = copy.serve_pages() => {}
-            () = copy.maintain_connections(in_sync_rx.clone()) => {}
+            () = copy.maintain_connections() => {}
             () = copy.record_history(&cluster) => {}
-            () = copy.start_over(&cluster) => {}
             () = copy.sync_ownership() => {}
-            () = copy.report(in_sync_rx.clone(), |report| self.report(Some(report))) => {}
-            () = copy.track_promotable(self.status.subscribe(), &self.promotable) => {}
+            () = copy.report(in_sync_rx, |report| self.report(Some(report))) => {}
         }
     }
 }

@@ -71,8 +71,8 @@ impl Services {
     pub fn start(node: Node, data: &Path) -> (Services, RunningServices) {
         let (sender, receiver) = watch::channel(None);
         let following = AbortOnDropHandle::new(tokio::spawn(follow(node.cluster(), sender)));
-        let presence = Presence::new(node.cluster());
-        let external = Arc::new(ExternalServices::open(node.clone(), presence.notes(), data));
+        let presence = Presence::new(&node);
+        let external = Arc::new(ExternalServices::open(node.clone(), presence.keys.clone(), data));
         let running = RunningServices { presence, _following: following };
         (Services { node, known: receiver, external }, running)
     }

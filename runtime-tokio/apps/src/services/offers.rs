@@ -2,23 +2,17 @@
 //! withdrawn before the first shutdown step. They follow the definition while the application runs,
 //! so a new tag needs no restart.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{View, encode};
 use quorate_core::apps::service::{Answers, Instance, State, id_of, key};
 use quorate_core::apps::words::{Id, Name};
 use quorate_runtime_tokio::Node;
-use tokio::time::timeout;
 
 use super::address;
 use crate::presence::EphemeralKeys;
-
-/// Maximum wait for a program's services to be published or withdrawn. That is impossible without a
-/// quorum, and the program must still start, or stop in time.
-const WRITE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The services that this node's applications publish. See the [module documentation](self).
 #[derive(Debug)]
@@ -37,8 +31,8 @@ struct PublishedProgram {
     state: State,
     /// The cause of the last health check's failure, or empty if it passed.
     why: String,
-    /// The registry keys under which the program's services are published.
-    keys: BTreeSet<String>,
+    /// The registry keys and values under which the program's services are published.
+    keys: BTreeMap<String, Vec<u8>>,
 }
 
 impl Offers {
@@ -54,7 +48,7 @@ impl Offers {
             answers: Answers::new(definition.check.failures),
             state: State::Passing,
             why: String::new(),
-            keys: BTreeSet::new(),
+            keys: BTreeMap::new(),
         };
         self.programs.insert(app.clone(), program);
     }
@@ -63,14 +57,14 @@ impl Offers {
     /// registry.
     pub(crate) fn publish(&mut self, app: &Name) -> impl Future<Output = ()> + Send + use<> {
         let touched = self.change(app, |program| program.is_up = true);
-        self.until_written(touched)
+        self.notes.until_written(touched)
     }
 
     /// Withdraws a program's services. The future waits until they are removed from the registry.
     pub(crate) fn withdraw(&mut self, app: &Name) -> impl Future<Output = ()> + Send + use<> {
         let touched = self.change(app, |program| program.is_up = false);
         self.programs.remove(app);
-        self.until_written(touched)
+        self.notes.until_written(touched)
     }
 
     /// Records the result of a health check. `cause` is set if it failed.
@@ -107,7 +101,7 @@ impl Offers {
         let (id, node) = (id_of(app, self.node.id()), Id(self.node.id()));
         // A program with a virtual IP is published at that address.
         let moves = program.definition.address.first().map(|vip| vip.ip.address.to_string());
-        let mut keys = BTreeSet::new();
+        let mut keys = BTreeMap::new();
         for (name, service) in program.definition.service.iter().filter(|_| program.is_up) {
             let instance = Instance {
                 node,
@@ -118,22 +112,13 @@ impl Offers {
                 why: program.why.clone(),
                 ttl: None,
             };
-            let key = key(name, &id);
-            self.notes.set(key.clone(), Some(encode(&instance)));
-            keys.insert(key);
+            keys.insert(key(name, &id), encode(&instance));
         }
-        for removed in program.keys.difference(&keys) {
-            self.notes.set(removed.clone(), None);
+        let touched: Vec<String> = program.keys.keys().chain(keys.keys()).cloned().collect();
+        for key in touched.iter().filter(|key| keys.get(*key) != program.keys.get(*key)) {
+            self.notes.set(key.clone(), keys.get(key).cloned());
         }
-        let touched = program.keys.union(&keys).cloned().collect();
         program.keys = keys;
         touched
-    }
-
-    /// Waits briefly until the registry has the current values of `keys`. Any that take longer are
-    /// still written as soon as possible.
-    fn until_written(&self, keys: Vec<String>) -> impl Future<Output = ()> + Send + use<> {
-        let written = self.notes.until_written(keys);
-        async move { drop(timeout(WRITE_TIMEOUT, written).await) }
     }
 }

@@ -1,40 +1,17 @@
-//! `quorate zone promote`: gathers the facts, and carries out what [`quorate_core::apps::zone::promotion`] decides.
+//! `quorate zone promote`: runs a [promotion](quorate_core::supervisor::zones::promotion), and explains
+//! its outcome.
 
-use std::time::Duration;
-
-use quorate_app_host::zones::VOID_TICKET;
-use quorate_core::apps::record::{App, View};
+use quorate_app_host::promote_zone;
 use quorate_core::apps::words::Name;
-use quorate_core::apps::zone::promotion::{Facts, Obstacle, Owner, Plan, Progress};
-use quorate_core::apps::zone::{Claim, Followed, SwitchoverRequest, Zone};
-use quorate_core::machine::NodeId;
-use quorate_runtime_tokio::node::cluster::ClusterError;
-use tokio::time::{Instant, sleep};
+use quorate_core::apps::zone::promotion::{Obstacle, Plan};
+use quorate_core::supervisor::zones::promotion::{Cancellation, Decision, Outcome};
 
-use super::{
-    MAX_ATTEMPTS, POLL_INTERVAL, Zones, missing, no_other_zones, only_witness, refused,
-    unlinked_remedy,
-};
-use crate::date::{now_ms, utc};
+use super::{Zones, missing, no_other_zones, only_witness, refused, unlinked_remedy};
+use crate::date::utc;
 use crate::protocol::zone::{PromoteDoc, ZoneAnswer};
 use crate::protocol::{Code, Failure};
 
-/// Time allowed for the primary zone to hand over, in addition to its program's stop timeout.
-const HANDOVER: Duration = Duration::from_secs(60);
-/// Time that a promotion waits right after a handover, so that the former primary zone can learn of
-/// the handover and catch up.
-const CATCH_UP_GRACE: Duration = Duration::from_secs(6);
-
 const NO_PROOF: &str = "a node in one of the two zones runs an older version, which cannot prove that every commit was replicated";
-
-/// A promotion plan, and the state on which it is based.
-struct Decision {
-    plan: Plan,
-    claim: Claim,
-    /// The most up-to-date replica, and its node.
-    best: Option<(NodeId, Followed)>,
-    stop_within: Duration,
-}
 
 impl Zones<'_> {
     pub(super) async fn promote(
@@ -43,186 +20,54 @@ impl Zones<'_> {
         yes: bool,
         lossless: bool,
     ) -> Result<(), Failure> {
-        let decision = self.decide(name).await?;
-        if !yes {
-            return self.send(ZoneAnswer::Promotes(preview(name, &decision))).await;
-        }
-        if lossless && !decision.plan.is_lossless() {
-            return Err(not_lossless(name, &decision));
-        }
-        match decision.plan {
-            Plan::Failover => self.fail_over(name, &decision).await?,
-            Plan::TakeBack | Plan::WithoutLease => self.keep(name).await?,
-            _ => self.hand_over(name, lossless, decision.stop_within).await?,
-        }
-        self.done(name, "promoted").await
-    }
-
-    async fn decide(&self, name: &Name) -> Result<Decision, Failure> {
-        let until = Instant::now() + CATCH_UP_GRACE;
-        loop {
-            let view = self.view(name).await?;
-            let app = view.app(name).ok_or_else(|| missing(name))?;
-            let zone = app.zone.as_ref().ok_or_else(|| no_other_zones(name))?;
-            let best = view.furthest(name).map(|(node, copy)| (node, copy.clone()));
-            if !zone.owns() && best.as_ref().is_some_and(|(_, copy)| copy.why == VOID_TICKET) {
-                return Err(refused(format!(
-                    "nothing was changed: the primary zone has unlinked from this one or removed \
-                     `{name}`, and may still be running it. {}",
-                    unlinked_remedy(name)
-                )));
+        let promoted =
+            promote_zone(&self.hosted.node, self.hosted.apps.as_ref(), name, yes, lossless);
+        let unfinished = |message: String| Failure::new(Code::TimedOut, message);
+        Err(match promoted.await.map_err(|error| self.failed(name, &error))? {
+            Outcome::Promoted => return self.done(name, "promoted").await,
+            Outcome::Preview(decision) => {
+                return self.send(ZoneAnswer::Promotes(preview(name, &decision))).await;
             }
-            match self.plan(name, &view, zone).await {
-                Ok(Plan::TakeBack) | Err(Obstacle::NoCopy) if Instant::now() < until => {
-                    sleep(POLL_INTERVAL).await;
-                }
-                Ok(plan) => {
-                    let stop_within = Duration::from_millis(app.definition.stop_within.0);
-                    return Ok(Decision { plan, claim: zone.claim, best, stop_within });
-                }
-                Err(obstacle) => return Err(impossible(name, obstacle)),
-            }
-        }
-    }
-
-    async fn plan(&self, name: &Name, view: &View, zone: &Zone) -> Result<Plan, Obstacle> {
-        let copies: Vec<&Followed> = view.followed(name).map(|(_, copy)| copy).collect();
-        let best = view.furthest(name).map(|(_, copy)| copy);
-        let owner = match (best.and_then(|copy| Owner::reported(copy, now_ms())), &self.hosted.apps)
-        {
-            (Some(owner), _) => owner,
-            // Probe the primary zone directly: a busy or restarted node may wrongly report it as
-            // unresponsive, and a failover would then lose commits needlessly.
-            (None, Some(apps)) if best.is_some() && !zone.owns() => {
-                apps.probe_owner(name, zone).await
-            }
-            // This node cannot probe the primary zone, so it relies on the replica's report.
-            (None, _) if best.is_some_and(|copy| copy.silent_ms.is_none()) => Owner::Ready,
-            (None, _) => Owner::Silent,
-        };
-        let lease_expired = self.lease(name).is_some_and(|left| left.is_zero());
-        Facts { zone, copies: &copies, best, owner, lease_expired, now_ms: now_ms() }.plan()
-    }
-
-    /// Makes this zone primary from its best replica, without the current primary zone's
-    /// cooperation.
-    async fn fail_over(&self, name: &Name, decision: &Decision) -> Result<(), Failure> {
-        let (node, copy) =
-            decision.best.as_ref().expect("a failover is planned only if there is a replica");
-        let failed = |error: ClusterError| self.failed(name, &error);
-        for last in (0..MAX_ATTEMPTS).rev() {
-            let read = self.registry.app(name).await.map_err(failed)?;
-            let (Some(mut app), previous, _) = read else { return Err(missing(name)) };
-            let zone = app.zone.as_mut().ok_or_else(|| no_other_zones(name))?;
-            if zone.owns() {
-                return Ok(());
-            }
-            if zone.claim != decision.claim {
-                return Err(overtaken(name));
-            }
-            zone.take(copy.sums());
-            app.stopped = false;
-            match self.registry.take(&app, previous, *node).await {
-                Ok(()) => return Ok(()),
-                Err(error) if last == 0 => return Err(failed(error)),
-                Err(_) => {}
-            }
-        }
-        unreachable!("the last attempt always returns")
-    }
-
-    /// Keeps this zone as the primary zone, under a new claim.
-    async fn keep(&self, name: &Name) -> Result<(), Failure> {
-        let keep = |app: &mut App| {
-            let zone = app.zone.as_mut().filter(|zone| zone.owns());
-            zone.ok_or_else(|| overtaken(name))?.take_back();
-            Ok(())
-        };
-        self.change(name, keep).await.map(drop)
-    }
-
-    /// Performs a switchover: the primary zone stops its program, and this zone takes over once it
-    /// has replicated the final state.
-    async fn hand_over(
-        &self,
-        name: &Name,
-        lossless: bool,
-        stop_within: Duration,
-    ) -> Result<(), Failure> {
-        let request = |app: &mut App| {
-            let switchover = app.zone.as_mut().and_then(|zone| zone.request_handover(lossless));
-            switchover.map(drop).ok_or_else(|| impossible(name, Obstacle::AlreadyOwner))
-        };
-        let requested = self.change(name, request).await?;
-        let switchover =
-            requested.zone.and_then(|zone| zone.wish()).expect("the handover was just requested");
-        let why = self.wait_for_handover(name, switchover, lossless, HANDOVER + stop_within).await;
-        // Cancelling and completing a handover update the same registry key, so exactly one of them
-        // succeeds.
-        let cancel = |app: &mut App| {
-            if let Some(zone) = app.zone.as_mut().filter(|zone| zone.wish() == Some(switchover)) {
-                zone.call_off();
-            }
-            Ok(())
-        };
-        let zone = match why {
-            None => return Ok(()),
-            Some(_) => self.change(name, cancel).await?.zone.ok_or_else(|| no_other_zones(name))?,
-        };
-        let message = match zone.progress(switchover) {
-            Progress::Proven => return Ok(()),
-            Progress::Unproven if !lossless => return Ok(()),
-            Progress::Unproven => format!(
+            Outcome::NotLossless(decision) => not_lossless(name, &decision),
+            Outcome::Impossible(obstacle) => impossible(name, obstacle),
+            Outcome::Missing => missing(name),
+            Outcome::NoZones => no_other_zones(name),
+            Outcome::Overtaken => overtaken(name),
+            Outcome::Failed(error) => self.failed(name, &error.into()),
+            Outcome::Unlinked => refused(format!(
+                "nothing was changed: the primary zone has unlinked from this one or removed \
+                 `{name}`, and may still be running it. {}",
+                unlinked_remedy(name)
+            )),
+            Outcome::Unproven => unfinished(format!(
                 "this zone is now the primary zone of `{name}`, but not through a verified \
                  handover: a witness or another command promoted it in the meantime. Any commits \
                  that it is missing are quarantined in the other zone, where `quorate zone status \
                  {name}` names the file"
-            ),
-            Progress::Elected => format!(
+            )),
+            Outcome::Elected => unfinished(format!(
                 "the other zone stopped responding before it handed over `{name}`. The witness \
                  has elected this zone, which continues without the last commits: `quorate zone \
                  status {name}` shows how recent its replica is"
-            ),
-            _ => format!(
+            )),
+            Outcome::Cancelled(why) => unfinished(format!(
                 "the handover of `{name}` was cancelled, and no data was lost: {}. `quorate zone \
                  status {name}` shows what to do next",
-                why.unwrap_or_default()
-            ),
-        };
-        Err(Failure::new(Code::TimedOut, message))
+                cause(why)
+            )),
+        })
     }
+}
 
-    /// Waits for the handover. Returns `None` if it completed and was verified, and otherwise the
-    /// reason why the wait ended.
-    async fn wait_for_handover(
-        &self,
-        name: &Name,
-        switchover: SwitchoverRequest,
-        lossless: bool,
-        timeout: Duration,
-    ) -> Option<&'static str> {
-        let until = Instant::now() + timeout;
-        while Instant::now() < until {
-            // Ignore registry errors: a leader election in this zone's cluster must not end the
-            // handover.
-            if let Ok(view) = self.view(name).await {
-                let Some(zone) = view.app(name).and_then(|app| app.zone.as_ref()) else {
-                    return Some("the application was removed");
-                };
-                match zone.progress(switchover) {
-                    Progress::Proven => return None,
-                    Progress::Pending => {}
-                    _ => return Some("another command cancelled it, or another zone was promoted"),
-                }
-                match self.plan(name, &view, zone).await {
-                    Ok(Plan::Failover) => return Some("the other zone stopped responding"),
-                    Ok(Plan::UnconfirmedHandover) if lossless => return Some(NO_PROOF),
-                    _ => {}
-                }
-            }
-            sleep(POLL_INTERVAL).await;
+fn cause(cancellation: Cancellation) -> &'static str {
+    match cancellation {
+        Cancellation::Removed => "the application was removed",
+        Cancellation::Superseded => "another command cancelled it, or another zone was promoted",
+        Cancellation::Unresponsive => "the other zone stopped responding",
+        Cancellation::NoProof => NO_PROOF,
+        Cancellation::TimedOut => {
+            "the other zone did not complete it in time, and remains the primary zone"
         }
-        Some("the other zone did not complete it in time, and remains the primary zone")
     }
 }
 

@@ -40,7 +40,9 @@ impl Connections {
         pulse: Liveness,
     ) -> Option<(MuxStream, String)> {
         let ConnectionInfo { me, peer, .. } = line.0.ends;
-        let may_use = me < peer || bug!(both_hang_up) || {
+        let goes_first = me < peer;
+        bug!(both_hang_up => let goes_first = true);
+        let may_use = goes_first || {
             self.until(|| line.state().is_answered || line.state().over).await;
             line.state().is_answered
         };
@@ -82,7 +84,9 @@ impl Connections {
     /// the peer is waiting for one.
     pub(crate) fn admit_inbound(&self, line: &Connection) -> bool {
         let ConnectionInfo { me, peer, .. } = line.0.ends;
-        if me > peer && !bug!(both_hang_up) {
+        let peer_goes_first = me > peer;
+        bug!(both_hang_up => let peer_goes_first = false);
+        if peer_goes_first {
             return true;
         }
         // The lock serializes this with `claim`: a concurrent dial either sees the promise or is

@@ -1,0 +1,259 @@
+//! The standby replicas on this node. Each application has a task that works on its files, one
+//! request at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::{fs, io};
+
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::record::encode;
+use quorate_core::apps::words::Name;
+use quorate_core::apps::zone::standby::Files;
+use quorate_core::apps::zone::{Followed, Gate};
+use quorate_core::replication::Position;
+use quorate_core::supervisor::zones::protocol::{
+    Ownership, RequestKind, ZoneRequest, ZoneResponse,
+};
+use quorate_core::supervisor::{Output, Task};
+use quorate_runtime_tokio::net::streams::Streams;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+use tracing::warn;
+
+use super::file::StandbyFile;
+use super::transport::{PAGES_TIMEOUT, exchange};
+use crate::databases::ownership::apply_ownership;
+use crate::databases::{blocking, error_text, pages, path_of, until_closed};
+
+/// The subdirectory of an application's directory that marks its databases as standby replicas.
+const DIR: &str = "zone";
+/// The file that saves the last report for the next start. It may be older than the replicas, but
+/// never newer.
+const SAVED: &str = "followed.json";
+
+enum Request {
+    Task(Task, oneshot::Sender<Result<Output, String>>),
+    Save(Followed),
+    Chown(Ownership),
+    Close,
+}
+
+/// The tasks of all applications that have had standby replicas.
+pub(crate) struct Standbys {
+    /// The directory that contains all applications' directories.
+    folder: PathBuf,
+    streams: Streams,
+    /// The queues stay short, because the supervisor waits for a task in each round.
+    workers: BTreeMap<Name, mpsc::UnboundedSender<Request>>,
+}
+
+impl Standbys {
+    pub(crate) fn new(folder: PathBuf, streams: Streams) -> Standbys {
+        Standbys { folder, streams, workers: BTreeMap::new() }
+    }
+
+    /// Returns the applications whose databases are marked as standby replicas.
+    pub(crate) fn marked(&self) -> BTreeSet<Name> {
+        let folders = fs::read_dir(&self.folder).into_iter().flatten().flatten();
+        let standby = folders.filter(|folder| folder.path().join(DIR).is_dir());
+        standby.filter_map(|folder| folder.file_name().to_str()?.parse().ok()).collect()
+    }
+
+    /// Starts a task on standby replicas. Dropping the future cancels only a fetch.
+    pub(crate) fn start(
+        &mut self,
+        app: &Name,
+        task: Task,
+    ) -> impl Future<Output = Result<Output, String>> + Send + use<> {
+        let (reply, result) = oneshot::channel();
+        self.send(app, Request::Task(task, reply));
+        async move { result.await.map_err(error_text)? }
+    }
+
+    pub(crate) fn save(&mut self, app: &Name, report: Followed) {
+        self.send(app, Request::Save(report));
+    }
+
+    pub(crate) fn chown(&mut self, app: &Name, ownership: Ownership) {
+        self.send(app, Request::Chown(ownership));
+    }
+
+    pub(crate) fn close(&mut self, app: &Name) {
+        self.send(app, Request::Close);
+    }
+
+    fn send(&mut self, app: &Name, request: Request) {
+        let worker = self.workers.entry(app.clone()).or_insert_with(|| {
+            let (sender, requests) = mpsc::unbounded_channel();
+            let worker = Worker {
+                apps: self.folder.clone(),
+                app: app.clone(),
+                streams: self.streams.clone(),
+                files: BTreeMap::new(),
+                ownership: Ownership::new(),
+            };
+            tokio::spawn(worker.run(requests));
+            sender
+        });
+        // The worker outlives its sender.
+        let _ = worker.send(request);
+    }
+}
+
+struct Worker {
+    apps: PathBuf,
+    app: Name,
+    streams: Streams,
+    files: BTreeMap<Name, StandbyFile>,
+    /// The ownership that was last applied to the files.
+    ownership: Ownership,
+}
+
+impl Worker {
+    async fn run(mut self, mut requests: mpsc::UnboundedReceiver<Request>) {
+        while let Some(request) = requests.recv().await {
+            match request {
+                Request::Task(Task::Fetch(gate, request), mut reply) => {
+                    let fetched = tokio::select! {
+                        fetched = self.fetch(&gate, &request) => fetched,
+                        () = reply.closed() => continue,
+                    };
+                    let _ = reply.send(fetched.map(Output::Fetched).map_err(error_text));
+                }
+                Request::Task(task, reply) => drop(reply.send(self.perform(task).await)),
+                Request::Save(report) => {
+                    let file = self.marker().join(SAVED);
+                    let draft = file.with_extension("tmp");
+                    // Without the file, the next start reports a replica of unknown age.
+                    let _ =
+                        fs::write(&draft, encode(&report)).and_then(|()| fs::rename(&draft, &file));
+                }
+                Request::Chown(ownership) => self.chown(ownership),
+                Request::Close => self.files.clear(),
+            }
+        }
+    }
+
+    fn marker(&self) -> PathBuf {
+        self.apps.join(self.app.as_str()).join(DIR)
+    }
+
+    fn states(&self) -> Files {
+        self.files.iter().map(|(name, file)| (name.clone(), file.state())).collect()
+    }
+
+    async fn perform(&mut self, task: Task) -> Result<Output, String> {
+        match task {
+            Task::OpenStandby(definition) => {
+                self.open(&definition).await?;
+                let saved = fs::read(self.marker().join(SAVED)).ok();
+                let saved = saved.and_then(|text| serde_json::from_slice(&text).ok());
+                Ok(Output::Standby(saved, self.states()))
+            }
+            Task::InspectStandby => match self.files.values().find(|file| !file.is_untouched()) {
+                Some(file) => {
+                    Err(format!("another process has changed {}", file.paths().1.display()))
+                }
+                None => Ok(Output::Files(self.states(), None)),
+            },
+            Task::Apply { database, to, is_lost } => {
+                let mut file =
+                    self.files.remove(&database).ok_or("the standby replica is not open")?;
+                let apply = move || {
+                    let quarantined =
+                        (is_lost && file.is_own()).then(|| file.quarantine()).transpose()?;
+                    file.apply(to)?;
+                    Ok((file, quarantined))
+                };
+                let (file, quarantined) = blocking(apply).await?;
+                self.files.insert(database, file);
+                Ok(Output::Files(self.states(), quarantined.map(|path| path.display().to_string())))
+            }
+            Task::ReleaseStandby(definition) => {
+                self.release(&definition).await.map(|()| Output::Done)
+            }
+            other => unreachable!("{other:?} does not work on standby replicas"),
+        }
+    }
+
+    /// Opens the application's database files as standby replicas. No program may be using them.
+    async fn open(&mut self, definition: &Definition) -> Result<(), String> {
+        self.files.clear();
+        self.ownership.clear();
+        let mut files = BTreeMap::new();
+        for (name, database) in &definition.database {
+            let path = path_of(&self.apps, &self.app, &database.path);
+            let folder = self.marker().join(name.as_str());
+            let own = self.apps.join(self.app.as_str()).join("database").join(name.as_str());
+            // The log of this zone's own replica no longer describes the file.
+            until_closed(&own).await?;
+            let open = move || {
+                if own.exists() {
+                    fs::remove_dir_all(&own).map_err(error_text)?;
+                }
+                StandbyFile::open(folder, &path)
+            };
+            files.insert(name.clone(), blocking(open).await?);
+        }
+        self.files = files;
+        fs::create_dir_all(self.marker()).map_err(error_text)
+    }
+
+    /// Turns the standby replicas into ordinary database files, which this zone's programs may open.
+    async fn release(&mut self, definition: &Definition) -> Result<(), String> {
+        let marker = self.marker();
+        if !marker.is_dir() {
+            return Ok(());
+        }
+        let is_open = |(name, database): (&Name, &quorate_core::apps::definition::Database)| {
+            let path = path_of(&self.apps, &self.app, &database.path);
+            self.files.get(name).is_some_and(|file| file.paths().1 == path && file.is_untouched())
+        };
+        if !definition.database.iter().all(is_open) {
+            // Opening completes a partly applied change.
+            self.open(definition).await?;
+        }
+        let files = std::mem::take(&mut self.files);
+        blocking(move || {
+            // Dropping the files releases their locks.
+            drop(files);
+            fs::remove_dir_all(&marker).map_err(error_text)
+        })
+        .await
+    }
+
+    /// Fetches the pages in which a database differs from the primary's, and returns the position
+    /// that they lead to.
+    async fn fetch(&self, gate: &Gate, request: &ZoneRequest) -> io::Result<Position> {
+        let RequestKind::Pages(database) = &request.what else {
+            unreachable!("a fetch requests pages")
+        };
+        let file = self.files.get(database).ok_or_else(|| io::Error::other("it is not open"))?;
+        let (ZoneResponse::Pages, _, stream) = exchange(&self.streams, gate, request).await? else {
+            return Err(io::Error::other("the primary zone did not send the database"));
+        };
+        let fetched = pages::fetch(stream, file.pages(), file.paths(), |_| {});
+        Ok(timeout(PAGES_TIMEOUT, fetched).await??.0.stand.position)
+    }
+
+    /// Gives the files the owner and mode that they have on the primary, so that a program which
+    /// runs as another user can open them after a promotion. Parent directories are changed only
+    /// inside the application's `files` directory.
+    fn chown(&mut self, ownership: Ownership) {
+        let own = path_of(&self.apps, &self.app, "");
+        for (database, owners) in ownership {
+            let Some(file) = self.files.get(&database) else { continue };
+            if self.ownership.get(&database) == Some(&owners) {
+                continue;
+            }
+            let (_, file) = file.paths();
+            let paths = file.ancestors().take_while(|path| *path == file || path.starts_with(&own));
+            for (path, owner) in paths.zip(&owners) {
+                if let Err(error) = apply_ownership(path, owner) {
+                    warn!(path = %path.display(), %error, "cannot give the file the owner that it has in the primary zone");
+                }
+            }
+            self.ownership.insert(database, owners);
+        }
+    }
+}
