@@ -18,9 +18,8 @@
 //! 8. Events published to a subject are delivered to all its subscribers ([`event`]).
 //! 9. Another cluster takes over when an entire site is lost ([`zone`]).
 //!
-//! [`agent`] combines a node's part of all this in one state machine. Its host watches the
-//! registry, runs campaigns and performs steps, but makes no decisions. Production therefore runs
-//! the same logic that the simulator tests.
+//! [`agent`] combines a node's part of steps 1 to 4 and 7 in one state machine. The package
+//! `quorate-supervisor` connects it to the cluster, the databases and the zones.
 #![no_std]
 #![deny(missing_docs, clippy::missing_errors_doc)]
 // All nodes must compute bit-identical results, so decisions use integer arithmetic only.

@@ -1,7 +1,7 @@
 //! Planted bugs: deliberate one-line protocol errors, modelled on bugs in real systems.
 //!
-//! A package lists its bugs with [`bugs!`](crate::bugs), and guards each faulty line with
-//! `bug!(name)`. The simulator enables one bug for a run and must detect it. A name that is not
+//! A package lists its bugs with [`bugs!`](crate::bugs), and writes each faulty line as a statement,
+//! `bug!(name => wrong);`. The simulator enables one bug for a run and must detect it. A name that is not
 //! listed does not compile, so the list stays complete.
 //!
 //! Bugs can be enabled only in a build with both `--cfg planted` and debug assertions. This
@@ -52,8 +52,9 @@ macro_rules! bugs {
     };
 }
 
-/// Evaluates to whether the named bug is enabled in this run. With `=> wrong`, executes `wrong` if
-/// it is.
+/// `bug!(name => wrong);` executes `wrong` if the named bug is enabled in this run, and
+/// `bug!(name => let x = wrong);` then shadows the variable `x`. `bug!(name)` alone evaluates to
+/// whether it is enabled.
 #[macro_export]
 #[allow(clippy::crate_in_macro_def, reason = "a bug is looked up in the calling package's list")]
 macro_rules! bug {
