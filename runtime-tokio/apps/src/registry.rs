@@ -9,13 +9,8 @@ use quorate_core::machine::NodeId;
 use quorate_core::registry::{MAX_OPS, Reply};
 use quorate_core::supervisor::registry::write_app;
 use quorate_runtime_tokio::node::cluster::{
-    Cluster, ClusterError, ClusterWatch, Error, Item, List, Op, Read, Refusal, Request, Target,
-    Txn, WriteOptions,
+    Cluster, ClusterError, Error, Item, List, Op, Read, Refusal, Request, Txn, WriteOptions,
 };
-
-/// Prefix of Quorate's own keys. A watch on it also delivers changes by other subsystems, which are
-/// ignored here.
-const KEY_PREFIX: &str = ".quorate/";
 
 /// Access to the application and node records in a cluster's registry.
 #[derive(Clone, Debug)]
@@ -93,11 +88,6 @@ impl Registry {
         let mut view = View::default();
         all.iter().for_each(|(key, value)| view.take(key, value.as_deref()));
         Ok(view)
-    }
-
-    /// Watches Quorate's own keys, starting at revision `from`.
-    pub(crate) async fn watch(&self, from: u64) -> Result<ClusterWatch, ClusterError> {
-        self.cluster.watch(Target::Prefix(KEY_PREFIX.into()), Some(from)).await
     }
 
     /// Returns an application, the revision of its last change (0 if it does not exist), and the

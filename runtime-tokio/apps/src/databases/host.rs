@@ -9,9 +9,9 @@ use std::sync::mpsc::Sender;
 use bytes::Bytes;
 use quorate_core::machine::NodeId;
 use quorate_core::replication::local::{
-    FileStatus, ReplicaCommand, ReplicaEvent, ReplicaLog, ReplicaMachine, ReplicaProgress, Status,
+    FileStatus, ReplicaEvent, ReplicaLog, ReplicaMachine, ReplicaProgress, Status,
 };
-use quorate_core::replication::{Command, Event, InSync, Message, Record, Registered};
+use quorate_core::replication::{Event, Message, Record};
 use quorate_runtime_tokio::host::edge::{Actions, Edge};
 use quorate_runtime_tokio::net::frame::{Codec, Lane, WireError, decode, encode};
 use tokio::sync::watch;
