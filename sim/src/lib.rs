@@ -101,7 +101,7 @@ pub mod marks;
 pub mod network;
 mod outcome;
 pub mod pairs;
-mod panics;
+pub mod panics;
 pub mod picture;
 mod prng;
 mod queue;

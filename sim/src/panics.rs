@@ -9,6 +9,14 @@ thread_local! {
     static MESSAGE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
+/// Runs `body` without printing a panic.
+///
+/// # Errors
+/// The panic's message, followed by its location.
+pub fn catch(body: &mut dyn FnMut()) -> Result<(), String> {
+    quiet(|| panic::catch_unwind(panic::AssertUnwindSafe(body)))
+}
+
 /// Runs `body`, which must catch its own panics, and returns a panic's message and location instead
 /// of printing them. Panics on other threads are printed as usual.
 pub(crate) fn quiet<T>(body: impl FnOnce() -> thread::Result<T>) -> Result<T, String> {

@@ -59,7 +59,7 @@ pub struct States {
 
 impl States {
     /// Records the lines that changed since the previous step of `node`.
-    pub(crate) fn record(&mut self, event: u64, node: usize, lines: &[(&'static str, String)]) {
+    pub fn record(&mut self, event: u64, node: usize, lines: &[(&'static str, String)]) {
         if self.ended.is_some() {
             return;
         }

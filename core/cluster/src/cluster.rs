@@ -140,7 +140,7 @@ pub const COMPACT_BYTES: u64 = 64 << 20;
 pub const KEEP_BYTES: u64 = 16 << 20;
 
 /// Configuration of a cluster node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Config {
     /// Election timing.
     pub timing: Timing,
@@ -172,7 +172,7 @@ impl Default for Config {
 }
 
 /// The cluster state machine of one node. See the [module](self).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Cluster {
     config: Config,
     /// This node's id. Set on start.
@@ -511,6 +511,15 @@ impl Effects<Log> for LogEffects<'_> {
     }
 }
 
+impl Cluster {
+    /// Asserts the registry's invariants, if the last step changed it. This visits every key.
+    pub fn check_registry(&self) {
+        if self.moved {
+            self.registry.check();
+        }
+    }
+}
+
 impl Machine for Cluster {
     type Message = Message;
     type Record = Record;
@@ -566,10 +575,12 @@ impl Machine for Cluster {
     }
 
     fn check(&self) {
+        self.check_cheap();
+        self.check_registry();
+    }
+
+    fn check_cheap(&self) {
         self.log.check();
-        if self.moved {
-            self.registry.check();
-        }
         self.requests.check();
         assert!(self.halted.is_some() || self.registry.revision() <= self.log.commit());
         assert!(

@@ -109,7 +109,7 @@ pub const MAX_BALLOT_JUMP: u64 = 1 << 28;
 pub const DRIFT_PERCENT: u64 = 5;
 
 /// Heartbeat and election timing, in microseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Timing {
     /// Interval between a leader's heartbeats.
     pub heartbeat_us: u64,
@@ -136,7 +136,7 @@ impl Timing {
 }
 
 /// A node's current role in the election protocol.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
 enum ElectionRole {
     Following,
     Asking(PreVote),
@@ -145,7 +145,7 @@ enum ElectionRole {
 }
 
 /// One node's replica of the consensus log. See the [module](self).
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Log {
     timing: Timing,
     /// Election priority. A node with a higher priority campaigns earlier.
@@ -183,14 +183,14 @@ pub struct Log {
 
 /// Leader stickiness: a voter that has acknowledged a leader refuses all candidates for an election
 /// timeout.
-#[derive(Clone, Copy, Debug, Hash)]
+#[derive(Clone, Copy, Debug, Hash, serde::Serialize, serde::Deserialize)]
 struct LeaderStickiness {
     /// The acknowledged leader, or `None` if it is unknown after a restart.
     leader: Option<Ballot>,
     since: Time,
 }
 
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
 struct IncomingSnapshot {
     /// The sender. Chunks from different senders cannot be mixed, because they may encode the same
     /// state differently.

@@ -84,7 +84,7 @@ pub const MAX_HISTORY_BYTES: u64 = 16 << 20;
 pub const MAX_ITEMS: usize = 4_096;
 
 /// The cluster's linearizable store of keys, leases and locks. See the [module](self).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Registry {
     revision: u64,
     clock_ms: u64,

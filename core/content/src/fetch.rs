@@ -11,7 +11,7 @@ use super::{ASKED, FIND_MS, LINGER_MS, MAX_READERS, MAX_WANTED, PATIENCE_MS, RET
 
 /// The fetch of one blob. It lingers briefly after the last reader was served, to remember the
 /// blob's providers.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct Fetch {
     pub(super) shape: Shape,
     /// The pending parts, keyed by request sequence number.
@@ -27,7 +27,7 @@ pub(super) struct Fetch {
     search: Option<(Time, bool)>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 struct PendingPart {
     part: Part,
     expected: Vec<Hash>,
@@ -39,7 +39,7 @@ struct PendingPart {
 }
 
 /// A peer's reply to the query whether it has the blob.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 enum FindReply {
     /// No reply yet. The query times out at this time.
     Nothing(Time),

@@ -139,7 +139,7 @@ pub enum Message {
 }
 
 /// A request or notification from the host.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Command {
     /// Reports that a complete blob is now on disk, or has been removed.
     Keeps {
@@ -235,7 +235,7 @@ pub enum Why {
 }
 
 /// The state machine that fetches blobs from peers and serves blobs to them.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Content {
     peers: BTreeMap<NodeId, Peer>,
     stored: BTreeSet<Hash>,
@@ -246,7 +246,7 @@ pub struct Content {
 }
 
 /// The state of a connected peer that supports blob transfer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Peer {
     /// Maximum number of part requests in flight to this peer.
     window: usize,

@@ -44,7 +44,7 @@ pub enum Part {
 }
 
 /// The division of a blob into blocks and groups, which depends only on its length.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Shape {
     bytes: u64,
 }

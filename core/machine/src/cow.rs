@@ -24,6 +24,10 @@
 //! in B+-trees", 2014, show why that does little harm in practice.
 //!
 //! [`CowVec`] stores its last chunk separately, and the full chunks before it in a [`CowMap`].
+//!
+//! **Serialization** preserves the tree's shape, which [`CowMap::floor_until`] exposes, so that a
+//! replayed machine behaves exactly like the recorded one. It is not a stable format, and
+//! deserialization does not validate the tree.
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -63,12 +67,13 @@ const SPARSE: usize = FANOUT / 4;
 /// assert!(map.range(2..).map(|(key, _)| *key).eq([2, 3]));
 /// assert_eq!(before.get(&2), None);
 /// ```
+#[derive(serde::Serialize, serde::Deserialize)]
 pub struct CowMap<K, V> {
     root: Option<Arc<Node<K, V>>>,
     len: usize,
 }
 
-#[derive(Clone)]
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
 enum Node<K, V> {
     /// Entries in ascending key order. Never empty.
     Leaf(Vec<(K, V)>),
@@ -76,7 +81,7 @@ enum Node<K, V> {
     Branch(Vec<Child<K, V>>),
 }
 
-#[derive(Clone)]
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
 struct Child<K, V> {
     /// A lower bound of the keys in `node`, greater than every key in earlier children. Unused in a
     /// first child, which holds all keys below the second child's bound.

@@ -4,8 +4,9 @@
 //! one [`Input`] at a time, together with a [`Cx`]. The `Cx` is all that a step knows about the
 //! outside world: the node's ID, the time, and 64 bits of entropy. The machine pushes the actions
 //! that it needs into the host's [`Effects`]. Nothing is returned, so no output can be left
-//! undrained. A step is fully determined by (state, cx, input), so a recorded production run can be
-//! replayed in the simulator.
+//! undrained. A step is fully determined by (state, cx, input). A host can therefore record a clone
+//! of the state and the inputs that follow, and the simulator can replay them. The flight recorder
+//! (`quorate-capsule`) does this for a node's state machine, if it is enabled.
 //!
 //! **Timers are state.** [`Machine::deadline`] is derived from the machine's state. Cancelling a
 //! timer is an assignment, a crash erases all timers, and a clone copies them. After an
@@ -34,6 +35,7 @@
 extern crate alloc;
 
 pub mod cow;
+pub mod hasher;
 pub mod mutant;
 pub mod planted;
 
@@ -70,10 +72,40 @@ pub trait Machine: Clone {
 
     /// Asserts the machine's own invariants. The simulator calls it after every step.
     fn check(&self) {}
+
+    /// Asserts the invariants whose cost does not grow with the amount of stored data. Production
+    /// hosts call it periodically, so [`check`](Self::check) must include it.
+    fn check_cheap(&self) {}
+}
+
+/// Runs one step with the assertions of a production host. `check` adds [`Machine::check_cheap`].
+///
+/// # Panics
+///
+/// If the machine violates an invariant, or a tick does not advance its deadline.
+pub fn step<M: Machine>(
+    machine: &mut M,
+    cx: Cx,
+    input: Input<M>,
+    check: bool,
+    fx: &mut dyn Effects<M>,
+) {
+    let is_tick = matches!(input, Input::Tick);
+    machine.handle(cx, input, fx);
+    if is_tick && let Some(deadline) = machine.deadline() {
+        assert!(deadline > cx.now, "a tick at {:?} left the deadline at {deadline:?}", cx.now);
+    }
+    if check {
+        machine.check_cheap();
+    }
 }
 
 /// An input to a state machine.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(bound(
+    serialize = "M::Message: Serialize, M::Command: Serialize",
+    deserialize = "M::Message: Deserialize<'de>, M::Command: Deserialize<'de>"
+))]
 pub enum Input<M: Machine> {
     /// Delivered once, after the last [`Machine::restore`].
     Start,

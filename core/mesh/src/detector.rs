@@ -132,7 +132,7 @@ pub enum Event {
 }
 
 /// The detector's verdict on a monitored peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Status {
     /// Messages from the peer arrive as often as expected.
     Alive,
@@ -146,7 +146,7 @@ pub enum Status {
 ///
 /// A peer is monitored from `Link { up: true }` to `Link { up: false }`. When its link goes down,
 /// the detector drops it without an event, since the parent already knows.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Detector {
     peers: BTreeMap<NodeId, MonitoredPeer>,
     /// The ping interval, in milliseconds.
@@ -160,7 +160,7 @@ pub struct Detector {
     grace_until: Time,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct MonitoredPeer {
     interval_ms: u64,
     status: Status,
@@ -441,7 +441,7 @@ impl MonitoredPeer {
 }
 
 /// The round-trip time estimator of RFC 6298, section 2, in whole microseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct RoundTrip {
     smoothed_us: u64,
     deviation_us: u64,
@@ -470,7 +470,7 @@ impl RoundTrip {
 
 /// NTP's clock filter, which "uses a sliding window of eight samples and picks out the sample with
 /// the least expected error". A sample's error is at most half its round-trip time.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct ClockFilter {
     /// A ring buffer of round-trip times (microseconds) and clock offsets (milliseconds).
     samples: [Option<(u64, i64)>; CLOCK_SAMPLES],

@@ -162,7 +162,7 @@ pub enum Event {
 }
 
 /// Gap-filling counters since the start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
     /// Requests sent.
     pub asked: u64,
@@ -174,14 +174,14 @@ pub struct Counters {
 
 /// The gap filler for one store. See the [module](self). It has no durable state: after a restart
 /// the parent reports the missing entries again.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Gaps {
     gaps: BTreeMap<NodeId, Gap>,
     linked: BTreeSet<NodeId>,
     counters: Counters,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Gap {
     from: u64,
     to: u64,
@@ -201,7 +201,7 @@ struct Gap {
     due: Time,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct RangeRequest {
     peer: NodeId,
     from: u64,

@@ -162,7 +162,7 @@ pub enum Event {
 }
 
 /// The parameters that a node advertises in its introduction.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Config {
     /// The highest supported protocol version.
     pub version: u16,
@@ -195,7 +195,7 @@ impl Config {
 }
 
 /// The handshakes of one node with all its peers. See the [module documentation](self).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Handshake {
     config: Config,
     peers: BTreeMap<NodeId, PeerSession>,
@@ -207,7 +207,7 @@ pub struct Handshake {
     refused_by: BTreeMap<Reason, u64>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 struct PeerSession {
     /// This node's session id on this link.
     session: u64,
@@ -222,7 +222,7 @@ struct PeerSession {
     state: SessionState,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 enum SessionState {
     Closed,
     Open(Agreement),
@@ -230,7 +230,7 @@ enum SessionState {
     RefusedBy,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 struct Agreement {
     version: u16,
     features: u64,

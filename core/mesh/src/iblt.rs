@@ -107,7 +107,7 @@ pub struct Difference {
 }
 
 /// Accumulates a peer's cells minus the local cells until they can be decoded.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decoder {
     key: u64,
     their_items: u64,

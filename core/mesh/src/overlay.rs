@@ -133,7 +133,7 @@ pub enum Event {
 }
 
 /// The overlay as one node sees it. See the [module documentation](self).
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct Overlay {
     large: bool,
     address: Option<String>,
@@ -155,7 +155,7 @@ pub struct Overlay {
     changes: u64,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 struct Neighbour {
     /// The neighbour's listening address, if known.
     address: Option<String>,

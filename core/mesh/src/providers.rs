@@ -90,7 +90,7 @@ const HOP_MS: u64 = 100;
 const SOUGHT_MS: u64 = 10_000;
 
 /// A command from the parent machine to provider discovery.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum Command {
     /// Sets the mesh id and this node's listening address. No announcements are made or accepted
     /// before this.
@@ -120,8 +120,9 @@ pub enum Event {
 }
 
 /// One node's provider discovery state. See the [module documentation](self).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Providers {
+    #[serde(skip, default = "quorate_store::identity::default_verify")]
     verify: Verify,
     own: OwnAnnouncement,
     table: Table,
@@ -135,7 +136,7 @@ pub struct Providers {
 }
 
 /// A neighbour.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
 struct ProviderPeer {
     /// Whether the link is new, so that the tables are compared again soon.
     is_new: bool,
@@ -159,6 +160,11 @@ impl Providers {
             compare_at: None,
             refused: 0,
         }
+    }
+
+    /// Returns the identity that signs this node's announcements.
+    pub fn identity_mut(&mut self) -> &mut Identity {
+        &mut self.own.identity
     }
 
     /// Returns the newest unexpired announcement of each node, including this one.

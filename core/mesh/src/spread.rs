@@ -96,7 +96,7 @@ pub enum Push {
 }
 
 /// The gossip features that a peer supports.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Knows {
     /// The peer supports only eager push.
     #[default]
@@ -138,7 +138,7 @@ pub struct PeerStats {
 }
 
 /// The gossip state of one store: its peers, pending IHAVEs and broadcast trees.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Spread {
     peers: BTreeMap<NodeId, GossipPeer>,
     trees: Trees,
@@ -153,7 +153,7 @@ pub struct Spread {
     gather_until: Time,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct GossipPeer {
     knows: Knows,
     /// Pending IHAVEs for the peer, by author: the sequence number, and whether the author has a

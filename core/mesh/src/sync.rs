@@ -155,7 +155,7 @@ impl Chain {
 }
 
 /// The reason why a session failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum Reason {
     /// No message arrived for [`SESSION_TIMEOUT_MS`].
     Timeout,
@@ -176,7 +176,7 @@ impl fmt::Display for Reason {
 }
 
 /// The outcome of the last session with a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum Outcome {
     /// The frontiers were equal.
     Same,
@@ -187,7 +187,7 @@ pub enum Outcome {
 }
 
 /// The sync status and counters for one peer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Status {
     /// Whether the peer is connected.
     pub linked: bool,
@@ -209,13 +209,13 @@ pub struct Status {
 ///
 /// It has no durable state: after [`Input::Start`] the parent supplies the current tips with
 /// [`Command::Advance`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct Sync {
     frontier: Frontier,
     peers: BTreeMap<NodeId, SyncPeer>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 struct SyncPeer {
     id: NodeId,
     status: Status,
@@ -231,7 +231,7 @@ struct SyncPeer {
     theirs: Option<Session<Responder>>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 struct Session<Side> {
     nonce: Nonce,
     turn: u32,

@@ -94,7 +94,7 @@ pub struct Request {
 }
 
 /// All outgoing transfers of a node.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Transfer {
     peers: BTreeMap<NodeId, Outgoing>,
     /// A page counter shared by all links, so that a page from an earlier link is not mistaken for
@@ -104,7 +104,7 @@ pub struct Transfer {
 }
 
 /// The state of the transfer to one peer.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Outgoing {
     /// The next and last sequence numbers of each chain that is being sent.
     ranges: BTreeMap<NodeId, (u64, u64)>,
@@ -120,7 +120,7 @@ struct Outgoing {
 }
 
 /// A page in flight.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct InFlightPage {
     serial: u64,
     bytes: u64,
@@ -130,7 +130,7 @@ struct InFlightPage {
 }
 
 /// The adaptive page size for one peer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Pace {
     page_bytes: u64,
     /// The shortest time that any page took to be acknowledged.

@@ -19,7 +19,7 @@ use quorate_store::membership::State;
 use super::{CATCH_UP_WAIT_MAX_MS, CATCH_UP_WAIT_MS, LONG_CUT_MS, Node, Notice, Step};
 
 /// A catch-up in progress, during which reads wait.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 struct Wait {
     /// The mirrors that are connected or may still be reachable.
     mirrors: BTreeSet<NodeId>,
@@ -30,7 +30,7 @@ struct Wait {
 }
 
 /// Tracks whether reads are waiting, and whether they must wait when a mirror reconnects.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct CatchUp {
     wait: Option<Wait>,
     /// The time since which no mirror has been connected.

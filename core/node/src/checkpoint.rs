@@ -36,7 +36,7 @@ const ROLL_MS: u64 = 30_000;
 const MARKS_PER_RETRY_STEP: u64 = 1_024;
 
 /// A node's checkpoint state.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Checkpoints {
     /// The proposal that is collecting signatures.
     pub(super) pending: Option<Pending>,

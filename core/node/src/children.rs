@@ -16,7 +16,7 @@ use quorate_mesh::sync::{self, Sync};
 use super::{Config, Event, Message, Node, Record, Step};
 
 /// The child state machines of a node.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct Children {
     pub(super) handshake: Handshake,
     pub(super) detector: Detector,

@@ -23,7 +23,7 @@ use super::{
 
 /// The state of outgoing transfers and gossip, and of received entries that were parked or
 /// rejected.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Exchange {
     pub(super) transfer: Transfer,
     pub(super) spread: Spread,

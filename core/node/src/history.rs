@@ -24,12 +24,12 @@ const CHECK_INTERVAL_MS: (u64, u64) = (1_000, 3_600_000);
 const SCAN_THRESHOLD_DIVISOR: u64 = 16;
 
 /// The state of automatic pruning. Empty if history is retained forever.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct History {
     retention: Option<Retention>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 struct Retention {
     age_ms: u64,
     /// When to check for prunable history next.

@@ -72,6 +72,7 @@ mod votes;
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use catch_up::CatchUp;
@@ -86,7 +87,7 @@ use quorate_cluster::cluster::{self, Cluster};
 use quorate_machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
 use quorate_mesh::{detector, gap, handshake, overlay, sync};
 use quorate_store::hash::Hash;
-use quorate_store::identity::{Identity, Verify};
+use quorate_store::identity::{Identity, Tape, Verify};
 use quorate_store::store::Store;
 use quorate_store::watch::Watches;
 use reads::{ReadPurpose, Reads};
@@ -146,11 +147,12 @@ pub const HAND_OUT_MS: u64 = 100;
 pub const HAND_OUT_MAX_MS: u64 = 10_000;
 
 /// A node's configuration, provided by its host.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Config {
     /// The node's key pair.
     pub identity: Identity,
     /// The function that verifies signatures.
+    #[serde(skip, default = "quorate_store::identity::default_verify")]
     pub verify: Verify,
     /// The listening address that the node advertises to peers.
     pub address: Option<String>,
@@ -160,7 +162,7 @@ pub struct Config {
 }
 
 /// The state machine of one mesh node. Each component is documented in its own module.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Node {
     config: Config,
     store: Option<Store>,
@@ -249,6 +251,15 @@ impl Node {
     /// machine that already has another link to each peer.
     pub fn ask_peers_every(&mut self, interval_ms: u64) {
         self.children.detector.ask_every(interval_ms);
+    }
+
+    /// Passes all further results of the node's secret key through `tape`.
+    pub fn set_tape(&mut self, tape: &Arc<dyn Tape>) {
+        self.config.identity.set_tape(tape);
+        self.children.providers.identity_mut().set_tape(tape);
+        if let Some(identity) = self.store.as_mut().and_then(Store::identity_mut) {
+            identity.set_tape(tape);
+        }
     }
 
     /// Returns the node's cluster state machine, which is inactive if the node is in no cluster.
@@ -590,26 +601,30 @@ impl Machine for Node {
     }
 
     fn check(&self) {
+        self.check_cheap();
+        self.children.cluster.check_registry();
+        // The state that these checks cover changes only when a record is written.
+        if let Some(store) = self.store.as_ref().filter(|_| self.log.moved) {
+            store.check();
+            assert!(
+                store.knows_settled_authors() || self.checkpoints.retained_missing,
+                "a checkpoint retains the admission of every author that it covers"
+            );
+        }
+    }
+
+    fn check_cheap(&self) {
         self.children.handshake.check();
         self.children.detector.check();
         self.children.sync.check();
         self.children.gaps.check();
         self.exchange.transfer.check();
         self.exchange.spread.check();
-        self.children.cluster.check();
+        self.children.cluster.check_cheap();
         self.children.overlay.check();
         self.children.content.check();
         self.children.providers.check();
         if let Some(store) = &self.store {
-            // The state that these checks cover changes only when a record is written.
-            if self.log.moved {
-                store.check();
-                let knows = store.knows_settled_authors();
-                assert!(
-                    knows || self.checkpoints.retained_missing,
-                    "a checkpoint retains the admission of every author that it covers"
-                );
-            }
             store.orphans().check();
             assert_eq!(
                 store.next_position(),

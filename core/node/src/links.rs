@@ -25,7 +25,7 @@ use super::{
 const MAX_RECENT_DISCONNECTS: usize = 32;
 
 /// The connected peers and the known peer addresses.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Peers {
     /// The peers that are connected and admitted.
     pub(super) open: BTreeMap<NodeId, Peer>,
@@ -57,7 +57,7 @@ pub(super) struct Peers {
 }
 
 /// The state of an open peer.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Peer {
     /// The invitation that the peer presented, if it is not yet known here as a member.
     pub(super) invitation: Invitation,
@@ -77,7 +77,7 @@ pub(super) struct Peer {
 }
 
 /// A count of a peer's offences, which expires after [`STRIKES_MS`].
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Strikes {
     pub(super) count: u32,
     pub(super) since: Time,

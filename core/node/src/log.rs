@@ -8,7 +8,7 @@ use quorate_store::store::Store;
 use super::{Body, Event, Node, Record, Step, StoreRecord};
 
 /// The state of the store's record log.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Log {
     /// The position of the next record.
     pub(super) logged: u64,

@@ -189,7 +189,7 @@ pub struct RestRecord {
 }
 
 /// A request to a node from its host.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Command {
     /// Creates a new store, unless the node already has one.
     Found,
@@ -468,7 +468,7 @@ impl fmt::Display for JoinError {
 impl core::error::Error for JoinError {}
 
 /// The reason why a node closes a link.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Disconnect {
     /// This node refused the peer.
     Refused(handshake::Reason),

@@ -24,7 +24,7 @@ use quorate_store::store::{Change, WriteError};
 use super::{Event, Message, Node, Notice, OWN_TIP_WAIT_MAX_MS, OWN_TIP_WAIT_MS, SPREAD_MS, Step};
 
 /// The state of the write fence, which decides whether this node may append to its own chain.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) enum WriteFence {
     /// The node has not started yet.
     #[default]
@@ -53,7 +53,7 @@ impl WriteFence {
 }
 
 /// The write fence, and the evidence that this node's own chain is complete.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct OwnChain {
     pub(super) fence: WriteFence,
     /// The peers that have confirmed, since startup, that they have no more of this node's chain.

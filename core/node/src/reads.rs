@@ -12,7 +12,7 @@ use quorate_store::hash::Hash;
 use super::{Event, MAX_READS, Message, Node, Notice, Step};
 
 /// The purpose of a read of entry bodies.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) enum ReadPurpose {
     /// A page of a transfer.
     Page { peer: NodeId, serial: u64 },
@@ -29,7 +29,7 @@ pub(super) enum ReadPurpose {
 }
 
 /// The reads that the node has requested from the host.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Reads {
     /// The log positions and purpose of each read in progress, by request ID.
     pub(super) in_progress: BTreeMap<u64, (Vec<u64>, ReadPurpose)>,

@@ -12,7 +12,7 @@ use quorate_store::store::Outcome;
 use super::{Body, Node, RestRecord, StoreRecord};
 
 /// The base checkpoint found in the log, while its retained entries are being collected.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct BaseRestore {
     certificates: Vec<Certificate>,
     marks: Vec<Mark>,

@@ -77,7 +77,7 @@ impl List {
 }
 
 /// The stored retained-entry lists. Empty while the store's base is a single checkpoint.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct RetainedLists {
     /// The lists, each with the log position of its record.
     lists: Vec<(u64, Arc<List>)>,

@@ -36,7 +36,7 @@ pub const SPREAD_MS: u64 = 120_000;
 
 /// The size above which a mesh is large, and the size of the sample that then represents its
 /// members.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct SamplingConfig {
     pub(super) small: usize,
     sample_size: usize,

@@ -8,7 +8,7 @@ use quorate_store::store::Store;
 use super::{HAND_OUT_MAX_MS, HAND_OUT_MS, MAX_READS, Node, Notice, ReadPurpose, Step, WriteFence};
 
 /// The state of late decryption and of key distribution.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct LateKeys {
     /// Whether a read of entries to decrypt is in progress.
     decrypting: bool,

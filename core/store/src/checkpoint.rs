@@ -238,7 +238,7 @@ fn message(digest: &Hash) -> [u8; 36] {
 }
 
 /// The effect of a retained operation.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
     /// The operation is a write that is a head of this slot.
     Stands(SlotName, Write),
@@ -252,7 +252,7 @@ pub enum Effect {
 }
 
 /// An entry that a checkpoint retains, because at least one of its operations is still needed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Retained {
     /// The index of the author's mark in the checkpoint.
     pub author: u32,
@@ -380,13 +380,13 @@ pub fn merge(
 
 /// The required signers of a checkpoint: the members according to the statements up to its marks.
 /// Forked members are included, because fork proofs are not part of the entries.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Electorate {
     members: BTreeMap<NodeId, MemberActivity>,
 }
 
 /// The times of a member's first invitation and latest activity, according to the entries.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct MemberActivity {
     invited: Hlc,
     last: Hlc,

@@ -49,7 +49,9 @@ pub use name::SlotName;
 pub use slots::{Cursor, Heads};
 
 /// The kind of change that a write makes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub enum Kind {
     /// Sets a register. The value is in the entry's body.
     Put,
@@ -66,7 +68,7 @@ pub enum Kind {
 }
 
 /// One write to a slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Write {
     /// The chain position of the write's entry.
     pub place: ChainPosition,
@@ -96,7 +98,7 @@ impl Late {
 }
 
 /// The merged state of a store: all slots with their heads and history.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct Dag {
     slots: Slots,
     /// An index of the slots with [conflicting](is_undecided) heads, which avoids a full scan.

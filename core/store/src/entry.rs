@@ -191,7 +191,7 @@ impl Op<'_> {
 /// An entry that has passed structural validation: limits, canonical encoding and body hash. Its
 /// chain checks the signature, since a hash link from an authentic successor authenticates it as
 /// well.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Entry {
     bytes: Bytes,
     header: Header,

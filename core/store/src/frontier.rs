@@ -83,7 +83,7 @@ impl Tip {
 /// frontier.set(Tip::absent(ada.author));
 /// assert_eq!(frontier.digest(), empty);
 /// ```
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Frontier {
     tips: CowMap<NodeId, Tip>,
     /// The sum of the tips' hashes, excluding the changes in `unfolded`.
@@ -170,7 +170,7 @@ impl Frontier {
 }
 
 /// An integer modulo 2^256, least significant word first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Sum([u64; 4]);
 
 impl Sum {

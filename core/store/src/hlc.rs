@@ -86,7 +86,7 @@ impl fmt::Display for Hlc {
 /// let after = clock.tick(WallTime(400)); // the wall jumped back
 /// assert!(after > before);
 /// ```
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Clock {
     last: Hlc,
 }

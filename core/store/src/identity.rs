@@ -6,23 +6,48 @@
 //! same result as verifying each signature, as `verify.rs` explains. A host may supply another
 //! [`Verify`] function, such as a cache, only if its results are exactly those of [`verify()`]. The
 //! same applies to [`Sign`].
+//!
+//! A serialized [`Identity`] contains only the public key. To replay a machine without its secret
+//! key, a host records the result of each use of that key on a [`Tape`].
 
 mod verify;
 
+use alloc::sync::Arc;
 use core::fmt;
+use core::panic::RefUnwindSafe;
 
 use ed25519_dalek::{Signer, SigningKey, VerifyingKey};
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
+use zeroize::Zeroize;
 
 pub use verify::{Claim, Verify, verify};
 
-/// A node's secret key. It is never displayed, and is zeroed when dropped.
-#[derive(Clone)]
+/// A node's secret key. It is never displayed or serialized, and is zeroed when dropped.
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Identity {
-    key: SigningKey,
+    id: NodeId,
+    /// `None` after deserialization, when all results must come from the tape.
+    #[serde(skip)]
+    key: Option<SigningKey>,
     /// An alternative signing function, used instead of the default one.
+    #[serde(skip)]
     sign: Option<Sign>,
+    #[serde(skip)]
+    tape: Option<Arc<dyn Tape>>,
+}
+
+/// Records or replays the results of [`Identity::sign`], [`Identity::derive`] and
+/// [`Identity::derive_shared`]. Each is a one-way function of the secret key.
+pub trait Tape: Send + Sync + RefUnwindSafe {
+    /// Saves `result` when recording, and overwrites it with the next saved result when replaying.
+    fn exchange(&self, result: &mut [u8]);
+}
+
+/// Returns the verification function of a deserialized machine.
+#[must_use]
+pub fn default_verify() -> Verify {
+    verify
 }
 
 /// A function that signs a message, given the key's seed. Ed25519 is deterministic, so
@@ -33,7 +58,15 @@ pub type Sign = fn(&[u8; 32], &[u8]) -> Signature;
 /// could sign for a small-order point.
 #[must_use]
 pub fn is_key(node: &NodeId) -> bool {
-    VerifyingKey::from_bytes(&node.0).is_ok_and(|key| !key.is_weak())
+    public_key(node).is_some()
+}
+
+fn public_key(node: &NodeId) -> Option<VerifyingKey> {
+    VerifyingKey::from_bytes(&node.0).ok().filter(|key| !key.is_weak())
+}
+
+fn x25519(key: &SigningKey, peer: &VerifyingKey) -> [u8; 32] {
+    peer.to_montgomery().mul_clamped(key.to_scalar_bytes()).to_bytes()
 }
 
 impl Identity {
@@ -49,7 +82,9 @@ impl Identity {
     /// ```
     #[must_use]
     pub fn from_seed(seed: [u8; 32]) -> Identity {
-        Identity { key: SigningKey::from_bytes(&seed), sign: None }
+        let key = SigningKey::from_bytes(&seed);
+        let id = NodeId(key.verifying_key().to_bytes());
+        Identity { id, key: Some(key), sign: None, tape: None }
     }
 
     /// Returns this identity with `sign` as its signing function. Meant for keys that are not
@@ -59,36 +94,67 @@ impl Identity {
         Identity { sign: Some(sign), ..self }
     }
 
+    /// Passes all further results of the secret key through `tape`.
+    pub fn set_tape(&mut self, tape: &Arc<dyn Tape>) {
+        self.tape = Some(Arc::clone(tape));
+    }
+
     /// Returns the public key, which is the node's ID.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        NodeId(self.key.verifying_key().to_bytes())
+        self.id
     }
 
     /// Computes the secret shared by this node and `peer`: X25519 of their keys, converted from
     /// Ed25519. Returns `None` if `peer` is not a valid key, because a small-order point would give
     /// a publicly known result.
+    ///
+    /// This secret never changes, so it is not put on a [`Tape`], and a deserialized identity
+    /// returns `None`. Machines must use [`Identity::derive_shared`].
     #[must_use]
     pub fn agree(&self, peer: &NodeId) -> Option<[u8; 32]> {
-        let key = VerifyingKey::from_bytes(&peer.0).ok().filter(|key| !key.is_weak())?;
-        Some(key.to_montgomery().mul_clamped(self.key.to_scalar_bytes()).to_bytes())
+        Some(x25519(self.key.as_ref()?, &public_key(peer)?))
+    }
+
+    /// Derives a secret that only this node and `peer` can compute, specific to the purpose
+    /// `context` and to `material`. Returns `None` if `peer` is not a valid key.
+    #[must_use]
+    pub fn derive_shared(&self, peer: &NodeId, context: &str, material: &[u8]) -> Option<[u8; 32]> {
+        let peer = public_key(peer)?;
+        Some(self.with_key(|key| {
+            let mut input = [&x25519(key, &peer), material].concat();
+            let secret = blake3::derive_key(context, &input);
+            input.zeroize();
+            secret
+        }))
     }
 
     /// Derives a secret from this node's key, specific to the purpose `context` and to `material`.
     #[must_use]
     pub fn derive(&self, context: &str, material: &[u8]) -> [u8; 32] {
-        let mut hasher = blake3::Hasher::new_derive_key(context);
-        hasher.update(self.key.as_bytes()).update(material);
-        *hasher.finalize().as_bytes()
+        self.with_key(|key| {
+            let mut hasher = blake3::Hasher::new_derive_key(context);
+            hasher.update(key.as_bytes()).update(material);
+            *hasher.finalize().as_bytes()
+        })
     }
 
     /// Signs `message`. Deterministic: the same message gives the same signature.
     #[must_use]
     pub fn sign(&self, message: &[u8]) -> Signature {
-        match self.sign {
-            Some(sign) => sign(self.key.as_bytes(), message),
-            None => Signature::from_bytes(&self.key.sign(message).to_bytes()),
+        Signature::from_bytes(&self.with_key(|key| match self.sign {
+            Some(sign) => sign(key.as_bytes(), message).to_bytes(),
+            None => key.sign(message).to_bytes(),
+        }))
+    }
+
+    fn with_key<const N: usize>(&self, compute: impl FnOnce(&SigningKey) -> [u8; N]) -> [u8; N] {
+        let mut result = self.key.as_ref().map_or([0; N], compute);
+        match &self.tape {
+            Some(tape) => tape.exchange(&mut result),
+            None => assert!(self.key.is_some(), "a deserialized identity needs a tape"),
         }
+        result
     }
 }
 

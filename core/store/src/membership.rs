@@ -58,7 +58,7 @@ pub const MAX_GUESTS: u32 = 10_000;
 pub const MAX_REMOVALS: usize = 8;
 
 /// A membership statement in an entry: an invitation or a removal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Act {
     /// Admits a node as a member.
     Invite(NodeId),
@@ -85,7 +85,7 @@ pub enum Noted {
 }
 
 /// A current or former member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// The length of the shortest invitation path from the founder.
     pub depth: u32,
@@ -127,7 +127,7 @@ pub enum State {
 }
 
 /// The members of a store's mesh, computed from its entries.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Membership {
     founder: NodeId,
     /// The lowest forked sequence number of each author that has forked.

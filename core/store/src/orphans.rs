@@ -38,7 +38,9 @@ pub const MAX_DISTANCE: u64 = 16_384;
 pub const ORPHAN_TTL_MS: u64 = 600_000;
 
 /// The condition that an orphan waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub enum Wait {
     /// The arrival of the entry with this author and sequence number.
     Place(NodeId, u64),
@@ -47,7 +49,7 @@ pub enum Wait {
 }
 
 /// An entry that is waiting for a dependency or for the clock.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Orphan {
     /// The entry.
     pub entry: Entry,
@@ -76,7 +78,7 @@ pub enum Admission {
 }
 
 /// The orphan buffer, indexed by author and sequence number.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct Orphans {
     orphans: CowMap<(NodeId, u64), Orphan>,
     waiting: CowMap<(Wait, NodeId, u64), ()>,

@@ -90,8 +90,9 @@ impl EntryPosition {
     }
 }
 
-/// A store's encryption key for one epoch. It is never displayed, and is zeroed when dropped.
-#[derive(Clone, PartialEq, Eq)]
+/// A store's encryption key for one epoch. It is never displayed, and is zeroed when dropped. Only
+/// the flight recorder serializes it.
+#[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Key([u8; 32]);
 
 impl Key {
@@ -262,10 +263,8 @@ fn mask_between(
     (from, to): (NodeId, NodeId),
     epoch: &Hash,
 ) -> Option<[u8; 32]> {
-    let mut material = [me.agree(other)?, from.0, to.0, epoch.0].concat();
-    let mask = blake3::derive_key("quorate 2026 store key for a member", &material);
-    material.zeroize();
-    Some(mask)
+    let material = [from.0, to.0, epoch.0].concat();
+    me.derive_shared(other, "quorate 2026 store key for a member", &material)
 }
 
 /// Returns the padded length for `len` bytes, using Padmé (Nikitin, Barman, Lueks, Underwood,

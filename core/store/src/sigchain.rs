@@ -51,11 +51,11 @@ use crate::seal::EpochNo;
 pub const MAX_PROOF_RUN: usize = SIGNED_EVERY as usize;
 
 /// An author's local number on this node. Numbers are dense and are never sent to peers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct AuthorNo(pub u32);
 
 /// A position in a chain: an author's local number and a sequence number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ChainPosition {
     /// The author's local number.
     pub author: AuthorNo,
@@ -64,7 +64,7 @@ pub struct ChainPosition {
 }
 
 /// The in-memory metadata of an entry. The entry itself is in the log at `position`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Meta {
     /// The entry's hash.
     pub hash: Hash,
@@ -113,7 +113,7 @@ impl Meta {
 }
 
 /// The checkpointed prefix of a chain.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Settled {
     /// The sequence number of the last checkpointed entry.
     pub height: u64,
@@ -126,7 +126,7 @@ pub struct Settled {
 }
 
 /// This node's copy of one author's chain.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Chain {
     author: NodeId,
     settled: Option<Arc<Settled>>,
@@ -309,7 +309,7 @@ impl Chain {
 }
 
 /// All chains of a store, by author and by the author's number.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Chains {
     numbers: CowMap<NodeId, u32>,
     chains: CowVec<Chain>,
@@ -463,7 +463,7 @@ pub struct ForkProof {
 }
 
 /// A fork, as established by a verified proof.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Fork {
     /// The author of the two entries.
     pub author: NodeId,

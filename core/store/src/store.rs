@@ -196,11 +196,12 @@ pub enum Outcome {
 }
 
 /// This node's replica of a store.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Store {
     me: NodeId,
     founding: Founding,
     id: Hash,
+    #[serde(skip, default = "crate::identity::default_verify")]
     verify: Verify,
     chains: Chains,
     dag: Dag,
@@ -224,7 +225,7 @@ pub struct Store {
 }
 
 /// A proven fork and its proof.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Proven {
     /// The fork.
     pub fork: Fork,
@@ -281,6 +282,11 @@ impl Store {
     pub fn read_by(self, identity: Identity) -> Store {
         debug_assert_eq!(identity.id(), self.me, "a node reads with its own key");
         Store { keyring: Arc::new(Keyring::new(identity)), ..self }
+    }
+
+    /// Returns the identity that was given to [`Store::read_by`].
+    pub fn identity_mut(&mut self) -> Option<&mut Identity> {
+        Arc::make_mut(&mut self.keyring).identity_mut()
     }
 
     /// Returns the store's ID.

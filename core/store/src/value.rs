@@ -27,7 +27,7 @@ use crate::hash::Hash;
 use crate::sigchain::Chains;
 
 /// The value at a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Found {
     /// The key has no value, or was deleted.
     Nothing,
@@ -40,7 +40,7 @@ pub enum Found {
 }
 
 /// The result of reading a key: its value, and whether it has a conflict.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reading {
     /// The winning value.
     pub found: Found,

@@ -69,7 +69,7 @@ impl Pattern {
 }
 
 /// An update delivered to the reader of a watch.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Update {
     /// A key's value at the start of the watch.
     Now {
@@ -105,12 +105,12 @@ impl Update {
 }
 
 /// All watches of a node.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Watches {
     watches: BTreeMap<u64, Watch>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Watch {
     pattern: Pattern,
     /// The undelivered part of the snapshot: the merged state at the start, and the slot name at

@@ -29,6 +29,7 @@ mod naming;
 mod nodes;
 mod pipeline;
 pub mod protocol;
+mod recorder;
 mod refusals;
 pub mod report;
 pub mod rollout;

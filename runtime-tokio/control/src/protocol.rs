@@ -229,6 +229,9 @@ tagged! { "request"
         JoinToken {
             ask: JoinTokenAsk,
         },
+        /// Requests a capsule from the flight recorder, as [`Reply::Piece`]s. Requires a running
+        /// node.
+        Capture,
         /// Cuts a running node off from its peers, or reconnects it: `quorate dev partition`.
         Isolate {
             isolated: bool,

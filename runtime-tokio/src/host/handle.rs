@@ -2,8 +2,10 @@
 
 use std::{fmt, io};
 
+use quorate_capsule::Capture;
 use quorate_core::machine::Machine;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn_blocking;
 
 use crate::disk::storage::StorageError;
 use crate::host::edge::{Actions, Edge};
@@ -63,6 +65,7 @@ pub(crate) enum Request<E: Edge> {
     Query(Query<E>),
     WithEdge(WithEdge<E>),
     Metrics(oneshot::Sender<Metrics>),
+    Capture(oneshot::Sender<Option<Capture>>),
 }
 
 impl<E: Edge> Handle<E> {
@@ -131,6 +134,20 @@ impl<E: Edge> Handle<E> {
     pub async fn metrics(&self) -> Result<Metrics, Stopped> {
         let (sender, receiver) = oneshot::channel();
         self.call(Request::Metrics(sender), receiver).await
+    }
+
+    /// Returns a capsule of the machine's recent steps, or `None` if the host has no flight
+    /// recorder. The host keeps running while another thread encodes it.
+    ///
+    /// # Errors
+    ///
+    /// If the host has stopped.
+    pub async fn capture(&self) -> Result<Option<Vec<u8>>, Stopped> {
+        let (sender, receiver) = oneshot::channel();
+        match self.call(Request::Capture(sender), receiver).await? {
+            Some(capture) => spawn_blocking(capture).await.map(Some).map_err(|_| Stopped),
+            None => Ok(None),
+        }
     }
 
     /// Returns whether the host no longer accepts requests, because it has stopped or is stopping.

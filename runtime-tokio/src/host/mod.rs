@@ -15,6 +15,7 @@ pub(crate) mod image;
 pub(crate) mod log;
 pub(crate) mod outbox;
 pub(crate) mod random;
+mod recorder;
 pub(crate) mod restore;
 
 use std::collections::VecDeque;
@@ -24,7 +25,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_core::machine::{Cx, Input, Machine, Time, WallTime, earliest};
+use quorate_core::machine::{Cx, Input, Machine, WallTime, earliest};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::sleep;
@@ -40,6 +41,8 @@ use crate::host::log::{Done, Log, ReadDone};
 use crate::host::outbox::{Outbox, OutboxParts};
 use crate::host::random::random_u64;
 pub use crate::host::random::secret;
+pub use crate::host::recorder::FlightRecorder;
+use crate::host::recorder::Stepper;
 use crate::host::restore::restore;
 use crate::net::accept::Acceptor;
 use crate::net::connect::dial;
@@ -153,6 +156,24 @@ where
     N: Net,
     C: Codec<E::Machine>,
 {
+    start_recording(setup, None).await
+}
+
+/// Like [`start`], with an optional flight recorder. See [`Handle::capture`].
+///
+/// # Errors
+///
+/// If the record log cannot be read, or the listen address cannot be bound.
+pub async fn start_recording<E, N, C>(
+    setup: Setup<E, N, C>,
+    recorder: Option<FlightRecorder<E::Machine>>,
+) -> Result<Running<E>, HostError>
+where
+    E: Edge,
+    E::Machine: Machine<Message: Send, Record: Send, Command: Send, Event: Send> + Send + 'static,
+    N: Net,
+    C: Codec<E::Machine>,
+{
     let Setup { mut machine, mut edge, net, rooms, codec, identity, storage, journal, settings } =
         setup;
     let span = info_span!("host", me = %identity.id().short());
@@ -210,6 +231,7 @@ where
     let limit = settings.handshake_timeout;
     let host = Host {
         machine,
+        stepper: Stepper::new(recorder),
         outbox,
         dialler: Arc::new(Dialler { net, identity, rooms, limit, pulse }),
         inbox,
@@ -277,6 +299,7 @@ pub fn wall() -> WallTime {
 
 struct Host<E: Edge, N: Net, C> {
     machine: E::Machine,
+    stepper: Stepper<E::Machine>,
     outbox: Outbox<E, C>,
     dialler: Arc<Dialler<N>>,
     inbox: Inbox<N::Stream, E::Machine>,
@@ -407,7 +430,7 @@ where
         due.map_or(MAX_SLEEP, |due| Duration::from_micros(due.since_us(now)).min(MAX_SLEEP))
     }
 
-    fn step(&mut self, input: Input<E::Machine>) -> Time {
+    fn step(&mut self, input: Input<E::Machine>) {
         let cx = Cx {
             me: self.outbox.me,
             now: self.outbox.clock.now(),
@@ -415,19 +438,14 @@ where
             entropy: random_u64(),
         };
         self.steps += 1;
-        self.machine.handle(cx, input, &mut self.outbox);
+        self.stepper.step(&mut self.machine, cx, input, &mut self.outbox);
         self.outbox.release();
-        cx.now
     }
 
     fn tick(&mut self) {
         let now = self.outbox.clock.now();
-        if self.machine.deadline().is_none_or(|deadline| deadline > now) {
-            return;
-        }
-        let now = self.step(Input::Tick);
-        if let Some(deadline) = self.machine.deadline() {
-            assert!(deadline > now, "a tick at {now:?} left the deadline at {deadline:?}");
+        if self.machine.deadline().is_some_and(|deadline| deadline <= now) {
+            self.step(Input::Tick);
         }
     }
 
@@ -452,13 +470,19 @@ where
 
     fn on_request(&mut self, request: Request<E>) {
         match request {
-            Request::Command(command) => drop(self.step(Input::Command(command))),
+            Request::Command(command) => self.step(Input::Command(command)),
             Request::Query(query) => {
                 let answer = query(&self.machine, &mut self.outbox.edge);
                 self.outbox.hold(answer);
                 self.outbox.release();
             }
             Request::WithEdge(act) => self.outbox.call_edge(self.outbox.log.next(), act),
+            Request::Capture(reply) => {
+                let capture = self.stepper.capture(&self.machine);
+                // The capsule must not reveal a signed entry that a crash could still undo.
+                self.outbox.hold(Box::new(move || drop(reply.send(capture))));
+                self.outbox.release();
+            }
             Request::Metrics(reply) => {
                 let (connections, other_connections) = self.dialler.rooms.lines.tallies().read();
                 let metrics = self.outbox.metrics(self.steps);

@@ -93,6 +93,7 @@ impl Node {
             moves,
             moments,
             keep_history: None,
+            recorder_limit: None,
             shelf: None,
             keeping: crate::node::content::BlobRetention::default(),
             blob_cache: crate::node::content::Cache::default(),

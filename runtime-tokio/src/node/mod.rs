@@ -18,7 +18,7 @@
 //! - [`long`]: blobs, which are values too large for an entry.
 //! - [`watch`]: change notifications. [`reader`]: resumable watches, for clients that may be
 //!   disconnected and continue at another node.
-//! - [`status`]: the node's status.
+//! - [`status`]: the node's status. [`recorder`]: its flight recorder.
 //! - [`cluster`]: the node's cluster, with its registry and leases. [`leadership`] and [`lock`]:
 //!   leader elections and locks. [`observe`]: following the current leader. [`lifecycle`]: running
 //!   an application that is active on only one node.
@@ -41,6 +41,7 @@ mod progress;
 pub mod prune;
 pub mod read;
 pub mod reader;
+pub mod recorder;
 mod requests;
 mod session;
 pub mod snapshot;
@@ -98,6 +99,7 @@ struct NodeShared {
     moves: tokio::sync::watch::Receiver<u64>,
     moments: reader::SnapshotCache,
     keep_history: Option<std::time::Duration>,
+    recorder_limit: Option<u64>,
     /// The memory limit for all stores of this process.
     capacity: Arc<capacity::Capacity>,
     /// The blob store.
@@ -217,6 +219,22 @@ impl Node {
     /// Returns [`NodeError::Stopped`] if the node has stopped.
     pub async fn contacts(&self) -> Result<Vec<quorate_core::node::Contact>, NodeError> {
         Ok(self.query(|machine| machine.contacts().cloned().collect()).await?)
+    }
+
+    /// Returns the flight recorder's limit in bytes, or `None` if it is off.
+    #[must_use]
+    pub fn recorder_limit(&self) -> Option<u64> {
+        self.about.recorder_limit
+    }
+
+    /// Returns a capsule of the node's recent steps, or `None` if the flight recorder is off. It
+    /// contains users' data and the store's encryption keys, but not the node's private key.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`NodeError::Stopped`] if the node has stopped.
+    pub async fn capture(&self) -> Result<Option<Vec<u8>>, NodeError> {
+        Ok(self.handle.capture().await?)
     }
 
     /// Returns the memory limit for all stores of this process.

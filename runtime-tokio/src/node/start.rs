@@ -18,6 +18,7 @@ use super::data_dir::{DataDir, OldJournal};
 use super::long::keep::reconcile_blobs;
 use super::progress::Progress;
 use super::reader::SnapshotCache;
+use super::recorder::RecorderSettings;
 use super::{Node, NodeCodec, NodeEdge, NodeError, NodeShared};
 use crate::host::handle::Handle;
 use crate::host::{self, HostError, Running, Settings, Setup, Starting};
@@ -168,7 +169,22 @@ impl Node {
         options: Options,
         progress: Progress,
     ) -> Starting<'static, (Node, RunningNode), NodeError> {
-        Box::pin(Node::begin(data, options, progress, None))
+        Node::start_recording(data, options, progress, None)
+    }
+
+    /// Like [`start_telling`](Node::start_telling), with an optional flight recorder. See
+    /// [`capture`](Node::capture).
+    ///
+    /// # Errors
+    ///
+    /// See [`start`](Node::start).
+    pub fn start_recording(
+        data: DataDir,
+        options: Options,
+        progress: Progress,
+        recorder: Option<RecorderSettings>,
+    ) -> Starting<'static, (Node, RunningNode), NodeError> {
+        Box::pin(Node::begin(data, options, progress, None, recorder))
     }
 
     /// Like [`start`](Node::start), but on any network, such as simulated sockets.
@@ -180,7 +196,7 @@ impl Node {
         data: DataDir,
         options: Options<N>,
     ) -> Result<(Node, RunningNode), NodeError> {
-        Node::begin(data, options, Progress::default(), None).await
+        Node::begin(data, options, Progress::default(), None, None).await
     }
 
     /// Starts a node on its own named endpoint, sharing the listener of another node in this
@@ -192,7 +208,7 @@ impl Node {
         let (rooms, keep_history, retention) =
             (room.rooms.clone(), room.keep_history, room.keeping);
         let options = Options { rooms, keep_history, keeping: retention, ..Options::offline() };
-        Node::begin(data, options, Progress::default(), Some(room)).await
+        Node::begin(data, options, Progress::default(), Some(room), None).await
     }
 
     #[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
@@ -201,6 +217,7 @@ impl Node {
         options: Options<N>,
         progress: Progress,
         room: Option<SharedListener>,
+        recorder: Option<RecorderSettings>,
     ) -> Result<(Node, RunningNode), NodeError> {
         let DataDir { seed, storage, journal, suspect, old_journal, shelf } = data;
         let Options { net, rooms, listen, advertise, peers, .. } = options;
@@ -243,7 +260,8 @@ impl Node {
             journal: Some(journal),
             settings,
         };
-        let running = host::start(setup).await?;
+        let recorder_limit = recorder.as_ref().map(|recorder| recorder.limit_bytes);
+        let running = host::start_recording(setup, recorder.map(RecorderSettings::start)).await?;
         let shared = room.as_ref().map(|room| Arc::clone(&room.capacity));
         let capacity = shared.unwrap_or_else(|| Arc::new(Capacity::of(memory_bytes)));
         let handle = running.handle();
@@ -262,6 +280,7 @@ impl Node {
             moves,
             moments: SnapshotCache::default(),
             keep_history,
+            recorder_limit,
             capacity,
             shelf,
             keeping,

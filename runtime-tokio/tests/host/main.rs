@@ -9,5 +9,6 @@ mod lanes;
 mod links;
 mod node;
 mod power;
+mod recorder;
 mod storage;
 mod support;

@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod bugs;
+mod recording;
 
 use std::process::ExitCode;
 
@@ -39,6 +40,7 @@ enum Commands {
 fn main() -> ExitCode {
     let program = Program::new(catalogue().copied())
         .with_small(&CONFIGURATIONS)
+        .with_recordings(recording::FORMAT)
         .called("quorate sim")
         .built_from(origin());
     program.start(|cli: Cli| match cli.command {

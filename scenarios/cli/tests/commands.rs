@@ -4,6 +4,11 @@ use std::fs;
 use std::io::Write;
 use std::process::{Command, Stdio};
 
+use quorate_core::identity::{Identity, verify};
+use quorate_core::machine::{Cx, Effects, Input, NodeId, Time, WallTime};
+use quorate_core::node::{self, Node};
+use quorate_core::store::Change;
+
 /// Exit code and output of a command.
 #[derive(Debug)]
 struct Done {
@@ -112,4 +117,80 @@ fn shrink_and_replay_explain_invalid_input() {
     std::fs::write(file, [0xff, 0xfe]).unwrap();
     let stderr = run(&["replay", file]).refused(2);
     assert!(stderr.contains("not a capsule: the file is not UTF-8 text"), "{stderr}");
+}
+
+struct Discard;
+
+impl Effects<Node> for Discard {
+    fn persist(&mut self, _: node::Record) {}
+    fn send(&mut self, _: NodeId, _: node::Message) {}
+    fn send_now(&mut self, _: NodeId, _: node::Message) {}
+    fn emit(&mut self, _: node::Event) {}
+    fn emit_now(&mut self, _: node::Event) {}
+}
+
+/// Records a node that writes a key and gets a link. If its host uses the ID `me` instead of the
+/// node's own, a debug assertion fails.
+fn flight_capsule(me: Option<NodeId>) -> Vec<u8> {
+    let identity = Identity::from_seed([1; 32]);
+    let me = me.unwrap_or(identity.id());
+    let mut node = Node::new(node::Config { identity, verify, address: None, suspect: false });
+    let changes = vec![Change::Put { key: "colour".into(), value: "green".into() }];
+    let inputs = [
+        Input::Start,
+        Input::Command(node::Command::Found),
+        Input::Command(node::Command::TrustDisk),
+        Input::Command(node::Command::Write { ticket: 1, changes }),
+        Input::Link { peer: NodeId([2; 32]), up: true },
+    ];
+    let mut recorder = quorate_capsule::node_recorder(1 << 20);
+    for (n, input) in (1..).zip(inputs) {
+        let cx = Cx { me, now: Time(n), wall: WallTime(n), entropy: n };
+        if let Err(panicked) = recorder.step(&mut node, cx, input, true, &mut Discard) {
+            return panicked.capsule;
+        }
+    }
+    recorder.capture(&node).unwrap()()
+}
+
+#[test]
+fn a_flight_capsule_is_verified_stepped_through_and_drawn() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, page) = (dir.path().join("capsule"), dir.path().join("page.html"));
+    fs::write(&file, flight_capsule(None)).unwrap();
+    let (file, page) = (file.to_str().unwrap(), page.to_str().unwrap());
+
+    let text = run(&["replay", file, "--trace", "--html", page]).ok();
+    for part in ["green", "node 0 sends to node 1", "1 entries", "arrived at the recorded state"] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+    assert!(fs::read_to_string(page).unwrap().contains("green"));
+    assert!(run(&["replay", file, "--json"]).ok().contains(r#""verdict":"same""#));
+    assert!(run(&["replay", file, "--until-step", "3"]).ok().contains("0 entries"));
+    let steps = run_with(&["replay", file, "--interactive"], b"end\nback 2\nshow 0\n").ok();
+    assert!(steps.contains("end of the run") && steps.contains("0 entries"), "{steps}");
+    assert!(run(&["shrink", file]).refused(2).contains("can only be replayed"));
+}
+
+#[test]
+fn an_unusable_flight_capsule_is_explained() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, good) = (dir.path().join("capsule"), flight_capsule(None));
+    let replay = |bytes: &[u8]| {
+        fs::write(&file, bytes).unwrap();
+        run(&["replay", file.to_str().unwrap()])
+    };
+    let changed = |at: usize| {
+        let mut bytes = good.clone();
+        bytes[at] ^= 2;
+        bytes
+    };
+    assert!(replay(&good[..good.len() - 1]).refused(2).contains("damaged"));
+    assert!(replay(&changed(good.len() / 2)).refused(2).contains("damaged"));
+    assert!(replay(&changed(quorate_capsule::MAGIC.len())).refused(2).contains("format version 3"));
+    if cfg!(debug_assertions) {
+        let panic = replay(&flight_capsule(Some(NodeId([9; 32]))));
+        assert_eq!(panic.code, Some(1));
+        assert!(panic.err.contains("reproduced the recorded panic"), "{panic:?}");
+    }
 }

@@ -42,6 +42,7 @@ mod list;
 mod mutate;
 mod pairs;
 mod program;
+mod recording;
 mod replay;
 mod run;
 mod shrink;
@@ -61,6 +62,7 @@ use quorate_sim::trial::Named;
 pub use command::Command;
 pub use failure::{Code, Failure};
 pub use program::Program;
+pub use recording::{OpenRecording, Recording, RecordingFormat};
 
 /// Run scenarios in the simulator
 #[derive(Clone, Debug, Parser)]

@@ -7,6 +7,7 @@ use quorate_sim::trace::TraceHasher;
 use quorate_sim::trial::{Configuration, Named};
 
 use crate::failure::{Code, Failure};
+use crate::recording::RecordingFormat;
 
 /// A program that runs scenarios.
 #[derive(Clone, Debug)]
@@ -16,6 +17,7 @@ pub struct Program {
     origin: Option<Origin>,
     scenarios: Vec<Named>,
     small: &'static [Configuration],
+    pub(crate) recordings: Option<RecordingFormat>,
 }
 
 impl Program {
@@ -24,13 +26,19 @@ impl Program {
     pub fn new(scenarios: impl IntoIterator<Item = Named>) -> Program {
         let name = std::env::args().next().unwrap_or_default();
         let scenarios = scenarios.into_iter().collect();
-        Program { name, origin: None, scenarios, small: &[] }
+        Program { name, origin: None, scenarios, small: &[], recordings: None }
     }
 
     /// Adds small configurations for `explore --exhaustive`.
     #[must_use]
     pub fn with_small(self, small: &'static [Configuration]) -> Program {
         Program { small, ..self }
+    }
+
+    /// Lets `replay` open recordings of production runs.
+    #[must_use]
+    pub fn with_recordings(self, format: RecordingFormat) -> Program {
+        Program { recordings: Some(format), ..self }
     }
 
     /// Sets the name with which the printed commands begin.

@@ -1,13 +1,17 @@
 //! `replay`: reruns a seed or a capsule, to the end or to a given step, and shows what happened.
 
 use std::fs;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorate_sim::picture::{Caption, html_without_seed};
+use quorate_sim::shiviz;
 use quorate_sim::trial::{Keep, Replay, Walk};
 use serde_json::json;
 
 use crate::failure::{Code, Failure};
+use crate::recording::Recording;
 use crate::subject::{Subject, SubjectArgs};
 use crate::walk::{self, narrate_events};
 use crate::{Program, print};
@@ -40,23 +44,32 @@ pub struct ReplayArgs {
     interactive: bool,
 }
 
+impl ReplayArgs {
+    fn keep(&self) -> Keep {
+        match (&self.html, &self.shiviz, self.trace) {
+            (Some(_), ..) => Keep::States,
+            (None, Some(_), _) | (None, None, true) => Keep::Events,
+            (None, None, false) => Keep::Outcome,
+        }
+    }
+}
+
 pub(crate) fn run(program: &Program, args: &ReplayArgs, as_json: bool) -> Result<(), Failure> {
+    if let Some((mut recording, command)) = args.which.recording(program)? {
+        return run_recording(args, recording.as_mut(), command, as_json);
+    }
     let subject = args.which.find(program)?;
     let trial = subject.scenario.trial;
     if args.interactive || args.until_step.is_some() {
         let mut cursor = subject.map_refusal(trial.walk(&subject.start))?;
         check_node(args.node, cursor.nodes())?;
         return match args.until_step {
-            Some(step) => until(args, &subject, cursor.as_mut(), step, as_json),
+            Some(step) => until(args, Some(&subject), cursor.as_mut(), step, as_json),
             None => walk::run(cursor.as_mut(), as_json),
         };
     }
-    let keep = match (&args.html, &args.shiviz, args.trace) {
-        (Some(_), ..) => Keep::States,
-        (None, Some(_), _) | (None, None, true) => Keep::Events,
-        (None, None, false) => Keep::Outcome,
-    };
-    let replay = subject.map_refusal(trial.replay(&program.origin(), &subject.start, keep))?;
+    let replay =
+        subject.map_refusal(trial.replay(&program.origin(), &subject.start, args.keep()))?;
     check_node(args.node, replay.nodes.len())?;
     if let Some(file) = &args.html {
         write_file(file, &replay.html(&subject.scenario, &subject.replay))?;
@@ -93,6 +106,56 @@ pub(crate) fn run(program: &Program, args: &ReplayArgs, as_json: bool) -> Result
     }
 }
 
+/// Replays a recording of a production run. `command` is the command line that does so.
+fn run_recording(
+    args: &ReplayArgs,
+    recording: &mut dyn Recording,
+    command: String,
+    as_json: bool,
+) -> Result<(), Failure> {
+    check_node(args.node, recording.nodes())?;
+    let caption = Caption { replay: command, ..recording.caption() };
+    if !as_json {
+        print(&format!("{}: {}", caption.scenario, caption.about))?;
+        caption.names.iter().try_for_each(|name| print(&format!("  {name}")))?;
+    }
+    if args.interactive {
+        return walk::run(recording, as_json);
+    }
+    if let Some(step) = args.until_step {
+        return until(args, None, recording, step, as_json);
+    }
+    let outcome = recording.outcome(args.keep());
+    let events = outcome.trace.as_deref().unwrap_or_default();
+    if let Some(file) = &args.html {
+        write_private(file, &html_without_seed(&outcome, &caption))?;
+    }
+    if let Some(file) = &args.shiviz {
+        write_private(file, &shiviz::log(events))?;
+    }
+    let trace = if args.trace { narrate_events(events, args.node) } else { Vec::new() };
+    recording.finish();
+    let state = recording.describe(args.node.unwrap_or(0));
+    let (steps, hash) = (outcome.steps, format!("{:016x}", outcome.trace_hash));
+    let failure = outcome.result.err().map(|failure| failure.to_string());
+    if as_json {
+        let value = json!({
+            "about": caption.about, "names": caption.names, "verdict": recording.verdict(),
+            "failure": failure, "trace_hash": hash, "steps": steps, "trace": trace,
+            "nodes": [state],
+        });
+        print(&value.to_string())?;
+    } else {
+        trace.iter().chain([&state]).try_for_each(|line| print(line))?;
+        print(&format!("{steps} steps, trace {hash}"))?;
+    }
+    match failure {
+        Some(failure) => Err(Failure::new(Code::Failed, failure)),
+        None if as_json => Ok(()),
+        None => print(recording.success()),
+    }
+}
+
 /// Checks that `node`, if given, is less than `nodes`.
 fn check_node(node: Option<usize>, nodes: usize) -> Result<(), Failure> {
     match node.filter(|node| *node >= nodes) {
@@ -120,7 +183,7 @@ fn as_value(subject: &Subject, replay: &Replay, trace: &[String], nodes: &[&Stri
 /// Runs to `step`, and prints the nodes' states and, with `--trace`, the events so far.
 fn until(
     args: &ReplayArgs,
-    subject: &Subject,
+    subject: Option<&Subject>,
     cursor: &mut dyn Walk,
     step: u64,
     as_json: bool,
@@ -138,7 +201,8 @@ fn until(
     let failure = cursor.failure().map(|failure| failure.to_string());
     if as_json {
         let value = json!({
-            "scenario": subject.scenario.name, "seed": subject.seed, "failure": failure,
+            "scenario": subject.map(|subject| subject.scenario.name),
+            "seed": subject.map(|subject| subject.seed), "failure": failure,
             "trace_hash": hash, "step": position.step, "event": position.event,
             "time_us": position.time.0, "trace": trace, "nodes": nodes,
         });
@@ -150,7 +214,26 @@ fn until(
 }
 
 fn write_file(file: &Path, text: &str) -> Result<(), Failure> {
-    fs::write(file, text).map_err(|error| {
-        Failure::new(Code::Failed, format!("cannot write {}: {error}", file.display()))
-    })
+    fs::write(file, text).map_err(|error| cannot_write(file, &error))
+}
+
+/// Writes a file that only its owner can read, because it shows production data.
+fn write_private(file: &Path, text: &str) -> Result<(), Failure> {
+    let mut options = fs::OpenOptions::new();
+    options.write(true).create(true).truncate(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let written = options.open(file).and_then(|mut out| {
+        // The file may already exist with wider permissions.
+        #[cfg(unix)]
+        if out.metadata()?.is_file() {
+            out.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
+        }
+        out.write_all(text.as_bytes())
+    });
+    written.map_err(|error| cannot_write(file, &error))
+}
+
+fn cannot_write(file: &Path, error: &io::Error) -> Failure {
+    Failure::new(Code::Failed, format!("cannot write {}: {error}", file.display()))
 }

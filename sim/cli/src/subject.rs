@@ -10,11 +10,12 @@ use quorate_sim::trial::{Named, Refused, Start, subject};
 
 use crate::Program;
 use crate::failure::{Code, Failure};
+use crate::recording::{OpenRecording, Recording};
 
 /// Arguments that select a run: a scenario and a seed, or a capsule file.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct SubjectArgs {
-    /// A capsule: a saved run
+    /// A capsule: a saved run, or a recording from production
     #[arg(required_unless_present = "scenario", conflicts_with_all = ["scenario", "seed"])]
     capsule: Option<PathBuf>,
     /// The scenario
@@ -37,7 +38,35 @@ pub(crate) struct Subject {
 }
 
 impl SubjectArgs {
+    /// Returns the capsule's path and how to open it, if it is a recording of a production run.
+    fn recorded(&self, program: &Program) -> Option<(&Path, OpenRecording)> {
+        let (path, format) = (self.capsule.as_deref()?, program.recordings?);
+        // A pipe can be read only once.
+        let mut file = path.is_file().then(|| File::open(path).ok())??;
+        let mut start = vec![0; format.magic.len()];
+        file.read_exact(&mut start).ok()?;
+        (start == format.magic).then_some((path, format.open))
+    }
+
+    /// Opens the capsule if it is a recording of a production run. Also returns the command that
+    /// replays it.
+    pub(crate) fn recording(
+        &self,
+        program: &Program,
+    ) -> Result<Option<(Box<dyn Recording>, String)>, Failure> {
+        let Some((path, open)) = self.recorded(program) else { return Ok(None) };
+        let failure = |code, why: String| Failure::new(code, format!("{}: {why}", path.display()));
+        let bytes = std::fs::read(path).map_err(|error| failure(Code::Failed, error.to_string()));
+        let recording = open(bytes?).map_err(|why| failure(Code::Usage, why))?;
+        Ok(Some((recording, program.command(&format!("replay {}", path.display())))))
+    }
+
     pub(crate) fn find(&self, program: &Program) -> Result<Subject, Failure> {
+        if let Some((path, _)) = self.recorded(program) {
+            let text =
+                format!("{}: a recording from production can only be replayed", path.display());
+            return Err(Failure::new(Code::Usage, text));
+        }
         if let Some(path) = &self.capsule {
             let text = read(path)?;
             let unread = |error| refused(Some(path), &Refused::Broken(error));

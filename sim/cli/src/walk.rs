@@ -152,7 +152,7 @@ fn print_position(cursor: &dyn Walk, lines: &[String], as_json: bool) -> Result<
     lines.iter().try_for_each(|line| print(line))?;
     let end = match &failure {
         Some(failure) => format!(": {failure}"),
-        None if cursor.done() => ": end of the run, all properties held".to_owned(),
+        None if cursor.done() => format!(": end of the run, {}", cursor.success()),
         None => String::new(),
     };
     print(&format!("step {}, {}{end}", position.step, position.time))

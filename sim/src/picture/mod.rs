@@ -54,11 +54,22 @@ pub struct Caption {
 /// recorded](crate::Sim::keep_states).
 #[must_use]
 pub fn html(outcome: &Outcome, caption: &Caption) -> String {
+    let title = format!("{} seed {}", caption.scenario, outcome.seed);
+    render(&PageData::of(outcome, caption), &title)
+}
+
+/// Like [`html`], for the replay of a production run, which has no seed.
+#[must_use]
+pub fn html_without_seed(outcome: &Outcome, caption: &Caption) -> String {
+    render(&PageData { seed: String::new(), ..PageData::of(outcome, caption) }, &caption.scenario)
+}
+
+fn render(data: &PageData<'_>, title: &str) -> String {
     // In JSON, `<` occurs only inside strings, where it can be escaped. Then no text can close the
     // script element.
-    let run = serde_json::to_string(&PageData::of(outcome, caption)).unwrap_or_default();
+    let run = serde_json::to_string(data).unwrap_or_default();
     let run = run.replace('<', "\\u003c");
-    let title = format!("{} seed {}", escaped(&caption.scenario), outcome.seed);
+    let title = escaped(title);
     let mut page = String::with_capacity(run.len() + (128 << 10));
     for part in PAGE.split("<!--") {
         match part.split_once("-->") {

@@ -185,10 +185,11 @@ function heading() {
   byId("scenario").textContent = run.scenario;
   byId("about").textContent = run.about;
   byId("seed").textContent = run.seed;
+  if (!run.seed) byId("seed").parentNode.remove();
   byId("replay").textContent = run.replay;
   const end = count ? clock(time[count - 1]) : "";
   byId("size").textContent = `${count.toLocaleString("en")} events, ${nodes} nodes, ${end}, trace ${run.hash}`;
-  byId("verdict").textContent = run.failure ? "failed" : "all properties held";
+  byId("verdict").textContent = run.failure ? "failed" : run.seed ? "all properties held" : "same state as recorded";
   byId("verdict").classList.add(run.failure ? "bad" : "good");
   byId("failure").hidden = !run.failure;
   byId("failure").textContent = run.failure || "";

@@ -34,6 +34,10 @@ pub trait Walk {
     fn failure(&self) -> Option<&Failure>;
     /// Returns whether the run has ended.
     fn done(&self) -> bool;
+    /// Describes the end of a run that did not fail.
+    fn success(&self) -> &'static str {
+        "all properties held"
+    }
 }
 
 impl<S: System> Walk for Cursor<S> {

@@ -19,7 +19,7 @@ use crate::registry::{Level, Origin, Proposal, Refusal, Registry, Reply};
 /// inline could neither lead nor follow. The host therefore encodes a cheap copy-on-write copy
 /// outside the state machine ([`Event::Encode`]), while entries continue to be applied. A crash
 /// during encoding loses nothing: the entries still exist, and the snapshot is started again.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) enum Compacting {
     /// The state when compaction became due, and the size in bytes of the entries up to then.
     /// Encoding starts once enough later entries exist for slightly lagging followers.

@@ -20,14 +20,14 @@ const MAX_INCARNATIONS: usize = 4;
 
 /// The forwarded requests that were accepted or rejected under the last ballot with which this node
 /// was elected.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Deduplicator {
     ballot: Option<Ballot>,
     nodes: BTreeMap<NodeId, VecDeque<(u64, Window)>>,
 }
 
 /// The outcome of an earlier delivery of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) enum PriorOutcome {
     /// This is the first delivery.
     New,
@@ -38,7 +38,7 @@ pub(super) enum PriorOutcome {
 }
 
 /// The deduplication window for one incarnation of one node.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 struct Window {
     /// All serial numbers up to and including this one are treated as accepted.
     floor: u64,

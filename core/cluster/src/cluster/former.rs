@@ -18,7 +18,7 @@ use super::{Cluster, MAX_FORMER, Step};
 use crate::log::{self, Ballot, Log, Position};
 
 /// This node's departure from its most recent cluster, which it may since have rejoined.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct Left {
     cluster: ClusterId,
     /// The index as of which this node was no longer a member.

@@ -14,7 +14,7 @@ use crate::log::{self, Ballot, Position};
 use crate::registry::{Act, Command, Origin, Proposal, Query, Registry, Reply};
 
 /// State that exists only while this node is the leader.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct Leading {
     pub(super) ballot: Ballot,
     /// The log clock (in milliseconds) and the local time when this leader applied its first entry.
@@ -62,7 +62,7 @@ pub(super) struct Leading {
 }
 
 /// A node that has been added, with the requester that waits for it to join.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct Newcomer {
     pub(super) asker: Requester,
     pub(super) node: NodeId,
@@ -72,7 +72,7 @@ pub(super) struct Newcomer {
 
 /// A check of whether a node is available to join: when it was sent, and whether the node has
 /// replied.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 struct JoinCheck {
     node: NodeId,
     at: Time,
@@ -80,7 +80,7 @@ struct JoinCheck {
 }
 
 /// The contents of one batch of proposals submitted to the log.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) enum ProposalBatch {
     Commands(Vec<Requester>),
     Beat(Vec<(Requester, u64)>),

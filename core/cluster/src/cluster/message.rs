@@ -39,7 +39,7 @@ impl fmt::Debug for ClusterId {
 }
 
 /// A command from the host to the cluster state machine, usually on behalf of a client.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Command {
     /// Creates a cluster with this node as its only voter, unless the node is already in one.
     /// Answered when the node has become leader.
@@ -113,7 +113,7 @@ pub enum Command {
 }
 
 /// The validated and encoded registry with which a restored cluster starts.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct InitialState {
     pub(super) revision: u64,
     pub(super) data: Bytes,
@@ -126,7 +126,7 @@ impl fmt::Debug for InitialState {
 }
 
 /// A client request with its id and timeout.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ClientRequest {
     /// Request id, returned with the answer.
     pub ticket: u64,
@@ -362,7 +362,7 @@ impl core::error::Error for Error {}
 
 /// The reason why a node has halted: continuing would make its registry diverge from those of the
 /// other members.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Halt {
     /// A snapshot cannot be decoded.

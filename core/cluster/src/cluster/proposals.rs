@@ -8,7 +8,7 @@ use quorate_machine::NodeId;
 use crate::log::Ballot;
 
 /// The requester to which an answer must be sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) enum Requester {
     /// A local client.
     Here { serial: u64 },
@@ -17,14 +17,14 @@ pub(super) enum Requester {
 }
 
 /// An entry that this node has proposed and not yet applied.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct PendingProposal {
     pub(super) ballot: Ballot,
     pub(super) what: ProposalKind,
 }
 
 /// The kind of a pending proposal, with the requesters that wait for its result.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) enum ProposalKind {
     Command(Requester),
     Beat(Vec<(Requester, u64)>),

@@ -66,7 +66,7 @@ pub enum SuspensionState {
 }
 
 /// Counters of a node since it started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
     /// Requests received from this node's clients.
     pub asked: u64,

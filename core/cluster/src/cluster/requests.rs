@@ -22,7 +22,7 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 const ANSWER_BYTES: usize = 64;
 
 /// The unanswered requests of this node's clients.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Requests {
     /// Random id of this incarnation, so that entries requested before a restart are not mistaken
     /// for current requests.
@@ -37,7 +37,7 @@ pub(super) struct Requests {
     paused: BTreeSet<u64>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 struct PendingRequest {
     ticket: u64,
     deadline: Time,
@@ -58,7 +58,7 @@ impl PendingRequest {
 }
 
 /// The leader to which a request has been submitted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 enum SubmittedTo {
     Nobody,
     /// This node is the leader and is executing the request.

@@ -33,7 +33,7 @@ use super::{Cluster, HELLO_MS, Step};
 use crate::log::{self, Ballot};
 
 /// The evidence of membership and removal that a suspended node has received.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Suspension {
     /// The cluster whose leader treats this node as a member, and that leader's commit index.
     member_of: Option<(ClusterId, u64)>,

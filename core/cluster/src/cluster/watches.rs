@@ -9,7 +9,7 @@ use super::{Cluster, MAX_WATCHES, Step, WINDOW};
 use crate::registry::{Change, Target};
 
 /// The active watches on a node.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Watches {
     watches: BTreeMap<u64, Watch>,
     /// The revision up to which all watches with window space have been notified.
@@ -18,7 +18,7 @@ pub(super) struct Watches {
     behind: bool,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 struct Watch {
     target: Target,
     /// The next revision to examine.

@@ -16,7 +16,7 @@ use super::page::Page;
 use super::{ElectionRole, Event, LeaderStickiness, Log, LogStep};
 
 /// State of a node in the pre-vote phase.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
 pub(super) struct PreVote {
     ballot: Ballot,
     granted: BTreeSet<NodeId>,
@@ -24,7 +24,7 @@ pub(super) struct PreVote {
 }
 
 /// State of a candidate in the prepare phase.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
 pub(super) struct Preparing {
     ballot: Ballot,
     promises: BTreeMap<NodeId, Promise>,
@@ -37,7 +37,7 @@ pub(super) struct Preparing {
     pub(super) until: Time,
 }
 
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
 struct Promise {
     last: Position,
     after: u64,

@@ -16,7 +16,7 @@ pub const MAX_BYTES_PER_MESSAGE: usize = 1 << 20;
 const MIN_PAGE_ENTRIES: usize = 128;
 
 /// The log entries that follow the latest snapshot.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
 pub(super) struct Entries {
     /// The position of the snapshot.
     base: Position,
@@ -33,7 +33,7 @@ pub(super) struct Entries {
     blank: Option<u64>,
 }
 
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
 struct StoredPage {
     /// The index of the page's first entry.
     first: u64,

@@ -28,7 +28,7 @@ const MAX_AWAITED_LAG: u64 = 1_024;
 const INLINE_MEMBERS: usize = 10;
 
 /// Replication state that exists only on the leader.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
 pub(super) struct LeaderState {
     pub(super) ballot: Ballot,
     /// Index of this leader's first entry. Entries from it on may be committed by counting
@@ -62,7 +62,7 @@ pub(super) struct LeaderState {
 }
 
 /// A read that waits for a quorum to acknowledge an append sent after the read arrived.
-#[derive(Clone, Copy, Debug, Hash)]
+#[derive(Clone, Copy, Debug, Hash, serde::Serialize, serde::Deserialize)]
 pub(super) struct PendingRead {
     pub(super) ticket: u64,
     since: Time,
@@ -70,7 +70,7 @@ pub(super) struct PendingRead {
 }
 
 /// The leader's replication state for one follower.
-#[derive(Clone, Copy, Debug, Hash)]
+#[derive(Clone, Copy, Debug, Hash, serde::Serialize, serde::Deserialize)]
 pub(super) struct Follower {
     pub(super) id: NodeId,
     votes: bool,

@@ -13,7 +13,7 @@ use super::message::Message;
 use super::{ElectionRole, Event, Log, LogStep, Outcome, Refusal};
 
 /// A leadership transfer to a specific node.
-#[derive(Clone, Copy, Debug, Hash)]
+#[derive(Clone, Copy, Debug, Hash, serde::Serialize, serde::Deserialize)]
 pub(super) struct Transfer {
     ticket: u64,
     to: NodeId,
@@ -22,7 +22,7 @@ pub(super) struct Transfer {
 }
 
 /// The application's heartbeat timeout, and the time at which its last heartbeat expires.
-#[derive(Clone, Copy, Debug, Hash)]
+#[derive(Clone, Copy, Debug, Hash, serde::Serialize, serde::Deserialize)]
 pub(super) struct LivenessCheck {
     pub(super) within_us: u64,
     pub(super) until: Time,

@@ -10,7 +10,7 @@ use super::query::Item;
 use super::{MAX_HISTORY, MAX_HISTORY_BYTES, ensure};
 
 /// The changes of the most recent revisions.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) struct History {
     revisions: CowMap<u64, Arc<[Change]>>,
     bytes: u64,

@@ -10,7 +10,7 @@ use super::query::{Item, Outcome, Reply};
 use super::{ApplyContext, MAX_ITEM_BYTES, MAX_ITEMS, Name, Registry, ensure, page};
 
 /// A key's value and metadata.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) struct Value {
     pub(super) value: Bytes,
     pub(super) create_revision: u64,

@@ -12,7 +12,7 @@ use super::query::{LeaseView, Reply};
 use super::{ApplyContext, MAX_ITEM_BYTES, MAX_ITEMS, Registry, ensure};
 
 /// A lease. Its attached keys are deleted and its locks released when it ends.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lease {
     pub(super) node: NodeId,
     pub(super) ttl_ms: u64,

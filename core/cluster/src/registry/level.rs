@@ -37,7 +37,19 @@ pub const MAX_CANDIDATES: usize = 256;
 pub const MAX_ITEM_BYTES: usize = 1 << 20;
 
 /// A cluster-wide feature level. Its number is also the format version of the snapshots written at that level.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    serde::Serialize,
+    serde::Deserialize,
+)]
 #[non_exhaustive]
 pub enum Level {
     /// The level that every version supports. A new cluster starts at it.

@@ -12,7 +12,7 @@ use super::query::{Candidate, Holder, NameView, Reply, SteppingDown};
 use super::{ApplyContext, MAX_ITEM_BYTES, MAX_ITEMS, Registry, ensure, page};
 
 /// A lock. It exists as long as it has a holder or candidates.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) struct Name {
     pub(super) holder: Option<Holder>,
     /// The candidates in grant order: by descending priority, then by arrival.

@@ -23,7 +23,7 @@ use super::query::{Holder, Item, SteppingDown};
 use super::{Candidate, Level, Registry, ensure};
 
 /// The reason why a snapshot cannot be decoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum SnapshotError {
     /// The snapshot has a format version that this software does not support.
     Version(u8),

@@ -23,6 +23,7 @@ const CHUNK: usize = 64;
 /// assert!(log.iter_from(97).eq(&[97, 7]));
 /// assert_eq!(before.len(), 100);
 /// ```
+#[derive(serde::Serialize, serde::Deserialize)]
 pub struct CowVec<T> {
     /// The full chunks, keyed by consecutive indexes from zero.
     full: CowMap<usize, Arc<Vec<T>>>,

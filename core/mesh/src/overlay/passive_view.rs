@@ -19,10 +19,10 @@ const MAX_DIAL_BACKOFF_MS: u64 = 30_000;
 const PROTECTED_UNRESPONSIVE: usize = SPARES / 4;
 
 /// The passive view, sorted by node id.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct PassiveView(Vec<PassiveNode>);
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 struct PassiveNode {
     node: NodeId,
     address: String,

@@ -16,9 +16,9 @@ use super::{ENOUGH, PACE_MS, PROVIDE_MS, REFRESH_MS};
 /// Maximum number of scheduled answers to searches. Searches beyond it must be repeated.
 const MAX_ANSWERS: usize = 256;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct OwnAnnouncement {
-    identity: Identity,
+    pub(super) identity: Identity,
     network: Option<Hash>,
     address: Option<String>,
     serial: u64,

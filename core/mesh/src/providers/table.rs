@@ -15,13 +15,13 @@ pub const MAX_ANNOUNCEMENTS: usize = 16_384;
 /// Number of buckets. Where two tables differ, only the differing buckets are exchanged.
 pub(super) const BUCKETS: u8 = 16;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Table {
     by_node: BTreeMap<NodeId, StoredAnnouncement>,
     sums: [u64; BUCKETS as usize],
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct StoredAnnouncement {
     pub(super) announcement: Arc<Announcement>,
     pub(super) until: Time,

@@ -43,7 +43,7 @@ pub(super) fn lateness_us(me: &NodeId, peer: &NodeId, rtt_us: u64) -> Option<u64
 
 /// Authors whose entries only far neighbours have announced, with the time at which to request
 /// them.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Deferred {
     until: BTreeMap<NodeId, Time>,
     order: BTreeSet<(Time, NodeId)>,

@@ -69,7 +69,7 @@ pub enum Message {
 }
 
 /// This node's parent and children in each author's tree.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Trees {
     trees: BTreeMap<NodeId, Tree>,
     /// Deadlines for requesting an author's entries if the parent has not pushed them.
@@ -82,7 +82,7 @@ pub(super) struct Trees {
     pub(super) outbox: Vec<(NodeId, Message)>,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Tree {
     /// When the author's last entry arrived.
     last_entry_at: Time,
@@ -96,7 +96,7 @@ struct Tree {
 }
 
 /// An entry that another peer announced before the parent pushed it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Awaited {
     height: u64,
     by: NodeId,

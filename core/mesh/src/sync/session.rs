@@ -45,7 +45,7 @@ impl From<Next> for Step {
 }
 
 /// The side that opens a session.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct Initiator {
     session: Nonce,
     frontier: Frontier,
@@ -55,7 +55,7 @@ pub(super) struct Initiator {
 }
 
 /// The message that the initiator expects next.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 enum Stage {
     /// The answer to the offer.
     Offered,
@@ -69,7 +69,7 @@ enum Stage {
     Over,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 struct SentPage {
     /// The page that was sent, to which the responder's indexes refer.
     page: Vec<Tip>,
@@ -80,7 +80,7 @@ struct SentPage {
     then: AfterPages,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 enum AfterPages {
     /// Send the next page of the initiator's frontier.
     Tell {
@@ -268,14 +268,14 @@ impl Initiator {
 }
 
 /// The side that answers a session's requests.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct Responder {
     frontier: Frontier,
     serving: Serving,
 }
 
 /// The responder's progress in a session.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 enum Serving {
     /// It has sent `sent` cells. `named` has the authors on the pages of differences received so
     /// far.
@@ -411,7 +411,7 @@ fn answer_or_end(answer: Body, last: bool) -> Next {
 }
 
 /// The session key, derived from the nonces of both sides so that neither can choose it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 struct Key([u8; 32]);
 
 impl Key {

@@ -74,7 +74,7 @@ pub enum Part {
 }
 
 /// A proposed checkpoint that is collecting signatures.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Pending {
     /// The checkpoint and its signatures so far.
     pub certificate: Certificate,
@@ -92,7 +92,7 @@ pub struct Pending {
 
 /// A snapshot that is being received. None of it takes effect until it is complete and its root is
 /// verified.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Snapshot {
     /// The certificate of the snapshot's checkpoint.
     pub certificate: Certificate,

@@ -13,10 +13,10 @@ const SHORT_BYTES: usize = 22;
 /// The name of a slot: a key, or a key and a member of its set. The encoding preserves key order,
 /// as in FoundationDB's tuple layer. A zero byte in the key becomes `00 ff`, and the key ends with
 /// `00 01` (the value slot) or with `00 02` followed by the member.
-#[derive(Clone)]
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
 pub struct SlotName(Name);
 
-#[derive(Clone)]
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
 enum Name {
     Short { len: u8, bytes: [u8; SHORT_BYTES] },
     Long(Box<[u8]>),

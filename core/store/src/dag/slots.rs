@@ -87,7 +87,7 @@ pub(super) struct Slot {
 }
 
 /// Every slot of a store, by name. Clones in constant time.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Slots {
     /// The pages, keyed by their first name. The first page holds all names before the second
     /// page's.

@@ -20,7 +20,9 @@ use crate::identity::{Identity, is_key};
 use crate::membership::Membership;
 
 /// An epoch's local number on this node. Numbers are dense and are never sent to peers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub struct EpochNo(NonZeroU32);
 
 impl EpochNo {
@@ -51,7 +53,7 @@ pub struct Statement<'a> {
 }
 
 /// An owned [`Statement`], for use when its entry is not in memory.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Stated {
     epoch: Hash,
     begins: Option<Newcomers>,
@@ -76,7 +78,7 @@ impl Stated {
 }
 
 /// The current key epoch, which new writes use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct CurrentEpoch {
     /// The epoch's local number.
     pub epoch: EpochNo,
@@ -96,7 +98,7 @@ pub struct Handout {
 }
 
 /// The keys of an encrypted store. See the [parent module](super).
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct Keyring {
     /// The identity that unwraps keys. `None` for a node that only holds the store, and never gets
     /// a key.
@@ -105,7 +107,7 @@ pub struct Keyring {
     epochs: Vec<Epoch>,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 struct Epoch {
     name: Hash,
     key: Option<Key>,
@@ -115,7 +117,7 @@ struct Epoch {
 }
 
 /// A recorded key statement, without the wrapped keys that have been processed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 struct RecordedStatement {
     author: NodeId,
     seq: u64,
@@ -125,6 +127,7 @@ struct RecordedStatement {
     begins: Option<Newcomers>,
     members: Vec<NodeId>,
     /// Wrapped earlier keys that cannot be unwrapped until this epoch's key arrives.
+    #[serde(with = "wrap_list")]
     links: Vec<Wrap>,
     /// The earlier epochs whose keys were successfully unwrapped from this statement.
     earlier: Vec<EpochNo>,
@@ -132,11 +135,30 @@ struct RecordedStatement {
     is_gone: bool,
 }
 
+/// Serializes wrapped keys as one byte string, because serde has no arrays of their length.
+mod wrap_list {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use super::{Vec, Wrap, wraps};
+
+    pub(super) fn serialize<S: Serializer>(list: &[Wrap], to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(list.as_flattened())
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Wrap>, D::Error> {
+        Ok(wraps(&bytes::Bytes::deserialize(from)?).copied().collect())
+    }
+}
+
 impl Keyring {
     /// Creates an empty keyring that unwraps the keys addressed to `me`.
     #[must_use]
     pub fn new(me: Identity) -> Keyring {
         Keyring { me: Some(me), ..Keyring::default() }
+    }
+
+    pub(crate) fn identity_mut(&mut self) -> Option<&mut Identity> {
+        self.me.as_mut()
     }
 
     /// Returns whether no epoch is known, which means that the store is not known to be encrypted.

@@ -27,7 +27,7 @@ use crate::sigchain::{AuthorNo, Chain, Meta, Settled};
 pub use sealed::Readers;
 
 /// A store's base checkpoint, below which history has been pruned.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct BaseCheckpoint {
     /// The stable checkpoints that form the base. None covers another, and there is rarely more
     /// than one.

@@ -33,7 +33,7 @@ use crate::sigchain::{AuthorNo, Chain, ChainPosition};
 const FRAME_BYTES: usize = 1024;
 
 /// Tracks the stored entries that this node has not decrypted.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Undecrypted {
     /// The number of undecrypted entries, by epoch.
     pub(super) sealed: BTreeMap<EpochNo, u64>,

@@ -18,7 +18,7 @@ use crate::sigchain::{AuthorNo, ChainPosition, MAX_PROOF_RUN, Meta};
 
 /// An authentic entry that is being processed. `position` is its log position, if it has already
 /// been stored.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct Incoming {
     pub(super) entry: Entry,
     pub(super) from: NodeId,

@@ -12,6 +12,7 @@ use super::app::{AppCommand, NodeCommand};
 use super::backup::BackupCommand;
 use super::blobs::{ByteRange, part};
 use super::cluster::args::{ClusterCommand, Leader, Lock, RegCommand, StepDown, WaitLeader};
+use super::debug::DebugCommand;
 use super::dev::Dev;
 use super::events::EventCommand;
 use super::import::Import;
@@ -293,6 +294,9 @@ pub(super) enum Command {
     Demo,
     /// Run commands in an interactive shell
     Shell,
+    /// Save the flight recorder's capsule, to replay a problem
+    #[command(subcommand)]
+    Debug(DebugCommand),
     /// Run fault-injection scenarios in the deterministic simulator
     #[command(disable_help_flag = true)]
     Sim {

@@ -26,7 +26,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &["cluster", "reg", "lock", "leader", "wait-leader", "stepdown"],
     ),
     ("Applications", &["app", "node", "zone", "service", "event", "rollout"]),
-    ("Tools", &["shell", "completions", "sim"]),
+    ("Tools", &["shell", "completions", "debug", "sim"]),
 ];
 
 /// The examples of all commands, in sections separated by blank lines.

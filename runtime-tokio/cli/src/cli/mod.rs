@@ -16,6 +16,7 @@ mod backup;
 mod blobs;
 mod cluster;
 mod consent;
+mod debug;
 mod demo;
 mod destination;
 mod dev;
@@ -197,6 +198,7 @@ async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
         }
         Command::Id => return id(&data, &mut output),
         Command::Dev(dev) => return dev::run(&data, dev, &mut output).await,
+        Command::Debug(command) => return debug::run(&data, command, &mut output).await,
         Command::Demo => return demo::run(global.json).await,
         Command::Completions { shell } => {
             let mut script = Vec::new();
@@ -288,6 +290,7 @@ fn request(command: Command) -> Result<Request, Failure> {
         | Command::Id
         | Command::Init(_)
         | Command::Config { .. }
+        | Command::Debug(_)
         | Command::Demo
         | Command::Dev(_)
         | Command::Shell

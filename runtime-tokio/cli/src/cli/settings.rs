@@ -34,6 +34,8 @@ mod joining;
 const FILE: &str = "quorate.toml";
 /// Maximum size of the settings file, in bytes.
 const MAX_FILE_BYTES: u64 = 1 << 20;
+/// Minimum size of the flight recorder, in bytes.
+const MIN_RECORDER_BYTES: u64 = 100_000;
 
 /// The commented template that `quorate init` writes.
 const TEMPLATE: &str = include_str!("settings/quorate.toml");
@@ -125,6 +127,13 @@ const UPLOAD: Setting = Setting {
     default: None,
     check: |size| rate(size).map(|_| size.to_owned()),
 };
+const FLIGHT_RECORDER: Setting = Setting {
+    name: "flight_recorder",
+    variable: "QUORATE_FLIGHT_RECORDER",
+    flag: "--flight-recorder",
+    default: None,
+    check: |size| recorder_limit(size).map(|_| size.to_owned()),
+};
 const ROLLOUT: Setting = Setting {
     name: "rollout",
     variable: "QUORATE_ROLLOUT",
@@ -212,6 +221,8 @@ pub(super) struct Settings {
     pub(super) long_values: u64,
     /// The upload limit, in bytes per second.
     pub(super) upload: Option<u64>,
+    /// The flight recorder's limit in bytes, if it is on.
+    pub(super) flight_recorder: Option<u64>,
     pub(super) rollout: Option<PathBuf>,
     /// Whether this node runs the cluster's applications.
     pub(super) apps: bool,
@@ -236,6 +247,7 @@ struct File {
     prune: Option<Spanned<String>>,
     long_values: Option<Spanned<String>>,
     upload: Option<Spanned<String>>,
+    flight_recorder: Option<Spanned<String>>,
     rollout: Option<Spanned<String>>,
     apps: Option<Spanned<bool>>,
     lan: Option<Spanned<bool>>,
@@ -291,6 +303,8 @@ impl Settings {
         let prune = found.one(&PRUNE, up.prune.clone(), one(prune))?;
         let long_values = found.one(&LONG_VALUES, up.long_values.clone(), one(long_values))?;
         let upload = found.one(&UPLOAD, up.upload.clone(), one(upload))?;
+        let recorder = one(file.flight_recorder);
+        let recorder = found.one(&FLIGHT_RECORDER, up.flight_recorder.clone(), recorder)?;
         let rollout = found.path(&ROLLOUT, up.rollout.as_ref(), one(rollout))?;
         let apps = apps.map(|apps| (apps.span().start, vec![apps.into_inner().to_string()]));
         let apps = found.one(&APPS, up.apps.then(|| true.to_string()), apps)?;
@@ -318,6 +332,7 @@ impl Settings {
             prune: prune.and_then(|text| parse_duration(&text).ok()),
             long_values: long_values.and_then(|size| parse_size(&size).ok()).unwrap_or_default(),
             upload: upload.and_then(|size| rate(&size).ok()),
+            flight_recorder: recorder.and_then(|size| recorder_limit(&size).ok()?),
             rollout,
             apps: apps.is_some_and(|apps| apps == "true"),
             discovery,
@@ -429,6 +444,19 @@ fn rate(text: &str) -> Result<u64, String> {
         ));
     }
     Ok(bytes)
+}
+
+/// Parses the flight recorder's size, or `off`.
+fn recorder_limit(text: &str) -> Result<Option<u64>, String> {
+    if text == flags::OFF {
+        return Ok(None);
+    }
+    match parse_size(text)? {
+        ..MIN_RECORDER_BYTES => {
+            Err(format!("expected `off`, or at least {}kB", MIN_RECORDER_BYTES / 1_000))
+        }
+        bytes => Ok(Some(bytes)),
+    }
 }
 
 fn yes_or_no(text: &str) -> Result<String, String> {

@@ -24,6 +24,7 @@ use quorate_runtime_tokio::node::content::BlobRetention;
 use quorate_runtime_tokio::node::data_dir::{
     DataDir, distrust_log, outdate_copies, trust_once_whole,
 };
+use quorate_runtime_tokio::node::recorder::RecorderSettings;
 use quorate_runtime_tokio::node::stores::{self, RunningStores, Stores, StoresError};
 use quorate_runtime_tokio::node::{Options, Progress, RunningNode};
 use quorate_runtime_tokio::rollout::{self, Rollout, RolloutError, RunningRollout};
@@ -98,7 +99,8 @@ pub(super) async fn run(
     };
     set.upload.into_iter().for_each(|bytes_per_s| options.rooms.limit_upload(bytes_per_s));
     let (apps, backup, join) = (set.apps, set.backup.clone(), set.join.clone());
-    let parts = StartConfig { opened, options, settings, terms, apps, backup, join };
+    let recorder = set.flight_recorder.map(|limit| RecorderSettings::new(data, limit));
+    let parts = StartConfig { opened, options, recorder, settings, terms, apps, backup, join };
     let started = async {
         let whole = parts.start(data, progress, &leaving).await?;
         server.serve(whole.hosted(data));
@@ -144,6 +146,7 @@ fn read_rollout(path: &Path) -> Result<rollout::settings::Settings, Failure> {
 struct StartConfig {
     opened: DataDir,
     options: Options,
+    recorder: Option<RecorderSettings>,
     settings: Option<rollout::settings::Settings>,
     terms: Option<Terms>,
     apps: bool,
@@ -178,12 +181,12 @@ impl StartConfig {
         progress: Progress,
         leaving: &JoinHandle<()>,
     ) -> Result<Daemon, Failure> {
-        let StartConfig { opened, options, settings, terms, apps, backup, join } = self;
+        let StartConfig { opened, options, recorder, settings, terms, apps, backup, join } = self;
         let (seed, old_copy) = (opened.seed, opened.old_journal.is_copy());
         let rooms = options.rooms.clone();
         let telling =
             AbortOnDropHandle::new(tokio::spawn(report_startup_progress(progress.clone())));
-        let started = Node::start_telling(opened, options, progress).await;
+        let started = Node::start_recording(opened, options, progress, recorder).await;
         drop(telling);
         let (node, running) = started.map_err(node_failure)?;
         leaving.abort();

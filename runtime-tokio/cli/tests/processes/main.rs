@@ -33,6 +33,7 @@ mod operators_http;
 mod portable;
 mod process;
 mod pruning;
+mod recorder;
 mod recovery;
 mod registry_http;
 mod rings;

@@ -181,6 +181,8 @@ impl Request {
             Request::Zone { ask } => of_zone(ask).online(),
             Request::Backup { ask } => of_backup(ask).online(),
             Request::JoinToken { ask } => of_join_token(ask),
+            // A capture changes nothing, but is audited because it discloses data and store keys.
+            Request::Capture => read().online().audited("capture capsule", ""),
             Request::Isolate { isolated } => {
                 change().online().audited("isolate node", &isolated.to_string())
             }

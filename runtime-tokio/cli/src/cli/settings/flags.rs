@@ -59,6 +59,10 @@ pub(in crate::cli) struct Up {
     /// goes first
     #[arg(long, value_name = "SIZE")]
     pub(in crate::cli) upload: Option<String>,
+    /// Keep this much of the node's recent inputs in memory, such as 64MB, for `quorate debug
+    /// capture` [default: off]
+    #[arg(long, value_name = "SIZE")]
+    pub(in crate::cli) flight_recorder: Option<String>,
     /// The format of the log on stderr: `text` or `json` [default: text]
     #[arg(long, value_name = "FORMAT", value_parser = log_format)]
     pub(in crate::cli) log: Option<String>,

@@ -1,0 +1,45 @@
+//! The flight recorder: `quorate debug capture`, and its checks in `quorate doctor`.
+
+use bytes::Bytes;
+use quorate_runtime_tokio::node::recorder::PANIC_FILE;
+
+use super::failures::node_failure;
+use super::hosted::{Hosted, Replies, send};
+use super::protocol::{CheckDoc, Code, Failure, Reply};
+
+/// Size of the pieces in which a capsule is sent, in bytes.
+const PIECE_BYTES: usize = 256 << 10;
+
+pub(super) async fn capture(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
+    let capsule = hosted.node.capture().await.map_err(node_failure)?.ok_or_else(|| {
+        let message = "the flight recorder is off: restart the node with `--flight-recorder 64MB`, \
+                       or set `flight_recorder` in quorate.toml";
+        Failure::new(Code::Refused, message)
+    })?;
+    let capsule = Bytes::from(capsule);
+    for piece in capsule.chunks(PIECE_BYTES) {
+        send(replies, Reply::piece(capsule.slice_ref(piece))).await?;
+    }
+    Ok(())
+}
+
+/// Reports that the recorder is on, and the capsule of an earlier panic.
+pub(super) fn examine(hosted: &Hosted) -> impl Iterator<Item = CheckDoc> {
+    let recording = hosted.node.recorder_limit().map(|limit| {
+        let finding = format!(
+            "recording up to {:.1} MB of recent inputs: `quorate debug capture` saves them",
+            limit as f64 / 1e6
+        );
+        CheckDoc::pass("recorder", finding)
+    });
+    let file = hosted.data.join(PANIC_FILE);
+    let panic = file.exists().then(|| {
+        let finding = format!(
+            "this node once stopped at a failed assertion: inspect it with `quorate sim replay {}`, \
+             then delete that file",
+            file.display()
+        );
+        CheckDoc::warn("capsule", finding)
+    });
+    recording.into_iter().chain(panic)
+}
