@@ -1,6 +1,6 @@
 //! The flight recorder. A [`Recorder`] keeps a clone of a state machine and the steps since then,
-//! and encodes them as a [`Capsule`] on request or when a step panics. A [`Player`] runs those steps
-//! again, and checks that they have the same effects and lead to the same state.
+//! and encodes them as a [`Capsule`] on request or when a step panics. A [`Player`] runs those
+//! steps again, and checks that they have the same effects and lead to the same state.
 //!
 //! The serialization code of the machines is instantiated only in this package, behind trait
 //! objects, so that it is compiled once and not with the optimised protocols.

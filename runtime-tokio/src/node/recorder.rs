@@ -9,7 +9,8 @@ use crate::host::FlightRecorder;
 /// Name of the file in the data directory that holds the capsule of the latest panic.
 pub const PANIC_FILE: &str = "panic.capsule";
 
-/// The settings of a node's flight recorder. See [`Node::start_recording`](super::Node::start_recording).
+/// The settings of a node's flight recorder. See
+/// [`Node::start_recording`](super::Node::start_recording).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct RecorderSettings {

@@ -195,7 +195,7 @@ impl Recording for Cursor {
         }
         if *steps > DRAWN_STEPS {
             about += &format!(
-                "; a diagram shows the last {DRAWN_STEPS} steps, and a trace the last {TRACED_STEPS}"
+                "; a diagram shows the last {DRAWN_STEPS} steps, a trace the last {TRACED_STEPS}"
             );
         }
         let mut names = vec![String::new(); self.nodes()];

@@ -127,7 +127,7 @@ const UPLOAD: Setting = Setting {
     default: None,
     check: |size| rate(size).map(|_| size.to_owned()),
 };
-const FLIGHT_RECORDER: Setting = Setting {
+const RECORDER: Setting = Setting {
     name: "flight_recorder",
     variable: "QUORATE_FLIGHT_RECORDER",
     flag: "--flight-recorder",
@@ -303,8 +303,7 @@ impl Settings {
         let prune = found.one(&PRUNE, up.prune.clone(), one(prune))?;
         let long_values = found.one(&LONG_VALUES, up.long_values.clone(), one(long_values))?;
         let upload = found.one(&UPLOAD, up.upload.clone(), one(upload))?;
-        let recorder = one(file.flight_recorder);
-        let recorder = found.one(&FLIGHT_RECORDER, up.flight_recorder.clone(), recorder)?;
+        let limit = found.one(&RECORDER, up.flight_recorder.clone(), one(file.flight_recorder))?;
         let rollout = found.path(&ROLLOUT, up.rollout.as_ref(), one(rollout))?;
         let apps = apps.map(|apps| (apps.span().start, vec![apps.into_inner().to_string()]));
         let apps = found.one(&APPS, up.apps.then(|| true.to_string()), apps)?;
@@ -332,7 +331,7 @@ impl Settings {
             prune: prune.and_then(|text| parse_duration(&text).ok()),
             long_values: long_values.and_then(|size| parse_size(&size).ok()).unwrap_or_default(),
             upload: upload.and_then(|size| rate(&size).ok()),
-            flight_recorder: recorder.and_then(|size| recorder_limit(&size).ok()?),
+            flight_recorder: limit.and_then(|size| recorder_limit(&size).ok()?),
             rollout,
             apps: apps.is_some_and(|apps| apps == "true"),
             discovery,
