@@ -131,7 +131,8 @@ function drawRows(c, width, low, high) {
   for (let node = 0; node < nodes; node++) {
     if (!shown.node[node]) continue;
     const y = yOf(node), starts = eventsOf[node].find(i => run.what[i] === WHAT.Start || run.what[i] === WHAT.Crash);
-    if (starts === undefined && run.first === 0) {
+    // A recording from production has no seed, and its nodes may have started before it.
+    if (starts === undefined && run.first === 0 && run.seed) {
       c.fillStyle = colors.quiet;
       c.fillText("never started", GUTTER + 10, y);
       continue;
