@@ -9,9 +9,9 @@ use std::sync::mpsc::Sender;
 use bytes::Bytes;
 use quorate_core::machine::NodeId;
 use quorate_core::replication::local::{
-    FileStatus, ReplicaCommand, ReplicaEvent, ReplicaLog, ReplicaMachine, ReplicaProgress, Status,
+    FileStatus, ReplicaEvent, ReplicaLog, ReplicaMachine, ReplicaProgress, Status,
 };
-use quorate_core::replication::{Command, Event, InSync, Message, Record, Registered};
+use quorate_core::replication::{Event, Message, Record};
 use quorate_runtime_tokio::host::edge::{Actions, Edge};
 use quorate_runtime_tokio::net::frame::{Codec, Lane, WireError, decode, encode};
 use tokio::sync::watch;
@@ -154,9 +154,4 @@ impl Edge for ReplicaEdge {
         let (record, redo) = (Box::new(record.clone()), self.restoring);
         let _ = self.jobs.send(Job::Record { position, record, redo });
     }
-}
-
-/// Builds the command that passes the registry's in-sync set to the state machine.
-pub(super) fn registered(revision: u64, in_sync: Option<InSync>) -> ReplicaCommand {
-    ReplicaCommand::Copy(Command::Registered(Registered { revision, in_sync }))
 }
