@@ -67,9 +67,7 @@ pub use mirrors::{
     ProcessCommand as PartyOrder, ProcessEvent,
 };
 pub use planted::{Planted, planted};
-pub use quorate_app_scenarios::{
-    DatabaseAct, Databases, EventAct, Events, LogMove, Logs, Places, ZoneAct,
-};
+pub use quorate_app_scenarios::{DatabaseAct, Databases, EventAct, Events, LogMove, Logs};
 pub use scenario::Named;
 pub use streams::{StreamEvent, StreamMessage, Streams, TrafficKind, Wire};
 pub use voters::{Act, Voters};

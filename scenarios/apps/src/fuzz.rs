@@ -11,6 +11,7 @@ mod generators;
 mod placer;
 mod records;
 mod subjects;
+mod switchover;
 mod virtual_ip;
 mod zone;
 
@@ -20,7 +21,6 @@ use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, scenarios};
 use serde::{Deserialize, Serialize};
 
 use crate::databases::fuzz_replica;
-use crate::zones::switchover;
 
 pub(crate) static OF_APPS: [Named; 7] = scenarios! { "apps", Functions;
     app_definitions "definitions with every option, at and beyond its limits, are accepted or rejected as documented" ["read", "refused"];

@@ -10,16 +10,14 @@ mod events;
 mod fuzz;
 mod node;
 mod witnesses;
-mod zones;
 
 use quorate_sim::trial::Named;
 
 pub use databases::{Act as DatabaseAct, Databases, Logs, Move as LogMove};
 pub use events::{Act as EventAct, Events};
-pub use zones::{Act as ZoneAct, Places};
 
 /// The scenario table of each system. To add a system, give it its own file with a similar table.
-pub static SYSTEMS: [&[Named]; 18] = [
+pub static SYSTEMS: [&[Named]; 17] = [
     &apps::activation::SCENARIOS,
     &apps::SCENARIOS,
     &apps::pairs::SCENARIOS,
@@ -33,7 +31,6 @@ pub static SYSTEMS: [&[Named]; 18] = [
     &databases::LOGS,
     &fuzz::OF_DATABASES,
     &node::SCENARIOS,
-    &zones::SCENARIOS,
     &witnesses::SCENARIOS,
     &fuzz::OF_ZONES,
     &events::SCENARIOS,

@@ -1,6 +1,6 @@
 //! Automatic failover between zones with a zone witness ([`quorate_core::apps::zone::witness`]).
-//! Each cluster is modelled as one node, as in [`zones`](crate::zones), which covers manual
-//! operations and database contents.
+//! Each cluster is modelled as one node, so that a seed is cheap enough to hit the last moment of a
+//! lease. The [whole-node scenarios](crate::node) run the production code.
 //!
 //! A database is represented by the time of its last commit. Sites crash, pause and are partitioned
 //! in every way, their clocks drift, and replicas fall behind.
@@ -15,6 +15,7 @@
 //! - every response and lease matches the [`reference`](mod@reference) model.
 
 mod plans;
+mod quiescence;
 mod reference;
 
 use quorate_core::apps::words::{Id, Span as Lasts};
@@ -23,8 +24,6 @@ use quorate_core::apps::zone::{Gate, Zone, ZoneAnnouncement, ZoneId};
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};
 use quorate_sim::{HostCx, SimTime, System, View};
 use serde::{Deserialize, Serialize};
-
-use crate::zones::quiescence;
 
 pub(crate) use plans::SCENARIOS;
 use reference::{RenewalModel, TimerModel};

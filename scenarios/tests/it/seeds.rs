@@ -210,10 +210,10 @@ scenarios! {
     activation apps app_places app_moves app_cut_off app_outage app_drain app_broken app_mended app_recovers app_address app_returns app_window
     ring ring_heirs ring_moves services service_moves service_deaths app_ill app_bad_version
     databases database_flapping database_lagging database_returns database_damaged database_restarts
-    database_log database_log_emptied zone_moves zone_losses zone_returns events events_many events_announced
+    database_log database_log_emptied events events_many events_announced
     node_cluster node_zones node_witness
     witness_swarm witness_owner_lost witness_one_away witness_last_moment
-    app_pairs app_flaws app_definitions service_catalog zone_pairs witness_pairs event_pairs event_subjects
+    app_pairs app_flaws app_definitions service_catalog witness_pairs event_pairs event_subjects
     database_operators database_pairs content_pairs streams_pairs lan_pairs crowd_pairs providers_hours fleet_pairs mirror_pairs
     content content_liars content_providers content_parts content_far content_trickles content_interrupted streams_thin streams_far streams_lost streams_upload;
 

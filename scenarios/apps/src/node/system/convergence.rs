@@ -1,10 +1,13 @@
 //! What must hold once the faults have ended.
 
+use std::collections::BTreeSet;
+
 use quorate_core::apps::zone::Zone;
 use quorate_sim::View;
 
 use super::{Deployment, FINAL_COMMITS, rows};
 use crate::node::host::Node;
+use crate::node::ledger::{Epoch, Origin};
 use crate::node::replica::SimulatedDatabase;
 use crate::node::sites::{POOL_SIZE, WITNESS, node_index};
 
@@ -84,6 +87,22 @@ impl Deployment {
         (0..self.zones.len()).any(is_alone).then_some("the only in-sync replica is damaged")
     }
 
+    /// Checks that without crashes and damage, only a file with rows of its own is quarantined.
+    fn check_quarantine(&self, live: &BTreeSet<u32>, view: &View<'_, Self>) -> Result<(), String> {
+        let is_lossless = |it: &Epoch| matches!(it.origin, Origin::First | Origin::Handover);
+        // After a handover, a replica that was not a follower is compared with an unrelated history.
+        let is_calm = (self.zones.len() == 1 || self.sites.sizes.iter().all(|size| *size == 1))
+            && self.ledger.epochs.values().all(is_lossless)
+            && self.zones.iter().all(|zone| zone.victim.is_none())
+            && (0..view.nodes()).all(|node| view.deaths(node) == 0);
+        let mut databases = view.machines().flat_map(|(_, node)| &node.databases);
+        let is_needless = |rows: BTreeSet<u32>| !rows.is_empty() && rows.is_subset(live);
+        if is_calm && databases.any(|it| is_needless(it.quarantined_rows())) {
+            return Err("a database must not be quarantined without a cause".to_owned());
+        }
+        Ok(())
+    }
+
     pub(super) fn check_final_rows(&self, view: &View<'_, Self>) -> Result<(), String> {
         let (primary, client) = self.running(view).next().expect("the deployment has converged");
         let live = view.machine(primary).map(rows).unwrap_or_default();
@@ -91,6 +110,7 @@ impl Deployment {
         if !self.ledger.missing(&live).is_empty() {
             view.mark("lost rows are quarantined");
         }
+        self.check_quarantine(&live, view)?;
         let kept = |node: &Node| {
             let quarantined = node.databases.iter().flat_map(SimulatedDatabase::quarantined_rows);
             quarantined.chain(rows(node)).collect::<Vec<_>>()

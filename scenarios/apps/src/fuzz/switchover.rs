@@ -16,15 +16,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::apps::words::Id;
+use quorate_core::apps::words::{Id, Name};
 use quorate_core::apps::zone::promotion::{Facts, Obstacle, Owner, Plan};
 use quorate_core::apps::zone::proof::{Basis, InSyncSet, MajorityRead, Positions};
 use quorate_core::apps::zone::standby::{Files, LocalFile, SILENT_MS, Standby, Statement};
-use quorate_core::apps::zone::{Followed, SwitchoverRequest, Zone, ZoneAnnouncement};
-use quorate_core::machine::Time;
+use quorate_core::apps::zone::{Followed, SwitchoverRequest, Zone, ZoneAnnouncement, ZoneId};
+use quorate_core::machine::{NodeId, Time};
 use quorate_sim::Rng;
-
-use super::{main_database, node_id, sum, zone_id};
 
 pub(crate) const MARKS: &[&str] = &[
     "handed over",
@@ -590,4 +588,25 @@ impl<'a> World<'a> {
             }
         }
     }
+}
+
+fn main_database() -> Name {
+    "main".parse().expect("a name")
+}
+
+/// Returns a checksum of the database.
+fn sum(database: &[u32]) -> u64 {
+    let mix =
+        |sum: u64, commit: &u32| (sum ^ u64::from(*commit)).wrapping_mul(0x0000_0100_0000_01b3);
+    database.iter().fold(0xcbf2_9ce4_8422_2325, mix)
+}
+
+fn node_id(node: usize) -> NodeId {
+    let mut id = [0; 32];
+    id[1..5].copy_from_slice(&(node as u32).to_be_bytes());
+    NodeId(id)
+}
+
+fn zone_id(node: usize) -> ZoneId {
+    ZoneId([node as u8 + 1; 16])
 }
