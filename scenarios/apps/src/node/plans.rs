@@ -4,8 +4,8 @@
 use quorate_core::apps::words::Span as Duration;
 use quorate_sim::trial::Named;
 use quorate_sim::{
-    Action, Fault, Kind, NetworkConditions, Plan, Ratio, Rng, SimTime, Span, Swarm, ms, scenarios,
-    secs,
+    Action, Fault, Kind, NetworkConditions, Plan, Ratio, Regions, Rng, SimTime, Span, Swarm, ms,
+    scenarios, secs,
 };
 
 use super::disk::pages::PAGES;
@@ -113,7 +113,7 @@ fn draw(seed: u64, layouts: &[&[usize]], active: SimTime) -> (Deployment, Plan<O
         sizes,
     };
     let single_cuts = sites.sizes.len() > WITNESS && rng.below(10) == 0;
-    let reliable_links = !single_cuts && rng.below(5) == 0;
+    let reliable_links = !single_cuts && rng.below(4) == 0;
     let steady_clocks = rng.below(4) != 0;
     let mut swarm = swarm(steady_clocks);
     swarm.on = Ratio::new(*rng.pick(&[0, 1, 1, 2, 2, 4, 8]).expect("not empty"), 16);
@@ -123,6 +123,7 @@ fn draw(seed: u64, layouts: &[&[usize]], active: SimTime) -> (Deployment, Plan<O
     let system =
         Deployment::new(sites.clone(), Assumptions { steady_clocks, reliable_links, single_cuts });
     let mut plan = Plan { swarm, settle_us: secs(180), poll_us: ms(250), ..Plan::new(active) };
+    plan.regions = (sites.sizes.len() > 1 && rng.below(3) != 0).then(|| regions(&sites, &mut rng));
     plan.script = plan.draw(&system, seed).schedule;
     plan.script.retain(|(at, _)| *at >= SET_UP);
     plan.swarm.timed.clear();
@@ -136,6 +137,20 @@ fn draw(seed: u64, layouts: &[&[usize]], active: SimTime) -> (Deployment, Plan<O
         script.skew_clocks();
     }
     (system, script.plan)
+}
+
+/// Returns a network in which the zones are far apart.
+fn regions(sites: &Sites, rng: &mut Rng) -> Regions {
+    let (zones, far_us) = (0..sites.sizes.len(), ms(20 + rng.below(200)));
+    let (near, far) = (Span::new(100, 2_000), Span::new(far_us, far_us * 5 / 4));
+    let row = |from: usize| -> Vec<Span> {
+        zones.clone().map(|to| if from == to { near } else { far }).collect()
+    };
+    Regions {
+        names: zones.clone().map(|zone| format!("zone {zone}")).collect(),
+        nodes: (0..sites.nodes()).map(|node| sites.zone_of(node)).collect(),
+        latency_us: zones.clone().map(row).collect(),
+    }
 }
 
 /// Returns the simulator's faults, on a network that is good enough for requests to succeed.
@@ -221,10 +236,16 @@ impl Script<'_> {
             Incident::SiteCut if zones > WITNESS => (Ratio::new(3, 4), secs(30)),
             Incident::Lossless => (Ratio::new(1, 2), secs(10)),
             Incident::Forced => (Ratio::new(1, 3), secs(16)),
+            Incident::NodeCut if zones > 1 => (Ratio::new(2, 3), secs(24)),
             Incident::Damage if zones == 1 => (Ratio::new(3, 4), secs(8)),
             Incident::Command(_) => (Ratio::new(1, 3), secs(16)),
             _ if zones == 1 => (Ratio::new(1, 2), secs(30)),
-            Incident::NodeCut | Incident::SiteCut => (Ratio::new(1, 2), secs(40)),
+            Incident::SiteCut => (Ratio::new(1, 2), secs(40)),
+            Incident::Outage { is_site: true, .. }
+                if !self.incidents.contains(&Incident::SiteCut) =>
+            {
+                (Ratio::new(3, 4), secs(30))
+            }
             Incident::Outage { .. } => (Ratio::new(1, 3), secs(40)),
             _ => (Ratio::new(1, 4), secs(40)),
         };

@@ -308,7 +308,7 @@ impl Deployment {
                 cx.command_after(delay_us, NodeCommand::Crash(pid));
             }
             NodeEvent::Followed(report) => self.on_report(node, &report, &cx.view())?,
-            NodeEvent::Promotion(id, outcome) => self.on_outcome(id, &outcome, &cx.view())?,
+            NodeEvent::Promotion(id, outcome) => self.on_outcome(id, &outcome, cx)?,
             NodeEvent::Exited(_, why) => cx.mark(why),
             NodeEvent::ShutDown => cx.mark("shut down"),
             NodeEvent::ReplicaFailed(..) => cx.mark("replica failed"),

@@ -2,14 +2,14 @@
 //! manual's remedies once the faults have ended.
 
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::record::{App, Key, Moved};
+use quorate_core::apps::record::{App, Key, Moved, View};
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::apps::zone::{Claim, Gate, Zone, ZoneId};
 use quorate_core::cluster::{Request, Seat};
 use quorate_core::registry::{Query, Reply};
 use quorate_core::supervisor::registry::write_app;
 use quorate_core::supervisor::zones::promotion::Outcome;
-use quorate_sim::{HostCx, View, ms, secs};
+use quorate_sim::{HostCx, ms, secs};
 use serde::{Deserialize, Serialize};
 
 use super::Deployment;
@@ -21,7 +21,7 @@ use crate::node::sites::{TERMS, WITNESS, node_id};
 
 /// The origin of a database that has nothing to do with the application.
 const FOREIGN: u32 = 99;
-/// Time for which the operator waits for an elected zone to take over, in microseconds.
+/// Time for which the operator waits for a pending promotion to complete, in microseconds.
 const PATIENCE_US: u64 = secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ fn edit(name: &Name, cx: &mut HostCx<'_, Deployment>, change: impl FnOnce(&mut A
     let get = Query::Get { key: Key::App(name.clone()).text().into() };
     let registry = machine.cluster.registry();
     let Ok(Reply::Value { item: Some(item), .. }) = registry.query(&get) else { return };
-    let mut records = quorate_core::apps::record::View::default();
+    let mut records = View::default();
     records.take(&item.key, Some(&item.value));
     let mut app = records.app(name).expect("the record is valid").clone();
     change(&mut app, registry.revision());
@@ -188,10 +188,10 @@ impl Deployment {
         &mut self,
         id: u64,
         outcome: &Outcome,
-        view: &View<'_, Self>,
+        cx: &mut HostCx<'_, Self>,
     ) -> Result<(), String> {
         let PendingPromotion { zone, is_confirmed, lossless, after } = self.promotions[&id];
-        view.mark(match outcome {
+        cx.mark(match outcome {
             // Its write may still be applied.
             Outcome::Failed(_) => return Ok(()),
             Outcome::Promoted => "promotion succeeded",
@@ -208,6 +208,11 @@ impl Deployment {
         });
         if *outcome == Outcome::Promoted && !(is_confirmed && has_effect) {
             return Err("a promotion that reports success must have had its effect".to_owned());
+        }
+        // These outcomes suggest `--yes`, and the operator often follows the advice.
+        let is_refused = matches!(outcome, Outcome::NotLossless(_) | Outcome::Cancelled(_));
+        if is_refused && cx.view().healed().is_none() && cx.rng().below(2) == 0 {
+            self.promote(true, false, cx);
         }
         Ok(())
     }
@@ -272,10 +277,13 @@ impl Deployment {
         if is_first && self.app(zone).is_some_and(|app| app.stopped) {
             self.operate(node, Op::Start, cx);
         }
-        // Failover is manual if the elected zone has lost the replica with which it campaigned.
-        let is_elected = self.zone(zone).is_some_and(|zone| zone.elected.is_some());
-        if is_first && is_elected && !is_promoting && cx.now() > healed_at.after_us(PATIENCE_US) {
-            cx.mark("remedy: elected zone promoted");
+        // Failover is manual if the elected zone has lost the replica with which it campaigned. And
+        // only its command cancels a lossless handover for which an earlier version gives no proof.
+        let is_stuck = self.zone(zone).is_some_and(|zone| {
+            zone.elected.is_some() || zone.wants.is_some() && self.sites.legacy.is_some()
+        });
+        if is_first && is_stuck && !is_promoting && cx.now() > healed_at.after_us(PATIENCE_US) {
+            cx.mark("remedy: promoted with --yes");
             self.promote(true, false, cx);
         }
     }
