@@ -21,10 +21,7 @@ quorate_machine::bugs! {
          since reporting its position"
     wiped_replica_trusts_its_file in replication: "a node whose directory was emptied trusts any file at the database's path"
     file_replaced_after_a_crash_is_trusted in replication: "a file that replaced the program's after a crash counts as the newest state"
-    changes_reach_an_attached_file in replication: "changes from another node are accepted while a program has the file"
     commit_is_released_before_it_is_durable in replication: "a commit returns to the program before the in-sync set has it"
-    takeover_skips_verification in replication: "a replica takes over without verifying its pages"
-    partial_file_has_no_mark in replication: "a partly copied file is mistaken for a program's after a crash"
     returned_file_stays_lost in replication: "a replica stays lost although its file is back unchanged"
     standby_change_is_not_redone in replication: "a standby replica does not complete a partly applied change after a crash"
 }

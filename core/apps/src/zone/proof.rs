@@ -76,8 +76,11 @@ impl MajorityRead {
         let has_ended = unlocked.is_some() && unlocked == self.zone.gives && !self.is_at_work;
         let given = self.zone.has_given(has_ended).filter(|request| request.claim.zone == asker);
         // Commits that the program did not fsync may exist only on the primary, so other replicas
-        // defer to it while it is up.
-        let defers = given.is_some() && sets().any(|set| set.primary != me && set.primary_is_open);
+        // defer to it while it is up. After an interrupted takeover the databases have different
+        // primaries, which must not wait for each other.
+        let other = sets().next().map(|set| set.primary).filter(|primary| *primary != me);
+        let defers = given.is_some()
+            && other.is_some_and(|it| sets().all(|set| set.primary == it && set.primary_is_open));
         let positions = local.filter(|local| local.keys().eq(self.databases.keys()));
         let mut in_sync = sets().next().map(|set| set.members.clone()).unwrap_or_default();
         in_sync.retain(|node| sets().all(|set| set.members.contains(node)));
@@ -103,4 +106,34 @@ pub enum Basis {
     Legacy,
     /// The node is shutting down and offers its local data. Its majority may be gone already.
     Shutdown,
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_machine::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn exactly_the_primary_hands_over_unless_there_is_no_single_one() {
+        let [first, second] = [1, 2].map(|id| Id(NodeId([id; 32])));
+        let mut zone = Zone::new(ZoneId([1; 16]), "secret".into());
+        let mut standby = Zone { own: ZoneId([2; 16]), ..zone.clone() };
+        standby.want();
+        zone.hear(&standby.says([].into()));
+        let names = ["main", "more"].map(|name| name.parse::<Name>().unwrap());
+        let who_hands_over = |primaries: [(Id, bool); 2]| {
+            let sets = primaries.map(|(primary, primary_is_open)| {
+                Some(InSyncSet { primary, members: [first, second].into(), primary_is_open })
+            });
+            let databases = names.clone().into_iter().zip(sets).collect();
+            let read = MajorityRead { zone: zone.clone(), databases, is_at_work: false };
+            let local = || Some(names.clone().map(|name| (name, (1, 1))).into());
+            [first, second]
+                .map(|me| read.attest(me, standby.own, zone.gives, local()).given.is_some())
+        };
+        assert_eq!(who_hands_over([(first, true), (first, true)]), [true, false]);
+        assert_eq!(who_hands_over([(first, false), (first, true)]), [true, true]);
+        assert_eq!(who_hands_over([(second, true), (first, true)]), [true, true]);
+    }
 }

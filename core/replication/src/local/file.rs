@@ -413,7 +413,6 @@ fn create_replica(host: &mut impl Host, position: u64) -> FileResult {
         report_quarantined(host, name);
     }
     let disk = host.disk();
-    bug!(partial_file_has_no_mark => return disk.open(0));
     // Write the mark first, so that after a crash the partial file is not mistaken for a program's.
     disk.write(State::Applied(AppliedMark { applied: position, page_size: 0, checksum: 0 }))?;
     disk.create_directories()?;

@@ -126,8 +126,6 @@ impl Machine for ReplicaMachine {
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
         self.is_registered |=
             matches!(input, Input::Command(ReplicaCommand::Copy(Command::Registered(_))));
-        let mut drops_changes = self.attached;
-        bug!(changes_reach_an_attached_file => drops_changes = false);
         let input = match input {
             Input::Start => Input::Start,
             Input::Tick => Input::Tick,
@@ -135,7 +133,7 @@ impl Machine for ReplicaMachine {
             Input::Message {
                 from,
                 message: Message::Append { token, .. } | Message::Fetch { token },
-            } if drops_changes => Input::Message { from, message: Message::Seal { token } },
+            } if self.attached => Input::Message { from, message: Message::Seal { token } },
             Input::Message { from, message } => Input::Message { from, message },
             Input::Command(ReplicaCommand::Copy(command)) => Input::Command(command),
             Input::Command(ReplicaCommand::Lend(token)) => {

@@ -166,6 +166,7 @@ impl Server {
         let zone =
             app.and_then(|app| app.zone.as_ref()).filter(|zone| has_secret(zone, &request.secret));
         let (Some(app), Some(zone)) = (app, zone) else {
+            bug!(stale_views_revoke_tickets => return Err(refuse(VOID_TICKET)));
             let is_vote = matches!(&request.what, RequestKind::Vote(.., to)
                 if shared.cluster.is_some_and(|own| own.0 == to.0));
             let (get, secret) = (Get::app(io.port, io.app), request.secret.clone());
@@ -429,8 +430,9 @@ fn attest(
     let in_sync = |database: &Name| {
         let Synced { primary, members, .. } = view.synced(name, database)?.clone();
         // A primary that has lost its file attests nothing, so the others must not defer to it.
-        let mut reports = view.copies(name, database);
-        let primary_is_open = reports.any(|(node, report)| node == primary.0 && !report.lost);
+        let report = view.copies(name, database).find(|(node, _)| *node == primary.0);
+        let primary_is_open = report.is_some_and(|(_, report)| !report.lost);
+        bug!(replicas_defer_to_a_lost_primary => let primary_is_open = report.is_some());
         Some(InSyncSet { primary, members, primary_is_open })
     };
     let read = MajorityRead {
