@@ -5,7 +5,7 @@
 //!   a node to replicate from.
 //! - `server`: answers other zones' requests.
 //! - `witness`: leases and elections, if a zone witness arbitrates.
-//! - [`promotion`]: an operator's promotion of this zone.
+//! - [`promotion`]: an operator's promotion of this zone; `expiry` ends one that was abandoned.
 //! - [`protocol`]: the messages between zones; `exchange` sends them.
 //!
 //! Two nodes of a standby zone replicate: the first two live nodes in the application's placement
@@ -13,6 +13,7 @@
 
 mod claims;
 mod exchange;
+mod expiry;
 mod follower;
 pub mod promotion;
 pub mod protocol;
@@ -34,6 +35,7 @@ use crate::databases::Databases;
 use crate::io::{Io, Shared};
 use crate::message::Event;
 use claims::{Announcer, Confirmation};
+use expiry::Expiry;
 use follower::Follower;
 use server::Server;
 use witness::Rounds;
@@ -42,6 +44,9 @@ use witness::Rounds;
 const FOLLOWERS: usize = 2;
 /// Interval between heartbeats between zones, in milliseconds.
 const HEARTBEAT_MS: u64 = 1_000;
+/// Time allowed for the primary zone to hand over, in addition to its program's stop timeout, in
+/// milliseconds.
+const HANDOVER_MS: u64 = 60_000;
 
 /// Returns a zone's endpoints: the addresses of its nodes that are up and run applications.
 #[must_use]
@@ -94,6 +99,7 @@ pub(crate) struct Zones {
     confirmation: Confirmation,
     announcer: Announcer,
     follower: Follower,
+    expiry: Expiry,
     rounds: Rounds,
     pub(crate) server: Server,
 }
@@ -107,6 +113,7 @@ impl Zones {
             confirmation: Confirmation::default(),
             announcer: Announcer::default(),
             follower: Follower::new(is_standby),
+            expiry: Expiry::default(),
             rounds: Rounds::default(),
             server: Server::default(),
         }
@@ -149,9 +156,10 @@ impl Zones {
         self.vigil.align(zone, runs, io.now());
         self.confirmation.poll(io, zone);
         self.server.poll(io, shared, databases, &mut self.vigil);
-        let is_ready = zone.is_none() || self.confirmation.is_confirmed();
+        let is_ready = zone.is_none_or(|zone| !zone.owns()) || self.confirmation.is_confirmed();
         self.follower.poll(io, shared, self.known.as_ref(), is_ready, &mut self.vigil);
         let known = self.known.as_ref();
+        self.expiry.poll(io, known.map(|known| &known.app));
         let announces = is_ready && known.is_some_and(|known| known.role == Role::Announcer);
         self.announcer.poll(io, shared, zone.filter(|_| announces));
         // The witness protocol runs wherever the program may run, and on the zone's endpoints.

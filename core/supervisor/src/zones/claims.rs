@@ -13,6 +13,7 @@ use super::protocol::{RequestKind, ZoneResponse};
 use super::{HEARTBEAT_MS, endpoints};
 use crate::RETRY_MS;
 use crate::io::{Io, Shared};
+use crate::registry::Get;
 
 /// A node that was paused for this many milliseconds may have missed the promotion of another zone.
 const SUSPENDED_MS: u64 = 5_000;
@@ -77,6 +78,10 @@ fn others(zone: &Zone) -> impl Iterator<Item = (&ZoneId, &Vec<Gate>)> {
 pub(super) enum Confirmation {
     #[default]
     Unknown,
+    /// The view shows a standby zone, which a quorum must confirm: a node that has just started
+    /// passes through old states of the registry.
+    Checking(Get),
+    CheckingAgain(Time),
     Inquiring(Inquiry, Vec<(Gate, Greeting)>),
     /// The node was known to be awake at this time.
     Confirmed(Time),
@@ -97,8 +102,19 @@ impl Confirmation {
                     *awake = io.after_ms(0);
                 }
             }
-            _ if !zone.owns() => *self = Confirmation::Confirmed(io.after_ms(0)),
-            Confirmation::Unknown | Confirmation::Confirmed(_) => {
+            Confirmation::Checking(get) if !zone.owns() => {
+                let Some(read) = get.poll_app(io.port) else { return };
+                *self = match read.ok().and_then(|(app, _)| app?.zone) {
+                    Some(zone) if !zone.owns() => Confirmation::Confirmed(now),
+                    _ => Confirmation::CheckingAgain(now.after_ms(RETRY_MS)),
+                };
+            }
+            Confirmation::CheckingAgain(at) if !zone.owns() && !io.reached(*at) => {}
+            _ if !zone.owns() => *self = Confirmation::Checking(Get::app(io.port, io.app)),
+            Confirmation::Unknown
+            | Confirmation::Checking(_)
+            | Confirmation::CheckingAgain(_)
+            | Confirmation::Confirmed(_) => {
                 let gates = others(zone).flat_map(|(_, gates)| gates);
                 let greetings =
                     gates.map(|gate| (gate.clone(), Greeting::NotBefore(now))).collect();

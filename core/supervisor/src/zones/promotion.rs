@@ -13,15 +13,13 @@ use quorate_cluster::client::Port;
 use quorate_cluster::cluster::Error;
 use quorate_machine::{Cx, Effects, Input, Machine, Never, NodeId, Time};
 
+use super::HANDOVER_MS;
 use super::exchange::{Answer, StatusQuery, ZoneUpdate, primary_endpoints};
 use super::protocol::VOID_TICKET;
 use crate::io::Io;
 use crate::message::{Command, Event};
 use crate::registry::{Edit, List, Update, UpdateError};
 
-/// Time allowed for the primary zone to hand over, in addition to its program's stop timeout, in
-/// milliseconds.
-const HANDOVER_MS: u64 = 60_000;
 /// Time that a promotion waits right after a handover, so that the former primary zone can learn of
 /// the handover and catch up, in milliseconds.
 const CATCH_UP_MS: u64 = 6_000;

@@ -432,7 +432,6 @@ fn attest(
         // A primary that has lost its file attests nothing, so the others must not defer to it.
         let report = view.copies(name, database).find(|(node, _)| *node == primary.0);
         let primary_is_open = report.is_some_and(|(_, report)| !report.lost);
-        bug!(replicas_defer_to_a_lost_primary => let primary_is_open = report.is_some());
         Some(InSyncSet { primary, members, primary_is_open })
     };
     let read = MajorityRead {

@@ -107,7 +107,7 @@ fn draw(seed: u64, layouts: &[&[usize]], active: SimTime) -> (Deployment, Plan<O
             .take(1 + rng.below(3) as usize / 2)
             .map(name)
             .collect(),
-        ttl: Duration([2_000, 3_000, 5_000, 12_000][rng.below(4) as usize]),
+        ttl: Duration([2_000, 3_000, 5_000, 20_000][rng.below(4) as usize]),
         stop_within: Duration(500 << rng.below(4)),
         legacy: (rng.below(8) == 0).then_some(0),
         sizes,
@@ -127,7 +127,12 @@ fn draw(seed: u64, layouts: &[&[usize]], active: SimTime) -> (Deployment, Plan<O
     plan.script = plan.draw(&system, seed).schedule;
     plan.script.retain(|(at, _)| *at >= SET_UP);
     plan.swarm.timed.clear();
-    let is_allowed = |it: &Incident| !(reliable_links && it.is_cut());
+    // With a witness, the operator often leaves failover to it.
+    let promotes = sites.sizes.len() <= WITNESS || rng.below(2) == 0;
+    let is_allowed = |it: &Incident| match it {
+        Incident::Lossless | Incident::Forced => promotes,
+        _ => !(reliable_links && it.is_cut()),
+    };
     let incidents: Vec<_> = INCIDENTS.into_iter().filter(is_allowed).collect();
     let mut script = Script { sites: &sites, incidents: incidents.clone(), rng, plan };
     if single_cuts {
@@ -275,7 +280,8 @@ impl Script<'_> {
             self.add(next, at, node);
         }
         // The operator often reacts to a failure by promoting the other zone.
-        if incident.is_failure() && zones > 1 && zone < WITNESS && self.below(zones) == 0 {
+        let promotes = zones > 1 && zone < WITNESS && self.incidents.contains(&Incident::Forced);
+        if incident.is_failure() && promotes && self.below(2) == 0 {
             let (at, lossless) = (at.after_us(self.rng.below(lasts_us)), self.below(2) == 0);
             self.promote(at, 1 - zone, lossless);
         }

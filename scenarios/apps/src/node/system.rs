@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_core::apps::record::{App, Key, View as Records};
-use quorate_core::apps::zone::{Claim, Followed, Zone};
+use quorate_core::apps::zone::{ANSWER_WITHIN_MS, Claim, Followed, Zone};
 use quorate_core::machine::NodeId;
 use quorate_core::registry::Change;
 use quorate_core::supervisor::Notice;
@@ -216,23 +216,30 @@ impl Deployment {
         Ok(())
     }
 
-    /// Checks that a node does not start the program if it could have learned of a later claim when
-    /// it booted.
+    /// Checks that a node whose zone was replaced while it was down does not start the program,
+    /// unless it has waited in vain for the other zone.
     fn check_return(&self, node: usize, claim: Claim, view: &View<'_, Self>) -> Result<(), String> {
-        let is_earlier = |at: SimTime| at.after_us(secs(2)) < self.booted[&node];
-        let knows_better = |zone: usize| {
-            let later = self.zones[zone].claim.filter(|later| *later > claim);
-            let mut nodes = self.sites.members(zone);
-            later.is_some_and(|later| is_earlier(self.ledger.epochs[&later].since))
-                && nodes.all(|it| {
-                    view.machine(it).is_some_and(|it| !it.is_shut_down())
-                        && is_earlier(self.booted[&it])
-                })
+        let booted = self.booted[&node];
+        let is_earlier = |at: SimTime| at.after_us(secs(2)) < booted;
+        let is_up = |node: usize| {
+            view.machine(node).is_some_and(|it| !it.is_shut_down())
+                && is_earlier(self.booted[&node])
         };
-        if self.assumptions.reliable_links && (0..self.zones.len()).any(knows_better) {
-            return Err("a returning zone must not start the program of a reachable primary".into());
+        // The node's clock may be 5 % fast.
+        let has_waited = view.now() > booted.after_us(ms(ANSWER_WITHIN_MS) * 95 / 100);
+        let endpoints = self.zone(self.sites.zone_of(node)).map(|zone| &zone.gates);
+        let was_ignored = |zone: usize| {
+            let Some(later) = self.zones[zone].claim.filter(|it| *it > claim) else { return false };
+            let is_reachable =
+                self.assumptions.reliable_links && self.sites.members(zone).all(is_up);
+            is_earlier(self.ledger.epochs[&later].since)
+                && endpoints.is_some_and(|known| known.contains_key(&later.zone))
+                && (is_reachable || !has_waited)
+        };
+        match (0..self.zones.len()).any(was_ignored) {
+            true => Err("a returning zone must ask the others before it starts the program".into()),
+            false => Ok(()),
         }
-        Ok(())
     }
 
     fn write(&mut self, pid: u64, cx: &mut HostCx<'_, Self>) {

@@ -277,11 +277,8 @@ impl Deployment {
         if is_first && self.app(zone).is_some_and(|app| app.stopped) {
             self.operate(node, Op::Start, cx);
         }
-        // Failover is manual if the elected zone has lost the replica with which it campaigned. And
-        // only its command cancels a lossless handover for which an earlier version gives no proof.
-        let is_stuck = self.zone(zone).is_some_and(|zone| {
-            zone.elected.is_some() || zone.wants.is_some() && self.sites.legacy.is_some()
-        });
+        // Failover is manual if the elected zone has lost the replica with which it campaigned.
+        let is_stuck = self.zone(zone).is_some_and(|zone| zone.elected.is_some());
         if is_first && is_stuck && !is_promoting && cx.now() > healed_at.after_us(PATIENCE_US) {
             cx.mark("remedy: promoted with --yes");
             self.promote(true, false, cx);
