@@ -54,6 +54,7 @@ mod message;
 pub mod planted;
 mod server;
 pub mod statement;
+pub mod survey;
 #[cfg(test)]
 mod tests;
 pub mod tokens;

@@ -45,6 +45,7 @@ extern crate alloc;
 extern crate quorate_machine;
 
 mod base_checkpoint;
+pub mod blob_collector;
 mod catch_up;
 mod checkpoint;
 mod children;

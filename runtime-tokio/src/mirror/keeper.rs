@@ -13,7 +13,7 @@
 //! and deletes unknown retired stores, whose deletion was interrupted. Afterwards it measures a
 //! store whenever it grows, and also checks a few stores at a time in rotation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::ops::Bound;
@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_core::hash::Hash;
+use quorate_core::mirror::survey::{Contents, Directory, Verdict};
 use quorate_core::mirror::{Command, Event, Mirror};
 use quorate_core::node::Contact;
 use quorate_core::store::Founding;
@@ -149,30 +150,34 @@ impl MirrorReconciler {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(at)?;
         let known = |mirror: &Mirror| {
             let stores = mirror.books().into_iter().flat_map(|books| books.stores());
-            stores.map(|(store, record)| (*store, record.leaving.is_some())).collect()
+            stores.map(|(store, _)| store.to_string()).collect()
         };
-        let known: BTreeMap<Hash, bool> = self.books.query(move |mirror, _| known(mirror)).await?;
+        let known: BTreeSet<String> = self.books.query(move |mirror, _| known(mirror)).await?;
         let mut held_bytes = 0;
         for entry in fs::read_dir(dir).map_err(at)? {
             let path = entry.map_err(at)?.path();
-            let is_retired = path.extension().is_some_and(|extension| extension == LEAVING);
-            let Some(founding) = founding_at(&path) else {
-                // The directory was only partly created or partly deleted, or it does not belong to
-                // the mirror.
-                if path.is_dir() && (is_retired || !has_log(&path)) {
+            let (founding, name) = (founding_at(&path), path.file_stem().unwrap_or_default());
+            let found = Directory {
+                contents: match founding {
+                    Some(_) => Contents::Store,
+                    None if has_log(&path) => Contents::OnlyLog,
+                    None => Contents::Nothing,
+                },
+                is_retired: path.extension().is_some_and(|extension| extension == LEAVING),
+                is_accounted: known.contains(&*name.to_string_lossy()),
+            };
+            match (found.verdict(), founding) {
+                (Verdict::Delete, _) if path.is_dir() => {
+                    info!(path = %path.display(), "deleting the remains of a store");
                     fs::remove_dir_all(&path).map_err(at)?;
                 }
-                continue;
-            };
-            let store = founding.store();
-            if is_retired && !known.contains_key(&store) {
-                info!(%store, "finishing the interrupted deletion of a store");
-                fs::remove_dir_all(&path).map_err(at)?;
-                continue;
+                (Verdict::Report, Some(founding)) => {
+                    let bytes = size_at(&path).map_err(at)?;
+                    held_bytes += bytes;
+                    self.books.command(Command::Found { founding, bytes }).await?;
+                }
+                _ => {}
             }
-            let bytes = size_at(&path).map_err(at)?;
-            held_bytes += bytes;
-            self.books.command(Command::Found { founding, bytes }).await?;
         }
         let lacking_bytes = self.disk.shortfall(held_bytes);
         if lacking_bytes > 0 {

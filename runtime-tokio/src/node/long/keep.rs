@@ -5,9 +5,7 @@
 //! limit. A blob that does not fit is fetched on demand when it is read, and is not stored. A blob
 //! written on this node is always stored, since no other node may have it yet.
 //!
-//! **Garbage collection.** A blob is deleted after it has been unreferenced for a while, whether
-//! its key was overwritten, deleted or pruned. Nothing is deleted while part of the store is
-//! unreadable, since that part may refer to it.
+//! **Garbage collection.** A [`Collector`] decides which blobs are deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,6 +14,7 @@ use std::time::Duration;
 use quorate_core::content::Command as Tell;
 use quorate_core::content::shape::Shape;
 use quorate_core::hash::Hash;
+use quorate_core::node::blob_collector::{Collector, sees_all_references};
 use quorate_core::node::{Command, Node as Machine};
 use quorate_core::reference::Reference;
 use tokio::sync::watch;
@@ -25,6 +24,7 @@ use tracing::{debug, info, warn};
 
 use super::blocking;
 use super::fetching::BlobFetch;
+use crate::clock::Clock;
 use crate::host::handle::Handle;
 use crate::host::random::random_u64;
 use crate::node::content::shelf::{BlobStore, Growing};
@@ -64,8 +64,8 @@ struct BlobReconciler {
     under_way: BTreeMap<Hash, tokio::task::AbortHandle>,
     /// Failed fetches: the time of the next retry, and the number of attempts so far.
     retries: BTreeMap<Hash, (Instant, u32)>,
-    /// The time since which each unreferenced blob has been unreferenced.
-    idle: BTreeMap<Hash, Instant>,
+    collector: Collector,
+    clock: Clock,
     reported_full: bool,
 }
 
@@ -77,6 +77,7 @@ pub(crate) async fn reconcile_blobs(
     mut moves: watch::Receiver<u64>,
 ) {
     let handle = node.handle.clone();
+    let linger_us = u64::try_from(retention.linger.as_micros()).unwrap_or(u64::MAX);
     let mut reconciler = BlobReconciler {
         node,
         handle,
@@ -85,7 +86,8 @@ pub(crate) async fn reconcile_blobs(
         fetches: JoinSet::new(),
         under_way: BTreeMap::new(),
         retries: BTreeMap::new(),
-        idle: BTreeMap::new(),
+        collector: Collector::new(linger_us),
+        clock: Clock::start(),
         reported_full: false,
     };
     for content in reconciler.shelf.kept().into_keys() {
@@ -130,7 +132,7 @@ impl BlobReconciler {
         }
         // The order matters: a new blob is pinned until its entry is visible in a snapshot.
         let unpinned = self.shelf.unpinned();
-        let whole = self.handle.query(|machine, _| is_fully_readable(machine)).await?;
+        let whole = self.handle.query(|machine, _| sees_all_references(machine)).await?;
         let snapshot = self.node.snapshot().await?;
         let wanted = snapshot.references().await?;
         self.under_way.retain(|content, fetch| {
@@ -153,16 +155,8 @@ impl BlobReconciler {
 
     /// Deletes the blobs that have been unreferenced for long enough.
     async fn collect(&mut self, unpinned: Vec<Hash>, wanted: &BTreeMap<Hash, Reference>) {
-        let now = Instant::now();
-        let idle: BTreeSet<Hash> =
-            unpinned.into_iter().filter(|content| !wanted.contains_key(content)).collect();
-        self.idle.retain(|content, _| idle.contains(content));
-        for content in idle {
-            if now.duration_since(*self.idle.entry(content).or_insert(now)) < self.retention.linger
-            {
-                continue;
-            }
-            self.idle.remove(&content);
+        let is_referenced = |content: &Hash| wanted.contains_key(content);
+        for content in self.collector.collect(self.clock.now(), unpinned, is_referenced) {
             set_served(&self.handle, content, false).await;
             let shelf = Arc::clone(&self.shelf);
             match blocking(move || shelf.remove(&content)).await {
@@ -240,14 +234,6 @@ impl BlobReconciler {
             }
         }
     }
-}
-
-/// Returns whether all references are visible: no part of the store is corrupt, awaiting a
-/// snapshot, or still encrypted.
-fn is_fully_readable(machine: &Machine) -> bool {
-    let sealed = machine.store().and_then(|store| store.sealing());
-    let is_read = sealed.is_none_or(|sealing| sealing.sealed == 0 && sealing.opening == 0);
-    is_read && machine.status().damaged == 0 && !machine.awaits_snapshot()
 }
 
 /// A guard that pauses a blob's download when the fetch is dropped.
