@@ -3,8 +3,10 @@
 //! The application starts automatically only if that is known to be safe: it has its databases, and
 //! no other zone may be running it.
 
+pub mod consent;
+
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 
 use crate::record::{App, Moved};
 use crate::words::{Id, Label};
@@ -73,6 +75,24 @@ pub fn plan(mut app: App, has_databases: bool, target: &Target) -> Option<Plan> 
     app.moved = seeds_databases.then_some(Moved { to: target.node, at: target.revision });
     app.stopped |= hold.is_some();
     Some(Plan { app, seeds_databases, hold })
+}
+
+/// Maps old nodes to current members with the same alias. If that leaves `me` unmatched, `me`
+/// replaces `origin`, the node that made the backup.
+#[must_use]
+pub fn replacements(
+    old_names: &BTreeMap<Id, String>,
+    new_names: &BTreeMap<Id, String>,
+    (origin, me): (Id, Id),
+) -> BTreeMap<Id, Id> {
+    let same_name = |(old, name): (&Id, &String)| {
+        new_names.iter().find(|(_, of)| *of == name).map(|(new, _)| (*old, *new))
+    };
+    let mut matched: BTreeMap<Id, Id> = old_names.iter().filter_map(same_name).collect();
+    if !matched.values().any(|new| *new == me) {
+        matched.entry(origin).or_insert(me);
+    }
+    matched
 }
 
 /// Pins an application to the replacements of the nodes that it was pinned to. Returns whether anything changed.

@@ -9,6 +9,7 @@ use quorate_app_host::apply_ownership;
 use quorate_app_host::registry::Registry;
 use quorate_backup::{Contents, FileOwner, Part};
 use quorate_core::apps::record::{self, App, View};
+use quorate_core::apps::restore::consent::{Afterwards, Refusal, admit_app};
 use quorate_core::apps::words::Name;
 use tokio::sync::mpsc;
 
@@ -19,6 +20,7 @@ use crate::backup_state::TEMPORARY;
 use crate::failures::node_failure;
 use crate::hosted::{Hosted, REPLY_QUEUE};
 use crate::protocol::app::AppAsk;
+use crate::protocol::backup::RestoreOptions;
 use crate::protocol::{Code, Failure};
 
 /// Timeout of each request to the cluster, in milliseconds.
@@ -127,7 +129,7 @@ pub(super) async fn restore(
     hosted: &Hosted,
     source: &Source<'_>,
     name: &Name,
-    stay_stopped: bool,
+    options: &RestoreOptions,
 ) -> Result<Vec<String>, Failure> {
     let not_found =
         |what: String| Failure::new(Code::NotFound, format!("the backup has no {what}"));
@@ -138,9 +140,13 @@ pub(super) async fn restore(
     let (registry, mut todo) = (Registry::new(hosted.node.cluster()), Vec::new());
     let failed = |error| cluster_failure(hosted, &error);
     let (before, ..) = registry.app(name).await.map_err(failed)?;
-    if before.as_ref().and_then(|app| app.zone.as_ref()).is_some_and(|zone| !zone.runs()) {
-        return Err(refused(format!("`{name}` belongs to another zone: restore it there")));
-    }
+    let admitted = admit_app(&saved, before.as_ref(), options.overwrite, options.stopped);
+    let afterwards = admitted.map_err(|refusal| match refusal {
+        Refusal::OtherZone => {
+            refused(format!("`{name}` belongs to another zone: restore it there"))
+        }
+        _ => refused(format!("`{name}` was defined in the meantime: run the restore again")),
+    })?;
     check_paths(&registry.view().await.map_err(failed)?, &saved)?;
     todo.extend(unpin(hosted, &mut saved, before.as_ref()).await?);
     let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(&hosted.data);
@@ -189,25 +195,14 @@ pub(super) async fn restore(
         }
     }
     restoring::unmark(cluster, name).await.map_err(failed)?;
-    todo.extend(start(hosted, &saved, before.is_none(), stay_stopped).await?);
-    Ok(todo)
-}
-
-/// Starts a restored application, or returns why it stays stopped.
-async fn start(
-    hosted: &Hosted,
-    saved: &App,
-    is_new: bool,
-    stay_stopped: bool,
-) -> Result<Option<String>, Failure> {
-    let name = &saved.definition.name;
-    if saved.zone.is_some() && is_new {
-        Ok(Some(zones_advice(name)))
-    } else if stay_stopped || saved.stopped {
-        Ok(Some(format!("`{name}` is stopped: `quorate app start {name}`")))
-    } else {
-        perform(hosted, AppAsk::Start { name: name.clone() }).await.map(|()| None)
+    match afterwards {
+        Afterwards::Start => perform(hosted, AppAsk::Start { name: name.clone() }).await?,
+        Afterwards::AwaitZones => todo.push(zones_advice(name)),
+        Afterwards::StayStopped => {
+            todo.push(format!("`{name}` is stopped: `quorate app start {name}`"));
+        }
     }
+    Ok(todo)
 }
 
 /// Replaces placement on nodes that this mesh does not have by the `current` placement. Returns advice if there is none.

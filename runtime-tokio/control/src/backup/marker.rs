@@ -21,9 +21,16 @@ pub(super) struct Marker {
     pub(super) origin: Origin,
     /// The stores that have been fully restored.
     pub(super) stores: BTreeSet<String>,
+    /// The database files that did not exist before the restore. Earlier versions did not list them.
+    #[serde(default)]
+    pub(super) files: Option<BTreeSet<String>>,
 }
 
 impl Marker {
+    pub(super) fn has_claimed(&self, file: &Path) -> bool {
+        self.files.as_ref().is_none_or(|files| files.contains(&file.display().to_string()))
+    }
+
     pub(super) fn read(data: &Path) -> Result<Option<Marker>, Failure> {
         let path = data.join(FILE);
         match std::fs::read(&path) {

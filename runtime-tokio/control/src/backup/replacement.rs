@@ -4,7 +4,7 @@
 //! new ids. The settings of a node that has no replacement yet are stored at `.quorate/former/ID`
 //! until `quorate name` assigns its alias to a new node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_app_host::registry::Registry;
 use quorate_core::apps::record::Card;
@@ -32,23 +32,6 @@ pub(super) struct Inheritance {
     pub(super) pinned: bool,
     /// The restricted stores of which the old node was a member.
     pub(super) stores: BTreeSet<String>,
-}
-
-/// Maps old nodes to current members with the same alias. If that leaves `me` unmatched, `me`
-/// replaces `origin`, the node that made the backup.
-pub(super) fn replacements(
-    old_names: &BTreeMap<Id, String>,
-    new_names: &BTreeMap<Id, String>,
-    (origin, me): (Id, Id),
-) -> BTreeMap<Id, Id> {
-    let same_name = |(old, name): (&Id, &String)| {
-        new_names.iter().find(|(_, of)| *of == name).map(|(new, _)| (*old, *new))
-    };
-    let mut matched: BTreeMap<Id, Id> = old_names.iter().filter_map(same_name).collect();
-    if !matched.values().any(|new| *new == me) {
-        matched.entry(origin).or_insert(me);
-    }
-    matched
 }
 
 /// If `old` is a node from a restored backup, transfers its settings to `new` and releases its

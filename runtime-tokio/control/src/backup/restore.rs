@@ -3,6 +3,7 @@
 mod everything;
 
 use quorate_backup::{Contents, Location, Origin, Part, Repository};
+use quorate_core::apps::restore::consent::{Destination, Method, Refusal};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 
@@ -24,27 +25,44 @@ pub(super) async fn check(
     scope: &RestoreScope,
     origin: &Origin,
 ) -> Result<Option<String>, Failure> {
-    let when = utc(origin.created_ms);
-    match (scope, Marker::read(&hosted.data)?) {
-        (RestoreScope::All, Some(marker)) if marker.origin == *origin => Ok(None),
-        (_, Some(marker)) => Err(refused(format!(
-            "the restore of the backup from {} is unfinished: repeat that restore (`quorate \
-             backup list` shows its --id), or start with an empty data directory",
-            utc(marker.origin.created_ms)
-        ))),
-        (RestoreScope::All, None) => check_empty(hosted).await.map(|()| None),
-        (RestoreScope::Store { into, .. }, None) => {
-            let Some(target) = store::find(hosted, into) else { return Ok(None) };
-            Ok(has_user_keys(&target.node).await?.then(|| {
-                format!("Store `{into}` will be reset to {when} on all members: later keys are deleted, and later values replaced.")
-            }))
+    let (marker, mut used) = (Marker::read(&hosted.data)?.map(|marker| marker.origin), None);
+    let destination = match (scope, &marker) {
+        (_, Some(unfinished)) => Destination::Unfinished {
+            is_repeated: matches!(scope, RestoreScope::All) && unfinished == origin,
+        },
+        (RestoreScope::All, None) => {
+            let in_cluster = hosted.node.quick_status().await.map_err(node_failure)?.in_cluster;
+            used = store_with_keys(hosted).await?;
+            Destination::Node { in_cluster, has_keys: used.is_some() }
         }
+        (RestoreScope::Store { into, .. }, None) => match store::find(hosted, into) {
+            Some(target) => Destination::Part { has_data: has_user_keys(&target.node).await? },
+            None => Destination::Part { has_data: false },
+        },
         (RestoreScope::App { name }, None) => {
-            Ok(app::exists(hosted, &app_name(name)?).await?.then(|| {
-                format!(
-                    "`{name}` will be stopped, and its definition and databases reset to {when}."
-                )
-            }))
+            Destination::Part { has_data: app::exists(hosted, &app_name(name)?).await? }
+        }
+    };
+    let when = utc(marker.as_ref().unwrap_or(origin).created_ms);
+    let advice = "Restore on a new node with an empty data directory, or choose one part with --store or --app";
+    match (destination.admit(false), scope) {
+        (Ok(_), _) => Ok(None),
+        (Err(Refusal::NeedsConsent), RestoreScope::Store { into, .. }) => Ok(Some(format!(
+            "Store `{into}` will be reset to {when} on all members: later keys are deleted, and later values replaced."
+        ))),
+        (Err(Refusal::NeedsConsent), RestoreScope::App { name }) => Ok(Some(format!(
+            "`{name}` will be stopped, and its definition and databases reset to {when}."
+        ))),
+        (Err(Refusal::Unfinished), _) => Err(refused(format!(
+            "the restore of the backup from {when} is unfinished: repeat that restore (`quorate \
+             backup list` shows its --id), or start with an empty data directory"
+        ))),
+        (Err(Refusal::InCluster), _) => Err(refused(format!(
+            "this node is already in a cluster, and a restore creates a new one. {advice}"
+        ))),
+        (Err(_), _) => {
+            let name = used.unwrap_or_default();
+            Err(refused(format!("store `{name}` of this node is not empty. {advice}")))
         }
     }
 }
@@ -53,21 +71,16 @@ fn app_name(name: &str) -> Result<Name, Failure> {
     name.parse::<Name>().map_err(|wrong| Failure::new(Code::Usage, wrong.to_string()))
 }
 
-async fn check_empty(hosted: &Hosted) -> Result<(), Failure> {
-    let advice = "Restore on a new node with an empty data directory, or choose one part with --store or --app";
-    if hosted.node.quick_status().await.map_err(node_failure)?.in_cluster {
-        return Err(refused(format!(
-            "this node is already in a cluster, and a restore creates a new one. {advice}"
-        )));
-    }
+/// Returns the name of a store that has users' keys, if there is one.
+async fn store_with_keys(hosted: &Hosted) -> Result<Option<String>, Failure> {
     let has_keys =
         |store: crate::stores::Store| async move { has_user_keys(&store.hosted.node).await };
     for (name, has_keys) in visit_all(hosted, has_keys).await? {
         if has_keys? {
-            return Err(refused(format!("store `{name}` of this node is not empty. {advice}")));
+            return Ok(Some(name));
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 pub(super) async fn restore(
@@ -105,9 +118,11 @@ pub(super) async fn restore(
     }
     let mut todo = match &options.scope {
         RestoreScope::All => everything::restore(hosted, &source, options).await?,
-        RestoreScope::Store { name, into } => one_store(hosted, &source, name, into).await?,
+        RestoreScope::Store { name, into } => {
+            one_store(hosted, &source, (name, into), options.overwrite).await?
+        }
         RestoreScope::App { name } => {
-            app::restore(hosted, &source, &app_name(name)?, options.stopped).await?
+            app::restore(hosted, &source, &app_name(name)?, options).await?
         }
     };
     todo.extend(source.manifest.parts.iter().filter_map(|part| conflicts(part, &options.scope)));
@@ -146,8 +161,8 @@ async fn verify(source: &Source<'_>) -> Result<(), Failure> {
 async fn one_store(
     hosted: &Hosted,
     source: &Source<'_>,
-    name: &str,
-    into: &str,
+    (name, into): (&str, &str),
+    has_consent: bool,
 ) -> Result<Vec<String>, Failure> {
     let Contents::Store { only_for, .. } = &store::part(source, name)?.contents else {
         unreachable!("`store::part` returns only store parts")
@@ -159,9 +174,11 @@ async fn one_store(
     });
     let is_new = store::find(hosted, into).is_none();
     let target = store::open(hosted, into, only_for).await?;
-    match has_user_keys(&target.node).await? {
-        true => store::replace(source, name, &target).await?,
-        false => store::fill(source, name, &target, is_new && name == into).await?,
+    let destination = Destination::Part { has_data: has_user_keys(&target.node).await? };
+    let written = |_| refused(format!("store `{into}` is no longer empty: run the restore again"));
+    match destination.admit(has_consent).map_err(written)? {
+        Method::Replace => store::replace(source, name, &target).await?,
+        Method::Fill => store::fill(source, name, &target, is_new && name == into).await?,
     }
     Ok(Vec::new())
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_backup::Contents;
 use quorate_core::apps::record::{Key, View, encode};
-use quorate_core::apps::restore::{Hold, Plan, Target, plan};
+use quorate_core::apps::restore::{Hold, Plan, Target, plan, replacements};
 use quorate_core::apps::words::Id;
 use quorate_core::cluster::InitialState;
 use quorate_core::machine::WallTime;
@@ -20,7 +20,7 @@ use quorate_runtime_tokio::node::stores::declared::MAX_NAME_BYTES;
 use crate::backup::marker::Marker;
 use crate::backup::records::RowReader;
 use crate::backup::registry::SavedRegistry;
-use crate::backup::replacement::{FORMER, Inheritance, replacements};
+use crate::backup::replacement::{FORMER, Inheritance};
 use crate::backup::support::{Source, cluster_failure, malformed, refused};
 use crate::backup::{app, store};
 use crate::date::now_ms;
@@ -71,15 +71,17 @@ pub(super) async fn restore(
     {
         for database in app::databases(source, &plan.app).unwrap_or_default() {
             let path = database.path(hosted, &plan.app)?;
-            // When resuming, an existing file was written by the interrupted restore.
-            if resumed.is_none() {
+            // When resuming, an existing file is the restore's own only if it had claimed the path.
+            if !resumed.as_ref().is_some_and(|marker| marker.has_claimed(&path)) {
                 app::check_vacant(&path)?;
             }
             files.push((database, path));
         }
     }
-    let fresh = || Marker { origin: source.manifest.origin.clone(), stores: BTreeSet::new() };
-    let mut marker = resumed.unwrap_or_else(fresh);
+    let origin = source.manifest.origin.clone();
+    let mut marker = resumed.unwrap_or(Marker { origin, stores: BTreeSet::new(), files: None });
+    let paths = files.iter().map(|(_, path)| path.display().to_string());
+    marker.files.get_or_insert_default().extend(paths);
     marker.write(&hosted.data)?;
     stores(hosted, source, &mut nodes, &mut marker, &mut todo).await?;
     nodes.write(hosted, &mut todo).await?;
