@@ -5,11 +5,11 @@ use quorate_sim::Origin;
 use crate::scenario::Named;
 use crate::{
     blobs, bootstrap, consensus_faults, coordination, fleet, lans, large_mesh, meshes, mirrors,
-    overload, peer_protocols, registry, stores, streams,
+    overload, peer_protocols, registry, secondary, stores, streams,
 };
 
 /// The scenario tables. Each is defined in its system's own file.
-static SYSTEMS: [&[Named]; 22] = [
+static SYSTEMS: [&[Named]; 23] = [
     &meshes::SCENARIOS,
     &consensus_faults::SCENARIOS,
     &overload::SCENARIOS,
@@ -32,6 +32,7 @@ static SYSTEMS: [&[Named]; 22] = [
     &streams::SCENARIOS,
     &lans::SCENARIOS,
     &bootstrap::SCENARIOS,
+    &secondary::SCENARIOS,
 ];
 
 /// Returns all scenarios.

@@ -44,6 +44,7 @@ mod planted;
 mod readable;
 mod registry;
 mod scenario;
+mod secondary;
 mod signer;
 pub mod small;
 mod stores;

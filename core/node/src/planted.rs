@@ -26,5 +26,8 @@ quorate_machine::bugs! {
     forked_voters_are_not_heard in membership: "the cluster ignores messages from one of its members whose chain has forked"
     news_goes_one_hop in node: "in a small mesh, an entry is pushed only by its author and is never forwarded"
     mirrors_need_not_vouch in mirrors: "the write fence of a suspect disk is lifted without confirmation from the mirrors"
+    lost_store_is_founded_again in node: "a node that has lost a secondary store of its own creates it again, empty"
+    restored_node_trusts_its_stores in node: "only the main store of a restored data directory is put behind the write fence"
+    chains_end_before_the_sync in node: "a node that lags in a secondary store decides where a removed member's chain ends"
     damaged_logs_get_images in log: "an index snapshot is taken of a damaged log, so the next startup misses the damage"
 }

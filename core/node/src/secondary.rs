@@ -5,7 +5,12 @@
 //! its chain. If it created the store, the fork also cuts off every member that it invited. The
 //! host collects the facts, and this module makes the decisions.
 
+pub mod declaration;
+pub mod members;
+
 use quorate_store::membership::State;
+
+use crate::Node;
 
 /// Returns whether a node keeps a declared store open. `state` is the node's membership state in
 /// the main store, if known.
@@ -65,6 +70,12 @@ impl Facts {
     #[must_use]
     pub fn opening(self) -> Opening {
         let may_have_written = self.is_founder || self.opened_before || self.node_restored;
+        bug!(lost_store_is_founded_again => if self.is_founder && self.directory == Directory::Missing {
+            return Opening::Found;
+        });
+        bug!(restored_node_trusts_its_stores => if self.directory == Directory::Suspect {
+            return Facts { directory: Directory::Current, ..self }.opening();
+        });
         match self.directory {
             Directory::Suspect => Opening::Recover,
             Directory::Missing if may_have_written => Opening::Recover,
@@ -72,6 +83,13 @@ impl Facts {
             Directory::Missing | Directory::Current => Opening::Join,
         }
     }
+}
+
+/// Returns whether the main store of a restored node again has every declaration that the node ever
+/// saw. The node may have written to those stores, and to no later one.
+#[must_use]
+pub fn knows_all_declarations(main: &Node) -> bool {
+    main.status().writable && !main.is_opening()
 }
 
 /// The recovery progress of a store whose log may be incomplete.

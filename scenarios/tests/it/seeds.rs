@@ -188,7 +188,7 @@ scenarios! {
     prune_sealed prune_sealed_mirror cluster_lost cluster_several cluster_restore cluster_upgrade registry_entries lifecycle
     mirror_away slow_logs long_snapshots relayed brims garbled mesh_cluster_large mesh_cluster_forked
 
-    stores store_pairs store_limits
+    stores store_pairs store_limits secondary_restored secondary_removed
     exchange_greetings exchange_pings exchange_sessions exchange_frontiers exchange_gaps exchange_pages exchange_forms
     exchange_links exchange_pairs bootstrap bootstrap_replaced
     overlay_alone spread_alone providers_alone streams_alone content_alone lan_alone fleet_node mirror_node

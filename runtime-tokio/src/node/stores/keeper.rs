@@ -13,11 +13,10 @@ use std::time::Duration;
 
 use quorate_core::hash::Hash;
 use quorate_core::invitation::Invitation;
-use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
+use quorate_core::node::secondary::members::{Action, Mesh, Reconciler};
 use quorate_core::node::secondary::{Opening, is_kept};
-use quorate_core::node::{Command, Contact, Node as Machine};
-use quorate_core::store::Change;
+use quorate_core::node::{Contact, Node as Machine};
 use quorate_core::ticket::{MAX_TICKET_CONTACTS, Ticket};
 use tokio::sync::{Mutex, watch};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -29,6 +28,7 @@ use super::declared::{self, Declared};
 use super::{
     CLOSED_FILE, DIR, Host, OPENED_FILE, Opened, StoreStatus, StoresError, directory, opened_before,
 };
+use crate::clock::Clock;
 use crate::disk::files;
 use crate::disk::open_files;
 use crate::host::wall;
@@ -43,38 +43,23 @@ use crate::node::{Node, NodeError, RunningNode, SharedListener};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before retrying a store that failed to open.
 const OPEN_RETRY: Duration = Duration::from_secs(10);
-/// Time in which only a store's creator invites a new member. After that, any member does.
-const INVITED_WITHIN: Duration = Duration::from_secs(3);
 /// Timeout for writing an invitation or a removal. After a timeout, the write is retried later.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
 /// Number of stores closed concurrently, since each waits for the disk.
 const CLOSE_CONCURRENCY: usize = 16;
 const ARCHIVED: &str = "this store is archived";
 const REMOVED: &str = "this node was removed from the mesh";
-/// How long a store syncs with its peers before it decides where the chain of a removed member ends.
-const SYNCED_WITHIN: Duration = Duration::from_secs(3);
 
 /// A store that is open.
 #[derive(Debug)]
 struct OpenStore {
     opened: Opened,
     running: RunningNode,
-    /// Since when a member of the mesh has been missing from this store's membership.
-    missing_since: Option<Instant>,
+    members: Reconciler,
     /// Whether the store's membership matches that of the main store.
     reconciled: bool,
     /// Its log was on the disk and trusted, so an entry missing from it proves a rollback.
     unsuspected: bool,
-}
-
-/// The membership according to the main store.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Mesh {
-    /// This node's own membership state.
-    own_state: Option<State>,
-    active: BTreeSet<NodeId>,
-    removed: BTreeSet<NodeId>,
-    contacts: Vec<Contact>,
 }
 
 #[derive(Debug)]
@@ -96,15 +81,15 @@ pub(super) struct StoreReconciler {
     main_unsuspected: bool,
     /// Stores that stopped on an error: when, and the error.
     stopped: BTreeMap<Hash, (Instant, String)>,
-    mesh: Mesh,
+    mesh: Arc<Mesh>,
     /// The main store's count of applied entries at the last read, and the digest of its
     /// declarations.
     read: Option<(u64, Hash)>,
     declared: Vec<Declared>,
     /// Stores that failed to open: the time of the attempt, and the error.
     failed: BTreeMap<Hash, (Instant, String)>,
-    /// Where the chains of removed members end, by store.
-    ends: BTreeMap<(String, NodeId), u64>,
+    ends: declared::Ends,
+    clock: Clock,
 }
 
 /// Closes a store. Returns the error on which it stopped, if any.
@@ -166,11 +151,12 @@ impl StoreReconciler {
             known: opened_before(data)?,
             main_unsuspected: true,
             stopped: BTreeMap::new(),
-            mesh: Mesh::default(),
+            mesh: Arc::default(),
             read: None,
             declared: Vec::new(),
             failed: BTreeMap::new(),
             ends: BTreeMap::new(),
+            clock: Clock::start(),
         })
     }
 
@@ -195,7 +181,7 @@ impl StoreReconciler {
             warn!(%error, "cannot mark all stores as rolled back");
         }
         let me = self.node.id();
-        let belongs = !self.mesh.removed.contains(&me);
+        let belongs = self.mesh.own_state != Some(State::Removed);
         let wanted =
             |store: &&Declared| is_kept(self.mesh.own_state, store.archived, store.is_for(&me));
         let lacks = |open: &BTreeMap<Hash, OpenStore>, store: &Declared| {
@@ -234,7 +220,6 @@ impl StoreReconciler {
         }
         self.link_names();
         self.publish(&wanted);
-        self.sync_before_expelling().await;
         for declared in &wanted {
             if let Err(error) = self.reconcile_members(&declared.founding.store(), declared).await {
                 warn!(store = declared.name, %error, "cannot reconcile a store's members; will retry");
@@ -286,22 +271,11 @@ impl StoreReconciler {
             if alone && before.is_some() && applied == before.map(|before| before.0) {
                 return None;
             }
-            let in_state = |state: State| {
-                let members = store.into_iter().flat_map(|store| store.membership().iter());
-                members.filter(move |(_, of)| of.state == state).map(|(node, _)| *node).collect()
-            };
-            let mesh = Mesh {
-                own_state: store
-                    .and_then(|store| Some(store.membership().get(&machine.id())?.state)),
-                active: in_state(State::Active),
-                removed: in_state(State::Removed),
-                contacts: machine.contacts().cloned().collect(),
-            };
             let read = store.map(|store| match before {
                 Some(before) if before.0 == store.applied() => before,
                 _ => (store.applied(), declared::digest(store)),
             });
-            Some((mesh, read))
+            Some((Mesh::of(machine), read))
         };
         let Some((mesh, read)) = self.node.query(read_state).await? else { return Ok(false) };
         let is_changed = read.map(|read| read.1) != before.map(|before| before.1);
@@ -310,9 +284,9 @@ impl StoreReconciler {
             self.ends = declared::ends(&self.node).await?;
         }
         self.read = read;
-        let moved = is_changed || mesh != self.mesh;
+        let moved = is_changed || mesh != *self.mesh;
         if moved {
-            self.mesh = mesh;
+            self.mesh = Arc::new(mesh);
             self.open.values_mut().for_each(|open| open.reconciled = false);
         }
         Ok(moved)
@@ -353,11 +327,8 @@ impl StoreReconciler {
 
     /// Returns the other members' addresses for a store's endpoint.
     fn contacts(&self, declared: &Declared) -> Vec<Contact> {
-        let (me, room) = (self.node.id(), endpoint_of(&declared.founding.store()));
-        let others = self.mesh.contacts.iter().filter(|contact| contact.node != me);
-        let others = others.filter(|contact| declared.is_for(&contact.node));
-        let others = others.filter(|contact| !contact.address.is_empty());
-        let contacts = others.map(|Contact { node, address }| Contact {
+        let room = endpoint_of(&declared.founding.store());
+        let contacts = self.mesh.contacts(declared).map(|Contact { node, address }| Contact {
             node: *node,
             address: format!("{address}/{room}"),
         });
@@ -412,8 +383,8 @@ impl StoreReconciler {
         tokio::spawn(trust_once_whole(node.clone(), store_dir.clone()));
         info!(store = declared.name, "opened a store");
         let opened = Opened { node: node.clone(), data: store_dir };
-        let open =
-            OpenStore { opened, running, missing_since: None, reconciled: false, unsuspected };
+        let members = Reconciler::default();
+        let open = OpenStore { opened, running, members, reconciled: false, unsuspected };
         self.open.insert(store, open);
         Ok(node)
     }
@@ -426,76 +397,38 @@ impl StoreReconciler {
         }
     }
 
-    /// Syncs each store that is about to decide where a removed member's chain ends. The lowest end
-    /// applies to all nodes, so a lagging node would discard writes that its peers have.
-    async fn sync_before_expelling(&self) {
-        let mut syncs = JoinSet::new();
-        for (store, open) in self.open.iter().filter(|(_, open)| !open.reconciled) {
-            let is_undecided =
-                |member: &NodeId| !self.ends.contains_key(&(store.to_string(), *member));
-            let undecided: Vec<NodeId> =
-                self.mesh.removed.iter().copied().filter(is_undecided).collect();
-            if undecided.is_empty() {
-                continue;
-            }
-            let decides = move |machine: &Machine| {
-                let has = |member| {
-                    machine.store().is_some_and(|store| store.membership().get(member).is_some())
-                };
-                machine.status().writable
-                    && undecided.iter().any(has)
-                    && machine.peers().iter().any(|peer| peer.open)
-            };
-            let node = open.opened.node.clone();
-            syncs.spawn(async move {
-                if node.query(decides).await.unwrap_or(false) {
-                    // Ignore the error: a stopped store makes no decision.
-                    let _ = node.sync(None, SYNCED_WITHIN).await;
-                }
-            });
-        }
-        syncs.join_all().await;
-    }
-
-    /// Reconciles a store's members with those of the mesh, as far as this node is able to.
+    /// Takes the next steps towards making a store's members match those of the mesh.
     async fn reconcile_members(
         &mut self,
         store: &Hash,
         declared: &Declared,
     ) -> Result<(), NodeError> {
-        let (me, contacts) = (self.node.id(), self.contacts(declared));
+        let contacts = self.contacts(declared);
         let Some(open) = self.open.get_mut(store).filter(|open| !open.reconciled) else {
             return Ok(());
         };
-        let node = open.opened.node.clone();
-        let read = |machine: &Machine| {
-            let of = machine.store()?.membership();
-            let all = of.iter().map(|(node, member)| (*node, member.state));
-            Some((all.collect::<BTreeMap<NodeId, State>>(), machine.status().writable))
-        };
-        let Some((members, writable)) = node.query(read).await? else { return Ok(()) };
+        let node = &open.opened.node;
         node.connect_to(contacts).await?;
-        let mut is_reconciled = true;
-        for member in self.mesh.removed.iter().filter(|node| members.contains_key(node)) {
-            let end = self.ends.get(&(store.to_string(), *member)).copied();
-            is_reconciled &= expel(&self.node, &node, (store, *member), end, writable).await?;
+        let ends = self.ends.get(&store.to_string()).cloned().unwrap_or_default();
+        let (mut members, now) = (open.members.clone(), self.clock.now());
+        let (mesh, declared) = (Arc::clone(&self.mesh), declared.clone());
+        let poll = move |machine: &Machine| {
+            (members.poll(now, machine, (&mesh, &declared), &ends), members)
+        };
+        let actions;
+        (actions, open.members) = node.query(poll).await?;
+        open.reconciled = actions.is_none();
+        for action in actions.into_iter().flatten() {
+            // The next reconciliation repeats a write that fails.
+            match action {
+                Action::Command(command) => node.command(command).await?,
+                Action::Invite(changes) => drop(timeout(WRITTEN_WITHIN, node.write(changes)).await),
+                Action::RecordEnd { member, height } => {
+                    let recorded = declared::end(&self.node, store, member, height);
+                    drop(timeout(WRITTEN_WITHIN, recorded).await);
+                }
+            }
         }
-        let lacking: Vec<Change> = self
-            .mesh
-            .active
-            .iter()
-            .filter(|node| declared.is_for(node) && !members.contains_key(node))
-            .map(|node| Change::Invite { node: *node })
-            .collect();
-        if lacking.is_empty() {
-            open.missing_since = None;
-        } else {
-            let since = *open.missing_since.get_or_insert_with(Instant::now);
-            let may = writable && members.get(&me) == Some(&State::Active);
-            let mine = declared.by == me || since.elapsed() >= INVITED_WITHIN;
-            is_reconciled &= may && mine && written(node.write(lacking)).await;
-        }
-        open.reconciled = is_reconciled;
         Ok(())
     }
 
@@ -556,41 +489,6 @@ impl StoreReconciler {
             }
         }
     }
-}
-
-/// Ends the chain of a removed `member` in a store at the point recorded in the main store, and
-/// first records one if there is none. Returns whether that is done.
-async fn expel(
-    first: &Node,
-    node: &Node,
-    (store, member): (&Hash, NodeId),
-    end: Option<u64>,
-    writable: bool,
-) -> Result<bool, NodeError> {
-    let height = match end {
-        Some(height) => height,
-        // A node that is still catching up must not choose the cut-off: it could drop entries that
-        // others have accepted.
-        None if !writable => return Ok(false),
-        None => {
-            let stored = move |machine: &Machine| {
-                let chains = machine.store().map(quorate_core::store::Store::chains);
-                chains.and_then(|chains| chains.of(&member)).map_or(0, |chain| chain.held())
-            };
-            let stored = node.query(stored).await?;
-            if !written(declared::end(first, store, member, stored)).await {
-                return Ok(false);
-            }
-            stored
-        }
-    };
-    node.command(Command::Expel { node: member, height }).await?;
-    Ok(true)
-}
-
-/// Returns whether a write succeeded within the timeout.
-async fn written<T>(write: impl Future<Output = Result<T, NodeError>>) -> bool {
-    matches!(timeout(WRITTEN_WITHIN, write).await, Ok(Ok(_)))
 }
 
 /// Makes `name` a symlink to `target`.

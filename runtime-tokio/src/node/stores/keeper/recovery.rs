@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use quorate_core::cluster;
-use quorate_core::node::secondary::{Directory, Facts, Opening};
-use quorate_core::node::{Command, Node as Machine};
+use quorate_core::node::Command;
+use quorate_core::node::secondary::{Directory, Facts, Opening, knows_all_declarations};
 use tracing::warn;
 
 use super::{StoreReconciler, blocking};
@@ -52,8 +52,7 @@ impl StoreReconciler {
     /// Returns whether a restored node has recovered its main store, and with it every declaration
     /// that it ever saw.
     pub(super) async fn has_recovered(&self) -> Result<bool, NodeError> {
-        let is_whole = |machine: &Machine| machine.status().writable && !machine.is_opening();
-        Ok(self.restored && self.node.query(is_whole).await?)
+        Ok(self.restored && self.node.query(knows_all_declarations).await?)
     }
 
     /// Records that the node may have written to any store declared so far. Later ones are new to it.

@@ -1,0 +1,234 @@
+//! A mesh with a secondary store, as a [`System`] for the simulator. Both stores are real nodes.
+//!
+//! - No chain ever forks, whatever is restored or lost.
+//! - An acknowledged write survives. The exceptions are those that no other member had when their
+//!   author was removed or lost its disk, and those that it made after its removal.
+//! - In the end every member can write, and all have expelled a removed member at the same entry.
+
+mod server;
+
+use std::collections::BTreeSet;
+
+use quorate_core::entry::Link;
+use quorate_core::identity::Identity;
+use quorate_core::machine::NodeId;
+use quorate_core::node::Contact;
+use quorate_core::store::{Change, Founding, Store};
+use quorate_sim::{Fault, HostCx, Plan, Rng, SimTime, System, View, ms, secs};
+use serde::{Deserialize, Serialize};
+
+use crate::memo::remembered_identity;
+use crate::scenario::{Named, scenarios};
+use server::{Damage, Event, MAIN, Request, SECONDARY, Server};
+
+pub(crate) static SCENARIOS: [Named; 2] = scenarios! { "secondary stores", SecondaryStore;
+    secondary_restored "a member of a secondary store loses its disk or is rolled back while the others are down" [RECOVERS, WROTE];
+    secondary_removed "a node that lags in a secondary store removes a member that is writing to it" [ENDS_CHAIN, WROTE];
+};
+
+const RECOVERS: &str = "opened behind the write fence";
+const ENDS_CHAIN: &str = "recorded the end of a chain";
+const WROTE: &str = "wrote to the secondary store";
+
+/// An action of a client or an operator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum Op {
+    /// Invites all other nodes to the mesh.
+    Invite,
+    /// Creates the secondary store.
+    Create,
+    /// Writes to the secondary store.
+    Put,
+    /// Removes this node from the mesh.
+    Remove(usize),
+    BackUp,
+    /// Stops the node. The damage takes effect when it has crashed.
+    Damage(Damage),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct SecondaryStore {
+    identities: Vec<Identity>,
+    /// The time that a read from the secondary store's log takes.
+    read_us: u64,
+    /// The acknowledged writes that must survive.
+    promised: Vec<Link>,
+    removed: Option<usize>,
+    damaged: Option<usize>,
+}
+
+fn store<'a>(view: &View<'a, SecondaryStore>, node: usize) -> Option<&'a Store> {
+    view.machine(node)?.nodes[SECONDARY].as_ref()?.store()
+}
+
+fn has(store: &Store, write: &Link) -> bool {
+    let end = store.membership().expelled_at(&write.author).unwrap_or(u64::MAX);
+    write.seq <= store.tip(&write.author).height.min(end)
+        && store.hash_at(&write.author, write.seq) == Some(write.hash)
+}
+
+impl SecondaryStore {
+    /// Gives up the writes of `author` that no other member has.
+    fn give_up_unreplicated(&mut self, author: usize, view: &View<'_, Self>) {
+        let others = (0..view.nodes()).filter(|node| *node != author);
+        let others: Vec<&Store> = others.filter_map(|node| store(view, node)).collect();
+        self.promised.retain(|write| {
+            write.author != view.id(author) || others.iter().any(|store| has(store, write))
+        });
+    }
+}
+
+impl System for SecondaryStore {
+    type Machine = Server;
+    type Op = Op;
+
+    fn nodes(&self) -> usize {
+        self.identities.len()
+    }
+
+    fn id(&self, node: usize) -> NodeId {
+        self.identities[node].id()
+    }
+
+    fn boot(&self, node: usize) -> Server {
+        let others = (0..self.nodes()).filter(|other| *other != node).map(|other| self.id(other));
+        let seeds = others.map(|node| Contact { node, address: format!("node-{node:?}") });
+        let mesh = Founding { founder: self.id(0), nonce: [1; 16] };
+        Server::new(self.identities[node].clone(), mesh, seeds.collect())
+    }
+
+    fn op(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
+        let request = match op {
+            Op::Invite => {
+                let invite = |guest| Change::Invite { node: self.id(guest) };
+                Request::Write(MAIN, (1..self.nodes()).map(invite).collect())
+            }
+            Op::Create => Request::Create,
+            Op::Put => {
+                let (key, value) = (format!("k{node}").into(), cx.now().0.to_string().into());
+                Request::Write(SECONDARY, vec![Change::Put { key, value }])
+            }
+            Op::Remove(member) => {
+                self.removed = Some(member);
+                self.give_up_unreplicated(member, &cx.view());
+                Request::Write(MAIN, vec![Change::Remove { node: self.id(member) }])
+            }
+            Op::BackUp => Request::BackUp,
+            Op::Damage(damage) => {
+                self.damaged = Some(node);
+                self.give_up_unreplicated(node, &cx.view());
+                Request::Damage(damage)
+            }
+        };
+        cx.command(request);
+    }
+
+    fn mentions(&self, op: &Op) -> Vec<usize> {
+        if let Op::Remove(member) = op { vec![*member] } else { Vec::new() }
+    }
+
+    fn event(&mut self, node: usize, event: Event, cx: &mut HostCx<'_, Self>) {
+        match event {
+            Event::Read(store, bodies) => {
+                let after_us = if store == SECONDARY { self.read_us } else { 0 };
+                cx.command_after(after_us, Request::Node(store, bodies));
+            }
+            Event::Acknowledged(_) if [self.removed, self.damaged].contains(&Some(node)) => {}
+            Event::Acknowledged(write) => {
+                cx.mark(WROTE);
+                self.promised.push(write);
+            }
+            Event::Forked(author) => {
+                cx.fail(format!("a chain must never fork, but that of {author:?} did"));
+            }
+            Event::Mark(mark) => cx.mark(mark),
+        }
+    }
+
+    fn restarted(&mut self, node: usize, _: &mut HostCx<'_, Self>) {
+        self.damaged.take_if(|damaged| *damaged == node);
+    }
+
+    fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
+        let mut ends = BTreeSet::new();
+        for node in (0..self.nodes()).filter(|node| Some(*node) != self.removed) {
+            let open = view.machine(node).and_then(|server| server.nodes[SECONDARY].as_ref());
+            let store = store(view, node).filter(|store| {
+                open.is_some_and(|open| open.status().writable)
+                    && store.membership().is_active(&self.id(node))
+            });
+            let store = store.ok_or_else(|| {
+                format!("every member must be able to write to the store: node {node} cannot")
+            })?;
+            if let Some(lost) = self.promised.iter().find(|write| !has(store, write)) {
+                return Err(format!(
+                    "an acknowledged write must survive: node {node} lacks {lost:?}"
+                ));
+            }
+            ends.extend(self.removed.map(|it| store.membership().expelled_at(&self.id(it))));
+        }
+        if ends.len() > 1 || ends.contains(&None) {
+            return Err(format!(
+                "all must expel a removed member at the same entry: found {ends:?}"
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Creates a mesh whose nodes write to the store of `founder` for `active_ms`.
+fn writing(
+    rng: &mut Rng,
+    nodes: usize,
+    founder: usize,
+    active_ms: u64,
+) -> (SecondaryStore, Plan<Op>) {
+    let identities = (0..nodes).map(|node| remembered_identity([node as u8 + 1; 32])).collect();
+    let system = SecondaryStore {
+        identities,
+        read_us: 0,
+        promised: Vec::new(),
+        removed: None,
+        damaged: None,
+    };
+    let mut plan = Plan::calm(SimTime::ms(active_ms));
+    plan.settle_us = secs(90);
+    plan = plan.op(SimTime::ms(500), 0, Op::Invite).op(SimTime::secs(2), founder, Op::Create);
+    for _ in 0..16 * nodes {
+        let at = SimTime::ms(3_000 + rng.below(active_ms - 3_000));
+        plan = plan.op(at, rng.below(nodes as u64) as usize, Op::Put);
+    }
+    (system, plan)
+}
+
+fn secondary_restored(seed: u64) -> (SecondaryStore, Plan<Op>) {
+    let rng = &mut Rng::stream(seed, "secondary", 0);
+    let nodes = 2 + rng.below(2) as usize;
+    let [founder, victim] = [(); 2].map(|()| rng.below(nodes as u64) as usize);
+    let (system, mut plan) = writing(rng, nodes, founder, 18_000);
+    let damage = [Damage::RolledBack, Damage::DiskLost, Damage::StoreLost][(seed % 3) as usize];
+    plan = plan.op(SimTime::ms(1_000 + rng.below(7_000)), victim, Op::BackUp).op(
+        SimTime::secs(9),
+        victim,
+        Op::Damage(damage),
+    );
+    for node in 0..nodes {
+        let down_ms = if node == victim { 500 } else { 1 + rng.below(7_000) };
+        plan = plan.fault(SimTime::ms(9_500), Fault::crash(node).lasting(ms(down_ms)));
+    }
+    (system, plan)
+}
+
+fn secondary_removed(seed: u64) -> (SecondaryStore, Plan<Op>) {
+    let rng = &mut Rng::stream(seed, "secondary", 0);
+    let nodes = 3 + rng.below(2) as usize;
+    let (founder, victim) = (rng.below(nodes as u64), 1 + rng.below(nodes as u64 - 1));
+    let (mut system, plan) = writing(rng, nodes, founder as usize, 16_000);
+    system.read_us = ms(rng.below(900));
+    let plan = plan.fault(SimTime::secs(8), Fault::crash(0).lasting(secs(4))).op(
+        SimTime::ms(12_010 + rng.below(600)),
+        0,
+        Op::Remove(victim as usize),
+    );
+    (system, plan)
+}
