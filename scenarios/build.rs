@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 /// Source directories included in the fingerprint.
-const SOURCES: [&str; 14] = [
+const SOURCES: [&str; 15] = [
     "core/machine/src",
     "core/store/src",
     "core/mesh/src",
@@ -16,6 +16,7 @@ const SOURCES: [&str; 14] = [
     "core/apps/src",
     "core/node/src",
     "core/replication/src",
+    "core/supervisor/src",
     "core/src",
     "sim/src",
     "scenarios/src",
