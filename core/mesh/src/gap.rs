@@ -21,6 +21,8 @@
 //! * *A round has ended.* A round tries at most [`MAX_PEERS_A_ROUND`] peers: first those that
 //!   revealed the gap, then others at random. Another round follows after a pause. Timeouts double
 //!   with each round, with ± 25 % jitter.
+//! * *Another peer reveals the gap.* It is tried immediately if no request is in flight, or only one
+//!   to a random peer that has sent nothing yet. That peer may be dead, or have nothing.
 //! * *More entries of the same author are missing.* The gap grows, and still has only one request
 //!   in flight.
 //! * *The entries are known only from peers' announcements* ([`Command::Told`]). Only those peers
@@ -206,6 +208,8 @@ struct RangeRequest {
     peer: NodeId,
     from: u64,
     to: u64,
+    /// Whether there is no sign yet that the peer has the entries: it was picked at random.
+    is_guess: bool,
 }
 
 impl Gaps {
@@ -239,7 +243,12 @@ impl Gaps {
             gap.from = gap.from.min(from);
             gap.to = gap.to.max(to);
             gap.announced_only &= announced_only;
+            let is_new = !gap.shown_by.contains(&by);
             gap.add_source(by, announced_only.then_some(to));
+            // A repeated claim must not bypass the backoff.
+            if is_new && self.linked.contains(&by) && gap.make_way_for(by) {
+                self.request_from(scope, author, by, false);
+            }
             return;
         }
         if self.gaps.len() == MAX_GAPS {
@@ -282,10 +291,11 @@ impl Gaps {
             Some(_) if is_spent => self.request_from_next(scope, author),
             // The requested range is complete, so request the next one from the same peer.
             Some(request) if through >= request.to => {
-                self.request_from(scope, author, request.peer);
+                self.request_from(scope, author, request.peer, false);
             }
             // The peer is still sending, or the entries came from another peer.
             Some(request) => {
+                gap.in_flight = Some(RangeRequest { is_guess: false, ..request });
                 gap.tried.insert(request.peer);
                 gap.due = scope.after_jittered(ANSWER_MS);
             }
@@ -317,7 +327,8 @@ impl Gaps {
             gap.deprioritize(peer);
         }
         if let Some(peer) = gap.next_peer(&self.linked, scope.random()) {
-            self.request_from(scope, author, peer);
+            let is_guess = !gap.shown_by.contains(&peer);
+            self.request_from(scope, author, peer, is_guess);
             return;
         }
         gap.in_flight = None;
@@ -346,11 +357,17 @@ impl Gaps {
         });
     }
 
-    fn request_from(&mut self, scope: &mut GapContext<'_>, author: NodeId, peer: NodeId) {
+    fn request_from(
+        &mut self,
+        scope: &mut GapContext<'_>,
+        author: NodeId,
+        peer: NodeId,
+        is_guess: bool,
+    ) {
         let Some(gap) = self.gaps.get_mut(&author) else { return };
         let peer_height = gap.heights.get(&peer).copied().unwrap_or(gap.to);
         let (from, to) = (gap.from, peer_height.min(gap.from.saturating_add(MAX_RANGE - 1)));
-        gap.in_flight = Some(RangeRequest { peer, from, to });
+        gap.in_flight = Some(RangeRequest { peer, from, to, is_guess });
         gap.tried.insert(peer);
         gap.due = scope.after_jittered(ANSWER_MS << gap.round);
         self.counters.asked += 1;
@@ -414,6 +431,20 @@ impl Gap {
             Some(height) => self.heights.insert(by, height),
             None => self.heights.remove(&by),
         };
+    }
+
+    /// Returns whether to request the entries now from `source`, which has just revealed the gap.
+    /// A guess that it supersedes does not count as tried, because it has not had its full time.
+    fn make_way_for(&mut self, source: NodeId) -> bool {
+        match &mut self.in_flight {
+            Some(request) if request.peer == source => {
+                request.is_guess = false;
+                false
+            }
+            _ if !self.shown_by.contains(&source) => false,
+            Some(request) => request.is_guess && self.tried.remove(&request.peer),
+            None => true,
+        }
     }
 
     /// Moves `peer` to the end of the preferred peers, because it did not deliver all requested

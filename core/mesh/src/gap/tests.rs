@@ -262,6 +262,44 @@ fn a_peer_that_leaves_is_not_waited_for() {
 }
 
 #[test]
+fn a_peer_that_offers_the_entries_does_not_wait_for_a_guess() {
+    let mut bench = GapHarness::new(&[BEN, CLEO]);
+    let offer = |by| Command::Told { author: AUTHOR, from: 8, to: 8, by };
+    bench.missing(8, 8, BEN);
+    // Ben leaves. Cleo is the only peer left, and may be dead.
+    bench.step(Input::Link { peer: BEN, up: false });
+    bench.step(Input::Link { peer: DAN, up: true });
+    bench.command(offer(DAN));
+    assert_eq!(bench.asked(), [BEN, CLEO, DAN]);
+    // Dan has offered the entry, so he gets his full time.
+    bench.command(offer(CLEO));
+    assert_eq!(bench.asked(), [BEN, CLEO, DAN]);
+}
+
+#[test]
+fn a_guess_that_is_delivering_is_not_superseded() {
+    let mut bench = GapHarness::new(&[BEN, CLEO]);
+    bench.missing(1, 9, BEN);
+    bench.tick();
+    bench.filled(4);
+    bench.step(Input::Link { peer: DAN, up: true });
+    bench.missing(5, 9, DAN);
+    assert_eq!(bench.asked(), [BEN, CLEO]);
+}
+
+#[test]
+fn only_a_new_source_ends_the_pause_between_rounds() {
+    let mut bench = GapHarness::new(&[BEN]);
+    bench.missing(1, 9, BEN);
+    bench.tick();
+    bench.missing(1, 9, BEN);
+    assert_eq!(bench.asked(), [BEN]);
+    bench.step(Input::Link { peer: DAN, up: true });
+    bench.missing(1, 9, DAN);
+    assert_eq!(bench.asked(), [BEN, DAN]);
+}
+
+#[test]
 fn not_held_counts_once_and_only_from_the_requested_peer() {
     let mut bench = GapHarness::new(&[BEN, CLEO, DAN]);
     bench.missing(3, 9, BEN);
