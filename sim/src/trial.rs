@@ -18,7 +18,7 @@ use crate::capsule::{NO_FAILURE, ParseError, Unfit};
 use crate::explore::guided;
 use crate::pairs::Table;
 use crate::picture::kind_of;
-use crate::scenario::prepare;
+use crate::scenario::{DynScenario, prepare};
 use crate::shrink::{Effort, Progress, Stale};
 use crate::{
     Action, Capsule, Cursor, Failure, FailureKind, Options, Origin, Outcome, Report, Scenario, Sim,
@@ -258,10 +258,11 @@ impl<C: Scenario<System: System<Op: Send + Sync> + 'static>> Trial for C {
         options: guided::Options,
         on_progress: &mut dyn FnMut(&guided::Progress) -> ControlFlow<()>,
     ) -> Compared {
-        let compared = guided::compare(self, seed, options, on_progress);
+        let drawn: DynScenario<'_, C::System> = &|seed| self.build(seed);
+        let compared = guided::compare(&drawn, seed, options, on_progress);
         let capsule = |searched: &guided::Searched<<C::System as System>::Op>| {
             let found = searched.failures.first()?;
-            found.capsule(self, name, origin.clone()).map(|capsule| capsule.to_string())
+            found.capsule(&drawn, name, origin.clone()).map(|capsule| capsule.to_string())
         };
         let (plain, guided) = (capsule(&compared.plain), capsule(&compared.guided));
         Compared { comparison: compared.told(), plain, guided }

@@ -1,6 +1,6 @@
 //! `cargo run -p quorate-planted --example hunt -- [SEEDS] [BUG …] [SCENARIO …]`: searches for
-//! planted bugs with up to SEEDS seeds per scenario. The default is all bugs and all scenarios. A
-//! complete search rewrites `scenarios/planted/table.txt`.
+//! planted bugs with up to SEEDS seeds per scenario. The default is all bugs and all scenarios. The
+//! bugs that are found get new rows in `scenarios/planted/table.txt`.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -42,10 +42,13 @@ fn main() -> std::io::Result<()> {
             }
         }
     }
-    if only.is_empty() && places.is_empty() && missed == 0 {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        std::fs::write(root.join("scenarios/planted/table.txt"), table(&rows))?;
-    }
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("table.txt");
+    let (old, new) = (std::fs::read_to_string(&path)?, table(&rows));
+    let row_of = |bug: &Bug| {
+        let mut all = new.split_inclusive('\n').chain(old.split_inclusive('\n'));
+        all.find(|row| row.split('\t').next() == Some(bug.name))
+    };
+    std::fs::write(&path, all().filter_map(row_of).collect::<String>())?;
     if missed > 0 {
         return Err(std::io::Error::other(format!("{missed} planted bugs were not found")));
     }

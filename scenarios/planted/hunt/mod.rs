@@ -2,12 +2,13 @@
 //!
 //! Each bug listed by a `core` package is enabled in turn, and scenarios run with successive seeds
 //! until one fails. The result is the number of seeds needed by the fastest scenario tried: first
-//! the scenario that found the bug last time, then all that run its protocol.
+//! the scenario that found the bug last time, then those of its protocol's main system, and with a
+//! tenth of the seeds those of every other system.
 
 use std::ops::Range;
 
 use quorate_core::planted::{Bug, plant};
-use quorate_scenarios::{catalogue, find, planted};
+use quorate_scenarios::{Named, catalogue, find, planted};
 use quorate_sim::{Failure, Options, Outcome};
 
 /// Number of seeds per scenario after which a bug counts as not found.
@@ -16,6 +17,9 @@ pub(crate) const SEEDS_MAX: u64 = 1_000;
 /// Other scenarios are not tried if the scenario that last found a bug finds it again within this
 /// many seeds, or within twice its previous count.
 pub(crate) const SOON: u64 = 150;
+
+/// Scenarios outside a bug's main system get its number of seeds divided by this.
+const OTHERS_DIVISOR: u64 = 10;
 
 /// The result of a successful search for a planted bug.
 #[derive(Clone, Debug)]
@@ -28,10 +32,9 @@ pub(crate) struct Found {
     pub(crate) failure: Failure,
 }
 
-/// Returns the scenarios whose system runs the protocol of `bug`.
-#[must_use]
-pub(crate) fn scenarios(bug: &Bug) -> Vec<&'static str> {
-    let system = match bug.protocol {
+/// Returns the system that is most likely to find `bug`.
+fn main_system(bug: &Bug) -> &'static str {
+    match bug.protocol {
         "election" | "log_replication" => "voters",
         "rollouts" => "fleet",
         "mirrors" => "mirrors",
@@ -40,14 +43,14 @@ pub(crate) fn scenarios(bug: &Bug) -> Vec<&'static str> {
         "capture" => "log",
         "content" => "content",
         "lan" => "lan",
+        "bootstrap" => "bootstrap",
         "overlay" | "providers" => "crowd",
         "streams" => "streams",
         "events" => "events",
         "zones" => "zones",
         "registry" | "lock" | "lease" | "cluster" | "recovery" => "cluster",
         _ => "mesh",
-    };
-    catalogue().filter(|scenario| scenario.system == system).map(|scenario| scenario.name).collect()
+    }
 }
 
 /// Runs `scenario` over `seeds` with `bug` enabled, and stops at the first failure.
@@ -62,8 +65,7 @@ pub(crate) fn hunt_in(bug: Option<&Bug>, scenario: &str, seeds: Range<u64>) -> O
 }
 
 /// Searches for `bug`, first in the scenario that found it last time. If that does not succeed
-/// quickly, tries every scenario that runs its protocol with increasing numbers of seeds, up to
-/// `most`.
+/// quickly, tries every scenario with increasing numbers of seeds, up to `most`.
 #[must_use]
 pub(crate) fn hunt(bug: &Bug, most: u64) -> Option<Found> {
     let before = planted().find(|before| before.name == bug.name);
@@ -75,11 +77,17 @@ pub(crate) fn hunt(bug: &Bug, most: u64) -> Option<Found> {
         return again;
     }
     let rounds = [3, 10, 30, 100, 300].into_iter().filter(|seeds| *seeds < most).chain([most]);
+    let (main, others): (Vec<&Named>, Vec<&Named>) =
+        catalogue().partition(|scenario| scenario.system == main_system(bug));
     rounds.into_iter().find_map(|seeds| {
-        scenarios(bug).into_iter().fold(None, |best: Option<Found>, name| {
-            // A later scenario matters only if it needs fewer seeds than the best so far.
-            let most = best.as_ref().map_or(seeds, |best| best.seeds - 1);
-            hunt_in(Some(bug), name, 0..most).or(best)
-        })
+        fastest(bug, &main, seeds).or_else(|| fastest(bug, &others, seeds / OTHERS_DIVISOR))
+    })
+}
+
+/// Returns the scenario that finds `bug` with the fewest seeds, and with at most `seeds`.
+fn fastest(bug: &Bug, scenarios: &[&Named], seeds: u64) -> Option<Found> {
+    scenarios.iter().fold(None, |best: Option<Found>, scenario| {
+        let most = best.as_ref().map_or(seeds, |best| best.seeds - 1);
+        hunt_in(Some(bug), scenario.name, 0..most).or(best)
     })
 }

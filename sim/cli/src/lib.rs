@@ -34,6 +34,7 @@
 #![forbid(unsafe_code)]
 #![deny(missing_docs, clippy::missing_errors_doc)]
 
+mod allot;
 mod command;
 mod exhaustive;
 mod explore;

@@ -11,6 +11,7 @@ use quorate_sim::trial::Named;
 use quorate_sim::{Options, Outcome, Report};
 use serde_json::{Value, json};
 
+use crate::allot::Allotment;
 use crate::failure::{Code, Failure};
 use crate::shrink::spinner;
 use crate::{Program, interrupted, print};
@@ -32,7 +33,8 @@ pub struct RunArgs {
     /// Run only this seed
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Run for this duration instead, such as 60s, 5m or 2h, alternating between the scenarios
+    /// Run for this duration instead, such as 60s, 5m or 2h. Every system gets a turn first, and
+    /// scenarios that still reach new coverage marks get more time
     #[arg(long, conflicts_with_all = ["seeds", "seed"], value_parser = duration)]
     time: Option<Duration>,
     /// The first seed
@@ -141,13 +143,15 @@ pub(crate) fn run(program: &Program, args: &RunArgs, as_json: bool) -> Result<()
     let started_at = Instant::now();
     if let Some(time) = args.time {
         let over = || started_at.elapsed() >= time || stop.load(Ordering::Relaxed);
-        while !over() && courses.iter().any(|course| !course.over()) {
-            for course in courses.iter_mut().filter(|course| !course.over()) {
-                if !over() {
-                    course.batch();
-                    course.progress(&bar);
-                }
-            }
+        let mut allotment = Allotment::new(courses.iter().map(|course| course.scenario.system));
+        while !over()
+            && let Some(index) = allotment.next(|index| !courses[index].over())
+        {
+            let course = &mut courses[index];
+            let (spent, marks) = (course.spent, course.report.marks.len());
+            course.batch();
+            course.progress(&bar);
+            allotment.record(index, course.spent - spent, course.report.marks.len() > marks);
         }
     }
     for course in &mut courses {

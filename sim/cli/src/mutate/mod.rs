@@ -25,6 +25,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_sim::Rng;
 
+use crate::allot::interleaved;
 use crate::failure::{Code, Failure};
 use crate::run::duration;
 use crate::shrink::spinner;
@@ -195,7 +196,8 @@ fn print_exclusions(
 /// Returns the indices of the named scenarios in the program's table; all if `names` is empty.
 fn scenario_indices(program: &Program, names: &[String]) -> Result<Vec<usize>, Failure> {
     if names.is_empty() {
-        return Ok((0..program.scenarios().len()).collect());
+        // A mutant is tested in the first runs that reach it, which must include every system.
+        return Ok(interleaved(program.scenarios().iter().map(|scenario| scenario.system)));
     }
     let index_of = |name: &String| {
         let wanted = program.scenario(name)?;
