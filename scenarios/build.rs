@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 /// Source directories included in the fingerprint.
-const SOURCES: [&str; 14] = [
+const SOURCES: [&str; 15] = [
     "core/machine/src",
     "core/store/src",
     "core/mesh/src",

@@ -10,14 +10,14 @@
 //! - A part is in flight to a node only once, however many readers there wait for it.
 //! - No fetch state remains at the end.
 //!
-//! Each step of each node is checked against the [reference](mod@reference) model. A node is also
-//! tested in isolation: see [`isolated`].
+//! Each step of each node is checked against the [reference](mod@reference) model. [`reads`] covers
+//! blobs that are too large to simulate.
 
 mod checked_node;
-mod isolated;
 mod kinds;
 mod operations;
 mod pairs;
+mod reads;
 mod reference;
 mod test_blobs;
 
@@ -49,7 +49,7 @@ pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "content", Contents;
     content_trickles "a part takes 30 s to arrive, while the host reports progress" ["read"];
     content_interrupted "the only provider is behind a high-latency link and restarts once" ["read"];
     content_pairs "every pair of faults and operations, with more providers than are used at once, up to every limit" *kinds::EVERY;
-    content_alone "one node gets any input in any order, and each step is checked against a model; reads of any length" *isolated::MARKS;
+    content_reads "any range of a blob of any length is read, from parts that arrive in any order" [];
 };
 
 /// Delay before a reader retries when no provider was found.
@@ -428,6 +428,6 @@ fn content_providers(seed: u64) -> (Contents, Plan<Act>) {
     (system, plan)
 }
 
-fn content_alone(_: u64) -> (Contents, Plan<Act>) {
-    (Contents::new(1, 0), Plan::calm(SimTime::ms(200)).op(SimTime::ms(100), 0, Act::Alone))
+fn content_reads(_: u64) -> (Contents, Plan<Act>) {
+    (Contents::new(1, 0), Plan::calm(SimTime::ms(200)).op(SimTime::ms(100), 0, Act::Ranges))
 }

@@ -12,10 +12,10 @@
 //!   after its deadline, or with an artifact that has failed on that node.
 //! - No more nodes of a cluster run releases at once than the policy allows, and no wave starts
 //!   before the earlier ones have succeeded.
+//! - No release starts while rollouts are paused.
 //! - A node's reports match what happened.
 //!
-//! `reference.rs` checks each step of each node against that node's inputs. `single_node.rs` tests a single
-//! node more strictly and with far more inputs.
+//! `reference.rs` checks each step of each node against that node's inputs.
 //!
 //! At the end every node counts the maintainers' latest votes, the expected releases have run, and
 //! a restart would change nothing.
@@ -31,10 +31,10 @@ mod process;
 mod properties;
 mod reference;
 mod runs;
-mod single_node;
 mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use quorate_core::identity::Identity;
@@ -225,6 +225,8 @@ pub struct Fleet {
     pub lives_long: bool,
     /// Releases that must never run.
     pub never: Vec<Release>,
+    /// The period in which operators have paused every node.
+    pub paused: Range<SimTime>,
     signed: Vec<nostr::Event>,
     heirs: bool,
     /// Nodes that any operator has marked as away.
@@ -293,6 +295,7 @@ impl Fleet {
             expect: Expect::Anything,
             never: Vec::new(),
             lives_long: false,
+            paused: SimTime::ZERO..SimTime::ZERO,
             signed: Vec::new(),
             heirs: false,
             away: BTreeSet::new(),

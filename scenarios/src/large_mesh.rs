@@ -15,8 +15,7 @@
 //! - no table exceeds its limit, even with dishonest peers
 //!   ([`Machine::check`](quorate_core::machine::Machine::check)).
 //!
-//! The [reference model](mod@reference) checks each step of the overlay, gossip and provider state
-//! machines. Each is also fuzzed [`fuzz`], against a complete model.
+//! The overlay and provider state machines also get [arbitrary input](fuzz).
 
 mod benchmark;
 mod coverage;
@@ -26,7 +25,6 @@ mod member;
 mod messages;
 mod plans;
 mod providing;
-mod reference;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -236,7 +234,6 @@ impl System for Crowd {
     fn boot(&self, node: usize) -> Member {
         let mut member = if self.silent.is_some() { Member::watchful() } else { Member::default() };
         member.spread.counted(self.members);
-        member.news.members = self.members;
         member.providers = self.announces.then(|| Box::new(providing::light(self.id(node))));
         member
     }

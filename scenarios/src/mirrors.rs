@@ -12,6 +12,7 @@
 //!   use.
 //! - A mirror admits only owners that it trusts, and does not pass an audit of data that it has
 //!   lost.
+//! - A revoked token stays revoked, and a mirror cannot evade a challenge by disconnecting.
 //!
 //! At the end every honest owner's store is complete on every mirror that it uses, the accounts
 //! match the disks, and a mirror that lost data has failed an audit.
@@ -26,7 +27,6 @@ mod plans;
 mod process;
 mod properties;
 mod reference;
-mod single_node;
 mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -115,6 +115,8 @@ pub struct Mirrors {
     tokens: BTreeMap<usize, Tokens>,
     /// The mirror token that each owner presents, by (owner, mirror).
     carries: BTreeMap<(usize, usize), Signed>,
+    /// The tokens that operators have revoked, each with its owner and mirror.
+    revoked: Vec<((usize, usize), Signed)>,
     /// The (owner, mirror) pairs for which the mirror has ever granted trust or a token.
     granted: BTreeSet<(usize, usize)>,
     /// The mirrors to which each owner's host was asked to connect. The simulator links all nodes
@@ -156,6 +158,7 @@ impl Mirrors {
             members: BTreeMap::new(),
             tokens: BTreeMap::new(),
             carries: BTreeMap::new(),
+            revoked: Vec::new(),
             granted: BTreeSet::new(),
             reached: BTreeSet::new(),
             joined: BTreeMap::new(),
@@ -444,6 +447,8 @@ impl System for Mirrors {
                 self.give(node, owner, (entries, lasts_s), cx);
             }
             MirrorOp::Revoke(owner) => {
+                let token = self.carries.get(&(owner, node)).cloned();
+                self.revoked.extend(token.map(|token| ((owner, node), token)));
                 let owner = self.id(owner);
                 self.tokens(node).take_back(owner);
                 let tokens = self.tokens(node).clone();
@@ -580,9 +585,14 @@ impl Mirrors {
         let identity = remembered_identity(Self::seed(mirror));
         let signed = Signed::sign(&identity, Statement::Token(token));
         self.tokens(mirror).give(signed.clone(), now);
+        let tokens = self.tokens(mirror).clone();
+        let mut revoked =
+            self.revoked.iter().filter(|(of, old)| *of == (owner, mirror) && *old != signed);
+        if revoked.any(|(_, old)| tokens.count(&owner_id, old)) {
+            cx.fail(format!("a revoked token must stay revoked: owner {owner}'s is valid again"));
+        }
         self.carries.insert((owner, mirror), signed);
         self.granted.insert((owner, mirror));
-        let tokens = self.tokens(mirror).clone();
         cx.command(ProcessCommand::Reception(Command::Tokens(tokens)));
     }
 

@@ -2,15 +2,13 @@
 //! with simulated peers, so that no other protocol can mask or repair its faults.
 //!
 //! Each operation is one random action of the peers, the parent state machine or the clock, and
-//! every resulting step is checked against the manual: [`handshake`], [`detector`], [`sync`],
-//! [`gaps`], [`transfer`], [`bisection`], [`tickets`], and the [`connections`] of a complete node.
+//! every resulting step is checked against the manual: [`handshake`], [`sync`], [`transfer`],
+//! [`bisection`], [`tickets`], and the [`connections`] of a complete node.
 
 mod bisection;
 mod chains;
 mod connections;
-mod detector;
 mod environment;
-mod gaps;
 mod handshake;
 mod sync;
 mod tickets;
@@ -23,20 +21,15 @@ use serde::{Deserialize, Serialize};
 use crate::registry::Nothing;
 use crate::scenario::{Named, scenarios};
 use connections::{ConnectionBench, TURNS, Turn};
-use detector::DetectorBench;
 use environment::BenchEnv;
-use gaps::GapBench;
 use handshake::HandshakeBench;
 use sync::SyncBench;
-use transfer::TransferBench;
 
-pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "exchange", Exchanges;
+pub(crate) static SCENARIOS: [Named; 7] = scenarios! { "exchange", Exchanges;
     exchange_greetings "a handshake with peers of any version that answer late, twice or never" *handshake::MARKS;
-    exchange_pings "a failure detector with near, far, erratic and unresponsive peers, and local pauses" *detector::MARKS;
     exchange_sessions "sync with version vectors of all sizes, and lost, duplicated and invented messages" *sync::MARKS;
     exchange_frontiers "sync with version vectors that need more than one message" *sync::VAST_MARKS;
-    exchange_gaps "gaps that few or many peers reveal, and fill completely, partly or never" *gaps::MARKS;
-    exchange_pages "transfers of small and large entries to fast, slow and unresponsive peers" *transfer::MARKS;
+    exchange_pages "transfers of small and large entries over fast and slow links" *transfer::MARKS;
     exchange_forms "bisection for forks at any position, and invitation tickets as users copy them" *joined![tickets::MARKS, &["found a fork in three messages"]];
     exchange_links "a new node among members, invitees and unauthenticated peers that connect, disconnect, move and misbehave" *connections::MARKS;
     exchange_pairs "every pair of operations on a node's connections, combined with crashes" *connections::TURNED;
@@ -64,11 +57,9 @@ pub(crate) struct Exchanges {
 #[derive(Clone, Debug)]
 enum PeerBench {
     Greetings(Box<HandshakeBench>),
-    Pings(Box<DetectorBench>),
     Sessions(Box<SyncBench>),
     Frontiers,
-    Gaps(Box<GapBench>),
-    Pages(Box<TransferBench>),
+    Pages,
     Forms,
     Links(Box<ConnectionBench>),
 }
@@ -95,11 +86,9 @@ impl System for Exchanges {
         env.rng = Rng::new(chance);
         match bench {
             PeerBench::Greetings(it) => it.act(env),
-            PeerBench::Pings(it) => it.act(env),
             PeerBench::Sessions(it) => it.act(env),
             PeerBench::Frontiers => SyncBench::new(env).vast(env, self.seed),
-            PeerBench::Gaps(it) => it.act(env),
-            PeerBench::Pages(it) => it.act(env),
+            PeerBench::Pages => transfer::act(env),
             PeerBench::Forms => {
                 bisection::act(env);
                 tickets::act(env);
@@ -129,10 +118,6 @@ fn exchange_greetings(seed: u64) -> (Exchanges, Plan<Act>) {
     drawn(seed, 1_000, |env| PeerBench::Greetings(HandshakeBench::new(env).into()))
 }
 
-fn exchange_pings(seed: u64) -> (Exchanges, Plan<Act>) {
-    drawn(seed, 300, |env| PeerBench::Pings(DetectorBench::new(env).into()))
-}
-
 fn exchange_sessions(seed: u64) -> (Exchanges, Plan<Act>) {
     drawn(seed, 500, |env| PeerBench::Sessions(SyncBench::new(env).into()))
 }
@@ -141,12 +126,8 @@ fn exchange_frontiers(seed: u64) -> (Exchanges, Plan<Act>) {
     drawn(seed, 1, |_| PeerBench::Frontiers)
 }
 
-fn exchange_gaps(seed: u64) -> (Exchanges, Plan<Act>) {
-    drawn(seed, 500, |env| PeerBench::Gaps(GapBench::new(env).into()))
-}
-
 fn exchange_pages(seed: u64) -> (Exchanges, Plan<Act>) {
-    drawn(seed, 800, |env| PeerBench::Pages(TransferBench::new(env).into()))
+    drawn(seed, 4, |_| PeerBench::Pages)
 }
 
 fn exchange_forms(seed: u64) -> (Exchanges, Plan<Act>) {

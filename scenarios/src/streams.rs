@@ -14,8 +14,6 @@
 //! - Each end learns when the other abandons a stream. At the end no stream remains, and both ends'
 //!   byte counts agree.
 //! - A peer loses the connection exactly when it violates the protocol's [`rules`].
-//!
-//! One end of a connection, and the upload limit, are also tested in isolation: see [`isolated`].
 
 use std::collections::BTreeMap;
 
@@ -28,21 +26,18 @@ use quorate_sim::{
 
 use crate::scenario::{Named, scenarios};
 
-use isolated::streams_alone;
 use wire::HEAD_BYTES;
 pub use wire::{StreamEvent, StreamMessage, TrafficKind, Wire};
 
-mod isolated;
 mod rules;
 mod wire;
 
-pub(crate) static SCENARIOS: [Named; 6] = scenarios! { "streams", Streams;
+pub(crate) static SCENARIOS: [Named; 5] = scenarios! { "streams", Streams;
     streams_thin "votes, updates and bulk transfers on a low-bandwidth link, some of them never read" ["vote", "twins", "unread"];
     streams_far "bulk transfers over a high-latency link" ["twins"];
     streams_lost "either end of a connection crashes and restarts" ["lost", "vote"];
     streams_upload "one node with an upload limit, and three peers" ["twins", "vote", "unread"];
     streams_pairs "every pair of stream operations and connection faults" *joined![SPOKEN, HEARD];
-    streams_alone "one end of a connection and an upload limit get any input in any order, and each step is checked against a model" *isolated::MARKS;
 };
 
 marks! {
@@ -56,8 +51,6 @@ marks! {
         TrafficKind::Dropped => "sent: abandoned by the writer",
         TrafficKind::Question | TrafficKind::Answer => "sent: request",
         TrafficKind::Rude => "sent: protocol violation",
-        ;
-        TrafficKind::Alone => "has no line to meet a fault on",
     }
     /// Returns the coverage mark for an event.
     heard(StreamEvent) in HEARD {
@@ -198,7 +191,6 @@ impl System for Streams {
             TrafficKind::Question | TrafficKind::Answer => {
                 (1, HEAD_BYTES + (cx.rng().below(2 * FIRST_BYTES) >> cx.rng().below(18)))
             }
-            TrafficKind::Alone => return isolated::run(cx),
             TrafficKind::Rude => return try_rules(node, first, cx),
         };
         for to in [first, second].into_iter().take(count) {

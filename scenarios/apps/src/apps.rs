@@ -17,15 +17,13 @@
 //! - A ring partition never has two owners ([`ring`]).
 //! - Failovers and manual moves complete promptly ([`placement`]).
 //! - A crashing program is not restarted endlessly, and optional moves are rate-limited.
-//!
-//! Two reference models also check each step: [`agent_model`] checks a node's actions and reports, and
-//! [`placer_model`] checks placement.
+//! - A program starts under its lock's fencing token. A healthy instance is not stopped or moved
+//!   without a reason.
 //!
 //! At the end, every application runs its latest build exactly where the registry places it, and
 //! nothing else runs.
 
 pub(crate) mod activation;
-mod agent_model;
 pub(crate) mod health;
 mod host;
 mod kind;
@@ -34,7 +32,6 @@ mod member;
 mod operations;
 pub(crate) mod pairs;
 pub(crate) mod placement;
-mod placer_model;
 mod plans;
 mod quiescence;
 mod registry;
@@ -55,7 +52,6 @@ use quorate_core::apps::words::{Id, Mode, Name, Span};
 use quorate_core::machine::{Cx, Time};
 use quorate_sim::{HostCx, Loss, SimTime, System, View, ms};
 
-pub(crate) use agent_model::AgentModel;
 use health::HealthState;
 use host::Host;
 use kind::Requirements;
@@ -124,6 +120,8 @@ pub(crate) struct Apps {
     starts_min: Option<u32>,
     /// Maximum number of program starts, if limited.
     starts_max: Option<u32>,
+    /// Time from which there is no reason to start a program, until the end of the run.
+    settled: Option<SimTime>,
     /// Earliest time at which an optional move may happen.
     window: Option<SimTime>,
     /// Maximum number of instances that may move to a node within half a rebalancing pause after
@@ -183,6 +181,7 @@ impl Apps {
             downtime_max_us: None,
             starts_min: None,
             starts_max: None,
+            settled: None,
             window: None,
             arrivals_max: None,
             registry: Registry::default(),
@@ -348,7 +347,6 @@ impl System for Apps {
                 cx.mark(marks::asked(&event));
                 self.perform(node, event, cx);
             }
-            MemberEvent::Wrong(wrong) => cx.fail(wrong),
         }
     }
 

@@ -6,25 +6,23 @@
 //! detect that itself.
 //!
 //! - A starting program has every commit that was ever acknowledged.
+//! - Every member of the in-sync set has every acknowledged commit, so that it can take over alone.
 //! - Every commit that a superseded primary acknowledges is also on the new primary.
 //! - A commit that no other replica has is never overwritten without being quarantined.
 //!
 //! At the end, one program writes, all replicas are in sync and idle, and replaying each replica's
-//! log reproduces its state. The [reference model](mod@reference) checks every step of every
-//! replica.
+//! log reproduces its state.
 
 mod coverage;
-pub(crate) mod fuzz_replica;
 mod operations;
 mod plans;
-mod reference;
 mod replica_node;
 mod wal;
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_core::machine::Machine;
+use quorate_core::machine::{Machine, NodeId};
 use quorate_core::replication::{
     Change, ChangeId, Command, Config, Event, InSync, Position, Record, Registered, Replication,
 };
@@ -123,7 +121,7 @@ impl Databases {
     }
 
     /// Applies the writes that have reached the registry by now.
-    fn apply_due_writes(&mut self, cx: &HostCx<'_, Databases>) {
+    fn apply_due_writes(&mut self, cx: &mut HostCx<'_, Databases>) {
         let now = cx.now();
         let late = std::mem::take(&mut self.late);
         let (due, late) = late.into_iter().partition(|(at, ..)| *at <= now);
@@ -132,6 +130,9 @@ impl Databases {
             if revision != self.registry.revision {
                 continue;
             }
+            if let (Some(commit), Some(old)) = (self.acknowledged.last(), &self.registry.in_sync) {
+                self.check_in_sync(*commit, &mut in_sync.members.difference(&old.members), cx);
+            }
             let before = self.registry.in_sync.replace(in_sync);
             self.registry.revision += 1;
             let members =
@@ -139,6 +140,24 @@ impl Databases {
             if members(&before) > members(&self.registry.in_sync) {
                 cx.mark("replica removed from the in-sync set");
             }
+        }
+    }
+
+    /// Checks that `members` have an acknowledged commit. Scenarios that damage or overwrite files
+    /// are exempt, because the in-sync set learns of that only later.
+    fn check_in_sync(
+        &self,
+        commit: u64,
+        members: &mut dyn Iterator<Item = &NodeId>,
+        cx: &mut HostCx<'_, Databases>,
+    ) {
+        if self.damages || self.operated.is_some() {
+            return;
+        }
+        let view = cx.view();
+        let mut nodes = members.filter_map(|member| view.index(*member));
+        if let Some(node) = nodes.find(|node| !has_commit(&view, *node, commit)) {
+            cx.fail(format!("an in-sync replica must have every acknowledged commit: node {node} is missing commit {commit}"));
         }
     }
 
@@ -244,6 +263,13 @@ impl Databases {
                  commit {commit} is on only {copies}"
             ));
         }
+        if let Some(set) = self.registry.in_sync.as_ref().filter(|set| set.token == token) {
+            self.check_in_sync(
+                commit,
+                &mut set.members.iter().filter(|it| **it != set.primary),
+                cx,
+            );
+        }
         self.acknowledged.insert(commit);
         cx.mark("acknowledged");
         let took_us = cx.now().0 - since.0;
@@ -319,6 +345,19 @@ fn content<'a>(log: impl Iterator<Item = &'a Record>) -> Vec<u64> {
         }
     }
     commits
+}
+
+/// Returns whether a replica's log has `commit`. Recent commits are found quickly.
+fn has_commit(view: &View<'_, Databases>, node: usize, commit: u64) -> bool {
+    let log = view.log(node);
+    for record in (0..log.len()).rev().filter_map(|position| log.get(position)) {
+        match record {
+            Record::Change(change) if decode(&change.body).any(|it| it == commit) => return true,
+            Record::Replaced { change, .. } => return decode(&change.body).any(|it| it == commit),
+            _ => {}
+        }
+    }
+    false
 }
 
 fn encode(commits: &[u64]) -> Bytes {

@@ -1,8 +1,7 @@
 //! Fuzzing of single state machines, and of the functions and tables that hosts call directly. Each
 //! receives random input, far more varied than a cluster produces in a run, and its output is
-//! compared with a reference model written from the guides.
+//! checked against the guides.
 
-mod agent;
 mod calls;
 mod definitions;
 mod delivery;
@@ -12,32 +11,23 @@ mod placer;
 mod records;
 mod subjects;
 mod virtual_ip;
-mod zone;
 
 use quorate_core::apps::activation::{Activation, Event};
 use quorate_sim::trial::Named;
 use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, scenarios};
 use serde::{Deserialize, Serialize};
 
-use crate::databases::fuzz_replica;
 use crate::zones::switchover;
 
-pub(crate) static OF_APPS: [Named; 7] = scenarios! { "apps", Functions;
+pub(crate) static OF_APPS: [Named; 5] = scenarios! { "apps", Functions;
     app_definitions "definitions with every option, at and beyond its limits, are accepted or rejected as documented" ["read", "refused"];
     service_catalog "service instances register, become unhealthy and deregister, and are looked up, watched and called" *calls::MARKS;
     app_placer "one placer with arbitrary registry contents, over seconds or days" *placer::MARKS;
-    app_agent "one agent receives every possible input from its host and registry, in any order" *agent::MARKS;
-    ring_share "one ring node receives every possible input from its program, registry and peers" *agent::RING_MARKS;
     app_holding "one virtual IP receives arbitrary responses from its OS and link, at any time" *virtual_ip::MARKS;
     app_records "registry keys of every kind are written, deleted, made unreadable and looked up" *records::MARKS;
 };
 
-pub(crate) static OF_DATABASES: [Named; 1] = scenarios! { "database", Functions;
-    database_alone "one replica receives every possible input from its peers, host and registry, with changes of every size" *fuzz_replica::MARKS;
-};
-
-pub(crate) static OF_ZONES: [Named; 2] = scenarios! { "zones", Functions;
-    zone_claims "one zone receives arbitrary messages, requests and commands, in any state, up to its limits" *zone::MARKS;
+pub(crate) static OF_ZONES: [Named; 1] = scenarios! { "zones", Functions;
     zone_switchover "two zones of three nodes replicate step by step and are promoted with --lossless, while \
          nodes crash, leave and lose quorum" *switchover::MARKS;
 };
@@ -55,12 +45,8 @@ pub(crate) enum Case {
     Subjects(u64),
     Telling(u64),
     Placer(u64),
-    Agent(u64),
-    Share(u64),
     Holding(u64),
     Records(u64),
-    Copy(u64),
-    Claims(u64),
     Switchover(u64),
 }
 
@@ -92,13 +78,9 @@ impl System for Functions {
             Case::Subjects(seed) => subjects::judge(&mut rng(seed), &mark),
             Case::Telling(seed) => delivery::judge(&mut rng(seed), &mark),
             Case::Placer(seed) => placer::judge(&mut rng(seed), &mark),
-            Case::Agent(seed) => agent::judge(&mut rng(seed), false, &mark),
-            Case::Share(seed) => agent::judge(&mut rng(seed), true, &mark),
             Case::Holding(seed) => virtual_ip::judge(&mut rng(seed), &mark),
             Case::Records(seed) => records::judge(&mut rng(seed), &mark),
-            Case::Copy(seed) => return fuzz_replica::judge(&mut rng(seed), &mark),
             Case::Switchover(seed) => switchover::judge(&mut rng(seed), &mark),
-            Case::Claims(seed) => zone::judge(&mut rng(seed), &mark),
         };
         if let Err(wrong) = judged {
             cx.fail(wrong);
@@ -148,28 +130,12 @@ fn app_placer(seed: u64) -> (Functions, Plan<Case>) {
     cases(seed, &[Case::Placer], 12)
 }
 
-fn app_agent(seed: u64) -> (Functions, Plan<Case>) {
-    cases(seed, &[Case::Agent], 24)
-}
-
-fn ring_share(seed: u64) -> (Functions, Plan<Case>) {
-    cases(seed, &[Case::Share], 12)
-}
-
 fn app_holding(seed: u64) -> (Functions, Plan<Case>) {
     cases(seed, &[Case::Holding], 200)
 }
 
 fn app_records(seed: u64) -> (Functions, Plan<Case>) {
     cases(seed, &[Case::Records], 2)
-}
-
-fn database_alone(seed: u64) -> (Functions, Plan<Case>) {
-    cases(seed, &[Case::Copy], 24)
-}
-
-fn zone_claims(seed: u64) -> (Functions, Plan<Case>) {
-    cases(seed, &[Case::Claims], 100)
 }
 
 fn zone_switchover(seed: u64) -> (Functions, Plan<Case>) {

@@ -18,7 +18,7 @@ pub use events::{Act as EventAct, Events};
 pub use zones::{Act as ZoneAct, Places};
 
 /// The scenario table of each system. To add a system, give it its own file with a similar table.
-pub static SYSTEMS: [&[Named]; 17] = [
+pub static SYSTEMS: [&[Named]; 16] = [
     &apps::activation::SCENARIOS,
     &apps::SCENARIOS,
     &apps::pairs::SCENARIOS,
@@ -30,7 +30,6 @@ pub static SYSTEMS: [&[Named]; 17] = [
     &fuzz::OF_APPS,
     &databases::SCENARIOS,
     &databases::LOGS,
-    &fuzz::OF_DATABASES,
     &zones::SCENARIOS,
     &witnesses::SCENARIOS,
     &fuzz::OF_ZONES,

@@ -20,7 +20,7 @@ marks! {
         Act::Remove(_) => "act: remove",
         Act::Ail(_) => "act: ail",
         ;
-        Act::Alone => "has no peers to meet a fault among",
+        Act::Ranges => "has no peers to meet a fault among",
     }
     /// Returns the coverage mark for a command.
     asked(Command) in ASKED {

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::test_blobs::{LONG, USUAL, material};
 use super::{BlobReader, Contents};
+use crate::random_input::RandomInput;
 
 /// An operation in a blob transfer scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -47,8 +48,8 @@ pub enum Act {
     Remove(bool),
     /// Makes the node corrupt the parts that it serves; `None` ends the fault.
     Ail(Option<ProviderFault>),
-    /// Runs the isolated single-node test.
-    Alone,
+    /// Reads random ranges of random blobs, without any peer.
+    Ranges,
 }
 
 /// A defect in the parts that a provider serves.
@@ -118,7 +119,7 @@ impl Contents {
                 self.removed.extend(removes.then_some(node));
                 self.tell_kept(node, cx);
             }
-            Act::Alone => super::isolated::run(cx),
+            Act::Ranges => super::reads::run(&mut RandomInput::new(cx.rng().next_u64())),
             Act::Ail(ill) => drop(self.ills.insert(node, ill)),
         }
     }

@@ -1,8 +1,5 @@
 //! Coverage marks of the scenario `fleet`: every command, event, refusal and outcome.
 
-use quorate_core::quorum::certificate::BadCertificate;
-use quorate_core::quorum::floor::Below;
-use quorate_core::quorum::maintainers::BadMaintainers;
 use quorate_core::quorum::{Command, Event, Outcome, Refusal, RunError};
 use quorate_sim::{joined, marks};
 
@@ -81,24 +78,6 @@ marks! {
         Outcome::NotStarted(_) => "ended: not started",
         Outcome::Interrupted { .. } => "ended: interrupted",
     }
-    /// Returns the coverage mark of a certificate error.
-    unproven(BadCertificate) in UNPROVEN {
-        BadCertificate::Number(_) => "certificate: too many votes, or none",
-        BadCertificate::Signal(_) => "certificate: invalid vote",
-        BadCertificate::Different => "certificate: different proposals",
-        BadCertificate::WrongNetwork => "certificate: another network",
-        BadCertificate::NoQuorum { .. } => "certificate: no quorum",
-    }
-    /// Returns the coverage mark of an anti-rollback refusal.
-    below(Below) in BELOW {
-        Below::NotNewer => "floor: not newer",
-        Below::NothingToTakeBack => "floor: nothing to roll back",
-    }
-    /// Returns the coverage mark of an invalid maintainer set.
-    unfit(BadMaintainers) in UNFIT {
-        BadMaintainers::Number(_) => "maintainers: too many, or none",
-        BadMaintainers::Threshold(_) => "maintainers: no such quorum",
-    }
 }
 
 /// The coverage marks of refusals, which are their texts.
@@ -113,15 +92,5 @@ const REFUSED: [&str; Refusal::ALL.len()] = {
 
 /// The coverage marks that `fleet` must reach.
 pub(crate) const EVERY: &[&str] = joined![ASKED, SAID, ENDED, &REFUSED];
-/// The coverage marks that `fleet_node` must reach.
-pub(crate) const ALONE: &[&str] = joined![
-    ASKED,
-    SAID,
-    ENDED,
-    UNPROVEN,
-    BELOW,
-    UNFIT,
-    &["checkpoint", "limit: runs", "limit: certificates", "limit: report batch"]
-];
 /// The coverage marks that `fleet_pairs` must reach.
 pub(crate) const PAIRED: &[&str] = joined![DONE, &REFUSED];

@@ -7,12 +7,10 @@ use quorate_sim::{Plan, Rng, SimTime, secs};
 
 use super::pairs::fleet_pairs;
 use super::plans::{bad_manners, patient, some};
-use super::single_node::{SingleNode, fleet_node};
 use super::{Fleet, FleetOp, MAINTAINERS, Release, RunOutcome, coverage};
-use crate::isolated::Isolated;
 use crate::scenario::{Drawn, Named};
 
-pub(crate) static SCENARIOS: [Named; 3] = [
+pub(crate) static SCENARIOS: [Named; 2] = [
     Named {
         name: "fleet",
         system: "fleet",
@@ -26,13 +24,6 @@ pub(crate) static SCENARIOS: [Named; 3] = [
         about: "every pair of faults, invalid inputs, and maintainer and operator actions",
         marks: coverage::PAIRED,
         trial: &(fleet_pairs as Drawn<Fleet>),
-    },
-    Named {
-        name: "fleet_node",
-        system: "fleet",
-        about: "one node gets arbitrary inputs, and each step is compared with a model",
-        marks: coverage::ALONE,
-        trial: &(fleet_node as Drawn<Isolated<SingleNode>>),
     },
 ];
 

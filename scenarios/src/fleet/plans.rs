@@ -7,7 +7,7 @@ use super::process::{FAULTY_BEHAVIOURS, TransportBehaviour};
 use super::{Expect, Fleet, FleetOp, MAINTAINERS, Release, RunOutcome};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 31] = scenarios! { "fleet", Fleet;
+pub(crate) static SCENARIOS: [Named; 34] = scenarios! { "fleet", Fleet;
     three_of_five "three of five maintainers sign, and the release runs" ["quorum", "run", "succeeded"];
     two_then_three "two votes for one version, then three for a higher one" ["succeeded"];
     overtaken "a second release reaches its quorum while some nodes still run the first" ["run", "succeeded"];
@@ -16,6 +16,9 @@ pub(crate) static SCENARIOS: [Named; 31] = scenarios! { "fleet", Fleet;
     bad_hash "a fetched artifact does not match the signed hash" ["wrong hash", "succeeded"];
     restarts "nodes repeatedly crash before their records are durable" ["unknown", "run"];
     split_hashes "two votes each for two different hashes of one version" ["quorum"];
+    split_deadlines "two votes each for two different deadlines of one reboot" [];
+    votes_from_reports "a node has one vote of a quorum, and can get the others only from reports" ["succeeded"];
+    paused_in_fetch "operators pause their nodes while the artifact is being fetched" ["succeeded"];
     short_lived "an expired vote still replaces its author's previous vote" [];
     replays "old votes are replayed after new ones, and maintainers propose an old version" ["succeeded"];
     bad_carriers "transports withhold, repeat, forge, lose and wrongly replace votes and reports" ["succeeded"];
@@ -210,6 +213,47 @@ fn split_hashes(seed: u64) -> (Fleet, Plan<FleetOp>) {
     let plan = all_sign(&fleet, plan, &mut rng, 12_000, [4], &other);
     fleet.never = vec![one];
     fleet.expect = Expect::Runs(other);
+    (fleet, plan)
+}
+
+fn split_deadlines(seed: u64) -> (Fleet, Plan<FleetOp>) {
+    let (mut fleet, mut rng) = some(seed, "split deadlines");
+    let by = |seconds| Release { required_by_s: Some(seconds), ..Release::new(V1, 1) };
+    let plan = all_sign(&fleet, calm(20), &mut rng, 1_000, [0, 1], &by(500));
+    let plan = all_sign(&fleet, plan, &mut rng, 1_000, [2, 3], &by(900));
+    fleet.expect = Expect::Nothing;
+    (fleet, plan)
+}
+
+/// As in `replaced`, but the last node receives one of the votes before it is partitioned.
+fn votes_from_reports(seed: u64) -> (Fleet, Plan<FleetOp>) {
+    let (mut fleet, mut rng) = some(seed, "votes from reports");
+    fleet.carriers = vec![TransportBehaviour::Good, TransportBehaviour::Good];
+    (fleet.policy.enough_percent, fleet.policy.at_a_time) = (0, 4);
+    let here = Release::new(V1, 1);
+    let foreign = Release { elsewhere: true, ..Release::new(V2, 2) };
+    let first = (seed % 3) as u8;
+    let plan = all_sign(&fleet, calm(50), &mut rng, 1_000, [first], &here);
+    let plan = all_sign(&fleet, plan, &mut rng, 10_000, (0..3).filter(|it| *it != first), &here);
+    let plan = all_sign(&fleet, plan, &mut rng, 25_000, 0..MAINTAINERS, &foreign);
+    let carriers: Vec<usize> = fleet.carriers().collect();
+    let cut = Fault::split(&[fleet.last(&here)], &carriers).lasting(secs(25));
+    fleet.expect = Expect::Runs(here);
+    (fleet, plan.fault(SimTime::secs(9), cut))
+}
+
+fn paused_in_fetch(seed: u64) -> (Fleet, Plan<FleetOp>) {
+    let (mut fleet, mut rng) = some(seed, "paused in fetch");
+    fleet.fetch_us = secs(20);
+    let release = Release::new(V1, 1);
+    let mut plan = all_sign(&fleet, calm(45), &mut rng, 1_000, [0, 1, 2], &release);
+    let (from, to) = (SimTime::ms(5_000 + rng.below(10_000)), SimTime::secs(40));
+    for node in 0..fleet.nodes {
+        plan = plan.op(from, node, FleetOp::Hold(true)).op(to, node, FleetOp::Hold(false));
+    }
+    // A run that was decided before the pause reaches the host after an fsync.
+    fleet.paused = from.after_us(ms(500))..to;
+    fleet.expect = Expect::Runs(release);
     (fleet, plan)
 }
 

@@ -30,6 +30,11 @@ impl Fleet {
                 "a proposal must run at most once on a node: {proposal:?} ran twice on node {node}"
             ));
         }
+        if self.paused.contains(&now) {
+            return Err(format!(
+                "a paused node must start no release: node {node} ran {proposal:?}"
+            ));
+        }
         if self.never.iter().any(|release| release.proposal() == *proposal) {
             return Err(format!(
                 "a proposal that the scenario forbids must never run: {proposal:?} ran"

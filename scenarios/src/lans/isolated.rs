@@ -9,7 +9,7 @@ use quorate_core::lan::{self, FIRST_MS, Lan, LanPacket, SPREAD_MS};
 use quorate_core::machine::{Time, WallTime};
 
 use super::reference::LanReference;
-use crate::isolated::random_input::RandomInput;
+use crate::random_input::RandomInput;
 
 const STEPS: usize = 5_000;
 const DAY_MS: u64 = 86_400_000;

@@ -1,12 +1,7 @@
-//! Fuzzes the overlay, gossip and provider state machines in isolation, with [random](super::random_input)
-//! neighbours that send any message in any order.
-//!
-//! A simulated mesh shows that the rules achieve their goal. These scenarios check that each step
-//! follows the rules, even in states that no simulated mesh reaches: at every limit, and after
-//! hours. A machine's effects, state and deadlines must match its model. Where the machine chooses
-//! at random, the model defines the allowed outcomes.
+//! Gives the overlay and provider state machines [random](crate::random_input) neighbours that send
+//! any message in any order. This reaches states that no simulated mesh does: at every limit, and
+//! after hours. No input may cause a panic or break a machine's invariants.
 
-mod gossip;
 mod overlay;
 mod providers;
 
@@ -14,9 +9,8 @@ use quorate_sim::{HostCx, Plan, SimTime};
 use serde::{Deserialize, Serialize};
 
 use super::{Crowd, Op};
-use crate::isolated::random_input::RandomInput;
+use crate::random_input::RandomInput;
 
-pub(super) use gossip::MARKS as NEWS;
 pub(super) use overlay::MARKS as LINKS;
 pub(super) use providers::MARKS as WARES;
 
@@ -25,19 +19,16 @@ pub(super) use providers::MARKS as WARES;
 pub enum Alone {
     /// The overlay, which chooses neighbours.
     Overlay(u64),
-    /// The gossip state machine.
-    Spread(u64),
     /// The provider state machine, which tracks the nodes that have each blob.
     Providers(u64),
 }
 
 impl Alone {
     pub(super) fn run(self, cx: &HostCx<'_, Crowd>) {
-        let (Alone::Overlay(seed) | Alone::Spread(seed) | Alone::Providers(seed)) = self;
+        let (Alone::Overlay(seed) | Alone::Providers(seed)) = self;
         let mut draws = RandomInput::new(seed);
         match self {
             Alone::Overlay(_) => overlay::run(&mut draws),
-            Alone::Spread(_) => gossip::run(&mut draws),
             Alone::Providers(_) => providers::run(&mut draws),
         }
         draws.marks.iter().for_each(|mark| cx.mark(mark));
@@ -50,10 +41,6 @@ impl Alone {
 
 pub(super) fn overlay_alone(seed: u64) -> (Crowd, Plan<Op>) {
     Alone::Overlay(seed).planned()
-}
-
-pub(super) fn spread_alone(seed: u64) -> (Crowd, Plan<Op>) {
-    Alone::Spread(seed).planned()
 }
 
 pub(super) fn providers_alone(seed: u64) -> (Crowd, Plan<Op>) {

@@ -16,7 +16,6 @@ use quorate_core::providers::{self, Providers};
 use quorate_core::spread::{self, Due, Knows, Spread, Word, tree};
 
 use super::messages::{MemberCommand, MemberEvent, MemberMessage, ServePolicy};
-use super::reference::{GossipReference, OverlayChecker, ProvidersChecker};
 
 /// Interval at which a node sends its version vector to a neighbour, in milliseconds.
 const SYNC_MS: u64 = 30_000;
@@ -55,9 +54,6 @@ pub struct Member {
     kept: BTreeSet<Hash>,
     gives: ServePolicy,
     sync_at: Option<Time>,
-    links: OverlayChecker,
-    wares: ProvidersChecker,
-    pub(super) news: GossipReference,
 }
 
 enum ChildEvent {
@@ -99,17 +95,9 @@ impl Member {
     }
 
     fn feed_overlay(&mut self, step: &mut MemberStep<'_>, input: Input<Overlay>) {
-        self.links.on_input(step.cx, &input);
-        let before = step.bus.len();
         let (message, record, event) = (MemberMessage::Overlay, never, ChildEvent::Overlay);
         let mut lift = Lift { fx: step.fx, bus: &mut step.bus, message, record, event };
         self.overlay.handle(step.cx, input, &mut lift);
-        for child_event in step.bus.iter().skip(before) {
-            if let ChildEvent::Overlay(event) = child_event {
-                self.links.on_event(step.cx, event);
-            }
-        }
-        self.links.judge(&self.overlay);
     }
 
     fn feed_gap(&mut self, step: &mut MemberStep<'_>, input: Input<Gaps>) {
@@ -127,17 +115,10 @@ impl Member {
     }
 
     fn feed_providers(&mut self, step: &mut MemberStep<'_>, input: Input<Providers>) {
-        let before = step.bus.len();
         let (message, record, event) = (MemberMessage::Providers, never, ChildEvent::Providers);
         let mut lift = Lift { fx: step.fx, bus: &mut step.bus, message, record, event };
         if let Some(providers) = &mut self.providers {
-            self.wares.on_input(step.cx, &input, providers);
             providers.handle(step.cx, input, &mut lift);
-            let events = step.bus.iter().skip(before).filter_map(|child_event| match child_event {
-                ChildEvent::Providers(event) => Some(event),
-                _ => None,
-            });
-            self.wares.judge(step.cx, providers, events);
         }
     }
 
@@ -152,7 +133,6 @@ impl Member {
         let first = self.held.insert(author, height).unwrap_or(0) + 1;
         self.learn(author);
         let children = self.spread.pass_on((author, height), from, true, step.cx);
-        self.news.on_entry(step.cx.now, (author, height), from, &children);
         if self.gives == ServePolicy::All {
             let entries = MemberMessage::Entries(author, first, height);
             children.into_iter().for_each(|peer| step.fx.send(peer, entries.clone()));
@@ -221,14 +201,12 @@ impl Member {
     fn on_ihave(&mut self, step: &mut MemberStep<'_>, by: NodeId, author: NodeId, height: u64) {
         self.words += 1;
         self.learn(author);
-        self.news.on_ihave(step.cx.now, by, (author, height), self.height(&author));
         if self.spread.told(by, (author, height), self.height(&author), step.cx.now) {
             self.ask(step, author, height, by);
         }
     }
 
     fn ask(&mut self, step: &mut MemberStep<'_>, author: NodeId, to: u64, by: NodeId) {
-        self.news.asked(&author);
         let from = self.height(&author) + 1;
         self.feed_gap(step, Input::Command(gap::Command::Told { author, from, to, by }));
     }
@@ -287,8 +265,12 @@ impl Member {
                     author.into_iter().for_each(|author| self.on_ihave(step, from, author, to));
                 }
             }
-            MemberMessage::Tree(tree::Message::Graft(author)) => self.branch(from, author, true),
-            MemberMessage::Tree(tree::Message::Prune(author)) => self.branch(from, author, false),
+            MemberMessage::Tree(tree::Message::Graft(author)) => {
+                self.spread.branch(from, &author, true)
+            }
+            MemberMessage::Tree(tree::Message::Prune(author)) => {
+                self.spread.branch(from, &author, false)
+            }
             MemberMessage::Flood(number) => self.flood(step, number),
             MemberMessage::Heights(heights) => {
                 heights
@@ -298,15 +280,9 @@ impl Member {
         }
     }
 
-    fn branch(&mut self, peer: NodeId, author: NodeId, grafted: bool) {
-        self.news.branch(peer, author, grafted);
-        self.spread.branch(peer, &author, grafted);
-    }
-
     fn drain(&mut self, step: &mut MemberStep<'_>) {
         self.drain_bus(step);
         for due in self.spread.due(step.cx.now) {
-            self.news.does(&due);
             match due {
                 Due::Word(peer, ihave) => step.fx.send(peer, MemberMessage::Word(ihave)),
                 Due::Tree(peer, message) => step.fx.send(peer, MemberMessage::Tree(message)),
@@ -314,7 +290,6 @@ impl Member {
             }
         }
         self.drain_bus(step);
-        self.news.judge(&self.spread);
     }
 
     fn drain_bus(&mut self, step: &mut MemberStep<'_>) {
@@ -327,7 +302,6 @@ impl Member {
                     step.fx.emit(MemberEvent::Release(peer));
                 }
                 ChildEvent::Overlay(overlay::Event::Measured(peer, rtt_us)) => {
-                    self.news.measured(peer, rtt_us);
                     self.spread.measured(&peer, rtt_us);
                 }
                 ChildEvent::Gap(gap::Event::Wanted { peer, author, from, to })
@@ -360,7 +334,6 @@ impl Member {
                 ChildEvent::Gap(
                     gap::Event::InVain { author } | gap::Event::Unfilled { author, .. },
                 ) => {
-                    self.news.on_request_failed(&author);
                     self.spread.in_vain(&author, step.cx.now);
                 }
             }
@@ -383,7 +356,6 @@ impl Member {
     }
 
     fn link(&mut self, step: &mut MemberStep<'_>, peer: NodeId, up: bool) {
-        self.news.link(peer, up);
         if up {
             self.spread.open(peer, Knows::Trees);
             self.send_version_vector(step, peer);

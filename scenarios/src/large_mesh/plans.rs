@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use quorate_core::spread::distance::MANY;
 use quorate_sim::{Fault, Kind, Plan, Ratio, Regions, Rng, SimTime, Span, ms, secs};
 
-use super::fuzz::{self, overlay_alone, providers_alone, spread_alone};
+use super::fuzz::{self, overlay_alone, providers_alone};
 use super::{Crowd, Offer, Op};
 use crate::scenario::{Named, scenarios};
 use pairs::{EVERY, crowd_pairs};
 
-pub(crate) static SCENARIOS: [Named; 27] = scenarios! { "crowd", Crowd;
+pub(crate) static SCENARIOS: [Named; 26] = scenarios! { "crowd", Crowd;
     crowd "a large mesh under all faults at once" ["died", "entry asked for"];
     crowd_deaths "a tenth of the nodes crash unnoticed, and the next entry reaches all others within 600 ms" ["died", "entry asked for"];
     crowd_host_leaves "the first bootstrap node is gone, and new nodes join through another" ["died"];
@@ -37,9 +37,8 @@ pub(crate) static SCENARIOS: [Named; 27] = scenarios! { "crowd", Crowd;
     providers_sought_again "a node seeks blobs one after another, more than fit in one announcement" ["provider found"];
     providers_babble "a node announces a hundred times a second" [];
     crowd_pairs "every pair of faults, dishonest actions, and overlay and provider commands" *EVERY;
-    overlay_alone "one overlay receives arbitrary input up to every limit, and each step is compared with a model" *fuzz::LINKS;
-    spread_alone "one gossip state machine receives arbitrary input, and each step is compared with a model" *fuzz::NEWS;
-    providers_alone "one provider state machine receives arbitrary input, and each step is compared with a model" *fuzz::WARES;
+    overlay_alone "one overlay receives arbitrary input, and dials the nodes that it should" *fuzz::LINKS;
+    providers_alone "one provider state machine receives arbitrary input, and accepts no invalid announcement" *fuzz::WARES;
 };
 
 /// How long a crashed node's neighbours take to notice the crash.

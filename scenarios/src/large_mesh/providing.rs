@@ -21,11 +21,13 @@ use quorate_core::providers::{
 use quorate_sim::{HostCx, View};
 use serde::{Deserialize, Serialize};
 
-use super::reference::FALSE;
 use super::{Crowd, Member, MemberCommand, MemberMessage};
 
 /// The id of every simulated large mesh.
 pub(super) const NETWORK: Hash = Hash([1; 32]);
+
+/// Prefix of the address in every invalid announcement.
+const FALSE: &str = "false";
 
 /// A provider operation or check. Blobs are identified by a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -179,9 +181,15 @@ impl Offers {
             let mut all = providers.announcements().filter(|it| !it.provides.is_empty());
             all.find(|it| it.node == view.id(node))
         };
-        // The reference model has already checked the node's own announcement.
+        // Answers to searches and evictions change what a node announces.
         let is_sure = !self.sought && !self.crowded.contains(&node);
-        for (other, _) in view.machines() {
+        for (other, member) in view.machines() {
+            let mut stored = member.providers.iter().flat_map(|it| it.announcements());
+            if stored.any(|it| it.address.starts_with(FALSE)) {
+                return Err(format!(
+                    "an invalid announcement must not be stored: node {other} has one"
+                ));
+            }
             let believed = announcement(other).into_iter().flat_map(|it| &it.provides);
             let contents = believed.filter(|topic| matches!(topic, Topic::Content(_)));
             if announcement(other) != announcement(node) || is_sure && !contents.eq(&put) {

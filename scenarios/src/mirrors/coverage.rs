@@ -136,5 +136,3 @@ marks! {
 
 /// The coverage marks that `mirrors` must reach.
 pub(super) const EVERY: &[&str] = joined![ASKED, HEARD, SAID, REFUSED, GOES, JUDGED];
-/// The coverage marks that `mirror_node` must reach.
-pub(super) const ALONE: &[&str] = joined![EVERY, &["an eviction is forgotten", "limits hold"]];

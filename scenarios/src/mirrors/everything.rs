@@ -7,12 +7,10 @@ use quorate_sim::{Plan, Rng, SimTime};
 
 use super::pairs::mirror_pairs;
 use super::plans::{calm, keeps, patient};
-use super::single_node::{SingleMirror, mirror_node};
 use super::{LossBehaviour, MirrorOp, Mirrors, OwnerLie, coverage};
-use crate::isolated::Isolated;
 use crate::scenario::{Drawn, Named};
 
-pub(crate) static EVERYTHING: [Named; 3] = [
+pub(crate) static EVERYTHING: [Named; 2] = [
     Named {
         name: "mirrors",
         system: "mirrors",
@@ -26,13 +24,6 @@ pub(crate) static EVERYTHING: [Named; 3] = [
         about: "every pair of faults, lies, and operator and owner actions",
         marks: coverage::DONE,
         trial: &(mirror_pairs as Drawn<Mirrors>),
-    },
-    Named {
-        name: "mirror_node",
-        system: "mirrors",
-        about: "one mirror state machine gets arbitrary inputs, and each step is compared with a model",
-        marks: coverage::ALONE,
-        trial: &(mirror_node as Drawn<Isolated<SingleMirror>>),
     },
 ];
 

@@ -73,6 +73,8 @@ struct UsedMirror {
     audited: Option<Time>,
     /// The last challenge's nonce, and the number of verdicts on it.
     challenge: Option<(u64, u32)>,
+    /// The nonce of the challenge that the mirror has yet to pass or fail under its current lease.
+    undecided: Option<u64>,
 }
 
 fn unless(fine: bool, why: &str) -> Result<(), String> {
@@ -114,6 +116,7 @@ impl OwnerChecker {
                     entries: None,
                     audited: None,
                     challenge: None,
+                    undecided: None,
                 };
                 self.mirrors.entry(using.mirror).or_insert_with(new).using = using.clone();
             }
@@ -319,6 +322,10 @@ impl OwnerChecker {
                     }
                     Message::Delete(of) => (None, Some(*of) == store && using.leaving),
                     Message::Challenge { nonce, places, .. } => {
+                        unless(
+                            used.undecided.replace(*nonce).is_none_or(|open| open == *nonce),
+                            "a mirror must not get a new challenge in place of one that it has not answered",
+                        )?;
                         used.challenge =
                             used.challenge.filter(|it| it.0 == *nonce).or(Some((*nonce, 0)));
                         // These scenarios never prune a store.
@@ -357,6 +364,7 @@ impl OwnerChecker {
             .get_mut(mirror)
             .ok_or("an owner may audit only a mirror that it uses, but audited another")?;
         used.audited = used.audited.map(|_| self.now);
+        used.undecided.take_if(|_| !matches!(verdict, Verdict::Contained | Verdict::Offline));
         let (nonce, silences) = used.challenge.unzip();
         let proven = match input {
             Input::Message { from, message: Message::Shown { nonce: of, proofs } } => {
@@ -382,7 +390,8 @@ impl OwnerChecker {
             used.eq(party.sides().map(|side| &side.using)),
             "the mirrors in use must match the owner's records, but differ",
         )?;
-        for (mirror, used) in &mut self.mirrors {
+        for ((mirror, used), side) in self.mirrors.iter_mut().zip(party.sides()) {
+            used.undecided.take_if(|_| side.until.is_none() || used.using.leaving);
             let next = used.next.filter(|_| self.linked.contains(mirror)).map(|(_, latest)| latest);
             let by = used.asked.map(|(_, since)| since.after_ms(ASK_MS)).or(next);
             let wakes = by.is_none_or(|by| party.deadline().is_some_and(|at| at <= by));

@@ -5,7 +5,7 @@ use quorate_sim::{Fault, Kind, Loses, Plan, Rng, SimTime, Span, When, ms, secs};
 use super::{LossBehaviour, MirrorOp, Mirrors, OwnerLie};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "mirrors", Mirrors;
+pub(crate) static SCENARIOS: [Named; 10] = scenarios! { "mirrors", Mirrors;
     mirror_crowded "more owners apply than there is space for, and those admitted fill their quotas late" ["refused"];
     mirror_over_quota "the quota of an owner with many stores is lowered below its usage on a full mirror" ["evicted"];
     mirror_shared "one owner deletes a shared store, and another leases it during the grace period" ["spared", "deleted"];
@@ -13,6 +13,7 @@ pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "mirrors", Mirrors;
     mirror_crashes "mirrors crash before records are durable while stores are being removed" ["removed", "deleted"];
     mirror_lets_go "operators evict stores with month-long leases, and their owners request them again" ["noticed", "spared"];
     mirror_lost "a mirror loses data and admits it, stays silent, or returns other entries" ["caught"];
+    mirror_evades "a mirror that has lost data keeps restarting instead of answering its challenges" ["contained", "caught"];
     mirror_tokens "untrusted peers present forged, expired, revoked and other owners' tokens, or none" ["refused"];
     mirror_clocks "wall clocks jump ahead and back by hours" ["passed"];
 };
@@ -181,6 +182,15 @@ fn mirror_lost(seed: u64) -> Drawn {
     }
     let lose = MirrorOp::Lose(15 + rng.below(60) as u8);
     plan = plan.op(SimTime::ms(10_000 + rng.below(10_000)), 1, lose);
+    (system, plan)
+}
+
+fn mirror_evades(seed: u64) -> Drawn {
+    let (mut system, mut plan) = mirror_lost(seed);
+    system.manner = LossBehaviour::Silent;
+    for at in (22..58).step_by(6) {
+        plan = plan.fault(SimTime::secs(at), Fault::crash(1).lasting(ms(200)));
+    }
     (system, plan)
 }
 

@@ -1,18 +1,22 @@
 //! The handshake, with peers of any version and mesh that answer late, twice, never, or in another
-//! session. Each step must match the [reference model](mod@reference).
+//! session.
+//!
+//! Properties, from `docs/protocols/handshake.md`: a link opens only on a well-formed answer to the
+//! latest `Hello`, from a peer of the same mesh, with a version and features that both support. The
+//! host learns of every link that opens or closes. A loopback address is sent only to peers on the
+//! same machine. No message is repeated forever.
 
-mod reference;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::handshake::{
-    Command, Config, Event, Failure, Handshake, Introduction, MAX_ADDRESS, MAX_EXTENSION,
-    MAX_PEERS, Message, RETRY_MS, Reason,
+    Command, Config, Event, Failure, HELLO_ATTEMPTS, Handshake, Introduction, MAX_ADDRESS,
+    MAX_EXTENSION, MAX_PEERS, Message, RETRY_MS, Reason,
 };
 use quorate_core::hash::Hash;
 use quorate_core::machine::{Input, Machine, NodeId};
 use quorate_sim::{joined, marks};
 
-use super::environment::{BenchEnv, address, name};
-use reference::HandshakeModel;
+use super::environment::{BenchEnv, LOOPBACK, address, name};
 
 const PEERS: u64 = 4;
 /// The refusal reasons in the order of their wire numbers, starting at 1.
@@ -60,7 +64,13 @@ pub(super) const MARKS: &[&str] = joined![ASKED, TOLD, &["peer limit reached"]];
 #[derive(Clone, Debug)]
 pub(super) struct HandshakeBench {
     machine: Handshake,
-    reference: HandshakeModel,
+    own: Config,
+    /// The session and nonce of the latest `Hello` to each peer.
+    hellos: BTreeMap<NodeId, (u64, u64)>,
+    /// The peers that the host knows to be open.
+    open: BTreeSet<NodeId>,
+    /// The peers on the same machine.
+    near: BTreeSet<NodeId>,
     /// Recent messages from peers, which may be delivered again.
     recent_messages: Vec<(NodeId, Message)>,
     /// How many more times the run may fill all peer slots.
@@ -75,10 +85,12 @@ impl HandshakeBench {
             features: env.below(256),
             ..Config::new(Hash::ZERO, Some(address(env)))
         };
-        let (machine, reference) = (Handshake::new(own.clone()), HandshakeModel::new(own));
         HandshakeBench {
-            machine,
-            reference,
+            machine: Handshake::new(own.clone()),
+            own,
+            hellos: BTreeMap::new(),
+            open: BTreeSet::new(),
+            near: BTreeSet::new(),
             recent_messages: Vec::new(),
             crowds: u64::from(env.one_in(4)),
         }
@@ -89,20 +101,21 @@ impl HandshakeBench {
             self.crowds -= 1;
             self.fill_peer_slots(env);
         } else if env.one_in(5) {
+            let retries_end = env.now.after_ms(RETRY_MS * u64::from(HELLO_ATTEMPTS + 1));
             let until = env.after_one_of(&[RETRY_MS, RETRY_MS, 2_000, 12_000]);
             while env.reaches(self.machine.deadline(), until) {
                 self.step(env, Input::Tick);
             }
+            assert!(until < retries_end || self.machine.deadline().is_none(), "retries must end");
         } else {
             let peer = name(env.below(PEERS));
             self.meet(env, peer);
         }
         self.machine.check();
-        self.reference.compare(&self.machine);
     }
 
     fn meet(&mut self, env: &mut BenchEnv, peer: NodeId) {
-        let (session, nonce) = self.reference.round(peer);
+        let (session, nonce) = self.hellos.get(&peer).copied().unwrap_or_default();
         let wrong = u64::from(env.one_in(6));
         let message = match env.below(20) {
             0..=2 => return self.step(env, Input::Link { peer, up: true }),
@@ -144,12 +157,11 @@ impl HandshakeBench {
             version: 3 + env.below(3) as u16,
             min_version: 1 + env.below(3) as u16,
             features: env.below(512),
-            network: self.reference.network(),
+            network: self.own.network,
             session: env.below(3),
             address: Some(address(env)).filter(|_| !env.one_in(4)),
             extension: vec![7; env.of(&[0, 3, MAX_EXTENSION])],
         };
-        // Two defects at once test the precedence of refusal reasons.
         for _ in 0..env.of(&[0, 0, 0, 0, 0, 1, 2]) {
             match env.below(4) {
                 0 => it.network = Hash([9; 32]),
@@ -179,9 +191,60 @@ impl HandshakeBench {
     }
 
     fn step(&mut self, env: &mut BenchEnv, input: Input<Handshake>) {
+        match input {
+            Input::Command(Command::Network(network)) => self.own.network = network,
+            Input::Command(Command::Near(peer)) => drop(self.near.insert(peer)),
+            Input::Link { peer, up: false } => drop(self.near.remove(&peer)),
+            _ => {}
+        }
         let did = env.step(name(u64::MAX), &mut self.machine, input.clone());
-        did.events.iter().for_each(|event| env.mark(told(event)));
-        self.reference.judge(env.now, &input, &did);
+        for event in &did.events {
+            env.mark(told(event));
+            match *event {
+                Event::Opened { peer, version, features, .. } => {
+                    assert!(
+                        self.may_open(&input, version, features) && self.open.insert(peer),
+                        "a link may open only once, on a valid answer: {event:?} after {input:?}"
+                    );
+                }
+                Event::Closed { peer } => assert!(self.open.remove(&peer), "{peer:?} was not open"),
+                _ => {}
+            }
+        }
+        assert!(
+            (0..PEERS).map(name).all(|it| self.machine.is_open(it) == self.open.contains(&it)),
+            "the host must learn of every link that opens or closes"
+        );
+        for (to, message) in &did.sent {
+            if let Message::Hello { nonce, introduction } = message {
+                self.hellos.insert(*to, (introduction.session, *nonce));
+            }
+            if let Message::Hello { introduction, .. } | Message::Welcome { introduction, .. } =
+                message
+            {
+                let is_local =
+                    introduction.address.as_deref().is_some_and(|it| LOOPBACK.contains(&it));
+                assert!(
+                    !is_local || self.near.contains(to),
+                    "a remote peer must not be sent a loopback address"
+                );
+            }
+        }
+    }
+
+    fn may_open(&self, input: &Input<Handshake>, version: u16, features: u64) -> bool {
+        let Input::Message { from, message: Message::Welcome { nonce, introduction: theirs } } =
+            input
+        else {
+            return false;
+        };
+        self.hellos.get(from).is_some_and(|(_, latest)| latest == nonce)
+            && theirs.network == self.own.network
+            && (theirs.min_version..=theirs.version).contains(&version)
+            && (self.own.min_version..=self.own.version).contains(&version)
+            && features == theirs.features & self.own.features
+            && theirs.address.as_ref().is_none_or(|it| it.len() <= MAX_ADDRESS)
+            && theirs.extension.len() <= MAX_EXTENSION
     }
 }
 

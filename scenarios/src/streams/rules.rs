@@ -7,23 +7,22 @@ use quorate_core::mux::{
 };
 use quorate_sim::Rng;
 
-pub(super) const OPEN: u8 = 0;
-pub(super) const DATA: u8 = 1;
-pub(super) const CREDIT: u8 = 4;
-pub(super) const END: u8 = 5;
-pub(super) const RESET: u8 = 6;
-pub(super) const ALIVE: u8 = 7;
-pub(super) const HELD_UP: u8 = 8;
+const OPEN: u8 = 0;
+const DATA: u8 = 1;
+const CREDIT: u8 = 4;
+const END: u8 = 5;
+const RESET: u8 = 6;
+const HELD_UP: u8 = 8;
 /// Size of a frame that has only a kind and a stream id, in bytes.
 const NOTE_BYTES: usize = 5;
 /// A stream id that no run reaches.
 const UNUSED: StreamId = 1 << 20;
 
-pub(super) fn frame(kind: u8, id: StreamId, rest: &[u8]) -> Vec<u8> {
+fn frame(kind: u8, id: StreamId, rest: &[u8]) -> Vec<u8> {
     [&[kind][..], &id.to_le_bytes(), rest].concat()
 }
 
-pub(super) fn data(id: StreamId, bytes: u64) -> Vec<u8> {
+fn data(id: StreamId, bytes: u64) -> Vec<u8> {
     let zeros = vec![0; bytes as usize];
     let one = |some: &[u8]| frame(DATA, id, &[&(some.len() as u16).to_le_bytes(), some].concat());
     zeros.chunks(usize::from(u16::MAX)).map(one).collect::<Vec<_>>().concat()

@@ -34,8 +34,6 @@ pub enum TrafficKind {
     Answer,
     /// Sends nothing, and tries protocol violations on a clone instead.
     Rude,
-    /// Sends nothing, and runs the isolated tests instead.
-    Alone,
 }
 
 impl TrafficKind {
@@ -52,7 +50,7 @@ impl TrafficKind {
 
     pub(super) fn class(self) -> Class {
         match self {
-            TrafficKind::Vote | TrafficKind::Rude | TrafficKind::Alone => Class::Control,
+            TrafficKind::Vote | TrafficKind::Rude => Class::Control,
             TrafficKind::News
             | TrafficKind::Unread
             | TrafficKind::Dropped

@@ -5,6 +5,7 @@ mod catalogue;
 mod first;
 mod golden;
 mod merge;
+mod mirror_limits;
 mod seeds;
 mod thousands;
 

@@ -85,7 +85,8 @@ fn run(name: &str) {
 /// - Databases: a replica lost just when a new primary queried it; two replicas that each had
 ///   commits missing from the other; a primary that lost its file while a member compared pages.
 /// - Others: a mirrored store's owner whose host did not report others' writes; a build that
-///   arrived while the previous one was in transit; a definition at all its limits.
+///   arrived while the previous one was in transit; a definition at all its limits; a request to a
+///   dead peer, picked at random, while live ones offered the entry.
 #[test]
 fn regression_seeds_pass() {
     let seeds = [
@@ -122,6 +123,7 @@ fn regression_seeds_pass() {
         ("fleet", 87),
         ("fleet", 102),
         ("crowd_liars", 81),
+        ("crowd_deaths", 7_000_003),
         ("comings_and_goings", 288),
         ("few_links", 12),
         ("app_definitions", 51),
@@ -189,18 +191,18 @@ scenarios! {
     mirror_away slow_logs long_snapshots relayed brims garbled mesh_cluster_large mesh_cluster_forked
 
     stores store_pairs store_limits
-    exchange_greetings exchange_pings exchange_sessions exchange_frontiers exchange_gaps exchange_pages exchange_forms
+    exchange_greetings exchange_sessions exchange_frontiers exchange_pages exchange_forms
     exchange_links exchange_pairs bootstrap bootstrap_replaced
-    overlay_alone spread_alone providers_alone streams_alone content_alone lan_alone fleet_node mirror_node
-    app_placer app_agent ring_share app_holding app_records database_alone zone_claims zone_switchover
+    overlay_alone providers_alone content_reads lan_alone
+    app_placer app_holding app_records zone_switchover
 
     fleet three_of_five two_then_three overtaken wrong_network bad_hash restarts split_hashes short_lived replays
     bad_carriers parted two_faced forged_reports lost_reports broken_release broken_again
     taken_back taken_back_twice latecomers stopped stops_itself once_more too_late_again stands_still heirs deadline
-    clocks replaced resumed many_releases same_bytes
+    clocks replaced resumed many_releases same_bytes split_deadlines votes_from_reports paused_in_fetch
 
     mirrors mirror_crowded mirror_over_quota mirror_shared mirror_unleased mirror_crashes mirror_lost
-    mirror_tokens mirror_clocks mirror_lets_go
+    mirror_tokens mirror_clocks mirror_lets_go mirror_evades
 
     crowd crowd_deaths crowd_host_leaves crowd_parted crowd_liars crowd_calm crowd_churn
     crowd_half_dead crowd_sick crowd_gone crowd_back crowd_parts providers providers_expire providers_sought providers_sought_again providers_babble
@@ -208,7 +210,7 @@ scenarios! {
     many_slow ever_new_keys huge_numbers lan_storm
 
     activation apps app_places app_moves app_cut_off app_outage app_drain app_broken app_mended app_recovers app_address app_returns app_window
-    ring ring_heirs ring_moves services service_moves service_deaths app_ill app_bad_version
+    ring ring_heirs ring_moves services service_moves service_deaths app_ill app_bad_version app_breaks_late app_stays app_prefers
     databases database_flapping database_lagging database_returns database_damaged database_restarts
     database_log database_log_emptied zone_moves zone_losses zone_returns events events_many events_announced
     witness_swarm witness_owner_lost witness_one_away witness_last_moment

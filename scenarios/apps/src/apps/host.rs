@@ -13,6 +13,7 @@ use quorate_core::hooks::PARTING_PERCENT;
 use quorate_core::registry::{Command as Change, Fence};
 
 use super::health::HealthState;
+use super::kind::HealthBehaviour;
 use super::operations::{Act, Flaw};
 use super::{
     Apps, Command, Event, HostCx, Key, Name, Office, Program, SimTime, TTL_MS, Time, encode, ms,
@@ -302,7 +303,9 @@ impl Apps {
                     .expect("a node may leave only an election that it has entered");
                 seat.leaving = Some(now);
             }
-            Event::Do { app, run, step: Step::Start, .. } => self.start(node, app, run, cx),
+            Event::Do { app, run, step: Step::Start, token, .. } => {
+                self.start(node, app, (run, token), cx);
+            }
             Event::Do { app, run, step: Step::Own, .. } => self.connect(node, app, run, cx),
             Event::Do { app, run, step: Step::Seal | Step::CatchUp | Step::Replicate, .. } => {
                 let fails =
@@ -413,10 +416,25 @@ impl Apps {
     }
 
     /// Starts a program, after any instance from before the node's restart has exited.
-    fn start(&mut self, node: usize, app: Name, run: u64, cx: &mut HostCx<'_, Self>) {
+    fn start(
+        &mut self,
+        node: usize,
+        app: Name,
+        (run, token): (u64, u64),
+        cx: &mut HostCx<'_, Self>,
+    ) {
         let now = cx.now();
         if let Err(why) = self.may_start(&app, now) {
             return cx.fail(why);
+        }
+        let granted = self.seat(node, &app).map(|(_, token)| token);
+        if self.kind(&app).pool.is_none() && granted != Some(token) {
+            return cx.fail(format!("a program must start under its lock's fencing token: {app} has {token}, the lock {granted:?}"));
+        }
+        if self.settled.is_some_and(|since| since <= now) {
+            return cx.fail(format!(
+                "a healthy instance must not move without a reason: {app} starts on node {node}"
+            ));
         }
         self.starts += 1;
         let flaw = self.flaw(node, &app);
@@ -488,6 +506,11 @@ impl Apps {
     fn stop(&mut self, node: usize, app: Name, run: u64, cx: &mut HostCx<'_, Self>) {
         if self.hosts[node].wanted.contains_key(&key(&app, &id_of(&app, cx.view().id(node)))) {
             return cx.fail(format!("a service must be deregistered before its instance is stopped: {app} is still registered"));
+        }
+        if self.kind(&app).pulse == HealthBehaviour::Misses {
+            return cx.fail(format!(
+                "an instance that fails only some health checks must keep running: {app} is stopped"
+            ));
         }
         let now = cx.now();
         let ends = now.after_us(ms(1 + cx.rng().below(300)));

@@ -43,6 +43,8 @@ quorate_sim::marks! {
         // `app_bad_version` covers these.
         Act::Release(_, Some(_)) => "bad version applied",
         Act::Release(_, None) => "good version applied",
+        // `app_prefers` covers this.
+        Act::Prefer(_) => "preference set",
     }
 
     /// Coverage marks for the agent's commands.

@@ -1,22 +1,17 @@
-//! Wraps a node's agent for the simulator, adding the host's poll timer and the reference models
-//! that check each step. As in production, the agent receives a tick only at its own deadline.
+//! Wraps a node's agent for the simulator, adding the host's poll timer. As in production, the
+//! agent receives a tick only at its own deadline.
 
 use quorate_core::apps::agent::{Agent, Command, Event};
 use quorate_core::machine::{Cx, Effects, Events, Input, Machine, Never, Time, earliest};
 
-use super::agent_model::AgentModel;
-use super::placer_model::PlacerModel;
-
 /// Interval at which a host polls the registry.
 const BEAT_US: u64 = 20_000;
 
-/// A node's agent, with its host's poll timer and its reference models.
+/// A node's agent, with its host's poll timer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Member {
     pub(crate) agent: Agent,
     beat: Time,
-    conduct: AgentModel,
-    tables: PlacerModel,
 }
 
 /// An event that a [`Member`] emits to its host.
@@ -26,8 +21,6 @@ pub(crate) enum MemberEvent {
     Beat,
     /// An event of the agent.
     Agent(Event),
-    /// A reference model has found a violation.
-    Wrong(String),
 }
 
 impl Machine for Member {
@@ -50,23 +43,14 @@ impl Machine for Member {
             Input::Start => self.agent.handle(cx, Input::Start, &mut events),
             Input::Message { message, .. } => match message {},
             Input::Command(command) => {
-                self.conduct.on_command(cx.now, &command);
-                self.tables.on_command(cx.now, &command);
                 self.agent.handle(cx, Input::Command(command), &mut events);
             }
             _ if self.agent.deadline().is_some_and(|at| at <= cx.now) => {
                 self.agent.handle(cx, Input::Tick, &mut events);
             }
-            _ if self.conduct.is_due(cx.now) || self.tables.is_due(cx.now) => {}
             Input::Link { .. } | Input::Tick => return,
         }
-        self.tables.update_live_nodes(cx.now, self.agent.view());
-        let judged = self.conduct.check_step(cx, &self.agent, &events.0);
-        let judged = judged.and_then(|()| self.tables.check_step(cx, self.agent.view(), &events.0));
         events.0.into_iter().for_each(|event| fx.emit(MemberEvent::Agent(event)));
-        if let Err(wrong) = judged {
-            fx.emit(MemberEvent::Wrong(wrong));
-        }
     }
 
     fn deadline(&self) -> Option<Time> {

@@ -2,11 +2,21 @@
 
 use quorate_core::apps::agent::Command;
 use quorate_core::apps::record::{App, Card, Key, Moved, View as Records, encode};
+use quorate_core::apps::window::Window;
 use quorate_core::apps::words::Id;
 use quorate_sim::{HostCx, SimTime, System as _, ms};
 use serde::{Deserialize, Serialize};
 
-use super::{Apps, placer_model};
+use super::Apps;
+
+/// Maintenance windows. A run starts on a Thursday at midnight, so the first three open after a
+/// minute, and the last is open from the start.
+const WINDOWS: [&str; 4] =
+    ["00:01-00:30", "thu 00:01-24:00", "sun,thu 00:01-00:00", "wed 22:00-06:00"];
+
+pub(super) fn window(index: u8) -> Window {
+    WINDOWS[usize::from(index)].parse().expect("a window")
+}
 
 /// An operator action or an injected fault. "This node" is the node at which the operation runs.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -40,7 +50,7 @@ pub(crate) enum Act {
     Label(bool),
     /// Sets or clears this node's capacity.
     Capacity(Option<u32>),
-    /// Sets this node's maintenance window to one of [`placer_model::WINDOWS`], or clears it.
+    /// Sets this node's maintenance window to one of [`WINDOWS`], or clears it.
     Window(Option<u8>),
     /// Shuts this node down gracefully.
     Shutdown,
@@ -60,6 +70,8 @@ pub(crate) enum Act {
     Strip,
     /// Applies a new version, which has this flaw on every node, or none.
     Release(u8, Option<Flaw>),
+    /// Makes the application prefer nodes with the label `zone`, without restarting instances.
+    Prefer(u8),
 }
 
 /// A fault of an application on one node.
@@ -173,6 +185,9 @@ impl Apps {
                 };
                 self.change(app, |app, revision| app.build = revision);
             }
+            Act::Prefer(app) => self.change(app, |app, _| {
+                app.definition.place.prefer = vec!["zone".parse().expect("a label")];
+            }),
             Act::Scale(app, count) => self.change(app, |app, _| app.definition.count = Some(count)),
             Act::Mend(app) | Act::Die(app) => self.kinds[usize::from(app)].dies = false,
             Act::Spoil(app, Some(flaw)) => {
@@ -192,7 +207,7 @@ impl Apps {
             }),
             Act::Capacity(capacity) => self.update_card(node, |card| card.capacity = capacity),
             Act::Window(index) => {
-                self.update_card(node, |card| card.window = index.map(placer_model::window));
+                self.update_card(node, |card| card.window = index.map(window));
             }
         }
     }

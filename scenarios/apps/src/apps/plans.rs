@@ -9,10 +9,10 @@ use quorate_sim::{
 use super::kind::Requirements;
 use super::kind::{Kind, SINGLE, pool};
 use super::marks::LENDING;
-use super::operations::Outlet;
-use super::{Act, Apps, placer_model};
+use super::operations::{Flaw, Outlet, window};
+use super::{Act, Apps};
 
-pub(crate) static SCENARIOS: [Named; 10] = scenarios! { "apps", Apps;
+pub(crate) static SCENARIOS: [Named; 13] = scenarios! { "apps", Apps;
     apps "nodes crash, pause and are partitioned while applications are moved, drained, restarted and stopped" ["lease ended", "program killed by its watchdog", "halted"];
     app_cut_off "a node is partitioned, and reconnects while the replacement of its instance is starting" [];
     app_outage "quorum is lost and regained: singletons stop in time, and pools keep running" ["lease ended"];
@@ -20,6 +20,9 @@ pub(crate) static SCENARIOS: [Named; 10] = scenarios! { "apps", Apps;
     app_broken "a program crashes immediately after every start, on every node" [];
     app_mended "a suspended application is fixed and restarted, and runs immediately" ["mended"];
     app_recovers "an application recovers after a suspension, crashes once, and is restarted immediately" ["program crashed once"];
+    app_breaks_late "a program that has run steadily starts to crash, and is suspended" ["application suspended on a node"];
+    app_stays "a singleton fails over from the node to which it was moved, and does not return with that node" [];
+    app_prefers "a singleton comes to prefer the node on which it has failed, and does not move back" ["preference set"];
     app_address "a virtual IP follows its singleton while nodes crash, pause, are partitioned and lose their link" *joined![LENDING, &["lease ended"]];
     app_returns "a node restarts without instances, and receives its share of them" [];
     app_window "a restarted node receives its share of instances only when the maintenance window of the \
@@ -157,6 +160,34 @@ fn app_recovers(seed: u64) -> (Apps, Plan<Act>) {
     (Apps::new(1, &kinds), plan.op(SimTime::ms(dies_ms), 0, Act::Die(0)))
 }
 
+/// A steady run excuses the failures before it, but none after it.
+fn app_breaks_late(seed: u64) -> (Apps, Plan<Act>) {
+    let kinds = [pool(1)];
+    let breaks = SimTime::ms(36_000 + Rng::stream(seed, "app breaks late", 0).below(4_000));
+    let plan = begun(&kinds, 60).op(breaks, 0, Act::Spoil(0, Some(Flaw::Dies)));
+    // Five starts end in failures, and one more follows the suspension.
+    let apps = Apps { starts_max: Some(6), ..Apps::new(1, &kinds) };
+    (apps, plan.op(SimTime::secs(59), 0, Act::Spoil(0, None)))
+}
+
+fn app_stays(seed: u64) -> (Apps, Plan<Act>) {
+    let node = (seed % 3) as usize;
+    let plan = begun(&[SINGLE], 65).op(SimTime::secs(5), 0, Act::Move(0, node));
+    let plan = plan.fault(SimTime::secs(15), Fault::crash(node).lasting(secs(12)));
+    (Apps { settled: Some(SimTime::secs(27)), ..Apps::new(3, &[SINGLE]) }, plan)
+}
+
+/// The run lasts well beyond the suspension on the failing node.
+fn app_prefers(seed: u64) -> (Apps, Plan<Act>) {
+    let node = (seed % 2) as usize;
+    let plan = begun(&[SINGLE], 120)
+        .op(SimTime::ms(200), node, Act::Label(true))
+        .op(SimTime::secs(4), node, Act::Move(0, node))
+        .op(SimTime::secs(14), node, Act::Spoil(0, Some(Flaw::Dies)))
+        .op(SimTime::secs(30), node, Act::Prefer(0));
+    (Apps { settled: Some(SimTime::secs(30)), ..Apps::new(2, &[SINGLE]) }, plan)
+}
+
 fn app_address(seed: u64) -> (Apps, Plan<Act>) {
     let mut rng = Rng::stream(seed, "app address", 0);
     let kinds = [Kind { address: true, ..SINGLE }; 2];
@@ -219,7 +250,7 @@ fn app_window(seed: u64) -> (Apps, Plan<Act>) {
     let (closed, whose) = (rng.below(3) as u8, seed % 3);
     let mut pick_window =
         |is_closed: bool| if is_closed { Some(closed) } else { (rng.below(2) == 0).then_some(3) };
-    let window = pick_window(whose == 0).map(placer_model::window);
+    let window = pick_window(whose == 0).map(window);
     apps.constraints =
         vec![
             Requirements { place: Constraints { window, ..Constraints::default() }, size: 1 };

@@ -181,9 +181,13 @@ impl Apps {
                         continue;
                     }
                     program.owns.insert(partition, Some(now.after_us(takes_us)));
-                    let note = format!("left at {}", now.0);
-                    self.rings.record_note(partition, now.after_us(takes_us), node, &note);
-                    let line = format!("released {partition} {note}");
+                    // A release without a note leaves the previous note in place.
+                    let mut line = format!("released {partition}");
+                    if partition % (2 * NOTED) != 0 {
+                        let note = format!("left at {}", now.0);
+                        self.rings.record_note(partition, now.after_us(takes_us), node, &note);
+                        line = format!("{line} {note}");
+                    }
                     cx.command_after(takes_us, program_output(&app, program.run, &line));
                 }
             }

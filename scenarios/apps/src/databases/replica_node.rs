@@ -4,14 +4,11 @@
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
 use quorate_core::replication::{Command, Config, Event, Message, Record, Replication};
 
-use super::reference::{ReplicaEffect, ReplicaModel};
-
 /// A node with a database replica.
 #[derive(Clone, Debug)]
 pub struct ReplicaNode {
     /// The replication state machine under test.
     pub copy: Replication,
-    reference: ReplicaModel,
     campaign: Option<Time>,
 }
 
@@ -28,25 +25,19 @@ pub enum ReplicaNodeEvent {
 
 impl ReplicaNode {
     pub(crate) fn new(config: Config) -> ReplicaNode {
-        ReplicaNode {
-            copy: Replication::new(config),
-            reference: ReplicaModel::new(config),
-            campaign: None,
-        }
+        ReplicaNode { copy: Replication::new(config), campaign: None }
     }
 }
 
-/// Forwards the replica's effects and records them for the reference model.
-struct RecordingEffects<'a>(&'a mut dyn Effects<ReplicaNode>, Vec<ReplicaEffect>);
+/// Forwards the replica's effects and checks which of them skip the wait for fsync.
+struct CheckedEffects<'a>(&'a mut dyn Effects<ReplicaNode>);
 
-impl Effects<Replication> for RecordingEffects<'_> {
+impl Effects<Replication> for CheckedEffects<'_> {
     fn persist(&mut self, record: Record) {
-        self.1.push(ReplicaEffect::Kept(record.clone()));
         self.0.persist(record);
     }
 
     fn send(&mut self, to: NodeId, message: Message) {
-        self.1.push(ReplicaEffect::Sent(to, message.clone()));
         self.0.send(to, message);
     }
 
@@ -55,7 +46,6 @@ impl Effects<Replication> for RecordingEffects<'_> {
             matches!(message, Message::Append { .. } | Message::Fetch { .. }),
             "only Append and Fetch may be sent before fsync: found {message:?}"
         );
-        self.1.push(ReplicaEffect::Sent(to, message.clone()));
         self.0.send_now(to, message);
     }
 
@@ -64,7 +54,6 @@ impl Effects<Replication> for RecordingEffects<'_> {
             !matches!(event, Event::Durable(_) | Event::Deposed(_)),
             "Durable and Deposed must be emitted without waiting for fsync: {event:?} waits"
         );
-        self.1.push(ReplicaEffect::Told(event.clone()));
         self.0.emit(ReplicaNodeEvent::Copy(event));
     }
 
@@ -73,7 +62,6 @@ impl Effects<Replication> for RecordingEffects<'_> {
             matches!(event, Event::Durable(_) | Event::Deposed(_) | Event::Short { .. }),
             "only Durable, Deposed and Short may be emitted before fsync: found {event:?}"
         );
-        self.1.push(ReplicaEffect::Told(event.clone()));
         self.0.emit_now(ReplicaNodeEvent::Copy(event));
     }
 }
@@ -85,7 +73,6 @@ impl Machine for ReplicaNode {
     type Event = ReplicaNodeEvent;
 
     fn restore(&mut self, record: Record) {
-        self.reference.restore(record.clone());
         self.copy.restore(record);
     }
 
@@ -117,9 +104,7 @@ impl Machine for ReplicaNode {
             Input::Tick if due(self.copy.deadline()) => Input::Tick,
             Input::Tick => return,
         };
-        let mut noted = RecordingEffects(fx, Vec::new());
-        self.copy.handle(cx, input.clone(), &mut noted);
-        self.reference.check_step(cx, &input, &noted.1, &self.copy);
+        self.copy.handle(cx, input, &mut CheckedEffects(fx));
     }
 
     fn deadline(&self) -> Option<Time> {

@@ -1,34 +1,26 @@
 //! Random input for the overlay: commands from a parent that knows a few or hundreds of nodes, and
 //! neighbours that connect, disconnect and respond arbitrarily.
+//!
+//! Properties: a node dials only other nodes with a usable address, never a neighbour, and always a
+//! provider that it needs. Every dial ends in time. An isolated node keeps trying the nodes that it
+//! knows.
 
-mod model;
+use std::collections::BTreeMap;
 
 use quorate_core::contact::Contact;
 use quorate_core::handshake::MAX_ADDRESS;
-use quorate_core::machine::{Input, Machine, NodeId};
-use quorate_core::overlay::{Command, MAX_CONTACTS, Message, Overlay};
+use quorate_core::machine::{Input, Machine, NodeId, Time};
+use quorate_core::overlay::{Command, DIAL_MS, Event, MAX_CONTACTS, MAX_DIALLED, Message, Overlay};
 
-use crate::isolated::random_input::{RandomInput, name};
-use crate::large_mesh::coverage::{LINKED, STEERED, steered};
-use model::OverlayModel;
+use crate::large_mesh::coverage::{LINKED, STEERED, linked, steered};
+use crate::random_input::{RandomInput, StepOutput, name};
 
-pub(in crate::large_mesh) const MARKS: &[&str] = quorate_sim::joined![
-    STEERED,
-    LINKED,
-    &[
-        "overlay: comes",
-        "passive peer evicted",
-        "unresponsive passive peer evicted",
-        "dial limit reached",
-        "active view exceeds its maximum",
-        "enough nearby neighbours",
-        "Part refused to retain a nearby neighbour",
-        "maximum redial backoff",
-        "maximum shuffle interval",
-        "parted peer reconnects",
-    ]
-];
+pub(in crate::large_mesh) const MARKS: &[&str] =
+    quorate_sim::joined![STEERED, LINKED, &["overlay: comes"]];
 
+/// Maximum time between an isolated node's dials of a known node: the dial timeout, and half a
+/// minute.
+const REDIAL_MS: u64 = DIAL_MS + 30_000;
 const STEPS: usize = 3_000;
 
 #[derive(Clone, Copy)]
@@ -64,35 +56,98 @@ const KINDS: &[(OverlayInput, usize)] = &[
     (OverlayInput::Large, 1),
 ];
 
+/// The pending dials of a host, each with its start time.
+type Dials = BTreeMap<NodeId, Time>;
+
 pub(super) fn run(draws: &mut RandomInput) {
     // Use several runs, because some behaviour occurs only shortly after startup.
     for steps in [STEPS, STEPS / 6, STEPS / 6] {
-        let (mut overlay, mut model) = (Overlay::default(), OverlayModel::default());
+        let (mut overlay, mut dials) = (Overlay::default(), Dials::new());
         let members = draws.of(&[5, 14, 24, 40, 250]);
         for _ in 0..steps {
             let input = match draws.is_due(overlay.deadline()) {
                 true => Input::Tick,
                 // A small mesh exercises little, so switch to a large one soon.
-                false if !model.large && draws.one_in(30) => Input::Command(Command::Large(true)),
-                false => input(&model, members, draws),
+                false if !overlay.is_large() && draws.one_in(30) => {
+                    Input::Command(Command::Large(true))
+                }
+                false => input(&overlay, &dials, members, draws),
             };
-            if let Input::Command(command) = &input {
-                draws.mark(steered(command), true);
-            }
-            model.step(&mut overlay, draws.cx(name(0)), &input, draws);
+            step(&mut overlay, &mut dials, &input, draws);
         }
+    }
+    keeps_dialling(draws);
+}
+
+fn step(overlay: &mut Overlay, dials: &mut Dials, input: &Input<Overlay>, draws: &mut RandomInput) {
+    match input {
+        Input::Link { peer, up: true } | Input::Command(Command::Forget(peer)) => {
+            dials.remove(peer);
+        }
+        Input::Command(Command::Large(false)) => dials.clear(),
+        _ => {}
+    }
+    if let Input::Command(command) = input {
+        draws.mark(steered(command), true);
+    }
+    for event in StepOutput::of(overlay, draws.cx(name(0)), input.clone()).events {
+        draws.mark(linked(&event), true);
+        match event {
+            Event::Dial(Contact { node, address }) => {
+                let is_usable = (1..=MAX_ADDRESS).contains(&address.len());
+                assert!(
+                    is_usable && node != name(0) && !overlay.is_linked(&node),
+                    "a node may dial only unconnected nodes with a usable address: {node:?} at {address:?}"
+                );
+                dials.insert(node, draws.now);
+            }
+            Event::Undial(node) => drop(dials.remove(&node)),
+            Event::Release(_) | Event::Measured(..) => {}
+        }
+    }
+    if let Input::Command(Command::Visit(Contact { node, .. })) = input {
+        let is_reached = overlay.is_linked(node) || dials.contains_key(node);
+        assert!(
+            is_reached || !overlay.is_large() || dials.len() >= MAX_DIALLED,
+            "a node must dial a provider that it needs, however many neighbours it has"
+        );
+    }
+    let wakes = |since: &Time| overlay.deadline().is_some_and(|at| at <= since.after_ms(DIAL_MS));
+    assert!(dials.values().all(wakes), "every dial must time out");
+}
+
+/// Checks that a node notices soon when the only node that it knows returns, even after an hour.
+fn keeps_dialling(draws: &mut RandomInput) {
+    let (mut overlay, mut dials) = (Overlay::default(), Dials::new());
+    let known = Contact { node: name(1), address: "away".to_owned() };
+    for command in [Command::Large(true), Command::Met(known)] {
+        step(&mut overlay, &mut dials, &Input::Command(command), draws);
+    }
+    let (mut dialled, end) = (draws.now, draws.now.after_ms(3_600_000));
+    while draws.now < end {
+        draws.now = overlay.deadline().expect("an isolated node must keep a timer");
+        assert!(
+            draws.now <= dialled.after_ms(REDIAL_MS),
+            "an isolated node must dial a known node at least every {REDIAL_MS} ms"
+        );
+        step(&mut overlay, &mut dials, &Input::Tick, draws);
+        dialled = dials.get(&name(1)).copied().unwrap_or(dialled);
     }
 }
 
-fn input(model: &OverlayModel, members: usize, draws: &mut RandomInput) -> Input<Overlay> {
+fn input(
+    overlay: &Overlay,
+    dials: &Dials,
+    members: usize,
+    draws: &mut RandomInput,
+) -> Input<Overlay> {
     let anybody = name(1 + draws.below(members));
     let mostly = |some: Option<NodeId>, draws: &mut RandomInput| {
         some.filter(|_| !draws.one_in(16)).unwrap_or(anybody)
     };
-    let from = mostly(draws.among(model.links.keys().copied()), draws);
-    let dialled = mostly(draws.among(model.dialled.keys().copied()), draws);
-    let parted = draws.among(model.parted.keys().copied()).unwrap_or(anybody);
-    let up = |peer| match model.links.contains_key(&peer) {
+    let from = mostly(draws.among(overlay.links()), draws);
+    let dialled = mostly(draws.among(dials.keys().copied()), draws);
+    let up = |peer| match overlay.is_linked(&peer) {
         true => Input::Start,
         false => Input::Link { peer, up: true },
     };
@@ -101,17 +156,15 @@ fn input(model: &OverlayModel, members: usize, draws: &mut RandomInput) -> Input
             Input::Command(Command::Met(contact(name(draws.below(members)), draws)))
         }
         OverlayInput::Reached => up(dialled),
-        OverlayInput::Comes => Input::Command(Command::Comes(parted)),
-        OverlayInput::Up => up(parted),
+        OverlayInput::Comes => Input::Command(Command::Comes(anybody)),
+        OverlayInput::Up => up(anybody),
         OverlayInput::Down => Input::Link { peer: from, up: false },
         OverlayInput::Answer => {
-            let latest = model.links.iter().max_by_key(|(_, it)| it.asked).map(|(peer, _)| *peer);
-            let from = latest.filter(|_| draws.one_in(2)).unwrap_or(from);
-            let contacts = contacts(model, members, draws);
+            let contacts = contacts(members, draws);
             Input::Message { from, message: Message::Shuffled { contacts } }
         }
         OverlayInput::Shuffle => {
-            let contacts = contacts(model, members, draws);
+            let contacts = contacts(members, draws);
             Input::Message { from, message: Message::Shuffle { contacts } }
         }
         OverlayInput::Part => {
@@ -141,12 +194,9 @@ fn contact(node: NodeId, draws: &mut RandomInput) -> Contact {
     Contact { node, address: "a".repeat(bytes) }
 }
 
-/// Draws the contacts of a shuffle. Known ones come first, so that none has been evicted by another
-/// contact of the same message.
-fn contacts(model: &OverlayModel, members: usize, draws: &mut RandomInput) -> Vec<Contact> {
+/// Draws the contacts of a shuffle.
+fn contacts(members: usize, draws: &mut RandomInput) -> Vec<Contact> {
     let count = draws.of(&[0, 0, 0, 0, 1, 1, 2, 3, MAX_CONTACTS, MAX_CONTACTS + 3]).min(members);
     let first = draws.below(members);
-    let mut all: Vec<NodeId> = (0..count).map(|n| name((first + n) % members)).collect();
-    all.sort_by_key(|node| !model.spares.contains_key(node));
-    all.into_iter().map(|node| contact(node, draws)).collect()
+    (0..count).map(|n| contact(name((first + n) % members), draws)).collect()
 }

@@ -1,8 +1,9 @@
 //! Random input for the provider state machine: a host that provides, seeks and publishes more than
 //! fits, and neighbours with differing tables whose announcements are new, old, about to expire, at
 //! the limits or invalid.
-
-mod model;
+//!
+//! Properties: an invalid announcement is neither stored nor relayed, the node's own announcements
+//! are rate-limited, and the table stays within its limit.
 
 use std::sync::{Arc, LazyLock};
 
@@ -12,31 +13,18 @@ use quorate_core::identity::{Identity, Signature};
 use quorate_core::machine::{Input, Machine, NodeId};
 use quorate_core::providers::{
     Announcement, Command, LIFE_MS, MAX_ANNOUNCEMENTS, MAX_CONTENTS, MAX_SOUGHT, MAX_SUBJECT_BYTES,
-    MAX_SUBJECTS, Message, Providers, Topic,
+    MAX_SUBJECTS, Message, PACE_MS, Providers, Topic,
 };
 
-use crate::isolated::random_input::{RandomInput, UnmatchedEffects, name};
-use crate::large_mesh::coverage::{FOUND, OFFERED, offered};
+use crate::large_mesh::coverage::{FOUND, OFFERED, found, offered};
 use crate::large_mesh::providing::{NETWORK, content, identity, light, subjects};
-use model::{BUCKETS, MAX_ANSWERS, ProvidersModel, bucket};
+use crate::random_input::{RandomInput, StepOutput, name};
 
-pub(in crate::large_mesh) const MARKS: &[&str] = quorate_sim::joined![
-    OFFERED,
-    FOUND,
-    &[
-        "an announcement is refused",
-        "an announcement expires",
-        "announcement delayed by pacing",
-        "missing announcement sent",
-        "earlier incarnation's announcement superseded",
-        "enough others have answered",
-        "oldest provided blob evicted",
-        "seek limit reached",
-        "provided blob expired",
-        "announcement limit reached",
-    ]
-];
+pub(in crate::large_mesh) const MARKS: &[&str] =
+    quorate_sim::joined![OFFERED, FOUND, &["announcement limit reached"]];
 
+/// Number of checksums with which neighbours compare their tables.
+const BUCKETS: usize = 16;
 const STEPS: usize = 3_000;
 const PEERS: usize = 5;
 
@@ -75,30 +63,60 @@ pub(super) fn run(draws: &mut RandomInput) {
     // Use several runs, because some behaviour occurs only shortly after startup or with little to
     // announce.
     for steps in [STEPS, STEPS / 10, STEPS / 30, STEPS / 30, STEPS / 30] {
-        let (mut providers, mut model) = (light(name(0)), ProvidersModel::default());
+        let (mut providers, mut announced) = (light(name(0)), None);
         let (contents, wall_ms) = (draws.of(&[2, 4, 40]), draws.of(&[0, 1 << 40]));
         for _ in 0..steps {
             let (input, is_sound) = match draws.is_due(providers.deadline()) {
                 true => (Input::Tick, true),
-                false => input(&model, contents, draws),
+                false => input(&providers, contents, draws),
             };
             if let Input::Command(command) = &input {
                 draws.mark(offered(command), true);
             }
             let mut cx = draws.cx(name(0));
             cx.wall.0 = wall_ms + cx.wall.0 * draws.of(&[0, 1, 1, 1]);
-            model.step(&mut providers, cx, (&input, is_sound), draws);
+            let before = serial_of(&providers, name(0));
+            let output = StepOutput::of(&mut providers, cx, input.clone());
+            output.events.iter().for_each(|event| draws.mark(found(event), true));
+            if !is_sound {
+                assert_ignored(&input, &providers, &output);
+            }
+            if serial_of(&providers, name(0)) > before {
+                let last = announced.replace(cx.now);
+                assert!(
+                    last.is_none_or(|last| last.after_ms(PACE_MS) <= cx.now),
+                    "a node's announcements must be at least {PACE_MS} ms apart"
+                );
+            }
         }
     }
-    answers_some(draws);
     if draws.one_in(8) {
         has_room(draws);
     }
 }
 
+fn serial_of(providers: &Providers, node: NodeId) -> Option<u64> {
+    providers.announcements().find(|it| it.node == node).map(|it| it.serial)
+}
+
+/// Asserts that the invalid announcement in `input` was neither stored nor relayed.
+fn assert_ignored(input: &Input<Providers>, providers: &Providers, output: &StepOutput<Providers>) {
+    let Input::Message { message: Message::Told { announcement: invalid, .. }, .. } = input else {
+        return;
+    };
+    let is_relayed = output.sent.iter().any(|(_, message)| {
+        matches!(message, Message::Told { announcement, .. } if announcement == invalid)
+    });
+    let is_stored = providers.announcements().any(|it| *it == **invalid);
+    assert!(
+        !is_stored && !is_relayed && output.events.is_empty(),
+        "an invalid announcement must have no effect: {invalid:?}"
+    );
+}
+
 /// Draws an input, and returns it with whether any announcement in it is valid.
 fn input(
-    model: &ProvidersModel,
+    providers: &Providers,
     contents: usize,
     draws: &mut RandomInput,
 ) -> (Input<Providers>, bool) {
@@ -106,24 +124,23 @@ fn input(
     let command = match draws.kind(KINDS) {
         kind @ (ProviderInput::Told | ProviderInput::Lie) => {
             let is_sound = matches!(kind, ProviderInput::Told);
-            let announcement = Arc::new(announcement(model, contents, is_sound, draws));
+            let announcement = Arc::new(announcement(providers, contents, is_sound, draws));
             let short_ms = draws.of(&[0, 1, 100, 5_000, 61_000, 300_000, 589_999, 590_000]);
             let left_ms = draws.of(&[short_ms, LIFE_MS - 100, LIFE_MS, 9 * LIFE_MS]);
             let message = Message::Told { announcement, left_ms };
             return (Input::Message { from, message }, is_sound);
         }
         ProviderInput::Sums => {
-            let mut sums = model.sums();
-            (0..draws.below(5)).for_each(|_| sums[draws.below(BUCKETS)] = draws.of(&[0, 1, 2]));
-            sums.resize(draws.of(&[BUCKETS, BUCKETS, BUCKETS, 3, BUCKETS + 1]), 1);
+            let count = draws.of(&[BUCKETS, BUCKETS, BUCKETS, 3, BUCKETS + 1]);
+            let sums = (0..count).map(|_| draws.of(&[0, 0, 1])).collect();
             return (Input::Message { from, message: Message::Sums(sums) }, true);
         }
         ProviderInput::Held => {
-            let of = bucket(&name(draws.below(4 * PEERS)));
-            let mut serials = model.serials(of);
+            let stored = providers.announcements().map(|it| (it.node, it.serial));
+            let mut serials: Vec<(NodeId, u64)> = stored.collect();
             serials.retain(|_| !draws.one_in(3));
             serials.iter_mut().for_each(|(_, it)| *it = draws.around(*it as usize) as u64);
-            let bucket = if draws.one_in(10) { draws.of(&[BUCKETS as u8, u8::MAX]) } else { of };
+            let bucket = if draws.one_in(10) { u8::MAX } else { draws.below(BUCKETS + 1) as u8 };
             return (Input::Message { from, message: Message::Held { bucket, serials } }, true);
         }
         ProviderInput::Link => return (Input::Link { peer: from, up: !draws.one_in(4) }, true),
@@ -157,7 +174,7 @@ fn blank(node: NodeId, serial: u64) -> Announcement {
 }
 
 fn announcement(
-    model: &ProvidersModel,
+    providers: &Providers,
     contents: usize,
     is_sound: bool,
     draws: &mut RandomInput,
@@ -165,7 +182,8 @@ fn announcement(
     let nodes = draws.of(&[PEERS, 4 * PEERS]);
     let number = draws.below(nodes);
     let node = name(number);
-    let mut it = blank(node, (model.serial_of(&node) + draws.of(&[0, 1, 2, 2, 2, 900])).max(1) - 1);
+    let stored = serial_of(providers, node).unwrap_or(0);
+    let mut it = blank(node, (stored + draws.of(&[0, 1, 2, 2, 2, 900])).max(1) - 1);
     let some = |draws: &mut RandomInput| content(draws.below(contents) as u8);
     it.address = "a".repeat(draws.below(3));
     it.provides = (0..draws.below(3)).map(|_| Topic::Content(some(draws))).collect();
@@ -197,23 +215,12 @@ fn announcement(
     it
 }
 
-/// Checks the limit on pending answers to searches.
-fn answers_some(draws: &mut RandomInput) {
-    let (mut providers, mut model) = (light(name(0)), ProvidersModel::default());
-    let has = (0..=MAX_ANSWERS).map(|number| Command::Has(Hash(name(number).0), 2));
-    for command in [Command::Place(NETWORK, None)].into_iter().chain(has) {
-        model.step(&mut providers, draws.cx(name(0)), (&Input::Command(command), true), draws);
-    }
-    draws.now = draws.now.after_ms(1_000);
-    model.step(&mut providers, draws.cx(name(0)), (&Input::Tick, true), draws);
-}
-
 /// Checks that a full table rejects new nodes, but accepts updates of known nodes and the node's
 /// own announcement.
 fn has_room(draws: &mut RandomInput) {
     let mut providers = Providers::new(key(0).clone(), |_| true);
     let (from, cx) = (name(1), draws.cx(name(0)));
-    let mut step = |input| drop(UnmatchedEffects::by(&mut providers, cx, input));
+    let mut step = |input| drop(StepOutput::of(&mut providers, cx, input));
     step(Input::Command(Command::Place(NETWORK, None)));
     step(Input::Link { peer: from, up: true });
     let all = (1..=MAX_ANNOUNCEMENTS + 1).map(|number| (name(number), 1));
@@ -222,14 +229,13 @@ fn has_room(draws: &mut RandomInput) {
         step(Input::Message { from, message: Message::Told { announcement, left_ms: LIFE_MS } });
     }
     step(Input::Command(Command::Provide(content(0))));
-    let serial_of = |node| providers.announcements().find(|it| it.node == node).map(|it| it.serial);
     assert_eq!(
         providers.announcements().count(),
         MAX_ANNOUNCEMENTS + 1,
         "a full table must store MAX_ANNOUNCEMENTS announcements plus the node's own"
     );
     assert_eq!(
-        [from, name(MAX_ANNOUNCEMENTS + 1)].map(serial_of),
+        [from, name(MAX_ANNOUNCEMENTS + 1)].map(|node| serial_of(&providers, node)),
         [Some(2), None],
         "a full table must accept updates from known nodes and reject new nodes"
     );

@@ -16,7 +16,7 @@ use quorate_core::watch::Pattern;
 use quorate_sim::Rng;
 
 use super::{LimitsBench, WALL, are_good, author};
-use crate::isolated::{RecordedEffect, RecordedEffects};
+use crate::random_input::StepOutput;
 
 /// Checks that a node reports a lagging watcher and resumes it after a resync, and refuses the
 /// 1,025th watch.
@@ -154,14 +154,13 @@ pub(super) fn snapshots(_: &mut Rng) {
 
 /// Connects a member and completes the handshake.
 fn greet(node: &mut Node, peer: NodeId) {
-    let hello =
-        step(node, Input::Link { peer, up: true }).0.into_iter().find_map(|did| match did {
-            RecordedEffect::Sent(
-                _,
-                Message::Handshake(handshake::Message::Hello { nonce, introduction }),
-            ) => Some((nonce, introduction)),
-            _ => None,
-        });
+    let sent = step(node, Input::Link { peer, up: true }).sent;
+    let hello = sent.into_iter().find_map(|(_, message)| match message {
+        Message::Handshake(handshake::Message::Hello { nonce, introduction }) => {
+            Some((nonce, introduction))
+        }
+        _ => None,
+    });
     let (nonce, own) = hello.expect("a node sends `Hello` on a new link");
     let introduction = Introduction { session: 1, ..own };
     let message = Message::Handshake(handshake::Message::Welcome { nonce, introduction });
@@ -176,23 +175,18 @@ fn started(log: &[Body]) -> Node {
         node.restore(Record::Store(StoreRecord { position, wall: WALL, body }));
     }
     let cx = Cx { me: node.id(), now: Time::ZERO, wall: WALL, entropy: 0 };
-    node.handle(cx, Input::Start, &mut RecordedEffects(Vec::new()));
+    StepOutput::of(&mut node, cx, Input::Start);
     told(&mut node, Input::Tick).for_each(drop);
     node
 }
 
 fn told(node: &mut Node, input: Input<Node>) -> impl Iterator<Item = Event> + use<> {
-    let did = step(node, input);
-    did.0
-        .into_iter()
-        .filter_map(|did| if let RecordedEffect::Said(event) = did { Some(event) } else { None })
+    step(node, input).events.into_iter()
 }
 
-fn step(node: &mut Node, input: Input<Node>) -> RecordedEffects<Node> {
-    let (cx, mut did) = (
-        Cx { me: node.id(), now: Time::ZERO.after_ms(60_000), wall: WALL, entropy: 0 },
-        RecordedEffects(Vec::new()),
-    );
-    node.handle(cx, input, &mut did);
-    did
+fn step(node: &mut Node, input: Input<Node>) -> StepOutput<Node> {
+    let cx = Cx { me: node.id(), now: Time::ZERO.after_ms(60_000), wall: WALL, entropy: 0 };
+    let mut output = StepOutput { sent: Vec::new(), events: Vec::new() };
+    node.handle(cx, input, &mut output);
+    output
 }

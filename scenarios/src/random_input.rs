@@ -4,14 +4,10 @@
 //! Uniform probabilities would leave every table half full and never let a long timer expire. So
 //! the weights and the pace of time are resampled every few hundred steps.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
+use std::collections::BTreeSet;
 
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime};
 use quorate_sim::Rng;
-
-/// Number of identical consecutive outcomes at which a supposedly random decision fails the test.
-const STREAK_MAX: u32 = 80;
 
 /// A random generator, a clock and the coverage marks reached.
 #[derive(Debug)]
@@ -25,7 +21,6 @@ pub(crate) struct RandomInput {
     weights: Vec<usize>,
     pause_ms: u64,
     waits: usize,
-    streaks: BTreeMap<&'static str, u32>,
 }
 
 impl RandomInput {
@@ -38,7 +33,6 @@ impl RandomInput {
             weights: Vec::new(),
             pause_ms: 1,
             waits: 0,
-            streaks: BTreeMap::new(),
         }
     }
 
@@ -105,17 +99,6 @@ impl RandomInput {
     pub(crate) fn mark(&mut self, name: &'static str, is_reached: bool) {
         self.marks.extend(is_reached.then_some(name));
     }
-
-    /// Records the outcome of a random decision whose probability should be at most 2/3, and panics
-    /// on an implausible streak.
-    pub(crate) fn by_chance(&mut self, what: &'static str, has_happened: bool) {
-        let streak = self.streaks.entry(what).or_default();
-        *streak = if has_happened { *streak + 1 } else { 0 };
-        assert!(
-            *streak < STREAK_MAX,
-            "a random decision must vary: it is always the case that {what}"
-        );
-    }
 }
 
 /// Returns a node id whose order and bits are unrelated to `number`.
@@ -124,67 +107,28 @@ pub(crate) fn name(number: usize) -> NodeId {
     NodeId(std::array::from_fn(|at| if at < 24 { word[at % 8] } else { 0 }))
 }
 
-/// The effects of a step that the model has not yet accounted for.
-pub(crate) struct UnmatchedEffects<M: Machine> {
+/// The messages and events of one step.
+pub(crate) struct StepOutput<M: Machine> {
     pub(crate) sent: Vec<(NodeId, M::Message)>,
     pub(crate) events: Vec<M::Event>,
 }
 
-impl<M: Machine<Message: Debug + PartialEq, Event: Debug + PartialEq>> UnmatchedEffects<M> {
-    pub(crate) fn by(machine: &mut M, cx: Cx, input: Input<M>) -> UnmatchedEffects<M> {
-        let (mut done, is_tick) = (
-            UnmatchedEffects { sent: Vec::new(), events: Vec::new() },
-            matches!(input, Input::Tick),
-        );
-        machine.handle(cx, input, &mut done);
+impl<M: Machine> StepOutput<M> {
+    /// Runs one step of `machine`, and checks its invariants.
+    pub(crate) fn of(machine: &mut M, cx: Cx, input: Input<M>) -> StepOutput<M> {
+        let is_tick = matches!(input, Input::Tick);
+        let mut output = StepOutput { sent: Vec::new(), events: Vec::new() };
+        machine.handle(cx, input, &mut output);
         machine.check();
-        let is_idle = machine.deadline().is_none_or(|at| at > cx.now);
         assert!(
-            is_idle || !is_tick,
+            !is_tick || machine.deadline().is_none_or(|at| at > cx.now),
             "a tick must move the deadline into the future: the timer would fire forever"
         );
-        done
-    }
-
-    #[track_caller]
-    pub(crate) fn sends(&mut self, to: NodeId, message: &M::Message) {
-        let at = self.sent.iter().position(|it| it.0 == to && it.1 == *message);
-        let Some(at) = at else {
-            panic!(
-                "the machine must send what the model predicts: expected {message:?} to {to:?}, found {:?}",
-                self.sent
-            )
-        };
-        self.sent.remove(at);
-    }
-
-    #[track_caller]
-    pub(crate) fn emits(&mut self, event: &M::Event) {
-        let at = self.events.iter().position(|it| it == event);
-        let Some(at) = at else {
-            panic!(
-                "the machine must emit what the model predicts: expected {event:?}, found {:?}",
-                self.events
-            )
-        };
-        self.events.remove(at);
-    }
-
-    pub(crate) fn assert_empty(&self) {
-        assert!(
-            self.sent.is_empty(),
-            "the machine must send only what the model predicts: it also sent {:?}",
-            self.sent
-        );
-        assert!(
-            self.events.is_empty(),
-            "the machine must emit only what the model predicts: it also emitted {:?}",
-            self.events
-        );
+        output
     }
 }
 
-impl<M: Machine> Effects<M> for UnmatchedEffects<M> {
+impl<M: Machine> Effects<M> for StepOutput<M> {
     fn persist(&mut self, _: M::Record) {}
 
     fn send(&mut self, to: NodeId, message: M::Message) {

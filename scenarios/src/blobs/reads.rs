@@ -13,7 +13,7 @@ use quorate_core::content::shape::{
 use quorate_core::hash::Hash;
 
 use crate::blobs::test_blobs::{BLOCK_BYTES, LONG, material};
-use crate::isolated::random_input::RandomInput;
+use crate::random_input::RandomInput;
 
 const RUN_BYTES: u64 = RUN_GROUPS as u64 * GROUP_BYTES;
 const CONTENT: Hash = Hash([7; 32]);
