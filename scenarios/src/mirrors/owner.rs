@@ -75,6 +75,8 @@ struct UsedMirror {
     challenge: Option<(u64, u32)>,
     /// The nonce of the challenge that the mirror has yet to pass or fail under its current lease.
     undecided: Option<u64>,
+    /// The end of the lease, according to the owner's status.
+    lease: Option<Time>,
 }
 
 fn unless(fine: bool, why: &str) -> Result<(), String> {
@@ -117,6 +119,7 @@ impl OwnerChecker {
                     audited: None,
                     challenge: None,
                     undecided: None,
+                    lease: None,
                 };
                 self.mirrors.entry(using.mirror).or_insert_with(new).using = using.clone();
             }
@@ -141,6 +144,10 @@ impl OwnerChecker {
         party: &Mirror,
     ) -> Result<(), String> {
         self.now = cx.now;
+        // A challenge lapses with its lease, because the mirror may then evict the store.
+        for used in self.mirrors.values_mut() {
+            used.undecided.take_if(|_| used.lease.is_none_or(|until| until <= cx.now));
+        }
         let mut due = match input {
             Input::Start => Vec::new(),
             Input::Tick => self.time_passes(did),
@@ -391,7 +398,7 @@ impl OwnerChecker {
             "the mirrors in use must match the owner's records, but differ",
         )?;
         for ((mirror, used), side) in self.mirrors.iter_mut().zip(party.sides()) {
-            used.undecided.take_if(|_| side.until.is_none() || used.using.leaving);
+            used.lease = side.until.filter(|_| !used.using.leaving);
             let next = used.next.filter(|_| self.linked.contains(mirror)).map(|(_, latest)| latest);
             let by = used.asked.map(|(_, since)| since.after_ms(ASK_MS)).or(next);
             let wakes = by.is_none_or(|by| party.deadline().is_some_and(|at| at <= by));

@@ -210,7 +210,7 @@ scenarios! {
     many_slow ever_new_keys huge_numbers lan_storm
 
     activation apps app_places app_moves app_cut_off app_outage app_drain app_broken app_mended app_recovers app_address app_returns app_window
-    ring ring_heirs ring_moves services service_moves service_deaths app_ill app_bad_version app_breaks_late app_stays app_prefers
+    ring ring_heirs ring_moves services service_moves service_deaths app_ill app_bad_version app_breaks_late app_stays app_prefers app_grows
     databases database_flapping database_lagging database_returns database_damaged database_restarts
     database_log database_log_emptied zone_moves zone_losses zone_returns events events_many events_announced
     witness_swarm witness_owner_lost witness_one_away witness_last_moment
