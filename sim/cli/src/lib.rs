@@ -43,6 +43,7 @@ mod list;
 mod mutate;
 mod pairs;
 mod program;
+mod recording;
 mod replay;
 mod run;
 mod shrink;
@@ -62,6 +63,7 @@ use quorate_sim::trial::Named;
 pub use command::Command;
 pub use failure::{Code, Failure};
 pub use program::Program;
+pub use recording::{OpenRecording, Recording, RecordingFormat};
 
 /// Run scenarios in the simulator
 #[derive(Clone, Debug, Parser)]
