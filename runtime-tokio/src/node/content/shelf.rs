@@ -11,7 +11,7 @@
 //! with that name is complete even after a crash. Every read is verified against its hash to detect
 //! disk corruption.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
@@ -64,6 +64,8 @@ struct BlobIndex {
     stored: BTreeMap<Hash, u64>,
     /// Pin count of each pinned blob. A pinned blob is retained even if nothing refers to it.
     pinned: BTreeMap<Hash, usize>,
+    /// The blobs that were last listed as unpinned, and have not been pinned since.
+    collectable: BTreeSet<Hash>,
     /// The most recently read blobs, newest last.
     open: Vec<(Hash, Arc<StoredBlob>)>,
     /// Blobs that are being fetched.
@@ -157,7 +159,9 @@ impl BlobStore {
     /// Prevents the blob from being deleted until the returned pin is dropped, even if nothing
     /// refers to it.
     pub fn pin(self: &Arc<BlobStore>, content: Hash) -> Pin {
-        *self.index().pinned.entry(content).or_default() += 1;
+        let mut inside = self.index();
+        *inside.pinned.entry(content).or_default() += 1;
+        inside.collectable.remove(&content);
         Pin { shelf: Arc::clone(self), content }
     }
 
@@ -165,13 +169,20 @@ impl BlobStore {
     /// them.
     #[must_use]
     pub fn unpinned(&self) -> Vec<Hash> {
-        let inside = self.index();
-        inside
-            .stored
-            .keys()
-            .filter(|content| !inside.pinned.contains_key(content))
-            .copied()
-            .collect()
+        let inside = &mut *self.index();
+        let unpinned = inside.stored.keys().filter(|content| !inside.pinned.contains_key(content));
+        inside.collectable = unpinned.copied().collect();
+        inside.collectable.iter().copied().collect()
+    }
+
+    /// Deletes a blob unless it was pinned after the last call of [`unpinned`](Self::unpinned), in
+    /// which case a new entry may refer to it. Returns whether it was deleted.
+    pub(crate) fn collect(&self, content: &Hash) -> io::Result<bool> {
+        let mut inside = self.index();
+        if !inside.collectable.remove(content) {
+            return Ok(false);
+        }
+        self.remove_from(&mut inside, content).map(|()| true)
     }
 
     /// Deletes a blob. Readers that have it open can continue reading.
@@ -180,7 +191,10 @@ impl BlobStore {
     ///
     /// Fails on a disk error.
     pub fn remove(&self, content: &Hash) -> io::Result<()> {
-        let mut inside = self.index();
+        self.remove_from(&mut self.index(), content)
+    }
+
+    fn remove_from(&self, inside: &mut BlobIndex, content: &Hash) -> io::Result<()> {
         inside.stored.remove(content);
         inside.open.retain(|(open, _)| open != content);
         files::remove(&self.dir.join(content.to_string()))?;

@@ -159,8 +159,9 @@ impl BlobReconciler {
         for content in self.collector.collect(self.clock.now(), unpinned, is_referenced) {
             set_served(&self.handle, content, false).await;
             let shelf = Arc::clone(&self.shelf);
-            match blocking(move || shelf.remove(&content)).await {
-                Ok(()) => info!(%content, "deleted an unreferenced blob"),
+            match blocking(move || shelf.collect(&content)).await {
+                Ok(true) => info!(%content, "deleted an unreferenced blob"),
+                Ok(false) => set_served(&self.handle, content, true).await,
                 Err(error) => warn!(%content, %error, "cannot delete a blob"),
             }
         }
