@@ -10,6 +10,7 @@ mod generators;
 mod placer;
 mod records;
 mod subjects;
+mod switchover;
 mod virtual_ip;
 
 use quorate_core::apps::activation::{Activation, Event};
@@ -17,7 +18,6 @@ use quorate_sim::trial::Named;
 use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, scenarios};
 use serde::{Deserialize, Serialize};
 
-use crate::zones::switchover;
 
 pub(crate) static OF_APPS: [Named; 5] = scenarios! { "apps", Functions;
     app_definitions "definitions with every option, at and beyond its limits, are accepted or rejected as documented" ["read", "refused"];

@@ -8,14 +8,13 @@ mod apps;
 mod databases;
 mod events;
 mod fuzz;
+mod node;
 mod witnesses;
-mod zones;
 
 use quorate_sim::trial::Named;
 
 pub use databases::{Act as DatabaseAct, Databases, Logs, Move as LogMove};
 pub use events::{Act as EventAct, Events};
-pub use zones::{Act as ZoneAct, Places};
 
 /// The scenario table of each system. To add a system, give it its own file with a similar table.
 pub static SYSTEMS: [&[Named]; 16] = [
@@ -30,7 +29,7 @@ pub static SYSTEMS: [&[Named]; 16] = [
     &fuzz::OF_APPS,
     &databases::SCENARIOS,
     &databases::LOGS,
-    &zones::SCENARIOS,
+    &node::SCENARIOS,
     &witnesses::SCENARIOS,
     &fuzz::OF_ZONES,
     &events::SCENARIOS,
