@@ -134,7 +134,7 @@ impl Registry {
             }
             Act::Command(command) => self.command(&mut turn, command),
         };
-        bug!(refusals_end_the_entry_early => if result.is_err() { return result });
+        bug!(refusals_end_the_entry_early => if let Err(refusal) = &result { return Err(*refusal) });
         self.fill_vacancies(&mut turn);
         self.history.push(index, turn.changes);
         // Whether a campaign won the lock is known only now, after the grants.

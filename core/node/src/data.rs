@@ -253,7 +253,6 @@ impl Node {
         self.apply_membership_change(step, &summary);
     }
 
-    #[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
     fn record(&mut self, step: &mut Step<'_>, outcomes: Vec<Outcome>, from: NodeId) -> Summary {
         let me = self.id();
         let mut summary = Summary::default();

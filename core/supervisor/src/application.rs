@@ -201,9 +201,8 @@ impl Application {
             self.program = Some(Program::Starting(run));
             return Ok(false);
         }
-        let on_each = |name: &Name| {
-            operations.iter().map(|it| (name.clone(), it.clone())).collect::<Vec<_>>()
-        };
+        let on_each =
+            |name: &Name| operations.iter().map(|it| (name.clone(), *it)).collect::<Vec<_>>();
         let operations = databases.names().flat_map(on_each).collect();
         self.step = Some(DatabaseStep { run, operations, ticket: None });
         Ok(true)
@@ -322,7 +321,7 @@ impl Application {
         }
         match step.operations.front().cloned().filter(|_| result.is_ok()) {
             Some((name, operation)) => {
-                step.ticket = Some(io.start(Task::Database(name, operation)))
+                step.ticket = Some(io.start(Task::Database(name, operation)));
             }
             None => {
                 shared.to_agent.push_back(ended(io, step.run, result));
@@ -333,7 +332,6 @@ impl Application {
 
     fn poll_leaving(&mut self, io: &mut Io<'_>, shared: &mut Shared<'_>) {
         match &mut self.leaving {
-            None => {}
             Some(Leaving::Detaching { since, operations }) => {
                 operations.retain_mut(|(name, ticket, is_last)| {
                     let is_done = io.result(*ticket).is_some();
@@ -355,12 +353,11 @@ impl Application {
                     self.leaving = Some(Leaving::Releasing(io.after_ms(wait_ms)));
                 }
             }
-            Some(Leaving::Releasing(until)) => {
-                if self.departures.is_empty() || io.reached(*until) {
-                    self.leaving = None;
-                    shared.to_agent.push_back(office(io, Office::Left));
-                }
+            Some(Leaving::Releasing(until)) if self.departures.is_empty() || io.reached(*until) => {
+                self.leaving = None;
+                shared.to_agent.push_back(office(io, Office::Left));
             }
+            Some(Leaving::Releasing(_)) | None => {}
         }
     }
 }

@@ -36,6 +36,7 @@ mod message;
 mod mirror;
 mod placer;
 pub mod planted;
+pub mod protocol;
 pub mod registry;
 pub mod ring;
 mod supervisor;

@@ -20,7 +20,7 @@ use quorate_machine::{NodeId, Time};
 use quorate_replication::local::{Operation, Status};
 use quorate_replication::{Position, Registered};
 
-use crate::zones::protocol::{Ownership, Trailer, ZoneRequest, ZoneResponse};
+use crate::protocol::{Ownership, Trailer, ZoneRequest, ZoneResponse};
 
 /// A command from the host to the supervisor.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -143,7 +143,7 @@ pub enum Task {
     /// Reads the positions of the open replicas: [`Output::Positions`].
     Positions,
     /// Sends a request to another zone: [`Output::Response`]. Fails after
-    /// [`REQUEST_TIMEOUT_MS`](crate::zones::protocol::REQUEST_TIMEOUT_MS).
+    /// [`REQUEST_TIMEOUT_MS`](crate::protocol::REQUEST_TIMEOUT_MS).
     Send(Gate, Box<ZoneRequest>),
     /// Durably marks the database files as standby replicas, discards the logs of this zone's own
     /// replicas, and opens the files: [`Output::Standby`].

@@ -17,7 +17,7 @@ use crate::io::{Finished, Io, Shared};
 use crate::message::{Command, Event, ZoneReply};
 use crate::mirror::Mirror;
 use crate::placer::Placer;
-use crate::zones::protocol::ZoneResponse;
+use crate::protocol::ZoneResponse;
 
 /// TTL of the lease under which a node reports, in milliseconds. A node that does not renew it in
 /// time is considered down.
@@ -273,7 +273,7 @@ impl Supervisor {
                 self.placer.takes_part = takes_part;
             }
             agent::Event::Place { token, tables } => {
-                self.placer.place(&mut self.port, token, tables)
+                self.placer.place(&mut self.port, token, tables);
             }
             agent::Event::Report { ref app, ref report } => {
                 let key = Key::Report(app.clone(), step.cx.me).text();

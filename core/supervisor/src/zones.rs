@@ -6,7 +6,7 @@
 //! - `server`: answers other zones' requests.
 //! - `witness`: leases and elections, if a zone witness arbitrates.
 //! - [`promotion`]: an operator's promotion of this zone.
-//! - [`protocol`]: the messages between zones; `exchange` sends them.
+//! - `exchange`: sends the [messages between zones](crate::protocol).
 //!
 //! Two nodes of a standby zone replicate: the first two live nodes in the application's placement
 //! table. Each has its own replica, so one of them may be lost.
@@ -15,7 +15,6 @@ mod claims;
 mod exchange;
 mod follower;
 pub mod promotion;
-pub mod protocol;
 mod server;
 mod source;
 mod witness;

@@ -59,7 +59,7 @@ impl<M: Machine> Stepper<M> {
             let file = panic_file.display();
             match files::replace(panic_file, |_| Ok(capsule)) {
                 Ok(()) => {
-                    error!(%file, "saved a capsule of the panic; `quorate sim replay` shows it")
+                    error!(%file, "saved a capsule of the panic; `quorate sim replay` shows it");
                 }
                 Err(error) => error!(%file, %error, "cannot save a capsule of the panic"),
             }

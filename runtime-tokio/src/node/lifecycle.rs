@@ -132,6 +132,7 @@ struct LifecycleDriver<'a, A> {
 }
 
 /// An event in the election.
+#[allow(clippy::large_enum_variant, reason = "an event is handled at once, and never stored")]
 enum ElectionEvent {
     /// A new campaign starts.
     Campaign(Campaigning),

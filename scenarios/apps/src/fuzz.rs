@@ -18,7 +18,6 @@ use quorate_sim::trial::Named;
 use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, scenarios};
 use serde::{Deserialize, Serialize};
 
-
 pub(crate) static OF_APPS: [Named; 5] = scenarios! { "apps", Functions;
     app_definitions "definitions with every option, at and beyond its limits, are accepted or rejected as documented" ["read", "refused"];
     service_catalog "service instances register, become unhealthy and deregister, and are looked up, watched and called" *calls::MARKS;

@@ -9,10 +9,10 @@ use quorate_apps::zone::{Gate, Inquiry, Zone, ZoneAnnouncement, ZoneId};
 use quorate_machine::Time;
 
 use super::exchange::{Exchange, Record};
-use super::protocol::{RequestKind, ZoneResponse};
 use super::{HEARTBEAT_MS, endpoints};
 use crate::RETRY_MS;
 use crate::io::{Io, Shared};
+use crate::protocol::{RequestKind, ZoneResponse};
 
 /// A node that was paused for this many milliseconds may have missed the promotion of another zone.
 const SUSPENDED_MS: u64 = 5_000;

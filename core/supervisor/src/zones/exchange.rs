@@ -10,9 +10,9 @@ use quorate_apps::zone::standby::Statement;
 use quorate_apps::zone::witness::{Terms, Witness, WitnessRequest};
 use quorate_apps::zone::{Gate, Zone, ZoneAnnouncement};
 
-use super::protocol::{IdleReason, Ownership, RequestKind, Trailer, ZoneRequest, ZoneResponse};
 use crate::io::{Io, wrong_output};
 use crate::message::{Output, Task};
+use crate::protocol::{IdleReason, Ownership, RequestKind, Trailer, ZoneRequest, ZoneResponse};
 use crate::registry::{Edit, Update, UpdateError};
 
 pub(super) fn request(io: &Io<'_>, zone: &Zone, what: RequestKind) -> Box<ZoneRequest> {

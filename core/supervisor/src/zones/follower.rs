@@ -20,12 +20,12 @@ use quorate_cluster::cluster::Error;
 use quorate_machine::Time;
 
 use super::exchange::{Exchange, request};
-use super::protocol::RequestKind;
 use super::source::{Search, Source};
 use super::{HEARTBEAT_MS, Known, Role, endpoints};
 use crate::RETRY_MS;
 use crate::io::{Io, Shared, wrong_output};
 use crate::message::{Event, Notice, Output, Task};
+use crate::protocol::RequestKind;
 use crate::registry::{Edit, Get, Update};
 
 /// Minimum delay between two rounds, in milliseconds.
@@ -149,6 +149,7 @@ impl Follower {
     }
 
     /// `may_start` is false while the node has not confirmed the primary zone.
+    #[expect(clippy::too_many_lines, reason = "one arm for each phase")]
     pub(super) fn poll(
         &mut self,
         io: &mut Io<'_>,

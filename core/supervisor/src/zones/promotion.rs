@@ -14,9 +14,9 @@ use quorate_cluster::cluster::Error;
 use quorate_machine::{Cx, Effects, Input, Machine, Never, NodeId, Time};
 
 use super::exchange::{Answer, StatusQuery, ZoneUpdate, primary_endpoints};
-use super::protocol::VOID_TICKET;
 use crate::io::Io;
 use crate::message::{Command, Event};
+use crate::protocol::VOID_TICKET;
 use crate::registry::{Edit, List, Update, UpdateError};
 
 /// Time allowed for the primary zone to hand over, in addition to its program's stop timeout, in

@@ -19,12 +19,12 @@ use quorate_cluster::registry::{Query, Refusal, Reply};
 use quorate_machine::{NodeId, Time};
 
 use super::exchange::{Record, ZoneUpdate};
-use super::protocol::{
-    IdleReason, Met, Ownership, RequestKind, Trailer, VOID_TICKET, ZoneRequest, ZoneResponse,
-};
 use crate::databases::Databases;
 use crate::io::{Io, Shared};
 use crate::message::{Event, Notice, Output, Task, ZoneReply};
+use crate::protocol::{
+    IdleReason, Met, Ownership, RequestKind, Trailer, VOID_TICKET, ZoneRequest, ZoneResponse,
+};
 use crate::registry::{Get, List};
 
 /// Maximum time that an up-to-date follower's long poll waits for a new change, in milliseconds.

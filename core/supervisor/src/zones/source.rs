@@ -10,8 +10,8 @@ use quorate_apps::zone::{Gate, Zone};
 use quorate_machine::Time;
 
 use super::exchange::{Answer, Record, StatusQuery, primary_endpoints};
-use super::protocol::{Ownership, STOPPED_THERE};
 use crate::io::Io;
+use crate::protocol::{Ownership, STOPPED_THERE};
 
 /// A node of the primary zone to replicate from.
 #[derive(Clone, Debug)]

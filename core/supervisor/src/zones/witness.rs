@@ -11,9 +11,9 @@ use quorate_machine::{NodeId, Time};
 
 use super::endpoints;
 use super::exchange::{Exchange, Record, ZoneUpdate};
-use super::protocol::{RequestKind, ZoneResponse};
 use crate::io::{Io, Shared};
 use crate::message::Notice;
+use crate::protocol::{RequestKind, ZoneResponse};
 use crate::registry::{Edit, Get, List, Update};
 
 /// Maximum number of concurrent rounds. Requests to unresponsive zones take a while to time out.

@@ -156,7 +156,7 @@ impl Host for FileThread {
                 self.found.send_modify(|found| found.quarantined = Some(file));
             }
             Notice::UnsyncedCommits => {
-                warn!(file = %self.disk.path.display(), "{UNSYNCED_WARNING}")
+                warn!(file = %self.disk.path.display(), "{UNSYNCED_WARNING}");
             }
             Notice::Applied(applied) => self.tell_edge(move |edge, actions| {
                 edge.log.trim(applied).into_iter().for_each(|position| actions.forget(position));

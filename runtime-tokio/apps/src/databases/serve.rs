@@ -144,6 +144,11 @@ impl ReplicaTask {
 
     async fn load(&self) -> Result<Loaded, String> {
         let DatabaseSpec { folder, path, copies, .. } = &*self.spec;
+        if path.is_symlink() {
+            // SQLite would put its WAL next to the link's target.
+            let path = path.display();
+            return Err(format!("{path} is a symbolic link: set `path` to the file itself"));
+        }
         local::distrust_if_new(&mut self.spec.disk())?;
         // The previous host may still be stopping.
         drop(storage(folder).await.map_err(error_text)?);
@@ -155,18 +160,12 @@ impl ReplicaTask {
     /// failure, or empty.
     async fn serve(&self, lock: &Arc<File>, failed: &str) -> Result<(), String> {
         let ReplicaTask { node_context, spec, .. } = self;
-        if spec.path.is_symlink() {
-            // SQLite would put its WAL next to the link's target.
-            let path = spec.path.display();
-            return Err(format!("{path} is a symbolic link: set `path` to the file itself"));
-        }
         let Loaded { machine, log, mark } = self.load().await?;
         let ((jobs, todo), opening) = (channel(), OPENINGS.fetch_add(1, Ordering::Relaxed));
         let edge = ReplicaEdge::new(jobs.clone(), log, self.status.clone(), opening);
         let (progress, waiting) = (edge.progress.subscribe(), Arc::clone(&edge.waiting));
         let mut overrun = edge.overrun.subscribe();
-        let room = Hash::of(format!("{}/{}", spec.app, spec.name).as_bytes()).to_string();
-        let room = format!("db-{}", &room[..32]);
+        let room = room_of(spec);
         let setup = Setup {
             machine,
             edge,
@@ -249,6 +248,12 @@ impl ReplicaTask {
             () = copy.report(in_sync_rx, |report| self.report(Some(report))) => {}
         }
     }
+}
+
+/// Returns the name of a database's endpoint, which is the same on all nodes.
+fn room_of(spec: &DatabaseSpec) -> String {
+    let hash = Hash::of(format!("{}/{}", spec.app, spec.name).as_bytes()).to_string();
+    format!("db-{}", &hash[..32])
 }
 
 /// Appends a suggested fix to an error message, for operating system errors that do not include

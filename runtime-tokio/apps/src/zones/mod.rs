@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 pub(crate) use promote::promote;
 use quorate_core::machine::NodeId;
-pub use quorate_core::supervisor::zones::protocol::{Met, STOPPED_THERE, VOID_TICKET};
+pub use quorate_core::supervisor::protocol::{Met, STOPPED_THERE, VOID_TICKET};
 use quorate_runtime_tokio::Node;
 pub(crate) use standby::Standbys;
 pub use ticket::ZoneTicket;

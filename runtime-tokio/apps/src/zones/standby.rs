@@ -11,9 +11,7 @@ use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::standby::Files;
 use quorate_core::apps::zone::{Followed, Gate};
 use quorate_core::replication::Position;
-use quorate_core::supervisor::zones::protocol::{
-    Ownership, RequestKind, ZoneRequest, ZoneResponse,
-};
+use quorate_core::supervisor::protocol::{Ownership, RequestKind, ZoneRequest, ZoneResponse};
 use quorate_core::supervisor::{Output, Task};
 use quorate_runtime_tokio::net::streams::Streams;
 use tokio::sync::{mpsc, oneshot};

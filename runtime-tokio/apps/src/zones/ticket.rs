@@ -2,7 +2,7 @@
 
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::{Gate, ZoneId};
-use quorate_core::supervisor::zones::protocol::{Met, RequestKind, ZoneRequest, ZoneResponse};
+use quorate_core::supervisor::protocol::{Met, RequestKind, ZoneRequest, ZoneResponse};
 use quorate_core::ticket::{from_text, letters, to_text};
 use quorate_runtime_tokio::net::streams::Streams;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Sends and receives the [requests between zones](quorate_core::supervisor::zones::protocol). Each
+//! Sends and receives the [requests between zones](quorate_core::supervisor::protocol). Each
 //! has its own stream to an endpoint of the other node.
 
 use std::io;
@@ -8,9 +8,7 @@ use std::time::Duration;
 use quorate_core::apps::zone::Gate;
 use quorate_core::machine::NodeId;
 use quorate_core::supervisor::Output;
-use quorate_core::supervisor::zones::protocol::{
-    REQUEST_TIMEOUT_MS, Trailer, ZoneRequest, ZoneResponse,
-};
+use quorate_core::supervisor::protocol::{REQUEST_TIMEOUT_MS, Trailer, ZoneRequest, ZoneResponse};
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::apps::zone::promotion::Progress;
 use quorate_core::apps::zone::{Claim, Zone, ZoneId};
 use quorate_core::machine::WallTime;
-use quorate_core::supervisor::zones::protocol::REQUEST_TIMEOUT_MS;
+use quorate_core::supervisor::protocol::REQUEST_TIMEOUT_MS;
 use quorate_sim::{SimTime, ms};
 
 use super::sites::TERMS;

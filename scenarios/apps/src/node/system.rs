@@ -8,7 +8,7 @@ use quorate_core::apps::zone::{Claim, Followed, Zone};
 use quorate_core::machine::NodeId;
 use quorate_core::registry::Change;
 use quorate_core::supervisor::Notice;
-use quorate_core::supervisor::zones::protocol::VOID_TICKET;
+use quorate_core::supervisor::protocol::VOID_TICKET;
 use quorate_sim::{HostCx, SimTime, System, View, ms, secs};
 
 use super::disk::FileFault;

@@ -4,8 +4,8 @@ use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::Followed;
 use quorate_core::cluster::{self, Request};
 use quorate_core::registry::Change;
+use quorate_core::supervisor::protocol::ZoneRequest;
 use quorate_core::supervisor::zones::promotion::Outcome;
-use quorate_core::supervisor::zones::protocol::ZoneRequest;
 use quorate_core::supervisor::{Notice, ZoneReply};
 
 use crate::node::disk::{DiskRecord, FileFault};

@@ -1,7 +1,7 @@
 //! Carries requests between zones, and times them out.
 
 use quorate_core::machine::{NodeId, Time};
-use quorate_core::supervisor::zones::protocol::{REQUEST_TIMEOUT_MS, ZoneRequest, ZoneResponse};
+use quorate_core::supervisor::protocol::{REQUEST_TIMEOUT_MS, ZoneRequest, ZoneResponse};
 use quorate_core::supervisor::{Command, Output, ZoneReply};
 
 use super::{Fx, Node, NodeMessage};

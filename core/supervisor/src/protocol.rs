@@ -119,7 +119,7 @@ pub struct Met {
 }
 
 impl Met {
-    pub(super) fn new(announcement: ZoneAnnouncement, definition: &Definition) -> Met {
+    pub(crate) fn new(announcement: ZoneAnnouncement, definition: &Definition) -> Met {
         Met { said: announcement, definition: encode(definition) }
     }
 
