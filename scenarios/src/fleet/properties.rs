@@ -16,6 +16,7 @@ use super::{Expect, Fleet, NETWORK, Release, RolloutChecker};
 
 impl Fleet {
     /// Checks the properties of a run that starts.
+    #[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
     pub(super) fn may_run(
         &self,
         node: usize,

@@ -266,10 +266,10 @@ impl Member {
                 }
             }
             MemberMessage::Tree(tree::Message::Graft(author)) => {
-                self.spread.branch(from, &author, true)
+                self.spread.branch(from, &author, true);
             }
             MemberMessage::Tree(tree::Message::Prune(author)) => {
-                self.spread.branch(from, &author, false)
+                self.spread.branch(from, &author, false);
             }
             MemberMessage::Flood(number) => self.flood(step, number),
             MemberMessage::Heights(heights) => {

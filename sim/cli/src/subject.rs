@@ -53,6 +53,7 @@ impl SubjectArgs {
     pub(crate) fn recording(
         &self,
         program: &Program,
+    #[allow(clippy::type_complexity, reason = "the closure type is used only here")]
     ) -> Result<Option<(Box<dyn Recording>, String)>, Failure> {
         let Some((path, open)) = self.recorded(program) else { return Ok(None) };
         let failure = |code, why: String| Failure::new(code, format!("{}: {why}", path.display()));

@@ -125,6 +125,7 @@ pub(super) async fn exists(hosted: &Hosted, name: &Name) -> Result<bool, Failure
 }
 
 /// Restores one application's definition and databases into the running cluster. Returns what is left to do.
+#[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
 pub(super) async fn restore(
     hosted: &Hosted,
     source: &Source<'_>,

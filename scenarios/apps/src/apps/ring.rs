@@ -109,6 +109,7 @@ impl Rings {
 
 impl Apps {
     /// Performs an effect of a node's ring state machine.
+    #[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
     pub(super) fn ordered(
         &mut self,
         node: usize,
