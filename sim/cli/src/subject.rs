@@ -50,10 +50,10 @@ impl SubjectArgs {
 
     /// Opens the capsule if it is a recording of a production run. Also returns the command that
     /// replays it.
+    #[allow(clippy::type_complexity, reason = "a recording and its name")]
     pub(crate) fn recording(
         &self,
         program: &Program,
-    #[allow(clippy::type_complexity, reason = "the closure type is used only here")]
     ) -> Result<Option<(Box<dyn Recording>, String)>, Failure> {
         let Some((path, open)) = self.recorded(program) else { return Ok(None) };
         let failure = |code, why: String| Failure::new(code, format!("{}: {why}", path.display()));
