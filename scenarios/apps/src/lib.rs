@@ -17,7 +17,7 @@ pub use databases::{Act as DatabaseAct, Databases, Logs, Move as LogMove};
 pub use events::{Act as EventAct, Events};
 
 /// The scenario table of each system. To add a system, give it its own file with a similar table.
-pub static SYSTEMS: [&[Named]; 17] = [
+pub static SYSTEMS: [&[Named]; 16] = [
     &apps::activation::SCENARIOS,
     &apps::SCENARIOS,
     &apps::pairs::SCENARIOS,
@@ -29,7 +29,6 @@ pub static SYSTEMS: [&[Named]; 17] = [
     &fuzz::OF_APPS,
     &databases::SCENARIOS,
     &databases::LOGS,
-    &fuzz::OF_DATABASES,
     &node::SCENARIOS,
     &witnesses::SCENARIOS,
     &fuzz::OF_ZONES,

@@ -16,6 +16,7 @@ use super::{Expect, Fleet, NETWORK, Release, RolloutChecker};
 
 impl Fleet {
     /// Checks the properties of a run that starts.
+    #[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
     pub(super) fn may_run(
         &self,
         node: usize,
@@ -28,6 +29,11 @@ impl Fleet {
         if self.ran.contains(&(node, proposal.clone())) && !again {
             return Err(format!(
                 "a proposal must run at most once on a node: {proposal:?} ran twice on node {node}"
+            ));
+        }
+        if self.paused.contains(&now) {
+            return Err(format!(
+                "a paused node must start no release: node {node} ran {proposal:?}"
             ));
         }
         if self.never.iter().any(|release| release.proposal() == *proposal) {

@@ -50,6 +50,7 @@ impl SubjectArgs {
 
     /// Opens the capsule if it is a recording of a production run. Also returns the command that
     /// replays it.
+    #[allow(clippy::type_complexity, reason = "a recording and its name")]
     pub(crate) fn recording(
         &self,
         program: &Program,

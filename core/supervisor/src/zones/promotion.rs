@@ -15,9 +15,9 @@ use quorate_machine::{Cx, Effects, Input, Machine, Never, NodeId, Time};
 
 use super::HANDOVER_MS;
 use super::exchange::{Answer, StatusQuery, ZoneUpdate, primary_endpoints};
-use super::protocol::VOID_TICKET;
 use crate::io::Io;
 use crate::message::{Command, Event};
+use crate::protocol::VOID_TICKET;
 use crate::registry::{Edit, List, Update, UpdateError};
 
 /// Time that a promotion waits right after a handover, so that the former primary zone can learn of
