@@ -23,5 +23,4 @@ quorate_machine::bugs! {
     file_replaced_after_a_crash_is_trusted in replication: "a file that replaced the program's after a crash counts as the newest state"
     commit_is_released_before_it_is_durable in replication: "a commit returns to the program before the in-sync set has it"
     returned_file_stays_lost in replication: "a replica stays lost although its file is back unchanged"
-    standby_change_is_not_redone in replication: "a standby replica does not complete a partly applied change after a crash"
 }

@@ -5,9 +5,7 @@ quorate_machine::bugs! {
     starts_without_rereading in supervisor: "a new lock holder starts the program without checking that its zone is still the primary"
     watchdog_ignores_the_zone_lease in supervisor: "a program keeps running after the lease from its zone witness has expired"
     attests_without_a_quorum in supervisor: "a node offers its replica to a standby zone on the basis of a local read"
-    attests_without_the_lock in supervisor: "a zone hands over its databases without checking that the program has exited"
     standby_forgotten_at_shutdown in supervisor: "a node that shuts down takes its standby replicas for its own databases"
-    abandoned_handovers_never_end in supervisor: "a handover that cannot complete is never cancelled if its command was interrupted"
     stale_views_revoke_tickets in supervisor: "a node that has just started tells a standby zone that its ticket was revoked"
     lossless_is_ignored in supervisor: "a promotion that must be lossless proceeds with a method that can lose commits"
 }

@@ -84,6 +84,7 @@ fn run(name: &str) {
 ///   branches of a fork.
 /// - Databases: a replica lost just when a new primary queried it; two replicas that each had
 ///   commits missing from the other; a primary that lost its file while a member compared pages.
+/// - Whole nodes: a returning node that replayed a registry without the other zone's endpoints.
 /// - Others: a mirrored store's owner whose host did not report others' writes; a build that
 ///   arrived while the previous one was in transit; a definition at all its limits; a request to a
 ///   dead peer, picked at random, while live ones offered the entry.
@@ -148,6 +149,8 @@ fn regression_seeds_pass() {
         ("stores", 6_454),
         ("stores", 8_555),
         ("stores", 11_033),
+        ("node_zones", 76),
+        ("node_zones", 105),
     ];
     for (name, seed) in seeds {
         let trial = find(name).expect("a scenario of this name").trial;

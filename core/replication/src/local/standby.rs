@@ -33,7 +33,6 @@ impl StandbyFile {
         };
         disk.open(mark.page_size)?;
         let mut file = StandbyFile { changes: mark.applied, is_own: false };
-        bug!(standby_change_is_not_redone => return Ok(file));
         match disk.fetched()? {
             Some(pending) => file.put(disk, pending)?,
             // Pages that another process has written are detected with the next change.

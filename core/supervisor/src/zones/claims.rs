@@ -78,7 +78,7 @@ fn others(zone: &Zone) -> impl Iterator<Item = (&ZoneId, &Vec<Gate>)> {
 pub(super) enum Confirmation {
     #[default]
     Unknown,
-    /// The view shows a standby zone, which a quorum must confirm: a node that has just started
+    /// The zones to query are read from a quorum, because the view of a node that has just started
     /// passes through old states of the registry.
     Checking(Get),
     CheckingAgain(Time),
@@ -92,6 +92,13 @@ impl Confirmation {
         matches!(self, Confirmation::Confirmed(_))
     }
 
+    fn inquire(zone: &Zone, now: Time) -> Confirmation {
+        let gates = others(zone).flat_map(|(_, gates)| gates);
+        let greetings = gates.map(|gate| (gate.clone(), Greeting::NotBefore(now))).collect();
+        let inquiry = Inquiry::begin(others(zone).map(|(other, _)| *other), now);
+        Confirmation::Inquiring(inquiry, greetings)
+    }
+
     pub(super) fn poll(&mut self, io: &mut Io<'_>, zone: Option<&Zone>) {
         let Some(zone) = zone else { return *self = Confirmation::Unknown };
         let now = io.now();
@@ -102,25 +109,17 @@ impl Confirmation {
                     *awake = io.after_ms(0);
                 }
             }
-            Confirmation::Checking(get) if !zone.owns() => {
+            Confirmation::CheckingAgain(at) if !io.reached(*at) => {}
+            Confirmation::Unknown | Confirmation::CheckingAgain(_) | Confirmation::Confirmed(_) => {
+                *self = Confirmation::Checking(Get::app(io.port, io.app));
+            }
+            Confirmation::Checking(get) => {
                 let Some(read) = get.poll_app(io.port) else { return };
                 *self = match read.ok().and_then(|(app, _)| app?.zone) {
-                    Some(zone) if !zone.owns() => Confirmation::Confirmed(now),
-                    _ => Confirmation::CheckingAgain(now.after_ms(RETRY_MS)),
+                    Some(zone) if zone.owns() => Confirmation::inquire(&zone, now),
+                    Some(_) => Confirmation::Confirmed(now),
+                    None => Confirmation::CheckingAgain(now.after_ms(RETRY_MS)),
                 };
-            }
-            Confirmation::CheckingAgain(at) if !zone.owns() && !io.reached(*at) => {}
-            _ if !zone.owns() => *self = Confirmation::Checking(Get::app(io.port, io.app)),
-            Confirmation::Unknown
-            | Confirmation::Checking(_)
-            | Confirmation::CheckingAgain(_)
-            | Confirmation::Confirmed(_) => {
-                let gates = others(zone).flat_map(|(_, gates)| gates);
-                let greetings =
-                    gates.map(|gate| (gate.clone(), Greeting::NotBefore(now))).collect();
-                let inquiry = Inquiry::begin(others(zone).map(|(other, _)| *other), now);
-                *self = Confirmation::Inquiring(inquiry, greetings);
-                io.port.progress();
             }
             Confirmation::Inquiring(inquiry, greetings) => {
                 greetings.retain_mut(|(gate, greeting)| {

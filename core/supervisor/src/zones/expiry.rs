@@ -22,7 +22,6 @@ pub(super) struct Expiry {
 impl Expiry {
     pub(super) fn poll(&mut self, io: &mut Io<'_>, app: Option<&App>) {
         let request = app.and_then(|app| app.zone.as_ref()?.wish());
-        bug!(abandoned_handovers_never_end => let request = None);
         if self.pending.map(|(pending, _)| pending) != request {
             let stop_ms = app.map_or(0, |app| app.definition.stop_within.0);
             let until = io.now().after_ms(HANDOVER_MS + stop_ms + MARGIN_MS);

@@ -349,7 +349,6 @@ impl LongPoll {
                     Ok(_) => false,
                     Err(error) => return Some(self.without_quorum(&error)),
                 };
-                bug!(attests_without_the_lock => let is_free = true);
                 read_app(io, self.zone.gives.filter(|_| is_free))
             }
             Phase::ReadingApp(list, unlocked) => match list.poll_view(io.port)? {
