@@ -28,7 +28,6 @@ quorate_machine::bugs! {
     events_are_counted_by_one in events: "a follower increments its cursor by one per event instead of using the sender's sequence number"
     word_said_meanwhile_is_lost in ring: "a partition's note that is set while the previous note is being written is lost"
     reloaded_views_keep_what_is_gone in applications: "a node that reloads the registry retains keys that have been deleted"
-    taken_back_with_the_same_epoch in zones: "a zone that takes an application back claims the epoch that was just granted to another zone"
     zone_leases_allow_no_drift in zones: "a primary zone with a slow clock uses its whole lease, with no margin for drift"
     leases_for_any_claim in zones: "a zone witness grants leases to a primary zone that it has replaced"
     the_elected_give_leases in zones: "an elected zone that is waiting for the old primary's leases to expire grants it new ones"
