@@ -508,6 +508,17 @@ mod tests {
     }
 
     #[test]
+    fn a_zone_that_takes_an_application_back_supersedes_the_one_it_was_handing_over_to() {
+        let (mut ada, mut ben) = two();
+        ben.want();
+        ada.hear(&ben.says(Vec::new()));
+        ben.receive(BTreeMap::new());
+        ada.take_back();
+        assert!(ben.hear(&ada.says(Vec::new())) && !ben.owns());
+        assert!(!ada.hear(&ben.says(Vec::new())) && ada.runs());
+    }
+
+    #[test]
     fn an_id_is_read_as_it_is_written() {
         assert_eq!(ADA.to_string().parse(), Ok(ADA));
         for bad in ["", "01", &"g".repeat(32), &format!("+{}", "1".repeat(31))] {

@@ -48,6 +48,7 @@ fn main_system(bug: &Bug) -> &'static str {
         "streams" => "streams",
         "events" => "events",
         "zones" => "zones",
+        "supervisor" => "node",
         "registry" | "lock" | "lease" | "cluster" | "recovery" => "cluster",
         _ => "mesh",
     }
