@@ -252,7 +252,7 @@ impl SimulatedDisk {
                 self.sync_file();
             }
             (FileFault::Replace(pages) | FileFault::Overwrite(pages), _) => {
-                self.relink(Some(pages))
+                self.relink(Some(pages));
             }
             (FileFault::Delete, _) => self.relink(None),
             (FileFault::Corrupt(index), Some(file)) => {

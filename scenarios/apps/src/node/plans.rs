@@ -233,17 +233,23 @@ impl Script<'_> {
     fn repeat(&mut self, incident: Incident) {
         let zones = self.sites.sizes.len();
         let (chance, gap_us) = match incident {
-            Incident::Lossless | Incident::Forced | Incident::Preview if zones == 1 => return,
-            Incident::LinkCut | Incident::SiteCut if zones == 1 => return,
+            Incident::Lossless
+            | Incident::Forced
+            | Incident::Preview
+            | Incident::LinkCut
+            | Incident::SiteCut
+                if zones == 1 =>
+            {
+                return;
+            }
             Incident::Lossless | Incident::Forced if zones > WITNESS => {
                 (Ratio::new(1, 4), secs(20))
             }
             Incident::SiteCut if zones > WITNESS => (Ratio::new(3, 4), secs(30)),
             Incident::Lossless => (Ratio::new(1, 2), secs(10)),
-            Incident::Forced => (Ratio::new(1, 3), secs(16)),
+            Incident::Forced | Incident::Command(_) => (Ratio::new(1, 3), secs(16)),
             Incident::NodeCut if zones > 1 => (Ratio::new(2, 3), secs(24)),
             Incident::Damage if zones == 1 => (Ratio::new(3, 4), secs(8)),
-            Incident::Command(_) => (Ratio::new(1, 3), secs(16)),
             _ if zones == 1 => (Ratio::new(1, 2), secs(30)),
             Incident::SiteCut => (Ratio::new(1, 2), secs(40)),
             Incident::Outage { is_site: true, .. }

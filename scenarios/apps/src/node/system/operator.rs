@@ -99,7 +99,7 @@ impl Deployment {
             Op::Start => edit(singleton, cx, |app, _| app.stopped = false),
             Op::Move => {
                 edit(singleton, cx, |app, at| {
-                    app.moved = Some(Moved { to: Id(node_id(node)), at })
+                    app.moved = Some(Moved { to: Id(node_id(node)), at });
                 });
             }
             Op::Apply => {
