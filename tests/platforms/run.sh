@@ -5,7 +5,7 @@
 #
 #   macos            the workspace with its tests
 #   arm64            the same for arm64 Linux, with clippy and rustdoc, which saves checking it for x86-64 as well
-#   windows, wasm    `core` and `sim`
+#   windows, wasm    `core`, `sim` and the flight recorder's format
 #   wsl              on Windows, the binary's build stops with one message
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -85,7 +85,7 @@ for target in ${whole[@]+"${whole[@]}"}; do (
     [ "$target" != $ARM64 ] || RUSTDOCFLAGS="-D warnings" "$cargo" doc --no-deps "${options[@]}" "${scope[@]}"
 ) done
 # Otherwise blake3's build script needs Microsoft's assembler.
-[ ${#libraries[@]} = 0 ] || CARGO_FEATURE_PURE=1 check -p quorate-core -p quorate-sim "${libraries[@]}"
+[ ${#libraries[@]} = 0 ] || CARGO_FEATURE_PURE=1 check -p quorate-core -p quorate-sim -p quorate-capsule "${libraries[@]}"
 
 if [ "$wsl" ]; then
     # Building the binary would first compile most of its dependencies. It is enough that
@@ -98,7 +98,8 @@ if [ "$wsl" ]; then
         "$cargo" tree -p quorate --target $WINDOWS --edges normal --prefix none "$@" |
             grep -F "($PWD/runtime-tokio" | cut -d ' ' -f 1 | sort -u
     }
-    all=$(hosts) blocked=$(hosts --invert quorate-platform)
+    # The capsule format is portable, and is checked above.
+    all=$(hosts | grep -vx quorate-capsule) blocked=$(hosts --invert quorate-platform)
     [ "$all" = "$blocked" ] ||
         fail "these must depend on quorate-platform:" $(comm -23 <(echo "$all") <(echo "$blocked"))
 fi
