@@ -162,7 +162,7 @@ impl System for SecondaryStore {
             })?;
             if let Some(lost) = self.promised.iter().find(|write| !has(store, write)) {
                 return Err(format!(
-                    "an acknowledged write must survive: node {node} lacks {lost:?}"
+                    "an acknowledged write must survive: node {node} is missing {lost:?}"
                 ));
             }
             ends.extend(self.removed.map(|it| store.membership().expelled_at(&self.id(it))));

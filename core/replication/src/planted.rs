@@ -24,3 +24,10 @@ quorate_machine::bugs! {
     commit_is_released_before_it_is_durable in replication: "a commit returns to the program before the in-sync set has it"
     returned_file_stays_lost in replication: "a replica stays lost although its file is back unchanged"
 }
+
+quorate_machine::retired_bugs! {
+    leads_outside_the_set promise_is_forgotten one_token_twice log_begins_anew_unread
+    late_news_shrinks_the_set replaced_copies_keep_their_window set_shrinks_below_its_copies
+    full_windows_keep_their_beginning tokens_are_written_once commits_wait_in_silence
+    takeovers_fetch_in_circles large_changes_fit_no_message
+}

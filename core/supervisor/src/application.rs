@@ -70,7 +70,7 @@ struct DatabaseStep {
 enum Program {
     Starting(u64),
     Running(u64),
-    /// The agent has been told that the program must stop.
+    /// The agent has been notified that the program must stop.
     Broken,
     /// The operation with this id stops it.
     Stopping(u64),
@@ -290,7 +290,7 @@ impl Application {
     fn poll_election(&mut self, io: &mut Io<'_>, shared: &mut Shared<'_>) {
         let mut news = None;
         if let Some(election) = &mut self.election {
-            // Unsupported databases never open. Do not wait for them, so that the first step says why.
+            // Unsupported databases never open. Do not wait for them, so that the first step reports why.
             let app = shared.view.app(io.app).filter(|_| shared.replicates);
             let needs_none = app.is_none_or(|app| app.definition.database.is_empty());
             let conditions = Conditions {

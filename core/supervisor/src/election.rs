@@ -66,7 +66,7 @@ enum Phase {
     },
     AwaitingZoneLease(Time),
     Holding,
-    /// The agent has been told to stop the program, and the deadline is final.
+    /// The agent has been instructed to stop the program, and the deadline is final.
     Ending,
 }
 

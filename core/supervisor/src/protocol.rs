@@ -31,7 +31,7 @@ pub struct ZoneRequest {
     pub app: Name,
     /// See [`Zone::secret`](quorate_apps::zone::Zone::secret).
     pub secret: String,
-    /// What is requested.
+    /// The kind of request, with its arguments.
     pub what: RequestKind,
 }
 

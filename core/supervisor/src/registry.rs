@@ -43,7 +43,7 @@ pub fn write_app(app: &App, previous: u64, first: Option<NodeId>) -> Command {
     Command::Txn { compare: vec![unchanged], then, otherwise: Vec::new(), fence: None }
 }
 
-/// The error for a reply of the wrong kind, which says nothing about the request's outcome.
+/// The error for a reply of the wrong kind, which leaves the request's outcome unknown.
 fn bad_reply() -> Error {
     Error::Unknown(<_>::default())
 }

@@ -93,7 +93,7 @@ pub(crate) struct Zones {
     /// `None` unless the application has or had zones.
     known: Option<Known>,
     vigil: Vigil,
-    /// The lease that the host was last told of.
+    /// The lease that was last reported to the host.
     lease: Option<Time>,
     confirmation: Confirmation,
     announcer: Announcer,
@@ -137,7 +137,7 @@ impl Zones {
         self.known.is_none() && self.follower.is_idle() && self.server.requests() == 0
     }
 
-    /// Starts a graceful shutdown. With `hands_over`, the followers in other zones are told.
+    /// Starts a graceful shutdown. With `hands_over`, the followers in other zones are notified.
     pub(crate) fn shut_down(&mut self, hands_over: bool) {
         self.server.is_leaving = hands_over;
     }

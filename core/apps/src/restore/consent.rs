@@ -28,7 +28,7 @@ pub enum Destination {
     },
 }
 
-/// Why a restore must not go on.
+/// The reason why a restore is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// Another restore is unfinished.
@@ -77,7 +77,7 @@ impl Destination {
 pub enum Afterwards {
     /// It is started.
     Start,
-    /// It stays stopped, as the backup or the operator says.
+    /// It stays stopped, as the backup or the operator specifies.
     StayStopped,
     /// It stays stopped, because a zone that this cluster does not know may be running it.
     AwaitZones,

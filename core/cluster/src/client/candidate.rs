@@ -456,8 +456,8 @@ impl Candidate {
     }
 }
 
-/// Returns the error of an answer that is not the expected one. A reply of the wrong kind says
-/// nothing about the request's outcome.
+/// Returns the error of an answer that is not the expected one. A reply of the wrong kind leaves
+/// the request's outcome unknown.
 fn error_of(answer: Result<Reply, Error>) -> Error {
     answer.err().unwrap_or_else(|| Error::Unknown(<_>::default()))
 }

@@ -165,7 +165,7 @@ impl ReplicaFile {
         }
     }
 
-    /// Returns who has the file.
+    /// Returns the current user of the file.
     #[must_use]
     pub fn mode(&self) -> FileMode {
         self.mode

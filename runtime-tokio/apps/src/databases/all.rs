@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use super::{Database, DatabaseSpec, NodeContext};
 use crate::presence::EphemeralKeys;
 
-/// What the supervisor has told a replica.
+/// A replica's settings from the supervisor.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Context {
     pub(super) others: ReplicaContext,

@@ -217,7 +217,7 @@ impl Deployment {
     }
 
     /// Checks that a node whose zone was replaced while it was down does not start the program,
-    /// unless it has waited in vain for the other zone.
+    /// unless its query to the other zone has timed out.
     fn check_return(&self, node: usize, claim: Claim, view: &View<'_, Self>) -> Result<(), String> {
         let booted = self.booted[&node];
         let is_earlier = |at: SimTime| at.after_us(secs(2)) < booted;
