@@ -9,6 +9,12 @@
 //! - [`mirror`] and `rollout`: two optional services of a node, each with a host of its own.
 #![deny(missing_docs)]
 
+// The simulated operator runs this package on simulated sockets, threads and processes.
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio;
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio_util;
+
 pub mod clock;
 pub mod disk;
 pub mod durations;

@@ -27,6 +27,16 @@
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 
+// The simulated operator runs this package on simulated sockets, threads and processes.
+#[cfg(madsim)]
+extern crate quorate_madsim_std as std;
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio;
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio_util;
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as hyper_util;
+
 #[cfg(target_os = "linux")]
 mod address;
 #[cfg(not(target_os = "linux"))]

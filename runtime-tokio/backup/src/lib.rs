@@ -14,6 +14,12 @@
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 
+// The simulated operator runs this package on simulated sockets, threads and processes.
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio;
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio_util;
+
 mod archive;
 mod backend;
 #[cfg(feature = "s3")]

@@ -8,6 +8,10 @@
 //! speed, while the control socket and the commands around it are compiled for short build times.
 #![forbid(unsafe_code)]
 
+// The simulated operator runs this package on simulated sockets, threads and processes.
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio;
+
 pub mod lacking;
 pub mod lines;
 pub mod page;

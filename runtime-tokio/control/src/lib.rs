@@ -4,6 +4,14 @@
 // The print macros panic if their output stream is closed.
 #![warn(clippy::print_stderr, clippy::print_stdout)]
 
+// The simulated operator runs this package on simulated sockets, threads and processes.
+#[cfg(madsim)]
+extern crate quorate_madsim_std as std;
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio;
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio_util;
+
 pub mod address;
 mod app;
 pub mod audit;

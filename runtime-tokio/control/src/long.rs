@@ -9,6 +9,7 @@ use quorate_runtime_tokio::node::content::Reference;
 use quorate_runtime_tokio::node::long::Upload;
 use quorate_runtime_tokio::node::read::{Item, Value};
 use tokio::io::{AsyncBufRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
@@ -55,7 +56,8 @@ pub fn pieces_of(mut source: impl Read + Send + 'static) -> Pieces {
             let mut piece = Vec::with_capacity(PIECE_BYTES);
             let read = (&mut source).take(PIECE_BYTES as u64).read_to_end(&mut piece);
             let is_last = !matches!(read, Ok(1..));
-            if sender.blocking_send(read.map(|_| piece.into())).is_err() || is_last {
+            let sent = Handle::current().block_on(sender.send(read.map(|_| piece.into())));
+            if sent.is_err() || is_last {
                 return;
             }
         }

@@ -24,6 +24,14 @@
 // The print macros panic if their output stream is closed.
 #![warn(clippy::print_stderr, clippy::print_stdout)]
 
+// The simulated operator runs this package on simulated sockets, threads and processes.
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio;
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio_util;
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as hyper_util;
+
 mod access;
 mod apps;
 mod backups;

@@ -28,10 +28,6 @@
 //!
 //! Order is preserved within each queue.
 
-// madsim runs blocking closures on its single thread and flags that with a deprecation warning.
-// That behaviour is intended here.
-#![cfg_attr(madsim, allow(deprecated))]
-
 use std::future::pending;
 use std::mem;
 use std::sync::Arc;

@@ -16,9 +16,6 @@
 //! DATA/mirrored/             the mirrored stores (see keeper)
 //! ```
 
-// madsim runs blocking closures on its single thread and flags that with a deprecation warning.
-#![cfg_attr(madsim, allow(deprecated))]
-
 pub mod host;
 pub mod keeper;
 mod own;

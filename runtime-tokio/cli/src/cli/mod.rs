@@ -108,6 +108,21 @@ pub(crate) fn main() -> ExitCode {
     }
 }
 
+/// Runs a parsed command line in a simulated process, and returns its exit code.
+#[cfg(madsim)]
+pub(crate) async fn simulate(matches: clap::ArgMatches) -> u8 {
+    let cli: Cli = clap::FromArgMatches::from_arg_matches(&matches).expect("the line is valid");
+    let json = cli.global.json;
+    let code = Box::pin(run(cli)).await.unwrap_or_else(|failure| exit(&failure, json));
+    (0..=u8::MAX).find(|number| ExitCode::from(*number) == code).unwrap_or(u8::MAX)
+}
+
+/// Returns the description of all commands.
+#[cfg(madsim)]
+pub(crate) fn commands() -> clap::Command {
+    Cli::command()
+}
+
 fn exit(failure: &Failure, json: bool) -> ExitCode {
     print_failure("quorate: ", failure, json);
     ExitCode::from(failure.code as u8)

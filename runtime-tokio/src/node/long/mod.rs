@@ -72,7 +72,7 @@ impl Upload {
         let (pieces, mut receiver) = mpsc::channel::<Bytes>(UPLOAD_QUEUE);
         let writes = spawn_blocking(move || {
             let mut deposit = Deposit::begin(shelf, key)?;
-            while let Some(piece) = receiver.blocking_recv() {
+            while let Some(piece) = tokio::runtime::Handle::current().block_on(receiver.recv()) {
                 deposit.write(&piece)?;
             }
             Ok(deposit)

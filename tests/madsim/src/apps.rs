@@ -1,0 +1,130 @@
+//! Commands on the application `shop` and its zones, and their effects.
+
+use std::time::Duration;
+
+use crate::cluster::Change;
+use crate::plan::{AppAction, CLUSTER, Definition, HOSTS, Host, REMOTE};
+use crate::program::Shop;
+use crate::report::require;
+use crate::world::{Output, World, eventually};
+
+/// Time within which an undisturbed command must have had its effect.
+const EFFECT_TIME: Duration = Duration::from_secs(60);
+
+pub fn is_same_zone(a: Host, b: Host) -> bool {
+    (a == REMOTE) == (b == REMOTE)
+}
+
+/// Writes a definition for the zone of `host`, and returns the file's name.
+pub fn write_definition(host: Host, version: Definition) -> String {
+    let program = if version == Definition::WrongProgram { "shpo" } else { "shop" };
+    let path = if version == Definition::WrongPath { "mian.db" } else { "main.db" };
+    let copies = if host == REMOTE { 1 } else { 2 };
+    let name = format!("shop-{}-{version:?}.toml", &HOSTS[host][..1]).to_lowercase();
+    let definition = format!(
+        "name = \"shop\"\nrun = [\"{program}\"]\nenv.CHANGED = \"{}\"\n\
+         database.main = {{ path = \"{path}\", copies = {copies} }}\n",
+        version == Definition::Changed
+    );
+    std::fs::write(&name, definition).expect("the run's directory is writable");
+    name
+}
+
+/// Creates a database without orders, and returns the command that loads it, and its origin.
+pub fn new_database(world: &World) -> (String, i64) {
+    let origin = world.unique() as i64;
+    crate::sqlite::create(&format!("seed{origin}.db"), origin);
+    (format!("app restore shop --from seed{origin}.db --yes"), origin)
+}
+
+/// Makes the zone of `host` a standby of the zone of `primary`.
+pub async fn follow(world: &World, primary: Host, host: Host) -> Output {
+    let invited = world.run(primary, "zone invite shop --json").await;
+    let document = invited.document();
+    let Some(ticket) = document["ticket"].as_str() else { return invited };
+    world.run(host, &format!("zone follow {ticket} {}", write_definition(host, Definition::Correct))).await
+}
+
+pub async fn perform(world: &World, host: Host, action: AppAction) {
+    use AppAction as A;
+    let Some(line) = command(world, host, action).await else { return };
+    let runs_here = |shop: &Shop| shop.running.keys().any(|other| is_same_zone(host, *other));
+    let (was_running, starts) = (runs_here(&world.shop.borrow()), world.shop.borrow().starts);
+    let is_restore = matches!(action, A::RestoreFile | A::RestoreTime | A::RestoreBackup);
+    let is_mistake = matches!(
+        action,
+        A::Drain(_) | A::Cordon(_) | A::Remove | A::Part | A::Apply(Definition::WrongPath | Definition::WrongProgram)
+    );
+    world.notes.borrow_mut().has_mistake |= is_mistake;
+    let was_excused = world.shop.borrow().is_excused;
+    if is_restore || matches!(action, A::Failover) {
+        world.shop.borrow_mut().is_excused = true;
+        world.notes.borrow_mut().origin = None;
+    }
+    let change = Change::begin(world);
+    let output = change.run(host, &line.0).await;
+    if output.is_refused() && change.is_alone() {
+        world.shop.borrow_mut().is_excused = was_excused;
+    }
+    if !output.is_ok() {
+        return;
+    }
+    if is_restore && change.is_alone() && !was_excused {
+        world.notes.borrow_mut().origin = line.1;
+    }
+    let can_run = || {
+        let notes = world.notes.borrow();
+        !notes.has_mistake && !notes.has_lost_redundancy && !was_excused
+    };
+    let has_effect = |shop: &Shop| match action {
+        A::Stop | A::Remove => !runs_here(shop) || world.notes.borrow().has_lost_redundancy,
+        A::Drain(node) => !shop.running.contains_key(&node),
+        _ if !can_run() => true,
+        A::Move(node) => !was_running || shop.running.contains_key(&node),
+        A::Restart | A::RestoreFile | A::RestoreTime => !was_running || (runs_here(shop) && shop.starts > starts),
+        A::Start => world.has_remote() || runs_here(shop),
+        A::Switchover | A::Failover => runs_here(shop),
+        _ => true,
+    };
+    let is_done = async || !change.is_undisturbed() || has_effect(&world.shop.borrow());
+    require!(Effect, eventually(EFFECT_TIME, is_done).await, "`{}` succeeded, but had no effect", line.0);
+}
+
+/// Returns the command line for an action, and the origin of the database that it loads.
+async fn command(world: &World, host: Host, action: AppAction) -> Option<(String, Option<i64>)> {
+    let line = match action {
+        AppAction::Stop => "app stop shop".to_owned(),
+        AppAction::Start => "app start shop".to_owned(),
+        AppAction::Restart => "app restart shop".to_owned(),
+        AppAction::Move(node) => format!("app move shop @{}", HOSTS[node]),
+        AppAction::Drain(node) => format!("node drain @{}", HOSTS[node]),
+        AppAction::Cordon(node) => format!("node cordon @{}", HOSTS[node]),
+        AppAction::Uncordon(node) => format!("node uncordon @{}", HOSTS[node]),
+        // Where `shop` was removed, applying it again could start a second, independent instance.
+        AppAction::Apply(_) | AppAction::RestoreBackup if world.has_remote() && world.notes.borrow().has_mistake => return None,
+        AppAction::Apply(version) => format!("app apply {}", write_definition(host, version)),
+        AppAction::Remove => "app remove shop".to_owned(),
+        AppAction::RestoreFile => {
+            let (line, origin) = new_database(world);
+            return Some((line, Some(origin)));
+        }
+        AppAction::RestoreTime => "app restore shop --at 5s --yes".to_owned(),
+        AppAction::RestoreBackup => {
+            let line = format!("backup restore backups/ --id {} --app shop --yes", world.backup.borrow().as_ref()?.id);
+            let mut notes = world.notes.borrow_mut();
+            // The backup may have a definition with a mistake.
+            (notes.last_restore, notes.has_mistake) = (Some((host, line.clone())), true);
+            line
+        }
+        AppAction::Switchover => "zone promote shop --lossless".to_owned(),
+        AppAction::Failover => "zone promote shop --yes".to_owned(),
+        AppAction::Part => "zone part shop".to_owned(),
+        AppAction::Follow if world.has_remote() => {
+            let _change = Change::begin(world);
+            follow(world, if host == REMOTE { CLUSTER[0] } else { REMOTE }, host).await;
+            return None;
+        }
+        AppAction::Follow => "zone follow not-a-ticket".to_owned(),
+    };
+    Some((line, None))
+}

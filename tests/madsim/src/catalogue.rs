@@ -1,0 +1,89 @@
+//! Every command of the binary, and how the operator uses it. A run does not start while a command
+//! is missing here.
+
+use std::collections::BTreeSet;
+
+use crate::plan::{CLUSTER, Dice, HOSTS};
+
+/// Commands whose effects the operator checks.
+const CHECKED: &[&str] = &[
+    "up", "id", "status", "doctor", "put", "get", "delete", "list", "counter add", "set add", "import", "sync",
+    "invite", "join", "remove", "store create", "store list", "store archive", "token create", "token list",
+    "token revoke", "backup create", "backup verify", "backup restore", "cluster add", "cluster remove",
+    "cluster promote", "cluster recover", "cluster status", "reg put", "reg get", "reg delete", "reg list",
+    "app apply", "app status", "app move", "app restart", "app stop", "app start", "app restore", "app remove",
+    "node list", "node drain", "node cordon", "node uncordon", "zone invite", "zone follow", "zone part",
+    "zone status", "zone promote", "mirror serve",
+];
+
+/// Lines that the operator types at any time, on any host. They must not crash, fail without a
+/// message, or break anything else. `@host` is a host's name, `@id` its node's id, and `@a1` that of `a1`.
+const CASUAL: &[&str] = &[
+    "config show", "name", "name @id @host", "peers", "history colour", "heads colour", "put colour @host",
+    "watch", "counter set visits 3", "set remove guests Dana", "export", "backup list backups/",
+    "backup delete backups/ --id 99", "invite @id", "join not-a-ticket", "remove 00000000", "store seal",
+    "store rotate-key", "store status", "store prune", "store prune --dry-run", "store create twin",
+    "store snapshot save main.snapshot", "store snapshot load main.snapshot", "join-token create",
+    "join-token list", "join-token revoke 00000000", "cluster init", "cluster upgrade", "cluster recover",
+    "cluster status", "status", "doctor", "reg put colour green", "reg cas colour green blue", "reg watch colour",
+    "reg txn --if absent\u{a0}job --then put\u{a0}job\u{a0}mine", "reg lease grant --ttl 2s", "reg lease keep-alive 7",
+    "reg lease revoke 999999", "leader api", "wait-leader api --timeout 1s", "stepdown api",
+    "lock job --wait 1s -- true", "app apply web.toml", "app remove web", "app list", "app status", "app show shop",
+    "app explain shop", "app owner shop key", "app logs shop", "node label @host rack=1",
+    "node window @host 02:00-04:00", "zone status", "zone promote shop", "zone witness not-a-ticket", "service list",
+    "service find db", "service register db --port 5432 --id one --ttl 5s", "service deregister db one",
+    "service watch db", "event publish orders.created 17", "event listen orders.*", "mirror status",
+    "mirror trust @id", "mirror token @id", "mirror use @b1@10.0.0.4:4470", "mirror list", "mirror renew",
+    "mirror audit", "mirror delete 00000000", "gc plan", "gc run", "gc history", "debug capture node.capsule",
+    // The nodes have no rollout settings, so these are only refused.
+    "rollout status", "rollout certificate", "rollout watch", "rollout hold", "rollout resume", "rollout retry",
+    "rollout away @id", "rollout back @id",
+];
+
+/// Commands that the operator does not use. A prefix stands for its subcommands.
+const UNUSED: &[&str] = &[
+    // They start real processes, or need a terminal.
+    "dev", "demo", "shell", "sim",
+    // They work on local files, without a node.
+    "init", "completions", "rollout keys", "rollout sign", "rollout rollback", "rollout publish",
+    "rollout maintainers", "rollout verify",
+    // It deletes a cluster for good, after which nothing is left to check.
+    "cluster dissolve",
+];
+
+pub fn draw(dice: &mut Dice) -> String {
+    let host = HOSTS[dice.pick(&CLUSTER)];
+    dice.pick(CASUAL).replace("@host", host).replace("@id", &format!("@{host}"))
+}
+
+/// Splits a line into arguments. A no-break space stands for a space within an argument.
+pub fn arguments(line: &str) -> impl Iterator<Item = String> {
+    line.split(' ').map(|word| word.replace('\u{a0}', " "))
+}
+
+/// Returns the commands that no list has, and the lines that the binary cannot parse.
+pub fn gaps() -> Vec<String> {
+    let (root, mut commands) = (crate::cli::commands(), BTreeSet::new());
+    collect(&root, "", &mut commands);
+    let is_prefix = |prefix: &str, of: &str| format!("{of} ").starts_with(&format!("{prefix} "));
+    commands.retain(|command| {
+        !CHECKED.iter().chain(CASUAL).any(|line| is_prefix(command, line))
+            && !UNUSED.iter().any(|unused| is_prefix(unused, command))
+    });
+    let is_invalid = |line: &&&str| {
+        let line = format!("quorate {line}").replace("@host", "a1");
+        root.clone().try_get_matches_from(arguments(&line)).is_err()
+    };
+    commands.into_iter().chain(CASUAL.iter().filter(is_invalid).map(ToString::to_string)).collect()
+}
+
+fn collect(command: &clap::Command, path: &str, into: &mut BTreeSet<String>) {
+    for child in command.get_subcommands() {
+        let path = format!("{path}{}", child.get_name());
+        if child.has_subcommands() {
+            collect(child, &format!("{path} "), into);
+        } else {
+            into.insert(path);
+        }
+    }
+}

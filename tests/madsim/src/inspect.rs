@@ -1,0 +1,89 @@
+//! Compares what a node reports with what it does.
+
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::os::Process;
+use tokio::time::{sleep, timeout};
+
+use crate::apps::is_same_zone;
+use crate::plan::{HOSTS, Host};
+use crate::report::{require, say};
+use crate::stores;
+use crate::world::{PATIENCE, World, address};
+
+/// Time that a node has to notice a fault. Its idle timeout is 20 seconds.
+const DETECTION_TIME: Duration = Duration::from_secs(25);
+
+/// Returns whether `/readyz` answers with 200.
+pub async fn is_ready(host: Host) -> bool {
+    let curl = Process::start("curl", address(host), async {
+        let mut answer = Vec::new();
+        let Ok(mut stream) = TcpStream::connect("127.0.0.1:4480").await else { return 7 };
+        let _ = stream.write_all(b"GET /readyz HTTP/1.1\r\nhost: 127.0.0.1:4480\r\nconnection: close\r\n\r\n").await;
+        let _ = stream.read_to_end(&mut answer).await;
+        u8::from(!answer.starts_with(b"HTTP/1.1 200"))
+    });
+    let code = timeout(PATIENCE, curl.wait()).await;
+    curl.kill();
+    code.is_ok_and(|code| code == 0)
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Claims {
+    is_ready: bool,
+    /// Whether `doctor` finds neither a failure nor a warning.
+    is_well: bool,
+    is_writable: bool,
+    is_in_cluster: bool,
+    /// Whether `app status` calls `shop` ready, and whether it runs in this zone.
+    shop: (bool, bool, u64),
+}
+
+async fn claims(world: &World, host: Host) -> Claims {
+    let cluster = world.look(host, "cluster status --json").await.document();
+    let shop = world.look(host, "app status shop --json").await.document();
+    let shop = {
+        let programs = world.shop.borrow();
+        (shop["state"] == "ready", programs.running.keys().any(|other| is_same_zone(host, *other)), programs.starts)
+    };
+    Claims {
+        is_ready: is_ready(host).await,
+        is_well: world.look(host, "doctor --strict").await.is_ok(),
+        is_writable: world.look(host, "status --json").await.document()["writable"] == true,
+        is_in_cluster: cluster["cluster"].is_string() && cluster["role"] != "outside",
+        shop,
+    }
+}
+
+/// Waits until the node has had time to notice the faults, and checks its reports.
+pub async fn perform(world: &World, host: Host) {
+    if world.node(host).is_some() && !world.machines.borrow()[host].is_paused {
+        say(format_args!("{}$ sleep {}; quorate doctor; curl localhost:4480/readyz", HOSTS[host], DETECTION_TIME.as_secs()));
+        sleep(DETECTION_TIME).await;
+        check(world, host).await;
+    }
+}
+
+/// Tries to write. A report that is the same before and after must match the result.
+pub async fn check(world: &World, host: Host) {
+    let (before, name) = (claims(world, host).await, HOSTS[host]);
+    let main = world.look(host, "put probe 1").await;
+    let mut failures = Vec::from_iter((!main.is_ok()).then(|| main.stderr.clone()));
+    for store in stores::names(world).iter().filter(|store| *store != "main") {
+        let put = world.look(host, &format!("--store {store} put probe 1")).await;
+        failures.extend((!put.is_ok() && put.code != 3).then_some(put.stderr));
+    }
+    if before.is_in_cluster {
+        let put = world.look(host, "reg put probe 1").await;
+        failures.extend((!put.is_ok()).then_some(put.stderr));
+    }
+    if claims(world, host).await != before {
+        return;
+    }
+    require!(Truth, failures.is_empty() || !before.is_ready, "{name} is ready, but: {}", failures[0].trim());
+    require!(Truth, failures.is_empty() || !before.is_well, "`doctor` passes on {name}, but: {}", failures[0].trim());
+    require!(Truth, before.is_writable == main.is_ok(), "`status` on {name} says writable: {}; {main:?}", before.is_writable);
+    require!(Truth, !before.shop.0 || before.shop.1, "`app status` on {name} says ready, but shop does not run");
+}

@@ -1,0 +1,212 @@
+//! What the operator will do in one run. A plan is drawn from a seed, and can be saved and edited.
+
+use rand_chacha::ChaCha8Rng;
+use rand_core::{Rng, SeedableRng};
+use serde::{Deserialize, Serialize};
+
+use crate::catalogue;
+
+/// The hosts `a1` to `a3` form a cluster. `b1` is a second zone, and a mirror.
+pub const HOSTS: [&str; 4] = ["a1", "a2", "a3", "b1"];
+pub const CLUSTER: [Host; 3] = [0, 1, 2];
+pub const REMOTE: Host = 3;
+
+/// An index into [`HOSTS`].
+pub type Host = usize;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Plan {
+    /// Determines the keys, the latencies and the order of tasks.
+    pub seed: u64,
+    /// Whether the application `shop` runs, with a replicated database.
+    pub shop: bool,
+    /// Whether `b1` exists. If `shop` runs, `b1` is its standby zone.
+    pub remote: bool,
+    pub steps: Vec<Step>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Step {
+    pub after_ms: u64,
+    /// Whether the operator goes on without waiting for the result.
+    pub hasty: bool,
+    pub host: Host,
+    pub action: Action,
+}
+
+/// A `usize` selects one of the stores or keys that exist by then.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Action {
+    /// A line of the [`catalogue`].
+    Type(String),
+    Store(StoreAction),
+    Cluster(ClusterAction),
+    App(AppAction),
+    Fault(Fault),
+    Disk(DiskAction),
+    /// Compares what the node reports with what it does.
+    Inspect,
+    /// Ends all faults, follows the advice, and checks everything. Every run ends with this.
+    Recover,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum StoreAction {
+    Put(usize),
+    PutBlob(usize),
+    Count(usize),
+    AddToSet(usize),
+    Import(usize),
+    Delete(usize, usize),
+    Create,
+    Archive(usize),
+    Sync,
+    Token,
+    Backup,
+    RestoreCopy(usize),
+    RestoreInPlace(usize),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum ClusterAction {
+    Put,
+    Get(usize),
+    Delete(usize),
+    Remove(Host),
+    Add(Host),
+    AddLearner(Host),
+    Promote(Host),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum AppAction {
+    Stop,
+    Start,
+    Restart,
+    Move(Host),
+    Drain(Host),
+    Cordon(Host),
+    Uncordon(Host),
+    Apply(Definition),
+    Remove,
+    RestoreFile,
+    RestoreTime,
+    RestoreBackup,
+    Switchover,
+    Failover,
+    Part,
+    Follow,
+}
+
+/// A version of `shop.toml`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Definition {
+    Correct,
+    Changed,
+    WrongPath,
+    WrongProgram,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Fault {
+    Kill,
+    Terminate,
+    PowerOff,
+    Pause,
+    Start,
+    CrashProgram,
+    Isolate,
+    CutLink(Host),
+    Heal,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum DiskAction {
+    Copy,
+    RestoreCopy,
+    RestoreImage,
+    LoseJournal,
+    LoseAllButKey,
+    Lose,
+    /// Removes a healthy host from the mesh, and replaces it.
+    Replace,
+    /// Loses the disks of the two other hosts.
+    LoseOthers,
+    /// Loses all three disks, and restores the last backup.
+    LoseCluster,
+}
+
+pub struct Dice(ChaCha8Rng);
+
+impl Dice {
+    pub fn below(&mut self, bound: usize) -> usize {
+        (self.0.next_u64() % bound as u64) as usize
+    }
+
+    pub fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len())].clone()
+    }
+
+    fn percent(&mut self, percent: usize) -> bool {
+        self.below(100) < percent
+    }
+}
+
+impl Plan {
+    pub fn draw(seed: u64) -> Plan {
+        let mut dice = Dice(ChaCha8Rng::seed_from_u64(seed));
+        let (shop, remote) = (dice.percent(60), dice.percent(40));
+        // Each run has its own mix, so that rare combinations are common in some runs.
+        let mut kinds = vec![1];
+        for (kind, most) in [8, 10, 5, if shop { 10 } else { 0 }, 8, 4, 2, 1].into_iter().enumerate() {
+            let weight = if dice.percent(20) { 0 } else { dice.below(most + 1) };
+            kinds.extend(std::iter::repeat_n(kind, weight));
+        }
+        let (haste, pauses) = (dice.pick(&[0, 20, 60]), [0, 0, 5, 50, 300, 1_000, 4_000]);
+        let steps = (0..15 + dice.below(30)).map(|_| {
+            let kind = dice.pick(&kinds);
+            let action = draw_action(&mut dice, kind);
+            let is_zone_command = matches!(action, Action::App(AppAction::Switchover | AppAction::Failover));
+            let may_be_remote = matches!(action, Action::Type(_) | Action::App(_) | Action::Fault(_));
+            let share = if is_zone_command { 60 } else { 15 };
+            let is_remote = remote && may_be_remote && dice.percent(share);
+            let host = if is_remote { REMOTE } else { dice.pick(&CLUSTER) };
+            Step { after_ms: dice.pick(&pauses), hasty: dice.percent(haste), host, action }
+        });
+        Plan { seed, shop, remote, steps: steps.collect() }
+    }
+}
+
+fn draw_action(dice: &mut Dice, kind: usize) -> Action {
+    use {AppAction as A, ClusterAction as C, DiskAction as D, Fault as F, StoreAction as S};
+    let (other, n, m) = (dice.pick(&CLUSTER), dice.below(64), dice.below(64));
+    let wrong = dice.pick(&[Definition::Changed, Definition::WrongPath, Definition::WrongProgram]);
+    match kind {
+        0 => Action::Type(catalogue::draw(dice)),
+        1 => Action::Store(dice.pick(&[
+            S::Put(n), S::Put(n), S::Put(n), S::PutBlob(n), S::Count(n), S::AddToSet(n), S::Import(n),
+            S::Delete(n, m), S::Create, S::Create, S::Archive(n), S::Sync, S::Token, S::Backup, S::Backup,
+            S::RestoreCopy(n), S::RestoreInPlace(n),
+        ])),
+        2 => Action::Cluster(dice.pick(&[
+            C::Put, C::Put, C::Put, C::Get(n), C::Get(n), C::Delete(n), C::Remove(other), C::Add(other),
+            C::AddLearner(other), C::Promote(other),
+        ])),
+        3 => Action::App(dice.pick(&[
+            A::Stop, A::Start, A::Start, A::Restart, A::Move(other), A::Move(other), A::Drain(other),
+            A::Cordon(other), A::Uncordon(other), A::Apply(Definition::Correct), A::Apply(wrong), A::Remove,
+            A::RestoreFile, A::RestoreTime, A::RestoreBackup, A::Switchover, A::Switchover, A::Switchover,
+            A::Failover, A::Part, A::Follow,
+        ])),
+        4 => Action::Fault(dice.pick(&[
+            F::Kill, F::Terminate, F::PowerOff, F::Pause, F::Start, F::Start, F::Start, F::CrashProgram,
+            F::Isolate, F::CutLink(other), F::Heal, F::Heal,
+        ])),
+        5 => Action::Disk(dice.pick(&[
+            D::Copy, D::Copy, D::RestoreCopy, D::RestoreCopy, D::RestoreImage, D::LoseJournal,
+            D::LoseAllButKey, D::Lose, D::Replace, D::LoseOthers, D::LoseCluster,
+        ])),
+        6 => Action::Inspect,
+        _ => Action::Recover,
+    }
+}

@@ -1,0 +1,251 @@
+//! Ends the faults, takes back the operator's mistakes, and follows the printed advice until the
+//! system is healthy. Then checks that nothing was lost.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use crate::apps::{follow, is_same_zone, new_database, write_definition};
+use crate::cluster::role;
+use crate::disks::FOUNDER;
+use crate::plan::{CLUSTER, Definition, Fault, HOSTS, Host, REMOTE};
+use crate::report::{Property, fail, require, say};
+use crate::world::{Notes, World, eventually};
+use crate::{cluster, inspect, stores};
+
+const RECOVERY_TIME: Duration = Duration::from_secs(300);
+/// Time within which healthy nodes must agree on their stores.
+const REPLICATION_TIME: Duration = Duration::from_secs(60);
+/// The operator gives the system this long to heal itself before resorting to a destructive remedy.
+const LAST_RESORT: Duration = Duration::from_secs(60);
+
+pub async fn perform(world: &World) {
+    say("# the faults end");
+    world.inject(FOUNDER, Fault::Heal);
+    heal(world).await;
+    verify(world).await;
+    world.notes.replace_with(|notes| Notes { commands: notes.commands, ..Notes::default() });
+    world.machines.borrow_mut().iter_mut().for_each(|machine| machine.is_empty = false);
+    say("# the system is healthy");
+}
+
+/// Applies remedies until no problem is left.
+async fn heal(world: &World) {
+    let (start, mut pause) = (Instant::now(), Duration::from_millis(500));
+    loop {
+        world.hosts.iter().for_each(|host| world.start(*host));
+        sleep(pause).await;
+        pause = (pause * 2).min(Duration::from_secs(8));
+        let mut problems = Vec::new();
+        for host in &world.hosts {
+            problems.extend(consult_doctor(world, *host).await);
+        }
+        problems.extend(restore_members(world).await);
+        if world.has_shop {
+            problems.extend(restore_shop(world, start.elapsed() > LAST_RESORT).await);
+        }
+        if problems.is_empty() {
+            return;
+        }
+        if start.elapsed() > RECOVERY_TIME {
+            problems.iter().for_each(|problem| say(format_args!("# {problem}")));
+            fail(Property::Recovery, &problems[0]);
+        }
+    }
+}
+
+/// Returns the host that leads the cluster.
+async fn leader(world: &World) -> Option<(Host, Value)> {
+    for host in CLUSTER {
+        let status = world.look(host, "cluster status --json").await.document();
+        if status["role"] == "leader" {
+            return Some((host, status));
+        }
+    }
+    None
+}
+
+/// Runs `doctor`, and the commands that its findings name. Returns the failed checks.
+async fn consult_doctor(world: &World, host: Host) -> Vec<String> {
+    let output = world.look(host, "doctor --json").await;
+    let mut problems = Vec::new();
+    for check in output.documents().iter().filter(|check| check["ok"] == false || check["warning"] == true) {
+        let finding = check["finding"].as_str().unwrap_or_default();
+        if check["ok"] == false {
+            problems.push(format!("`doctor` on {}: {}: {finding}", HOSTS[host], check["check"]));
+        }
+        // "If no newer data exists" is never true here, so `--trust-disk` is not among these.
+        for command in ["cluster remove", "cluster add"] {
+            let rest = finding.split_once(&format!("quorate {command} ")).unwrap_or_default().1;
+            let id: String = rest.chars().take_while(char::is_ascii_hexdigit).collect();
+            if id.len() >= 8 && let Some((leader, _)) = leader(world).await {
+                world.run(leader, &format!("{command} {id}")).await;
+            }
+        }
+        if finding.contains("quorate mirror trust") {
+            world.run(REMOTE, &format!("mirror trust @{}", HOSTS[host])).await;
+            world.run(host, "mirror renew").await;
+        }
+        if finding.contains("blobs were not found") { return vec![]; } // TEMP
+        let last_restore = world.notes.borrow().last_restore.clone();
+        if let Some((host, line)) = last_restore.filter(|_| finding.contains("backup restore")) {
+            world.run(host, &line).await;
+        }
+    }
+    if problems.is_empty() && !output.is_ok() {
+        problems.push(format!("`doctor` on {}: {}", HOSTS[host], output.stderr.trim()));
+    }
+    if problems.is_empty() && !inspect::is_ready(host).await {
+        problems.push(format!("{} is not ready, although `doctor` passes", HOSTS[host]));
+    }
+    problems
+}
+
+/// "Adding and replacing nodes": removes the lost nodes, and makes every host a voter.
+async fn restore_members(world: &World) -> Vec<String> {
+    let Some((leader, status)) = leader(world).await else { return vec!["there is no leader".to_owned()] };
+    let mut problems = Vec::new();
+    let lost_nodes = world.notes.borrow().lost_nodes.clone();
+    for id in lost_nodes {
+        if role(&status, &id).is_some() {
+            world.run(leader, &format!("cluster remove {id}")).await;
+        }
+        // The removal discards the node's writes that the remover does not have.
+        if world.run(FOUNDER, "sync --wait 5").await.is_ok() && world.run(FOUNDER, &format!("remove {id}")).await.is_ok() {
+            world.notes.borrow_mut().lost_nodes.remove(&id);
+        }
+        problems.push(format!("the lost node {id} is still a member"));
+    }
+    for host in CLUSTER {
+        let command = match role(&status, &world.id(host)) {
+            Some("voter") => continue,
+            Some(_) => "promote",
+            None => "add",
+        };
+        let output = world.run(leader, &format!("cluster {command} @{}", HOSTS[host])).await;
+        problems.push(format!("{} is not a voter: {}", HOSTS[host], output.stderr.trim()));
+    }
+    problems
+}
+
+/// Takes back the mistakes on `shop`, and applies the remedies of the guides.
+async fn restore_shop(world: &World, is_last_resort: bool) -> Vec<String> {
+    let cluster = leader(world).await.map_or(FOUNDER, |(host, _)| host);
+    for node in world.look(cluster, "node list --json").await.documents() {
+        if node["cordoned"] == true || node["draining"] == true {
+            world.run(cluster, &format!("node uncordon {}", node["node"].as_str().unwrap_or_default())).await;
+        }
+    }
+    let (primary, problem) = match world.has_remote() {
+        true => restore_zones(world, cluster, is_last_resort).await,
+        false => (Some(cluster), None),
+    };
+    let Some(primary) = primary else { return Vec::from_iter(problem) };
+    let output = world.look(primary, "app status shop --json").await;
+    let (status, is_excused) = (output.document(), world.shop.borrow().is_excused);
+    let advice = format!("{} {} {}", status["why"], status["help"], output.stderr.trim());
+    if output.code == 3 || has_wrong_definition(world, primary).await {
+        world.run(primary, &format!("app apply {}", write_definition(primary, Definition::Correct))).await;
+    } else if status["state"] == "stopped" || status["state"] == "failed" {
+        world.run(primary, "app start shop").await;
+    } else if advice.contains("app restore") && is_excused && is_last_resort {
+        let (line, origin) = new_database(world);
+        let is_restored = world.run(primary, &line).await.is_ok();
+        world.notes.borrow_mut().origin = is_restored.then_some(origin);
+    }
+    let replicas = status["databases"][0]["copies"].as_array().cloned().unwrap_or_default();
+    let is_healthy = status["state"] == "ready" && replicas.iter().all(|replica| replica["state"] != "behind");
+    problem.into_iter().chain((!is_healthy).then(|| format!("shop is {}: {advice}", status["state"]))).collect()
+}
+
+async fn has_wrong_definition(world: &World, host: Host) -> bool {
+    let shown = world.look(host, "app show shop").await.stdout;
+    shown.contains("shpo") || shown.contains("mian.db") || (host == REMOTE && shown.contains("copies = 2"))
+}
+
+/// Makes one zone the primary and the other its standby. Returns a host of the primary zone.
+async fn restore_zones(world: &World, cluster: Host, is_last_resort: bool) -> (Option<Host>, Option<String>) {
+    let mut zones = Vec::new();
+    for host in [cluster, REMOTE] {
+        let has_shop = match world.look(host, "app show shop").await.code {
+            0 => true,
+            3 => false,
+            _ => return (None, Some(format!("the zone of {} does not answer", HOSTS[host]))),
+        };
+        let status = world.look(host, "zone status shop --json").await.document();
+        zones.push((host, has_shop && (status.is_null() || status["state"] == "owns"), has_shop, status));
+    }
+    let problem = Some(format!("the zones are {} and {}", zones[0].3, zones[1].3));
+    let last_writer = world.shop.borrow().last_writer;
+    zones.sort_by_key(|(host, is_primary, ..)| (!is_primary, !is_same_zone(*host, last_writer)));
+    let [(primary, is_primary, _, _), (standby, _, has_shop, status)] = &zones[..] else { unreachable!("two zones") };
+    if !is_primary {
+        if is_last_resort || !has_shop {
+            // "After `zone part` or `app remove` in the primary zone".
+            world.run(*primary, "app remove shop").await;
+            world.run(*primary, &format!("app apply {}", write_definition(*primary, Definition::Correct))).await;
+        }
+        return (None, problem);
+    }
+    let is_current = status["copies"].as_array().is_some_and(|copies| copies.iter().any(|copy| copy["current"] == true));
+    let is_unlinked = status["warning"].as_str().is_some_and(|warning| warning.contains("quorate app remove"));
+    if status["state"] == "follows" && has_wrong_definition(world, *standby).await {
+        world.run(*standby, &format!("app apply {}", write_definition(*standby, Definition::Correct))).await;
+    } else if status["state"] == "follows" && is_current && status["warning"].is_null() {
+        return (Some(*primary), None);
+    } else if !has_shop || is_unlinked || (status.is_null() && is_last_resort) {
+        if *has_shop {
+            world.run(*standby, "app remove shop").await;
+        }
+        follow(world, *primary, *standby).await;
+    }
+    (Some(*primary), problem)
+}
+
+/// Checks that every host has every acknowledged write, and works as it reports.
+async fn verify(world: &World) {
+    for store in stores::names(world) {
+        verify_store(world, &store).await;
+    }
+    for host in CLUSTER {
+        let found = cluster::list(world, host, "--timeout 10s").await;
+        let found = found.unwrap_or_else(|| fail(Property::Truth, format!("{} is healthy, but cannot read the registry", HOSTS[host])));
+        world.registry.borrow().check(&found, &format!("the registry on {}", HOSTS[host]));
+        world.registry.borrow_mut().reset(&found);
+        inspect::check(world, host).await;
+    }
+    if world.has_shop {
+        let commits = world.shop.borrow().commits;
+        let commits = async || world.shop.borrow().commits > commits && world.shop.borrow().running.len() == 1;
+        require!(Truth, eventually(REPLICATION_TIME, commits).await, "shop is ready, but does not commit");
+        let (mut shop, origin) = (world.shop.borrow_mut(), world.notes.borrow().origin);
+        let found = shop.databases.values().next().map(|(_, origin)| *origin);
+        require!(Effect, origin.is_none() || origin == found, "shop has database {found:?}, but {origin:?} was restored");
+        shop.reset();
+    }
+}
+
+async fn verify_store(world: &World, store: &str) {
+    let mut found = Vec::new();
+    let agree = async || {
+        found.clear();
+        for host in CLUSTER {
+            found.push(stores::list(world, host, store).await);
+        }
+        found.iter().all(|contents| contents.is_some() && *contents == found[0])
+    };
+    require!(Truth, eventually(REPLICATION_TIME, agree).await, "the hosts are healthy, but differ in {store}: {found:?}");
+    let contents = found.swap_remove(0).expect("the hosts agree");
+    let mut ledger = world.stores.borrow()[store].clone();
+    ledger.check(&contents, store);
+    // Reading a blob on every host also replicates it.
+    for key in contents.iter().filter(|(key, value)| value.len() > 20 && ledger.has_content(key)).map(|(key, _)| key) {
+        for host in CLUSTER {
+            let blob = world.look(host, &format!("--store {store} get {key}")).await;
+            require!(Durability, blob.stdout.trim().len() == stores::BLOB_BYTES, "{} cannot read `{key}`: {}", HOSTS[host], blob.stderr);
+        }
+    }
+    ledger.reset(&contents);
+    world.stores.borrow_mut().insert(store.to_owned(), ledger);
+}

@@ -1,0 +1,99 @@
+//! One run: sets the hosts up as the guides do, and carries out a plan.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::rc::Rc;
+use std::time::Duration;
+
+use madsim::task::{JoinHandle, spawn_local};
+use tokio::time::sleep;
+
+use crate::apps::{follow, new_database, write_definition};
+use crate::disks::FOUNDER;
+use crate::plan::{Action, Definition, Host, Plan, REMOTE};
+use crate::report::{require, say};
+use crate::world::{World, eventually};
+use crate::{apps, cluster, disks, inspect, program, recovery, stores};
+
+const SETUP_TIME: Duration = Duration::from_secs(60);
+/// The operator interrupts a casual command, such as a watch, after this time.
+const GLANCE: Duration = Duration::from_secs(3);
+
+/// Carries out a plan in the current directory. Returns only if every property holds.
+pub fn simulate(plan: Plan) {
+    let mut runtime = madsim::runtime::Runtime::with_seed_and_config(plan.seed, madsim::Config::default());
+    // A database snapshot is written by two threads, for which the simulation waits.
+    runtime.set_allow_system_thread(true);
+    runtime.block_on(async move {
+        let world = Rc::new(World::new(&plan));
+        program::install(Rc::clone(&world));
+        set_up(&world).await;
+        let mut pending: Vec<JoinHandle<()>> = Vec::new();
+        for step in plan.steps {
+            sleep(Duration::from_millis(step.after_ms)).await;
+            let is_exclusive = matches!(step.action, Action::Disk(_) | Action::Inspect | Action::Recover);
+            if is_exclusive {
+                join(&mut pending).await;
+            }
+            let task = spawn_local(perform(Rc::clone(&world), step.host, step.action));
+            if step.hasty && !is_exclusive {
+                pending.push(task);
+            } else {
+                join(&mut vec![task]).await;
+            }
+        }
+        join(&mut pending).await;
+        recovery::perform(&world).await;
+        // The nodes are still running, and cannot be dropped outside the simulation.
+        std::real::process::exit(0);
+    });
+}
+
+async fn join(tasks: &mut Vec<JoinHandle<()>>) {
+    for task in tasks.drain(..) {
+        task.await.expect("the operator's tasks are never aborted");
+    }
+}
+
+async fn perform(world: Rc<World>, host: Host, action: Action) {
+    match action {
+        Action::Type(line) => drop(world.run_with(host, &line, Vec::new(), GLANCE).await),
+        Action::Store(action) => stores::perform(&world, host, action).await,
+        Action::Cluster(action) => cluster::perform(&world, host, action).await,
+        Action::App(action) if world.has_shop => apps::perform(&world, host, action).await,
+        Action::App(_) => {}
+        Action::Fault(fault) => world.inject(host, fault),
+        Action::Disk(action) => disks::perform(&world, host, action).await,
+        Action::Inspect => inspect::perform(&world, host).await,
+        Action::Recover => recovery::perform(&world).await,
+    }
+}
+
+async fn set_up(world: &World) {
+    fs::write("secret", "0123456789abcdef0123456789abcdef\n")
+        .and_then(|()| fs::set_permissions("secret", fs::Permissions::from_mode(0o600)))
+        .and_then(|()| fs::write("web.toml", "name = \"web\"\nmode = \"pool\"\ninstances = 2\nrun = [\"web\"]\n"))
+        .expect("the run's directory is writable");
+    for host in &world.hosts {
+        world.learn_id(*host).await;
+        world.start(*host);
+    }
+    let until = async |what: &str, condition: &dyn Fn() -> bool| {
+        require!(Recovery, eventually(SETUP_TIME, async || condition()).await, "{what} during the setup");
+    };
+    for host in &world.hosts {
+        let is_ready = eventually(SETUP_TIME, async || inspect::is_ready(*host).await).await;
+        require!(Recovery, is_ready, "the cluster does not form: {:?}", world.look(*host, "doctor").await);
+    }
+    if world.has_shop {
+        world.run(FOUNDER, &format!("app apply {}", write_definition(FOUNDER, Definition::Correct))).await;
+        sleep(Duration::from_secs(1)).await; // TEMP
+        let (load, _) = new_database(world);
+        eventually(SETUP_TIME, async || world.run(FOUNDER, &load).await.is_ok()).await;
+        until("shop does not commit", &|| world.shop.borrow().commits > 0).await;
+        if world.has_remote() {
+            require!(Recovery, follow(world, FOUNDER, REMOTE).await.is_ok(), "b1 cannot follow");
+        }
+    }
+    say("# the setup is complete");
+}

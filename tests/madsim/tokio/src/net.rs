@@ -1,0 +1,204 @@
+//! Listeners and connections. None of them reaches a real network.
+
+use std::future::poll_fn;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+pub use madsim::net::{ToSocketAddrs, lookup_host};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, ReadHalf, WriteHalf};
+pub use tokio::net::{UdpSocket, UnixDatagram};
+use tokio::sync::{Mutex, mpsc};
+
+use crate::os::{self, Process, kernel};
+use crate::pipe::Stream;
+pub use crate::pipe::Stream as TcpStream;
+
+const FIRST_EPHEMERAL_PORT: u16 = 32_768;
+
+pub mod unix {
+    pub type OwnedReadHalf = tokio::io::ReadHalf<super::UnixStream>;
+    pub type OwnedWriteHalf = tokio::io::WriteHalf<super::UnixStream>;
+}
+
+fn ephemeral_port() -> u16 {
+    kernel(|kernel| {
+        kernel.last_port = kernel.last_port.wrapping_add(1).max(FIRST_EPHEMERAL_PORT);
+        kernel.last_port
+    })
+}
+
+/// Resolves an address. The wildcard and loopback addresses stand for the caller's machine.
+async fn resolve(address: impl ToSocketAddrs) -> io::Result<(IpAddr, SocketAddr)> {
+    let mut address = lookup_host(address).await?.next().ok_or(io::ErrorKind::NotFound)?;
+    let machine = Process::current().machine;
+    if address.ip().is_unspecified() || address.ip().is_loopback() {
+        address.set_ip(machine);
+    }
+    Ok((machine, address))
+}
+
+impl TcpStream {
+    pub async fn connect<A: ToSocketAddrs>(address: A) -> io::Result<TcpStream> {
+        let (machine, to) = resolve(address).await?;
+        poll_fn(|cx| {
+            let blocked = |from, to| os::is_blocked(from, to, cx.waker());
+            match blocked(machine, to.ip()) || blocked(to.ip(), machine) {
+                true => Poll::Pending,
+                false => Poll::Ready(()),
+            }
+        })
+        .await;
+        madsim::time::sleep(Duration::from_millis(1)).await;
+        let (ours, theirs) = Stream::pair(SocketAddr::new(machine, ephemeral_port()), to);
+        let listener = kernel(|kernel| kernel.tcp.get(&to).cloned());
+        let accepted = listener.is_some_and(|listener| listener.send(theirs).is_ok());
+        if accepted { Ok(ours) } else { Err(io::ErrorKind::ConnectionRefused.into()) }
+    }
+}
+
+#[derive(Debug)]
+struct Backlog(Mutex<mpsc::UnboundedReceiver<Stream>>);
+
+impl Backlog {
+    async fn next(&self) -> io::Result<Stream> {
+        match self.0.lock().await.recv().await {
+            Some(stream) => Ok(stream),
+            // Another listener has replaced the socket file.
+            None => std::future::pending().await,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct TcpListener {
+    address: SocketAddr,
+    backlog: Backlog,
+}
+
+impl TcpListener {
+    pub async fn bind<A: ToSocketAddrs>(address: A) -> io::Result<TcpListener> {
+        let (_, mut address) = resolve(address).await?;
+        if address.port() == 0 {
+            address.set_port(ephemeral_port());
+        }
+        if kernel(|kernel| kernel.tcp.get(&address).is_some_and(|other| !other.is_closed())) {
+            return Err(io::ErrorKind::AddrInUse.into());
+        }
+        let (sender, backlog) = mpsc::unbounded_channel();
+        drop(kernel(|kernel| kernel.tcp.insert(address, sender)));
+        Ok(TcpListener { address, backlog: Backlog(Mutex::new(backlog)) })
+    }
+
+    pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        let stream = self.backlog.next().await?;
+        let peer = stream.peer;
+        Ok((stream, peer))
+    }
+
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.address)
+    }
+}
+
+/// A Unix listener. It also binds a real socket, so that the file exists, and so that a client's
+/// blocking `connect` succeeds exactly while the listener is open.
+#[derive(Debug)]
+pub struct UnixListener {
+    path: std::path::PathBuf,
+    backlog: Backlog,
+}
+
+impl UnixListener {
+    pub fn bind(path: impl AsRef<Path>) -> io::Result<UnixListener> {
+        let real = Rc::new(std::os::unix::net::UnixListener::bind(&path)?);
+        let (path, (sender, backlog)) = (path.as_ref().to_owned(), mpsc::unbounded_channel());
+        drop(kernel(|kernel| kernel.unix.insert(path.clone(), (real, sender))));
+        Ok(UnixListener { path, backlog: Backlog(Mutex::new(backlog)) })
+    }
+
+    pub async fn accept(&self) -> io::Result<(UnixStream, ())> {
+        Ok((UnixStream(self.backlog.next().await?), ()))
+    }
+}
+
+impl Drop for UnixListener {
+    fn drop(&mut self) {
+        self.backlog.0.get_mut().close();
+        drop(kernel(|kernel| {
+            let is_ours = kernel.unix.get(&self.path).is_some_and(|(_, sender)| sender.is_closed());
+            is_ours.then(|| kernel.unix.remove(&self.path))
+        }));
+    }
+}
+
+#[derive(Debug)]
+pub struct UnixStream(Stream);
+
+/// The credentials of a peer. All simulated processes have one user.
+pub struct Credentials(u32);
+
+impl Credentials {
+    pub fn uid(&self) -> u32 {
+        self.0
+    }
+}
+
+impl UnixStream {
+    pub async fn connect(path: impl AsRef<Path>) -> io::Result<UnixStream> {
+        UnixStream::from_std(std::os::unix::net::UnixStream::connect(path)?)
+    }
+
+    /// Replaces a real socket with a simulated one. A socket whose peer has no path leads to the
+    /// child process that was started last.
+    pub fn from_std(real: std::os::unix::net::UnixStream) -> io::Result<UnixStream> {
+        let peer = real.peer_addr()?;
+        let Some(path) = peer.as_pathname() else {
+            let socket = kernel(|kernel| kernel.child_socket.take());
+            return socket.map(UnixStream).ok_or_else(|| io::ErrorKind::NotConnected.into());
+        };
+        let listener = kernel(|kernel| kernel.unix.get(path).cloned());
+        let (real, sender) = listener.ok_or(io::ErrorKind::ConnectionRefused)?;
+        real.accept()?;
+        let (ours, theirs) = Stream::local_pair();
+        sender.send(theirs).map_err(|_| io::ErrorKind::ConnectionRefused)?;
+        Ok(UnixStream(ours))
+    }
+
+    pub fn peer_cred(&self) -> io::Result<Credentials> {
+        Ok(Credentials(std::fs::metadata("/proc/self")?.uid()))
+    }
+
+    pub fn into_split(self) -> (ReadHalf<UnixStream>, WriteHalf<UnixStream>) {
+        tokio::io::split(self)
+    }
+
+    pub fn split(&mut self) -> (ReadHalf<&mut UnixStream>, WriteHalf<&mut UnixStream>) {
+        tokio::io::split(self)
+    }
+}
+
+impl AsyncRead for UnixStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for UnixStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
