@@ -19,7 +19,8 @@
 //! 9. Another cluster takes over when an entire site is lost ([`zone`]).
 //!
 //! [`agent`] combines a node's part of steps 1 to 4 and 7 in one state machine. The package
-//! `quorate-supervisor` connects it to the cluster, the databases and the zones.
+//! `quorate-supervisor` connects it to the cluster, the databases and the zones. Each node also
+//! records where applications have run, for operators ([`timeline`]).
 #![no_std]
 #![deny(missing_docs, clippy::missing_errors_doc)]
 // All nodes must compute bit-identical results, so decisions use integer arithmetic only.
@@ -47,6 +48,7 @@ pub mod replicas;
 pub mod restore;
 pub mod ring;
 pub mod service;
+pub mod timeline;
 pub mod window;
 pub mod words;
 pub mod zone;
