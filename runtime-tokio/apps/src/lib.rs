@@ -50,6 +50,7 @@ mod runner;
 pub mod services;
 mod steps;
 mod support;
+pub mod timeline;
 pub mod zones;
 
 pub use databases::Database;

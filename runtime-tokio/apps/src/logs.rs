@@ -21,6 +21,7 @@ use tracing::debug;
 use crate::DIR;
 use crate::framing::{read_message, write_messages};
 use crate::output::{MAX_BYTES, ProgramOutput, last_lines};
+use crate::timeline::Moves;
 
 /// The endpoint for output requests between nodes.
 const ROOM: &str = "app-logs";
@@ -35,12 +36,14 @@ const MAX_CONCURRENT_REQUESTS: usize = 8;
 const MAX_REQUEST_BYTES: usize = 1 << 10;
 const MAX_RESPONSE_BYTES: u64 = 8 * MAX_BYTES;
 
-/// Handle for reading programs' output on any node of the mesh. Clones share the same state.
+/// Handle for reading programs' output on any node of the mesh, and the timeline of their moves.
+/// Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Logs {
     node: Node,
     streams: Streams,
     folder: PathBuf,
+    moves: Moves,
     _server: Arc<AbortOnDropHandle<()>>,
 }
 
@@ -51,7 +54,14 @@ impl Logs {
     pub fn start(node: Node, streams: Streams, data: &Path) -> Logs {
         let folder = data.join(DIR);
         let telling = tokio::spawn(serve(node.clone(), streams.clone(), folder.clone()));
-        Logs { node, streams, folder, _server: Arc::new(AbortOnDropHandle::new(telling)) }
+        let moves = Moves::start(node.clone(), streams.clone());
+        Logs { node, streams, folder, moves, _server: Arc::new(AbortOnDropHandle::new(telling)) }
+    }
+
+    /// Returns the timeline of the applications' moves.
+    #[must_use]
+    pub fn moves(&self) -> &Moves {
+        &self.moves
     }
 
     /// Returns the last `lines` lines of an application's output on `node`.

@@ -5,6 +5,7 @@ mod after;
 mod health;
 mod logs;
 mod nodes;
+pub(crate) mod overview;
 mod replicas;
 mod restore;
 pub(crate) mod restoring;
@@ -53,7 +54,7 @@ pub(super) async fn answer(
     let apps = Apps { hosted, registry, replies };
     match request {
         AppAsk::Apply { definition } => apps.apply(*definition).await,
-        AppAsk::Status { name } => apps.status(name.as_ref()).await,
+        AppAsk::Status { name } => apps.status_with_moves(name.as_ref()).await,
         AppAsk::Show { name } => apps.show(&name).await,
         AppAsk::Explain { name } => apps.explain(&name).await,
         AppAsk::Owner { name, key } => apps.owner(&name, &key).await,

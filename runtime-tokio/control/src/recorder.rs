@@ -1,5 +1,7 @@
 //! The flight recorder: `quorate debug capture`, and its checks in `quorate doctor`.
 
+use std::path::PathBuf;
+
 use bytes::Bytes;
 use quorate_runtime_tokio::node::recorder::PANIC_FILE;
 
@@ -23,6 +25,11 @@ pub(super) async fn capture(hosted: &Hosted, replies: &Replies) -> Result<(), Fa
     Ok(())
 }
 
+/// Returns the capsule that the flight recorder saved at a failed assertion, if there is one.
+pub fn panic_capsule(hosted: &Hosted) -> Option<PathBuf> {
+    Some(hosted.data.join(PANIC_FILE)).filter(|file| file.exists())
+}
+
 /// Reports that the recorder is on, and the capsule of an earlier panic.
 pub(super) fn examine(hosted: &Hosted) -> impl Iterator<Item = CheckDoc> {
     let recording = hosted.node.recorder_limit().map(|limit| {
@@ -32,8 +39,7 @@ pub(super) fn examine(hosted: &Hosted) -> impl Iterator<Item = CheckDoc> {
         );
         CheckDoc::pass("recorder", finding)
     });
-    let file = hosted.data.join(PANIC_FILE);
-    let panic = file.exists().then(|| {
+    let panic = panic_capsule(hosted).map(|file| {
         let finding = format!(
             "this node once stopped at a failed assertion: inspect it with `quorate sim replay {}`, \
              then delete that file",

@@ -24,6 +24,9 @@ use super::protocol::{
     StatusDoc,
 };
 
+pub use super::app::overview::Overview;
+pub use super::recorder::panic_capsule;
+
 /// The disconnect reason from which a node learns that it was removed while it was offline.
 pub(super) const REMOVED: Disconnect = Disconnect::RefusedBy(Reason::Removed);
 
@@ -59,6 +62,8 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
             .filter(|status| *status != Default::default()),
         restoring: false,
         joining: hosted.joining.as_ref().and_then(Joining::progress),
+        flight_recorder_bytes: hosted.node.recorder_limit(),
+        panic_capsule: panic_capsule(hosted).map(|file| file.display().to_string()),
         suspect: status.suspect && !node.writable,
         awaits: node.awaits.iter().map(ToString::to_string).collect(),
         digest: status.digest.map(|digest| digest.to_string()),

@@ -284,17 +284,15 @@ async fn admit(
         }
         meant => meant?,
     }
-    let Some(operation) = operation.filter(|operation| operation.needs != Permission::Host) else {
-        return Ok(());
-    };
+    let Some(operation) = operation else { return Ok(()) };
     let caller = match Caller::of(state, &ends, parts).await {
-        Err(_) if operation.needs == Permission::Whoever => Caller::Nobody,
+        Err(_) if matches!(needs, Permission::Whoever | Permission::Host) => Caller::Nobody,
         caller => caller?,
     };
     caller.authorize(operation.needs, &parts.method)?;
     // The query and body of a proxied call belong to the target program, and are not validated
     // here.
-    if !matches!(operation.needs, Permission::Whoever | Permission::Call) {
+    if !matches!(needs, Permission::Host | Permission::Whoever | Permission::Call) {
         operation.check_query(parts.uri.query().unwrap_or_default())?;
         if !parts.method.is_safe() {
             require_complete(&parts.headers)?;

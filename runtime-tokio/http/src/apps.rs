@@ -1,29 +1,171 @@
-//! HTTP handlers for applications, used by programs that call each other.
+//! HTTP handlers for applications and the nodes that run them.
 
 use axum::Json;
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, State};
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::words::Name;
+use serde::Deserialize;
+use serde_json::{Map, Value as Document};
 
-use super::extract::Key;
+use super::access::Caller;
+use super::content::wants_document;
+use super::events::Events;
+use super::extract::{Key, QueryParams, Segment};
+use super::keys::document;
 use super::problem::Problem;
 use super::{Front, documents};
-use quorate_control::protocol::Request;
-use quorate_control::protocol::app::AppAsk;
+use quorate_control::protocol::app::{AppAnswer, AppAsk, NodeChange};
+use quorate_control::protocol::{Reply, Request};
 
 /// Timeout of each cluster request, in milliseconds.
 const TIMEOUT_MS: u64 = 5_000;
+/// Default number of log lines, as for `quorate app logs`.
+const LOG_LINES: u64 = 200;
+
+type Answer = Result<Json<Document>, Problem>;
+
+#[derive(Debug, Deserialize)]
+pub(super) struct MoveQuery {
+    node: String,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct LogQuery {
+    lines: Option<u64>,
+    node: Option<String>,
+}
+
+impl LogQuery {
+    fn request(self, name: Name, follow: bool) -> Request {
+        let lines = self.lines.unwrap_or(LOG_LINES);
+        request(AppAsk::Logs { name, lines, node: self.node, follow })
+    }
+}
+
+pub(super) async fn list(State(state): State<Front>) -> Answer {
+    all(&state, AppAsk::Status { name: None }).await
+}
+
+pub(super) async fn status(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
+    one(&state, AppAsk::Status { name: Some(name) }).await
+}
+
+pub(super) async fn show(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
+    one(&state, AppAsk::Show { name }).await
+}
+
+/// Applies the definition in the body: either bare, or wrapped as [`show`] returns it.
+pub(super) async fn apply(
+    State(state): State<Front>,
+    Segment(name): Segment<Name>,
+    body: Body,
+) -> Answer {
+    let mut fields: Map<String, Document> = document(body).await?;
+    if let (1, Some(Document::Object(inner))) = (fields.len(), fields.get("definition")) {
+        fields = inner.clone();
+    }
+    fields.entry("name").or_insert_with(|| name.as_str().into());
+    let definition: Definition = serde_json::from_value(fields.into())
+        .map_err(|error| Problem::usage(format!("the definition is not valid: {error}")))?;
+    if definition.name != name {
+        let other = definition.name;
+        let message = format!("the path names `{name}`, but the definition names `{other}`");
+        return Err(Problem::usage(message));
+    }
+    one(&state, AppAsk::Apply { definition: Box::new(definition) }).await
+}
+
+pub(super) async fn remove(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
+    one(&state, AppAsk::Remove { name }).await
+}
+
+pub(super) async fn start(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
+    one(&state, AppAsk::Start { name }).await
+}
+
+pub(super) async fn stop(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
+    one(&state, AppAsk::Stop { name }).await
+}
+
+pub(super) async fn restart(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
+    one(&state, AppAsk::Restart { name }).await
+}
+
+pub(super) async fn move_to(
+    State(state): State<Front>,
+    Segment(name): Segment<Name>,
+    QueryParams(MoveQuery { node }): QueryParams<MoveQuery>,
+) -> Answer {
+    one(&state, AppAsk::Move { name, node }).await
+}
 
 /// Returns the owner of a key in a ring.
 pub(super) async fn owner(
     State(state): State<Front>,
-    name: Result<Path<String>, PathRejection>,
+    Segment(name): Segment<Name>,
     key: Key,
+) -> Answer {
+    one(&state, AppAsk::Owner { name, key: key.blob() }).await
+}
+
+/// Returns a program's output as text, or as documents if `Accept` prefers JSON.
+pub(super) async fn logs(
+    State(state): State<Front>,
+    Segment(name): Segment<Name>,
+    QueryParams(query): QueryParams<LogQuery>,
+    headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let wrong = |why: &dyn std::fmt::Display| Problem::usage(why.to_string());
-    let Path(name) = name.map_err(|error| wrong(&error.body_text()))?;
-    let name = name.parse().map_err(|error| wrong(&error))?;
-    let request = Box::new(AppAsk::Owner { name, key: key.blob() });
-    let replies = state.run_request(Request::App { timeout_ms: TIMEOUT_MS, ask: request }).await?;
-    Ok(Json(documents(&replies).pop()).into_response())
+    let replies = state.run_request(query.request(name, false)).await?;
+    if wants_document(&headers) {
+        return Ok(Json(documents(&replies)).into_response());
+    }
+    let mut output = Vec::new();
+    for reply in replies {
+        if let Reply::App(AppAnswer::Said { text, .. }) = reply {
+            output.extend(text.0);
+        }
+    }
+    Ok(([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], output).into_response())
+}
+
+/// Streams a program's output as server-sent events.
+pub(super) async fn follow_logs(
+    State(state): State<Front>,
+    Segment(name): Segment<Name>,
+    QueryParams(query): QueryParams<LogQuery>,
+    caller: Caller,
+) -> Result<Response, Problem> {
+    let is_output = |reply: &Reply| matches!(reply, Reply::App(_));
+    Events::relay(state, caller, query.request(name, true), is_output).await
+}
+
+pub(super) async fn nodes(State(state): State<Front>) -> Answer {
+    all(&state, AppAsk::Nodes).await
+}
+
+pub(super) async fn cordon(State(state): State<Front>, Segment(node): Segment<String>) -> Answer {
+    one(&state, AppAsk::Node { node, change: NodeChange::Cordon }).await
+}
+
+pub(super) async fn uncordon(State(state): State<Front>, Segment(node): Segment<String>) -> Answer {
+    one(&state, AppAsk::Node { node, change: NodeChange::Uncordon }).await
+}
+
+pub(super) async fn drain(State(state): State<Front>, Segment(node): Segment<String>) -> Answer {
+    one(&state, AppAsk::Node { node, change: NodeChange::Drain }).await
+}
+
+fn request(ask: AppAsk) -> Request {
+    Request::App { timeout_ms: TIMEOUT_MS, ask: Box::new(ask) }
+}
+
+async fn all(state: &Front, ask: AppAsk) -> Answer {
+    Ok(Json(documents(&state.run_request(request(ask)).await?).into()))
+}
+
+async fn one(state: &Front, ask: AppAsk) -> Answer {
+    Ok(Json(documents(&state.run_request(request(ask)).await?).pop().into()))
 }

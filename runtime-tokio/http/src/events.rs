@@ -4,6 +4,7 @@
 //! timeout the stream is closed, and the client can resume from its last event id.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::FromRequestParts;
@@ -16,13 +17,16 @@ use quorate_core::watch::Pattern;
 use serde::Deserialize;
 use serde_json::{Value as Document, json};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::Front;
 use super::access::Caller;
 use super::extract::{QueryParams, bytes};
 use super::problem::Problem;
-use quorate_control::protocol::Reply;
+use quorate_control::execute::execute;
+use quorate_control::hosted::REPLY_QUEUE;
+use quorate_control::protocol::{Reply, Request};
 use quorate_control::token::is_listed;
 
 /// Interval between keep-alive comments on an idle stream, which proxies would otherwise close.
@@ -118,6 +122,39 @@ impl Events {
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         headers.insert(BUFFERING, HeaderValue::from_static("no"));
         (Events { give: sender, front: state, caller }, response)
+    }
+
+    /// Executes a request and streams its replies, until one is not an event. The client then starts
+    /// over. A failure before the first reply becomes an error response.
+    pub(super) async fn relay(
+        state: Front,
+        caller: Caller,
+        request: Request,
+        is_event: fn(&Reply) -> bool,
+    ) -> Result<Response, Problem> {
+        let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
+        let work = tokio::spawn(execute(Arc::clone(&state.hosted), request, sender));
+        let work = AbortOnDropHandle::new(work);
+        let mut next = match replies.recv().await {
+            Some(Reply::Failure(failure)) => return Err(failure.into()),
+            first => first,
+        };
+        let (mut events, response) = Events::open(state, caller);
+        drop(tokio::spawn(async move {
+            let _work = work;
+            while let Some(reply) = next.filter(is_event) {
+                events.send_reply(&reply, None).await?;
+                next = loop {
+                    tokio::select! {
+                        () = events.closed() => return Err(Disconnected),
+                        next = replies.recv() => break next,
+                        () = sleep(KEEP_ALIVE_INTERVAL) => events.keep_alive(None).await?,
+                    }
+                };
+            }
+            Ok(())
+        }));
+        Ok(response)
     }
 
     /// Sends a reply as an event, in the form that `--json` prints, with the id from which the

@@ -5,7 +5,10 @@
 //!
 //! Extracting a key or prefix also [checks](Caller::check_key) that the caller may access it.
 
-use axum::extract::{FromRequestParts, MatchedPath, OriginalUri, Query};
+use std::fmt::Display;
+use std::str::FromStr;
+
+use axum::extract::{FromRequestParts, MatchedPath, OriginalUri, Path, Query};
 use axum::http::request::Parts;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
@@ -31,6 +34,10 @@ pub(super) struct QueryParams<T>(pub(super) T);
 /// The last segment of the request's path, on routes where it is not a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LastSegment(pub(super) String);
+
+/// The only parameter in the request's path, parsed.
+#[derive(Clone, Debug)]
+pub(super) struct Segment<T>(pub(super) T);
 
 impl Key {
     pub(super) fn blob(&self) -> Blob {
@@ -114,6 +121,16 @@ impl<S: Send + Sync> FromRequestParts<S> for LastSegment {
         let text = percent_decode_str(last).decode_utf8();
         text.map(|text| LastSegment(text.into_owned()))
             .map_err(|_| Problem::usage("the path is not valid UTF-8"))
+    }
+}
+
+impl<S: Send + Sync, T: FromStr<Err: Display>> FromRequestParts<S> for Segment<T> {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Segment<T>, Problem> {
+        let path = Path::<String>::from_request_parts(parts, state).await;
+        let Path(text) = path.map_err(|error| Problem::usage(error.body_text()))?;
+        text.parse().map(Segment).map_err(|error: T::Err| Problem::usage(error.to_string()))
     }
 }
 

@@ -65,6 +65,7 @@ mod tags;
 mod tls;
 mod typed;
 mod versions;
+mod zones;
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -1,6 +1,8 @@
 //! A node's Prometheus metrics. The number of series depends on the mesh and on Quorate's version,
 //! never on the stored data, and no metric scans all keys. Labels are peers, stores, routes,
-//! reasons, and traffic classes and directions, never keys or tokens.
+//! applications, databases, reasons, and traffic classes and directions, never keys or tokens.
+
+mod apps;
 
 use std::fs;
 
@@ -9,7 +11,7 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use nix::sys::statvfs::statvfs;
 use quorate_control::backup_state::Backups;
-use quorate_control::report::UNKEPT;
+use quorate_control::report::{UNKEPT, panic_capsule};
 use quorate_control::stores::{Store, Writability, visit_all, writability};
 use quorate_core::cluster;
 use quorate_core::cluster::{Role, Seat};
@@ -20,6 +22,7 @@ use quorate_runtime_tokio::host::handle::{Metrics, Offence};
 use quorate_runtime_tokio::node::status::Status;
 
 use super::Front;
+use super::access::Caller;
 use super::exposition::{Exposition, Format};
 use super::problem::Problem;
 use quorate_control::failures::node_failure;
@@ -35,6 +38,7 @@ const OTHERS: &str = "others";
 /// Responds with all metrics.
 pub(super) async fn metrics(
     State(state): State<Front>,
+    caller: Caller,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let node = &state.hosted.node;
@@ -57,6 +61,8 @@ pub(super) async fn metrics(
     }
     mirrors(&mut out, &state).await;
     backups(&mut out, &state);
+    recorder(&mut out, &state);
+    apps::export(&mut out, &state, &caller).await;
     out.gauge("quorate_joining", "1 while a node started with --join has not finished joining");
     let joining = state.hosted.joining.as_ref().and_then(|joining| joining.progress());
     out.sample(&[], u64::from(joining.is_some()));
@@ -96,6 +102,15 @@ fn backups(out: &mut Exposition, state: &Front) {
         "Scheduled backups that failed or were incomplete",
     );
     out.sample(&[], status.failures);
+}
+
+fn recorder(out: &mut Exposition, state: &Front) {
+    let help = "Memory limit of the flight recorder; 0 if it is off";
+    out.gauge("quorate_flight_recorder_limit_bytes", help)
+        .sample(&[], state.hosted.node.recorder_limit().unwrap_or(0));
+    let help = "Whether the data directory has a capsule that was saved at a failed assertion";
+    out.gauge("quorate_panic_capsule", help)
+        .sample(&[], u8::from(panic_capsule(&state.hosted).is_some()));
 }
 
 /// Exports the process's resource usage. Values that the operating system does not report are

@@ -8,7 +8,10 @@ use super::operation::{Operation, Permission, Route};
 pub(super) type Header = (&'static str, &'static str, &'static str);
 
 /// Builds the complete OpenAPI document.
-pub(super) fn document(routes: &[Route], headers: &[Header]) -> Document {
+pub(super) fn document(
+    routes: impl Iterator<Item = &'static Route>,
+    headers: &[Header],
+) -> Document {
     let mut paths = serde_json::Map::new();
     for route in routes {
         let operations = route.operations.iter().map(|operation| {

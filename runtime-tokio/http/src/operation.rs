@@ -14,7 +14,7 @@ pub(super) enum Permission {
     /// must not see.
     Nothing,
     /// No authentication, but the `Host` and `Origin` checks apply, so that other sites' pages
-    /// cannot read the response.
+    /// cannot read the response. It may contain more for a caller who does authenticate.
     Host,
     /// No authentication required, but the response depends on the caller's identity.
     Whoever,

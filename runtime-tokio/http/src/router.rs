@@ -10,14 +10,14 @@ use axum::{Router, middleware};
 
 use super::operation::MatchedOperation;
 use super::problem::Problem;
-use super::table::ROUTES;
+use super::table::routes;
 use super::{Front, access};
 use quorate_control::protocol::{Code, Failure};
 
 /// Builds the router for all routes in the table.
 pub(super) fn router(state: Front) -> Router {
     let mut router = Router::new();
-    for route in ROUTES {
+    for route in routes() {
         router = router.route(route.path, (route.handlers)());
     }
     router
@@ -54,7 +54,7 @@ async fn handle(State(state): State<Front>, request: Request, next: Next) -> Res
 /// Looks up a route and method in the table. `HEAD` is treated as `GET`.
 fn find_operation(path: &str, method: &Method) -> Option<MatchedOperation> {
     let method = if method == Method::HEAD { &Method::GET } else { method };
-    let route = ROUTES.iter().find(|route| route.path == path)?;
+    let route = routes().find(|route| route.path == path)?;
     let operation = route.operations.iter().find(|operation| operation.method == method)?;
     Some(MatchedOperation { needs: operation.needs, route, operation })
 }

@@ -10,19 +10,13 @@ use quorate_core::apps::service::Registration;
 use quorate_core::apps::service::catalog::Filter;
 use quorate_core::apps::words::{Name, Ready};
 use serde_json::{Value as Document, json};
-use std::sync::Arc;
-use tokio::sync::mpsc;
-use tokio::time::sleep;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::access::Caller;
-use super::events::{Disconnected, Events, KEEP_ALIVE_INTERVAL};
+use super::events::Events;
 use super::extract::QueryParams;
 use super::keys::document;
 use super::problem::Problem;
 use super::{Front, documents};
-use quorate_control::execute::execute;
-use quorate_control::hosted::REPLY_QUEUE;
 use quorate_control::protocol::service::{ServiceAnswer, ServiceAsk};
 use quorate_control::protocol::{Code, Failure, Reply, Request};
 use quorate_control::service::known;
@@ -106,37 +100,9 @@ pub(super) async fn watch(
     QueryParams(query): QueryParams<Pairs>,
 ) -> Result<Response, Problem> {
     let wanted = Filter { is_well: false, ..filter(query)? };
-    let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
     let request = Request::Service { timeout_ms: TIMEOUT_MS, ask: ServiceAsk::Watch { wanted } };
-    let work = tokio::spawn(execute(Arc::clone(&state.hosted), request, sender));
-    let work = AbortOnDropHandle::new(work);
-    let first = match replies.recv().await {
-        Some(Reply::Failure(failure)) => return Err(failure.into()),
-        first => first,
-    };
-    let (events, response) = Events::open(state, caller);
-    drop(tokio::spawn(stream_changes(first, replies, events, work)));
-    Ok(response)
-}
-
-async fn stream_changes(
-    mut next: Option<Reply>,
-    mut replies: mpsc::Receiver<Reply>,
-    mut events: Events,
-    _work: AbortOnDropHandle<()>,
-) -> Result<(), Disconnected> {
-    // Any other reply ends the stream, and the client starts a new watch.
-    while let Some(change @ Reply::Service(ServiceAnswer::Change(_))) = next {
-        events.send_reply(&change, None).await?;
-        next = loop {
-            tokio::select! {
-                () = events.closed() => return Err(Disconnected),
-                next = replies.recv() => break next,
-                () = sleep(KEEP_ALIVE_INTERVAL) => events.keep_alive(None).await?,
-            }
-        };
-    }
-    Ok(())
+    let is_change = |reply: &Reply| matches!(reply, Reply::Service(ServiceAnswer::Change(_)));
+    Events::relay(state, caller, request, is_change).await
 }
 
 async fn ask(state: &Front, request: ServiceAsk) -> Result<Vec<Reply>, Failure> {

@@ -197,6 +197,7 @@ async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
             return settings::Settings::of(&data, &up)?.show(&mut output);
         }
         Command::Id => return id(&data, &mut output),
+        Command::App(app::AppCommand::Init(init)) => return app::init::run(&init, &mut output),
         Command::Dev(dev) => return dev::run(&data, dev, &mut output).await,
         Command::Debug(command) => return debug::run(&data, command, &mut output).await,
         Command::Demo => return demo::run(global.json).await,

@@ -204,6 +204,9 @@ fn anomalies(status: &StatusDoc, row: &mut impl FnMut(&'static str, String)) {
         let remedy = "if it was interrupted, run `quorate backup restore` again";
         row("restore", format!("unfinished: {remedy}"));
     }
+    if let Some(file) = &status.panic_capsule {
+        row("capsule", format!("saved at a failed assertion: `quorate sim replay {file}`"));
+    }
     if status.corrupted > 0 {
         row("damaged", format!("{} stored records", status.corrupted));
     }
@@ -268,6 +271,9 @@ impl Show for StatusDoc {
             row(if n == 0 { "stores" } else { "" }, secondary_store(store));
         }
         self.backup.iter().for_each(|backup| row("backup", super::backup::status_line(backup)));
+        if let Some(limit) = self.flight_recorder_bytes.map(size) {
+            row("recorder", format!("keeps up to {limit}: `quorate debug capture` saves it"));
+        }
         anomalies(self, &mut row);
         row("traffic", format!("{} in, {} out", size(self.bytes_in), size(self.bytes_out)));
         rows.iter().try_for_each(|(name, text)| writeln!(output, "{name:<13}{text}"))

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod apps;
+mod apps_http;
 mod backups;
 mod bootstrap;
 mod clients;

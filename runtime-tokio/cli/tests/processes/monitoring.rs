@@ -178,6 +178,23 @@ fn alerts_and_the_dashboard_use_only_existing_metrics() {
 }
 
 #[test]
+fn the_flight_recorder_is_shown_everywhere() {
+    let node = place(&["--flight-recorder", "1MB"]);
+    std::fs::write(node.data.join("panic.capsule"), "").unwrap();
+    let status = node.run(&["status"]).ok();
+    assert!(status.contains("debug capture") && status.contains("panic.capsule"), "{status}");
+    let metrics = get(&node, "/metrics", &[]).body;
+    assert!(metrics.contains("\nquorate_flight_recorder_limit_bytes 1000000\n"));
+    assert!(metrics.contains("\nquorate_panic_capsule 1\n"));
+    let page = get(&node, "/", &[]).body;
+    let section = between(&page, "<section id=\"recorder\">", "</section>");
+    assert!(
+        section.contains("Recording up to 1") && section.contains("panic.capsule"),
+        "{section}"
+    );
+}
+
+#[test]
 fn json_logs_include_audit_records() {
     let node = place(&["--log", "json"]);
     let guest = TestNode::new();

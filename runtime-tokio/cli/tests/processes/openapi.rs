@@ -12,6 +12,7 @@ fn the_openapi_document_matches_the_router() {
     let mut node = TestNode::new();
     node.start_with(&["--http", "127.0.0.1:0"]);
     node.run(&["put", "x", "1"]).ok();
+    node.run(&["name", &node.id, "x"]).ok();
     let http = node.http();
     let document = request(&http, "GET", "/v1/openapi.json", &[], "").json();
     let mut ids = BTreeSet::new();

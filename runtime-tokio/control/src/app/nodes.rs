@@ -20,8 +20,8 @@ impl Apps<'_> {
     pub(super) async fn nodes(&self) -> Result<(), Failure> {
         let view = self.view().await?;
         let unreachable = health::unreachable(self.hosted).await;
-        for node in view.nodes().union(&unreachable) {
-            self.send(AppAnswer::Node(document(&view, *node, unreachable.contains(node)))).await?;
+        for node in documents(&view, &unreachable) {
+            self.send(AppAnswer::Node(node)).await?;
         }
         Ok(())
     }
@@ -146,6 +146,12 @@ fn apply(card: &mut Card, change: NodeChange) {
             }
         }
     }
+}
+
+/// Returns the status of the nodes that run applications, and of the unreachable cluster members.
+pub(super) fn documents(view: &View, unreachable: &BTreeSet<NodeId>) -> Vec<NodeDoc> {
+    let document = |node: &NodeId| document(view, *node, unreachable.contains(node));
+    view.nodes().union(unreachable).map(document).collect()
 }
 
 fn document(view: &View, node: NodeId, is_unreachable: bool) -> NodeDoc {

@@ -84,6 +84,7 @@ pub(super) fn app_status(view: &View, names: &NodeNames, name: &Name, app: &App)
         ring: ring::ring_status(view, name),
         down: Vec::new(),
         warnings: Vec::new(),
+        moves: Vec::new(),
     }
 }
 
@@ -124,6 +125,7 @@ pub(super) fn local_app_status(
         ring: None,
         down: Vec::new(),
         warnings: Vec::new(),
+        moves: Vec::new(),
     }
 }
 
@@ -144,6 +146,7 @@ pub(super) fn unreadable_app_status(name: &Name) -> AppDoc {
         ring: None,
         down: Vec::new(),
         warnings: Vec::new(),
+        moves: Vec::new(),
     }
 }
 

@@ -3,6 +3,7 @@
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::placement::Reason;
 use quorate_core::apps::record::State;
+use quorate_core::apps::timeline::Move;
 use quorate_core::apps::window::Window;
 use quorate_core::apps::words::{Label, Name};
 use serde::{Deserialize, Serialize};
@@ -184,6 +185,9 @@ pub struct AppDoc {
     /// unfinished update or a lost replica.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The latest starts, switchovers and failovers, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub moves: Vec<Move>,
 }
 
 /// The owner of a key in a ring.
@@ -294,6 +298,14 @@ pub struct InstanceDoc {
     pub since_ms: u64,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why: String,
+}
+
+impl InstanceDoc {
+    /// Returns whether the instance is still ready, but has failed its last health check.
+    #[must_use]
+    pub fn fails_health_check(&self) -> bool {
+        self.state == State::Ready && self.why.starts_with("its last health check failed")
+    }
 }
 
 /// A node that runs applications.

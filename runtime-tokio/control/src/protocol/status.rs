@@ -35,6 +35,12 @@ pub struct StatusDoc {
     /// What a node that was started with `--join` is still waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joining: Option<String>,
+    /// The memory limit of the flight recorder in bytes, if it is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub flight_recorder_bytes: Option<u64>,
+    /// The path of the capsule that the flight recorder saved at a failed assertion, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub panic_capsule: Option<String>,
     pub suspect: bool,
     /// The mirrors that the node must sync with before it serves reads.
     #[serde(default)]

@@ -3,8 +3,9 @@
 //! date and submits its forms to the API.
 //!
 //! The modules, from the bottom up: [`html`] escapes text; [`view`] gathers the data from the node;
-//! [`nodes`] and [`sections`] render it; and this file has the handlers.
+//! [`apps`], [`nodes`] and [`sections`] render it; and this file has the handlers.
 
+mod apps;
 mod html;
 mod nodes;
 mod sections;

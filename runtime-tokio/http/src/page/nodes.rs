@@ -1,16 +1,20 @@
 //! The page's table of nodes: the members of the mesh, and the status of each as seen from this
-//! node.
+//! node. Also this node's flight recorder.
 
 use std::collections::BTreeMap;
 
 use super::html::{Html, grouped, short};
 use super::view::View;
 use quorate_bulk::lines::size;
+use quorate_control::protocol::app::NodeDoc;
 use quorate_control::protocol::cluster::{SeatDoc, SeatedDoc};
 use quorate_control::protocol::{ClassDoc, MemberDoc, PeerDoc};
+use quorate_runtime_tokio::node::stores::FIRST;
 
 /// Maximum number of other nodes shown on the page. `quorate status` lists all of them.
 const MAX_NODES: usize = 200;
+/// Maximum number of applications named in a node's row.
+const MAX_NAMED_APPS: usize = 3;
 
 /// The available data about one node.
 #[derive(Default)]
@@ -55,6 +59,28 @@ pub(super) fn nodes(html: &mut Html, view: &View) {
         html.raw("<p class=\"quiet\">").text(more).raw(" more: <code>quorate status</code></p>");
     }
     traffic(html, &view.peers);
+    html.raw("</section>");
+}
+
+pub(super) fn recorder(html: &mut Html, view: &View) {
+    html.raw("<section id=\"recorder\">");
+    // The recorder belongs to the node, which the main store's page describes.
+    if view.store == FIRST {
+        html.raw("<h2>Flight recorder</h2>");
+        match view.status.flight_recorder_bytes {
+            Some(limit) => html
+                .raw("<p>Recording up to ")
+                .text(size(limit))
+                .raw(" of recent inputs. Save them with <code>quorate debug capture</code></p>"),
+            None => html
+                .raw("<p class=\"quiet\">Off. To record recent inputs for replay, start the node ")
+                .raw("with <code>quorate up --flight-recorder 64MB</code></p>"),
+        };
+        if let Some(file) = &view.status.panic_capsule {
+            html.raw("<p>A capsule was saved at a failed assertion: <code>quorate sim replay ");
+            html.text(file).raw("</code></p>");
+        }
+    }
     html.raw("</section>");
 }
 
@@ -112,7 +138,8 @@ fn row(html: &mut Html, view: &View, node: &str, info: &NodeRow<'_>) {
     if let Some(relay) = info.peer.and_then(|peer| peer.relay.as_ref()) {
         html.raw(" <small>via relay ").text(short(relay)).raw("</small>");
     }
-    let remarks = info.peer.map(PeerDoc::remarks).unwrap_or_default();
+    let mut remarks = scheduling(view, node);
+    remarks.extend(info.peer.map(PeerDoc::remarks).unwrap_or_default());
     if !remarks.is_empty() {
         html.raw(" <small>").text(remarks.join("; ")).raw("</small>");
     }
@@ -141,6 +168,26 @@ fn row(html: &mut Html, view: &View, node: &str, info: &NodeRow<'_>) {
     // port.
     let address = address.and_then(|address| address.split('/').next()).unwrap_or_default();
     html.raw("</td><td class=\"wide\">").text(address).raw("</td></tr>");
+}
+
+/// Describes which applications a node runs, and whether it takes more.
+fn scheduling(view: &View, node: &str) -> Vec<String> {
+    let Some(doc) = view.overview.nodes.iter().find(|doc| doc.node == node) else {
+        return Vec::new();
+    };
+    let restriction = match doc {
+        NodeDoc { draining: true, apps, .. } if apps.is_empty() => Some("drained"),
+        NodeDoc { draining: true, .. } => Some("draining"),
+        NodeDoc { cordoned: true, .. } => Some("cordoned"),
+        _ => None,
+    };
+    let runs = match doc.apps.len() {
+        0 => None,
+        1..=MAX_NAMED_APPS => Some(format!("runs {}", doc.apps.join(", "))),
+        count => Some(format!("runs {count} applications")),
+    };
+    let runs = runs.filter(|_| view.overview.is_current);
+    restriction.map(str::to_owned).into_iter().chain(runs).collect()
 }
 
 /// Returns a node's role, if it is more than a plain member.

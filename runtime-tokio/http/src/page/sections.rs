@@ -4,8 +4,9 @@
 use quorate_core::reference::Reference;
 use quorate_runtime_tokio::node::read::{Item, Value, VersionChange};
 
+use super::apps;
 use super::html::{Html, grouped, short};
-use super::nodes::nodes;
+use super::nodes::{nodes, recorder};
 use super::view::{Conflict, KeyListing, View};
 use quorate_bulk::lines::size;
 use quorate_control::date::utc;
@@ -25,6 +26,8 @@ pub(super) fn all(view: &View) -> (String, String) {
     let mut html = Html::default();
     let title =
         health_summary(&mut html, &view.checks, view.total_conflicts(), &quorum_warning(view));
+    apps::applications(&mut html, view);
+    apps::timeline(&mut html, view);
     nodes(&mut html, view);
     stores(&mut html, view);
     conflicts(&mut html, view);
@@ -36,6 +39,7 @@ pub(super) fn all(view: &View) -> (String, String) {
     rollouts(&mut html, view);
     mirrors(&mut html, view);
     backups(&mut html, view);
+    recorder(&mut html, view);
     (title, html.into_string())
 }
 

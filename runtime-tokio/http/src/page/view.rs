@@ -13,6 +13,7 @@ use super::super::access::Caller;
 use super::super::extract::{Key, Prefix};
 use super::super::operation::Permission;
 use super::super::tags::tag;
+use super::super::zones;
 use super::html::short;
 use quorate_control::failures::node_failure;
 use quorate_control::hosted::Hosted;
@@ -21,8 +22,9 @@ use quorate_control::protocol::cluster::{Answer, Ask, ClusterDoc};
 use quorate_control::protocol::mirror::{MirrorAnswer, MirrorAsk, MirrorDoc, SideDoc};
 use quorate_control::protocol::rollout::{RolloutAnswer, RolloutAsk, RolloutDoc};
 use quorate_control::protocol::store::{StoreAnswer, StoreAsk, StoreDoc};
+use quorate_control::protocol::zone::ZoneDoc;
 use quorate_control::protocol::{CheckDoc, Failure, PeerDoc, Reply, Request, StatusDoc};
-use quorate_control::report;
+use quorate_control::report::{self, Overview};
 
 /// Maximum number of keys shown on the page.
 const MAX_KEYS: usize = 25;
@@ -54,6 +56,8 @@ pub(super) struct View {
     pub(super) keys: KeyListing,
     pub(super) cluster: Option<ClusterDoc>,
     pub(super) names: Vec<NameView>,
+    pub(super) overview: Overview,
+    pub(super) zones: Vec<ZoneDoc>,
     pub(super) rollout: Option<RolloutDoc>,
     pub(super) mirrors: Vec<SideDoc>,
     /// The node's status as a mirror, if it is one.
@@ -115,6 +119,7 @@ impl View {
         let checks = state.run_request(Request::Doctor { trust_disk: false }).await?;
         let peers = state.run_request(Request::Peers).await?;
         let (keeps, mirrors) = mirrors(state).await;
+        let overview = Overview::read(&state.hosted).await;
         Ok(View {
             store: state.store.clone(),
             checks: checks.into_iter().filter_map(check).collect(),
@@ -127,6 +132,8 @@ impl View {
             keys: listed(&snapshot, prefix, after).await?,
             cluster,
             names,
+            zones: zones::for_monitoring(state, &overview).await,
+            overview,
             rollout: rollout(state).await,
             mirrors,
             mirror_status: keeps,
@@ -139,6 +146,11 @@ impl View {
     pub(super) fn total_conflicts(&self) -> usize {
         let secondaries = self.secondary_stores.iter().filter(|_| self.is_owner);
         self.conflict_count + secondaries.map(|(_, undecided)| undecided).sum::<usize>()
+    }
+
+    /// Formats a node as its alias, or as its short id if it has none.
+    pub(super) fn node_name(&self, id: &str) -> String {
+        self.aliases.get(id).cloned().unwrap_or_else(|| short(id))
     }
 
     /// Formats a node as its short id, followed by its alias if it has one.

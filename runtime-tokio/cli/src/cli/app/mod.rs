@@ -2,6 +2,7 @@
 //! them.
 
 mod file;
+pub(super) mod init;
 pub(super) mod print;
 
 use std::path::PathBuf;
@@ -39,6 +40,8 @@ only if they were started with `quorate up --apps`."#;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum AppCommand {
+    /// Write a short, commented definition for a command, to review and then apply
+    Init(init::Init),
     /// Create or update an application from a TOML definition
     #[command(after_help = APPLY_HELP)]
     Apply {
@@ -47,7 +50,8 @@ pub(super) enum AppCommand {
     },
     /// List all applications
     List,
-    /// Show application health, with the cause of any failure and a suggested fix
+    /// Show application health and the latest moves, with the cause of any failure and a suggested
+    /// fix
     Status {
         /// The application's name [default: all applications]
         name: Option<Name>,
@@ -190,6 +194,7 @@ pub(super) enum NodeCommand {
 /// Converts a `quorate app` command into its control request.
 pub(super) fn app_request(command: AppCommand) -> Result<Request, Failure> {
     Ok(wrap_request(match command {
+        AppCommand::Init(_) => unreachable!("`app init` needs no node"),
         AppCommand::Apply { file } => AppAsk::Apply { definition: Box::new(file::read(&file)?) },
         AppCommand::List => AppAsk::Status { name: None },
         AppCommand::Status { name } => AppAsk::Status { name },

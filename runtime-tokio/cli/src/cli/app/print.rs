@@ -3,13 +3,17 @@
 use std::io::{self, Write};
 
 use quorate_core::apps::record::State;
+use quorate_core::apps::timeline::Move;
 
 use crate::cli::output::{Output, Show};
-use crate::cli::text::{self, column, line, utc};
+use crate::cli::text::{self, column, line, short, utc};
 use quorate_control::protocol::Blob;
 use quorate_control::protocol::app::{
     AppAnswer, AppDoc, CopyDoc, DatabaseDoc, InstanceDoc, NodeDoc, OwnerDoc, RestoreDoc, RingDoc,
 };
+
+/// Number of moves in the status of an application. `--json` has all that are kept.
+const SHOWN_MOVES: usize = 5;
 
 impl Show for AppAnswer {
     fn show(&self, out: &mut Output) -> io::Result<()> {
@@ -100,6 +104,7 @@ impl Show for AppDoc {
             ring,
             down,
             warnings,
+            moves,
         } = self;
         let app = name;
         writeln!(out, "{name:<20} {mode:<10} {state:<9} {ready} of {wanted}")?;
@@ -140,6 +145,7 @@ impl Show for AppDoc {
         if let Some(ring) = ring {
             ring.show(out)?;
         }
+        print_moves(moves, out)?;
         for warning in warnings {
             writeln!(out, "  warning: {}", plain(warning))?;
         }
@@ -151,6 +157,27 @@ impl Show for AppDoc {
         }
         Ok(())
     }
+}
+
+fn print_moves(moves: &[Move], out: &mut Output) -> io::Result<()> {
+    if !moves.is_empty() {
+        writeln!(out, "  latest moves")?;
+    }
+    let latest = &moves[moves.len().saturating_sub(SHOWN_MOVES)..];
+    for Move { kind, from, to, at_ms, duration_ms, .. } in latest {
+        let to = to.0.to_string();
+        let nodes = match from.map(|from| from.0.to_string()) {
+            Some(from) if from == to => format!("back to {}", short(&to)),
+            Some(from) => format!("from {} to {}", short(&from), short(&to)),
+            None => format!("on {}", short(&to)),
+        };
+        let took = match duration_ms {
+            ..60_000 => format!("{:.1} s", *duration_ms as f64 / 1e3),
+            _ => text::span(*duration_ms),
+        };
+        writeln!(out, "    {}  {} {nodes}, took {took}", utc(*at_ms), kind.as_str())?;
+    }
+    Ok(())
 }
 
 impl Show for RingDoc {

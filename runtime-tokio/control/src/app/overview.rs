@@ -1,0 +1,86 @@
+//! The timeline in an application's status, and the status of all applications for monitoring.
+
+use std::collections::BTreeMap;
+
+use quorate_app_host::logs::Logs;
+use quorate_app_host::registry::Registry;
+use quorate_core::apps::timeline::Totals;
+use quorate_core::apps::words::Name;
+use tokio::sync::mpsc;
+
+use super::status::unreadable_app_status;
+use super::{Apps, health, node_names, nodes, restoring};
+use crate::hosted::{Hosted, Replies, send};
+use crate::protocol::app::{AppAnswer, AppDoc, DatabaseDoc, NodeDoc};
+use crate::protocol::{Failure, Reply};
+
+/// The applications and their nodes according to this node's replica of the registry.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Overview {
+    /// Whether this node knows of a cluster leader. If not, the rest may be out of date.
+    pub is_current: bool,
+    /// Each application's status, and what this node has counted for it since the node started.
+    pub apps: Vec<(AppDoc, Totals)>,
+    pub nodes: Vec<NodeDoc>,
+    /// The aliases of nodes, by id.
+    pub aliases: BTreeMap<String, String>,
+    /// Whether any application is replicated to or from another zone.
+    pub has_zones: bool,
+}
+
+impl Overview {
+    /// Reads the overview, which needs no quorum. It is empty for a secondary store, and for a node
+    /// that is not in a cluster.
+    pub async fn read(hosted: &Hosted) -> Overview {
+        let Some(moves) = hosted.logs.as_ref().map(Logs::moves) else { return Overview::default() };
+        let cluster = hosted.node.cluster();
+        let Ok(view) = Registry::new(cluster.clone()).heard().await else {
+            return Overview::default();
+        };
+        let names = node_names(hosted).await.unwrap_or_default();
+        let unreachable = health::unreachable(hosted).await;
+        let mut apps = Vec::new();
+        for (name, app) in view.apps() {
+            let mut doc = health::assess(&view, &names, &unreachable, (name, app));
+            restoring::annotate(&cluster, &mut doc).await;
+            doc.moves = moves.of(name);
+            apps.push((doc, moves.totals(name)));
+        }
+        let newer = view.unread().filter(|name| view.app(name).is_none());
+        apps.extend(newer.map(|name| (unreadable_app_status(name), Totals::default())));
+        let is_current = cluster.status().await.is_ok_and(|status| status.leader.is_some());
+        let has_zones = view.apps().any(|(_, app)| app.zone.is_some());
+        let nodes = nodes::documents(&view, &unreachable);
+        Overview { is_current, apps, nodes, aliases: names.0, has_zones }
+    }
+
+    /// Returns the number of a database's replicas that are in sync and on a node that is up.
+    #[must_use]
+    pub fn in_sync(&self, database: &DatabaseDoc) -> u64 {
+        let is_up = |id: &str| self.nodes.iter().any(|node| node.node == id && node.up);
+        database.copies.iter().filter(|it| it.state != "behind" && is_up(&it.node)).count() as u64
+    }
+}
+
+impl Apps<'_> {
+    /// Sends the status of one application or of all, each with its timeline.
+    pub(super) async fn status_with_moves(&self, name: Option<&Name>) -> Result<(), Failure> {
+        let (replies, mut statuses): (Replies, _) = mpsc::channel(1);
+        let (hosted, registry) = (self.hosted, self.registry.clone());
+        let assess = async move { Apps { hosted, registry, replies: &replies }.status(name).await };
+        let forward = async move {
+            while let Some(mut reply) = statuses.recv().await {
+                if let (Reply::App(AppAnswer::App(doc)), Some(logs)) = (&mut reply, &hosted.logs)
+                    && let Ok(name) = doc.name.parse()
+                {
+                    doc.moves = logs.moves().of(&name);
+                }
+                send(self.replies, reply).await?;
+            }
+            Ok(())
+        };
+        let (assessed, forwarded) = tokio::join!(assess, forward);
+        assessed.and(forwarded)
+    }
+}

@@ -1,0 +1,211 @@
+//! The routes of applications, the nodes that run them, and zones.
+//!
+//! No token may change anything here, or read a definition or a log: a definition runs commands on
+//! the nodes, and both may contain secrets. Tokens are handed out for data, and must not grant that.
+
+use axum::routing::{get, post};
+
+use super::common::{EVENTS, KEY, on, with};
+use crate::operation::{Operation, Permission, Route};
+use crate::{apps, zones};
+
+const LOGS: &[(&str, &str)] = &[
+    ("lines", "Number of most recent lines; 200 by default"),
+    ("node", "Read the output on this node: an id, id prefix or name"),
+];
+const CONFIRMATION: &[(&str, &str)] = &[
+    ("yes", "`true`: promote even if commits would be lost"),
+    ("lossless", "`true`: promote only if the primary zone proves that no commit is lost"),
+];
+
+pub(super) const ROUTES: &[Route] = &[
+    Route {
+        path: "/v1/apps",
+        handlers: || get(apps::list),
+        operations: &[on(
+            "GET",
+            "listApps",
+            Permission::ReadAll,
+            "List all applications with their status",
+        )],
+    },
+    Route {
+        path: "/v1/apps/{name}",
+        handlers: || get(apps::status).put(apps::apply).delete(apps::remove),
+        operations: &[
+            on(
+                "GET",
+                "appStatus",
+                Permission::ReadAll,
+                "Get an application's state, instances, database replicas and latest moves",
+            ),
+            with(
+                r#"{ "run": ["/opt/shop/server"], "ready": "tcp:8080" }"#,
+                on(
+                    "PUT",
+                    "applyApp",
+                    Permission::Owner,
+                    "Create or update an application from its definition",
+                ),
+            ),
+            on(
+                "DELETE",
+                "removeApp",
+                Permission::Owner,
+                "Stop an application and delete its definition; its data remains",
+            ),
+        ],
+    },
+    Route {
+        path: "/v1/apps/{name}/definition",
+        handlers: || get(apps::show),
+        operations: &[on(
+            "GET",
+            "showApp",
+            Permission::Owner,
+            "Get an application's definition, in a form that `applyApp` accepts",
+        )],
+    },
+    Route {
+        path: "/v1/apps/{name}/logs",
+        handlers: || get(apps::logs),
+        operations: &[Operation {
+            query: LOGS,
+            gives: "text/plain",
+            ..on(
+                "GET",
+                "appLogs",
+                Permission::Owner,
+                "Get the last lines of an application's output",
+            )
+        }],
+    },
+    Route {
+        path: "/v1/apps/{name}/logs/watch",
+        handlers: || get(apps::follow_logs),
+        operations: &[Operation {
+            query: LOGS,
+            gives: EVENTS,
+            ..on(
+                "GET",
+                "followAppLogs",
+                Permission::Owner,
+                "Stream an application's output, also across moves",
+            )
+        }],
+    },
+    Route {
+        path: "/v1/apps/{name}/start",
+        handlers: || post(apps::start),
+        operations: &[on("POST", "startApp", Permission::Owner, "Start a stopped application")],
+    },
+    Route {
+        path: "/v1/apps/{name}/stop",
+        handlers: || post(apps::stop),
+        operations: &[on(
+            "POST",
+            "stopApp",
+            Permission::Owner,
+            "Stop an application until it is started again",
+        )],
+    },
+    Route {
+        path: "/v1/apps/{name}/restart",
+        handlers: || post(apps::restart),
+        operations: &[on("POST", "restartApp", Permission::Owner, "Restart an application")],
+    },
+    Route {
+        path: "/v1/apps/{name}/move",
+        handlers: || post(apps::move_to),
+        operations: &[Operation {
+            query: &[("node", "The target node (required): an id, id prefix or name")],
+            ..on("POST", "moveApp", Permission::Owner, "Move an application to another node")
+        }],
+    },
+    Route {
+        path: "/v1/apps/{name}/owner",
+        handlers: || get(apps::owner),
+        operations: &[Operation {
+            query: KEY,
+            ..on(
+                "GET",
+                "owner",
+                Permission::ReadAll,
+                "Get the node that owns a key of a ring, with its address and fencing token",
+            )
+        }],
+    },
+    Route {
+        path: "/v1/nodes",
+        handlers: || get(apps::nodes),
+        operations: &[on(
+            "GET",
+            "listNodes",
+            Permission::ReadAll,
+            "List the nodes that run applications",
+        )],
+    },
+    Route {
+        path: "/v1/nodes/{node}/cordon",
+        handlers: || post(apps::cordon),
+        operations: &[on(
+            "POST",
+            "cordonNode",
+            Permission::Owner,
+            "Stop scheduling new instances on a node",
+        )],
+    },
+    Route {
+        path: "/v1/nodes/{node}/uncordon",
+        handlers: || post(apps::uncordon),
+        operations: &[on(
+            "POST",
+            "uncordonNode",
+            Permission::Owner,
+            "Resume scheduling on a drained or cordoned node",
+        )],
+    },
+    Route {
+        path: "/v1/nodes/{node}/drain",
+        handlers: || post(apps::drain),
+        operations: &[on(
+            "POST",
+            "drainNode",
+            Permission::Owner,
+            "Move all instances off a node, and wait until they are ready elsewhere",
+        )],
+    },
+    Route {
+        path: "/v1/zones",
+        handlers: || get(zones::list),
+        operations: &[on(
+            "GET",
+            "listZones",
+            Permission::ReadAll,
+            "List the applications that are replicated across zones",
+        )],
+    },
+    Route {
+        path: "/v1/zones/{name}",
+        handlers: || get(zones::status),
+        operations: &[on(
+            "GET",
+            "zoneStatus",
+            Permission::ReadAll,
+            "Get an application's primary zone and replication lag",
+        )],
+    },
+    Route {
+        path: "/v1/zones/{name}/promote",
+        handlers: || post(zones::promote),
+        operations: &[Operation {
+            query: CONFIRMATION,
+            ..on(
+                "POST",
+                "promoteZone",
+                Permission::Owner,
+                "Make this cluster an application's primary zone; unless confirmed, fail with a preview",
+            )
+        }],
+    },
+];

@@ -1,0 +1,129 @@
+//! The routes of stores and their keys.
+
+use axum::routing::{get, post, put};
+
+use super::common::{EVENTS, KEY, LIST_QUERY, WATCH_QUERY, on, with};
+use crate::operation::{Operation, Permission, Route};
+use crate::{changes, keys, stores, typed, versions};
+
+const KEY_OPERATIONS: &[Operation] = &[
+    Operation {
+        about: KEY,
+        gives: "application/octet-stream",
+        ..on("GET", "getKey", Permission::Read, "Get the value of a key")
+    },
+    Operation {
+        about: KEY,
+        takes: Some("application/octet-stream"),
+        ..on("PUT", "putKey", Permission::Write, "Set a key to the request body")
+    },
+    Operation { about: KEY, ..on("DELETE", "deleteKey", Permission::Write, "Delete a key") },
+];
+
+const COUNT: &[Operation] = &[Operation {
+    about: KEY,
+    gives: "text/plain",
+    ..with(
+        r#"{ "add": 1 }"#,
+        on("POST", "count", Permission::Write, "Add to or set a counter, and return its new value"),
+    )
+}];
+const MEMBERS: &[Operation] = &[Operation {
+    about: KEY,
+    ..with(
+        r#"{ "add": ["a"], "remove": ["b"] }"#,
+        on("POST", "changeSet", Permission::Write, "Add and remove members of a set atomically"),
+    )
+}];
+const HEADS: &[Operation] = &[Operation {
+    about: KEY,
+    ..on(
+        "GET",
+        "heads",
+        Permission::Read,
+        "List a key's heads, the writes that have not been replaced; several heads are a conflict",
+    )
+}];
+const HISTORY: &[Operation] = &[Operation {
+    about: KEY,
+    query: &[("limit", "Maximum number of writes to return, counting from the latest")],
+    ..on("GET", "history", Permission::Read, "List the writes to a key, oldest first")
+}];
+
+pub(super) const ROUTES: &[Route] = &[
+    Route {
+        path: "/v1/stores/main/keys/{*key}",
+        handlers: || put(keys::put).get(keys::get).delete(keys::delete),
+        operations: KEY_OPERATIONS,
+    },
+    Route {
+        path: "/v1/stores/main/key",
+        handlers: || put(keys::put).get(keys::get).delete(keys::delete),
+        operations: KEY_OPERATIONS,
+    },
+    Route {
+        path: "/v1/stores/main/keys",
+        handlers: || get(keys::list),
+        operations: &[Operation {
+            query: LIST_QUERY,
+            ..on(
+                "GET",
+                "listKeys",
+                Permission::Read,
+                "List keys and their values in key order, one page at a time",
+            )
+        }],
+    },
+    Route {
+        path: "/v1/stores/main/counters/{*key}",
+        handlers: || post(typed::count),
+        operations: COUNT,
+    },
+    Route { path: "/v1/stores/main/counters", handlers: || post(typed::count), operations: COUNT },
+    Route {
+        path: "/v1/stores/main/sets/{*key}",
+        handlers: || post(typed::members),
+        operations: MEMBERS,
+    },
+    Route { path: "/v1/stores/main/sets", handlers: || post(typed::members), operations: MEMBERS },
+    Route {
+        path: "/v1/stores/main/heads/{*key}",
+        handlers: || get(versions::heads),
+        operations: HEADS,
+    },
+    Route { path: "/v1/stores/main/heads", handlers: || get(versions::heads), operations: HEADS },
+    Route {
+        path: "/v1/stores/main/history/{*key}",
+        handlers: || get(versions::history),
+        operations: HISTORY,
+    },
+    Route {
+        path: "/v1/stores/main/history",
+        handlers: || get(versions::history),
+        operations: HISTORY,
+    },
+    Route {
+        path: "/v1/stores",
+        handlers: || get(stores::list),
+        operations: &[on(
+            "GET",
+            "listStores",
+            Permission::ReadAll,
+            "List the mesh's stores; any of their names can replace `main` in the other paths",
+        )],
+    },
+    Route {
+        path: "/v1/stores/main/watch",
+        handlers: || get(changes::watch),
+        operations: &[Operation {
+            query: WATCH_QUERY,
+            gives: EVENTS,
+            ..on(
+                "GET",
+                "watchKeys",
+                Permission::Read,
+                "Stream the current keys, then every change; with `Last-Event-ID`, resume on any node",
+            )
+        }],
+    },
+];

@@ -1,0 +1,75 @@
+//! HTTP handlers for applications that are replicated across zones.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use quorate_core::apps::words::Name;
+use serde::Deserialize;
+use serde_json::Value as Document;
+use tokio::time::timeout;
+
+use super::extract::{QueryParams, Segment};
+use super::problem::Problem;
+use super::{Front, documents};
+use quorate_control::protocol::zone::{ZoneAnswer, ZoneAsk, ZoneDoc};
+use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::report::Overview;
+
+/// Timeout of the zone status for the page and the metrics, which are better incomplete than slow.
+const MONITORING_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Confirmation {
+    yes: bool,
+    lossless: bool,
+}
+
+pub(super) async fn list(State(state): State<Front>) -> Result<Json<Vec<Document>>, Problem> {
+    Ok(Json(documents(&ask(&state, ZoneAsk::Status { name: None }).await?)))
+}
+
+pub(super) async fn status(
+    State(state): State<Front>,
+    Segment(name): Segment<Name>,
+) -> Result<Json<Option<Document>>, Problem> {
+    Ok(Json(documents(&ask(&state, ZoneAsk::Status { name: Some(name) }).await?).pop()))
+}
+
+/// Promotes this zone. Without a confirmation it fails as the command does, so that a script cannot
+/// take the preview for a promotion.
+pub(super) async fn promote(
+    State(state): State<Front>,
+    Segment(name): Segment<Name>,
+    QueryParams(Confirmation { yes, lossless }): QueryParams<Confirmation>,
+) -> Result<Json<Option<Document>>, Problem> {
+    if yes && lossless {
+        return Err(Problem::usage("`yes` and `lossless` exclude each other: pass only one"));
+    }
+    let yes = yes || lossless;
+    let answer = documents(&ask(&state, ZoneAsk::Promote { name, yes, lossless }).await?).pop();
+    if yes {
+        return Ok(Json(answer));
+    }
+    let message = "nothing was changed: review `preview`, then pass `?lossless=true`, or \
+                   `?yes=true` to proceed even if commits would be lost";
+    Err(Failure::new(Code::Refused, message).with("preview", answer).into())
+}
+
+/// Returns the zone status of all applications, or nothing if the cluster does not answer quickly.
+pub(super) async fn for_monitoring(state: &Front, overview: &Overview) -> Vec<ZoneDoc> {
+    if !overview.has_zones || !overview.is_current {
+        return Vec::new();
+    }
+    let replies = timeout(MONITORING_TIMEOUT, ask(state, ZoneAsk::Status { name: None })).await;
+    let zone = |reply| match reply {
+        Reply::Zone(ZoneAnswer::Zone(zone)) => Some(*zone),
+        _ => None,
+    };
+    replies.into_iter().flatten().flatten().filter_map(zone).collect()
+}
+
+async fn ask(state: &Front, ask: ZoneAsk) -> Result<Vec<Reply>, Failure> {
+    state.run_request(Request::Zone { ask }).await
+}
