@@ -90,3 +90,77 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} returns server errors for `{{ $labels.route }}`"
           description: "Its log has the cause. `/readyz?verbose` shows whether the node is ready."
+
+  # Every member exports these metrics for the whole cluster, so the rules merge the members' series. If one job scrapes
+  # several clusters, give each a label and add it to the `by` clauses.
+  - name: quorate-applications
+    rules:
+      - alert: QuorateAppDown
+        expr: max by (job, app) (quorate_app_instances_wanted > 0 and quorate_app_instances_ready == 0)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No instance of `{{ $labels.app }}` is ready"
+          description: "`quorate app status {{ $labels.app }}` shows the cause and the fix."
+
+      - alert: QuorateAppDegraded
+        expr: max by (job, app) (quorate_app_instances_ready > 0 < quorate_app_instances_wanted)
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Only {{ $value }} instances of `{{ $labels.app }}` are ready"
+          description: "`quorate app status {{ $labels.app }}` shows the cause and the fix."
+
+      - alert: QuorateAppRestartLoop
+        expr: max by (job, app) (increase(quorate_app_restarts_total[15m])) > 4
+        labels: { severity: warning }
+        annotations:
+          summary: "`{{ $labels.app }}` keeps failing and being restarted"
+          description: "`quorate app logs {{ $labels.app }}` shows its output."
+
+      - alert: QuorateAppFailedOver
+        expr: time() - max by (job, app) (quorate_app_last_failover_time_seconds) < 600
+        labels: { severity: info }
+        annotations:
+          summary: "`{{ $labels.app }}` has failed over"
+          description: "`quorate app status {{ $labels.app }}` shows from where, and how long it took."
+
+      - alert: QuorateTooFewReplicas
+        expr: min by (job, app, database) (quorate_database_replicas_in_sync < quorate_database_replicas_required)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The database `{{ $labels.database }}` of `{{ $labels.app }}` has too few in-sync replicas"
+          description: "Commits are blocked until another replica is in sync. `quorate app status {{ $labels.app }}` shows each replica."
+
+      - alert: QuorateReplicationLag
+        expr: max by (job, app, database, node) (quorate_database_replica_lag_transactions) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A replica of the database `{{ $labels.database }}` of `{{ $labels.app }}` is {{ $value }} transactions behind"
+          description: "The node {{ $labels.node }} cannot take over until it has caught up. `quorate app status {{ $labels.app }}` shows the cause."
+
+      - alert: QuorateStandbyZoneBehind
+        expr: max by (job, app) (quorate_zone_lag_seconds) > 60
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The standby zone of `{{ $labels.app }}` is {{ $value | humanizeDuration }} behind"
+          description: "A failover to it would lose the newer commits. `quorate zone status {{ $labels.app }}` in that zone shows the cause."
+
+      - alert: QuorateStandbyZoneEmpty
+        expr: max by (job, app) (quorate_zone_replicas == 0)
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The standby zone of `{{ $labels.app }}` has no complete replica"
+          description: "It cannot be promoted. `quorate zone status {{ $labels.app }}` in that zone shows the progress."
+
+      - alert: QuorateAppMetricsWithheld
+        expr: count by (job) (quorate_app_metrics_withheld == 1)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Applications are not monitored, because Prometheus has no valid token"
+          description: "Create one with `quorate token create prometheus --read-only`, and set it as `authorization.credentials` of the job."

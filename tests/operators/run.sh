@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Tests a node with operators' tools. Prometheus scrapes it and raises the documented alerts, and a browser resolves a
-# conflict on its page (screenshots are saved in `target/operators`). A thousand watchers then resume through a proxy.
+# conflict on its page and watches a failover (screenshots are saved in `target/operators`). A thousand watchers then
+# resume through a proxy.
 # Finally the package is installed, upgraded and purged under systemd, and applications run as units and containers.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -14,6 +15,7 @@ fi
 cargo build --quiet -p quorate
 target=${CARGO_TARGET_DIR:-target}
 python3 tests/operators/check.py "$target"
+python3 tests/operators/failover.py "$target"
 if lacks nginx; then
     echo "NOT RUN: watchers behind a proxy, which need nginx"
 else

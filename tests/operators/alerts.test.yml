@@ -1,0 +1,52 @@
+# Unit tests of the alerts for applications: `promtool test rules tests/operators/alerts.test.yml`.
+rule_files: [../../docs/monitoring/alerts.yml]
+tests:
+  - name: a healthy application, a short failover and a standby zone of the same name raise nothing
+    interval: 1m
+    input_series:
+      - { series: 'quorate_app_instances_wanted{instance="a",app="shop"}', values: 1x40 }
+      - { series: 'quorate_app_instances_ready{instance="a",app="shop"}', values: 1x38 0 1 }
+      - { series: 'quorate_app_instances_wanted{instance="standby",app="shop"}', values: 0x40 }
+      - { series: 'quorate_app_instances_ready{instance="standby",app="shop"}', values: 0x40 }
+      - { series: 'quorate_app_restarts_total{instance="a",app="shop"}', values: 9x35 10x5 }
+      - { series: 'quorate_app_last_failover_time_seconds{instance="a",app="shop"}', values: 60x40 }
+      - { series: 'quorate_database_replicas_in_sync{instance="a",app="shop"}', values: 2x40 }
+      - { series: 'quorate_database_replicas_required{instance="a",app="shop"}', values: 2x40 }
+      - { series: 'quorate_database_replica_lag_transactions{instance="a",app="shop"}', values: 0x38 7 7 }
+      - { series: 'quorate_zone_lag_seconds{instance="standby",app="shop"}', values: 5x40 }
+      - { series: 'quorate_zone_replicas{instance="standby",app="shop"}', values: 2x40 }
+      - { series: 'quorate_app_metrics_withheld{instance="a"}', values: 0x40 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 39m, exp_samples: [] }
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 40m, exp_samples: [] }
+
+  - name: each fault raises one alert, however many members report it
+    interval: 1m
+    input_series:
+      - { series: 'quorate_app_instances_wanted{instance="a",app="shop"}', values: 1x40 }
+      - { series: 'quorate_app_instances_ready{instance="a",app="shop"}', values: 0x40 }
+      - { series: 'quorate_app_instances_wanted{instance="b",app="shop"}', values: 1x40 }
+      - { series: 'quorate_app_instances_ready{instance="b",app="shop"}', values: 0x40 }
+      - { series: 'quorate_app_instances_wanted{instance="a",app="pool"}', values: 3x40 }
+      - { series: 'quorate_app_instances_ready{instance="a",app="pool"}', values: 2x40 }
+      - { series: 'quorate_app_restarts_total{instance="a",app="shop"}', values: 0x35 5x5 }
+      - { series: 'quorate_app_last_failover_time_seconds{instance="a",app="shop"}', values: 2300x40 }
+      - { series: 'quorate_database_replicas_in_sync{instance="a",app="shop"}', values: 1x40 }
+      - { series: 'quorate_database_replicas_required{instance="a",app="shop"}', values: 2x40 }
+      - { series: 'quorate_database_replica_lag_transactions{instance="a",app="shop"}', values: 0+10x40 }
+      - { series: 'quorate_zone_lag_seconds{instance="standby",app="shop"}', values: 0+60x40 }
+      - { series: 'quorate_zone_replicas{instance="standby",app="mail"}', values: 0x40 }
+      - { series: 'quorate_app_metrics_withheld{instance="c"}', values: 1x40 }
+    promql_expr_test:
+      - expr: count by (alertname, app) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{alertname="QuorateAppDown",app="shop"}', value: 1 }
+          - { labels: '{alertname="QuorateAppDegraded",app="pool"}', value: 1 }
+          - { labels: '{alertname="QuorateAppRestartLoop",app="shop"}', value: 1 }
+          - { labels: '{alertname="QuorateAppFailedOver",app="shop"}', value: 1 }
+          - { labels: '{alertname="QuorateTooFewReplicas",app="shop"}', value: 1 }
+          - { labels: '{alertname="QuorateReplicationLag",app="shop"}', value: 1 }
+          - { labels: '{alertname="QuorateStandbyZoneBehind",app="shop"}', value: 1 }
+          - { labels: '{alertname="QuorateStandbyZoneEmpty",app="mail"}', value: 1 }
+          - { labels: '{alertname="QuorateAppMetricsWithheld"}', value: 1 }
