@@ -37,6 +37,10 @@ class Browser:
         while self.read.readline().strip():
             pass
         self.last = 0
+        self.emulate(width, height, dark)
+
+    def emulate(self, width: int, height: int, dark: bool) -> None:
+        """Changes the screen's size and colour scheme."""
         size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600}
         self.ask("Emulation.setDeviceMetricsOverride", size)
         scheme = [{"name": "prefers-color-scheme", "value": "dark" if dark else "light"}]

@@ -40,8 +40,6 @@ def deploy(nodes: dict[str, Node], home: Path) -> None:
         (home / "app.toml").write_text(f'name = "{name}"\n{text}\n')
         first.command("app", "apply", str(home / "app.toml"))
     until("shop is replicated", lambda: 'in_sync{app="shop",database="main"} 3' in metrics(first))
-    first.command("app", "move", "shop", "cai")
-    until("shop runs on cai", lambda: f'instance_ready{{app="shop",node="{nodes["cai"].id}"}} 1' in metrics(first))
 
 
 def metrics(node: Node) -> str:
@@ -51,23 +49,26 @@ def metrics(node: Node) -> str:
         return text
 
 
-def watch(nodes: dict[str, Node], home: Path, pictures: Path) -> None:
+def watch(nodes: dict[str, Node], browser: Browser, pictures: Path) -> None:
     """The page shows the failover without a reload, and fits every screen."""
-    with ExitStack() as stack:
-        browsers = {name: stack.enter_context(Browser(home / name, width, 844, dark)) for name, width, dark in SCREENS}
 
-        def look(moment: str, condition: str) -> None:
-            for name, browser in browsers.items():
-                browser.until(condition)
-                assert browser.value("document.documentElement.scrollWidth <= innerWidth"), f"{name} is too wide"
-                browser.picture(pictures / f"failover-{moment}-{name}.png")
+    def look(moment: str, condition: str) -> None:
+        browser.until(condition)
+        for name, width, dark in SCREENS:
+            browser.emulate(width, 844, dark)
+            assert browser.value(f"document.documentElement.scrollWidth <= {width}"), f"{name} is too wide"
+            browser.picture(pictures / f"failover-{moment}-{name}.png")
 
-        for browser in browsers.values():
-            browser.open(f"http://{nodes['ada'].http}/")
-        look("before", "document.querySelector('#apps .problem h3')?.innerText === 'worker'")
-        nodes["cai"].stop(signal.SIGKILL)
-        look("during", "/cai (unreachable|down)/.test(apps.innerText)")
-        look("after", "moves.innerText.includes('shop failed over from cai')")
+    shop = "[...document.querySelectorAll('.apps > li')].find((it) => it.querySelector('h3').innerText === 'shop')"
+    failovers = "moves.innerText.split('shop failed over from cai').length"
+    browser.open(f"http://{nodes['ada'].http}/")
+    browser.until("document.querySelector('#apps .problem h3')?.innerText === 'worker'")
+    nodes["ada"].command("app", "move", "shop", "cai")
+    look("before", f"{shop}.querySelector('.serves')?.innerText === 'cai ready'")
+    before = browser.value(failovers)
+    nodes["cai"].stop(signal.SIGKILL)
+    look("during", f"/cai (unreachable|down)/.test({shop}.innerText)")
+    look("after", f"{failovers} > {before}")
 
 
 def check_queries(prometheus: Prometheus) -> None:
@@ -92,6 +93,8 @@ def main() -> None:
     subprocess.run(["promtool", "test", "rules", HERE / "tests/operators/alerts.test.yml"], check=True)
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
         home = Path(folder)
+        # A starting browser can starve the nodes on a small machine, so it starts first.
+        browser = stack.enter_context(Browser(home / "browser", 1280, 844))
         nodes: dict[str, Node] = {}
         for name in ["ada", "ben", "cai"]:
             nodes[name] = Node(target / "debug/quorate", home / name, ["--apps"])
@@ -105,7 +108,7 @@ def main() -> None:
             f" static_configs: [{{ targets: {json.dumps([node.http for node in nodes.values()])} }}] }}]\n"
         )
         prometheus = stack.enter_context(Prometheus(home / "prometheus", config))
-        watch(nodes, home, pictures)
+        watch(nodes, browser, pictures)
         check_queries(prometheus)
     print(f"The page and Prometheus show a failover; pictures are in {pictures}")
 

@@ -3,14 +3,15 @@
 //! The registry holds only the present, so each node [observes](Timeline::observe) every revision.
 //! A move's time and duration come from the timestamps in the replicated reports, which makes them
 //! the same on every node. The exception is an outage in which no node could take over: the registry
-//! does not say when a report expired, so the observer's clock measures it. Nodes
-//! [merge](Timeline::merge) each other's moves, which settles that difference and fills in what a
-//! node missed while it was down.
+//! does not say when a report expired or the quorum was lost, so the observer's clock measures
+//! it. Nodes [merge](Timeline::merge) each other's moves, which settles that difference and fills
+//! in what a node missed while it was down.
 //!
 //! Nothing acts on the timeline. It exists for operators.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use quorate_machine::{NodeId, WallTime};
 use serde::{Deserialize, Serialize};
@@ -83,6 +84,10 @@ pub struct Totals {
 pub struct Timeline {
     /// The TTL of the lease to which reports are attached, in milliseconds.
     report_ttl_ms: u64,
+    /// The time since which the observer has known no cluster leader, if it knows none.
+    leaderless_since_ms: Option<u64>,
+    /// The latest period without a leader that was long enough for leases to expire.
+    leaderless_ms: Option<Range<u64>>,
     apps: BTreeMap<Name, History>,
 }
 
@@ -132,6 +137,8 @@ struct Revision<'a> {
     now_ms: u64,
     /// The time after which a lost node is replaced.
     ttl_ms: u64,
+    /// A period without a leader that has just ended, and during which the application was stopped.
+    leaderless_ms: Option<&'a Range<u64>>,
 }
 
 impl Timeline {
@@ -139,7 +146,24 @@ impl Timeline {
     /// expire.
     #[must_use]
     pub fn new(report_ttl_ms: u64) -> Timeline {
-        Timeline { report_ttl_ms, apps: BTreeMap::new() }
+        Timeline {
+            report_ttl_ms,
+            leaderless_since_ms: None,
+            leaderless_ms: None,
+            apps: BTreeMap::new(),
+        }
+    }
+
+    /// Observes whether the cluster has a leader. Without one, singletons and rings stop, but the
+    /// registry cannot record that.
+    pub fn observe_leader(&mut self, has_leader: bool, WallTime(now_ms): WallTime) {
+        if !has_leader {
+            self.leaderless_since_ms.get_or_insert(now_ms);
+        } else if let Some(since_ms) = self.leaderless_since_ms.take()
+            && now_ms.saturating_sub(since_ms) > self.report_ttl_ms
+        {
+            self.leaderless_ms = Some(since_ms..now_ms);
+        }
     }
 
     /// Continues from `view` after revisions were missed. Records no move, because it is unknown how
@@ -175,7 +199,12 @@ impl Timeline {
             Mode::Singleton => app.definition.ttl.0,
             Mode::Pool | Mode::Ring => self.report_ttl_ms,
         };
-        let revision = Revision { view, name, app, now_ms: now.0, ttl_ms };
+        // A new leader lets every lease run for its whole TTL again.
+        let is_recent =
+            |it: &&Range<u64>| now.0.saturating_sub(it.end) <= ttl_ms + self.report_ttl_ms;
+        let stops = app.definition.mode != Mode::Pool;
+        let leaderless_ms = self.leaderless_ms.as_ref().filter(|it| stops && is_recent(it));
+        let revision = Revision { view, name, app, now_ms: now.0, ttl_ms, leaderless_ms };
         history.observe_departures(&revision);
         let arrivals = history.observe_reports(&revision);
         for node in &arrivals {
@@ -262,7 +291,7 @@ impl History {
     }
 
     fn arrive(&mut self, revision: &Revision<'_>, node: NodeId) {
-        let Revision { view, name, app, now_ms, ttl_ms } = *revision;
+        let Revision { view, name, app, now_ms, ttl_ms, leaderless_ms } = *revision;
         let Observed { since_ms: at_ms, began_ms, .. } = self.reports[&node];
         let is_singleton = app.definition.mode == Mode::Singleton;
         let token = view.report(name, node).and_then(|it| it.token).filter(|_| is_singleton);
@@ -278,7 +307,10 @@ impl History {
             None => self.take_replaced(revision, node),
         };
         let startup_ms = at_ms.saturating_sub(began_ms);
-        let estimate_ms = ttl_ms.saturating_add(startup_ms);
+        // If the instance was ready before the leader returned, only the observer was cut off.
+        let blocked_ms =
+            leaderless_ms.filter(|it| it.end <= at_ms).map_or(0, |it| at_ms - it.start);
+        let estimate_ms = ttl_ms.saturating_add(startup_ms).max(blocked_ms);
         let (kind, duration_ms) = match replaced.map(|(_, host)| host) {
             None => (MoveKind::Start, startup_ms),
             Some(Host::Left { at_ms: left_ms, failed }) => {

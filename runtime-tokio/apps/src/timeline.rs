@@ -62,6 +62,7 @@ impl Moves {
         let task = tokio::spawn(async move {
             tokio::select! {
                 () = observer.follow() => {}
+                () = observer.follow_leader() => {}
                 () = observer.fetch() => {}
                 () = observer.serve() => {}
             }
@@ -106,6 +107,17 @@ impl Observer {
                     }
                 }
             }
+        }
+    }
+
+    async fn follow_leader(&self) {
+        let Ok(mut life) = self.node.cluster().life().await else { return };
+        life.mark_changed();
+        while life.changed().await.is_ok() {
+            let view = life.borrow();
+            // The time before this node joined a cluster is no outage.
+            let has_leader = view.leader.is_some() || view.cluster.is_none();
+            self.timeline.send_modify(|timeline| timeline.observe_leader(has_leader, wall()));
         }
     }
 

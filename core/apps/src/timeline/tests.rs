@@ -109,6 +109,18 @@ fn an_outage_without_a_standby_counts_in_full() {
 }
 
 #[test]
+fn a_lost_quorum_counts_unless_only_the_observer_was_cut_off() {
+    for (leader_returns_ms, duration_ms) in [(65_000, 60_200), (90_000, 3_200), (20_000, 3_200)] {
+        let mut cluster = Cluster::new(Mode::Singleton);
+        cluster.timeline.observe_leader(false, WallTime(10_000));
+        cluster.timeline.observe_leader(true, WallTime(leader_returns_ms));
+        cluster.expire(70_000, 1);
+        cluster.start(70_000, 2);
+        assert_eq!(cluster.moves(), [(Failover, 1, 2, duration_ms)]);
+    }
+}
+
+#[test]
 fn a_switchover_lasts_from_the_stop_until_the_new_instance_is_ready() {
     let mut cluster = Cluster::new(Mode::Singleton);
     cluster.report(5_000, 1, Stopping);

@@ -131,6 +131,7 @@ fn finding(html: &mut Html, CheckDoc { check, finding, .. }: &CheckDoc) {
         _ if finding.contains("quorate ") => "",
         "log" | "waiting" => "quorate sync",
         "peers" | "clock" => "quorate peers",
+        "apps" => "quorate app status",
         "rollout" => "quorate rollout status",
         "mirrors" => "quorate mirror list",
         "room" => "quorate gc plan",

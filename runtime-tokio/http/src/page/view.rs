@@ -122,7 +122,11 @@ impl View {
         let overview = Overview::read(&state.hosted).await;
         Ok(View {
             store: state.store.clone(),
-            checks: checks.into_iter().filter_map(check).collect(),
+            checks: checks
+                .into_iter()
+                .filter_map(check)
+                .map(|it| abridged(it, &overview))
+                .collect(),
             status: report::status(&state.hosted, status),
             peers: peers.into_iter().filter_map(peer).collect(),
             aliases: called::all(state.hosted.first.as_ref().unwrap_or(node)).await?,
@@ -184,6 +188,22 @@ async fn stores(state: &Front) -> Vec<StoreDoc> {
 
 fn check(reply: Reply) -> Option<CheckDoc> {
     if let Reply::Check(check) = reply { Some(check) } else { None }
+}
+
+/// Shortens a failing `apps` check to the names of the applications. It becomes the page's heading,
+/// and the causes follow right below.
+fn abridged(mut check: CheckDoc, overview: &Overview) -> CheckDoc {
+    if check.check != "apps" || check.ok {
+        return check;
+    }
+    let failing = overview.apps.iter().filter(|(app, _)| app.needs_attention());
+    check.finding = match &failing.map(|(app, _)| &app.name).collect::<Vec<_>>()[..] {
+        [] => return check,
+        [one] => format!("{one} needs attention"),
+        [one, two] => format!("{one} and {two} need attention"),
+        [one, others @ ..] => format!("{one} and {} others need attention", others.len()),
+    };
+    check
 }
 
 fn peer(reply: Reply) -> Option<PeerDoc> {
