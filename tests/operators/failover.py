@@ -10,6 +10,7 @@ import tempfile
 import urllib.parse
 import urllib.request
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 
 from browser import PATIENCE_S, Browser
@@ -82,7 +83,7 @@ def check_queries(prometheus: Prometheus) -> None:
     panels = json.loads((HERE / "docs/monitoring/dashboard.json").read_text())["panels"]
     for query in (target["expr"] for panel in panels for target in panel.get("targets", [])):
         if "quorate_app_" in query or "quorate_database_" in query:
-            until(query, lambda query=query: has_data(query.replace("$instance", ".*")))
+            until(query, partial(has_data, query.replace("$instance", ".*")))
 
 
 def main() -> None:

@@ -29,12 +29,24 @@ fn zone_of<'a>(view: &'a View, app: &AppDoc) -> Option<&'a ZoneDoc> {
     view.zones.iter().find(|zone| zone.name == app.name)
 }
 
+fn is_unreachable(view: &View, node: &str) -> bool {
+    let mut members = view.cluster.iter().flat_map(|cluster| &cluster.members);
+    members.any(|member| member.node == node && !member.reachable)
+}
+
+/// Returns whether the application counts as ready on a node that may have died: a node's report
+/// lasts until its lease expires.
+fn is_in_doubt(view: &View, app: &AppDoc) -> bool {
+    let is_silent = |it: &InstanceDoc| it.state == State::Ready && is_unreachable(view, &it.node);
+    app.instances.iter().any(is_silent)
+}
+
 fn severity(view: &View, app: &AppDoc) -> Severity {
     let warns =
         !app.warnings.is_empty() || zone_of(view, app).is_some_and(|it| it.warning.is_some());
     match app.state.as_str() {
         _ if app.needs_attention() => Severity::Problem,
-        "ready" if !warns => Severity::Healthy,
+        "ready" if !warns && !is_in_doubt(view, app) => Severity::Healthy,
         "stopped" | "elsewhere" if !warns => Severity::Idle,
         _ => Severity::Warning,
     }
@@ -65,7 +77,7 @@ pub(super) fn applications(html: &mut Html, view: &View) {
 }
 
 fn application(html: &mut Html, view: &View, app: &AppDoc, totals: &Totals) {
-    let is_current = view.overview.is_current;
+    let is_current = view.overview.is_current && !is_in_doubt(view, app);
     let is_problem = severity(view, app) == Severity::Problem;
     html.raw(if is_problem { "<li class=\"problem\">" } else { "<li>" });
     html.raw("<div class=\"title\"><h3>").text(&app.name).raw("</h3>");
@@ -122,15 +134,10 @@ fn application(html: &mut Html, view: &View, app: &AppDoc, totals: &Totals) {
 fn instances(html: &mut Html, view: &View, app: &AppDoc) {
     let mut all: Vec<&InstanceDoc> = app.instances.iter().collect();
     all.sort_by_key(|it| (it.state == State::StandingBy, view.node_name(&it.node)));
-    let is_unreachable = |node: &str| {
-        let mut members = view.cluster.iter().flat_map(|cluster| &cluster.members);
-        members.any(|member| member.node == node && !member.reachable)
-    };
     html.raw("<ul class=\"instances\">");
     for instance in all {
         let (mark, label) = match instance.state {
-            // A dead node's report lasts until its lease expires.
-            _ if is_unreachable(&instance.node) => ("<li class=\"wrong\">", "unreachable"),
+            _ if is_unreachable(view, &instance.node) => ("<li class=\"wrong\">", "unreachable"),
             _ if instance.fails_health_check() => ("<li class=\"wrong\">", "health check failing"),
             State::Ready if view.overview.is_current => ("<li class=\"serves\">", "ready"),
             State::Ready => ("<li>", "was ready"),
