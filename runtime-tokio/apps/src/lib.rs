@@ -132,7 +132,7 @@ impl Host<'_> {
         }
         let (identity, folder) = (Identity::from_seed(&seed)?, data.join(DIR));
         let streams = Streams::new(identity.clone(), rooms.clone());
-        let node_context = NodeContext { node: node.clone(), identity, rooms, folder };
+        let node_context = NodeContext { node: node.clone(), identity, rooms, folder, paused: Default::default() };
         let runner = Runner::new(node_context.clone(), streams.clone(), guard);
         let apps = Apps { node, streams, local: runner.local.clone(), node_context };
         let task = tokio::spawn(runner.serve(stop.clone()));

@@ -6,7 +6,7 @@ mod stores;
 use std::collections::BTreeMap;
 
 use quorate_core::cluster::SuspensionState;
-use quorate_core::machine::{NodeId, WallTime};
+use quorate_core::machine::{NodeId, WallTime, bug};
 use quorate_core::membership::State;
 use quorate_core::node::PeerStatus;
 use quorate_runtime_tokio::node::content::shelf::MIN_FREE_BYTES;
@@ -61,6 +61,7 @@ pub(super) async fn examine(
         );
     }
     let secondary = visit_secondary(hosted, |store| store_checks(store, &names)).await?;
+    bug!(doctor_overlooks_stores => let secondary = Vec::new());
     checks.extend(stores::summary(&secondary, &untrusted));
     if hosted.running && status.in_cluster {
         checks.extend(crate::cluster::examine(hosted).await);
@@ -97,15 +98,24 @@ async fn store_checks(
         Writability::Refused(_, why) => CheckDoc::fail("writes", why),
     });
     if let Some(LongValuesDoc { nowhere, .. }) = report::long_values(&hosted.node) {
-        let finding = match nowhere {
-            0 => "every blob is stored on this node or on a peer".to_owned(),
-            n => format!(
-                "{n} blobs were not found on any reachable node: `quorate get` searches again"
-            ),
-        };
-        checks.push(check("long values", nowhere == 0, finding));
+        checks.push(match nowhere {
+            0 => CheckDoc::pass("long values", "every blob is stored on this node or on a peer"),
+            count => CheckDoc::fail("long values", missing_blobs(hosted, count).await?),
+        });
     }
     Ok(checks)
+}
+
+/// Returns the finding about `count` blobs that no peer provides, with their keys.
+async fn missing_blobs(hosted: &Hosted, count: u64) -> Result<String, Failure> {
+    let snapshot = hosted.node.snapshot().await.map_err(node_failure)?;
+    let is_missing = |content: &_| hosted.node.shelf().is_some_and(|shelf| shelf.is_unavailable(content));
+    let keys = snapshot.keys_of_blobs(is_missing).await.map_err(node_failure)?;
+    let keys = listed(keys.iter().map(|key| format!("`{}`", String::from_utf8_lossy(key))));
+    Ok(format!(
+        "{count} blobs were not found on any reachable node: those of {keys}. Start the node that \
+         wrote them, and `quorate get` searches again. If it is lost, write or delete those keys"
+    ))
 }
 
 /// Checks the node's disk and its cluster membership.

@@ -5,7 +5,7 @@ use quorate_runtime_tokio::disk::storage::StorageError;
 use quorate_runtime_tokio::host::HostError;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::content::ContentError;
-use quorate_runtime_tokio::node::data_dir::DataDirError;
+use quorate_runtime_tokio::node::data_dir::{DataDirError, home_of};
 
 use super::hosted::Hosted;
 use super::protocol::{Code, Failure};
@@ -25,6 +25,11 @@ pub(super) fn write_failure(hosted: &Hosted, error: NodeError) -> Failure {
                  `quorate doctor --trust-disk`",
                 hosted.data.display()
             );
+            Failure::new(Code::Refused, message)
+        }
+        NodeError::Write(WriteError::NotAMember) if home_of(&hosted.data).is_some() => {
+            let message = "this node is not a member of the store yet: a member that has the store \
+                           invites it as soon as they are connected. Try again in a moment";
             Failure::new(Code::Refused, message)
         }
         NodeError::Write(lost @ WriteError::Lost { .. }) => {

@@ -36,6 +36,8 @@ pub mod names;
 mod naming;
 mod nodes;
 mod pipeline;
+#[doc(hidden)]
+pub mod planted;
 pub mod protocol;
 mod recorder;
 mod refusals;

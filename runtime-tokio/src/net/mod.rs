@@ -135,7 +135,6 @@ impl Net for TokioNet {
         Ok(found.iter().map(ToString::to_string).collect())
     }
 
-    #[cfg(not(madsim))]
     fn outward(&self, listens: &str) -> Option<String> {
         crate::net::interfaces::advertised_addr(listens)
     }

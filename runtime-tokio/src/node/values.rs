@@ -164,6 +164,13 @@ pub enum RowValue<'a> {
     Set(&'a [Vec<u8>]),
 }
 
+fn reference_in(row: &Row<'_>) -> Option<Reference> {
+    match row.value {
+        RowValue::Register(value) => Reference::read(value),
+        RowValue::Counter(_) | RowValue::Set(_) => None,
+    }
+}
+
 impl<'a> From<&'a Value> for RowValue<'a> {
     fn from(value: &'a Value) -> RowValue<'a> {
         match value {
@@ -292,6 +299,27 @@ impl Snapshot {
     ///
     /// Fails if the node has stopped, or if the requested data is corrupt on disk.
     pub async fn references(&self) -> Result<BTreeMap<Hash, Reference>, NodeError> {
+        let rows = self.referring_rows().await?;
+        Ok(rows.iter().filter_map(|row| reference_in(&row)).map(|one| (one.content, one)).collect())
+    }
+
+    /// Returns the keys that refer to a blob whose hash satisfies `is_wanted`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node has stopped, or if the requested data is corrupt on disk.
+    pub async fn keys_of_blobs(
+        &self,
+        is_wanted: impl Fn(&Hash) -> bool,
+    ) -> Result<Vec<Vec<u8>>, NodeError> {
+        let rows = self.referring_rows().await?;
+        let wanted = rows.iter().filter(|row| reference_in(row).is_some_and(|one| is_wanted(&one.content)));
+        let mut keys: Vec<Vec<u8>> = wanted.map(|row| row.key.to_vec()).collect();
+        keys.dedup();
+        Ok(keys)
+    }
+
+    async fn referring_rows(&self) -> Result<Rows, NodeError> {
         let mut reads = Reads::default();
         for name in self.dag.referring() {
             let (key, _) = SlotName::parts(name.as_bytes());
@@ -300,12 +328,7 @@ impl Snapshot {
                 reads.push(&key, Reading { found: Found::Register(*write), conflict: false });
             }
         }
-        let rows = self.rows_within(reads, usize::MAX).await?;
-        let references = rows.iter().filter_map(|row| match row.value {
-            RowValue::Register(value) => Reference::read(value),
-            RowValue::Counter(_) | RowValue::Set(_) => None,
-        });
-        Ok(references.map(|one| (one.content, one)).collect())
+        self.rows_within(reads, usize::MAX).await
     }
 
     /// Reads the values for `reads`, skipping keys that have none.

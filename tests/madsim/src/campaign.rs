@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::sync::Mutex;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::plan::Plan;
 use crate::report::FAILED;
@@ -55,11 +55,11 @@ impl Runner {
         Outcome { transcript: transcript + &stderr, failure }
     }
 
-    /// Runs seeds until `most` have failed, and returns those.
-    pub fn campaign(&self, seeds: Range<u64>, most: usize) -> Vec<u64> {
+    /// Runs seeds until `most` have failed or `time` is up, and returns those that failed.
+    pub fn campaign(&self, seeds: Range<u64>, most: usize, time: Duration) -> Vec<u64> {
         let (start, first, state) = (Instant::now(), seeds.start, Mutex::new((seeds, Vec::new())));
         let state = || state.lock().expect("no job panics");
-        let next = || Some(state()).filter(|state| state.1.len() < most)?.0.next();
+        let next = || Some(state()).filter(|state| state.1.len() < most && start.elapsed() < time)?.0.next();
         std::thread::scope(|scope| {
             for _ in 0..self.jobs {
                 scope.spawn(|| {

@@ -45,7 +45,7 @@ const UNUSED: &[&str] = &[
     // They start real processes, or need a terminal.
     "dev", "demo", "shell", "sim",
     // They work on local files, without a node.
-    "init", "completions", "rollout keys", "rollout sign", "rollout rollback", "rollout publish",
+    "init", "app init", "completions", "rollout keys", "rollout sign", "rollout rollback", "rollout publish",
     "rollout maintainers", "rollout verify",
     // It deletes a cluster for good, after which nothing is left to check.
     "cluster dissolve",

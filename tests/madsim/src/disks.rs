@@ -33,7 +33,6 @@ pub async fn perform(world: &World, host: Host, action: DiskAction) {
         DiskAction::LoseCluster => world.backup.borrow().is_some() && !world.has_remote(),
         _ => true,
     };
-    let is_possible = is_possible && !matches!(action, DiskAction::LoseOthers if host != FOUNDER) && !(host == FOUNDER && matches!(action, DiskAction::Lose | DiskAction::LoseAllButKey)); // TEMP
     if !is_possible || !may_lose_redundancy(world) {
         return;
     }

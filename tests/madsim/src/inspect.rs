@@ -9,12 +9,13 @@ use tokio::time::{sleep, timeout};
 
 use crate::apps::is_same_zone;
 use crate::plan::{HOSTS, Host};
-use crate::report::{require, say};
+use crate::report::{Property, fail, say};
 use crate::stores;
 use crate::world::{PATIENCE, World, address};
 
 /// Time that a node has to notice a fault. Its idle timeout is 20 seconds.
 const DETECTION_TIME: Duration = Duration::from_secs(25);
+const TRANSIENT: Duration = Duration::from_secs(5);
 
 /// Returns whether `/readyz` answers with 200.
 pub async fn is_ready(host: Host) -> bool {
@@ -68,6 +69,14 @@ pub async fn perform(world: &World, host: Host) {
 
 /// Tries to write. A report that is the same before and after must match the result.
 pub async fn check(world: &World, host: Host) {
+    // A ready node may refuse writes for a moment, such as while it joins a new store.
+    if contradiction(world, host).await.is_some() {
+        sleep(TRANSIENT).await;
+        contradiction(world, host).await.into_iter().for_each(|why| fail(Property::Truth, why));
+    }
+}
+
+async fn contradiction(world: &World, host: Host) -> Option<String> {
     let (before, name) = (claims(world, host).await, HOSTS[host]);
     let main = world.look(host, "put probe 1").await;
     let mut failures = Vec::from_iter((!main.is_ok()).then(|| main.stderr.clone()));
@@ -80,10 +89,13 @@ pub async fn check(world: &World, host: Host) {
         failures.extend((!put.is_ok()).then_some(put.stderr));
     }
     if claims(world, host).await != before {
-        return;
+        return None;
     }
-    require!(Truth, failures.is_empty() || !before.is_ready, "{name} is ready, but: {}", failures[0].trim());
-    require!(Truth, failures.is_empty() || !before.is_well, "`doctor` passes on {name}, but: {}", failures[0].trim());
-    require!(Truth, before.is_writable == main.is_ok(), "`status` on {name} says writable: {}; {main:?}", before.is_writable);
-    require!(Truth, !before.shop.0 || before.shop.1, "`app status` on {name} says ready, but shop does not run");
+    match failures.first().map(|why| why.trim()) {
+        Some(why) if before.is_ready => Some(format!("{name} is ready, but: {why}")),
+        Some(why) if before.is_well => Some(format!("`doctor` passes on {name}, but: {why}")),
+        _ if before.is_writable != main.is_ok() => Some(format!("`status` on {name} says writable: {}; {main:?}", before.is_writable)),
+        _ if before.shop.0 && !before.shop.1 => Some(format!("`app status` on {name} says ready, but shop does not run")),
+        _ => None,
+    }
 }

@@ -27,6 +27,7 @@ mod world;
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Parser;
 use quorate_core::planted;
@@ -54,6 +55,9 @@ enum Command {
         /// Stop after this many failures
         #[arg(long, default_value_t = 10)]
         failures: usize,
+        /// Start no seed after this many seconds
+        #[arg(long)]
+        seconds: Option<u64>,
     },
     /// Print the transcript of a seed, or of a saved plan
     Replay { seed_or_file: String },
@@ -82,13 +86,14 @@ fn execute(Arguments { runner, command }: Arguments) -> Result<ExitCode, String>
     if !gaps.is_empty() {
         return Err(format!("these commands are missing or wrong in catalogue.rs: {gaps:?}"));
     }
-    if let Some(bug) = runner.bug.as_ref().filter(|name| planted::all().all(|bug| bug.name != *name)) {
+    if let Some(bug) = runner.bug.as_ref().filter(|name| bugs().all(|bug| bug.name != *name)) {
         return Err(format!("there is no planted bug `{bug}`"));
     }
     let load = |name: &str| name.parse().map_or_else(|_| campaign::read(Path::new(name)), |seed| Ok(Plan::draw(seed)));
     match command {
-        Command::Run { from, seeds, failures } => {
-            Ok(ExitCode::from(u8::from(!runner.campaign(from..from + seeds, failures).is_empty())))
+        Command::Run { from, seeds, failures, seconds } => {
+            let time = seconds.map_or(Duration::MAX, Duration::from_secs);
+            Ok(ExitCode::from(u8::from(!runner.campaign(from..from + seeds, failures, time).is_empty())))
         }
         Command::Replay { seed_or_file } => Ok(runner.show(&load(&seed_or_file)?)),
         Command::Shrink { seed_or_file, to } => {
@@ -116,10 +121,14 @@ fn regressions(runner: &Runner, directory: &Path) -> Result<ExitCode, String> {
     Ok(ExitCode::SUCCESS)
 }
 
+fn bugs() -> impl Iterator<Item = &'static planted::Bug> {
+    planted::all().chain(quorate_control::planted::ALL)
+}
+
 /// The process of one run.
 fn simulate() {
     let name = env::var(campaign::BUG_VARIABLE).unwrap_or_default();
-    planted::all().filter(|bug| bug.name == name).for_each(planted::plant_everywhere);
+    bugs().filter(|bug| bug.name == name).for_each(planted::plant_everywhere);
     if let Some(level) = env::var(campaign::LOG_VARIABLE).ok().and_then(|level| level.parse::<tracing::Level>().ok()) {
         tracing_subscriber::fmt().with_max_level(level).with_ansi(false).with_target(false).without_time().init();
     }

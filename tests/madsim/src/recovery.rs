@@ -18,7 +18,7 @@ const RECOVERY_TIME: Duration = Duration::from_secs(300);
 /// Time within which healthy nodes must agree on their stores.
 const REPLICATION_TIME: Duration = Duration::from_secs(60);
 /// The operator gives the system this long to heal itself before resorting to a destructive remedy.
-const LAST_RESORT: Duration = Duration::from_secs(60);
+const LAST_RESORT: Duration = Duration::from_secs(40);
 
 pub async fn perform(world: &World) {
     say("# the faults end");
@@ -39,7 +39,7 @@ async fn heal(world: &World) {
         pause = (pause * 2).min(Duration::from_secs(8));
         let mut problems = Vec::new();
         for host in &world.hosts {
-            problems.extend(consult_doctor(world, *host).await);
+            problems.extend(consult_doctor(world, *host, start.elapsed() > LAST_RESORT).await);
         }
         problems.extend(restore_members(world).await);
         if world.has_shop {
@@ -67,31 +67,15 @@ async fn leader(world: &World) -> Option<(Host, Value)> {
 }
 
 /// Runs `doctor`, and the commands that its findings name. Returns the failed checks.
-async fn consult_doctor(world: &World, host: Host) -> Vec<String> {
+async fn consult_doctor(world: &World, host: Host, is_last_resort: bool) -> Vec<String> {
     let output = world.look(host, "doctor --json").await;
     let mut problems = Vec::new();
     for check in output.documents().iter().filter(|check| check["ok"] == false || check["warning"] == true) {
         let finding = check["finding"].as_str().unwrap_or_default();
-        if check["ok"] == false {
+        if check["ok"] == false || check["check"] == "stores" {
             problems.push(format!("`doctor` on {}: {}: {finding}", HOSTS[host], check["check"]));
         }
-        // "If no newer data exists" is never true here, so `--trust-disk` is not among these.
-        for command in ["cluster remove", "cluster add"] {
-            let rest = finding.split_once(&format!("quorate {command} ")).unwrap_or_default().1;
-            let id: String = rest.chars().take_while(char::is_ascii_hexdigit).collect();
-            if id.len() >= 8 && let Some((leader, _)) = leader(world).await {
-                world.run(leader, &format!("{command} {id}")).await;
-            }
-        }
-        if finding.contains("quorate mirror trust") {
-            world.run(REMOTE, &format!("mirror trust @{}", HOSTS[host])).await;
-            world.run(host, "mirror renew").await;
-        }
-        if finding.contains("blobs were not found") { return vec![]; } // TEMP
-        let last_restore = world.notes.borrow().last_restore.clone();
-        if let Some((host, line)) = last_restore.filter(|_| finding.contains("backup restore")) {
-            world.run(host, &line).await;
-        }
+        follow_advice(world, host, finding, is_last_resort).await;
     }
     if problems.is_empty() && !output.is_ok() {
         problems.push(format!("`doctor` on {}: {}", HOSTS[host], output.stderr.trim()));
@@ -100,6 +84,75 @@ async fn consult_doctor(world: &World, host: Host) -> Vec<String> {
         problems.push(format!("{} is not ready, although `doctor` passes", HOSTS[host]));
     }
     problems
+}
+
+/// Returns the word that follows each occurrence of `command` in a finding.
+fn arguments_of<'a>(finding: &'a str, command: &str) -> Vec<&'a str> {
+    let word = |rest: &'a str| rest.trim_start().split([' ', '`', ',', ')']).next();
+    finding.split(&format!("quorate {command}")).skip(1).filter_map(word).filter(|word| !word.is_empty() && *word != "NAME").collect()
+}
+
+/// Runs the commands that a finding names, if their conditions are met.
+async fn follow_advice(world: &World, host: Host, finding: &str, is_last_resort: bool) {
+    for command in ["cluster remove", "cluster add"] {
+        for id in arguments_of(finding, command) {
+            if let Some((leader, _)) = leader(world).await {
+                world.run(leader, &format!("{command} {id}")).await;
+            }
+        }
+    }
+    let has_lost_nodes = !world.notes.borrow().lost_nodes.is_empty();
+    // Only the founder can remove a lost member, whose confirmation its write fence awaits.
+    if finding.contains("no other node can remove, run `quorate doctor") && host == FOUNDER && has_lost_nodes && world.run(host, "sync").await.is_ok() {
+        world.run(host, "doctor --trust-disk").await;
+    }
+    for store in arguments_of(finding, "--store").into_iter().filter(|_| is_last_resort) {
+        if is_lost(world, host, store).await {
+            world.run(host, &format!("--store {store} doctor --trust-disk")).await;
+        }
+    }
+    for store in arguments_of(finding, "store archive").into_iter().filter(|_| is_last_resort) {
+        if is_lost(world, host, store).await {
+            world.stores.borrow_mut().remove(store);
+            world.run(host, &format!("store archive {store}")).await;
+        }
+    }
+    if finding.contains("quorate mirror trust") {
+        world.run(REMOTE, &format!("mirror trust @{}", HOSTS[host])).await;
+        world.run(host, "mirror renew").await;
+    }
+    if finding.contains("If it is lost, write or delete") {
+        delete_lost_blobs(world, host).await;
+    }
+    let last_restore = world.notes.borrow().last_restore.clone();
+    if let Some((host, line)) = last_restore.filter(|_| finding.contains("backup restore")) {
+        world.run(host, &line).await;
+    }
+}
+
+/// Returns whether no other host has a store.
+async fn is_lost(world: &World, host: Host, store: &str) -> bool {
+    for other in CLUSTER.into_iter().filter(|other| *other != host) {
+        if world.look(other, &format!("--store {store} status --json")).await.document()["entries"] != 0 {
+            return false;
+        }
+    }
+    true
+}
+
+/// Deletes the keys that `doctor` names, if their blobs were on a disk that is lost.
+async fn delete_lost_blobs(world: &World, host: Host) {
+    for store in world.look(host, "store list --json").await.documents() {
+        let store = store["name"].as_str().unwrap_or_default();
+        let report = world.look(host, &format!("--store {store} doctor")).await.stdout;
+        let finding = report.lines().find(|line| line.contains("long values")).unwrap_or_default();
+        for key in finding.split('`').filter(|key| key.starts_with(stores::PREFIX)) {
+            let is_lost = world.stores.borrow().get(store).is_none_or(|ledger| !ledger.has_content(key));
+            if is_lost && world.run(host, &format!("--store {store} delete {key}")).await.is_ok() {
+                world.stores.borrow_mut().get_mut(store).into_iter().for_each(|ledger| ledger.forget(key));
+            }
+        }
+    }
 }
 
 /// "Adding and replacing nodes": removes the lost nodes, and makes every host a voter.
@@ -145,7 +198,8 @@ async fn restore_shop(world: &World, is_last_resort: bool) -> Vec<String> {
     let output = world.look(primary, "app status shop --json").await;
     let (status, is_excused) = (output.document(), world.shop.borrow().is_excused);
     let advice = format!("{} {} {}", status["why"], status["help"], output.stderr.trim());
-    if output.code == 3 || has_wrong_definition(world, primary).await {
+    let is_wrong = has_wrong_definition(world, primary).await;
+    if output.code == 3 || is_wrong {
         world.run(primary, &format!("app apply {}", write_definition(primary, Definition::Correct))).await;
     } else if status["state"] == "stopped" || status["state"] == "failed" {
         world.run(primary, "app start shop").await;
@@ -155,7 +209,7 @@ async fn restore_shop(world: &World, is_last_resort: bool) -> Vec<String> {
         world.notes.borrow_mut().origin = is_restored.then_some(origin);
     }
     let replicas = status["databases"][0]["copies"].as_array().cloned().unwrap_or_default();
-    let is_healthy = status["state"] == "ready" && replicas.iter().all(|replica| replica["state"] != "behind");
+    let is_healthy = !is_wrong && status["state"] == "ready" && replicas.iter().all(|replica| replica["state"] != "behind");
     problem.into_iter().chain((!is_healthy).then(|| format!("shop is {}: {advice}", status["state"]))).collect()
 }
 
@@ -240,10 +294,9 @@ async fn verify_store(world: &World, store: &str) {
     let mut ledger = world.stores.borrow()[store].clone();
     ledger.check(&contents, store);
     // Reading a blob on every host also replicates it.
-    for key in contents.iter().filter(|(key, value)| value.len() > 20 && ledger.has_content(key)).map(|(key, _)| key) {
+    for key in contents.iter().filter(|(key, value)| stores::is_blob(value) && ledger.has_content(key)).map(|(key, _)| key) {
         for host in CLUSTER {
-            let blob = world.look(host, &format!("--store {store} get {key}")).await;
-            require!(Durability, blob.stdout.trim().len() == stores::BLOB_BYTES, "{} cannot read `{key}`: {}", HOSTS[host], blob.stderr);
+            stores::check_blob(world, host, store, key).await;
         }
     }
     ledger.reset(&contents);

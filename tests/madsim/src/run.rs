@@ -87,7 +87,6 @@ async fn set_up(world: &World) {
     }
     if world.has_shop {
         world.run(FOUNDER, &format!("app apply {}", write_definition(FOUNDER, Definition::Correct))).await;
-        sleep(Duration::from_secs(1)).await; // TEMP
         let (load, _) = new_database(world);
         eventually(SETUP_TIME, async || world.run(FOUNDER, &load).await.is_ok()).await;
         until("shop does not commit", &|| world.shop.borrow().commits > 0).await;

@@ -10,7 +10,7 @@ use crate::world::{Backup, Output, PATIENCE, World};
 /// The prefix of the keys whose values are checked.
 pub const PREFIX: &str = "key/";
 /// Larger than an entry, so that the value is stored as a blob.
-pub const BLOB_BYTES: usize = 270_000;
+const BLOB_BYTES: usize = 270_000;
 
 /// Returns the keys and values in the output of `list` or `reg list`.
 pub fn contents(output: &Output) -> Option<Contents> {
@@ -20,6 +20,21 @@ pub fn contents(output: &Output) -> Option<Contents> {
 
 pub async fn list(world: &World, host: Host, store: &str) -> Option<Contents> {
     contents(&world.look(host, &format!("--store {store} list {PREFIX} --json")).await)
+}
+
+/// Returns one of a few blobs, so that some keys share theirs.
+fn blob(choice: usize) -> Vec<u8> {
+    vec![b'a' + (choice % 7) as u8; BLOB_BYTES]
+}
+
+pub fn is_blob(value: &str) -> bool {
+    value.contains("quorate-content")
+}
+
+pub async fn check_blob(world: &World, host: Host, store: &str, key: &str) {
+    let blob = world.look(host, &format!("--store {store} get {key}")).await;
+    let is_whole = blob.stdout.trim().len() == BLOB_BYTES;
+    require!(Durability, is_whole, "{} cannot read `{key}` of {store}: {}", HOSTS[host], blob.stderr);
 }
 
 pub fn names(world: &World) -> Vec<String> {
@@ -42,7 +57,7 @@ pub async fn perform(world: &World, host: Host, action: StoreAction) {
     };
     match action {
         StoreAction::Put(store) => write(store, format!("put {key} v"), vec![], Some(json!("v"))).await,
-        StoreAction::PutBlob(store) => write(store, format!("put {key} -"), vec![b'b'; BLOB_BYTES], None).await,
+        StoreAction::PutBlob(store) => write(store, format!("put {key} -"), blob(store), None).await,
         StoreAction::Count(store) => write(store, format!("counter add {key} 3"), vec![], Some(json!(3))).await,
         StoreAction::AddToSet(store) => write(store, format!("set add {key} m"), vec![], Some(json!(["m"]))).await,
         StoreAction::Import(store) => {
@@ -175,11 +190,17 @@ async fn restore(world: &World, host: Host, choice: usize, in_place: bool) {
     ledger(world, &target, |ledger| ledger.is_excused = true);
     let line = format!("backup restore backups/ --id {} --store {store} --into {target} --yes", backup.id);
     world.notes.borrow_mut().last_restore = Some((host, line.clone()));
+    let faults = world.faults();
     if world.run(host, &line).await.is_ok()
         && !in_place
         && let Some(found) = list(world, host, &target).await
     {
         let missing = expected.keys().find(|key| !found.contains_key(*key));
         require!(Effect, missing.is_none(), "the restored store lacks {missing:?}");
+        for (key, _) in expected.iter().filter(|(_, value)| is_blob(value)) {
+            if world.faults() == faults {
+                check_blob(world, host, &target, key).await;
+            }
+        }
     }
 }

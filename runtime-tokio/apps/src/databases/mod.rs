@@ -88,6 +88,8 @@ pub(crate) struct NodeContext {
     pub(crate) rooms: Rooms<TcpStream>,
     /// The directory that contains all applications' directories.
     pub(crate) folder: PathBuf,
+    /// The directories of the replicas that must stay closed, whichever handle has opened them.
+    pub(crate) paused: watch::Sender<Vec<PathBuf>>,
 }
 
 /// Identifies a database, with its settings and its paths on this node.
@@ -160,8 +162,8 @@ pub struct Database {
     /// The registry's in-sync set, once it is known.
     registered: watch::Sender<Option<Registered>>,
     context: watch::Sender<Context>,
-    /// Number of callers that currently need the replica closed.
-    paused: watch::Sender<usize>,
+    /// Tells the replica's task when the last handle is dropped.
+    handles: watch::Sender<()>,
     /// A pending restore, applied before the database is next given to a program.
     pending_restore: PendingRestore,
 }
@@ -212,10 +214,10 @@ impl Database {
             status: status.subscribe(),
             registered: watch::Sender::new(None),
             context: watch::Sender::new(context),
-            paused: watch::Sender::new(0),
+            handles: watch::Sender::new(()),
             pending_restore: PendingRestore::default(),
         };
-        let (context, paused) = (database.context.subscribe(), database.paused.subscribe());
+        let (context, handles) = (database.context.subscribe(), database.handles.subscribe());
         let (spec, registered) = (Arc::clone(&database.spec), database.registered.subscribe());
         (
             database,
@@ -226,7 +228,7 @@ impl Database {
                 status,
                 registered,
                 context,
-                paused,
+                handles,
                 notes: None,
             },
         )
@@ -260,7 +262,7 @@ impl Database {
 
     /// Returns whether no task serves this handle.
     fn is_closed(&self) -> bool {
-        self.paused.is_closed()
+        self.handles.is_closed()
     }
 
     /// Returns the path of the database file.

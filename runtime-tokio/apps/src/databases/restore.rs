@@ -21,7 +21,7 @@ use quorate_core::replication::local;
 use quorate_database::{Folder, To, copy_backup};
 use quorate_runtime_tokio::node::cluster::WriteOptions;
 use quorate_runtime_tokio::node::leadership::{Campaign, Guard};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::job::Job;
@@ -153,7 +153,7 @@ impl Database {
     async fn take_over(&self, source: Source, guard: &Guard) -> Result<(), String> {
         let (spec, token) = (Arc::clone(&self.spec), guard.token());
         let unchanged = |why: String| format!("`{}` is unchanged: {why}", self.spec.name);
-        let _paused = Paused::new(&self.paused);
+        let _paused = Paused::new(self);
         let closed = timeout(CLOSE_TIMEOUT, serve::lock(&spec.folder)).await;
         let closed = closed.map_err(|_| unchanged("its replica is still in use".to_owned()))?;
         let _closed = closed.map_err(|error| unchanged(error_text(error)))?;
@@ -206,18 +206,22 @@ impl Database {
 }
 
 /// Keeps a replica closed until this guard is dropped.
-struct Paused<'a>(&'a watch::Sender<usize>);
+struct Paused<'a>(&'a Database);
 
 impl Paused<'_> {
-    fn new(pauses: &watch::Sender<usize>) -> Paused<'_> {
-        pauses.send_modify(|pauses| *pauses += 1);
-        Paused(pauses)
+    fn new(database: &Database) -> Paused<'_> {
+        let folder = database.spec.folder.clone();
+        database.node_context.paused.send_modify(|paused| paused.push(folder));
+        Paused(database)
     }
 }
 
 impl Drop for Paused<'_> {
     fn drop(&mut self) {
-        self.0.send_modify(|pauses| *pauses -= 1);
+        self.0.node_context.paused.send_modify(|paused| {
+            let index = paused.iter().position(|folder| *folder == self.0.spec.folder);
+            paused.swap_remove(index.expect("the guard has added its directory"));
+        });
     }
 }
 

@@ -49,9 +49,8 @@ pub(super) struct ReplicaTask {
     pub(super) status: watch::Sender<Option<Status>>,
     pub(super) registered: watch::Receiver<Option<Registered>>,
     pub(super) context: watch::Receiver<Context>,
-    /// Number of callers that need the replica closed. The channel closes when the last handle is
-    /// dropped.
-    pub(super) paused: watch::Receiver<usize>,
+    /// Closes when the last handle is dropped.
+    pub(super) handles: watch::Receiver<()>,
     /// Publishes the replica's report. `None` for a replica that is opened only to be read.
     pub(super) notes: Option<EphemeralKeys>,
 }
@@ -92,8 +91,12 @@ pub(crate) async fn until_closed(folder: &Path) -> Result<(), String> {
 impl ReplicaTask {
     /// Serves the replica until its last handle is dropped.
     pub(super) async fn run(self) {
-        let (mut last, mut paused) = (String::new(), self.paused.clone());
-        while paused.wait_for(|pauses| *pauses == 0).await.is_ok() && paused.has_changed().is_ok() {
+        let mut last = String::new();
+        loop {
+            self.until_paused_is(false).await;
+            if self.is_dropped() {
+                return;
+            }
             let locked = tokio::select! {
                 locked = lock(&self.spec.folder) => locked.map(Arc::new).map_err(error_text),
                 () = self.until_unwanted() => continue,
@@ -117,7 +120,7 @@ impl ReplicaTask {
             let why = with_hint(&why);
             self.report(Some(CopyReport { why, failed: true, edited, ..CopyReport::default() }));
             let _ = timeout(REOPEN_DELAY, self.until_unwanted()).await;
-            if locked.is_ok() && paused.has_changed().is_err() {
+            if locked.is_ok() && self.is_dropped() {
                 self.report(None);
                 if self.context.borrow().stopped
                     && let Err(error) = local::note_still_in_use(&mut self.spec.disk())
@@ -130,7 +133,20 @@ impl ReplicaTask {
 
     /// Waits until the replica must be closed, temporarily or permanently.
     async fn until_unwanted(&self) {
-        let _ = self.paused.clone().wait_for(|pauses| *pauses > 0).await;
+        self.until_paused_is(true).await;
+    }
+
+    /// Waits until the replica is paused, or is not. Also returns once the last handle is dropped.
+    async fn until_paused_is(&self, wanted: bool) {
+        let (mut paused, mut handles) = (self.node_context.paused.subscribe(), self.handles.clone());
+        tokio::select! {
+            _ = paused.wait_for(|folders| folders.contains(&self.spec.folder) == wanted) => {}
+            _ = handles.changed() => {}
+        }
+    }
+
+    fn is_dropped(&self) -> bool {
+        self.handles.has_changed().is_err()
     }
 
     fn report(&self, report: Option<CopyReport>) {

@@ -7,19 +7,24 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::time::Duration;
 
 use quorate_core::apps::record::FileOwner;
 use quorate_core::apps::replicas::Replicas;
 use quorate_database::{Gathered, Pages, Replica};
+use tokio::time::timeout;
 
 use super::all::Context;
 use super::job::Job;
-use super::{Database, OpenReplica, blocking, error_text, ownership, quarantine, run_job};
+use super::{Database, OpenReplica, blocking, error_text, ownership, quarantine, run_job, serve};
 use crate::registry::Registry;
 
 /// Size of the buffers between the thread that encodes pages and the one that writes them, in
 /// bytes.
 const BUFFER: usize = 256 << 10;
+
+/// Time that the replica of an application that has just stopped gets to close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Database {
     /// Writes a standalone SQLite file to `to`, which must not exist. The file contains every
@@ -49,6 +54,9 @@ impl Database {
         if !self.is_closed() {
             return self.write_snapshot(to, alone).await;
         }
+        // The application may have opened the replica since this handle was created.
+        let closed = timeout(CLOSE_TIMEOUT, serve::lock(&self.spec.folder)).await;
+        drop(closed.map_err(|_| "its replica is being opened or closed: try again".to_owned())?);
         let context = Context { stopped: true, ..Context::default() };
         let opened = Database::open(self.node_context.clone(), (*self.spec).clone(), context, None);
         let written = opened.write_snapshot(to, alone).await;

@@ -13,7 +13,9 @@ use quorate_core::entry::Newcomers;
 use quorate_core::hash::Hash;
 use quorate_core::membership::State;
 use quorate_runtime_tokio::node::NodeError;
+use quorate_core::machine::bug;
 use quorate_runtime_tokio::node::content::Reference;
+use quorate_runtime_tokio::node::data_dir::home_of;
 use quorate_runtime_tokio::node::content::shelf::Pin;
 use quorate_runtime_tokio::node::read::{Item, Keys, Snapshot, Value, VersionChange};
 use quorate_runtime_tokio::node::stores::{declared, directory};
@@ -138,6 +140,10 @@ async fn capture(store: Store) -> Result<Capture, Failure> {
     let snapshot = node.snapshot().await.map_err(node_failure)?;
     let status = node.quick_status().await.map_err(node_failure)?;
     let blobs = snapshot.references().await.map_err(node_failure)?;
+    bug!(backup_omits_secondary_blobs => let blobs = match home_of(&store.hosted.data).is_some() {
+        true => BTreeMap::new(),
+        false => blobs,
+    });
     let pins = node.shelf().map(|shelf| blobs.keys().map(|hash| shelf.pin(*hash)).collect());
     let sealing = status.node.sealing;
     let unreadable = sealing.map_or(0, |sealing| sealing.sealed + sealing.opening);

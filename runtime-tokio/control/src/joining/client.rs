@@ -111,6 +111,8 @@ async fn join(hosted: &Hosted, ticket: &str) -> Result<(), Failure> {
             info!(%mesh, "joined the mesh");
             Ok(())
         }
+        // A founder that was restored from its key counts as alone until it has synced the members.
+        Err(NodeError::Join(JoinError::AlreadyJoined)) => Ok(()),
         Err(NodeError::Join(JoinError::HasEntries { .. })) => Err(Failure::new(
             Code::Refused,
             format!(

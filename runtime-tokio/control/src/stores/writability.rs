@@ -162,9 +162,14 @@ impl Store {
         if matches!(error, NodeError::Write(WriteError::CatchingUp))
             && self.hosted.node.was_suspect()
         {
-            let why = "the log was restored or damaged, and writes resume once every member has confirmed that it is \
-                       complete. If nothing newer exists anywhere, run `quorate doctor --trust-disk`";
-            return Ok(Writability::Refused(Cause::Incomplete, why.to_owned()));
+            let store = self.declared.as_ref().map(|store| format!("--store {} ", store.name));
+            let why = format!(
+                "the log was restored or damaged, and writes resume once every member has confirmed \
+                 that it is complete. If nothing newer exists anywhere, or only on lost members that \
+                 no other node can remove, run `quorate {}doctor --trust-disk`",
+                store.unwrap_or_default()
+            );
+            return Ok(Writability::Refused(Cause::Incomplete, why));
         }
         let scope = scope(&error);
         let why = write_failure(&self.hosted, error).message;
@@ -177,10 +182,11 @@ impl Store {
             Scope::Store(Cause::NotAMember) if is_secondary() => {
                 let status = self.hosted.node.quick_status().await.map_err(node_failure)?;
                 if status.forks.is_empty() {
-                    Writability::Pending(
-                        "this node is waiting to be invited by a member that has the store"
-                            .to_owned(),
-                    )
+                    let name = self.declared.as_ref().map_or("NAME", |store| &store.name);
+                    Writability::Pending(format!(
+                        "this node is waiting to be invited by a member that has the store. If all \
+                         of those are lost, run `quorate store archive {name}`"
+                    ))
                 } else {
                     let why =
                         format!("a fork has cancelled this node's invitation; {REPLACE_STORE}");

@@ -55,7 +55,8 @@ pub struct BlobStore {
     index: Mutex<BlobIndex>,
     next_new: AtomicU64,
     lacking: AtomicU64,
-    in_vain: AtomicU64,
+    /// The missing blobs whose last fetch failed.
+    unavailable: Mutex<BTreeSet<Hash>>,
 }
 
 #[derive(Debug, Default)]
@@ -100,7 +101,7 @@ impl BlobStore {
             index: Mutex::new(inside),
             next_new: AtomicU64::new(0),
             lacking: AtomicU64::new(0),
-            in_vain: AtomicU64::new(0),
+            unavailable: Mutex::default(),
         })
     }
 
@@ -135,12 +136,22 @@ impl BlobStore {
     /// Returns the number of missing blobs whose last fetch failed because no node provided them.
     #[must_use]
     pub fn in_vain(&self) -> u64 {
-        self.in_vain.load(Ordering::Relaxed)
+        self.unavailable().len() as u64
     }
 
-    pub(crate) fn set_missing(&self, count: usize, in_vain: usize) {
+    /// Returns whether the last fetch of a missing blob failed.
+    #[must_use]
+    pub fn is_unavailable(&self, content: &Hash) -> bool {
+        self.unavailable().contains(content)
+    }
+
+    fn unavailable(&self) -> MutexGuard<'_, BTreeSet<Hash>> {
+        self.unavailable.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_missing(&self, count: usize, unavailable: BTreeSet<Hash>) {
         self.lacking.store(count as u64, Ordering::Relaxed);
-        self.in_vain.store(in_vain as u64, Ordering::Relaxed);
+        *self.unavailable() = unavailable;
     }
 
     /// Returns whether no blob is stored or being fetched.

@@ -124,7 +124,7 @@ impl BlobReconciler {
         let refers =
             |machine: &Machine| machine.store().is_some_and(|store| store.dag().has_references());
         if !self.handle.peek(refers).await? && self.shelf.is_empty() {
-            self.shelf.set_missing(0, 0);
+            self.shelf.set_missing(0, BTreeSet::new());
             return Ok(false);
         }
         while let Some(ended) = self.fetches.try_join_next() {
@@ -176,9 +176,10 @@ impl BlobReconciler {
     /// Starts fetching missing blobs, smallest first so that as many as possible fit.
     fn begin(&mut self, wanted: BTreeMap<Hash, Reference>, members: u64) {
         let stored = self.shelf.kept();
-        self.retries.retain(|content, _| wanted.contains_key(content));
+        // A blob that no peer has may have been written again on this node.
+        self.retries.retain(|content, _| wanted.contains_key(content) && !stored.contains_key(content));
         let lacking = wanted.keys().filter(|content| !stored.contains_key(content)).count();
-        self.shelf.set_missing(lacking, self.retries.len());
+        self.shelf.set_missing(lacking, self.retries.keys().copied().collect());
         let fetched = self.under_way.keys().filter_map(|content| wanted.get(content));
         let mut taken = stored.values().sum::<u64>() + fetched.map(|one| one.bytes).sum::<u64>();
         let lacking = wanted.into_values().filter(|one| {

@@ -14,6 +14,7 @@ pub mod runtime;
 pub mod signal;
 pub mod task;
 pub mod thread;
+pub mod time;
 
 pub use madsim::task::spawn;
 pub use tokio::{io, join, pin, select, task_local, try_join};
@@ -21,15 +22,4 @@ pub use tokio::{io, join, pin, select, task_local, try_join};
 pub mod sync {
     pub use tokio::sync::*;
     pub use tokio_util::sync::{CancellationToken, DropGuard};
-}
-
-pub mod time {
-    pub use madsim::time::*;
-
-    pub fn timeout_at<F: Future>(
-        deadline: Instant,
-        work: F,
-    ) -> impl Future<Output = Result<F::Output, error::Elapsed>> {
-        timeout(deadline.saturating_duration_since(Instant::now()), work)
-    }
 }

@@ -6,7 +6,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::pin::Pin;
-use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -67,11 +66,7 @@ struct Backlog(Mutex<mpsc::UnboundedReceiver<Stream>>);
 
 impl Backlog {
     async fn next(&self) -> io::Result<Stream> {
-        match self.0.lock().await.recv().await {
-            Some(stream) => Ok(stream),
-            // Another listener has replaced the socket file.
-            None => std::future::pending().await,
-        }
+        self.0.lock().await.recv().await.ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 }
 
@@ -110,16 +105,16 @@ impl TcpListener {
 /// blocking `connect` succeeds exactly while the listener is open.
 #[derive(Debug)]
 pub struct UnixListener {
-    path: std::path::PathBuf,
     backlog: Backlog,
 }
 
 impl UnixListener {
     pub fn bind(path: impl AsRef<Path>) -> io::Result<UnixListener> {
-        let real = Rc::new(std::os::unix::net::UnixListener::bind(&path)?);
-        let (path, (sender, backlog)) = (path.as_ref().to_owned(), mpsc::unbounded_channel());
-        drop(kernel(|kernel| kernel.unix.insert(path.clone(), (real, sender))));
-        Ok(UnixListener { path, backlog: Backlog(Mutex::new(backlog)) })
+        let real = std::os::unix::net::UnixListener::bind(path)?;
+        real.set_nonblocking(true)?;
+        let (sender, backlog) = mpsc::unbounded_channel();
+        kernel(|kernel| kernel.unix.push((real, sender)));
+        Ok(UnixListener { backlog: Backlog(Mutex::new(backlog)) })
     }
 
     pub async fn accept(&self) -> io::Result<(UnixStream, ())> {
@@ -130,10 +125,7 @@ impl UnixListener {
 impl Drop for UnixListener {
     fn drop(&mut self) {
         self.backlog.0.get_mut().close();
-        drop(kernel(|kernel| {
-            let is_ours = kernel.unix.get(&self.path).is_some_and(|(_, sender)| sender.is_closed());
-            is_ours.then(|| kernel.unix.remove(&self.path))
-        }));
+        kernel(|kernel| kernel.unix.retain(|(_, sender)| !sender.is_closed()));
     }
 }
 
@@ -157,14 +149,15 @@ impl UnixStream {
     /// Replaces a real socket with a simulated one. A socket whose peer has no path leads to the
     /// child process that was started last.
     pub fn from_std(real: std::os::unix::net::UnixStream) -> io::Result<UnixStream> {
-        let peer = real.peer_addr()?;
-        let Some(path) = peer.as_pathname() else {
+        if real.peer_addr()?.is_unnamed() {
             let socket = kernel(|kernel| kernel.child_socket.take());
             return socket.map(UnixStream).ok_or_else(|| io::ErrorKind::NotConnected.into());
-        };
-        let listener = kernel(|kernel| kernel.unix.get(path).cloned());
-        let (real, sender) = listener.ok_or(io::ErrorKind::ConnectionRefused)?;
-        real.accept()?;
+        }
+        let sender = kernel(|kernel| {
+            let listener = kernel.unix.iter().find(|(real, _)| real.accept().is_ok());
+            listener.map(|(_, sender)| sender.clone())
+        });
+        let sender = sender.ok_or(io::ErrorKind::ConnectionRefused)?;
         let (ours, theirs) = Stream::local_pair();
         sender.send(theirs).map_err(|_| io::ErrorKind::ConnectionRefused)?;
         Ok(UnixStream(ours))

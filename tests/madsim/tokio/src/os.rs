@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::task::Waker;
 
@@ -20,7 +19,7 @@ pub type Exec = Rc<dyn Fn(&std::process::Command, Stream) -> Option<Process>>;
 pub(crate) struct Kernel {
     processes: BTreeMap<NodeId, Process>,
     pub(crate) tcp: BTreeMap<SocketAddr, mpsc::UnboundedSender<Stream>>,
-    pub(crate) unix: BTreeMap<PathBuf, (Rc<std::os::unix::net::UnixListener>, mpsc::UnboundedSender<Stream>)>,
+    pub(crate) unix: Vec<(std::os::unix::net::UnixListener, mpsc::UnboundedSender<Stream>)>,
     /// The parent's end of the socket of the last child process.
     pub(crate) child_socket: Option<Stream>,
     pub(crate) exec: Option<Exec>,

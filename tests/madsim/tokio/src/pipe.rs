@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
-use madsim::time::{Sleep, sleep_until};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, ReadHalf, WriteHalf};
 
 use crate::os;
+use crate::time::{Sleep, sleep_until};
 
 /// A writer waits while this many bytes are unread.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -36,7 +36,7 @@ pub struct Stream {
     pub(crate) peer: SocketAddr,
     incoming: Arc<Mutex<Pipe>>,
     outgoing: Arc<Mutex<Pipe>>,
-    timer: Option<Pin<Box<Sleep>>>,
+    timer: Option<Sleep>,
 }
 
 fn lock(pipe: &Mutex<Pipe>) -> MutexGuard<'_, Pipe> {
@@ -119,8 +119,9 @@ impl AsyncRead for Stream {
             return if pipe.writer_closed { Poll::Ready(Ok(())) } else { Poll::Pending };
         };
         if *arrival > Instant::now() {
-            ready!(this.timer.insert(Box::pin(sleep_until(*arrival))).as_mut().poll(cx));
+            ready!(Pin::new(this.timer.get_or_insert_with(|| sleep_until(*arrival))).poll(cx));
         }
+        this.timer = None;
         let length = segment.len().min(buffer.remaining());
         buffer.put_slice(segment.drain(..length).as_slice());
         if segment.is_empty() {
