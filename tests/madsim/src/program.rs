@@ -25,6 +25,8 @@ pub struct Shop {
     /// The running programs, and the request to crash each.
     pub running: BTreeMap<Host, Rc<tokio::sync::Notify>>,
     pub starts: u64,
+    /// Whether the last program had the mistyped path.
+    pub has_moved: bool,
     /// The host of the last acknowledged commit, and the number of all of them.
     pub last_writer: Host,
     pub commits: u64,
@@ -92,7 +94,7 @@ impl Program {
         }
         shop.running.insert(host, Rc::clone(crash));
         shop.databases.insert(host, (orders, origin));
-        shop.starts += 1;
+        (shop.starts, shop.has_moved) = (shop.starts + 1, path.ends_with("mian.db"));
         let _running = Running(Rc::clone(world), host);
         Ok(Program { world: Rc::clone(world), host, database, pending: None, _running })
     }

@@ -203,6 +203,8 @@ async fn restore_shop(world: &World, is_last_resort: bool) -> Vec<String> {
         world.run(primary, &format!("app apply {}", write_definition(primary, Definition::Correct))).await;
     } else if status["state"] == "stopped" || status["state"] == "failed" {
         world.run(primary, "app start shop").await;
+    } else if advice.contains("put the file back") && std::mem::take(&mut world.shop.borrow_mut().has_moved) {
+        world.hosts.iter().filter(|host| is_same_zone(**host, primary)).for_each(|host| put_file_back(*host));
     } else if advice.contains("app restore") && is_excused && is_last_resort {
         let (line, origin) = new_database(world);
         let is_restored = world.run(primary, &line).await.is_ok();
@@ -211,6 +213,16 @@ async fn restore_shop(world: &World, is_last_resort: bool) -> Vec<String> {
     let replicas = status["databases"][0]["copies"].as_array().cloned().unwrap_or_default();
     let is_healthy = !is_wrong && status["state"] == "ready" && replicas.iter().all(|replica| replica["state"] != "behind");
     problem.into_iter().chain((!is_healthy).then(|| format!("shop is {}: {advice}", status["state"]))).collect()
+}
+
+/// Renames the database that the program has used under the mistyped path.
+fn put_file_back(host: Host) {
+    let path = |file: &str, suffix: &str| format!("{}/apps/shop/files/{file}.db{suffix}", HOSTS[host]);
+    say(format_args!("{}$ mv mian.db main.db", HOSTS[host]));
+    for suffix in ["", "-wal", "-shm"] {
+        let _ = std::fs::remove_file(path("main", suffix));
+        let _ = std::fs::rename(path("mian", suffix), path("main", suffix));
+    }
 }
 
 async fn has_wrong_definition(world: &World, host: Host) -> bool {
