@@ -31,7 +31,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// port.
 const PRESTART_PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Maximum number of fsync confirmations queued for the watchdog.
+/// Maximum number of commit confirmations queued for the watchdog.
 const MAX_QUEUED_ANSWERS: usize = 64;
 
 /// The status of a program.
@@ -175,7 +175,7 @@ async fn supervise(
     send_command(&mut guard, WatchdogCommand::Start(Box::new(spec))).await;
     let (mut force_at, mut forced) = (None, false);
     let (synced, mut answers) = mpsc::channel(MAX_QUEUED_ANSWERS);
-    // These tasks are aborted when the program exits, even if their fsyncs are still unanswered.
+    // These tasks are aborted when the program exits, even if their commits are still unanswered.
     let mut syncs = JoinSet::new();
     loop {
         tokio::select! {

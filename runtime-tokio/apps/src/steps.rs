@@ -174,7 +174,7 @@ impl Steps {
         databases: Vec<Database>,
     ) {
         let mut spec = self.spec(app, token, definition);
-        spec.logs = databases.iter().map(Database::wal_path).collect();
+        spec.databases = databases.iter().map(|it| it.path().to_owned()).collect();
         let folder = self.folder.join(app.as_str());
         if definition.mode == Mode::Ring {
             let address = address(self.node.address(), &definition.ready);
@@ -241,7 +241,7 @@ impl Steps {
             notify: outside || definition.ready == Ready::Notify,
             stop_ms: definition.stop_within.0,
             until: None,
-            logs: Vec::new(),
+            databases: Vec::new(),
         }
     }
 

@@ -3,7 +3,7 @@
 //! ```text
 //! applied              log position up to which the file is current; absent if a program wrote last
 //! fetched-SUM.ltx      pages received from another replica, until they are applied
-//! unsynced             the program that has the file does not fsync each commit
+//! unsynced             a commit to the file has bypassed the commit gate
 //! anew                 requests a reset of the replica; then renamed to `promised`
 //! promised             the lowest fencing token that a replica accepts after a reset
 //! before-loss          the history that a lost replica had, in case its file comes back
@@ -24,13 +24,11 @@ use serde::de::DeserializeOwned;
 pub(super) const OWNERSHIP: &str = "ownership";
 pub(super) const CREATED: &str = "created";
 
-/// The warning for commits that bypassed the commit gate, because they were not fsynced or the
-/// writer was not intercepted.
+/// The warning for commits that bypassed the commit gate.
 pub(super) const UNSYNCED_WARNING: &str = "the latest commits were replicated, but the writer did not wait for that, so it may lose \
-     commits if this machine dies. This happens after a manual change, and with programs that set \
-     `PRAGMA synchronous` to NORMAL or OFF, or were built with that default: configure them to \
-     use FULL. If the system cannot intercept fsync (`quorate app logs` reports that), it happens \
-     with every program";
+     commits if this machine dies. This happens after a manual change. It also happens if the \
+     system cannot intercept commits (`quorate app logs` reports that), and with a 32-bit program \
+     or one that the node may not inspect, unless that program sets `PRAGMA synchronous=FULL`";
 
 fn name(file: StateFile) -> &'static str {
     match file {

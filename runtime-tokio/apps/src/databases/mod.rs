@@ -269,13 +269,6 @@ impl Database {
         &self.spec.path
     }
 
-    /// Returns the path of the WAL, which the program fsyncs on each commit.
-    pub(crate) fn wal_path(&self) -> PathBuf {
-        let mut log = self.spec.path.clone().into_os_string();
-        log.push("-wal");
-        log.into()
-    }
-
     /// Waits until the replica has been opened. It is reopened after a change of the definition,
     /// for example.
     async fn opened(&self) -> Result<OpenReplica, String> {

@@ -23,8 +23,8 @@
 //! **At most one instance runs on a node.** The watchdog holds a file lock while any of the
 //! program's processes exists, and the next watchdog waits for that lock.
 //!
-//! **Databases.** The program's fsyncs of its WALs are blocked until the node confirms that other
-//! nodes have the commits (`syncs`). Without a node, no commit is acknowledged.
+//! **Databases.** The program's commits are blocked until the node confirms that other nodes
+//! have them (`syncs`). Without a node, no commit is acknowledged.
 //!
 //! The watchdog's main thread never writes to disk, where it could hang. A separate thread writes
 //! the program's output.
@@ -70,7 +70,7 @@ pub(crate) enum WatchdogCommand {
     Start(Box<Spec>),
     /// The program may run until this time on the [`boot_ns`] clock.
     Until(u64),
-    /// Let the blocked WAL fsync with this number proceed (`true`) or fail (`false`).
+    /// Let the blocked commit with this number proceed (`true`) or fail (`false`).
     Synced(u64, bool),
     /// Stop the program gracefully.
     Stop,
@@ -86,7 +86,7 @@ pub(crate) enum WatchdogEvent {
     Started(i32),
     /// The program has reported readiness.
     Ready,
-    /// The program is blocked in an fsync of a WAL. Contains the fsync's number and the database's
+    /// The program is blocked in a commit. Contains the commit's number and the database's
     /// index.
     Syncs(u64, usize),
     /// All of the program's processes have exited. Describes how the program ended.
@@ -105,10 +105,9 @@ pub(crate) struct Spec {
     /// Time allowed for a graceful stop after the node has died, in milliseconds.
     pub(crate) stop_ms: u64,
     pub(crate) until: Option<u64>,
-    /// The WALs of the program's databases. Their fsyncs wait for the node's confirmation, and fail
-    /// without it.
+    /// The program's databases. Their commits wait for the node's confirmation, and fail without it.
     #[serde(default)]
-    pub(crate) logs: Vec<PathBuf>,
+    pub(crate) databases: Vec<PathBuf>,
 }
 
 /// Runs this process as a watchdog or one of its helpers if the arguments request that, and returns

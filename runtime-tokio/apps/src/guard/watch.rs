@@ -83,7 +83,7 @@ async fn guard() -> io::Result<()> {
         Ok(intercepted) => intercepted,
         Err(why) => return send(&mut node, &WatchdogEvent::Ended(why)).await,
     };
-    let mut program = match start(&spec, &warning, &lock) {
+    let mut program = match start(&spec, &warning, &lock, syncs.as_ref()) {
         Ok(program) => program,
         Err(error) => {
             let dir = spec.dir.as_deref().unwrap_or("/");
@@ -231,7 +231,12 @@ async fn lock(orders: &mut CommandLines) -> io::Result<Option<File>> {
 }
 
 /// Starts the program, with `warning` at the beginning of its output.
-fn start(spec: &Spec, warning: &str, lock: &File) -> io::Result<RunningProgram> {
+fn start(
+    spec: &Spec,
+    warning: &str,
+    lock: &File,
+    syncs: Option<&Syncs>,
+) -> io::Result<RunningProgram> {
     let ((output_reader, mut output_writer), (mut begins, child_socket)) =
         (io::pipe()?, StdStream::pair()?);
     io::Write::write_all(&mut output_writer, warning.as_bytes())?;
@@ -263,7 +268,10 @@ fn start(spec: &Spec, warning: &str, lock: &File) -> io::Result<RunningProgram> 
             command.env("NOTIFY_SOCKET", short.shared("notify"));
         }
     }
-    let child = command.spawn()?;
+    let child = match syncs {
+        Some(syncs) => syncs.spawn(command)?,
+        None => command.spawn()?,
+    };
     let id = Pid::from_raw(i32::try_from(child.id()).map_err(io::Error::other)?);
     let sentinel = is_portable().then(|| Sentinel::start(id, lock.try_clone()?)).transpose()?;
     // The child waits for this byte. If it has already exited, that is reported as usual.
@@ -300,7 +308,7 @@ async fn sleep_until_boot_time(deadline: Option<u64>) {
     }
 }
 
-/// Returns the next blocked fsync. Never completes if there is no commit gate.
+/// Returns the next blocked commit. Never completes if there is no commit gate.
 async fn next_sync(syncs: &mut Option<Syncs>) -> (u64, usize) {
     let next = match syncs {
         Some(syncs) => syncs.next().await,

@@ -44,8 +44,8 @@ const INDEX_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum Reach {
     /// Only the commits that are visible to other programs.
     Committed,
-    /// Also a commit that is written but not yet visible, because it is waiting for its fsync. For
-    /// a caller that is blocking that fsync.
+    /// Also a commit that is written but not yet visible, because it is waiting at the commit
+    /// gate. For the caller that is blocking it.
     Written,
 }
 
@@ -235,8 +235,8 @@ impl Capture {
                 }
                 PollResult::Later => None,
             };
-            // A full scan stops at the last published commit. For a caller that is blocking an
-            // fsync, `None` must mean that nothing is pending.
+            // A full scan stops at the last published commit. For a caller that is blocking a
+            // commit, `None` must mean that nothing is pending.
             if found.is_some() || reach == Reach::Committed {
                 return Ok(found);
             }
@@ -315,7 +315,7 @@ impl Capture {
             return Ok(if is_empty { PollResult::Nothing } else { PollResult::Unsure });
         };
         // Until a WAL has a commit, another connection can rewrite its header with the same salts and another checksum.
-        let read = self
+        let mut read = self
             .wal_position
             .filter(|position| position.log == start.log && position.frame > 0)
             .unwrap_or(start);
@@ -331,10 +331,11 @@ impl Capture {
             if reach == Reach::Committed && state.is_some_and(is_unchanged) {
                 return Ok(PollResult::Nothing);
             }
-            if base.log != start.log || !log::still_has(&log.file, base, read, evidence)? {
-                // A commit that was read has failed and was overwritten by another.
-                return Ok(PollResult::Unsure);
-            }
+            let is_same_wal = base.log == start.log;
+            let reread = is_same_wal.then(|| log::reread(&log.file, base, read, evidence));
+            // Otherwise a commit that was read has failed and was overwritten by another.
+            let Some(end) = reread.transpose()?.flatten() else { return Ok(PollResult::Unsure) };
+            read = end;
         } else if committed < read.frame {
             // The index was rebuilt without some commits that were already read.
             return Ok(PollResult::Unsure);
@@ -433,7 +434,7 @@ impl Capture {
             return Ok(());
         }
         match reach {
-            // The fsync that the caller is blocking belongs to a checkpoint, and it will block
+            // The call that the caller is blocking belongs to a checkpoint, and it will block
             // those of later checkpoints too, so no frame is checkpointed unread. A busy writer
             // restarts the WAL right after this checkpoint, long before the next poll.
             Reach::Written if self.ahead.is_none() && self.files.is_checkpointing()? => {

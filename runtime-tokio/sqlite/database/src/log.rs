@@ -177,17 +177,18 @@ pub(crate) fn is_superseded(old: u64, new: u64) -> bool {
     (1..=RESTARTS).contains(&((new >> 32) as u32).wrapping_sub((old >> 32) as u32))
 }
 
-/// Returns whether the frames between two positions are unchanged since they were read. A failed
-/// commit may have been overwritten.
-pub(crate) fn still_has(
+/// Reads the frames between two positions again, and returns the position after them if their pages
+/// are unchanged. A failed commit may have been overwritten, and a pending one may have been given
+/// its checksums.
+pub(crate) fn reread(
     file: &File,
     from: WalPosition,
     to: WalPosition,
     evidence: Evidence,
-) -> io::Result<bool> {
+) -> io::Result<Option<WalPosition>> {
     let mut end = from;
     walk(file, from, Some(to.frame), evidence, |frame| end = frame.end)?;
-    Ok(end == to)
+    Ok(Some(end).filter(|end| *end == WalPosition { sums: end.sums, ..to }))
 }
 
 /// Reads the frames after `position` that their checksums or `evidence` validate, stopping at the

@@ -7,19 +7,16 @@
 //! The database must exist and be in WAL mode. If this process dies, all later commits of the
 //! program fail.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::process::{Child, Command, ExitCode};
 use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
 use quorate_database::{Capture, Error, Folder, Reach};
-use quorate_gate::{Gate, Held};
+use quorate_gate::{CommitGate, Databases};
 
 const USAGE: &str = "usage: guard FILE FOLDER PROGRAM [ARGUMENT…]";
-/// Interval at which the WAL is polled between the program's fsyncs, so that SQLite can restart it.
+/// Interval at which the WAL is polled between the program's commits, so that SQLite can restart it.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 fn main() -> Result<ExitCode, String> {
@@ -28,12 +25,14 @@ fn main() -> Result<ExitCode, String> {
     let folder = Folder::open(folder.as_ref()).map_err(|error| error.to_string())?;
     let capture = Capture::open(file.as_ref(), &folder).map_err(|error| error.to_string())?;
     let start = || Command::new(program).args(args).spawn();
-    let (gate, child) = Gate::around(start).map_err(|error| error.to_string())?;
+    let databases = Databases::open(&[file.into()]).map_err(|error| error.to_string())?;
+    let (mut gate, child) =
+        CommitGate::around(databases, start).map_err(|error| error.to_string())?;
     let child = child.map_err(|error| format!("cannot start {program}: {error}"))?;
     let capture = Mutex::new(capture);
     let kept = thread::scope(|scope| {
         let looks = scope.spawn(|| poll_until_exit(child, &capture, &folder));
-        let kept = hold(&gate, file.as_ref(), &capture, &folder);
+        let kept = hold(&mut gate, &capture, &folder);
         // Without the gate the program's commits fail, so it exits.
         drop(gate);
         let ended = looks.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -42,15 +41,14 @@ fn main() -> Result<ExitCode, String> {
     kept.map_err(|error| error.to_string())
 }
 
-/// Saves the commits that each fsync of the WAL covers, and then lets the fsync proceed.
+/// Saves each commit, and then lets it proceed.
 fn hold(
-    gate: &Gate,
-    file: &Path,
+    gate: &mut CommitGate,
     capture: &Mutex<Capture>,
     folder: &Folder,
 ) -> Result<ExitCode, Error> {
     while let Ok(Some(held)) = gate.next() {
-        if is_wal(&held, file) {
+        if held.database().is_some() {
             let mut capture = capture.lock().expect("no thread panics while holding the capture");
             while let Some(change) = capture.poll(Reach::Written)? {
                 folder.add(&change)?;
@@ -59,16 +57,6 @@ fn hold(
         held.go_on();
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Returns whether the fsync may be of the WAL. A file that cannot be identified counts as the WAL.
-fn is_wal(held: &Held, file: &Path) -> bool {
-    let log =
-        fs::canonicalize(file).and_then(|file| fs::metadata(format!("{}-wal", file.display())));
-    match (held.file(), log) {
-        (Ok(file), Ok(log)) => (log.dev(), log.ino()) == (file.dev(), file.ino()),
-        _ => true,
-    }
 }
 
 /// Polls the WAL until the program has exited.

@@ -2,6 +2,7 @@
 
 use std::fs::Metadata;
 use std::io;
+use std::path::PathBuf;
 
 /// A commit gate. It cannot be created on this platform.
 #[derive(Debug)]
@@ -52,6 +53,82 @@ impl Held {
     }
 
     /// Returns 0, because no thread is ever blocked on this platform.
+    #[must_use]
+    pub fn thread(&self) -> u32 {
+        0
+    }
+
+    /// Does nothing.
+    pub fn go_on(self) {}
+
+    /// Does nothing.
+    pub fn refuse(self) {}
+}
+
+/// The databases for a [`CommitGate`].
+#[derive(Debug)]
+pub struct Databases(());
+
+impl Databases {
+    /// Does nothing.
+    ///
+    /// # Errors
+    ///
+    /// Never.
+    pub fn open(_: &[PathBuf]) -> io::Result<Databases> {
+        Ok(Databases(()))
+    }
+}
+
+/// A gate for SQLite's commits. It cannot be created on this platform.
+#[derive(Debug)]
+pub struct CommitGate(());
+
+impl CommitGate {
+    /// Fails, because the gate is not supported on this platform.
+    ///
+    /// # Errors
+    ///
+    /// Always.
+    pub fn before_this_thread(_: Databases) -> io::Result<CommitGate> {
+        Gate::before_this_thread().map(|_| CommitGate(()))
+    }
+
+    /// Fails, because the gate is not supported on this platform.
+    ///
+    /// # Errors
+    ///
+    /// Always.
+    pub fn around<T: Send>(
+        _: Databases,
+        start: impl FnOnce() -> T + Send,
+    ) -> io::Result<(CommitGate, T)> {
+        Gate::around(start).map(|(_, started)| (CommitGate(()), started))
+    }
+
+    /// Returns `None`, because no commit is ever blocked on this platform.
+    ///
+    /// # Errors
+    ///
+    /// Never.
+    #[expect(clippy::should_implement_trait, reason = "named like `Gate::next`")]
+    pub fn next(&mut self) -> io::Result<Option<Commit>> {
+        Ok(None)
+    }
+}
+
+/// A blocked commit. It is never created on this platform.
+#[derive(Debug)]
+pub struct Commit(());
+
+impl Commit {
+    /// Returns `None`.
+    #[must_use]
+    pub fn database(&self) -> Option<usize> {
+        None
+    }
+
+    /// Returns 0.
     #[must_use]
     pub fn thread(&self) -> u32 {
         0

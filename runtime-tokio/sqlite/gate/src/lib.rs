@@ -1,18 +1,18 @@
-//! The commit gate: blocks the fsyncs of an unmodified program.
+//! The commit gate: blocks the commits of an unmodified program until other machines have them.
 //!
-//! A database fsyncs its WAL before it acknowledges a commit, so blocking the fsync makes the
-//! commit wait until other machines have it too. Linux notifies a *listener* of the system calls
-//! that a seccomp filter selects (since Linux 5.5). The program waits in `fsync` or `fdatasync`
-//! until the listener responds.
+//! Linux notifies a *listener* of the system calls that a seccomp filter selects (since Linux 5.5),
+//! and the program waits in the call until the listener responds. [`CommitGate`] blocks the write
+//! that completes an SQLite commit, so it works with every `synchronous` setting. [`Gate`] blocks
+//! only fsyncs, of any file.
 //!
 //! Filters are inherited. So a thread installs the filter on itself, starts the program, and exits.
 //! No other thread of this process is affected, and nothing has to be done between fork and exec.
 //!
-//! If the listening process dies, every later fsync of the program fails, so the program
+//! If the listening process dies, every later selected call of the program fails, so the program
 //! acknowledges no more commits.
 //!
-//! The gate does not cover programs that do not fsync each commit, such as SQLite with
-//! `synchronous=NORMAL`, nor flushes through `io_uring`, `msync` or `syncfs`.
+//! [`CommitGate`] sees only the fsyncs of a program that is a 32-bit one, whose memory it may not
+//! read, or whose SQLite writes with other calls than `write` and `pwrite`.
 //!
 //! A signal can interrupt a blocked fsync, which then fails. On Linux, `Restarter` prevents that.
 //!
@@ -27,6 +27,15 @@ mod system;
 #[path = "elsewhere.rs"]
 mod system;
 
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
+mod commit;
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
+mod commits;
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
+mod filter;
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
+mod wal;
+
 #[cfg(target_os = "linux")]
 mod probe;
 #[cfg(target_os = "linux")]
@@ -34,6 +43,14 @@ mod restart;
 #[cfg(not(target_os = "linux"))]
 #[path = "restart_elsewhere.rs"]
 mod restart;
+
+#[cfg(not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))))]
+pub use system::{Commit, CommitGate, Databases};
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
+pub use {
+    commit::Commit,
+    commits::{CommitGate, Databases},
+};
 
 pub use restart::Restarter;
 #[cfg(target_os = "linux")]
@@ -49,6 +66,8 @@ pub enum Unusable {
     OldKernel,
     /// A system call filter kills any process that calls `seccomp`.
     Filtered,
+    /// A system call filter kills any process that calls `process_vm_readv`.
+    MemoryFiltered,
 }
 
 impl std::fmt::Display for Unusable {
@@ -57,6 +76,9 @@ impl std::fmt::Display for Unusable {
             Unusable::OldKernel => "this kernel cannot resume a blocked fsync; upgrade to Linux 5.5 or later",
             Unusable::Filtered => {
                 "a system call filter forbids seccomp; under systemd, add `SystemCallFilter=seccomp ptrace` to the unit"
+            }
+            Unusable::MemoryFiltered => {
+                "a system call filter forbids process_vm_readv; under systemd, add `SystemCallFilter=process_vm_readv` to the unit"
             }
         })
     }

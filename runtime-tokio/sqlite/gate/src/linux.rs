@@ -1,49 +1,42 @@
-//! The Linux implementation: the seccomp filter, and the unsafe system calls.
+//! The Linux implementation: the seccomp listener, and the unsafe system calls.
 
 use std::fs::{self, Metadata};
-use std::io;
+use std::io::{self, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
+use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
 use nix::errno::Errno;
-use nix::libc::{self, c_int, c_ulong, seccomp_notif, seccomp_notif_resp, sock_filter, sock_fprog};
+use nix::libc::{self, c_int, c_long, c_ulong, seccomp_notif, seccomp_notif_resp, sock_fprog};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
+use nix::sys::uio::{RemoteIoVec, process_vm_readv};
+use nix::unistd::Pid;
 
+use crate::filter::{self, ARCHITECTURE, X32};
 use crate::{Unusable, probe};
-
-/// The architecture whose system call numbers the filter compares, as defined in `linux/audit.h`.
-#[cfg(target_arch = "x86_64")]
-const ARCHITECTURE: u32 = 0xc000_003e;
-#[cfg(target_arch = "aarch64")]
-const ARCHITECTURE: u32 = 0xc000_00b7;
-/// The architecture of 32-bit programs. `SYNCS_32` has their `fsync` and `fdatasync` numbers, which
-/// are the same on i386 and Arm.
-#[cfg(target_arch = "x86_64")]
-const ARCHITECTURE_32: u32 = 0x4000_0003;
-#[cfg(target_arch = "aarch64")]
-const ARCHITECTURE_32: u32 = 0x4000_0028;
-const SYNCS_32: [u32; 2] = [118, 148];
-/// The bit that distinguishes the x32 ABI's system calls from those of x86-64.
-const X32: u32 = 0x4000_0000;
-
-/// BPF instructions: load a 32-bit field of the call, mask it, compare it with a constant, return.
-const LOAD: u16 = 0x20;
-const AND: u16 = 0x54;
-const JUMP_IF_EQUAL: u16 = 0x15;
-const RETURN: u16 = 0x06;
-/// Offsets of the system call number and the architecture in `seccomp_data`.
-const NUMBER: u32 = 0;
-const KIND: u32 = 4;
 
 /// With this flag, signals do not interrupt an fsync that the listener has received. Databases
 /// would treat an interruption as a disk failure. Requires Linux 5.19.
 const WAIT_KILLABLE: c_ulong = libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV;
 /// The response flag that lets a system call proceed. Requires Linux 5.5.
 const CONTINUE: u32 = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32;
+/// The request that sets a listener's flags, and the flag that makes a blocked thread and the
+/// listener take turns on one CPU. Requires Linux 6.6.
+const SET_FLAGS: u32 = 0x4008_2104;
+const SYNC_WAKE_UP: c_ulong = 1;
 
-/// A commit gate, which blocks the fsyncs of all processes that were started behind it.
+/// The kind of a blocked system call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Call {
+    Fsync,
+    Truncate,
+    Write { length: usize },
+}
+
+/// A gate that blocks the fsyncs of all processes that were started behind it. For SQLite, use
+/// [`CommitGate`](crate::CommitGate), which also covers commits without an fsync.
 #[derive(Debug)]
 pub struct Gate {
     listener: Arc<OwnedFd>,
@@ -56,7 +49,9 @@ pub struct Held {
     listener: Arc<OwnedFd>,
     id: u64,
     thread: u32,
-    descriptor: u64,
+    /// The system call's number, if it is a native one.
+    number: Option<c_long>,
+    arguments: [u64; 6],
     is_answered: bool,
 }
 
@@ -70,7 +65,7 @@ impl Gate {
     pub fn around<T: Send>(start: impl FnOnce() -> T + Send) -> io::Result<(Gate, T)> {
         thread::scope(|scope| {
             let behind = scope.spawn(|| -> io::Result<(Gate, T)> {
-                let gate = Gate { listener: Arc::new(listen()?) };
+                let gate = Gate::before_this_thread()?;
                 Ok((gate, start()))
             });
             behind.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -85,7 +80,13 @@ impl Gate {
     ///
     /// Fails if the kernel does not allow the filter.
     pub fn before_this_thread() -> io::Result<Gate> {
-        Ok(Gate { listener: Arc::new(listen()?) })
+        Gate::for_pages(&[])
+    }
+
+    /// Like `before_this_thread`, and also blocks the calls that could write a WAL frame with one
+    /// of these page sizes.
+    pub(crate) fn for_pages(page_sizes: &[u32]) -> io::Result<Gate> {
+        Ok(Gate { listener: Arc::new(listen(page_sizes)?) })
     }
 
     /// Waits for the next fsync. Returns `None` once every process behind the gate has exited.
@@ -106,9 +107,15 @@ impl Gate {
             }
             match receive(&self.listener) {
                 Ok(call) => {
-                    let listener = Arc::clone(&self.listener);
-                    let (id, thread, descriptor) = (call.id, call.pid, call.data.args[0]);
-                    return Ok(Some(Held { listener, id, thread, descriptor, is_answered: false }));
+                    let is_native = call.data.arch == ARCHITECTURE;
+                    return Ok(Some(Held {
+                        listener: Arc::clone(&self.listener),
+                        id: call.id,
+                        thread: call.pid,
+                        number: is_native.then_some((call.data.nr.cast_unsigned() & !X32).into()),
+                        arguments: call.data.args,
+                        is_answered: false,
+                    }));
                 }
                 // The calling process was killed in the meantime.
                 Err(Errno::ENOENT | Errno::EINTR) => {}
@@ -127,7 +134,7 @@ impl Held {
     /// includes a process that has changed its user or is not dumpable. In that case, assume that
     /// the fsync may be of any file.
     pub fn file(&self) -> io::Result<Metadata> {
-        fs::metadata(format!("/proc/{}/fd/{}", self.thread, self.descriptor as c_int))
+        fs::metadata(self.descriptor_in("fd"))
     }
 
     /// Returns the ID of the blocked thread.
@@ -143,6 +150,88 @@ impl Held {
 
     /// Makes the fsync fail with `EIO`, like a disk failure.
     pub fn refuse(self) {}
+
+    /// Makes the call return zero without executing it.
+    pub(crate) fn succeed(mut self) {
+        self.answer(0, 0);
+    }
+
+    /// Makes the call fail. A full disk is reported as such, and anything else as a disk failure.
+    pub(crate) fn fail(mut self, error: &io::Error) {
+        if let Some(code @ (libc::ENOSPC | libc::EDQUOT)) = error.raw_os_error() {
+            self.answer(-code, 0);
+        }
+    }
+
+    pub(crate) fn call(&self) -> Call {
+        match self.number {
+            Some(libc::SYS_write | libc::SYS_pwrite64) => {
+                Call::Write { length: self.arguments[2] as usize }
+            }
+            Some(libc::SYS_ftruncate) => Call::Truncate,
+            _ => Call::Fsync,
+        }
+    }
+
+    fn descriptor_in(&self, directory: &str) -> String {
+        format!("/proc/{}/{directory}/{}", self.thread, self.arguments[0] as c_int)
+    }
+
+    /// Like `file`, but returns `None` if the descriptor is not open.
+    pub(crate) fn open_file(&self) -> io::Result<Option<Metadata>> {
+        match self.file() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            file => file.map(Some),
+        }
+    }
+
+    /// Returns whether the call's file was deleted from `path`.
+    pub(crate) fn is_deleted_file(&self, path: &Path) -> bool {
+        let mut deleted = path.as_os_str().to_owned();
+        deleted.push(" (deleted)");
+        fs::read_link(self.descriptor_in("fd")).is_ok_and(|link| link == deleted)
+    }
+
+    /// Returns the file offset of a write.
+    pub(crate) fn offset(&self) -> io::Result<u64> {
+        if self.number == Some(libc::SYS_pwrite64) {
+            return Ok(self.arguments[3]);
+        }
+        let info = fs::read_to_string(self.descriptor_in("fdinfo"))?;
+        let offset = info.lines().find_map(|line| line.strip_prefix("pos:")?.trim().parse().ok());
+        offset.ok_or_else(|| io::ErrorKind::InvalidData.into())
+    }
+
+    /// Reads the data of a write from the program's memory.
+    pub(crate) fn read_data(&self, data: &mut [u8]) -> io::Result<()> {
+        let (thread, len) = (Pid::from_raw(self.thread.cast_signed()), data.len());
+        let remote = RemoteIoVec { base: self.arguments[1] as usize, len };
+        match process_vm_readv(thread, &mut [IoSliceMut::new(data)], &[remote]) {
+            Ok(read) if read == len => Ok(()),
+            Ok(_) => Err(Errno::EFAULT.into()),
+            // The kernel was built without this call, or a sandbox hides it.
+            Err(Errno::ENOSYS) => Err(Errno::EPERM.into()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns whether this process may inspect the memory and the files of a blocked write.
+    pub(crate) fn is_readable(&self) -> bool {
+        let is_denied = |error: io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+        !self.read_data(&mut [0]).is_err_and(is_denied) && !self.file().is_err_and(is_denied)
+    }
+
+    /// Fails if the call has been abandoned. What was read about its thread may then be stale.
+    pub(crate) fn check_is_blocked(&self) -> io::Result<()> {
+        let (listener, request) = (self.listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_ID_VALID);
+        // SAFETY: the ioctl reads one `u64`, and does not retain the pointer.
+        let checked = unsafe { libc::ioctl(listener, request, &raw const self.id) };
+        match Errno::result(checked) {
+            // Before Linux 5.9 the request had another number.
+            Ok(_) | Err(Errno::EINVAL) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
 
     fn answer(&mut self, error: c_int, flags: u32) {
         let sent = send(&self.listener, seccomp_notif_resp { id: self.id, val: 0, error, flags });
@@ -162,38 +251,31 @@ impl Drop for Held {
 
 /// Installs the filter on this thread and its future descendants. Returns the listener's
 /// descriptor.
-fn listen() -> io::Result<OwnedFd> {
+fn listen(page_sizes: &[u32]) -> io::Result<OwnedFd> {
     let unusable = |why: Unusable| Err(io::Error::new(io::ErrorKind::Unsupported, why));
     if probe::is_fatal(libc::SYS_seccomp) {
         return unusable(Unusable::Filtered);
     }
+    if !page_sizes.is_empty() && probe::is_fatal(libc::SYS_process_vm_readv) {
+        return unusable(Unusable::MemoryFiltered);
+    }
     // A filter cannot be removed, so test the kernel on a temporary thread. The kernel checks a
     // response's flags before its ID.
     let trial = thread::Builder::new().spawn(|| -> io::Result<_> {
-        Ok(send(&filter()?, seccomp_notif_resp { id: 0, val: 0, error: 0, flags: CONTINUE }))
+        Ok(send(&filter(&[])?, seccomp_notif_resp { id: 0, val: 0, error: 0, flags: CONTINUE }))
     })?;
     match trial.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))? {
-        Err(Errno::EINVAL) => unusable(Unusable::OldKernel),
-        _ => filter(),
+        Err(Errno::EINVAL) => return unusable(Unusable::OldKernel),
+        Ok(()) | Err(_) => {}
     }
+    let listener = filter(page_sizes)?;
+    // SAFETY: this request takes an integer. If it fails, the gate is only slower.
+    unsafe { libc::ioctl(listener.as_raw_fd(), SET_FLAGS as _, SYNC_WAKE_UP) };
+    Ok(listener)
 }
 
-fn filter() -> io::Result<OwnedFd> {
-    let line = |code, k, jt, jf| sock_filter { code, jt, jf, k };
-    let mut filter = [
-        line(LOAD, KIND, 0, 0),
-        line(JUMP_IF_EQUAL, ARCHITECTURE, 0, 4),
-        line(LOAD, NUMBER, 0, 0),
-        line(AND, !X32, 0, 0),
-        line(JUMP_IF_EQUAL, libc::SYS_fsync as u32, 6, 0),
-        line(JUMP_IF_EQUAL, libc::SYS_fdatasync as u32, 5, 4),
-        line(JUMP_IF_EQUAL, ARCHITECTURE_32, 0, 3),
-        line(LOAD, NUMBER, 0, 0),
-        line(JUMP_IF_EQUAL, SYNCS_32[0], 2, 0),
-        line(JUMP_IF_EQUAL, SYNCS_32[1], 1, 0),
-        line(RETURN, libc::SECCOMP_RET_ALLOW, 0, 0),
-        line(RETURN, libc::SECCOMP_RET_USER_NOTIF, 0, 0),
-    ];
+fn filter(page_sizes: &[u32]) -> io::Result<OwnedFd> {
+    let mut filter = filter::program(page_sizes);
     let program = sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     // The kernel requires this of all users but root. Always setting it makes programs behave the
     // same for every user.
@@ -248,7 +330,10 @@ fn send(listener: &OwnedFd, mut answer: seccomp_notif_resp) -> Result<(), Errno>
 
 #[cfg(test)]
 mod tests {
+    use libc::sock_filter;
+
     use super::*;
+    use crate::filter::{JUMP_IF_EQUAL, LOAD, NUMBER, RETURN};
 
     /// Sets up a gate on a thread whose filter returns `result` for calls that have the value
     /// `word` at `offset`.

@@ -10,6 +10,9 @@
 //! threads that fsync are traced, and only signals stop them. The gate's safety does not depend on
 //! this: if tracing is not allowed, an interrupted fsync fails and its commit is not acknowledged.
 //!
+//! SQLite retries an interrupted write. Other code may not expect one for a regular file, so those
+//! are restarted too.
+//!
 //! This works only on x86-64. On arm64 a tracer cannot change the pending result.
 
 use std::io;
@@ -107,7 +110,8 @@ fn resume(thread: c_int, status: c_int) -> nix::Result<()> {
     request(CONTINUE, thread, 0, signal.into())
 }
 
-/// If the signal interrupted an fsync, makes the kernel restart it after the handler.
+/// If the signal interrupted a call that only the gate makes interruptible, makes the kernel restart
+/// it after the handler.
 #[cfg(target_arch = "x86_64")]
 fn restart_sync(thread: c_int) -> nix::Result<()> {
     const PEEK_USER: c_long = 3;
@@ -132,8 +136,18 @@ fn restart_sync(thread: c_int) -> nix::Result<()> {
         };
         Errno::result(read).map(|_| value)
     };
-    let is_sync = [libc::SYS_fsync, libc::SYS_fdatasync].contains(&read(libc::ORIG_RAX)?);
-    if is_sync && read(libc::RAX)? == RESTART_IF_ASKED {
+    if read(libc::RAX)? != RESTART_IF_ASKED {
+        return Ok(());
+    }
+    let is_uninterruptible = match read(libc::ORIG_RAX)? {
+        libc::SYS_fsync | libc::SYS_fdatasync | libc::SYS_ftruncate => true,
+        libc::SYS_write | libc::SYS_pwrite64 => {
+            let file = format!("/proc/{thread}/fd/{}", read(libc::RDI)? as c_int);
+            std::fs::metadata(file).is_ok_and(|file| file.is_file())
+        }
+        _ => false,
+    };
+    if is_uninterruptible {
         request(POKE_USER, thread, offset(libc::RAX), RESTART_ALWAYS)?;
     }
     Ok(())

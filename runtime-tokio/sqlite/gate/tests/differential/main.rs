@@ -5,7 +5,6 @@
 #![cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 
 use std::io::{BufRead, BufReader, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
@@ -15,12 +14,14 @@ use std::{env, fs, thread};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use quorate_database::{Capture, Gathered, Reach, Replica, goes_on_from};
-use quorate_gate::Gate;
+use quorate_gate::{CommitGate, Databases};
 
 /// Number of steps (transactions, checkpoints and so on) per seed, divided among its workers.
 const STEPS: u64 = 90;
-/// Interval at which a node polls between fsyncs.
+/// Interval at which a node polls between commits.
 const POLL: Duration = Duration::from_millis(10);
+/// The `synchronous` settings. With `ANY`, each connection chooses one.
+const SYNCHRONOUS: [&str; 4] = ["FULL", "NORMAL", "OFF", "ANY"];
 
 fn workload(command: &str, database: &Path) -> Command {
     let mut python = Command::new("python3");
@@ -75,12 +76,12 @@ impl Pair {
     }
 }
 
-/// Answers the workers' fsyncs. With `faults`, some fail after they were replicated, and one worker
-/// is killed during an fsync.
-fn hold(gate: Gate, database: &Path, pair: &Mutex<Pair>, seed: u64, faults: bool) {
-    let (log, mut syncs) = (database.with_extension("db-wal"), 0);
+/// Answers the workers' commits. With `faults`, some fail after they were replicated, and one worker
+/// is killed during a commit.
+fn hold(mut gate: CommitGate, pair: &Mutex<Pair>, seed: u64, faults: bool) {
+    let mut syncs = 0;
     while let Some(held) = gate.next().unwrap() {
-        if fs::metadata(&log).unwrap().ino() != held.file().unwrap().ino() {
+        if held.database().is_none() {
             held.go_on();
             continue;
         }
@@ -121,16 +122,19 @@ fn run(seed: u64) {
     let database = folder.path().join("main.db");
     let (workers, faults) = (1 + seed % 3, seed % 2 == 1);
     let version = output(workload("create", &database).arg(seed.to_string()));
-    println!("seed {seed}: SQLite {version}, {workers} workers, faults: {faults}");
+    let synchronous = SYNCHRONOUS[((seed + seed / 4) % 4) as usize];
+    println!("seed {seed}: SQLite {version}, {synchronous}, {workers} workers, faults: {faults}");
     let pair = Mutex::new(Pair::new(&database, folder.path().join("replica.db")));
     let start = |name: u64| {
         let arguments = [seed, name, STEPS / workers].map(|number| number.to_string());
-        workload("work", &database).args(arguments).spawn().unwrap()
+        workload("work", &database).args(arguments).arg(synchronous).spawn().unwrap()
     };
-    let (gate, children) = Gate::around(|| (0..workers).map(start).collect::<Vec<_>>()).unwrap();
+    let databases = Databases::open(std::slice::from_ref(&database)).unwrap();
+    let start_all = || (0..workers).map(start).collect::<Vec<_>>();
+    let (gate, children) = CommitGate::around(databases, start_all).unwrap();
     thread::scope(|scope| {
-        let (pair, database) = (&pair, &database);
-        let holding = scope.spawn(move || hold(gate, database, pair, seed, faults));
+        let pair = &pair;
+        let holding = scope.spawn(move || hold(gate, pair, seed, faults));
         for child in children {
             let snapshot = folder.path().join(format!("snapshot-{}.db", child.id()));
             scope.spawn(move || serve(child, &snapshot, pair, faults));

@@ -1,9 +1,9 @@
 """A random SQL workload that is unaware of replication.
 
-    sql_client.py create DATABASE SEED            creates the database
-    sql_client.py work DATABASE SEED NAME STEPS   writes to it, concurrently with other workers
-    sql_client.py finish DATABASE                 commits once more, and prints the digest of all rows
-    sql_client.py digest DATABASE                 prints the digest of all rows
+    sql_client.py create DATABASE SEED                        creates the database
+    sql_client.py work DATABASE SEED NAME STEPS SYNCHRONOUS   writes to it, concurrently with other workers
+    sql_client.py finish DATABASE                             commits once more, and prints the digest of all rows
+    sql_client.py digest DATABASE                             prints the digest of all rows
 
 A worker counts its commits in the table `ledger`. Periodically it prints `snapshot`, reads the path of a copy of the
 replica, and checks that the copy is intact and has every commit that was acknowledged to it.
@@ -25,7 +25,7 @@ CHUNK_SIZE = 6
 
 
 class Failed(Exception):
-    """A statement failed because of a lock or a refused fsync."""
+    """A statement failed because of a lock or a refused commit."""
 
 
 class Connection:
@@ -54,8 +54,9 @@ class Connection:
 
 
 class Worker:
-    def __init__(self, path: str, seed: str, name: str) -> None:
+    def __init__(self, path: str, seed: str, name: str, synchronous: str) -> None:
         self.path, self.name = path, name
+        self.synchronous = ["FULL", "NORMAL", "OFF"] if synchronous == "ANY" else [synchronous]
         self.random = random.Random(f"{seed} {name}")
         # All workers share this probability, so that at times no connection is open.
         self.closes = random.Random(seed).choice([0.02, 0.3, 1.0])
@@ -65,7 +66,7 @@ class Worker:
     def connect(self) -> Connection:
         connection, choice = Connection(self.path), self.random.choice
         connection.run(
-            f"""PRAGMA synchronous=FULL; PRAGMA cache_size={choice([2, 10, 10, 2000])};
+            f"""PRAGMA synchronous={choice(self.synchronous)}; PRAGMA cache_size={choice([2, 10, 10, 2000])};
             PRAGMA wal_autocheckpoint={choice([20, 200, 1000])}; PRAGMA mmap_size={choice([0, 1 << 24])};
             PRAGMA journal_size_limit={choice([-1, -1, -1, 0])}"""
         )
@@ -161,7 +162,7 @@ def main() -> None:
     if command == "create":
         create(path, arguments[0])
     elif command == "work":
-        worker = Worker(path, arguments[0], arguments[1])
+        worker = Worker(path, arguments[0], arguments[1], arguments[3])
         for _ in range(int(arguments[2])):
             worker.step()
     else:

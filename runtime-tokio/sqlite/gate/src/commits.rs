@@ -1,0 +1,325 @@
+//! Recognizes SQLite's commits among a program's system calls, whatever its `synchronous` setting.
+//!
+//! SQLite commits by writing frames to the WAL, optionally fsyncing it, and then publishing the
+//! frames in shared memory. The last write is therefore the last call that always happens, that
+//! precedes the commit's visibility, and whose failure SQLite reports. A call is blocked before it
+//! is executed, so the gate writes the same bytes itself. The host can then capture the commit,
+//! and the program's own write changes nothing.
+//!
+//! | blocked call | the gate | why |
+//! |---|---|---|
+//! | write of a commit frame's page | writes it, fsyncs the WAL | it completes the commit |
+//! | write of a commit frame's missing checksum | the same | SQLite adds the checksums last if a transaction has overwritten its own frames |
+//! | `ftruncate` of the database | fsyncs the database | it ends each complete checkpoint, after which the WAL may be overwritten |
+//! | any other fsync of the WAL | | the gate may have been unable to inspect the writes |
+//!
+//! With these fsyncs, the local files survive a power failure as with `synchronous=FULL`. They must:
+//! the node counts as a replica that has every acknowledged commit.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use nix::libc;
+
+use crate::commit::{Approval, Commit, Syncer};
+use crate::system::{Call, Gate, Held};
+use crate::wal::{self, FRAME_HEADER_BYTES, FrameHeader, HEADER_BYTES};
+
+/// A file's device and inode numbers.
+type FileId = (u64, u64);
+
+fn id(file: &Metadata) -> FileId {
+    (file.dev(), file.ino())
+}
+
+/// An open file. Keeping it open prevents the reuse of its inode number.
+#[derive(Debug)]
+struct Opened {
+    file: Arc<File>,
+    id: FileId,
+}
+
+impl Opened {
+    fn new(file: File) -> io::Result<Opened> {
+        Ok(Opened { id: id(&file.metadata()?), file: Arc::new(file) })
+    }
+}
+
+/// A database whose commits are blocked.
+#[derive(Debug)]
+struct Database {
+    main: Opened,
+    page_size: u32,
+    wal_path: PathBuf,
+    /// The WAL that the program last used, even if it has been deleted since.
+    wal: Option<Opened>,
+    /// The thread of the last blocked commit, and the WAL's header at that time.
+    last_commit: Option<(u32, [u8; HEADER_BYTES])>,
+    syncer: Syncer,
+}
+
+impl Database {
+    fn open(path: &Path) -> io::Result<Database> {
+        // SQLite follows a symbolic link to the database and puts the WAL next to its target.
+        let path = fs::canonicalize(path)?;
+        let main = Opened::new(File::open(&path)?)?;
+        let mut wal_path = path.into_os_string();
+        wal_path.push("-wal");
+        Ok(Database {
+            page_size: wal::page_size(&main.file)?,
+            main,
+            wal_path: wal_path.into(),
+            wal: None,
+            last_commit: None,
+            syncer: Syncer::start()?,
+        })
+    }
+
+    fn wal_if(&self, file: &Metadata) -> Option<&Arc<File>> {
+        self.wal.as_ref().filter(|wal| wal.id == id(file)).map(|wal| &wal.file)
+    }
+
+    /// Returns whether `file` is the WAL, and opens it if it is a new one.
+    fn has_wal(&mut self, file: &Metadata) -> io::Result<bool> {
+        if self.wal_if(file).is_some() {
+            return Ok(true);
+        }
+        match fs::metadata(&self.wal_path) {
+            Ok(wal) if id(&wal) == id(file) => {}
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => return Ok(false),
+        }
+        // The program may have fewer privileges, so it must not be able to redirect our writes.
+        let mut options = File::options();
+        options.read(true).write(true).custom_flags(libc::O_NOFOLLOW);
+        let wal = Opened::new(options.open(&self.wal_path)?)?;
+        if wal.id != id(file) {
+            return Err(io::Error::other("the WAL was replaced"));
+        }
+        (self.wal, self.last_commit) = (Some(wal), None);
+        Ok(true)
+    }
+
+    /// Returns whether an fsync of the WAL by `thread` has nothing to do, because it follows a
+    /// commit that the gate has fsynced.
+    fn is_synced(&mut self, thread: u32) -> bool {
+        let header = self.wal.as_ref().and_then(|wal| wal::read(&wal.file, 0).ok()?);
+        self.last_commit.take().is_some_and(|last| Some(last) == header.map(|it| (thread, it)))
+    }
+}
+
+/// What happens to a blocked call.
+enum Verdict {
+    /// It proceeds.
+    Pass,
+    /// It succeeds without being executed.
+    Skip,
+    /// It waits for the host to save this database's commits, and for this file to be fsynced.
+    Hold(usize, Arc<File>),
+    /// It is an fsync, and waits for the host to save the commits of these databases.
+    HoldFsync(Range<usize>),
+}
+
+/// A gate that blocks the commits to some SQLite databases in WAL mode.
+#[derive(Debug)]
+pub struct CommitGate {
+    gate: Gate,
+    databases: Vec<Database>,
+    /// The remaining commits of a call that may belong to several databases.
+    ready: VecDeque<Commit>,
+}
+
+/// The databases for a [`CommitGate`].
+#[derive(Debug)]
+pub struct Databases(Vec<Database>);
+
+impl Databases {
+    /// Opens the databases. The calling process must not use them through SQLite, whose locks
+    /// would be released when they are closed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be read, or is not an SQLite database.
+    pub fn open(paths: &[PathBuf]) -> io::Result<Databases> {
+        let open = |path: &PathBuf| {
+            Database::open(path).map_err(|error| {
+                io::Error::new(error.kind(), format!("cannot open {}: {error}", path.display()))
+            })
+        };
+        paths.iter().map(open).collect::<io::Result<_>>().map(Databases)
+    }
+}
+
+impl CommitGate {
+    /// Puts the calling thread behind the gate, together with all threads and processes that it
+    /// starts from now on. Their writes can block until another thread calls [`next`](Self::next).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the kernel does not allow the filter.
+    pub fn before_this_thread(Databases(databases): Databases) -> io::Result<CommitGate> {
+        let page_sizes: BTreeSet<u32> = databases.iter().map(|it| it.page_size).collect();
+        let gate = Gate::for_pages(&Vec::from_iter(page_sizes))?;
+        Ok(CommitGate { gate, databases, ready: VecDeque::new() })
+    }
+
+    /// Runs `start` on a new thread. All processes that it starts are behind the gate. So is the
+    /// thread itself, which therefore must not write or fsync.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the kernel does not allow the filter.
+    pub fn around<T: Send>(
+        databases: Databases,
+        start: impl FnOnce() -> T + Send,
+    ) -> io::Result<(CommitGate, T)> {
+        std::thread::scope(|scope| {
+            let behind = scope.spawn(|| Ok((CommitGate::before_this_thread(databases)?, start())));
+            behind.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+
+    /// Waits for the next commit, and lets unrelated calls proceed meanwhile. Returns `None` once
+    /// every process behind the gate has exited. The calling thread must not be behind the gate.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the listener fails.
+    #[expect(clippy::should_implement_trait, reason = "named like `Gate::next`")]
+    pub fn next(&mut self) -> io::Result<Option<Commit>> {
+        while self.ready.is_empty() {
+            let Some(held) = self.gate.next()? else { return Ok(None) };
+            let thread = held.thread();
+            let commit = |database, approval| Commit { database, thread, approval };
+            match self.judge(&held) {
+                Err(error) => held.fail(&error),
+                Ok(Verdict::Pass) => held.go_on(),
+                Ok(Verdict::Skip) => held.succeed(),
+                Ok(Verdict::Hold(at, file)) => {
+                    let approval = Approval::new(held);
+                    self.databases[at].syncer.sync(&file, approval.another());
+                    self.ready.push_back(commit(Some(at), approval));
+                }
+                Ok(Verdict::HoldFsync(mut databases)) => {
+                    let (approval, first) = (Approval::new(held), databases.next());
+                    self.ready.extend(databases.map(|at| commit(Some(at), approval.another())));
+                    self.ready.push_back(commit(first, approval));
+                }
+            }
+        }
+        Ok(self.ready.pop_front())
+    }
+
+    fn judge(&mut self, held: &Held) -> io::Result<Verdict> {
+        let verdict = match held.call() {
+            Call::Fsync => return Ok(self.on_fsync(held)),
+            Call::Truncate => Ok(self.on_truncate(held)),
+            Call::Write { length: FRAME_HEADER_BYTES } => self.on_frame_header(held),
+            Call::Write { length } => self.on_page(held, length),
+        };
+        match verdict {
+            // The process may not be inspected, so only its fsyncs can be blocked.
+            Err(error)
+                if error.kind() == io::ErrorKind::PermissionDenied && !held.is_readable() =>
+            {
+                let is_its = |last: &mut (u32, _)| last.0 == held.thread();
+                for database in &mut self.databases {
+                    database.last_commit.take_if(is_its);
+                }
+                Ok(Verdict::Pass)
+            }
+            verdict => verdict,
+        }
+    }
+
+    fn find_wal(&mut self, file: &Metadata) -> io::Result<Option<usize>> {
+        for (at, database) in self.databases.iter_mut().enumerate() {
+            if file.is_file() && database.has_wal(file)? {
+                return Ok(Some(at));
+            }
+        }
+        Ok(None)
+    }
+
+    /// An fsync passes only if its file is certainly no WAL. A deleted file may have been one.
+    fn on_fsync(&mut self, held: &Held) -> Verdict {
+        let found = held.file().and_then(|file| Ok((self.find_wal(&file)?, file.nlink())));
+        match found {
+            Ok((Some(at), _)) if self.databases[at].is_synced(held.thread()) => Verdict::Skip,
+            Ok((Some(at), _)) => Verdict::HoldFsync(at..at + 1),
+            Ok((None, 1..)) => Verdict::HoldFsync(0..0),
+            Ok((None, 0)) | Err(_) => Verdict::HoldFsync(0..self.databases.len()),
+        }
+    }
+
+    fn on_truncate(&self, held: &Held) -> Verdict {
+        let file = held.file().ok().as_ref().map(id);
+        match self.databases.iter().position(|it| Some(it.main.id) == file) {
+            Some(at) => Verdict::Hold(at, Arc::clone(&self.databases[at].main.file)),
+            None => Verdict::Pass,
+        }
+    }
+
+    fn on_frame_header(&mut self, held: &Held) -> io::Result<Verdict> {
+        let mut header = FrameHeader::default();
+        match held.read_data(&mut header.0) {
+            // SQLite's buffer is on its stack. The kernel decides about other memory.
+            Err(error) if error.raw_os_error() == Some(libc::EFAULT) => return Ok(Verdict::Pass),
+            Ok(()) if !header.is_commit() => return Ok(Verdict::Pass),
+            read => read?,
+        }
+        let Some(file) = held.open_file()? else { return Ok(Verdict::Pass) };
+        let Some(at) = self.find_wal(&file)? else {
+            let is_deleted_wal = |it: &Database| held.is_deleted_file(&it.wal_path);
+            if file.nlink() == 0 && self.databases.iter().any(is_deleted_wal) {
+                return Err(io::Error::other("the WAL was deleted"));
+            }
+            return Ok(Verdict::Pass);
+        };
+        let (database, offset) = (&self.databases[at], held.offset()?);
+        let wal = Arc::clone(database.wal_if(&file).expect("the WAL was just opened"));
+        match FrameHeader::read(&wal, database.page_size, offset)? {
+            Some(old) if header.completes(&old) => self.hold(held, (at, wal), &header.0, offset),
+            _ => Ok(Verdict::Pass),
+        }
+    }
+
+    fn on_page(&mut self, held: &Held, length: usize) -> io::Result<Verdict> {
+        let Some(file) = held.open_file()? else { return Ok(Verdict::Pass) };
+        // The header of a commit frame comes first, and has opened the WAL.
+        let wal_of = |(at, it): (usize, &Database)| Some((at, Arc::clone(it.wal_if(&file)?)));
+        let Some((at, wal)) = self.databases.iter().enumerate().find_map(wal_of) else {
+            return Ok(Verdict::Pass);
+        };
+        let (page_size, offset) = (self.databases[at].page_size, held.offset()?);
+        let header =
+            FrameHeader::read(&wal, page_size, offset.saturating_sub(FRAME_HEADER_BYTES as u64))?;
+        if length != page_size as usize || !header.is_some_and(|header| header.is_commit()) {
+            return Ok(Verdict::Pass);
+        }
+        let mut page = vec![0; length];
+        held.read_data(&mut page)?;
+        self.hold(held, (at, wal), &page, offset)
+    }
+
+    /// Performs the write that completes a commit.
+    fn hold(
+        &mut self,
+        held: &Held,
+        (at, wal): (usize, Arc<File>),
+        data: &[u8],
+        offset: u64,
+    ) -> io::Result<Verdict> {
+        // If the writer is killed right after this check, the next writer's frames still wait for
+        // this thread, so ours cannot overwrite them.
+        held.check_is_blocked()?;
+        wal.write_all_at(data, offset)?;
+        self.databases[at].last_commit = wal::read(&wal, 0)?.map(|header| (held.thread(), header));
+        Ok(Verdict::Hold(at, wal))
+    }
+}
