@@ -36,6 +36,7 @@ pub mod backend;
 pub mod definition;
 pub mod duty;
 pub mod event;
+pub mod first_start;
 pub mod health;
 pub mod holding;
 #[cfg(test)]

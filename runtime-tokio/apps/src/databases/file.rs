@@ -38,6 +38,8 @@ pub(super) struct FileReport {
     pub(super) status: FileStatus,
     /// Progress of a page transfer from another replica, or the reason why it fails.
     pub(super) copying: String,
+    /// The reason why a missing database is not created.
+    pub(super) not_created: Option<String>,
     /// The most recently quarantined file.
     pub(super) quarantined: Option<PathBuf>,
 }

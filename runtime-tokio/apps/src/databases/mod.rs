@@ -11,6 +11,7 @@
 //!   operations on it and on its state files.
 //! - `background`: the machine's requests to the registry and to other nodes; `report`: the status that
 //!   the node publishes for its replica.
+//! - `create`: a new, empty database.
 //! - `pages`: comparing pages with another node.
 //! - `quarantine`: quarantined databases, which diverged from the other replicas.
 //! - `ownership`: the owner and mode of the files.
@@ -26,6 +27,7 @@
 
 mod all;
 mod background;
+mod create;
 pub(crate) mod disk;
 mod file;
 mod history;

@@ -149,7 +149,8 @@ impl BackgroundTasks<'_> {
         } else if !found.status.read {
             format!("{path} is being read")
         } else if report.absent && entry.is_some() {
-            format!("{path} does not exist")
+            let why = found.not_created.map(|why| format!(", and is not created because {why}"));
+            format!("{path} does not exist{}", why.unwrap_or_default())
         } else if report.lost {
             format!("{path} is not the file that was replicated to this node")
         } else if report.edited {

@@ -240,6 +240,7 @@ impl ReplicaTask {
         let (entry, in_sync_rx) = watch::channel(None);
         tokio::select! {
             () = copy.forward_in_sync_set(self.registered.clone(), &entry) => {}
+            () = copy.create_if_new(entry.subscribe()) => {}
             () = copy.fetch(progress.clone()) => {}
             () = copy.serve_pages() => {}
             () = copy.maintain_connections() => {}

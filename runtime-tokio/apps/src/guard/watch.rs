@@ -40,6 +40,9 @@ const MAX_PATH_BYTES: usize = 100;
 /// Variables that a service manager sets for the node, and that the program must not inherit.
 const NOT_INHERITED: [&str; 6] =
     ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID", "LISTEN_FDS", "LISTEN_PID", "INVOCATION_ID"];
+/// The node's lock on a database makes SQLite refuse the modes in which commits cannot be captured.
+const LOCKED_HINT: &str = "A replicated database stays in WAL mode with normal locking: if the program sets \
+     `PRAGMA journal_mode` to another mode, or `locking_mode=EXCLUSIVE`, configure it not to";
 
 type CommandLines = Lines<BufReader<OwnedReadHalf>>;
 
@@ -171,6 +174,9 @@ async fn finish(program: &RunningProgram, spec: &Spec, reason: String) -> String
     match last.is_empty() {
         true => reason,
         false if explains => last,
+        false if !spec.databases.is_empty() && last.contains("database is locked") => {
+            format!("{reason}: {last}. {LOCKED_HINT}")
+        }
         false => format!("{reason}: {last}"),
     }
 }

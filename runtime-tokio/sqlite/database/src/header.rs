@@ -8,7 +8,7 @@ use std::path::Path;
 use crate::error::{Error, IoContext};
 use crate::sums::PAGE_SIZES;
 
-const MAGIC: &[u8; 16] = b"SQLite format 3\0";
+pub(crate) const MAGIC: &[u8; 16] = b"SQLite format 3\0";
 /// The value of both file format version bytes in WAL mode.
 const WAL: u8 = 2;
 

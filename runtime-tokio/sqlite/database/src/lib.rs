@@ -21,6 +21,7 @@
 //! | [`replica`] | the same without a folder, for callers that store the changes elsewhere |
 //! | `gathered` | the pages in which another replica differs |
 //! | `history` | a point-in-time history that is recorded periodically |
+//! | `prepare` | creating a database; switching one to WAL mode |
 //! | `origin`, `backup` | whether a file was left by a program or is a backup; preparing a backup for use |
 //!
 //! **One process, one descriptor.** When a process closes any descriptor of a file, it loses all of
@@ -48,6 +49,7 @@ pub mod ltx;
 mod opened;
 mod origin;
 mod plan;
+mod prepare;
 mod recovery;
 pub mod replica;
 mod sums;
@@ -63,4 +65,5 @@ pub use gathered::Gathered;
 pub use history::Past;
 pub use integrity::find_corruption;
 pub use origin::goes_on_from;
+pub use prepare::create_empty;
 pub use replica::{Pages, Replica};

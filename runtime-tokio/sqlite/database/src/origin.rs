@@ -35,7 +35,11 @@ pub fn goes_on_from(path: &Path, checksums: &[u64]) -> Result<bool, Error> {
 
 fn follow(image: &mut Image, path: &Path, checksums: &[u64]) -> Result<bool, Error> {
     let Some(file) = &image.file else { return Ok(false) };
-    let header = DatabaseHeader::read(file, path)?;
+    let header = match DatabaseHeader::read(file, path) {
+        // A program cannot leave WAL mode, so this is another file.
+        Err(Error::NotWal(_)) => return Ok(false),
+        header => header?,
+    };
     let (page_size, pages) =
         (header.page_size, header.pages(file.metadata().doing("read", path)?.len()));
     image.read(page_size, pages).doing("read", path)?;

@@ -20,6 +20,7 @@ use crate::image::{Image, file_page};
 use crate::locks::{self, LockOp, lock};
 use crate::ltx::{self, Decoder};
 use crate::opened::Opened;
+use crate::prepare::header_in_wal_mode;
 use crate::recovery::{checkpoint_wal, remove_wal};
 pub use crate::sums::Pages;
 use crate::sums::{Sums, lock_page, page_sum};
@@ -68,7 +69,8 @@ impl Drop for Replica {
 
 impl Replica {
     /// Takes the database over from the program that last wrote to it, including the commits in its
-    /// WAL. Returns `None` if there is no database.
+    /// WAL. A database with a rollback journal is switched to WAL mode. Returns `None` if there is no
+    /// database.
     pub fn take(path: &Path) -> Result<Option<Replica>, Error> {
         match fs::metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -76,7 +78,7 @@ impl Replica {
             _ => {}
         }
         let Some(file) = open_exclusive(path)? else { return Ok(None) };
-        let header = DatabaseHeader::read(&file, path)?;
+        let header = header_in_wal_mode(&file, path)?;
         checkpoint_wal(&file, path, header).doing("checkpoint the WAL into", path)?;
         if DatabaseHeader::read(&file, path)?
             .is_truncated(file.metadata().doing("read", path)?.len())

@@ -4,6 +4,7 @@ mod capture;
 mod copy;
 mod folder;
 mod history;
+mod prepare;
 mod program;
 mod refused;
 mod replica;

@@ -1,0 +1,71 @@
+//! Creates the database of a program that has none yet, when [`first_start`] says so.
+
+use std::time::Duration;
+
+use quorate_core::apps::first_start::{self, Creation, SETTLE_MS};
+use quorate_core::replication::InSync;
+use quorate_database::create_empty;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tracing::info;
+
+use super::background::BackgroundTasks;
+use super::{blocking, error_text};
+use crate::registry::Registry;
+
+/// Interval between decisions. Each reads the registry.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+impl BackgroundTasks<'_> {
+    /// Never returns. `entry` is the in-sync set, or `None` until the registry has been read.
+    pub(super) async fn create_if_new(&self, entry: watch::Receiver<Option<Option<InSync>>>) {
+        let mut since = None;
+        while !matches!(*entry.borrow(), Some(Some(_))) {
+            let why = match self.decide().await {
+                Some(Creation::Create) => {
+                    let waited = since.get_or_insert_with(Instant::now).elapsed();
+                    let is_due = waited >= Duration::from_millis(SETTLE_MS);
+                    if is_due { self.create().await.err() } else { None }
+                }
+                Some(Creation::MayBeOn(node)) => {
+                    since = None;
+                    Some(format!("node {} may have it", node.short()))
+                }
+                _ => {
+                    since = None;
+                    None
+                }
+            };
+            self.found.send_modify(|found| found.not_created = why);
+            sleep(POLL_INTERVAL).await;
+        }
+        self.found.send_modify(|found| found.not_created = None);
+        std::future::pending::<()>().await;
+    }
+
+    async fn decide(&self) -> Option<Creation> {
+        if self.found.borrow().status.exists {
+            return None;
+        }
+        let node = &self.node_context.node;
+        let view = Registry::new(node.cluster()).view().await.ok()?;
+        let members = node.cluster().levels().await.ok()?.members;
+        let is_silent = |(node, level): &(_, Option<u8>)| level.is_none() && !view.is_up(*node);
+        let unreachable = members.into_iter().find(is_silent).map(|(node, _)| node);
+        Some(first_start::decide(&view, (&self.spec.app, &self.spec.name), node.id(), unreachable))
+    }
+
+    /// Creates no directory, because a missing one may be a volume that is not mounted yet.
+    async fn create(&self) -> Result<(), String> {
+        let path = self.spec.path.clone();
+        if path.parent().is_some_and(|directory| !directory.exists()) {
+            return Err("its directory does not exist either".to_owned());
+        }
+        if path.metadata().is_ok_and(|file| file.len() > 0) {
+            return Ok(());
+        }
+        blocking(move || create_empty(&path).map_err(error_text)).await?;
+        info!(file = %self.spec.path.display(), "created an empty database, because no node has one");
+        Ok(())
+    }
+}
