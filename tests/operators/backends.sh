@@ -84,6 +84,30 @@ quorate app stop shop >/dev/null
 until_ "it is stopped" says stopped
 ! systemctl is-active --quiet shop || fail "it is active"
 
+step "a unit gets its user and stop signal, and a missing user is reported"
+cat >/etc/systemd/system/worker.service <<'UNIT'
+[Service]
+ExecStart=/bin/sh -c 'trap "echo interrupted; exit" INT; echo "runs as $USER"; while :; do sleep 0.1; done'
+UNIT
+systemctl daemon-reload
+apply_worker() {
+    printf 'name = "shop"\nunit = "worker.service"\nstop_signal = "SIGINT"\n%s\n' "$1" | quorate app apply - >/dev/null
+}
+apply_worker 'user = "no-such-user"'
+quorate app start shop >/dev/null
+until_ "it is refused" says "useradd --system no-such-user"
+apply_worker 'user = "nobody"'
+until_ "it runs as that user" has_said "runs as nobody"
+apply_worker 'limits.memory = "64M"'
+until_ "it gets that signal" has_said interrupted
+if grep --quiet memory /sys/fs/cgroup/cgroup.controllers; then
+    until_ "it is limited" grep --quiet 67108864 /sys/fs/cgroup/system.slice/worker.service/memory.max
+else
+    until_ "the limit is refused" says "cannot be enforced"
+fi
+quorate app stop shop >/dev/null
+until_ "it is stopped" says stopped
+
 if ! command -v podman >/dev/null; then
     echo "NOT RUN: containers, which need podman"
     exit 0
@@ -143,6 +167,24 @@ container=$(podman ps --quiet)
 node
 until_ "it is ready again" is_ready
 [ "$(podman ps --quiet)" != "$container" ] || fail "the old one runs on"
+
+step "a container gets its user, stop signal and network"
+cat >/srv/worker.toml <<'FILE'
+name = "shop"
+image = "shop:7"
+args = ["/bin/sh", "-c", "trap 'echo got USR1; exit' USR1; while read -r line; do echo $line; done </proc/self/status; sleep 1000 & wait"]
+user = "1234:1234"
+stop_signal = "SIGUSR1"
+network = "back"
+FILE
+quorate app apply /srv/worker.toml >/dev/null
+until_ "there is no network" says "docker network create back"
+podman network create --internal --disable-dns back >/dev/null
+quorate app restart shop >/dev/null
+until_ "it runs as that user" has_said "Uid: 1234"
+[ "$(podman ps --format '{{.Networks}}')" = back ] || fail "it is not in its network"
+quorate app apply /srv/shop.toml >/dev/null
+until_ "it gets that signal" has_said "got USR1"
 
 step "another container that would start by itself is refused"
 quorate app stop shop >/dev/null

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::activation::{Planned, Step};
 use crate::address::{self, Address};
 use crate::service::Service;
+use crate::settings::{Limits, StopSignal};
 use crate::window::Window;
 use crate::words::{Label, Mode, Name, Ready, Span, Wrong};
 
@@ -97,12 +98,24 @@ pub struct Definition {
     /// The host ports mapped into the container. If empty, the container uses the host's network.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<String>,
+    /// The container network to join.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<String>,
     /// Environment variables for the program, in addition to the node's own.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
     /// The program's working directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dir: Option<String>,
+    /// The user that runs the program, by name or ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// The program's resource limits.
+    #[serde(default, skip_serializing_if = "Limits::is_empty")]
+    pub limits: Limits,
+    /// The signal that asks the program to stop, instead of the backend's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_signal: Option<StopSignal>,
     /// The readiness check.
     #[serde(default)]
     pub ready: Ready,
@@ -130,6 +143,9 @@ pub struct Definition {
     /// The replicated SQLite databases, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub database: BTreeMap<Name, Database>,
+    /// Makes replication asynchronous: a commit waits only for the commits that are this much older.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_lag: Option<Span>,
     /// The services to register for service discovery, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub service: BTreeMap<Name, Service>,
@@ -243,8 +259,12 @@ impl Definition {
             args: Vec::new(),
             mounts: Vec::new(),
             ports: Vec::new(),
+            network: None,
             env: BTreeMap::new(),
             dir: None,
+            user: None,
+            limits: Limits::default(),
+            stop_signal: None,
             ready: Ready::Started,
             check: Check::default(),
             ttl: ttl(),
@@ -254,6 +274,7 @@ impl Definition {
             after: Vec::new(),
             size: one(),
             database: BTreeMap::new(),
+            max_lag: None,
             service: BTreeMap::new(),
             address: Vec::new(),
         }
@@ -382,6 +403,7 @@ impl Definition {
             return wrong("`check.failures` and `size` must be 1 or more");
         }
         self.check_databases()?;
+        self.check_settings()?;
         self.check_services()?;
         address::check(&self.address, self.mode, self.ttl)?;
         self.check_place()

@@ -48,6 +48,7 @@ pub mod replicas;
 pub mod restore;
 pub mod ring;
 pub mod service;
+pub mod settings;
 pub mod window;
 pub mod words;
 pub mod zone;

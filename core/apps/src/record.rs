@@ -10,6 +10,7 @@
 //! .quorate/app/NAME/on/NODE        ring membership; see `ring` for all of a ring's keys
 //! .quorate/node/NODE               the operator's settings for a node: a Card
 //! .quorate/node/NODE/up            exists while the node runs applications and its lease is valid
+//! .quorate/node/NODE/features      the names of the features that the node supports, while it is up
 //! ```
 //!
 //! A singleton runs on the holder of the lock `.quorate/app/NAME`. In a ring, each node holds its
@@ -43,6 +44,24 @@ pub const PLACER: &str = ".quorate/placer";
 
 /// The [`Report::why`] of an instance of a pool or ring that is ready, but has not run long enough to count as stable.
 pub const PROBATION: &str = "started a moment ago";
+
+/// The feature of a node that can decode the [`settings`](crate::settings) of a definition.
+pub const SETTINGS: &str = "settings";
+/// The features of this version.
+pub const FEATURES: [&str; 1] = [SETTINGS];
+const FEATURES_SUFFIX: &str = "/features";
+
+/// Returns the key under which `node` advertises its [`FEATURES`]. Earlier versions ignore it.
+#[must_use]
+pub fn features_key(node: NodeId) -> String {
+    format!("{NODES}{node}{FEATURES_SUFFIX}")
+}
+
+fn node_of_features_key(key: &[u8]) -> Option<NodeId> {
+    let node =
+        core::str::from_utf8(key).ok()?.strip_prefix(NODES)?.strip_suffix(FEATURES_SUFFIX)?;
+    node.parse::<Id>().ok().map(|id| id.0)
+}
 
 /// An application's record: its definition, and the operator requests made since it was defined.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -358,6 +377,7 @@ pub struct View {
     rings: BTreeMap<Name, Members>,
     pub(crate) cards: BTreeMap<NodeId, Card>,
     pub(crate) up: BTreeSet<NodeId>,
+    features: BTreeMap<NodeId, BTreeSet<String>>,
 }
 
 impl View {
@@ -390,8 +410,18 @@ impl View {
             Some(Key::Card(node)) => put(&mut self.cards, node, value),
             Some(Key::Up(node)) if value.is_some() => drop(self.up.insert(node)),
             Some(Key::Up(node)) => drop(self.up.remove(&node)),
-            None => {}
+            None => {
+                if let Some(node) = node_of_features_key(key) {
+                    put(&mut self.features, node, value);
+                }
+            }
         }
+    }
+
+    /// Returns the nodes that are up, but do not advertise `feature`.
+    pub fn lacking<'a>(&'a self, feature: &'a str) -> impl Iterator<Item = NodeId> + 'a {
+        let has = move |node| self.features.get(node).is_some_and(|all| all.contains(feature));
+        self.up.iter().filter(move |node| !has(*node)).copied()
     }
 
     fn take_app(&mut self, name: Name, value: Option<&[u8]>) {

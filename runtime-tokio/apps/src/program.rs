@@ -6,11 +6,12 @@ use std::os::unix::net::UnixStream as StdStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
-use quorate_core::replication::local::Operation;
+use quorate_core::replication::local::Lag;
 use quorate_runtime_tokio::disk::open_files::with_the_usual_limit;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
@@ -170,6 +171,8 @@ async fn supervise(
     note: watch::Sender<ProgramStatus>,
 ) {
     let env = spec.env.clone();
+    let with_lag = |database| Arc::new((database, Mutex::new(Lag::new(spec.max_lag_ms * 1_000))));
+    let databases: Vec<_> = databases.into_iter().map(with_lag).collect();
     let (read, mut guard) = stream.into_split();
     let mut words = BufReader::new(read).lines();
     send_command(&mut guard, WatchdogCommand::Start(Box::new(spec))).await;
@@ -187,8 +190,8 @@ async fn supervise(
                     let (database, synced) = (databases.get(at).cloned(), synced.clone());
                     while syncs.try_join_next().is_some() {}
                     syncs.spawn(async move {
-                        let may = match database {
-                            Some(database) => database.perform(Operation::Commit).await.is_ok(),
+                        let may = match database.as_deref() {
+                            Some((database, lag)) => database.commit(lag).await.is_ok(),
                             None => false,
                         };
                         let _ = synced.send(WatchdogCommand::Synced(number, may)).await;

@@ -83,6 +83,16 @@ impl Registry {
         self.read(Read::Local).await
     }
 
+    /// Returns the members of the cluster to which this node has no connection.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node has stopped.
+    pub async fn unreachable(&self) -> Result<Vec<NodeId>, ClusterError> {
+        let members = self.cluster.levels().await?.members.into_iter();
+        Ok(members.filter(|(_, level)| level.is_none()).map(|(node, _)| node).collect())
+    }
+
     async fn read(&self, read: Read) -> Result<View, ClusterError> {
         let (_, all) = self.load(read).await?;
         let mut view = View::default();

@@ -16,6 +16,7 @@ use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::Key;
 use quorate_core::apps::ring::registry::RingKey;
 use quorate_core::apps::ring::words::ToProgram;
+use quorate_core::apps::settings::Limits;
 use quorate_core::apps::words::{Mode, Name, Ready};
 use quorate_runtime_tokio::Node;
 use tokio::sync::{mpsc, watch};
@@ -175,6 +176,9 @@ impl Steps {
     ) {
         let mut spec = self.spec(app, token, definition);
         spec.databases = databases.iter().map(|it| it.path().to_owned()).collect();
+        if spec.user.is_some() {
+            spec.owned = databases.iter().flat_map(Database::owned_paths).collect();
+        }
         let folder = self.folder.join(app.as_str());
         if definition.mode == Mode::Ring {
             let address = address(self.node.address(), &definition.ready);
@@ -240,8 +244,12 @@ impl Steps {
             dir: definition.dir.clone().filter(|_| !outside),
             notify: outside || definition.ready == Ready::Notify,
             stop_ms: definition.stop_within.0,
-            until: None,
-            databases: Vec::new(),
+            max_lag_ms: definition.max_lag.map_or(0, |lag| lag.0),
+            // A proxy process passes these to its unit or container.
+            user: definition.user.clone().filter(|_| !outside),
+            limits: if outside { Limits::default() } else { definition.limits },
+            stop_signal: definition.stop_signal.filter(|_| !outside),
+            ..Spec::default()
         }
     }
 

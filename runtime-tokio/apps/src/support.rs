@@ -1,7 +1,16 @@
-//! Which applications this node's platform can run.
+//! Which applications this node's platform and version can run.
 
 use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::record::{FEATURES, encode, features_key};
+use quorate_core::machine::NodeId;
+
+use crate::presence::EphemeralKeys;
+
+/// Advertises this version's features for as long as the node is up.
+pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
+    keys.set(features_key(me), Some(encode(&FEATURES)));
+}
 
 /// Checks that this node's platform has everything that an application needs.
 ///
@@ -13,6 +22,8 @@ pub fn check_platform(definition: &Definition) -> Result<(), String> {
         _ if !quorate_platform::is_portable() => return Ok(()),
         _ if !definition.database.is_empty() => "a replicated database",
         _ if !definition.address.is_empty() => "a virtual IP",
+        _ if definition.user.is_some() => "`user`",
+        _ if !definition.limits.is_empty() => "`limits`",
         Backend::Unit(_) => "a systemd unit",
         Backend::Container(_) => "a container",
         Backend::Process(_) => return Ok(()),

@@ -14,6 +14,7 @@
 
 mod disk;
 mod file;
+mod lag;
 mod log;
 mod machine;
 mod offline;
@@ -28,6 +29,7 @@ pub use disk::{
     StateFile,
 };
 pub use file::{FileMode, Host, Notice, ReplicaFile};
+pub use lag::Lag;
 pub use log::ReplicaLog;
 pub use machine::{MachineStatus, ReplicaCommand, ReplicaEvent, ReplicaMachine};
 pub use offline::{inspect, note_still_in_use, record_closed};

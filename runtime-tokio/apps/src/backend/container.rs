@@ -13,6 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::ExternalWorkload;
 use super::engine::Engine;
+use super::limits::CPU_PERIOD_US;
 
 /// Delay before a request is retried when the engine does not respond.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -22,6 +23,8 @@ const REMOVE_RETRY_DELAY: Duration = Duration::from_millis(20);
 const OUTPUT_DRAIN_TIME: Duration = Duration::from_millis(300);
 /// Size of the header of each output frame: the stream number, three zeros, and the length.
 const HEADER_BYTES: usize = 8;
+/// The networks that every engine has.
+const BUILT_IN_NETWORKS: [&str; 3] = ["host", "bridge", "none"];
 
 pub(super) struct Container<'a> {
     definition: &'a Definition,
@@ -47,7 +50,7 @@ impl<'a> Container<'a> {
 
     /// Builds the JSON body of the request that creates the container.
     fn create_request(&self) -> Json {
-        let Definition { args, env, dir, mounts, ports, .. } = self.definition;
+        let Definition { args, env, dir, mounts, ports, network, limits, .. } = self.definition;
         // The node's data directory is not visible inside the container.
         let env = env.iter().filter(|(name, _)| *name != "QUORATE_DATA");
         let env: Vec<String> = env.map(|(name, value)| format!("{name}={value}")).collect();
@@ -62,7 +65,8 @@ impl<'a> Container<'a> {
                 None => bound[&inside] = json!([binding]),
             }
         }
-        let network = if ports.is_empty() { "host" } else { "bridge" };
+        let network =
+            network.as_deref().unwrap_or(if ports.is_empty() { "host" } else { "bridge" });
         let mut document = json!({
             "Image": self.image,
             "Env": env,
@@ -85,7 +89,51 @@ impl<'a> Container<'a> {
         if let Some(dir) = dir {
             document["WorkingDir"] = json!(dir);
         }
+        if let Some(user) = &self.definition.user {
+            document["User"] = json!(user);
+        }
+        if let Some(signal) = self.definition.stop_signal {
+            document["StopSignal"] = json!(signal);
+        }
+        if let Some(memory) = limits.memory {
+            document["HostConfig"]["Memory"] = json!(memory.bytes());
+        }
+        if let Some(cpu) = limits.cpu {
+            document["HostConfig"]["CpuPeriod"] = json!(CPU_PERIOD_US);
+            document["HostConfig"]["CpuQuota"] = json!(cpu.percent() * CPU_PERIOD_US / 100);
+        }
+        if !BUILT_IN_NETWORKS.contains(&network) {
+            // The container's own name differs from node to node.
+            let aliases = json!({ "Aliases": [self.definition.name.as_str()] });
+            document["NetworkingConfig"]["EndpointsConfig"][network] = aliases;
+        }
         document
+    }
+
+    /// Fails if the engine lacks the network, or would ignore a limit, as a rootless one may.
+    async fn check_settings(&self) -> Result<(), String> {
+        let Definition { network, limits, .. } = self.definition;
+        if let Some(name) = network.as_deref().filter(|it| !BUILT_IN_NETWORKS.contains(it)) {
+            let found =
+                self.engine.request(Method::GET, &format!("/networks/{name}"), None).await?;
+            if found.status == StatusCode::NOT_FOUND {
+                return Err(format!(
+                    "there is no network `{name}` on this machine: run `docker network create {name}`"
+                ));
+            }
+        }
+        if limits.is_empty() {
+            return Ok(());
+        }
+        let info = self.engine.request(Method::GET, "/info", None).await?.json().await?;
+        let lacks_cgroups = info["CgroupDriver"] == "none";
+        if lacks_cgroups || limits.memory.is_some() && info["MemoryLimit"] == false {
+            return Err(
+                "`limits` cannot be enforced by this container engine: `docker info` shows why"
+                    .to_owned(),
+            );
+        }
+        Ok(())
     }
 
     /// Fails if another container with the same image has a restart policy, because the engine
@@ -151,6 +199,7 @@ impl<'a> Container<'a> {
 impl ExternalWorkload for Container<'_> {
     async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), String> {
         self.check_no_other_starter().await?;
+        self.check_settings().await?;
         begins().map_err(|error| error.to_string())?;
         self.remove().await;
         let path = format!("/containers/create?name={}", self.name);

@@ -27,6 +27,7 @@
 
 mod container;
 mod engine;
+pub(crate) mod limits;
 mod process;
 mod unit;
 
@@ -41,12 +42,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use nix::sys::signal::Signal;
-use nix::unistd::{dup2_stdin, getppid};
+use nix::unistd::{Uid, User, dup2_stdin, getppid};
 use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
 use quorate_platform::process::{set_name, signal_on_parent_death};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
+
+pub(crate) use process::refuse;
 
 /// First argument of the process that kills a unit or a container.
 pub(crate) const END: &str = "--end";
@@ -55,10 +58,12 @@ const PROXY_ARG: &str = "--stand-in";
 /// The environment variable that carries the [`Task`]. As an argument it would be visible to every
 /// user on the machine.
 const TASK: &str = "QUORATE_TASK";
+/// The environment variable that carries the program's user to the watchdog's child.
+pub(crate) const ACCOUNT: &str = "QUORATE_ACCOUNT";
 /// The file in an application's directory that records the unit or container that may be running.
 const MARKER_FILE: &str = "outside";
-/// Exit code of a proxy process that could not start its unit or container. Its last line of output
-/// is the complete error message.
+/// Exit code of a process that could not start its program, unit or container. Its last line of
+/// output is the complete error message.
 pub(crate) const REFUSED: i32 = 78;
 
 /// The unit or container that a proxy process manages.
@@ -126,6 +131,18 @@ pub(crate) fn run(program: &OsStr, args: impl Iterator<Item = OsString>, guard: 
     }
 }
 
+/// Looks up a user of this machine by name or ID.
+pub(crate) fn find_user(name: &str) -> Result<User, String> {
+    let by_id = || name.parse().map_or(Ok(None), |id| User::from_uid(Uid::from_raw(id)));
+    let user = User::from_name(name).and_then(|user| user.map_or_else(by_id, |it| Ok(Some(it))));
+    user.map_err(|error| format!("cannot look up the user `{name}`: {error}"))?.ok_or_else(|| {
+        format!(
+            "there is no user `{name}` on this machine: create it with `useradd --system {name}`, \
+             or change `user`"
+        )
+    })
+}
+
 fn task() -> Option<Task> {
     serde_json::from_str(&env::var(TASK).ok()?).ok()
 }
@@ -191,6 +208,7 @@ fn run_proxy(task: &Task, guard: i32) -> ExitCode {
         set_name(&name);
     }
     let work = async {
+        limits::check_machine(task.definition.limits)?;
         match task.definition.backend() {
             Backend::Unit(unit) => {
                 supervise(task, guard, unit::Unit::new(unit, &task.definition)).await

@@ -15,7 +15,7 @@ use quorate_core::apps::definition::Definition;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
-use super::ExternalWorkload;
+use super::{ExternalWorkload, find_user};
 
 /// Directory of the environment files.
 const VARIABLES: &str = "/run/quorate";
@@ -32,13 +32,13 @@ const PROPERTIES: &str = "--property=LoadState,UnitFileState,TriggeredBy,WantedB
 
 pub(super) struct Unit<'a> {
     name: &'a str,
-    env: &'a BTreeMap<String, String>,
+    definition: &'a Definition,
     output: Option<Child>,
 }
 
 impl<'a> Unit<'a> {
     pub(super) fn new(name: &'a str, definition: &'a Definition) -> Unit<'a> {
-        Unit { name, env: &definition.env, output: None }
+        Unit { name, definition, output: None }
     }
 
     async fn properties(&self) -> Result<BTreeMap<String, String>, String> {
@@ -55,7 +55,11 @@ impl<'a> Unit<'a> {
     /// Writes the unit's environment file and installs the drop-in that loads it.
     async fn prepare(&self) -> Result<(), String> {
         let (file, folder) = (self.variables(), Path::new(UNITS).join(format!("{}.d", self.name)));
-        let drop_in = format!("[Service]\nEnvironmentFile=-{}\n", file.display());
+        let drop_in = format!(
+            "[Service]\nEnvironmentFile=-{}\n{}",
+            file.display(),
+            settings(self.definition)
+        );
         let path = folder.join("quorate.conf");
         let known = fs::read_to_string(&path).is_ok_and(|known| known == drop_in);
         let write = || {
@@ -63,7 +67,7 @@ impl<'a> Unit<'a> {
             let mut options = fs::File::options();
             let mut file =
                 options.create(true).truncate(true).write(true).mode(0o600).open(&file)?;
-            io::Write::write_all(&mut file, quoted(self.env).as_bytes())?;
+            io::Write::write_all(&mut file, quoted(&self.definition.env).as_bytes())?;
             if !known {
                 fs::create_dir_all(&folder)?;
                 fs::write(&path, &drop_in)?;
@@ -119,6 +123,8 @@ impl ExternalWorkload for Unit<'_> {
             ));
         }
         check_no_other_starter(name, &found)?;
+        // systemd would only report the exit code 217.
+        self.definition.user.iter().try_for_each(|user| find_user(user).map(drop))?;
         begins().map_err(|error| error.to_string())?;
         self.prepare().await?;
         self.follow();
@@ -178,6 +184,18 @@ impl ExternalWorkload for Unit<'_> {
             sleep(PROCESS_POLL_INTERVAL / 5).await;
         }
     }
+}
+
+/// Returns the lines of the drop-in that override the unit's own settings.
+fn settings(definition: &Definition) -> String {
+    let Definition { user, stop_signal, limits, .. } = definition;
+    let lines = [
+        user.as_ref().map(|user| format!("User={user}\n")),
+        stop_signal.map(|signal| format!("KillSignal={signal}\n")),
+        limits.memory.map(|memory| format!("MemoryMax={}\n", memory.bytes())),
+        limits.cpu.map(|cpu| format!("CPUQuota={cpu}\n")),
+    ];
+    lines.into_iter().flatten().collect()
 }
 
 /// Refuses a unit with these properties if systemd would start it without a lease. Static and generated units are never

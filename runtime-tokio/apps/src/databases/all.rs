@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::{Database, DatabaseSpec, NodeContext};
 use crate::presence::EphemeralKeys;
+use crate::support::advertise_features;
 
 /// A replica's settings from the supervisor.
 #[derive(Clone, Debug, Default)]
@@ -46,6 +47,7 @@ impl Databases {
         keys: EphemeralKeys,
         changes: mpsc::Sender<Name>,
     ) -> Databases {
+        advertise_features(node_context.node.id(), &keys);
         let (all, published) = (BTreeMap::new(), watch::Sender::default());
         Databases { node_context, keys, changes, all, published }
     }

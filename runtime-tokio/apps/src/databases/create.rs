@@ -48,10 +48,10 @@ impl BackgroundTasks<'_> {
             return None;
         }
         let node = &self.node_context.node;
-        let view = Registry::new(node.cluster()).view().await.ok()?;
-        let members = node.cluster().levels().await.ok()?.members;
-        let is_silent = |(node, level): &(_, Option<u8>)| level.is_none() && !view.is_up(*node);
-        let unreachable = members.into_iter().find(is_silent).map(|(node, _)| node);
+        let registry = Registry::new(node.cluster());
+        let view = registry.view().await.ok()?;
+        let unreachable =
+            registry.unreachable().await.ok()?.into_iter().find(|it| !view.is_up(*it));
         Some(first_start::decide(&view, (&self.spec.app, &self.spec.name), node.id(), unreachable))
     }
 

@@ -45,18 +45,21 @@ mod timeline;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_core::apps::definition::{self, Definition};
 use quorate_core::apps::record::Key;
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::proof::Positions;
-use quorate_core::machine::NodeId;
+use quorate_core::machine::{NodeId, Time};
 use quorate_core::replication::Registered;
-use quorate_core::replication::local::{Operation, ReplicaMachine, ReplicaProgress, Status, Step};
+use quorate_core::replication::local::{
+    Lag, Operation, ReplicaMachine, ReplicaProgress, Status, Step, Wait,
+};
+use quorate_platform::clock::boot_ns;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::host::edge::Actions;
 use quorate_runtime_tokio::host::handle::{Handle, Stopped};
@@ -271,6 +274,15 @@ impl Database {
         &self.spec.path
     }
 
+    /// Returns the paths that belong to the program's user: the database's files, and the
+    /// directories that this node created for them.
+    pub(crate) fn owned_paths(&self) -> Vec<PathBuf> {
+        let DatabaseSpec { path, folder, .. } = &*self.spec;
+        let files = ["", "-wal", "-shm"].map(|suffix| quarantine::with_suffix(path, suffix));
+        let directories = ownership::created(folder).into_iter().filter(|it| path.starts_with(it));
+        directories.chain(files).collect()
+    }
+
     /// Waits until the replica has been opened. It is reopened after a change of the definition,
     /// for example.
     async fn opened(&self) -> Result<OpenReplica, String> {
@@ -312,6 +324,24 @@ impl Database {
 
     /// Executes an operation on the replica. Dropping the future cancels its remaining steps.
     pub(crate) async fn perform(&self, operation: Operation) -> Result<(), String> {
+        self.perform_with(operation, |wait| wait).await
+    }
+
+    /// Captures a blocked commit, and waits until `lag` allows it to be acknowledged.
+    pub(crate) async fn commit(&self, lag: &Mutex<Lag>) -> Result<(), String> {
+        let relax = |wait| {
+            let Wait::Commit(txid) = wait else { return wait };
+            let mut lag = lag.lock().unwrap_or_else(PoisonError::into_inner);
+            Wait::Commit(lag.commit(txid, Time(boot_ns() / 1_000)))
+        };
+        self.perform_with(Operation::Commit, relax).await
+    }
+
+    async fn perform_with(
+        &self,
+        operation: Operation,
+        adjust: impl Fn(Wait) -> Wait,
+    ) -> Result<(), String> {
         let open = if operation.waits_until_open() { self.opened().await } else { self.now() };
         let OpenReplica { handle, jobs, mut progress } = open?;
         let stopped = |error: Stopped| match operation {
@@ -342,6 +372,7 @@ impl Database {
                     *next
                 }
                 Step::Wait(wait) => {
+                    let wait = adjust(wait);
                     let ended = progress.wait_for(|progress| wait.poll(progress).is_some()).await;
                     let result = ended.ok().and_then(|progress| wait.poll(&progress));
                     return result.unwrap_or_else(|| Err(wait.interrupted()));

@@ -116,7 +116,8 @@ pub(super) fn apply_remembered(folder: &Path, database: &Path) {
     }
 }
 
-fn created(folder: &Path) -> Vec<PathBuf> {
+/// Returns the directories that this node has created for its database.
+pub(super) fn created(folder: &Path) -> Vec<PathBuf> {
     mark::read_json(folder, CREATED).ok().flatten().unwrap_or_default()
 }
 

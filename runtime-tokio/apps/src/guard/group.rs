@@ -7,7 +7,7 @@
 //! start.
 //!
 //! Root may create cgroups, and so may a user with a delegated subtree (`Delegate=yes` in a unit).
-//! Everything else works the same without a cgroup.
+//! Only resource limits need a cgroup.
 
 use std::fs;
 use std::io;
@@ -16,7 +16,10 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use quorate_core::apps::settings::Limits;
 use tokio::time::sleep;
+
+use crate::backend::limits;
 
 /// The file in an application's directory that contains the path of its cgroup.
 const PATH_FILE: &str = "group";
@@ -41,15 +44,28 @@ fn own() -> Option<PathBuf> {
     mounts.lines().find_map(parse_mount)
 }
 
-/// Creates a cgroup for the application in `folder`, if permitted.
-pub(super) fn create(folder: &Path) -> Option<PathBuf> {
+/// Creates a cgroup for the application in `folder`, if permitted. Fails if `limits` need one.
+pub(super) fn create(folder: &Path, limits: Limits) -> Result<Option<PathBuf>, String> {
+    if limits.is_empty() {
+        return Ok(own().and_then(|own| create_in(&own, folder)));
+    }
+    let parent = limits::parent_for(own(), limits)?;
+    let refuse =
+        |why: String| format!("`limits` cannot be enforced in {}: {why}", parent.display());
+    let group = create_in(&parent, folder);
+    let group = group.ok_or_else(|| refuse("cannot create a cgroup".to_owned()))?;
+    limits::apply(&group, limits).map_err(|error| refuse(error.to_string()))?;
+    Ok(Some(group))
+}
+
+fn create_in(parent: &Path, folder: &Path) -> Option<PathBuf> {
     use std::os::unix::fs::MetadataExt;
 
     let folder = folder.canonicalize().ok()?;
     // Several nodes on one machine may run applications with the same name.
     let number = fs::metadata(&folder).ok()?.ino();
     let name = folder.file_name()?.to_str()?;
-    let group = own()?.join(format!("quorate-{name}-{number}"));
+    let group = parent.join(format!("quorate-{name}-{number}"));
     match fs::create_dir(&group) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return None,
         _ => {}
@@ -58,10 +74,9 @@ pub(super) fn create(folder: &Path) -> Option<PathBuf> {
     Some(group)
 }
 
-/// Moves this process, and so all of its future descendants, into a cgroup.
-pub(super) fn enter(group: &Path) {
-    // If this is not permitted, only the watchdogs clean up after the program.
-    let _ = fs::write(group.join("cgroup.procs"), "0");
+/// Moves a process, and so all of its future descendants, into a cgroup.
+pub(super) fn add(group: &Path, process: Pid) -> io::Result<()> {
+    fs::write(group.join("cgroup.procs"), process.to_string())
 }
 
 /// Kills all processes in the cgroup of the application in `folder`, if it has one, and removes the

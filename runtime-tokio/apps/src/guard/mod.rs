@@ -33,17 +33,19 @@ mod backup;
 pub(crate) mod group;
 mod processes;
 mod syncs;
+mod user;
 mod watch;
 
 use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsString;
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use nix::sys::signal::Signal;
 use nix::unistd::getppid;
+use quorate_core::apps::settings::{Limits, StopSignal};
 pub(crate) use quorate_platform::clock::boot_ns;
 use quorate_platform::process::{PROC_SELF_EXE, signal_on_parent_death};
 use serde::{Deserialize, Serialize};
@@ -95,7 +97,8 @@ pub(crate) enum WatchdogEvent {
 
 /// The program that a watchdog runs. The watchdog stores the program's files in its own working
 /// directory.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Spec {
     pub(crate) run: Vec<String>,
     pub(crate) env: BTreeMap<String, String>,
@@ -106,8 +109,14 @@ pub(crate) struct Spec {
     pub(crate) stop_ms: u64,
     pub(crate) until: Option<u64>,
     /// The program's databases. Their commits wait for the node's confirmation, and fail without it.
-    #[serde(default)]
     pub(crate) databases: Vec<PathBuf>,
+    /// How far replication may lag behind the commits, in milliseconds. Only the node uses this.
+    pub(crate) max_lag_ms: u64,
+    pub(crate) user: Option<String>,
+    /// The files and directories that are given to `user`.
+    pub(crate) owned: Vec<PathBuf>,
+    pub(crate) limits: Limits,
+    pub(crate) stop_signal: Option<StopSignal>,
 }
 
 /// Runs this process as a watchdog or one of its helpers if the arguments request that, and returns
@@ -124,10 +133,10 @@ pub fn run_if_asked() -> Option<ExitCode> {
     }
 }
 
-/// Executes the program that the arguments name. They start with the watchdog's process ID and the
-/// cgroup to join, which may be empty.
+/// Executes the program that the arguments name. They start with the watchdog's process ID.
 fn exec_program(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let guard = args.next().and_then(|id| id.to_str()?.parse::<i32>().ok());
+    let switched = user::switch();
     let bound = signal_on_parent_death(Signal::SIGKILL);
     // The watchdog may have died before the parent-death signal was set.
     if bound.is_err() || guard != Some(getppid().as_raw()) {
@@ -137,11 +146,9 @@ fn exec_program(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     if io::stdin().read_exact(&mut [0]).is_err() {
         return ExitCode::FAILURE;
     }
-    let (Some(group), Some(program)) = (args.next(), args.next()) else {
-        return ExitCode::FAILURE;
-    };
-    if !group.is_empty() {
-        group::enter(Path::new(&group));
+    if let Err(why) = switched {
+        return backend::refuse(&why);
     }
+    let Some(program) = args.next() else { return ExitCode::FAILURE };
     backend::run(&program, args, getppid().as_raw())
 }

@@ -33,21 +33,28 @@ enum Phase {
 #[derive(Debug)]
 pub(super) struct Processes {
     main: Pid,
+    stop_signal: Signal,
     phase: Phase,
     /// How the main process ended, once it has.
     exit: Option<String>,
-    /// Live orphans outside the process group that have been sent `SIGTERM`.
+    /// Live orphans outside the process group that have been sent the stop signal.
     terminated: BTreeSet<Pid>,
 }
 
 impl Processes {
-    pub(super) fn new(main: Pid) -> Processes {
-        Processes { main, phase: Phase::Running, exit: None, terminated: BTreeSet::new() }
+    pub(super) fn new(main: Pid, stop_signal: Signal) -> Processes {
+        Processes {
+            main,
+            stop_signal,
+            phase: Phase::Running,
+            exit: None,
+            terminated: BTreeSet::new(),
+        }
     }
 
     /// Begins a graceful stop.
     pub(super) fn terminate(&mut self) {
-        self.signal(Phase::Stopping, Signal::SIGTERM);
+        self.signal(Phase::Stopping, self.stop_signal);
     }
 
     pub(super) fn kill(&mut self) {
@@ -109,7 +116,7 @@ impl Processes {
         for id in outside.difference(&self.terminated) {
             // An orphan that leads its own process group may be another script, so signal the
             // group.
-            let _ = killpg(*id, Signal::SIGTERM).or_else(|_| kill(*id, Signal::SIGTERM));
+            let _ = killpg(*id, self.stop_signal).or_else(|_| kill(*id, self.stop_signal));
         }
         self.terminated = outside;
         None

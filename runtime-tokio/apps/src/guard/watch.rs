@@ -7,12 +7,12 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream as StdStream;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-use nix::sys::signal::SigSet;
+use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::Pid;
 use quorate_platform::is_portable;
 use quorate_platform::process::{Sentinel, adopt_orphans, own_executable, set_name};
@@ -25,6 +25,7 @@ use tokio::time::sleep;
 
 use super::processes::Processes;
 use super::syncs::Syncs;
+use super::user::{Account, UserSocket};
 use super::{PROGRAM, Spec, WatchdogCommand, WatchdogEvent, boot_ns, group};
 use crate::{backend, output};
 
@@ -67,8 +68,10 @@ struct RunningProgram {
     notify: Option<UnixDatagram>,
     /// Keeps the path of `notify` valid, if the real one is too long.
     _short_path: Option<ShortPath>,
+    _user_socket: Option<UserSocket>,
     /// A connection that is closed when the program is executed.
     begins: Option<UnixStream>,
+    has_begun: bool,
     _sentinel: Option<Sentinel>,
 }
 
@@ -82,22 +85,15 @@ async fn guard() -> io::Result<()> {
     let mut children = signal(SignalKind::child())?;
     adopt_orphans()?;
     let Some(lock) = lock(&mut orders).await? else { return Ok(()) };
-    let (mut syncs, warning) = match Syncs::intercept(&spec) {
-        Ok(intercepted) => intercepted,
+    let (mut program, mut syncs) = match launch(&spec, &lock) {
+        Ok(launched) => launched,
         Err(why) => return send(&mut node, &WatchdogEvent::Ended(why)).await,
-    };
-    let mut program = match start(&spec, &warning, &lock, syncs.as_ref()) {
-        Ok(program) => program,
-        Err(error) => {
-            let dir = spec.dir.as_deref().unwrap_or("/");
-            let why = format!("cannot start the program in the directory `{dir}`: {error}");
-            return send(&mut node, &WatchdogEvent::Ended(why)).await;
-        }
     };
     syncs.iter().for_each(|syncs| syncs.cover(program.id));
     let (mut until, mut kill_at, mut connected) = (spec.until, None, true);
     let mut parting = until.map(|until| terminate_at(until, spec.stop_ms));
-    let mut processes = Processes::new(program.id);
+    let stop_signal = spec.stop_signal.and_then(|signal| signal.to_string().parse().ok());
+    let mut processes = Processes::new(program.id, stop_signal.unwrap_or(Signal::SIGTERM));
     let grace_ends = || boot_ns().saturating_add(spec.stop_ms.saturating_mul(1_000_000));
     let reason = loop {
         if let Some(reason) = processes.ended() {
@@ -145,6 +141,7 @@ async fn guard() -> io::Result<()> {
                 }
             }
             begun = exec_succeeded(&mut program.begins) => if begun {
+                program.has_begun = true;
                 let _ = send(&mut node, &WatchdogEvent::Started(program.id.as_raw())).await;
             },
             ready = receive_ready(program.notify.as_ref()) => if ready {
@@ -169,8 +166,8 @@ async fn finish(program: &RunningProgram, spec: &Spec, reason: String) -> String
         }
     }
     let last = program.last_line.recv_timeout(LAST_LINE_TIMEOUT).unwrap_or_default();
-    let explains =
-        backend::uses_proxy(&spec.env) && reason.ends_with(&format!(" {}", backend::REFUSED));
+    let explains = (backend::uses_proxy(&spec.env) || !program.has_begun)
+        && reason.ends_with(&format!(" {}", backend::REFUSED));
     match last.is_empty() {
         true => reason,
         false if explains => last,
@@ -196,7 +193,7 @@ fn catch_signals() -> io::Result<[tokio::signal::unix::Signal; 3]> {
     Ok([terminate?, interrupt?, hangup?])
 }
 
-/// Returns when to send `SIGTERM` to a program that may run until `until`, if the node does not
+/// Returns when to send the stop signal to a program that may run until `until`, if the node does not
 /// extend that. The program gets its stop timeout, but at most a quarter of the remaining time.
 fn terminate_at(until: u64, stop_ms: u64) -> u64 {
     let left = until.saturating_sub(boot_ns());
@@ -236,13 +233,30 @@ async fn lock(orders: &mut CommandLines) -> io::Result<Option<File>> {
     }
 }
 
-/// Starts the program, with `warning` at the beginning of its output.
-fn start(
-    spec: &Spec,
-    warning: &str,
-    lock: &File,
-    syncs: Option<&Syncs>,
-) -> io::Result<RunningProgram> {
+/// What the watchdog sets up before it starts the program.
+struct Setup {
+    account: Option<Account>,
+    group: Option<PathBuf>,
+    syncs: Option<Syncs>,
+    /// The beginning of the program's output.
+    warning: String,
+}
+
+/// Starts the program. The error is the reason for the user.
+fn launch(spec: &Spec, lock: &File) -> Result<(RunningProgram, Option<Syncs>), String> {
+    let account = Account::prepare(spec)?;
+    let (syncs, warning) = Syncs::intercept(spec)?;
+    let setup =
+        Setup { account, group: group::create(Path::new("."), spec.limits)?, syncs, warning };
+    let program = start(spec, &setup, lock).map_err(|error| {
+        let dir = spec.dir.as_deref().unwrap_or("/");
+        format!("cannot start the program in the directory `{dir}`: {error}")
+    })?;
+    Ok((program, setup.syncs))
+}
+
+fn start(spec: &Spec, setup: &Setup, lock: &File) -> io::Result<RunningProgram> {
+    let Setup { account, group, syncs, warning } = setup;
     let ((output_reader, mut output_writer), (mut begins, child_socket)) =
         (io::pipe()?, StdStream::pair()?);
     io::Write::write_all(&mut output_writer, warning.as_bytes())?;
@@ -251,7 +265,6 @@ fn start(
         .arg0("quorate")
         .arg(PROGRAM)
         .arg(std::process::id().to_string())
-        .arg(group::create(Path::new(".")).unwrap_or_default())
         .args(&spec.run)
         .current_dir(spec.dir.as_deref().unwrap_or("/"))
         .stdin(OwnedFd::from(child_socket))
@@ -261,9 +274,14 @@ fn start(
     for name in NOT_INHERITED {
         command.env_remove(name);
     }
+    account.iter().try_for_each(|account| account.pass_to(&mut command))?;
     command.envs(&spec.env);
-    let (mut notify, mut short_path) = (None, None);
-    if spec.notify {
+    let (mut notify, mut short_path, mut user_socket) = (None, None, None);
+    if let Some(account) = account.as_ref().filter(|_| spec.notify) {
+        let (path, socket) = UserSocket::bind(account)?;
+        command.env("NOTIFY_SOCKET", &path.0);
+        (notify, user_socket) = (Some(socket), Some(path));
+    } else if spec.notify {
         let _ = fs::remove_file("notify");
         notify = Some(UnixDatagram::bind("notify")?);
         let path = std::env::current_dir()?.join("notify");
@@ -279,6 +297,11 @@ fn start(
         None => command.spawn()?,
     };
     let id = Pid::from_raw(i32::try_from(child.id()).map_err(io::Error::other)?);
+    let added = group.iter().try_for_each(|group| group::add(group, id));
+    // Without limits, the cgroup only helps the watchdogs to clean up.
+    if !spec.limits.is_empty() {
+        added.map_err(|error| io::Error::other(format!("`limits` cannot be enforced: {error}")))?;
+    }
     let sentinel = is_portable().then(|| Sentinel::start(id, lock.try_clone()?)).transpose()?;
     // The child waits for this byte. If it has already exited, that is reported as usual.
     let _ = io::Write::write_all(&mut begins, &[0]);
@@ -288,6 +311,8 @@ fn start(
         last_line: output::record(output_reader),
         notify,
         _short_path: short_path,
+        _user_socket: user_socket,
+        has_begun: false,
         begins: Some(UnixStream::from_std(begins)?),
         _sentinel: sentinel,
     })

@@ -1,6 +1,7 @@
 //! Applications with real programs: failover when a node is killed or hangs, at most one instance
 //! of a singleton, and explanations for applications that do not run.
 
+mod settings;
 mod supervision;
 
 use std::fs;

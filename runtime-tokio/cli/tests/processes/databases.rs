@@ -13,6 +13,7 @@ use serde_json::{Value as Json, json};
 use crate::cluster::three;
 use crate::process::TestNode;
 
+mod defaults;
 mod lifecycle;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -373,15 +374,15 @@ async fn database_problems_are_reported_and_block_the_start() {
     let (nodes, home) = ([TestNode::up()], tempfile::tempdir().unwrap());
     let (node, notes) = (&nodes[0], home.path().join("notes"));
     node.run(&["cluster", "init"]).ok();
-    node.run(&["app", "apply", &definition(home.path(), 2)]).ok();
-    let contains = |what: &'static str| move |shop: &Json| shop.to_string().contains(what);
-    node.until_shop("there is none", contains("main.db does not exist")).await;
     let files = node.data.join("apps/shop/files");
     fs::create_dir_all(&files).unwrap();
-    let database = files.join("main.db");
-    python(TABLE, &database);
-    node.until_shop("it has no log", contains("PRAGMA journal_mode=WAL")).await;
-    python(WAL, &database);
+    let (database, proper) = (files.join("main.db"), home.path().join("proper.db"));
+    fs::write(&database, "name,price\n".repeat(30)).unwrap();
+    node.run(&["app", "apply", &definition(home.path(), 2)]).ok();
+    let contains = |what: &'static str| move |shop: &Json| shop.to_string().contains(what);
+    node.until_shop("it is no database", contains("is not an SQLite database")).await;
+    python(TABLE, &proper);
+    fs::rename(proper, database).unwrap();
     node.until_shop(
         "it has no other copy",
         contains("the program is waiting to start: 1 of 2 replicas"),
@@ -391,36 +392,4 @@ async fn database_problems_are_reported_and_block_the_start() {
     assert!(read(&notes).acknowledged.is_empty());
     node.run(&["app", "apply", &definition(home.path(), 1)]).ok();
     until(&notes, &nodes, "one is enough", |notes| notes.acknowledged.len() > 3).await;
-}
-
-/// Python program that behaves like Fossil: it does not fsync commits, but checkpoints and closes
-/// the database right after each.
-const HASTY: &str = r#"
-import os, sqlite3, time
-while True:
-    database = sqlite3.connect(os.environ["QUORATE_DATABASE_MAIN"], isolation_level=None, timeout=20)
-    database.execute("PRAGMA synchronous=NORMAL")
-    database.execute("INSERT INTO t VALUES (NULL, 'x')")
-    database.execute("PRAGMA wal_checkpoint")
-    database.close()
-    time.sleep(0.05)
-"#;
-
-#[tokio::test]
-async fn commits_without_fsync_cause_a_warning() {
-    let (node, home) = (TestNode::up(), tempfile::tempdir().unwrap());
-    node.run(&["cluster", "init"]).ok();
-    let files = node.data.join("apps/shop/files");
-    fs::create_dir_all(&files).unwrap();
-    python(TABLE, &files.join("main.db"));
-    python(WAL, &files.join("main.db"));
-    let file = definition(home.path(), 1);
-    fs::write(home.path().join("shop.py"), HASTY).unwrap();
-    node.run(&["app", "apply", &file]).ok();
-    let has_warning = |shop: &Json| shop["databases"].to_string().contains("synchronous");
-    node.until_shop("it is noticed", has_warning).await;
-    for _ in 0..20 {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        assert!(has_warning(&node.shop()), "and not forgotten at its next sync: {}", node.shop());
-    }
 }

@@ -82,7 +82,7 @@ async fn a_followed_log_has_every_line_of_a_burst() {
     let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!(lines.next().unwrap(), "begun");
     fs::write(shop.notes(), "").unwrap();
-    let mismatch = (1..=20_000).zip(lines).find(|(number, line)| number.to_string() != *line);
+    let mismatch = (1..=20_000).zip(&mut lines).find(|(number, line)| number.to_string() != *line);
     let is_alive = follower.try_wait().unwrap().is_none();
     follower.kill().unwrap();
     follower.wait().unwrap();

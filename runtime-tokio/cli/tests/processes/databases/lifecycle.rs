@@ -201,8 +201,16 @@ async fn a_node_whose_directory_was_emptied_does_not_lead_with_another_file() {
 #[tokio::test]
 async fn a_restore_needs_no_running_program_and_replicas_keep_owner_and_mode() {
     let shop = ShopCluster::new();
+    // No database is created while a member that may have one is down.
+    let mut absent = TestNode::up();
+    shop.places[0].admit(&absent);
+    shop.places[0].run(&["cluster", "add", &absent.id]).ok();
+    shop.places[0].run(&["node", "cordon", &absent.id]).ok();
+    absent.terminate();
     shop.apply("data/main.db");
     shop.waits(0, "does not exist", "PRAGMA journal_mode=WAL").await;
+    let is_explained = |shop: &Json| shop["databases"].to_string().contains("may have it");
+    shop.places[0].until_shop("the status names that member", is_explained).await;
     let file = |node: usize| shop.places[node].data.join("apps/shop/files/data/main.db");
     let directory = |node: usize| file(node).parent().unwrap().to_owned();
     assert!(directory(0).is_dir() || directory(1).is_dir() || directory(2).is_dir());

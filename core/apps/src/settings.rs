@@ -1,0 +1,316 @@
+//! The settings that control how a program runs: its user, stop signal, resource limits, container
+//! network and replication lag.
+//!
+//! Earlier versions cannot decode a definition that uses any of them. They are omitted when unset,
+//! and accepted only once every node advertises the feature [`SETTINGS`].
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+use core::str::FromStr;
+
+use quorate_machine::NodeId;
+use serde::{Deserialize, Serialize};
+
+use crate::backend::Backend;
+use crate::definition::Definition;
+use crate::record::{SETTINGS, View};
+use crate::words::{Mode, Span, Wrong, as_text};
+
+/// Maximum `max_lag`, in milliseconds.
+pub const MAX_LAG_MS: u64 = 60_000;
+/// Maximum length of a user's or a network's name, in bytes.
+pub const MAX_NAME_BYTES: usize = 64;
+/// Minimum memory limit in bytes. Docker refuses less.
+const MIN_MEMORY_BYTES: u64 = 6 << 20;
+/// Maximum memory limit in bytes, so that it fits the signed integers of container engines.
+const MAX_MEMORY_BYTES: u64 = 1 << 50;
+/// Maximum CPU limit, in percent of one core.
+const MAX_CPU_PERCENT: u32 = 102_400;
+
+const SIGNALS: [&str; 7] =
+    ["SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP", "SIGUSR1", "SIGUSR2", "SIGWINCH"];
+const MEMORY_UNITS: [(&str, u64); 3] = [("T", 1 << 40), ("G", 1 << 30), ("M", 1 << 20)];
+
+as_text! { StopSignal Memory Cpu }
+
+/// The signal that asks a program to stop, written as in `SIGINT`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct StopSignal(usize);
+
+impl fmt::Display for StopSignal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(SIGNALS[self.0])
+    }
+}
+
+impl FromStr for StopSignal {
+    type Err = Wrong;
+
+    fn from_str(text: &str) -> Result<StopSignal, Wrong> {
+        SIGNALS.iter().position(|name| *name == text).map(StopSignal).ok_or_else(|| {
+            let (text, all) = (text.escape_debug(), SIGNALS.join(", "));
+            Wrong(format!("`{text}` is not a valid stop signal: use one of {all}"))
+        })
+    }
+}
+
+/// An amount of memory, written as `512M` or `2G`. The units are powers of 1,024, as in systemd and
+/// Docker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Memory(u64);
+
+impl Memory {
+    /// Returns the amount in bytes.
+    #[must_use]
+    pub fn bytes(self) -> u64 {
+        self.0
+    }
+}
+
+impl fmt::Display for Memory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let whole = MEMORY_UNITS.iter().find(|(_, bytes)| self.0.is_multiple_of(*bytes));
+        let (unit, bytes) = whole.unwrap_or(&MEMORY_UNITS[2]);
+        write!(f, "{}{unit}", self.0 / bytes)
+    }
+}
+
+impl FromStr for Memory {
+    type Err = Wrong;
+
+    fn from_str(text: &str) -> Result<Memory, Wrong> {
+        let in_unit = |(unit, bytes): &(&str, u64)| {
+            text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(*bytes)
+        };
+        let bytes = MEMORY_UNITS.iter().find_map(in_unit);
+        let bytes = bytes.filter(|bytes| (MIN_MEMORY_BYTES..=MAX_MEMORY_BYTES).contains(bytes));
+        bytes.map(Memory).ok_or_else(|| {
+            let (least, most) = (Memory(MIN_MEMORY_BYTES), Memory(MAX_MEMORY_BYTES));
+            Wrong(format!(
+                "`{}` is not a valid memory limit: it looks like `512M` or `2G`, from {least} to {most}",
+                text.escape_debug()
+            ))
+        })
+    }
+}
+
+/// A share of CPU time, written in percent of one core: `50%`, or `200%` for two cores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Cpu(u32);
+
+impl Cpu {
+    /// Returns the share in percent of one core.
+    #[must_use]
+    pub fn percent(self) -> u64 {
+        self.0.into()
+    }
+}
+
+impl fmt::Display for Cpu {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}%", self.0)
+    }
+}
+
+impl FromStr for Cpu {
+    type Err = Wrong;
+
+    fn from_str(text: &str) -> Result<Cpu, Wrong> {
+        let percent = text.strip_suffix('%').and_then(|number| number.parse().ok());
+        percent.filter(|it| (1..=MAX_CPU_PERCENT).contains(it)).map(Cpu).ok_or_else(|| {
+            Wrong(format!(
+                "`{}` is not a valid CPU limit: it looks like `50%`, or `200%` for two cores",
+                text.escape_debug()
+            ))
+        })
+    }
+}
+
+/// The resources that all processes of one instance may use together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table, as in { memory = \"512M\" }")]
+pub struct Limits {
+    /// Above this amount, the kernel kills the program.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory: Option<Memory>,
+    /// Above this share, the kernel throttles the program.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpu: Option<Cpu>,
+}
+
+impl Limits {
+    /// Returns whether nothing is limited.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Limits::default()
+    }
+}
+
+impl Definition {
+    pub(crate) fn check_settings(&self) -> Result<(), Wrong> {
+        let wrong = |why: &str| Err(Wrong(why.to_string()));
+        let is_container = matches!(self.backend(), Backend::Container(_));
+        if let Some(user) = &self.user {
+            check_name("user", user, if is_container { b"_-.:" } else { b"_-." })?;
+            if self.mode == Mode::Ring {
+                return wrong(
+                    "`user` cannot be set for a ring: its program needs the node's socket",
+                );
+            }
+        }
+        if let Some(network) = &self.network {
+            check_name("network", network, b"_-.")?;
+            if !is_container {
+                return wrong("`network` applies only to containers: set `image`, or remove it");
+            }
+            if ["host", "none"].contains(&network.as_str()) && !self.ports.is_empty() {
+                return wrong(
+                    "`ports` cannot be published from this `network`: remove one of them",
+                );
+            }
+        }
+        match self.max_lag {
+            Some(_) if self.database.is_empty() => {
+                wrong("`max_lag` applies only to a `database`: add one, or remove it")
+            }
+            Some(Span(ms)) if !(1..=MAX_LAG_MS).contains(&ms) => Err(Wrong(format!(
+                "`max_lag` must be between 1ms and {}: without it, every commit waits for the replicas",
+                Span(MAX_LAG_MS)
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the key of a setting that earlier versions cannot decode, if one is used.
+    fn new_setting(&self) -> Option<&'static str> {
+        let used = [
+            ("user", self.user.is_some()),
+            ("stop_signal", self.stop_signal.is_some()),
+            ("limits", !self.limits.is_empty()),
+            ("network", self.network.is_some()),
+            ("max_lag", self.max_lag.is_some()),
+        ];
+        used.into_iter().find(|(_, is_used)| *is_used).map(|(key, _)| key)
+    }
+
+    /// Checks that all nodes can decode this definition. `unreachable` are the members of the
+    /// cluster that do not respond.
+    ///
+    /// # Errors
+    ///
+    /// Names the setting, and the nodes that may not support it.
+    pub fn check_supported(&self, view: &View, unreachable: &[NodeId]) -> Result<(), Wrong> {
+        let Some(key) = self.new_setting() else { return Ok(()) };
+        // All members were checked when the first such definition was applied. An outage must not
+        // prevent later changes.
+        let is_first = view.apps().all(|(_, app)| app.definition.new_setting().is_none());
+        let unknown = unreachable.iter().filter(|node| is_first && !view.is_up(**node));
+        let causes: Vec<String> = (view.lacking(SETTINGS))
+            .map(|node| format!("{} runs an older version", node.short()))
+            .chain(unknown.map(|node| format!("{} is unreachable", node.short())))
+            .collect();
+        if causes.is_empty() {
+            return Ok(());
+        }
+        Err(Wrong(format!(
+            "`{key}` needs this version on every node, but {}: start these nodes with this version, \
+             or remove the setting",
+            causes.join(", ")
+        )))
+    }
+}
+
+fn check_name(key: &str, name: &str, punctuation: &[u8]) -> Result<(), Wrong> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || punctuation.contains(&byte);
+    let starts_well = name.starts_with(|char: char| char.is_ascii_alphanumeric() || char == '_');
+    if starts_well && name.len() <= MAX_NAME_BYTES && name.bytes().all(is_allowed) {
+        return Ok(());
+    }
+    Err(Wrong(format!("`{key}`: `{}` is not a valid name, such as \"shop\"", name.escape_debug())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::{App, FEATURES, Key, encode, features_key};
+
+    const PROCESS: &str = r#""run":["x"],"database":{"main":{"path":"a"}}"#;
+    const CONTAINER: &str = r#""image":"x","ports":["80:80"]"#;
+
+    fn read(base: &str, setting: &str) -> Result<Definition, String> {
+        let text = format!(r#"{{"name":"shop",{base},{setting}}}"#);
+        let definition: Definition = serde_json::from_str(&text).map_err(|it| it.to_string())?;
+        definition.check().map_err(|it| it.to_string()).map(|()| definition)
+    }
+
+    #[test]
+    fn a_definition_without_these_settings_is_encoded_as_before() {
+        let encoded = serde_json::to_string(&read(PROCESS, r#""limits":{}"#).unwrap()).unwrap();
+        let released = concat!(
+            r#"{"name":"shop","mode":"singleton","run":["x"],"ready":"started","#,
+            r#""check":{"every":"5s","within":"2s","failures":3},"ttl":"5s","start_within":"1m","#,
+            r#""stop_within":"10s","place":{},"size":1,"database":{"main":{"path":"a","copies":2}}}"#
+        );
+        assert_eq!(encoded, released);
+    }
+
+    #[test]
+    fn each_setting_round_trips_and_needs_all_members_to_support_it() {
+        let [new, old, down] = [1, 2, 3].map(|n| NodeId([n; 32]));
+        let mut upgraded = View::default();
+        upgraded.take(Key::Up(new).text().as_bytes(), Some(b"{}"));
+        upgraded.take(features_key(new).as_bytes(), Some(&encode(&FEATURES)));
+        let mut mixed = upgraded.clone();
+        mixed.take(Key::Up(old).text().as_bytes(), Some(b"{}"));
+        assert_eq!(read(PROCESS, r#""size":2"#).unwrap().check_supported(&mixed, &[down]), Ok(()));
+        for (base, setting) in [
+            (PROCESS, r#""user":"www-data""#),
+            (CONTAINER, r#""user":"1000:1000""#),
+            (PROCESS, r#""stop_signal":"SIGQUIT""#),
+            (PROCESS, r#""limits":{"memory":"1536M"}"#),
+            (PROCESS, r#""limits":{"memory":"2G","cpu":"150%"}"#),
+            (CONTAINER, r#""network":"back_end""#),
+            (PROCESS, r#""max_lag":"1m""#),
+        ] {
+            let definition = read(base, setting).unwrap();
+            assert!(serde_json::to_string(&definition).unwrap().contains(setting), "{setting}");
+            assert_eq!(definition.check_supported(&upgraded, &[]), Ok(()));
+            let (mut in_use, key) = (upgraded.clone(), Key::App(definition.name.clone()));
+            let app = App { definition, build: 1, stopped: false, moved: None, zone: None };
+            in_use.take(key.text().as_bytes(), Some(&encode(&app)));
+            assert_eq!(app.definition.check_supported(&in_use, &[down]), Ok(()));
+            let Wrong(why) = app.definition.check_supported(&mixed, &[down]).unwrap_err();
+            let is_named = [new, old, down].map(|node| why.contains(&node.short().to_string()));
+            assert_eq!(is_named, [false, true, true], "{why}");
+        }
+    }
+
+    #[test]
+    fn invalid_settings_are_rejected_with_a_reason() {
+        for (base, setting, why) in [
+            (PROCESS, r#""user":"""#, "not a valid name"),
+            (PROCESS, r#""user":"a\nExecStart=b""#, "not a valid name"),
+            (PROCESS, r#""user":"a:b""#, "not a valid name"),
+            (r#""run":["x"],"mode":"ring""#, r#""user":"a""#, "for a ring"),
+            (PROCESS, r#""stop_signal":"SIGKILL""#, "one of SIGTERM"),
+            (PROCESS, r#""limits":{"memory":"5M"}"#, "from 6M"),
+            (PROCESS, r#""limits":{"memory":"512"}"#, "`512M`"),
+            (PROCESS, r#""limits":{"memory":"99999999999T"}"#, "memory limit"),
+            (PROCESS, r#""limits":{"cpu":"0%"}"#, "CPU limit"),
+            (PROCESS, r#""network":"a""#, "only to containers"),
+            (CONTAINER, r#""network":"container:a""#, "not a valid name"),
+            (CONTAINER, r#""network":"host""#, "cannot be published"),
+            (CONTAINER, r#""max_lag":"1s""#, "only to a `database`"),
+            (PROCESS, r#""max_lag":"0s""#, "between 1ms and 1m"),
+            (PROCESS, r#""max_lag":"61s""#, "between 1ms and 1m"),
+        ] {
+            let refusal = read(base, setting).unwrap_err();
+            assert!(refusal.contains(why), "{setting}: {refusal}");
+        }
+    }
+}
