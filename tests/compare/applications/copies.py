@@ -164,12 +164,12 @@ def losses_text(losses: Sequence[tuple[int, float]]) -> str:
 
 
 def lag(settings: Settings) -> Rows:
-    """Measures replication lag. The workload does not fsync, because an fsync always waits for the in-sync set."""
+    """Measures replication lag. With `max_lag`, a commit does not wait for the in-sync set."""
     with lan("lag") as machines:
-        cluster = serve_in_cluster(machines, settings.binary, synchronous="NORMAL")
+        cluster = serve_in_cluster(machines, settings.binary, ['max_lag = "1s"'], synchronous="NORMAL")
         holder = cluster.settled()
         late, rate = lags(machines, holder, cluster.database(cluster.other_than(holder)))
-        what = f"lag of a copy's file, `synchronous=NORMAL`, {rate:,.0f} commits a second"
+        what = f"lag of a copy's file, with `max_lag`, {rate:,.0f} commits a second"
         yield Row(what, spread(late), "p99 50 ms", percentile(late, 99) <= 0.05 and rate >= RATE * 0.95)
         losses = []
         for _ in range(settings.rounds):

@@ -23,6 +23,16 @@ def from_pypi(name: str, version: str) -> Path:
     return folder / "bin"
 
 
+def from_conda_forge(name: str, version: str) -> Path:
+    """Installs a conda-forge package with `micromamba`, and returns the directory of its commands."""
+    folder = PACKAGES / f"{name}-{version}"
+    if not (folder / "complete").exists():
+        say(f"installing {name} {version}")
+        run("micromamba", "create", "--yes", "--quiet", "--prefix", folder, "-c", "conda-forge", f"{name}={version}")
+        (folder / "complete").touch()
+    return folder / "bin"
+
+
 def from_debian(*names: str) -> Path:
     """Unpacks Debian packages and their missing dependencies, and returns the root directory."""
     folder = PACKAGES / names[0]

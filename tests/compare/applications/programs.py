@@ -15,10 +15,10 @@ machine's file gets `PRAGMA integrity_check`.
 | split off | it reaches no other machine, but the client keeps writing to it |
 | paused | all its processes are halted by SIGSTOP, and later resumed |
 
-It prints a table in Markdown, and ends with 1 if a write is lost that was promised, if two machines had the address at
-once, or if a file is damaged. The last column counts faults that followed a warning about unsynced commits.
+It prints a table in Markdown, and ends with 1 if an acknowledged write is lost, if two machines had the address at
+once, or if a file is damaged. The last column counts faults that followed a warning about commits that did not wait.
 
-Needs root, `ip`, and `apt-get` with its lists. The programs are installed into `target/compare-applications`, where the
+Needs root, `ip`, `micromamba`, and `apt-get` with its lists. The programs are installed into `target/compare-applications`, where the
 logs of the last run stay, too. A killed machine keeps what its system has not yet written, so this is no test of
 lost power.
 """
@@ -37,14 +37,14 @@ from pathlib import Path
 from client import Writer, median_and_longest, writing
 from cluster import NAME, WITH_ADDRESS, Cluster, singleton, wait_at_random
 from machines import Failure, lan, prepare, say, until
-from real_programs import PROGRAMS, Program, execute
+from real_programs import PROGRAMS, Program
 
 TTL = 3
 FAULTS = ("killed", "cut off", "split off", "paused")
 # Seconds between writes.
 PAUSE = 0.01
 # Text in `app status` that warns that commits do not wait for replicas.
-WARNING = "PRAGMA synchronous"
+WARNING = "the writer did not wait"
 COLUMNS = (
     "program",
     "faults",
@@ -56,7 +56,6 @@ COLUMNS = (
     "`app status` warns",
 )
 HEAD = f"| {' | '.join(COLUMNS)} |\n{'|---' * len(COLUMNS)}|"
-FOOTNOTE = "† It does not sync each commit, so Quorate promises it nothing. `app status` is to warn of that."
 
 
 @dataclass
@@ -118,7 +117,6 @@ def try_out(name: str, program: Program, binary: Path, rounds: int) -> Outcome:
     with lan(name) as machines:
         cluster = Cluster(machines, binary)
         command = program.prepare(cluster.database(1), machines.home)
-        execute(cluster.database(1), "PRAGMA journal_mode=WAL")
         cluster.apply(command, [*singleton(TTL), WITH_ADDRESS])
         try:
             holder = cluster.settled()
@@ -150,7 +148,7 @@ def try_out(name: str, program: Program, binary: Path, rounds: int) -> Outcome:
 
 def row(program: Program, outcome: Outcome) -> str:
     cells = [
-        program.title if program.promised else f"{program.title} †",
+        program.title,
         len(outcome.outages),
         f"{outcome.acknowledged:,}",
         len(outcome.lost),
@@ -162,9 +160,9 @@ def row(program: Program, outcome: Outcome) -> str:
     return f"| {' | '.join(map(str, cells))} |"
 
 
-def broken_promises(program: Program, outcome: Outcome) -> list[str]:
+def broken_promises(outcome: Outcome) -> list[str]:
     broken = [f"a file is damaged: {damage}" for damage in outcome.damage]
-    if outcome.lost and program.promised:
+    if outcome.lost:
         broken.append(f"acknowledged writes are lost: {sorted(outcome.lost)[:20]}")
     if outcome.two_holders:
         broken.append("two machines had the address at once")
@@ -180,7 +178,7 @@ def main() -> int:
     if arguments.rounds < 1 or not arguments.binary.is_file():
         parser.error("it takes the path of a binary, and one round or more")
     prepare()
-    lines, problems, unpromised = [HEAD], [], False
+    lines, problems = [HEAD], []
     for name in arguments.only or PROGRAMS:
         try:
             program = PROGRAMS[name]()
@@ -189,9 +187,8 @@ def main() -> int:
             problems.append(f"{name}: {failure}")
             continue
         lines.append(row(program, outcome))
-        problems += [f"{name}: {broken}" for broken in broken_promises(program, outcome)]
-        unpromised |= not program.promised
-    print("\n".join([*lines, "", FOOTNOTE] if unpromised else lines), flush=True)
+        problems += [f"{name}: {broken}" for broken in broken_promises(outcome)]
+    print("\n".join(lines), flush=True)
     for problem in problems:
         say(problem)
     return 1 if problems else 0

@@ -7,14 +7,14 @@ import base64
 import json
 import sqlite3
 from abc import ABC, abstractmethod
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from urllib.parse import urlencode
 
 from client import request
 from cluster import PORT
 from machines import ADDRESS, Failure, run
-from packages import debian_version, from_debian, from_pypi, library_path
+from packages import debian_version, from_conda_forge, from_debian, from_pypi, library_path
 
 JSON = {"Content-Type": "application/json"}
 PASSWORD = "for-this-run"
@@ -26,12 +26,10 @@ class Program(ABC):
     """A third-party program. The constructor installs it."""
 
     title: str
-    # Whether the program fsyncs each commit. Otherwise Quorate does not guarantee durability.
-    promised = True
 
     @abstractmethod
     def prepare(self, database: Path, home: Path) -> list[str | Path]:
-        """Makes its first database, and its settings in `home`. Returns the command that runs it on any machine."""
+        """Writes its settings in `home`, and any first database. Returns the command that runs it on any machine."""
 
     def begin(self) -> None:
         """Performs any client setup that is needed before the first write."""
@@ -63,7 +61,7 @@ class PowerDns(Program):
 
     def __init__(self) -> None:
         self.root = from_debian("pdns-server", "pdns-backend-sqlite3")
-        self.title = f"PowerDNS {debian_version(self.root)} (Debian), with `gsqlite3-pragma-synchronous=2`"
+        self.title = f"PowerDNS {debian_version(self.root)} (Debian), which uses `synchronous=OFF`"
         self.headers = {**JSON, "X-API-Key": PASSWORD}
 
     def prepare(self, database: Path, home: Path) -> list[str | Path]:
@@ -71,8 +69,6 @@ class PowerDns(Program):
         settings = {
             "module-dir": next(self.root.glob("usr/lib/*/pdns")),
             "launch": "gsqlite3",
-            # The default is 0, which never fsyncs a commit.
-            "gsqlite3-pragma-synchronous": 2,
             "api": "yes",
             "api-key": PASSWORD,
             "webserver-address": "0.0.0.0",
@@ -162,12 +158,9 @@ class Datasette(Program):
 class Fossil(Program):
     """Version control, in C, with a process for each request and an SQLite of its own. Each write is a wiki page."""
 
-    # Fossil is built with `synchronous=NORMAL`, which is not configurable.
-    promised = False
-
     def __init__(self) -> None:
         self.root = from_debian("fossil")
-        self.title = f"Fossil {debian_version(self.root)} (Debian)"
+        self.title = f"Fossil {debian_version(self.root)} (Debian), which uses `synchronous=NORMAL`"
         self.headers = {
             "Authorization": f"Basic {base64.b64encode(f'owner:{PASSWORD}'.encode()).decode()}",
             "Content-Type": "application/x-www-form-urlencoded",
@@ -195,4 +188,53 @@ class Fossil(Program):
         return request("GET", "/wikiajax/list", headers=self.headers, within=READING)
 
 
-PROGRAMS: dict[str, type[Program]] = {"powerdns": PowerDns, "isso": Isso, "datasette": Datasette, "fossil": Fossil}
+class Gitea(Program):
+    """Code hosting, in Go. It creates its own database, with a rollback journal. Each write is a variable of a user."""
+
+    VERSION = "1.25.5"
+    title = f"Gitea {VERSION} (conda-forge)"
+    VARIABLES = "/api/v1/user/actions/variables"
+
+    def __init__(self) -> None:
+        self.commands = from_conda_forge("gitea", self.VERSION)
+        self.headers = dict(JSON)
+
+    def prepare(self, database: Path, home: Path) -> list[str | Path]:
+        (home / "app.ini").write_text(
+            f"[server]\nHTTP_PORT = {PORT}\nDISABLE_SSH = true\n[security]\nINSTALL_LOCK = true\n"
+            "[api]\nMAX_RESPONSE_ITEMS = 1000000\n[cron.update_checker]\nENABLED = false\n"
+            "[log]\nLEVEL = Warn\n[database]\nDB_TYPE = sqlite3\n"
+        )
+        script = (
+            'work=$QUORATE_DATA/gitea; mkdir -p "$work"; '
+            '{ cat "$1"; echo "PATH = $QUORATE_DATABASE_MAIN"; } > "$work/app.ini"; '
+            'exec gitea web --work-path "$work" --config "$work/app.ini"'
+        )
+        variables = [f"PATH={self.commands}:/usr/bin:/bin", "GITEA_I_AM_BEING_UNSAFE_RUNNING_AS_ROOT=true"]
+        return ["env", *variables, "sh", "-c", script, "sh", home / "app.ini"]
+
+    def begin(self) -> None:
+        form = {"user_name": "owner", "email": "owner@shop.test", "password": PASSWORD, "retype": PASSWORD}
+        # It answers with a redirection.
+        with suppress(Failure):
+            kind = {"Content-Type": "application/x-www-form-urlencoded"}
+            request("POST", "/user/sign_up", urlencode(form), kind, within=READING)
+        login = {**JSON, "Authorization": f"Basic {base64.b64encode(f'owner:{PASSWORD}'.encode()).decode()}"}
+        wish = json.dumps({"name": "test", "scopes": ["write:user"]})
+        token = json.loads(request("POST", "/api/v1/users/owner/tokens", wish, login, within=READING))["sha1"]
+        self.headers["Authorization"] = f"token {token}"
+
+    def write(self, mark: str) -> str:
+        return request("POST", f"{self.VARIABLES}/{mark}", json.dumps({"value": mark}), self.headers)
+
+    def read(self) -> str:
+        return request("GET", f"{self.VARIABLES}?limit=1000000", headers=self.headers, within=READING)
+
+
+PROGRAMS: dict[str, type[Program]] = {
+    "powerdns": PowerDns,
+    "isso": Isso,
+    "datasette": Datasette,
+    "fossil": Fossil,
+    "gitea": Gitea,
+}
