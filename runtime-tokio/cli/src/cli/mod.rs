@@ -108,6 +108,21 @@ pub(crate) fn main() -> ExitCode {
     }
 }
 
+/// Runs a parsed command line in a simulated process, and returns its exit code.
+#[cfg(madsim)]
+pub(crate) async fn simulate(matches: clap::ArgMatches) -> u8 {
+    let cli: Cli = clap::FromArgMatches::from_arg_matches(&matches).expect("the line is valid");
+    let json = cli.global.json;
+    let code = Box::pin(run(cli)).await.unwrap_or_else(|failure| exit(&failure, json));
+    (0..=u8::MAX).find(|number| ExitCode::from(*number) == code).unwrap_or(u8::MAX)
+}
+
+/// Returns the description of all commands.
+#[cfg(madsim)]
+pub(crate) fn commands() -> clap::Command {
+    Cli::command()
+}
+
 fn exit(failure: &Failure, json: bool) -> ExitCode {
     print_failure("quorate: ", failure, json);
     ExitCode::from(failure.code as u8)
@@ -197,6 +212,7 @@ async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
             return settings::Settings::of(&data, &up)?.show(&mut output);
         }
         Command::Id => return id(&data, &mut output),
+        Command::App(app::AppCommand::Init(init)) => return app::init::run(&init, &mut output),
         Command::Dev(dev) => return dev::run(&data, dev, &mut output).await,
         Command::Debug(command) => return debug::run(&data, command, &mut output).await,
         Command::Demo => return demo::run(global.json).await,
