@@ -31,11 +31,11 @@
 #[cfg(madsim)]
 extern crate quorate_madsim_std as std;
 #[cfg(madsim)]
+extern crate quorate_madsim_tokio as hyper_util;
+#[cfg(madsim)]
 extern crate quorate_madsim_tokio as tokio;
 #[cfg(madsim)]
 extern crate quorate_madsim_tokio as tokio_util;
-#[cfg(madsim)]
-extern crate quorate_madsim_tokio as hyper_util;
 
 #[cfg(target_os = "linux")]
 mod address;

@@ -128,7 +128,9 @@ struct ChunkWriter(mpsc::Sender<Vec<u8>>);
 impl Write for ChunkWriter {
     fn write(&mut self, part: &[u8]) -> io::Result<usize> {
         let broken_pipe = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-        tokio::runtime::Handle::current().block_on(self.0.send(part.to_vec())).map_err(broken_pipe)?;
+        tokio::runtime::Handle::current()
+            .block_on(self.0.send(part.to_vec()))
+            .map_err(broken_pipe)?;
         Ok(part.len())
     }
 

@@ -10,6 +10,7 @@
 //! |---|---|---|
 //! | write of a commit frame's page | writes it, fsyncs the WAL | it completes the commit |
 //! | write of a commit frame's missing checksum | the same | SQLite adds the checksums last if a transaction has overwritten its own frames |
+//! | write of the first frame's page | fsyncs the WAL, without the host | under an old header, a partly overwritten WAL would be replayed |
 //! | `ftruncate` of the database | fsyncs the database | it ends each complete checkpoint, after which the WAL may be overwritten |
 //! | any other fsync of the WAL | | the gate may have been unable to inspect the writes |
 //!
@@ -101,6 +102,8 @@ impl Database {
         if wal.id != id(file) {
             return Err(io::Error::other("the WAL was replaced"));
         }
+        // With `synchronous=OFF`, nothing else makes a new WAL's name durable.
+        self.wal_path.parent().map(|directory| File::open(directory)?.sync_all()).transpose()?;
         (self.wal, self.last_commit) = (Some(wal), None);
         Ok(true)
     }
@@ -237,10 +240,11 @@ impl CommitGate {
         }
     }
 
-    fn find_wal(&mut self, file: &Metadata) -> io::Result<Option<usize>> {
+    /// Returns the database whose WAL `file` is, and that WAL.
+    fn find_wal(&mut self, file: &Metadata) -> io::Result<Option<(usize, Arc<File>)>> {
         for (at, database) in self.databases.iter_mut().enumerate() {
             if file.is_file() && database.has_wal(file)? {
-                return Ok(Some(at));
+                return Ok(database.wal_if(file).map(|wal| (at, Arc::clone(wal))));
             }
         }
         Ok(None)
@@ -250,8 +254,8 @@ impl CommitGate {
     fn on_fsync(&mut self, held: &Held) -> Verdict {
         let found = held.file().and_then(|file| Ok((self.find_wal(&file)?, file.nlink())));
         match found {
-            Ok((Some(at), _)) if self.databases[at].is_synced(held.thread()) => Verdict::Skip,
-            Ok((Some(at), _)) => Verdict::HoldFsync(at..at + 1),
+            Ok((Some((at, _)), _)) if self.databases[at].is_synced(held.thread()) => Verdict::Skip,
+            Ok((Some((at, _)), _)) => Verdict::HoldFsync(at..at + 1),
             Ok((None, 1..)) => Verdict::HoldFsync(0..0),
             Ok((None, 0)) | Err(_) => Verdict::HoldFsync(0..self.databases.len()),
         }
@@ -274,7 +278,7 @@ impl CommitGate {
             read => read?,
         }
         let Some(file) = held.open_file()? else { return Ok(Verdict::Pass) };
-        let Some(at) = self.find_wal(&file)? else {
+        let Some((at, wal)) = self.find_wal(&file)? else {
             let is_deleted_wal = |it: &Database| held.is_deleted_file(&it.wal_path);
             if file.nlink() == 0 && self.databases.iter().any(is_deleted_wal) {
                 return Err(io::Error::other("the WAL was deleted"));
@@ -282,7 +286,6 @@ impl CommitGate {
             return Ok(Verdict::Pass);
         };
         let (database, offset) = (&self.databases[at], held.offset()?);
-        let wal = Arc::clone(database.wal_if(&file).expect("the WAL was just opened"));
         match FrameHeader::read(&wal, database.page_size, offset)? {
             Some(old) if header.completes(&old) => self.hold(held, (at, wal), &header.0, offset),
             _ => Ok(Verdict::Pass),
@@ -291,12 +294,11 @@ impl CommitGate {
 
     fn on_page(&mut self, held: &Held, length: usize) -> io::Result<Verdict> {
         let Some(file) = held.open_file()? else { return Ok(Verdict::Pass) };
-        // The header of a commit frame comes first, and has opened the WAL.
-        let wal_of = |(at, it): (usize, &Database)| Some((at, Arc::clone(it.wal_if(&file)?)));
-        let Some((at, wal)) = self.databases.iter().enumerate().find_map(wal_of) else {
-            return Ok(Verdict::Pass);
-        };
+        let Some((at, wal)) = self.find_wal(&file)? else { return Ok(Verdict::Pass) };
         let (page_size, offset) = (self.databases[at].page_size, held.offset()?);
+        if offset == (HEADER_BYTES + FRAME_HEADER_BYTES) as u64 {
+            wal.sync_data()?;
+        }
         let header =
             FrameHeader::read(&wal, page_size, offset.saturating_sub(FRAME_HEADER_BYTES as u64))?;
         if length != page_size as usize || !header.is_some_and(|header| header.is_commit()) {

@@ -20,7 +20,8 @@ pub type Exec = Rc<dyn Fn(&std::process::Command, Stream) -> Option<Process>>;
 pub(crate) struct Kernel {
     processes: BTreeMap<NodeId, Process>,
     pub(crate) tcp: BTreeMap<SocketAddr, mpsc::UnboundedSender<Stream>>,
-    pub(crate) unix: BTreeMap<PathBuf, (Rc<std::os::unix::net::UnixListener>, mpsc::UnboundedSender<Stream>)>,
+    pub(crate) unix:
+        BTreeMap<PathBuf, (Rc<std::os::unix::net::UnixListener>, mpsc::UnboundedSender<Stream>)>,
     /// The parent's end of the socket of the last child process.
     pub(crate) child_socket: Option<Stream>,
     pub(crate) exec: Option<Exec>,
