@@ -108,13 +108,61 @@ fi
 quorate app stop shop >/dev/null
 until_ "it is stopped" says stopped
 
+# Commits without an fsync, and records the rows that it finds and each that is acknowledged.
+cat >/srv/writer.sh <<'SCRIPT'
+sql() { sqlite3 -cmd '.timeout 5000' "$QUORATE_DATABASE_MAIN" "PRAGMA synchronous=OFF; $1"; }
+number=$(sql 'CREATE TABLE IF NOT EXISTS t (x); SELECT count(*) FROM t') || exit
+echo "found $number" >>"$1"
+while sql 'INSERT INTO t VALUES (1)'; do
+    number=$((number + 1))
+    echo "told $number" >>"$1"
+    sleep 0.02
+done
+SCRIPT
+mkdir --mode=777 /srv/notes
+last() { grep "^$1" "$notes" | tail -n 1 | cut -d ' ' -f 2; }
+has_passed() { [ "$(last told)" -gt "$1" ]; }
+# Fails if commits are acknowledged during the next second.
+stalls() {
+    local before
+    sleep 0.5
+    before=$(last told)
+    sleep 1
+    [ "$(last told)" = "$before" ] || fail "commits are acknowledged without replication"
+}
+
+step "a unit's commits wait for its node"
+notes=/srv/notes/unit
+cat >/etc/systemd/system/writer.service <<'UNIT'
+[Service]
+User=nobody
+PrivateTmp=yes
+ExecStartPre=-/bin/sh -c 'sqlite3 "$QUORATE_DATABASE_MAIN" "CREATE TABLE migrated (x)"'
+ExecStart=/bin/sh /srv/writer.sh \
+    /srv/notes/unit
+UNIT
+systemctl daemon-reload
+install --directory --owner=nobody /srv/writer
+printf 'name = "writer"\nunit = "writer.service"\nttl = "20s"\ndatabase.main = { path = "/srv/writer/main.db", copies = 1 }\n' |
+    quorate app apply - >/dev/null
+until_ "it commits" has_passed 10
+[[ $(quorate app status writer) != *"did not wait"* ]] || fail "a commit has bypassed the gate"
+process=$(systemctl show --property MainPID --value node)
+kill -STOP "$process"
+stalls
+kill -CONT "$process"
+until_ "it commits again" has_passed "$(($(last told) + 10))"
+[ "$(grep --count found "$notes")" = 1 ] || fail "it was restarted"
+quorate app remove writer >/dev/null
+until_ "its migration is there" sqlite3 /srv/writer/main.db 'SELECT * FROM migrated'
+
 if ! command -v podman >/dev/null; then
     echo "NOT RUN: containers, which need podman"
     exit 0
 fi
 # Build an image that contains a shell and its libraries.
 mkdir -p /srv/image/bin /srv/image/tmp /etc/containers
-for program in sh sleep; do
+for program in sh sleep sqlite3; do
     cp "$(command -v $program)" /srv/image/bin
     ldd "$(command -v $program)" | grep -o '/[^ ]*' | while read -r library; do
         mkdir -p "/srv/image$(dirname "$library")"
@@ -193,4 +241,48 @@ until_ "it is stopped" says stopped
 podman create --quiet --restart=always --name old shop:7 /bin/sleep 1 >/dev/null
 quorate app start shop >/dev/null
 until_ "it is refused" says "docker rm -f old"
-systemctl stop node engine
+quorate app remove shop >/dev/null
+podman rm old >/dev/null
+
+step "a container fails over with every acknowledged commit"
+notes=/srv/notes/container
+peer() { quorate --data "/var/lib/node$1" "${@:2}"; }
+run_peer() {
+    systemctl reset-failed "node$1" 2>/dev/null || true
+    systemd-run --quiet --unit="node$1" --setenv=QUORATE_HTTP --setenv=DOCKER_HOST \
+        /test/quorate --data "/var/lib/node$1" up --apps --listen "127.0.0.1:447$1"
+}
+for at in 2 3; do
+    id=$(peer "$at" id 2>/dev/null)
+    run_peer "$at"
+    until_ "the node starts" test -S "/var/lib/node$at/control.sock"
+    peer "$at" join "$(quorate invite "$id" 2>/dev/null)" >/dev/null 2>&1
+    until_ "the node is added" quorate cluster add "$id"
+done
+cat >/srv/shop.toml <<'FILE'
+name = "shop"
+image = "shop:7"
+args = ["/bin/sh", "/data/writer.sh", "/data/notes/container"]
+user = "1234"
+mounts = ["/srv/writer.sh:/data/writer.sh:ro", "/srv/notes:/data/notes"]
+database.main.path = "main.db"
+FILE
+mkdir -p "$QUORATE_DATA/apps/shop/files"
+chown 1234 "$QUORATE_DATA/apps/shop/files"
+sqlite3 "$QUORATE_DATA/apps/shop/files/main.db" 'CREATE TABLE t (x)'
+quorate app apply /srv/shop.toml >/dev/null
+until_ "it commits" has_passed 10
+is_replicated() { [ "$(quorate app status shop | grep --count 'has every commit')" = 2 ]; }
+until_ "it has two replicas" is_replicated
+! says "did not wait" || fail "a commit has bypassed the gate"
+systemctl kill --signal=KILL node2 node3
+stalls
+systemctl kill --kill-who=main --signal=KILL node
+until_ "the container ends" eval '! runs'
+acknowledged=$(last told)
+for at in 2 3; do until_ "the node can be started" run_peer "$at"; done
+export QUORATE_DATA=/var/lib/node2
+until_ "it commits on another node" has_passed "$((acknowledged + 10))"
+printf '  %s acknowledged, %s found\n' "$acknowledged" "$(last found)"
+[ "$(last found)" -ge "$acknowledged" ] || fail "commits are lost"
+systemctl stop node2 node3 engine

@@ -59,7 +59,8 @@ def measure(database: sqlite3.Connection, request: str) -> list[float]:
 
 def program(address: str, path: str) -> None:
     database = sqlite3.connect(path, isolation_level=None)
-    database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE small (id INTEGER PRIMARY KEY, v); CREATE TABLE large (v)")
+    database.execute("PRAGMA journal_mode=WAL")
+    database.executescript("CREATE TABLE small (id INTEGER PRIMARY KEY, v); CREATE TABLE large (v)")
     database.execute(f"{FILL} INSERT INTO small SELECT i, random() FROM n", (ROWS,))
     database.execute(f"{FILL} INSERT INTO large SELECT randomblob(4000) FROM n", (250,))
     link = socket.socket(socket.AF_UNIX)
@@ -76,8 +77,8 @@ def start_cluster(stack: ExitStack, binary: Path, home: Path) -> Callable[..., s
         return subprocess.run(command, check=True, text=True, capture_output=True).stdout.strip()
 
     for node in "ab":
-        up = ["up", "--apps", "--listen", "127.0.0.1:0", "--http", "off"]
-        process = subprocess.Popen([binary, "--data", home / node, *up], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+        up = [str(binary), "--data", str(home / node), "up", "--apps", "--listen", "127.0.0.1:0", "--http", "off"]
+        process = subprocess.Popen(up, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
         stack.enter_context(process)
         stack.callback(process.terminate)
         assert process.stdout and process.stdout.readline(), "a node does not start"

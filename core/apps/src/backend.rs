@@ -73,12 +73,6 @@ impl Definition {
         {
             return wrong(format!("`{key}` applies only to containers: set `image`, or remove it"));
         }
-        if !self.database.is_empty() && self.run.is_empty() {
-            return wrong(
-                "a `database` requires a program started with `run`: the commits of a unit or a \
-                 container cannot be blocked until they are replicated",
-            );
-        }
         if self.dir.as_ref().is_some_and(|dir| !dir.starts_with('/')) {
             return wrong("`dir` must be an absolute path");
         }

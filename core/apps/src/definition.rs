@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::activation::{Planned, Step};
 use crate::address::{self, Address};
+use crate::process::{Limits, StopSignal};
 use crate::service::Service;
-use crate::settings::{Limits, StopSignal};
 use crate::window::Window;
 use crate::words::{Label, Mode, Name, Ready, Span, Wrong};
 

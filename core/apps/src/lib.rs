@@ -44,6 +44,7 @@ pub mod holding;
 mod limits;
 pub mod placement;
 pub mod planted;
+pub mod process;
 pub mod record;
 pub mod replicas;
 pub mod restore;

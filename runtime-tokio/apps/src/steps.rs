@@ -13,10 +13,10 @@ use quorate_core::apps::activation::Step;
 use quorate_core::apps::agent::Command;
 use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::process::Limits;
 use quorate_core::apps::record::Key;
 use quorate_core::apps::ring::registry::RingKey;
 use quorate_core::apps::ring::words::ToProgram;
-use quorate_core::apps::settings::Limits;
 use quorate_core::apps::words::{Mode, Name, Ready};
 use quorate_runtime_tokio::Node;
 use tokio::sync::{mpsc, watch};
@@ -176,9 +176,7 @@ impl Steps {
     ) {
         let mut spec = self.spec(app, token, definition);
         spec.databases = databases.iter().map(|it| it.path().to_owned()).collect();
-        if spec.user.is_some() {
-            spec.owned = databases.iter().flat_map(Database::owned_paths).collect();
-        }
+        spec.owned = databases.iter().flat_map(Database::owned_paths).collect();
         let folder = self.folder.join(app.as_str());
         if definition.mode == Mode::Ring {
             let address = address(self.node.address(), &definition.ready);

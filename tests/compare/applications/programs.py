@@ -18,9 +18,9 @@ machine's file gets `PRAGMA integrity_check`.
 It prints a table in Markdown, and ends with 1 if an acknowledged write is lost, if two machines had the address at
 once, or if a file is damaged. The last column counts faults that followed a warning about commits that did not wait.
 
-Needs root, `ip`, `micromamba`, and `apt-get` with its lists. The programs are installed into `target/compare-applications`, where the
-logs of the last run stay, too. A killed machine keeps what its system has not yet written, so this is no test of
-lost power.
+Needs root, `ip`, `micromamba`, and `apt-get` with its lists. The programs are installed into
+`target/compare-applications`, where the logs of the last run stay, too. A killed machine keeps what its system has not
+yet written, so this is no test of lost power.
 """
 
 import argparse

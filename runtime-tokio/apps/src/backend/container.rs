@@ -11,9 +11,9 @@ use serde_json::{Value as Json, json};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::ExternalWorkload;
-use super::engine::Engine;
+use super::engine::{Engine, EngineResponse};
 use super::limits::CPU_PERIOD_US;
+use super::{ExternalWorkload, container_gate};
 
 /// Delay before a request is retried when the engine does not respond.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -166,6 +166,18 @@ impl<'a> Container<'a> {
         Ok(())
     }
 
+    async fn creation_error(&self, response: EngineResponse) -> String {
+        let missing = response.status == StatusCode::NOT_FOUND;
+        let why = response.error_message().await;
+        let image = self.image;
+        match missing || why.to_lowercase().contains("no such image") {
+            true => format!(
+                "there is no image `{image}` on this machine: run `docker pull {image}`, or build it there"
+            ),
+            false => format!("cannot create a container from `{image}`: {why}"),
+        }
+    }
+
     /// Forwards the container's output to stdout.
     async fn follow(&mut self) {
         let path = self.path("/logs?follow=true&stdout=true&stderr=true");
@@ -203,17 +215,18 @@ impl ExternalWorkload for Container<'_> {
         begins().map_err(|error| error.to_string())?;
         self.remove().await;
         let path = format!("/containers/create?name={}", self.name);
-        let made = self.engine.request(Method::POST, &path, Some(&self.create_request())).await?;
+        let mut request = self.create_request();
+        if !self.definition.database.is_empty() {
+            let path = format!("/images/{}/json", self.image);
+            let found = self.engine.request(Method::GET, &path, None).await?;
+            if !found.status.is_success() {
+                return Err(self.creation_error(found).await);
+            }
+            container_gate::add(&mut request, self.definition, &found.json().await?["Config"])?;
+        }
+        let made = self.engine.request(Method::POST, &path, Some(&request)).await?;
         if !made.status.is_success() {
-            let missing = made.status == StatusCode::NOT_FOUND;
-            let why = made.error_message().await;
-            let image = self.image;
-            return Err(match missing || why.to_lowercase().contains("no such image") {
-                true => format!(
-                    "there is no image `{image}` on this machine: run `docker pull {image}`, or build it there"
-                ),
-                false => format!("cannot create a container from `{image}`: {why}"),
-            });
+            return Err(self.creation_error(made).await);
         }
         let started = self.engine.request(Method::POST, &self.path("/start"), None).await?;
         if !started.status.is_success() {

@@ -26,10 +26,13 @@
 //! timeout, regardless of the time left on the lease.
 
 mod container;
+mod container_gate;
 mod engine;
 pub(crate) mod limits;
 mod process;
 mod unit;
+mod unit_gate;
+pub(crate) mod wrapper;
 
 use std::collections::BTreeMap;
 use std::env;
@@ -126,7 +129,12 @@ pub(crate) fn is_proxy(process: i32) -> bool {
 /// of the parent watchdog.
 pub(crate) fn run(program: &OsStr, args: impl Iterator<Item = OsString>, guard: i32) -> ExitCode {
     match task().filter(|_| program == PROXY_ARG) {
-        Some(task) => run_proxy(&task, guard),
+        Some(mut task) => {
+            let inherited = |name: &str| Some((name.to_owned(), env::var(name).ok()?));
+            let of_gate = [wrapper::SOCKET, wrapper::SECRET].into_iter().filter_map(inherited);
+            task.definition.env.extend(of_gate);
+            run_proxy(&task, guard)
+        }
         None => process::exec_program(program, args),
     }
 }

@@ -15,7 +15,7 @@ use quorate_core::apps::definition::Definition;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
-use super::{ExternalWorkload, find_user};
+use super::{ExternalWorkload, find_user, unit_gate, wrapper};
 
 /// Directory of the environment files.
 const VARIABLES: &str = "/run/quorate";
@@ -55,12 +55,17 @@ impl<'a> Unit<'a> {
     /// Writes the unit's environment file and installs the drop-in that loads it.
     async fn prepare(&self) -> Result<(), String> {
         let (file, folder) = (self.variables(), Path::new(UNITS).join(format!("{}.d", self.name)));
-        let drop_in = format!(
+        let mut drop_in = format!(
             "[Service]\nEnvironmentFile=-{}\n{}",
             file.display(),
             settings(self.definition)
         );
         let path = folder.join("quorate.conf");
+        let wrapper = (!self.definition.database.is_empty()).then(wrapper::binary).transpose()?;
+        if let Some(binary) = &wrapper {
+            let unit = systemctl(&["cat", "--", self.name]).await?;
+            drop_in += &unit_gate::wrap(&unit, &path.to_string_lossy(), binary)?;
+        }
         let known = fs::read_to_string(&path).is_ok_and(|known| known == drop_in);
         let write = || {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(VARIABLES)?;
@@ -83,7 +88,9 @@ impl<'a> Unit<'a> {
         if !known {
             systemctl(&["daemon-reload"]).await?;
         }
-        Ok(())
+        let Some(binary) = &wrapper else { return Ok(()) };
+        let directives = format!("--property={}", unit_gate::DIRECTIVES.join(","));
+        unit_gate::check(&systemctl(&["show", &directives, "--", self.name]).await?, binary)
     }
 
     /// Starts forwarding the unit's new journal entries to stdout.

@@ -30,6 +30,7 @@
 //! the program's output.
 
 mod backup;
+mod gate_socket;
 pub(crate) mod group;
 mod processes;
 mod syncs;
@@ -45,7 +46,7 @@ use std::process::ExitCode;
 
 use nix::sys::signal::Signal;
 use nix::unistd::getppid;
-use quorate_core::apps::settings::{Limits, StopSignal};
+use quorate_core::apps::process::{Limits, StopSignal};
 pub(crate) use quorate_platform::clock::boot_ns;
 use quorate_platform::process::{PROC_SELF_EXE, signal_on_parent_death};
 use serde::{Deserialize, Serialize};
@@ -113,7 +114,7 @@ pub(crate) struct Spec {
     /// How far replication may lag behind the commits, in milliseconds. Only the node uses this.
     pub(crate) max_lag_ms: u64,
     pub(crate) user: Option<String>,
-    /// The files and directories that are given to `user`.
+    /// The files and directories that are given to the program's user.
     pub(crate) owned: Vec<PathBuf>,
     pub(crate) limits: Limits,
     pub(crate) stop_signal: Option<StopSignal>,
@@ -128,6 +129,7 @@ pub fn run_if_asked() -> Option<ExitCode> {
         GUARD => Some(backup::run()),
         GUARDING => Some(watch::run()),
         PROGRAM => Some(exec_program(args)),
+        backend::wrapper::WRAPPER => Some(backend::wrapper::run(args)),
         backend::END => Some(backend::end()),
         _ => None,
     }

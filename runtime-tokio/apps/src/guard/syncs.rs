@@ -15,6 +15,8 @@ use quorate_gate::{Commit, CommitGate, Databases, Restarter, Unusable};
 use tokio::sync::mpsc;
 
 use super::Spec;
+use super::gate_socket::GateSocket;
+use crate::backend;
 
 /// Maximum number of commits queued for reporting to the node. No program has more threads that
 /// commit concurrently.
@@ -32,11 +34,18 @@ pub(super) fn try_wait_any() -> nix::Result<nix::sys::wait::WaitStatus> {
 /// A command to start behind the gate, and the channel for the result.
 type Launch = (Command, SyncSender<io::Result<Child>>);
 
+/// How processes get behind the gate.
+enum Entrance {
+    /// The only thread of the watchdog that is behind the gate, where any write could block, starts
+    /// the program. The program is killed when that thread exits, so it lives as long as this value.
+    Launcher(SyncSender<Launch>),
+    /// A unit or container connects.
+    Socket(GateSocket),
+}
+
 /// A program's blocked commits.
 pub(super) struct Syncs {
-    /// The only thread of the watchdog that is behind the gate, where any write could block. The
-    /// program is killed when that thread exits, so it lives as long as this value.
-    launcher: SyncSender<Launch>,
+    entrance: Entrance,
     intercepted: mpsc::Receiver<Commit>,
     /// The commits that were reported to the node, by number.
     blocked: BTreeMap<u64, Commit>,
@@ -55,16 +64,26 @@ impl Syncs {
         if spec.databases.is_empty() {
             return Ok((None, String::new()));
         }
+        let refuse = |error| {
+            format!("it was not started, because its commits cannot wait for replication: {error}")
+        };
+        let (sender, intercepted) = mpsc::channel(QUEUE);
+        let serve = move |gate| forward(gate, sender.clone());
+        let new = |entrance, restarter| {
+            Some(Syncs { entrance, intercepted, blocked: BTreeMap::new(), next: 0, restarter })
+        };
+        if backend::uses_proxy(&spec.env) {
+            // Do not trace: a traced process cannot finish dying while the watchdog waits for that.
+            let socket = GateSocket::listen(spec, serve).map_err(refuse)?;
+            return Ok((new(Entrance::Socket(socket), None), String::new()));
+        }
         let traces = !spec.env.contains_key(NO_PTRACE);
         let (restarter, warning) = match traces.then(Restarter::new).transpose() {
             Ok(restarter) => (restarter, String::new()),
             Err(_) if !cfg!(target_arch = "x86_64") => (None, String::new()),
             Err(error) => (None, format!("quorate: a signal can make a commit fail: {error}\n")),
         };
-        let refuse = |error| {
-            format!("it was not started, because its commits cannot wait for replication: {error}")
-        };
-        let (mut gate, launcher) = match start_launcher(&spec.databases).map_err(refuse)? {
+        let (gate, launcher) = match start_launcher(&spec.databases).map_err(refuse)? {
             Ok(started) => started,
             Err(error) if error.get_ref().is_some_and(|inner| inner.is::<Unusable>()) => {
                 return Err(refuse(error));
@@ -74,22 +93,23 @@ impl Syncs {
                 return Ok((None, format!("{text}: {error}\n")));
             }
         };
-        let (sender, intercepted) = mpsc::channel(QUEUE);
-        thread::spawn(move || {
-            while let Ok(Some(commit)) = gate.next() {
-                // If the watchdog is exiting, the commit is dropped, which makes it fail.
-                drop(sender.blocking_send(commit));
-            }
-        });
-        let blocked = BTreeMap::new();
-        Ok((Some(Syncs { launcher, intercepted, blocked, next: 0, restarter }), warning))
+        serve(gate);
+        Ok((new(Entrance::Launcher(launcher), restarter), warning))
     }
 
-    /// Starts a process behind the gate.
-    pub(super) fn spawn(&self, command: Command) -> io::Result<Child> {
-        let (reply, spawned) = sync_channel(1);
-        self.launcher.send((command, reply)).map_err(|_| io::ErrorKind::BrokenPipe)?;
-        spawned.recv().map_err(io::Error::other)?
+    /// Starts the program behind the gate, or the proxy that puts its unit or container there.
+    pub(super) fn spawn(&self, mut command: Command) -> io::Result<Child> {
+        match &self.entrance {
+            Entrance::Launcher(launcher) => {
+                let (reply, spawned) = sync_channel(1);
+                launcher.send((command, reply)).map_err(|_| io::ErrorKind::BrokenPipe)?;
+                spawned.recv().map_err(io::Error::other)?
+            }
+            Entrance::Socket(socket) => {
+                socket.pass_to(&mut command);
+                command.spawn()
+            }
+        }
     }
 
     /// Prevents signals from making a thread's fsyncs fail. Threads other than the program's first
@@ -130,6 +150,16 @@ impl Syncs {
     pub(super) fn refuse_all(&mut self) {
         self.blocked.clear();
     }
+}
+
+/// Starts a thread that sends the gate's commits to `sender`, until no process is behind the gate.
+fn forward(mut gate: CommitGate, sender: mpsc::Sender<Commit>) {
+    thread::spawn(move || {
+        while let Ok(Some(commit)) = gate.next() {
+            // If the watchdog is exiting, the commit is dropped, which makes it fail.
+            drop(sender.blocking_send(commit));
+        }
+    });
 }
 
 /// Starts the thread that is behind the gate. The inner error is the kernel's refusal of the gate.

@@ -44,28 +44,8 @@ impl Account {
         }
         let (uid, gid, databases) = (user.uid.as_raw(), user.gid.as_raw(), spec.databases.clone());
         let account = Account { name: user.name, uid, gid, home: user.dir, databases };
-        for path in &spec.owned {
-            account.give(path).map_err(|error| {
-                format!("cannot give {} to the user `{name}`: {error}", path.display())
-            })?;
-        }
+        give(&spec.owned, (uid, gid))?;
         Ok(Some(account))
-    }
-
-    /// Changes the owner of `path`, if it exists. The user may have put a link there.
-    fn give(&self, path: &Path) -> io::Result<()> {
-        let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
-        let file = match File::options().read(true).custom_flags(flags.bits()).open(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            file => file?,
-        };
-        match file.metadata()? {
-            it if it.uid() == self.uid => Ok(()),
-            it if !it.is_dir() && it.nlink() > 1 => {
-                Err(io::Error::other("it has other hard links"))
-            }
-            _ => fchown(&file, Some(self.uid), Some(self.gid)),
-        }
     }
 
     /// Makes the watchdog's child switch to this user.
@@ -74,6 +54,28 @@ impl Account {
         command.env("HOME", &self.home).env("USER", &self.name).env("LOGNAME", &self.name);
         Ok(())
     }
+}
+
+/// Changes the owner of those of `paths` that exist. The user may have put links there.
+pub(super) fn give(paths: &[PathBuf], (uid, gid): (u32, u32)) -> Result<(), String> {
+    let give_one = |path: &Path| {
+        let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
+        let file = match File::options().read(true).custom_flags(flags.bits()).open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            file => file?,
+        };
+        match file.metadata()? {
+            it if it.uid() == uid => Ok(()),
+            it if !it.is_dir() && it.nlink() > 1 => {
+                Err(io::Error::other("it has other hard links"))
+            }
+            _ => fchown(&file, Some(uid), Some(gid)),
+        }
+    };
+    paths.iter().try_for_each(|path| {
+        give_one(path)
+            .map_err(|error| format!("cannot give {} to the user {uid}: {error}", path.display()))
+    })
 }
 
 /// Switches this process to the user that the watchdog has passed, if any. That clears the

@@ -6,6 +6,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use crate::error::{Error, IoContext};
+use crate::locks::{self, LockOp, lock};
+
 /// An open file with its device and inode numbers.
 #[derive(Debug)]
 pub(crate) struct Opened {
@@ -58,6 +61,24 @@ impl Opened {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Opens a database and locks it exclusively.
+pub(crate) fn open_exclusive(path: &Path) -> Result<Option<File>, Error> {
+    let Some(Opened { file, .. }) = Opened::open(path, true).doing("open", path)? else {
+        return Ok(None);
+    };
+    if !lock(&file, LockOp::Own, &locks::ALL).doing("lock", path)? {
+        let what = match locks::is_a_copy(&file, &locks::ALL).doing("lock", path)? {
+            true => {
+                "another node on this machine has its replica there: each node needs its own \
+                 file, for example with a relative `path`"
+            }
+            false => "a program has it open",
+        };
+        return Err(Error::Locked { path: path.to_owned(), what });
+    }
+    Ok(Some(file))
 }
 
 /// Appends a suffix to a path, as SQLite does to name a database's sidecar files.

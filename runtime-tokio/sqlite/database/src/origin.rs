@@ -18,8 +18,8 @@ use crate::header::DatabaseHeader;
 use crate::image::Image;
 use crate::locks;
 use crate::log::{self, Evidence, Frame};
+use crate::opened::open_exclusive;
 use crate::recovery::LeftoverWal;
-use crate::replica::open_exclusive;
 use crate::sums::{lock_page, page_sum};
 
 /// Returns whether the database at `path`, including its WAL, passed through one of the `checksums`

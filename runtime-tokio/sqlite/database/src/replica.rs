@@ -17,9 +17,9 @@ use crate::folder::sync_parent;
 use crate::gathered::Gathered;
 use crate::header::DatabaseHeader;
 use crate::image::{Image, file_page};
-use crate::locks::{self, LockOp, lock};
+use crate::locks;
 use crate::ltx::{self, Decoder};
-use crate::opened::Opened;
+use crate::opened::open_exclusive;
 use crate::prepare::header_in_wal_mode;
 use crate::recovery::{checkpoint_wal, remove_wal};
 pub use crate::sums::Pages;
@@ -41,24 +41,6 @@ pub(crate) type FileStamp = (u64, u64, i64, i64);
 
 pub(crate) fn file_stamp(of: &Metadata) -> FileStamp {
     (of.ino(), of.len(), of.mtime(), of.mtime_nsec())
-}
-
-/// Opens a database and locks it exclusively.
-pub(crate) fn open_exclusive(path: &Path) -> Result<Option<File>, Error> {
-    let Some(Opened { file, .. }) = Opened::open(path, true).doing("open", path)? else {
-        return Ok(None);
-    };
-    if !lock(&file, LockOp::Own, &locks::ALL).doing("lock", path)? {
-        let what = match locks::is_a_copy(&file, &locks::ALL).doing("lock", path)? {
-            true => {
-                "another node on this machine has its replica there: each node needs its own \
-                 file, for example with a relative `path`"
-            }
-            false => "a program has it open",
-        };
-        return Err(Error::Locked { path: path.to_owned(), what });
-    }
-    Ok(Some(file))
 }
 
 impl Drop for Replica {

@@ -156,19 +156,26 @@ impl Databases {
         };
         paths.iter().map(open).collect::<io::Result<_>>().map(Databases)
     }
+
+    pub(crate) fn page_sizes(&self) -> Vec<u32> {
+        let distinct: BTreeSet<u32> = self.0.iter().map(|it| it.page_size).collect();
+        distinct.into_iter().collect()
+    }
 }
 
 impl CommitGate {
+    pub(crate) fn new(gate: Gate, Databases(databases): Databases) -> CommitGate {
+        CommitGate { gate, databases, ready: VecDeque::new() }
+    }
+
     /// Puts the calling thread behind the gate, together with all threads and processes that it
     /// starts from now on. Their writes can block until another thread calls [`next`](Self::next).
     ///
     /// # Errors
     ///
     /// Fails if the kernel does not allow the filter.
-    pub fn before_this_thread(Databases(databases): Databases) -> io::Result<CommitGate> {
-        let page_sizes: BTreeSet<u32> = databases.iter().map(|it| it.page_size).collect();
-        let gate = Gate::for_pages(&Vec::from_iter(page_sizes))?;
-        Ok(CommitGate { gate, databases, ready: VecDeque::new() })
+    pub fn before_this_thread(databases: Databases) -> io::Result<CommitGate> {
+        Ok(CommitGate::new(Gate::for_pages(&databases.page_sizes())?, databases))
     }
 
     /// Runs `start` on a new thread. All processes that it starts are behind the gate. So is the

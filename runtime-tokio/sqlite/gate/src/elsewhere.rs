@@ -2,6 +2,7 @@
 
 use std::fs::Metadata;
 use std::io;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
 /// A commit gate. It cannot be created on this platform.
@@ -90,6 +91,15 @@ impl CommitGate {
     /// # Errors
     ///
     /// Always.
+    pub fn receive(_: &UnixStream, databases: Databases) -> io::Result<CommitGate> {
+        CommitGate::before_this_thread(databases)
+    }
+
+    /// Fails, because the gate is not supported on this platform.
+    ///
+    /// # Errors
+    ///
+    /// Always.
     pub fn before_this_thread(_: Databases) -> io::Result<CommitGate> {
         Gate::before_this_thread().map(|_| CommitGate(()))
     }
@@ -139,4 +149,22 @@ impl Commit {
 
     /// Does nothing.
     pub fn refuse(self) {}
+}
+
+/// Fails, because the gate is not supported on this platform.
+///
+/// # Errors
+///
+/// Always.
+pub fn enter(_: &UnixStream) -> io::Result<()> {
+    Gate::before_this_thread().map(drop)
+}
+
+/// Fails, because the gate is not supported on this platform.
+///
+/// # Errors
+///
+/// Always.
+pub fn inspect_peer(_: &UnixStream) -> io::Result<(u32, u32)> {
+    Err(io::ErrorKind::Unsupported.into())
 }

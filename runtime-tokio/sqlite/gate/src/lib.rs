@@ -34,6 +34,8 @@ mod commits;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 mod filter;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
+mod handover;
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 mod wal;
 
 #[cfg(target_os = "linux")]
@@ -45,11 +47,12 @@ mod restart;
 mod restart;
 
 #[cfg(not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))))]
-pub use system::{Commit, CommitGate, Databases};
+pub use system::{Commit, CommitGate, Databases, enter, inspect_peer};
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 pub use {
     commit::Commit,
     commits::{CommitGate, Databases},
+    handover::{enter, inspect_peer},
 };
 
 pub use restart::Restarter;

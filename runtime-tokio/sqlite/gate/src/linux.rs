@@ -86,7 +86,15 @@ impl Gate {
     /// Like `before_this_thread`, and also blocks the calls that could write a WAL frame with one
     /// of these page sizes.
     pub(crate) fn for_pages(page_sizes: &[u32]) -> io::Result<Gate> {
-        Ok(Gate { listener: Arc::new(listen(page_sizes)?) })
+        listen(page_sizes).map(Gate::from_listener)
+    }
+
+    pub(crate) fn from_listener(listener: OwnedFd) -> Gate {
+        Gate { listener: Arc::new(listener) }
+    }
+
+    pub(crate) fn listener(&self) -> &OwnedFd {
+        &self.listener
     }
 
     /// Waits for the next fsync. Returns `None` once every process behind the gate has exited.

@@ -1,0 +1,139 @@
+//! A program's stop signal and resource limits, as written in a definition.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use core::fmt;
+use core::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::words::{Wrong, as_text};
+
+/// Minimum memory limit in bytes. Docker refuses less.
+const MIN_MEMORY_BYTES: u64 = 6 << 20;
+/// Maximum memory limit in bytes, so that it fits the signed integers of container engines.
+const MAX_MEMORY_BYTES: u64 = 1 << 50;
+/// Maximum CPU limit, in percent of one core.
+const MAX_CPU_PERCENT: u32 = 102_400;
+
+const SIGNALS: [&str; 7] =
+    ["SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP", "SIGUSR1", "SIGUSR2", "SIGWINCH"];
+const MEMORY_UNITS: [(&str, u64); 3] = [("T", 1 << 40), ("G", 1 << 30), ("M", 1 << 20)];
+
+as_text! { StopSignal Memory Cpu }
+
+/// The signal that asks a program to stop, written as in `SIGINT`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct StopSignal(usize);
+
+impl fmt::Display for StopSignal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(SIGNALS[self.0])
+    }
+}
+
+impl FromStr for StopSignal {
+    type Err = Wrong;
+
+    fn from_str(text: &str) -> Result<StopSignal, Wrong> {
+        SIGNALS.iter().position(|name| *name == text).map(StopSignal).ok_or_else(|| {
+            let (text, all) = (text.escape_debug(), SIGNALS.join(", "));
+            Wrong(format!("`{text}` is not a valid stop signal: use one of {all}"))
+        })
+    }
+}
+
+/// An amount of memory, written as `512M` or `2G`. The units are powers of 1,024, as in systemd and
+/// Docker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Memory(u64);
+
+impl Memory {
+    /// Returns the amount in bytes.
+    #[must_use]
+    pub fn bytes(self) -> u64 {
+        self.0
+    }
+}
+
+impl fmt::Display for Memory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let whole = MEMORY_UNITS.iter().find(|(_, bytes)| self.0.is_multiple_of(*bytes));
+        let (unit, bytes) = whole.unwrap_or(&MEMORY_UNITS[2]);
+        write!(f, "{}{unit}", self.0 / bytes)
+    }
+}
+
+impl FromStr for Memory {
+    type Err = Wrong;
+
+    fn from_str(text: &str) -> Result<Memory, Wrong> {
+        let in_unit = |(unit, bytes): &(&str, u64)| {
+            text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(*bytes)
+        };
+        let bytes = MEMORY_UNITS.iter().find_map(in_unit);
+        let bytes = bytes.filter(|bytes| (MIN_MEMORY_BYTES..=MAX_MEMORY_BYTES).contains(bytes));
+        bytes.map(Memory).ok_or_else(|| {
+            let (least, most) = (Memory(MIN_MEMORY_BYTES), Memory(MAX_MEMORY_BYTES));
+            Wrong(format!(
+                "`{}` is not a valid memory limit: it looks like `512M` or `2G`, from {least} to {most}",
+                text.escape_debug()
+            ))
+        })
+    }
+}
+
+/// A share of CPU time, written in percent of one core: `50%`, or `200%` for two cores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Cpu(u32);
+
+impl Cpu {
+    /// Returns the share in percent of one core.
+    #[must_use]
+    pub fn percent(self) -> u64 {
+        self.0.into()
+    }
+}
+
+impl fmt::Display for Cpu {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}%", self.0)
+    }
+}
+
+impl FromStr for Cpu {
+    type Err = Wrong;
+
+    fn from_str(text: &str) -> Result<Cpu, Wrong> {
+        let percent = text.strip_suffix('%').and_then(|number| number.parse().ok());
+        percent.filter(|it| (1..=MAX_CPU_PERCENT).contains(it)).map(Cpu).ok_or_else(|| {
+            Wrong(format!(
+                "`{}` is not a valid CPU limit: it looks like `50%`, or `200%` for two cores",
+                text.escape_debug()
+            ))
+        })
+    }
+}
+
+/// The resources that all processes of one instance may use together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table, as in { memory = \"512M\" }")]
+pub struct Limits {
+    /// Above this amount, the kernel kills the program.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory: Option<Memory>,
+    /// Above this share, the kernel throttles the program.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpu: Option<Cpu>,
+}
+
+impl Limits {
+    /// Returns whether nothing is limited.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Limits::default()
+    }
+}

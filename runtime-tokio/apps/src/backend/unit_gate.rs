@@ -1,0 +1,105 @@
+//! Wraps the commands of a systemd unit, so that they run behind the commit gate.
+
+use std::fmt::Write;
+
+use super::wrapper::WRAPPER;
+
+/// The directives whose commands may write to the database.
+pub(super) const DIRECTIVES: [&str; 5] =
+    ["ExecStartPre", "ExecStart", "ExecStartPost", "ExecReload", "ExecStop"];
+
+/// Returns the lines of a drop-in that replace each command in `unit` by a wrapped one. `unit` is the
+/// output of `systemctl cat`, in which an earlier version of the drop-in `own` is ignored. It is used
+/// because `systemctl show` loses the commands' quoting.
+pub(super) fn wrap(unit: &str, own: &str, binary: &str) -> Result<String, String> {
+    if binary.contains(|char: char| "\"\\%$".contains(char) || char.is_control()) {
+        return Err(format!("a unit cannot run `{binary}`: move Quorate to a plainer path"));
+    }
+    let (settings, mut text) = (service_settings(unit, own), String::new());
+    for directive in DIRECTIVES {
+        let of_directive = settings.iter().filter(|(key, _)| key == directive);
+        let all: Vec<&str> = of_directive.map(|(_, value)| value.as_str()).collect();
+        // An empty value resets the list.
+        let commands = all.rsplit(|value| value.is_empty()).next().unwrap_or_default();
+        let _ = writeln!(text, "{directive}=");
+        for line in commands {
+            let command = line.trim_start_matches(['-', ':', '+', '!']);
+            if command.starts_with(['@', '|']) {
+                return Err(format!(
+                    "`{directive}={line}` cannot run behind the commit gate: remove its `@` or `|`"
+                ));
+            }
+            let prefixes = &line[..line.len() - command.len()];
+            let _ = writeln!(text, "{directive}=\"{prefixes}{binary}\" {WRAPPER} {command}");
+        }
+    }
+    Ok(text)
+}
+
+/// Returns the keys and values in the `[Service]` sections, in order.
+fn service_settings(unit: &str, own: &str) -> Vec<(String, String)> {
+    let (mut settings, mut line) = (Vec::new(), String::new());
+    let (mut is_own, mut is_service) = (false, false);
+    for part in unit.lines().map(str::trim) {
+        if let Some(file) = part.strip_prefix("# ").filter(|file| file.starts_with('/')) {
+            is_own = file == own;
+        }
+        if is_own || part.starts_with(['#', ';']) {
+            continue;
+        }
+        line += part;
+        if (line.len() - line.trim_end_matches('\\').len()) % 2 == 1 {
+            line.pop();
+            line.push(' ');
+            continue;
+        }
+        let line = std::mem::take(&mut line);
+        if line.starts_with('[') {
+            is_service = line == "[Service]";
+        } else if let Some((key, value)) = line.split_once('=').filter(|_| is_service) {
+            settings.push((key.trim().to_owned(), value.trim().to_owned()));
+        }
+    }
+    settings
+}
+
+/// Fails unless every command in `shown`, the output of `systemctl show` for [`DIRECTIVES`], is
+/// wrapped.
+pub(super) fn check(shown: &str, binary: &str) -> Result<(), String> {
+    let wrapped = format!("={{ path={binary} ;");
+    match shown.lines().find(|line| line.contains("={") && !line.contains(&wrapped)) {
+        None => Ok(()),
+        Some(line) => Err(format!(
+            "a command of the unit's `{}=` would bypass the commit gate: give each command a line of \
+             its own, and do not set it in a drop-in whose name sorts after `quorate.conf`",
+            line.split('=').next().unwrap_or_default()
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_effective_commands_are_wrapped_once() {
+        let unit = "# /lib/shop.service\n[Unit]\nExecStart=/not/a/command\n[Service]\n\
+            ExecStart=/old\nExecStartPre=-+/bin/migrate 'a b'\n\n\
+            # /etc/shop.service.d/override.conf\n[Service]\nExecStart=\n\
+            ExecStart = shop \\\n# a comment\n  --port %i\n\n\
+            # /run/own.conf\n[Service]\nExecStart=\nExecStart=/q --gated shop\n";
+        let expected = "ExecStartPre=\nExecStartPre=\"-+/q\" --gated /bin/migrate 'a b'\n\
+            ExecStart=\nExecStart=\"/q\" --gated shop  --port %i\n\
+            ExecStartPost=\nExecReload=\nExecStop=\n";
+        assert_eq!(wrap(unit, "/run/own.conf", "/q").unwrap(), expected);
+        assert!(wrap("[Service]\nExecStart=-@/bin/a b", "", "/q").unwrap_err().contains("`@`"));
+    }
+
+    #[test]
+    fn a_command_that_is_not_wrapped_is_refused() {
+        let shown = "ExecStart={ path=/q ; argv[]=/q --gated a ; ignore_errors=no }\nExecStop=\n";
+        assert_eq!(check(shown, "/q"), Ok(()));
+        let shown = format!("{shown}ExecStartPre={{ path=/b ; argv[]=/b ; ignore_errors=no }}");
+        assert!(check(&shown, "/q").unwrap_err().contains("`ExecStartPre=`"));
+    }
+}
