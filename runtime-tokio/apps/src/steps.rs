@@ -13,6 +13,7 @@ use quorate_core::apps::activation::Step;
 use quorate_core::apps::agent::Command;
 use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::process::Limits;
 use quorate_core::apps::record::Key;
 use quorate_core::apps::ring::registry::RingKey;
 use quorate_core::apps::ring::words::ToProgram;
@@ -174,7 +175,8 @@ impl Steps {
         databases: Vec<Database>,
     ) {
         let mut spec = self.spec(app, token, definition);
-        spec.logs = databases.iter().map(Database::wal_path).collect();
+        spec.databases = databases.iter().map(|it| it.path().to_owned()).collect();
+        spec.owned = databases.iter().flat_map(Database::owned_paths).collect();
         let folder = self.folder.join(app.as_str());
         if definition.mode == Mode::Ring {
             let address = address(self.node.address(), &definition.ready);
@@ -240,8 +242,12 @@ impl Steps {
             dir: definition.dir.clone().filter(|_| !outside),
             notify: outside || definition.ready == Ready::Notify,
             stop_ms: definition.stop_within.0,
-            until: None,
-            logs: Vec::new(),
+            max_lag_ms: definition.max_lag.map_or(0, |lag| lag.0),
+            // A proxy process passes these to its unit or container.
+            user: definition.user.clone().filter(|_| !outside),
+            limits: if outside { Limits::default() } else { definition.limits },
+            stop_signal: definition.stop_signal.filter(|_| !outside),
+            ..Spec::default()
         }
     }
 

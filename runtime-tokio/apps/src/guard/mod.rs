@@ -23,27 +23,30 @@
 //! **At most one instance runs on a node.** The watchdog holds a file lock while any of the
 //! program's processes exists, and the next watchdog waits for that lock.
 //!
-//! **Databases.** The program's fsyncs of its WALs are blocked until the node confirms that other
-//! nodes have the commits (`syncs`). Without a node, no commit is acknowledged.
+//! **Databases.** The program's commits are blocked until the node confirms that other nodes
+//! have them (`syncs`). Without a node, no commit is acknowledged.
 //!
 //! The watchdog's main thread never writes to disk, where it could hang. A separate thread writes
 //! the program's output.
 
 mod backup;
+mod gate_socket;
 pub(crate) mod group;
 mod processes;
 mod syncs;
+mod user;
 mod watch;
 
 use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsString;
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use nix::sys::signal::Signal;
 use nix::unistd::getppid;
+use quorate_core::apps::process::{Limits, StopSignal};
 pub(crate) use quorate_platform::clock::boot_ns;
 use quorate_platform::process::{PROC_SELF_EXE, signal_on_parent_death};
 use serde::{Deserialize, Serialize};
@@ -70,7 +73,7 @@ pub(crate) enum WatchdogCommand {
     Start(Box<Spec>),
     /// The program may run until this time on the [`boot_ns`] clock.
     Until(u64),
-    /// Let the blocked WAL fsync with this number proceed (`true`) or fail (`false`).
+    /// Let the blocked commit with this number proceed (`true`) or fail (`false`).
     Synced(u64, bool),
     /// Stop the program gracefully.
     Stop,
@@ -86,7 +89,7 @@ pub(crate) enum WatchdogEvent {
     Started(i32),
     /// The program has reported readiness.
     Ready,
-    /// The program is blocked in an fsync of a WAL. Contains the fsync's number and the database's
+    /// The program is blocked in a commit. Contains the commit's number and the database's
     /// index.
     Syncs(u64, usize),
     /// All of the program's processes have exited. Describes how the program ended.
@@ -95,7 +98,8 @@ pub(crate) enum WatchdogEvent {
 
 /// The program that a watchdog runs. The watchdog stores the program's files in its own working
 /// directory.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Spec {
     pub(crate) run: Vec<String>,
     pub(crate) env: BTreeMap<String, String>,
@@ -105,10 +109,15 @@ pub(crate) struct Spec {
     /// Time allowed for a graceful stop after the node has died, in milliseconds.
     pub(crate) stop_ms: u64,
     pub(crate) until: Option<u64>,
-    /// The WALs of the program's databases. Their fsyncs wait for the node's confirmation, and fail
-    /// without it.
-    #[serde(default)]
-    pub(crate) logs: Vec<PathBuf>,
+    /// The program's databases. Their commits wait for the node's confirmation, and fail without it.
+    pub(crate) databases: Vec<PathBuf>,
+    /// How far replication may lag behind the commits, in milliseconds. Only the node uses this.
+    pub(crate) max_lag_ms: u64,
+    pub(crate) user: Option<String>,
+    /// The files and directories that are given to the program's user.
+    pub(crate) owned: Vec<PathBuf>,
+    pub(crate) limits: Limits,
+    pub(crate) stop_signal: Option<StopSignal>,
 }
 
 /// Runs this process as a watchdog or one of its helpers if the arguments request that, and returns
@@ -120,15 +129,16 @@ pub fn run_if_asked() -> Option<ExitCode> {
         GUARD => Some(backup::run()),
         GUARDING => Some(watch::run()),
         PROGRAM => Some(exec_program(args)),
+        backend::wrapper::WRAPPER => Some(backend::wrapper::run(args)),
         backend::END => Some(backend::end()),
         _ => None,
     }
 }
 
-/// Executes the program that the arguments name. They start with the watchdog's process ID and the
-/// cgroup to join, which may be empty.
+/// Executes the program that the arguments name. They start with the watchdog's process ID.
 fn exec_program(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let guard = args.next().and_then(|id| id.to_str()?.parse::<i32>().ok());
+    let switched = user::switch();
     let bound = signal_on_parent_death(Signal::SIGKILL);
     // The watchdog may have died before the parent-death signal was set.
     if bound.is_err() || guard != Some(getppid().as_raw()) {
@@ -138,11 +148,9 @@ fn exec_program(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     if io::stdin().read_exact(&mut [0]).is_err() {
         return ExitCode::FAILURE;
     }
-    let (Some(group), Some(program)) = (args.next(), args.next()) else {
-        return ExitCode::FAILURE;
-    };
-    if !group.is_empty() {
-        group::enter(Path::new(&group));
+    if let Err(why) = switched {
+        return backend::refuse(&why);
     }
+    let Some(program) = args.next() else { return ExitCode::FAILURE };
     backend::run(&program, args, getppid().as_raw())
 }

@@ -17,9 +17,10 @@ use crate::folder::sync_parent;
 use crate::gathered::Gathered;
 use crate::header::DatabaseHeader;
 use crate::image::{Image, file_page};
-use crate::locks::{self, LockOp, lock};
+use crate::locks;
 use crate::ltx::{self, Decoder};
-use crate::opened::Opened;
+use crate::opened::open_exclusive;
+use crate::prepare::header_in_wal_mode;
 use crate::recovery::{checkpoint_wal, remove_wal};
 pub use crate::sums::Pages;
 use crate::sums::{Sums, lock_page, page_sum};
@@ -42,24 +43,6 @@ pub(crate) fn file_stamp(of: &Metadata) -> FileStamp {
     (of.ino(), of.len(), of.mtime(), of.mtime_nsec())
 }
 
-/// Opens a database and locks it exclusively.
-pub(crate) fn open_exclusive(path: &Path) -> Result<Option<File>, Error> {
-    let Some(Opened { file, .. }) = Opened::open(path, true).doing("open", path)? else {
-        return Ok(None);
-    };
-    if !lock(&file, LockOp::Own, &locks::ALL).doing("lock", path)? {
-        let what = match locks::is_a_copy(&file, &locks::ALL).doing("lock", path)? {
-            true => {
-                "another node on this machine has its replica there: each node needs its own \
-                 file, for example with a relative `path`"
-            }
-            false => "a program has it open",
-        };
-        return Err(Error::Locked { path: path.to_owned(), what });
-    }
-    Ok(Some(file))
-}
-
 impl Drop for Replica {
     fn drop(&mut self) {
         self.image.file.iter().for_each(locks::free);
@@ -68,7 +51,8 @@ impl Drop for Replica {
 
 impl Replica {
     /// Takes the database over from the program that last wrote to it, including the commits in its
-    /// WAL. Returns `None` if there is no database.
+    /// WAL. A database with a rollback journal is switched to WAL mode. Returns `None` if there is no
+    /// database.
     pub fn take(path: &Path) -> Result<Option<Replica>, Error> {
         match fs::metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -76,7 +60,7 @@ impl Replica {
             _ => {}
         }
         let Some(file) = open_exclusive(path)? else { return Ok(None) };
-        let header = DatabaseHeader::read(&file, path)?;
+        let header = header_in_wal_mode(&file, path)?;
         checkpoint_wal(&file, path, header).doing("checkpoint the WAL into", path)?;
         if DatabaseHeader::read(&file, path)?
             .is_truncated(file.metadata().doing("read", path)?.len())
