@@ -31,11 +31,11 @@
 #[cfg(madsim)]
 extern crate quorate_madsim_std as std;
 #[cfg(madsim)]
+extern crate quorate_madsim_tokio as hyper_util;
+#[cfg(madsim)]
 extern crate quorate_madsim_tokio as tokio;
 #[cfg(madsim)]
 extern crate quorate_madsim_tokio as tokio_util;
-#[cfg(madsim)]
-extern crate quorate_madsim_tokio as hyper_util;
 
 #[cfg(target_os = "linux")]
 mod address;
@@ -132,7 +132,8 @@ impl Host<'_> {
         }
         let (identity, folder) = (Identity::from_seed(&seed)?, data.join(DIR));
         let streams = Streams::new(identity.clone(), rooms.clone());
-        let node_context = NodeContext { node: node.clone(), identity, rooms, folder, paused: Default::default() };
+        let node_context =
+            NodeContext { node: node.clone(), identity, rooms, folder, paused: Default::default() };
         let runner = Runner::new(node_context.clone(), streams.clone(), guard);
         let apps = Apps { node, streams, local: runner.local.clone(), node_context };
         let task = tokio::spawn(runner.serve(stop.clone()));

@@ -176,6 +176,10 @@ impl Apps<'_> {
         let mut done = "defined";
         let view = self.view().await?;
         ring::check_compatible(&view, &definition)?;
+        let unreachable = self.registry.unreachable().await;
+        let unreachable = unreachable.map_err(|error| self.failed(name.as_str(), &error))?;
+        let supported = definition.check_supported(&view, &unreachable);
+        supported.map_err(|why| Failure::new(Code::Refused, why.to_string()))?;
         if let Some(round) = after::find_cycle(&view, &definition) {
             let round: Vec<String> = round.iter().map(|name| format!("`{name}`")).collect();
             let message = format!(

@@ -109,7 +109,8 @@ async fn store_checks(
 /// Returns the finding about `count` blobs that no peer provides, with their keys.
 async fn missing_blobs(hosted: &Hosted, count: u64) -> Result<String, Failure> {
     let snapshot = hosted.node.snapshot().await.map_err(node_failure)?;
-    let is_missing = |content: &_| hosted.node.shelf().is_some_and(|shelf| shelf.is_unavailable(content));
+    let is_missing =
+        |content: &_| hosted.node.shelf().is_some_and(|shelf| shelf.is_unavailable(content));
     let keys = snapshot.keys_of_blobs(is_missing).await.map_err(node_failure)?;
     let keys = listed(keys.iter().map(|key| format!("`{}`", String::from_utf8_lossy(key))));
     Ok(format!(

@@ -26,11 +26,11 @@
 
 // The simulated operator runs this package on simulated sockets, threads and processes.
 #[cfg(madsim)]
+extern crate quorate_madsim_tokio as hyper_util;
+#[cfg(madsim)]
 extern crate quorate_madsim_tokio as tokio;
 #[cfg(madsim)]
 extern crate quorate_madsim_tokio as tokio_util;
-#[cfg(madsim)]
-extern crate quorate_madsim_tokio as hyper_util;
 
 mod access;
 mod apps;

@@ -313,7 +313,8 @@ impl Snapshot {
         is_wanted: impl Fn(&Hash) -> bool,
     ) -> Result<Vec<Vec<u8>>, NodeError> {
         let rows = self.referring_rows().await?;
-        let wanted = rows.iter().filter(|row| reference_in(row).is_some_and(|one| is_wanted(&one.content)));
+        let wanted =
+            rows.iter().filter(|row| reference_in(row).is_some_and(|one| is_wanted(&one.content)));
         let mut keys: Vec<Vec<u8>> = wanted.map(|row| row.key.to_vec()).collect();
         keys.dedup();
         Ok(keys)

@@ -42,7 +42,9 @@ pub async fn follow(world: &World, primary: Host, host: Host) -> Output {
     let invited = world.run(primary, "zone invite shop --json").await;
     let document = invited.document();
     let Some(ticket) = document["ticket"].as_str() else { return invited };
-    world.run(host, &format!("zone follow {ticket} {}", write_definition(host, Definition::Correct))).await
+    world
+        .run(host, &format!("zone follow {ticket} {}", write_definition(host, Definition::Correct)))
+        .await
 }
 
 pub async fn perform(world: &World, host: Host, action: AppAction) {
@@ -53,7 +55,11 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
     let is_restore = matches!(action, A::RestoreFile | A::RestoreTime | A::RestoreBackup);
     let is_mistake = matches!(
         action,
-        A::Drain(_) | A::Cordon(_) | A::Remove | A::Part | A::Apply(Definition::WrongPath | Definition::WrongProgram)
+        A::Drain(_)
+            | A::Cordon(_)
+            | A::Remove
+            | A::Part
+            | A::Apply(Definition::WrongPath | Definition::WrongProgram)
     );
     world.notes.borrow_mut().has_mistake |= is_mistake;
     let was_excused = world.shop.borrow().is_excused;
@@ -81,13 +87,20 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
         A::Drain(node) => !shop.running.contains_key(&node),
         _ if !can_run() => true,
         A::Move(node) => !was_running || shop.running.contains_key(&node),
-        A::Restart | A::RestoreFile | A::RestoreTime => !was_running || (runs_here(shop) && shop.starts > starts),
+        A::Restart | A::RestoreFile | A::RestoreTime => {
+            !was_running || (runs_here(shop) && shop.starts > starts)
+        }
         A::Start => world.has_remote() || runs_here(shop),
         A::Switchover | A::Failover => runs_here(shop),
         _ => true,
     };
     let is_done = async || !change.is_undisturbed() || has_effect(&world.shop.borrow());
-    require!(Effect, eventually(EFFECT_TIME, is_done).await, "`{}` succeeded, but had no effect", line.0);
+    require!(
+        Effect,
+        eventually(EFFECT_TIME, is_done).await,
+        "`{}` succeeded, but had no effect",
+        line.0
+    );
 }
 
 /// Returns the command line for an action, and the origin of the database that it loads.
@@ -101,7 +114,11 @@ async fn command(world: &World, host: Host, action: AppAction) -> Option<(String
         AppAction::Cordon(node) => format!("node cordon @{}", HOSTS[node]),
         AppAction::Uncordon(node) => format!("node uncordon @{}", HOSTS[node]),
         // Where `shop` was removed, applying it again could start a second, independent instance.
-        AppAction::Apply(_) | AppAction::RestoreBackup if world.has_remote() && world.notes.borrow().has_mistake => return None,
+        AppAction::Apply(_) | AppAction::RestoreBackup
+            if world.has_remote() && world.notes.borrow().has_mistake =>
+        {
+            return None;
+        }
         AppAction::Apply(version) => format!("app apply {}", write_definition(host, version)),
         AppAction::Remove => "app remove shop".to_owned(),
         AppAction::RestoreFile => {
@@ -110,7 +127,10 @@ async fn command(world: &World, host: Host, action: AppAction) -> Option<(String
         }
         AppAction::RestoreTime => "app restore shop --at 5s --yes".to_owned(),
         AppAction::RestoreBackup => {
-            let line = format!("backup restore backups/ --id {} --app shop --yes", world.backup.borrow().as_ref()?.id);
+            let line = format!(
+                "backup restore backups/ --id {} --app shop --yes",
+                world.backup.borrow().as_ref()?.id
+            );
             let mut notes = world.notes.borrow_mut();
             // The backup may have a definition with a mistake.
             (notes.last_restore, notes.has_mistake) = (Some((host, line.clone())), true);

@@ -40,17 +40,24 @@ impl Runner {
     pub fn run(&self, plan: &Plan) -> Outcome {
         // In memory, fsync costs nothing.
         let directory = tempfile::tempdir_in("/dev/shm").expect("/dev/shm is writable");
-        std::fs::write(directory.path().join(PLAN_FILE), serialise(plan)).expect("the plan is written");
+        std::fs::write(directory.path().join(PLAN_FILE), serialise(plan))
+            .expect("the plan is written");
         let mut child = Command::new(std::env::current_exe().expect("the binary has a path"));
         child.arg(ARGUMENT).current_dir(&directory).env_clear();
         child.envs(self.bug.iter().map(|bug| (BUG_VARIABLE, bug)));
         child.envs(self.log.iter().map(|level| (LOG_VARIABLE, level.as_str())));
         let output = child.output().expect("the binary starts");
-        let text = |bytes| String::from_utf8_lossy(bytes).replace(&format!("{}/", directory.path().display()), "");
+        let text = |bytes| {
+            String::from_utf8_lossy(bytes).replace(&format!("{}/", directory.path().display()), "")
+        };
         let (transcript, stderr) = (text(&output.stdout), text(&output.stderr));
         let failure = (!output.status.success()).then(|| match transcript.split_once(FAILED) {
             Some((_, failure)) => failure.trim().to_owned(),
-            None => format!("Crash: {} {}", output.status, stderr.trim().lines().take(2).collect::<Vec<_>>().join(" ")),
+            None => format!(
+                "Crash: {} {}",
+                output.status,
+                stderr.trim().lines().take(2).collect::<Vec<_>>().join(" ")
+            ),
         });
         Outcome { transcript: transcript + &stderr, failure }
     }
@@ -59,7 +66,9 @@ impl Runner {
     pub fn campaign(&self, seeds: Range<u64>, most: usize, time: Duration) -> Vec<u64> {
         let (start, first, state) = (Instant::now(), seeds.start, Mutex::new((seeds, Vec::new())));
         let state = || state.lock().expect("no job panics");
-        let next = || Some(state()).filter(|state| state.1.len() < most && start.elapsed() < time)?.0.next();
+        let next = || {
+            Some(state()).filter(|state| state.1.len() < most && start.elapsed() < time)?.0.next()
+        };
         std::thread::scope(|scope| {
             for _ in 0..self.jobs {
                 scope.spawn(|| {
@@ -73,7 +82,12 @@ impl Runner {
             }
         });
         let (seeds, failed) = state().clone();
-        println!("{} of {} seeds failed, in {:.0?}", failed.len(), seeds.start - first, start.elapsed());
+        println!(
+            "{} of {} seeds failed, in {:.0?}",
+            failed.len(),
+            seeds.start - first,
+            start.elapsed()
+        );
         failed
     }
 
@@ -84,19 +98,25 @@ impl Runner {
         let try_edit = |plan: &mut Plan, edit: &dyn Fn(&mut Plan)| {
             let mut smaller = plan.clone();
             edit(&mut smaller);
-            let fails = wanted.is_some() && serialise(&smaller) != serialise(plan) && property(&smaller) == wanted;
+            let fails = wanted.is_some()
+                && serialise(&smaller) != serialise(plan)
+                && property(&smaller) == wanted;
             if fails {
                 *plan = smaller;
             }
         };
         for length in [16, 8, 4, 2, 1, 1] {
             for start in (0..plan.steps.len()).step_by(length).rev() {
-                try_edit(&mut plan, &|plan| drop(plan.steps.drain(start..plan.steps.len().min(start + length))));
+                try_edit(&mut plan, &|plan| {
+                    drop(plan.steps.drain(start..plan.steps.len().min(start + length)))
+                });
             }
         }
         try_edit(&mut plan, &|plan| plan.steps.iter_mut().for_each(|step| step.hasty = false));
         try_edit(&mut plan, &|plan| plan.shop = false);
-        try_edit(&mut plan, &|plan| plan.remote &= plan.steps.iter().any(|step| step.host == crate::plan::REMOTE));
+        try_edit(&mut plan, &|plan| {
+            plan.remote &= plan.steps.iter().any(|step| step.host == crate::plan::REMOTE)
+        });
         plan
     }
 

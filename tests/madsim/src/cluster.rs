@@ -61,7 +61,9 @@ pub async fn perform(world: &World, host: Host, action: ClusterAction) {
         ClusterAction::Delete(choice) => return delete(world, host, choice).await,
         ClusterAction::Remove(node) => ("remove", node, &[None]),
         ClusterAction::Add(node) => ("add", node, &[Some("voter")]),
-        ClusterAction::AddLearner(node) => ("add --learner", node, &[Some("learner"), Some("voter")]),
+        ClusterAction::AddLearner(node) => {
+            ("add --learner", node, &[Some("learner"), Some("voter")])
+        }
         ClusterAction::Promote(node) => ("promote", node, &[Some("voter")]),
     };
     if !expected.contains(&Some("voter")) && !crate::disks::may_lose_redundancy(world) {
@@ -75,7 +77,12 @@ pub async fn perform(world: &World, host: Host, action: ClusterAction) {
         let status = world.look(host, "cluster status --json").await;
         let (document, is_settled) = (status.document(), status.is_ok() && change.is_alone());
         let role = role(&document, &world.id(node));
-        require!(Effect, !is_settled || expected.contains(&role), "after `cluster {command}`, {} is {role:?}", HOSTS[node]);
+        require!(
+            Effect,
+            !is_settled || expected.contains(&role),
+            "after `cluster {command}`, {} is {role:?}",
+            HOSTS[node]
+        );
     }
 }
 
@@ -89,7 +96,12 @@ async fn put(world: &World, host: Host) {
 async fn get(world: &World, host: Host, choice: usize) {
     let Some((key, _)) = world.registry.borrow().pick(choice) else { return };
     let is_missing = world.run(host, &format!("reg get {key}")).await.code == 3;
-    require!(Durability, !is_missing || !world.registry.borrow().expects(&key), "{} does not find `{key}`", HOSTS[host]);
+    require!(
+        Durability,
+        !is_missing || !world.registry.borrow().expects(&key),
+        "{} does not find `{key}`",
+        HOSTS[host]
+    );
 }
 
 async fn delete(world: &World, host: Host, choice: usize) {

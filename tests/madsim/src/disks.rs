@@ -54,6 +54,12 @@ pub async fn perform(world: &World, host: Host, action: DiskAction) {
             say(format_args!("{name}$ rm -r {name}/journal"));
             let _ = fs::remove_dir_all(format!("{name}/journal"));
         }
+        DiskAction::LoseStore(choice) => {
+            lose(world, &[host]).await;
+            let store = format!("{name}/stores/{}", stores::pick(world, choice));
+            say(format_args!("{name}$ rm -r {store}/"));
+            let _ = fs::canonicalize(store).and_then(fs::remove_dir_all);
+        }
         DiskAction::LoseAllButKey | DiskAction::Lose | DiskAction::Replace => {
             if matches!(action, DiskAction::Replace) {
                 remove(world, host).await;
@@ -77,7 +83,8 @@ async fn remove(world: &World, host: Host) {
 
 async fn lose(world: &World, hosts: &[Host]) {
     hosts.iter().for_each(|host| world.inject(*host, Fault::PowerOff));
-    keep_only(world, &Vec::from_iter(CLUSTER.into_iter().filter(|host| !hosts.contains(host)))).await;
+    keep_only(world, &Vec::from_iter(CLUSTER.into_iter().filter(|host| !hosts.contains(host))))
+        .await;
 }
 
 /// Stops expecting the stores and writes that none of the `survivors` is known to have.
@@ -85,7 +92,6 @@ async fn keep_only(world: &World, survivors: &[Host]) {
     for store in stores::names(world) {
         let mut found = Vec::new();
         for host in survivors {
-            world.start(*host);
             found.extend(stores::list(world, *host, &store).await);
         }
         let mut stores = world.stores.borrow_mut();
@@ -98,11 +104,16 @@ async fn keep_only(world: &World, survivors: &[Host]) {
 
 async fn wipe(world: &World, host: Host, keeps_key: bool) {
     let (name, key) = (HOSTS[host], format!("{}/identity.key", HOSTS[host]));
-    say(format_args!("# {name} gets an empty disk{}", if keeps_key { ", and its saved key" } else { "" }));
+    say(format_args!(
+        "# {name} gets an empty disk{}",
+        if keeps_key { ", and its saved key" } else { "" }
+    ));
     fs::rename(&key, "saved.key").expect("the node has a key");
     fs::remove_dir_all(name).expect("the data directory exists");
     if keeps_key {
-        fs::create_dir(name).and_then(|()| fs::rename("saved.key", key)).expect("the key is put back");
+        fs::create_dir(name)
+            .and_then(|()| fs::rename("saved.key", key))
+            .expect("the key is put back");
     } else {
         world.notes.borrow_mut().lost_nodes.insert(world.id(host));
         world.machines.borrow_mut()[host].is_off = false;
@@ -116,10 +127,17 @@ async fn wipe(world: &World, host: Host, keeps_key: bool) {
 /// "Recovering from permanent quorum loss".
 async fn recover_quorum(world: &World, survivor: Host) {
     let others = Vec::from_iter(CLUSTER.into_iter().filter(|host| *host != survivor));
-    let line = format!("cluster recover --without {} --without {}", world.id(others[0]), world.id(others[1]));
+    let line = format!(
+        "cluster recover --without {} --without {}",
+        world.id(others[0]),
+        world.id(others[1])
+    );
     world.shop.borrow_mut().is_excused = true;
     world.notes.borrow_mut().origin = None;
     lose(world, &others).await;
+    world.start(survivor);
+    let revision =
+        world.look(survivor, "cluster status --json").await.document()["revision"].as_u64();
     let local = cluster::list(world, survivor, "--local").await;
     world.registry.borrow_mut().keep_only(local.as_slice());
     for host in others {
@@ -129,7 +147,15 @@ async fn recover_quorum(world: &World, survivor: Host) {
         world.start(survivor);
         world.run(survivor, &line).await.is_ok()
     };
-    require!(Recovery, eventually(PROCEDURE_TIME, is_recovered).await, "`cluster recover` keeps failing");
+    require!(
+        Recovery,
+        eventually(PROCEDURE_TIME, is_recovered).await,
+        "`cluster recover` keeps failing"
+    );
+    // A reader may have seen revisions that only the lost voters had.
+    let watch =
+        world.run(survivor, &format!("reg watch --from {}", revision.unwrap_or(1) + 2)).await;
+    require!(Effect, watch.code == 8, "a watch resumes across the recovery: {watch:?}");
 }
 
 /// "Disaster recovery".
@@ -144,10 +170,17 @@ async fn restore_cluster(world: &World) {
         contents.iter().for_each(|(key, value)| ledger.acknowledge(key, Some(value.clone())));
         ledger
     };
-    world.stores.replace(backup.stores.iter().map(|(store, contents)| (store.clone(), ledger(contents))).collect());
+    world.stores.replace(
+        backup.stores.iter().map(|(store, contents)| (store.clone(), ledger(contents))).collect(),
+    );
     world.stores.borrow_mut().entry("main".to_owned()).or_default();
     world.registry.replace(ledger(&backup.registry));
-    world.notes.replace_with(|notes| crate::world::Notes { has_lost_redundancy: true, has_mistake: true, commands: notes.commands, ..Default::default() });
+    world.notes.replace_with(|notes| crate::world::Notes {
+        has_lost_redundancy: true,
+        has_mistake: true,
+        commands: notes.commands,
+        ..Default::default()
+    });
     world.shop.borrow_mut().is_excused = backup.orders.is_none();
     world.shop.borrow_mut().acknowledged = backup.orders.unwrap_or_default();
     world.start_with(FOUNDER, "up");
@@ -155,7 +188,11 @@ async fn restore_cluster(world: &World) {
     let restored = world.run(FOUNDER, &format!("backup restore backups/ --id {}", backup.id)).await;
     require!(Recovery, restored.is_ok(), "the backup cannot be restored: {}", restored.stderr);
     world.inject(FOUNDER, Fault::Terminate);
-    require!(Recovery, eventually(PROCEDURE_TIME, async || world.node(FOUNDER).is_none()).await, "the node does not stop");
+    require!(
+        Recovery,
+        eventually(PROCEDURE_TIME, async || world.node(FOUNDER).is_none()).await,
+        "the node does not stop"
+    );
     CLUSTER.into_iter().for_each(|host| world.start(host));
 }
 
@@ -164,7 +201,9 @@ fn copy_tree(from: &Path, to: &Path) {
     let kind = from.symlink_metadata().expect("the file exists").file_type();
     let copied = if kind.is_dir() {
         fs::create_dir(to).and_then(|()| fs::read_dir(from)).map(|entries| {
-            entries.flatten().for_each(|entry| copy_tree(&entry.path(), &to.join(entry.file_name())));
+            entries
+                .flatten()
+                .for_each(|entry| copy_tree(&entry.path(), &to.join(entry.file_name())));
         })
     } else if kind.is_symlink() {
         fs::read_link(from).and_then(|target| std::os::unix::fs::symlink(target, to))

@@ -24,7 +24,12 @@ fn unless_killed(call: impl FnOnce() -> c_long) -> c_long {
 // SAFETY, for all four: each passes its arguments on to the system call that the C library would make.
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn pwrite64(fd: c_int, bytes: *const c_void, length: usize, offset: i64) -> isize {
+unsafe extern "C" fn pwrite64(
+    fd: c_int,
+    bytes: *const c_void,
+    length: usize,
+    offset: i64,
+) -> isize {
     unless_killed(|| unsafe { syscall(libc::SYS_pwrite64, fd, bytes, length, offset) }) as isize
 }
 
@@ -41,7 +46,9 @@ unsafe extern "C" fn unlink(path: *const c_char) -> c_int {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn flock(fd: c_int, operation: c_int) -> c_int {
     let result = unsafe { syscall(libc::SYS_flock, fd, operation) } as c_int;
-    if let Some(process) = Process::try_current().filter(|_| result == 0 && operation != libc::LOCK_UN) {
+    if let Some(process) =
+        Process::try_current().filter(|_| result == 0 && operation != libc::LOCK_UN)
+    {
         let number = move |increment: u64| {
             let mut locks = LOCKS.lock().expect("nothing panics under this lock");
             let length = locks.len().max(fd as usize + 1);

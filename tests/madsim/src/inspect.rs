@@ -22,7 +22,9 @@ pub async fn is_ready(host: Host) -> bool {
     let curl = Process::start("curl", address(host), async {
         let mut answer = Vec::new();
         let Ok(mut stream) = TcpStream::connect("127.0.0.1:4480").await else { return 7 };
-        let _ = stream.write_all(b"GET /readyz HTTP/1.1\r\nhost: 127.0.0.1:4480\r\nconnection: close\r\n\r\n").await;
+        let _ = stream
+            .write_all(b"GET /readyz HTTP/1.1\r\nhost: 127.0.0.1:4480\r\nconnection: close\r\n\r\n")
+            .await;
         let _ = stream.read_to_end(&mut answer).await;
         u8::from(!answer.starts_with(b"HTTP/1.1 200"))
     });
@@ -34,7 +36,7 @@ pub async fn is_ready(host: Host) -> bool {
 #[derive(Debug, PartialEq, Eq)]
 struct Claims {
     is_ready: bool,
-    /// Whether `doctor` finds neither a failure nor a warning.
+    /// Whether `doctor` finds no failure, and does not warn of refused writes.
     is_well: bool,
     is_writable: bool,
     is_in_cluster: bool,
@@ -47,11 +49,19 @@ async fn claims(world: &World, host: Host) -> Claims {
     let shop = world.look(host, "app status shop --json").await.document();
     let shop = {
         let programs = world.shop.borrow();
-        (shop["state"] == "ready", programs.running.keys().any(|other| is_same_zone(host, *other)), programs.starts)
+        (
+            shop["state"] == "ready",
+            programs.running.keys().any(|other| is_same_zone(host, *other)),
+            programs.starts,
+        )
+    };
+    let doctor = world.look(host, "doctor --json").await;
+    let warns_of_writes = |check: &serde_json::Value| {
+        check["warning"] == true && (check["check"] == "writes" || check["check"] == "stores")
     };
     Claims {
         is_ready: is_ready(host).await,
-        is_well: world.look(host, "doctor --strict").await.is_ok(),
+        is_well: doctor.is_ok() && !doctor.documents().iter().any(warns_of_writes),
         is_writable: world.look(host, "status --json").await.document()["writable"] == true,
         is_in_cluster: cluster["cluster"].is_string() && cluster["role"] != "outside",
         shop,
@@ -61,7 +71,11 @@ async fn claims(world: &World, host: Host) -> Claims {
 /// Waits until the node has had time to notice the faults, and checks its reports.
 pub async fn perform(world: &World, host: Host) {
     if world.node(host).is_some() && !world.machines.borrow()[host].is_paused {
-        say(format_args!("{}$ sleep {}; quorate doctor; curl localhost:4480/readyz", HOSTS[host], DETECTION_TIME.as_secs()));
+        say(format_args!(
+            "{}$ sleep {}; quorate doctor; curl localhost:4480/readyz",
+            HOSTS[host],
+            DETECTION_TIME.as_secs()
+        ));
         sleep(DETECTION_TIME).await;
         check(world, host).await;
     }
@@ -94,8 +108,12 @@ async fn contradiction(world: &World, host: Host) -> Option<String> {
     match failures.first().map(|why| why.trim()) {
         Some(why) if before.is_ready => Some(format!("{name} is ready, but: {why}")),
         Some(why) if before.is_well => Some(format!("`doctor` passes on {name}, but: {why}")),
-        _ if before.is_writable != main.is_ok() => Some(format!("`status` on {name} says writable: {}; {main:?}", before.is_writable)),
-        _ if before.shop.0 && !before.shop.1 => Some(format!("`app status` on {name} says ready, but shop does not run")),
+        _ if before.is_writable != main.is_ok() => {
+            Some(format!("`status` on {name} says writable: {}; {main:?}", before.is_writable))
+        }
+        _ if before.shop.0 && !before.shop.1 => {
+            Some(format!("`app status` on {name} says ready, but shop does not run"))
+        }
         _ => None,
     }
 }

@@ -36,7 +36,10 @@ impl Ledger {
 
     /// Returns one of the keys that must exist, with its value.
     pub fn pick(&self, choice: usize) -> Option<(String, String)> {
-        let present = self.entries.iter().filter_map(|(key, entry)| Some((key.clone(), entry.value.clone()?)));
+        let present = self
+            .entries
+            .iter()
+            .filter_map(|(key, entry)| Some((key.clone(), entry.value.clone()?)));
         let present: Vec<_> = present.collect();
         present.get(choice % present.len().max(1)).filter(|_| !self.is_excused).cloned()
     }
@@ -55,7 +58,8 @@ impl Ledger {
         let unreplicated = self.entries.iter().filter(|(_, entry)| !entry.is_replicated);
         self.doubtful.extend(unreplicated.map(|(key, _)| key.clone()));
         self.entries.retain(|key, entry| {
-            let survives = |other: &Contents| entry.value.is_some() && other.get(key) == entry.value.as_ref();
+            let survives =
+                |other: &Contents| entry.value.is_some() && other.get(key) == entry.value.as_ref();
             entry.is_replicated || survivors.iter().any(survives)
         });
     }
@@ -63,7 +67,11 @@ impl Ledger {
     pub fn check(&self, found: &Contents, place: &str) {
         for (key, Entry { value, .. }) in self.entries.iter().filter(|_| !self.is_excused) {
             let found = found.get(key);
-            require!(Durability, found == value.as_ref(), "{place}: `{key}` is {found:?}, but {value:?} was acknowledged");
+            require!(
+                Durability,
+                found == value.as_ref(),
+                "{place}: `{key}` is {found:?}, but {value:?} was acknowledged"
+            );
         }
     }
 
@@ -71,7 +79,8 @@ impl Ledger {
     pub fn reset(&mut self, contents: &Contents) {
         let deleted = self.entries.keys().map(|key| (key.clone(), None));
         let present = contents.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
-        let entries = deleted.chain(present).map(|(key, value)| (key, Entry { value, is_replicated: true }));
+        let entries =
+            deleted.chain(present).map(|(key, value)| (key, Entry { value, is_replicated: true }));
         let entries = entries.collect();
         let unknown = contents.keys().filter(|key| !self.has_content(key)).cloned();
         *self = Ledger { entries, doubtful: unknown.collect(), is_excused: false };

@@ -89,16 +89,21 @@ fn execute(Arguments { runner, command }: Arguments) -> Result<ExitCode, String>
     if let Some(bug) = runner.bug.as_ref().filter(|name| bugs().all(|bug| bug.name != *name)) {
         return Err(format!("there is no planted bug `{bug}`"));
     }
-    let load = |name: &str| name.parse().map_or_else(|_| campaign::read(Path::new(name)), |seed| Ok(Plan::draw(seed)));
+    let load = |name: &str| {
+        name.parse().map_or_else(|_| campaign::read(Path::new(name)), |seed| Ok(Plan::draw(seed)))
+    };
     match command {
         Command::Run { from, seeds, failures, seconds } => {
             let time = seconds.map_or(Duration::MAX, Duration::from_secs);
-            Ok(ExitCode::from(u8::from(!runner.campaign(from..from + seeds, failures, time).is_empty())))
+            Ok(ExitCode::from(u8::from(
+                !runner.campaign(from..from + seeds, failures, time).is_empty(),
+            )))
         }
         Command::Replay { seed_or_file } => Ok(runner.show(&load(&seed_or_file)?)),
         Command::Shrink { seed_or_file, to } => {
             let plan = runner.shrink(load(&seed_or_file)?);
-            std::fs::write(&to, campaign::serialise(&plan)).map_err(|error| format!("{}: {error}", to.display()))?;
+            std::fs::write(&to, campaign::serialise(&plan))
+                .map_err(|error| format!("{}: {error}", to.display()))?;
             Ok(runner.show(&plan))
         }
         Command::Regressions { directory } => regressions(&runner, &directory),
@@ -106,7 +111,8 @@ fn execute(Arguments { runner, command }: Arguments) -> Result<ExitCode, String>
 }
 
 fn regressions(runner: &Runner, directory: &Path) -> Result<ExitCode, String> {
-    let files = std::fs::read_dir(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+    let files = std::fs::read_dir(directory)
+        .map_err(|error| format!("{}: {error}", directory.display()))?;
     for file in files.flatten().map(|file| file.path()) {
         let plan = campaign::read(&file)?;
         let outcome = runner.run(&plan);
@@ -129,8 +135,17 @@ fn bugs() -> impl Iterator<Item = &'static planted::Bug> {
 fn simulate() {
     let name = env::var(campaign::BUG_VARIABLE).unwrap_or_default();
     bugs().filter(|bug| bug.name == name).for_each(planted::plant_everywhere);
-    if let Some(level) = env::var(campaign::LOG_VARIABLE).ok().and_then(|level| level.parse::<tracing::Level>().ok()) {
-        tracing_subscriber::fmt().with_max_level(level).with_ansi(false).with_target(false).without_time().init();
+    if let Some(level) =
+        env::var(campaign::LOG_VARIABLE).ok().and_then(|level| level.parse::<tracing::Level>().ok())
+    {
+        tracing_subscriber::fmt()
+            .with_max_level(level)
+            .with_ansi(false)
+            .with_target(false)
+            .without_time()
+            .init();
     }
-    run::simulate(campaign::read(Path::new(campaign::PLAN_FILE)).expect("the parent wrote the plan"));
+    run::simulate(
+        campaign::read(Path::new(campaign::PLAN_FILE)).expect("the parent wrote the plan"),
+    );
 }

@@ -126,6 +126,8 @@ pub enum DiskAction {
     RestoreCopy,
     RestoreImage,
     LoseJournal,
+    /// Loses the directory of a secondary store.
+    LoseStore(usize),
     LoseAllButKey,
     Lose,
     /// Removes a healthy host from the mesh, and replaces it.
@@ -158,22 +160,49 @@ impl Plan {
         let (shop, remote) = (dice.percent(60), dice.percent(40));
         // Each run has its own mix, so that rare combinations are common in some runs.
         let mut kinds = vec![1];
-        for (kind, most) in [8, 10, 5, if shop { 10 } else { 0 }, 8, 4, 2, 1].into_iter().enumerate() {
+        for (kind, most) in
+            [8, 10, 5, if shop { 10 } else { 0 }, 8, 6, 1, 1].into_iter().enumerate()
+        {
             let weight = if dice.percent(20) { 0 } else { dice.below(most + 1) };
             kinds.extend(std::iter::repeat_n(kind, weight));
         }
         let (haste, pauses) = (dice.pick(&[0, 20, 60]), [0, 0, 5, 50, 300, 1_000, 4_000]);
-        let steps = (0..15 + dice.below(30)).map(|_| {
+        let mut steps = Vec::new();
+        if dice.percent(60) {
+            use StoreAction::{Backup, Create, Put, PutBlob};
+            let step = |action| Step {
+                after_ms: 400,
+                hasty: false,
+                host: dice.pick(&CLUSTER),
+                action: Action::Store(action),
+            };
+            steps.extend([Create, Put(1), PutBlob(1), Backup].map(step));
+        }
+        for _ in 0..12 + dice.below(24) {
             let kind = dice.pick(&kinds);
             let action = draw_action(&mut dice, kind);
-            let is_zone_command = matches!(action, Action::App(AppAction::Switchover | AppAction::Failover));
-            let may_be_remote = matches!(action, Action::Type(_) | Action::App(_) | Action::Fault(_));
+            let is_zone_command =
+                matches!(action, Action::App(AppAction::Switchover | AppAction::Failover));
+            let may_be_remote =
+                matches!(action, Action::Type(_) | Action::App(_) | Action::Fault(_));
             let share = if is_zone_command { 60 } else { 15 };
             let is_remote = remote && may_be_remote && dice.percent(share);
             let host = if is_remote { REMOTE } else { dice.pick(&CLUSTER) };
-            Step { after_ms: dice.pick(&pauses), hasty: dice.percent(haste), host, action }
-        });
-        Plan { seed, shop, remote, steps: steps.collect() }
+            let inspects = matches!(action, Action::Disk(_)) && dice.percent(30);
+            steps.push(Step {
+                after_ms: dice.pick(&pauses),
+                hasty: dice.percent(haste),
+                host,
+                action,
+            });
+            steps.extend(inspects.then_some(Step {
+                after_ms: 0,
+                hasty: false,
+                host,
+                action: Action::Inspect,
+            }));
+        }
+        Plan { seed, shop, remote, steps }
     }
 }
 
@@ -184,27 +213,87 @@ fn draw_action(dice: &mut Dice, kind: usize) -> Action {
     match kind {
         0 => Action::Type(catalogue::draw(dice)),
         1 => Action::Store(dice.pick(&[
-            S::Put(n), S::Put(n), S::Put(n), S::PutBlob(n), S::Count(n), S::AddToSet(n), S::Import(n),
-            S::Delete(n, m), S::Create, S::Create, S::Archive(n), S::Sync, S::Token, S::Backup, S::Backup,
-            S::RestoreCopy(n), S::RestoreInPlace(n),
+            S::Put(n),
+            S::Put(n),
+            S::Put(n),
+            S::PutBlob(n),
+            S::Count(n),
+            S::AddToSet(n),
+            S::Import(n),
+            S::Delete(n, m),
+            S::Create,
+            S::Create,
+            S::Archive(n),
+            S::Sync,
+            S::Token,
+            S::Backup,
+            S::Backup,
+            S::RestoreCopy(n),
+            S::RestoreInPlace(n),
         ])),
         2 => Action::Cluster(dice.pick(&[
-            C::Put, C::Put, C::Put, C::Get(n), C::Get(n), C::Delete(n), C::Remove(other), C::Add(other),
-            C::AddLearner(other), C::Promote(other),
+            C::Put,
+            C::Put,
+            C::Put,
+            C::Get(n),
+            C::Get(n),
+            C::Delete(n),
+            C::Remove(other),
+            C::Add(other),
+            C::AddLearner(other),
+            C::Promote(other),
         ])),
         3 => Action::App(dice.pick(&[
-            A::Stop, A::Start, A::Start, A::Restart, A::Move(other), A::Move(other), A::Drain(other),
-            A::Cordon(other), A::Uncordon(other), A::Apply(Definition::Correct), A::Apply(wrong), A::Remove,
-            A::RestoreFile, A::RestoreTime, A::RestoreBackup, A::Switchover, A::Switchover, A::Switchover,
-            A::Failover, A::Part, A::Follow,
+            A::Stop,
+            A::Start,
+            A::Start,
+            A::Restart,
+            A::Move(other),
+            A::Move(other),
+            A::Drain(other),
+            A::Cordon(other),
+            A::Uncordon(other),
+            A::Apply(Definition::Correct),
+            A::Apply(wrong),
+            A::Remove,
+            A::RestoreFile,
+            A::RestoreTime,
+            A::RestoreBackup,
+            A::Switchover,
+            A::Switchover,
+            A::Switchover,
+            A::Failover,
+            A::Part,
+            A::Follow,
         ])),
         4 => Action::Fault(dice.pick(&[
-            F::Kill, F::Terminate, F::PowerOff, F::Pause, F::Start, F::Start, F::Start, F::CrashProgram,
-            F::Isolate, F::CutLink(other), F::Heal, F::Heal,
+            F::Kill,
+            F::Terminate,
+            F::PowerOff,
+            F::Pause,
+            F::Start,
+            F::Start,
+            F::Start,
+            F::CrashProgram,
+            F::Isolate,
+            F::CutLink(other),
+            F::Heal,
+            F::Heal,
         ])),
         5 => Action::Disk(dice.pick(&[
-            D::Copy, D::Copy, D::RestoreCopy, D::RestoreCopy, D::RestoreImage, D::LoseJournal,
-            D::LoseAllButKey, D::Lose, D::Replace, D::LoseOthers, D::LoseCluster,
+            D::Copy,
+            D::Copy,
+            D::RestoreCopy,
+            D::RestoreCopy,
+            D::RestoreImage,
+            D::LoseJournal,
+            D::LoseStore(n),
+            D::LoseStore(n),
+            D::LoseAllButKey,
+            D::Lose,
+            D::Replace,
+            D::LoseOthers,
+            D::LoseCluster,
         ])),
         6 => Action::Inspect,
         _ => Action::Recover,

@@ -78,19 +78,36 @@ struct Program {
 }
 
 impl Program {
-    fn start(world: &Rc<World>, host: Host, path: &str, crash: &Rc<tokio::sync::Notify>) -> Result<Program, String> {
+    fn start(
+        world: &Rc<World>,
+        host: Host,
+        path: &str,
+        crash: &Rc<tokio::sync::Notify>,
+    ) -> Result<Program, String> {
         let mut database = Connection::open(path);
-        let orders = BTreeSet::from_iter(database.query("SELECT id FROM orders")?);
+        // A database that the node has created is empty.
+        let has_table = !database.query("SELECT 1 FROM sqlite_schema")?.is_empty();
+        let orders = if has_table { database.query("SELECT id FROM orders")? } else { Vec::new() };
+        let orders = BTreeSet::from_iter(orders);
         let origin = database.query("PRAGMA user_version")?[0];
         let (name, mut shop) = (HOSTS[host], world.shop.borrow_mut());
         say(format_args!("# shop starts on {name} with {} orders", orders.len()));
         if !shop.is_excused {
             let lost: Vec<_> = shop.acknowledged.difference(&orders).collect();
-            require!(Durability, lost.is_empty(), "shop starts on {name} without the orders {lost:?}");
+            require!(
+                Durability,
+                lost.is_empty(),
+                "shop starts on {name} without the orders {lost:?}"
+            );
         }
         for other in shop.running.keys() {
             let is_split = shop.is_excused && (*other == REMOTE) != (host == REMOTE);
-            require!(Exclusion, is_split, "shop starts on {name} while it runs on {}", HOSTS[*other]);
+            require!(
+                Exclusion,
+                is_split,
+                "shop starts on {name} while it runs on {}",
+                HOSTS[*other]
+            );
         }
         shop.running.insert(host, Rc::clone(crash));
         shop.databases.insert(host, (orders, origin));
@@ -102,7 +119,12 @@ impl Program {
     /// Writes an order. Returns its id if the commit now waits for the node.
     fn commit(&mut self) -> Option<i64> {
         let order = self.world.unique() as i64;
-        self.pending = self.database.query(&format!("INSERT INTO orders VALUES ({order})")).ok().map(|_| order);
+        let _ = self.database.query("CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY)");
+        self.pending = self
+            .database
+            .query(&format!("INSERT INTO orders VALUES ({order})"))
+            .ok()
+            .map(|_| order);
         self.pending
     }
 
@@ -119,7 +141,8 @@ impl Program {
 async fn watchdog(world: Rc<World>, host: Host, socket: Socket) -> u8 {
     let (commands, mut events) = socket.into_split();
     let mut commands = BufReader::new(commands).lines();
-    let mut send = async |event: Value| drop(events.write_all(format!("{event}\n").as_bytes()).await);
+    let mut send =
+        async |event: Value| drop(events.write_all(format!("{event}\n").as_bytes()).await);
     let parse = |line: String| serde_json::from_str::<Value>(&line).expect("a command is JSON");
     let Ok(Some(start)) = commands.next_line().await else { return 1 };
     let spec = parse(start)["start"].take();
@@ -131,7 +154,9 @@ async fn watchdog(world: Rc<World>, host: Host, socket: Socket) -> u8 {
     }
     let crash = Rc::default();
     let started = match (spec["run"][0].as_str(), spec["env"]["QUORATE_DATABASE_MAIN"].as_str()) {
-        _ if deadline.is_some_and(|deadline| deadline <= Instant::now()) => Err("its lease has expired".to_owned()),
+        _ if deadline.is_some_and(|deadline| deadline <= Instant::now()) => {
+            Err("its lease has expired".to_owned())
+        }
         (Some("shop"), Some(path)) => Program::start(&world, host, path, &crash).map(Some),
         (Some("web"), _) => Ok(None),
         _ => Err("cannot run the program: no such file".to_owned()),

@@ -70,7 +70,9 @@ async fn leader(world: &World) -> Option<(Host, Value)> {
 async fn consult_doctor(world: &World, host: Host, is_last_resort: bool) -> Vec<String> {
     let output = world.look(host, "doctor --json").await;
     let mut problems = Vec::new();
-    for check in output.documents().iter().filter(|check| check["ok"] == false || check["warning"] == true) {
+    for check in
+        output.documents().iter().filter(|check| check["ok"] == false || check["warning"] == true)
+    {
         let finding = check["finding"].as_str().unwrap_or_default();
         if check["ok"] == false || check["check"] == "stores" {
             problems.push(format!("`doctor` on {}: {}: {finding}", HOSTS[host], check["check"]));
@@ -89,7 +91,12 @@ async fn consult_doctor(world: &World, host: Host, is_last_resort: bool) -> Vec<
 /// Returns the word that follows each occurrence of `command` in a finding.
 fn arguments_of<'a>(finding: &'a str, command: &str) -> Vec<&'a str> {
     let word = |rest: &'a str| rest.trim_start().split([' ', '`', ',', ')']).next();
-    finding.split(&format!("quorate {command}")).skip(1).filter_map(word).filter(|word| !word.is_empty() && *word != "NAME").collect()
+    finding
+        .split(&format!("quorate {command}"))
+        .skip(1)
+        .filter_map(word)
+        .filter(|word| !word.is_empty() && *word != "NAME")
+        .collect()
 }
 
 /// Runs the commands that a finding names, if their conditions are met.
@@ -103,7 +110,11 @@ async fn follow_advice(world: &World, host: Host, finding: &str, is_last_resort:
     }
     let has_lost_nodes = !world.notes.borrow().lost_nodes.is_empty();
     // Only the founder can remove a lost member, whose confirmation its write fence awaits.
-    if finding.contains("no other node can remove, run `quorate doctor") && host == FOUNDER && has_lost_nodes && world.run(host, "sync").await.is_ok() {
+    if finding.contains("no other node can remove, run `quorate doctor")
+        && host == FOUNDER
+        && has_lost_nodes
+        && world.run(host, "sync").await.is_ok()
+    {
         world.run(host, "doctor --trust-disk").await;
     }
     for store in arguments_of(finding, "--store").into_iter().filter(|_| is_last_resort) {
@@ -133,7 +144,9 @@ async fn follow_advice(world: &World, host: Host, finding: &str, is_last_resort:
 /// Returns whether no other host has a store.
 async fn is_lost(world: &World, host: Host, store: &str) -> bool {
     for other in CLUSTER.into_iter().filter(|other| *other != host) {
-        if world.look(other, &format!("--store {store} status --json")).await.document()["entries"] != 0 {
+        if world.look(other, &format!("--store {store} status --json")).await.document()["entries"]
+            != 0
+        {
             return false;
         }
     }
@@ -147,9 +160,15 @@ async fn delete_lost_blobs(world: &World, host: Host) {
         let report = world.look(host, &format!("--store {store} doctor")).await.stdout;
         let finding = report.lines().find(|line| line.contains("long values")).unwrap_or_default();
         for key in finding.split('`').filter(|key| key.starts_with(stores::PREFIX)) {
-            let is_lost = world.stores.borrow().get(store).is_none_or(|ledger| !ledger.has_content(key));
+            let is_lost =
+                world.stores.borrow().get(store).is_none_or(|ledger| !ledger.has_content(key));
             if is_lost && world.run(host, &format!("--store {store} delete {key}")).await.is_ok() {
-                world.stores.borrow_mut().get_mut(store).into_iter().for_each(|ledger| ledger.forget(key));
+                world
+                    .stores
+                    .borrow_mut()
+                    .get_mut(store)
+                    .into_iter()
+                    .for_each(|ledger| ledger.forget(key));
             }
         }
     }
@@ -157,7 +176,9 @@ async fn delete_lost_blobs(world: &World, host: Host) {
 
 /// "Adding and replacing nodes": removes the lost nodes, and makes every host a voter.
 async fn restore_members(world: &World) -> Vec<String> {
-    let Some((leader, status)) = leader(world).await else { return vec!["there is no leader".to_owned()] };
+    let Some((leader, status)) = leader(world).await else {
+        return vec!["there is no leader".to_owned()];
+    };
     let mut problems = Vec::new();
     let lost_nodes = world.notes.borrow().lost_nodes.clone();
     for id in lost_nodes {
@@ -165,7 +186,9 @@ async fn restore_members(world: &World) -> Vec<String> {
             world.run(leader, &format!("cluster remove {id}")).await;
         }
         // The removal discards the node's writes that the remover does not have.
-        if world.run(FOUNDER, "sync --wait 5").await.is_ok() && world.run(FOUNDER, &format!("remove {id}")).await.is_ok() {
+        if world.run(FOUNDER, "sync --wait 5").await.is_ok()
+            && world.run(FOUNDER, &format!("remove {id}")).await.is_ok()
+        {
             world.notes.borrow_mut().lost_nodes.remove(&id);
         }
         problems.push(format!("the lost node {id} is still a member"));
@@ -187,7 +210,12 @@ async fn restore_shop(world: &World, is_last_resort: bool) -> Vec<String> {
     let cluster = leader(world).await.map_or(FOUNDER, |(host, _)| host);
     for node in world.look(cluster, "node list --json").await.documents() {
         if node["cordoned"] == true || node["draining"] == true {
-            world.run(cluster, &format!("node uncordon {}", node["node"].as_str().unwrap_or_default())).await;
+            world
+                .run(
+                    cluster,
+                    &format!("node uncordon {}", node["node"].as_str().unwrap_or_default()),
+                )
+                .await;
         }
     }
     let (primary, problem) = match world.has_remote() {
@@ -200,24 +228,38 @@ async fn restore_shop(world: &World, is_last_resort: bool) -> Vec<String> {
     let advice = format!("{} {} {}", status["why"], status["help"], output.stderr.trim());
     let is_wrong = has_wrong_definition(world, primary).await;
     if output.code == 3 || is_wrong {
-        world.run(primary, &format!("app apply {}", write_definition(primary, Definition::Correct))).await;
+        world
+            .run(primary, &format!("app apply {}", write_definition(primary, Definition::Correct)))
+            .await;
     } else if status["state"] == "stopped" || status["state"] == "failed" {
         world.run(primary, "app start shop").await;
-    } else if advice.contains("put the file back") && std::mem::take(&mut world.shop.borrow_mut().has_moved) {
-        world.hosts.iter().filter(|host| is_same_zone(**host, primary)).for_each(|host| put_file_back(*host));
+    } else if advice.contains("put the file back")
+        && std::mem::take(&mut world.shop.borrow_mut().has_moved)
+    {
+        world
+            .hosts
+            .iter()
+            .filter(|host| is_same_zone(**host, primary))
+            .for_each(|host| put_file_back(*host));
     } else if advice.contains("app restore") && is_excused && is_last_resort {
         let (line, origin) = new_database(world);
         let is_restored = world.run(primary, &line).await.is_ok();
         world.notes.borrow_mut().origin = is_restored.then_some(origin);
     }
     let replicas = status["databases"][0]["copies"].as_array().cloned().unwrap_or_default();
-    let is_healthy = !is_wrong && status["state"] == "ready" && replicas.iter().all(|replica| replica["state"] != "behind");
-    problem.into_iter().chain((!is_healthy).then(|| format!("shop is {}: {advice}", status["state"]))).collect()
+    let is_healthy = !is_wrong
+        && status["state"] == "ready"
+        && replicas.iter().all(|replica| replica["state"] != "behind");
+    problem
+        .into_iter()
+        .chain((!is_healthy).then(|| format!("shop is {}: {advice}", status["state"])))
+        .collect()
 }
 
 /// Renames the database that the program has used under the mistyped path.
 fn put_file_back(host: Host) {
-    let path = |file: &str, suffix: &str| format!("{}/apps/shop/files/{file}.db{suffix}", HOSTS[host]);
+    let path =
+        |file: &str, suffix: &str| format!("{}/apps/shop/files/{file}.db{suffix}", HOSTS[host]);
     say(format_args!("{}$ mv mian.db main.db", HOSTS[host]));
     for suffix in ["", "-wal", "-shm"] {
         let _ = std::fs::remove_file(path("main", suffix));
@@ -227,11 +269,17 @@ fn put_file_back(host: Host) {
 
 async fn has_wrong_definition(world: &World, host: Host) -> bool {
     let shown = world.look(host, "app show shop").await.stdout;
-    shown.contains("shpo") || shown.contains("mian.db") || (host == REMOTE && shown.contains("copies = 2"))
+    shown.contains("shpo")
+        || shown.contains("mian.db")
+        || (host == REMOTE && shown.contains("copies = 2"))
 }
 
 /// Makes one zone the primary and the other its standby. Returns a host of the primary zone.
-async fn restore_zones(world: &World, cluster: Host, is_last_resort: bool) -> (Option<Host>, Option<String>) {
+async fn restore_zones(
+    world: &World,
+    cluster: Host,
+    is_last_resort: bool,
+) -> (Option<Host>, Option<String>) {
     let mut zones = Vec::new();
     for host in [cluster, REMOTE] {
         let has_shop = match world.look(host, "app show shop").await.code {
@@ -240,24 +288,44 @@ async fn restore_zones(world: &World, cluster: Host, is_last_resort: bool) -> (O
             _ => return (None, Some(format!("the zone of {} does not answer", HOSTS[host]))),
         };
         let status = world.look(host, "zone status shop --json").await.document();
-        zones.push((host, has_shop && (status.is_null() || status["state"] == "owns"), has_shop, status));
+        zones.push((
+            host,
+            has_shop && (status.is_null() || status["state"] == "owns"),
+            has_shop,
+            status,
+        ));
     }
     let problem = Some(format!("the zones are {} and {}", zones[0].3, zones[1].3));
     let last_writer = world.shop.borrow().last_writer;
     zones.sort_by_key(|(host, is_primary, ..)| (!is_primary, !is_same_zone(*host, last_writer)));
-    let [(primary, is_primary, _, _), (standby, _, has_shop, status)] = &zones[..] else { unreachable!("two zones") };
+    let [(primary, is_primary, _, _), (standby, _, has_shop, status)] = &zones[..] else {
+        unreachable!("two zones")
+    };
     if !is_primary {
         if is_last_resort || !has_shop {
             // "After `zone part` or `app remove` in the primary zone".
             world.run(*primary, "app remove shop").await;
-            world.run(*primary, &format!("app apply {}", write_definition(*primary, Definition::Correct))).await;
+            world
+                .run(
+                    *primary,
+                    &format!("app apply {}", write_definition(*primary, Definition::Correct)),
+                )
+                .await;
         }
         return (None, problem);
     }
-    let is_current = status["copies"].as_array().is_some_and(|copies| copies.iter().any(|copy| copy["current"] == true));
-    let is_unlinked = status["warning"].as_str().is_some_and(|warning| warning.contains("quorate app remove"));
+    let is_current = status["copies"]
+        .as_array()
+        .is_some_and(|copies| copies.iter().any(|copy| copy["current"] == true));
+    let is_unlinked =
+        status["warning"].as_str().is_some_and(|warning| warning.contains("quorate app remove"));
     if status["state"] == "follows" && has_wrong_definition(world, *standby).await {
-        world.run(*standby, &format!("app apply {}", write_definition(*standby, Definition::Correct))).await;
+        world
+            .run(
+                *standby,
+                &format!("app apply {}", write_definition(*standby, Definition::Correct)),
+            )
+            .await;
     } else if status["state"] == "follows" && is_current && status["warning"].is_null() {
         return (Some(*primary), None);
     } else if !has_shop || is_unlinked || (status.is_null() && is_last_resort) {
@@ -276,18 +344,33 @@ async fn verify(world: &World) {
     }
     for host in CLUSTER {
         let found = cluster::list(world, host, "--timeout 10s").await;
-        let found = found.unwrap_or_else(|| fail(Property::Truth, format!("{} is healthy, but cannot read the registry", HOSTS[host])));
+        let found = found.unwrap_or_else(|| {
+            fail(
+                Property::Truth,
+                format!("{} is healthy, but cannot read the registry", HOSTS[host]),
+            )
+        });
         world.registry.borrow().check(&found, &format!("the registry on {}", HOSTS[host]));
         world.registry.borrow_mut().reset(&found);
         inspect::check(world, host).await;
     }
     if world.has_shop {
         let commits = world.shop.borrow().commits;
-        let commits = async || world.shop.borrow().commits > commits && world.shop.borrow().running.len() == 1;
-        require!(Truth, eventually(REPLICATION_TIME, commits).await, "shop is ready, but does not commit");
+        let commits = async || {
+            world.shop.borrow().commits > commits && world.shop.borrow().running.len() == 1
+        };
+        require!(
+            Truth,
+            eventually(REPLICATION_TIME, commits).await,
+            "shop is ready, but does not commit"
+        );
         let (mut shop, origin) = (world.shop.borrow_mut(), world.notes.borrow().origin);
         let found = shop.databases.values().next().map(|(_, origin)| *origin);
-        require!(Effect, origin.is_none() || origin == found, "shop has database {found:?}, but {origin:?} was restored");
+        require!(
+            Effect,
+            origin.is_none() || origin == found,
+            "shop has database {found:?}, but {origin:?} was restored"
+        );
         shop.reset();
     }
 }
@@ -301,12 +384,20 @@ async fn verify_store(world: &World, store: &str) {
         }
         found.iter().all(|contents| contents.is_some() && *contents == found[0])
     };
-    require!(Truth, eventually(REPLICATION_TIME, agree).await, "the hosts are healthy, but differ in {store}: {found:?}");
+    require!(
+        Truth,
+        eventually(REPLICATION_TIME, agree).await,
+        "the hosts are healthy, but differ in {store}: {found:?}"
+    );
     let contents = found.swap_remove(0).expect("the hosts agree");
     let mut ledger = world.stores.borrow()[store].clone();
     ledger.check(&contents, store);
     // Reading a blob on every host also replicates it.
-    for key in contents.iter().filter(|(key, value)| stores::is_blob(value) && ledger.has_content(key)).map(|(key, _)| key) {
+    for key in contents
+        .iter()
+        .filter(|(key, value)| stores::is_blob(value) && ledger.has_content(key))
+        .map(|(key, _)| key)
+    {
         for host in CLUSTER {
             stores::check_blob(world, host, store, key).await;
         }

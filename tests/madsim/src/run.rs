@@ -21,7 +21,8 @@ const GLANCE: Duration = Duration::from_secs(3);
 
 /// Carries out a plan in the current directory. Returns only if every property holds.
 pub fn simulate(plan: Plan) {
-    let mut runtime = madsim::runtime::Runtime::with_seed_and_config(plan.seed, madsim::Config::default());
+    let mut runtime =
+        madsim::runtime::Runtime::with_seed_and_config(plan.seed, madsim::Config::default());
     // A database snapshot is written by two threads, for which the simulation waits.
     runtime.set_allow_system_thread(true);
     runtime.block_on(async move {
@@ -31,7 +32,8 @@ pub fn simulate(plan: Plan) {
         let mut pending: Vec<JoinHandle<()>> = Vec::new();
         for step in plan.steps {
             sleep(Duration::from_millis(step.after_ms)).await;
-            let is_exclusive = matches!(step.action, Action::Disk(_) | Action::Inspect | Action::Recover);
+            let is_exclusive =
+                matches!(step.action, Action::Disk(_) | Action::Inspect | Action::Recover);
             if is_exclusive {
                 join(&mut pending).await;
             }
@@ -72,21 +74,37 @@ async fn perform(world: Rc<World>, host: Host, action: Action) {
 async fn set_up(world: &World) {
     fs::write("secret", "0123456789abcdef0123456789abcdef\n")
         .and_then(|()| fs::set_permissions("secret", fs::Permissions::from_mode(0o600)))
-        .and_then(|()| fs::write("web.toml", "name = \"web\"\nmode = \"pool\"\ninstances = 2\nrun = [\"web\"]\n"))
+        .and_then(|()| {
+            fs::write(
+                "web.toml",
+                "name = \"web\"\nmode = \"pool\"\ninstances = 2\nrun = [\"web\"]\n",
+            )
+        })
         .expect("the run's directory is writable");
     for host in &world.hosts {
         world.learn_id(*host).await;
         world.start(*host);
     }
     let until = async |what: &str, condition: &dyn Fn() -> bool| {
-        require!(Recovery, eventually(SETUP_TIME, async || condition()).await, "{what} during the setup");
+        require!(
+            Recovery,
+            eventually(SETUP_TIME, async || condition()).await,
+            "{what} during the setup"
+        );
     };
     for host in &world.hosts {
         let is_ready = eventually(SETUP_TIME, async || inspect::is_ready(*host).await).await;
-        require!(Recovery, is_ready, "the cluster does not form: {:?}", world.look(*host, "doctor").await);
+        require!(
+            Recovery,
+            is_ready,
+            "the cluster does not form: {:?}",
+            world.look(*host, "doctor").await
+        );
     }
     if world.has_shop {
-        world.run(FOUNDER, &format!("app apply {}", write_definition(FOUNDER, Definition::Correct))).await;
+        world
+            .run(FOUNDER, &format!("app apply {}", write_definition(FOUNDER, Definition::Correct)))
+            .await;
         let (load, _) = new_database(world);
         eventually(SETUP_TIME, async || world.run(FOUNDER, &load).await.is_ok()).await;
         until("shop does not commit", &|| world.shop.borrow().commits > 0).await;

@@ -22,7 +22,9 @@ impl Connection {
     pub fn query(&mut self, sql: &str) -> Result<Vec<i64>, String> {
         let mut answer = String::new();
         writeln!(self.0.stdin.as_mut().expect("piped"), "{sql}").expect("the SQLite process runs");
-        BufReader::new(self.0.stdout.as_mut().expect("piped")).read_line(&mut answer).expect("it answers");
+        BufReader::new(self.0.stdout.as_mut().expect("piped"))
+            .read_line(&mut answer)
+            .expect("it answers");
         serde_json::from_str(&answer).expect("the answer is a result")
     }
 
@@ -43,7 +45,8 @@ impl Drop for Connection {
 pub fn serve(path: &str) {
     let database = Database::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE);
     // The other side of any lock is suspended, so waiting would not help.
-    let database = database.and_then(|database| database.busy_timeout(std::time::Duration::ZERO).map(|()| database));
+    let database = database
+        .and_then(|database| database.busy_timeout(std::time::Duration::ZERO).map(|()| database));
     for sql in std::real::io::stdin().lines().map_while(Result::ok) {
         let rows = database.as_ref().map_err(ToString::to_string).and_then(|database| {
             let rows = || database.prepare(&sql)?.query_map([], |row| row.get(0))?.collect();
@@ -59,5 +62,7 @@ pub fn create(path: &str, origin: i64) {
     let schema = format!(
         "PRAGMA journal_mode=WAL; CREATE TABLE orders (id INTEGER PRIMARY KEY); PRAGMA user_version={origin}"
     );
-    Database::open(path).and_then(|database| database.execute_batch(&schema)).expect("a new database");
+    Database::open(path)
+        .and_then(|database| database.execute_batch(&schema))
+        .expect("a new database");
 }

@@ -34,14 +34,20 @@ pub fn is_blob(value: &str) -> bool {
 pub async fn check_blob(world: &World, host: Host, store: &str, key: &str) {
     let blob = world.look(host, &format!("--store {store} get {key}")).await;
     let is_whole = blob.stdout.trim().len() == BLOB_BYTES;
-    require!(Durability, is_whole, "{} cannot read `{key}` of {store}: {}", HOSTS[host], blob.stderr);
+    require!(
+        Durability,
+        is_whole,
+        "{} cannot read `{key}` of {store}: {}",
+        HOSTS[host],
+        blob.stderr
+    );
 }
 
 pub fn names(world: &World) -> Vec<String> {
     world.stores.borrow().keys().cloned().collect()
 }
 
-fn pick(world: &World, choice: usize) -> String {
+pub fn pick(world: &World, choice: usize) -> String {
     let mut names = names(world);
     names.swap_remove(choice % names.len())
 }
@@ -56,15 +62,25 @@ pub async fn perform(world: &World, host: Host, action: StoreAction) {
         write(world, host, &pick(world, store), &key, (&line, input), value).await;
     };
     match action {
-        StoreAction::Put(store) => write(store, format!("put {key} v"), vec![], Some(json!("v"))).await,
-        StoreAction::PutBlob(store) => write(store, format!("put {key} -"), blob(store), None).await,
-        StoreAction::Count(store) => write(store, format!("counter add {key} 3"), vec![], Some(json!(3))).await,
-        StoreAction::AddToSet(store) => write(store, format!("set add {key} m"), vec![], Some(json!(["m"]))).await,
+        StoreAction::Put(store) => {
+            write(store, format!("put {key} v"), vec![], Some(json!("v"))).await
+        }
+        StoreAction::PutBlob(store) => {
+            write(store, format!("put {key} -"), blob(store), None).await
+        }
+        StoreAction::Count(store) => {
+            write(store, format!("counter add {key} 3"), vec![], Some(json!(3))).await
+        }
+        StoreAction::AddToSet(store) => {
+            write(store, format!("set add {key} m"), vec![], Some(json!(["m"]))).await
+        }
         StoreAction::Import(store) => {
             let row = json!({ "key": key, "type": "register", "value": "v", "conflict": false });
             write(store, "import -".to_owned(), format!("{row}\n").into(), Some(json!("v"))).await;
         }
-        StoreAction::Delete(store, choice) => delete(world, host, &pick(world, store), choice).await,
+        StoreAction::Delete(store, choice) => {
+            delete(world, host, &pick(world, store), choice).await
+        }
         StoreAction::Create => create(world, host).await,
         StoreAction::Archive(store) => archive(world, host, &pick(world, store)).await,
         StoreAction::Sync => sync(world, host).await,
@@ -76,7 +92,14 @@ pub async fn perform(world: &World, host: Host, action: StoreAction) {
 }
 
 /// Writes a new key. `value` is `None` for a blob, which is listed as a reference.
-async fn write(world: &World, host: Host, store: &str, key: &str, (line, input): (&str, Vec<u8>), value: Option<Value>) {
+async fn write(
+    world: &World,
+    host: Host,
+    store: &str,
+    key: &str,
+    (line, input): (&str, Vec<u8>),
+    value: Option<Value>,
+) {
     if !world.run_with(host, &format!("--store {store} {line}"), input, PATIENCE).await.is_ok() {
         return;
     }
@@ -84,13 +107,20 @@ async fn write(world: &World, host: Host, store: &str, key: &str, (line, input):
     let value = value.map(|value| value.to_string()).or(found.clone().flatten());
     ledger(world, store, |ledger| {
         let is_wrong = found.is_some_and(|found| found.is_none() || found != value);
-        require!(Effect, ledger.is_excused || !is_wrong, "{} does not list `{key}` in {store}", HOSTS[host]);
+        require!(
+            Effect,
+            ledger.is_excused || !is_wrong,
+            "{} does not list `{key}` in {store}",
+            HOSTS[host]
+        );
         value.into_iter().for_each(|value| ledger.acknowledge(key, Some(value)));
     });
 }
 
 async fn delete(world: &World, host: Host, store: &str, choice: usize) {
-    let Some((key, _)) = ledger(world, store, |ledger| ledger.pick(choice)).flatten() else { return };
+    let Some((key, _)) = ledger(world, store, |ledger| ledger.pick(choice)).flatten() else {
+        return;
+    };
     // A delete removes only what its node has seen.
     if list(world, host, store).await.is_some_and(|contents| contents.contains_key(&key)) {
         ledger(world, store, |ledger| ledger.forget(&key));
@@ -127,18 +157,29 @@ async fn sync(world: &World, host: Host) {
     }
     let output = world.run(host, "sync --wait 5 --json").await;
     for synced in output.documents().iter().filter(|synced| synced["in_sync"] == true) {
-        let Some(peer) = CLUSTER.into_iter().find(|peer| synced["node"] == *world.id(*peer)) else { continue };
+        let Some(peer) = CLUSTER.into_iter().find(|peer| synced["node"] == *world.id(*peer)) else {
+            continue;
+        };
         for (store, contents) in &before {
             let Some(found) = list(world, peer, store).await else { continue };
-            let is_missing = |key: &&String| !found.contains_key(*key) && ledger(world, store, |ledger| ledger.expects(key)) == Some(true);
+            let is_missing = |key: &&String| {
+                !found.contains_key(*key)
+                    && ledger(world, store, |ledger| ledger.expects(key)) == Some(true)
+            };
             let missing = contents.keys().find(is_missing);
-            require!(Effect, missing.is_none(), "{} is in sync, but lacks {missing:?} in {store}", HOSTS[peer]);
+            require!(
+                Effect,
+                missing.is_none(),
+                "{} is in sync, but lacks {missing:?} in {store}",
+                HOSTS[peer]
+            );
         }
     }
 }
 
 async fn token(world: &World, host: Host) {
-    let created = world.run(host, &format!("token create t{} --json", world.unique())).await.document();
+    let created =
+        world.run(host, &format!("token create t{} --json", world.unique())).await.document();
     let Some(id) = created["id"].as_str() else { return };
     let is_listed = async || {
         let listed = world.look(host, "token list --json").await;
@@ -155,11 +196,15 @@ async fn visible(world: &World, host: Host) -> Backup {
     let mut backup = Backup::default();
     for store in names(world) {
         let is_stable = ledger(world, &store, |ledger| !ledger.is_excused) == Some(true);
-        backup.stores.extend(list(world, host, &store).await.filter(|_| is_stable).map(|contents| (store, contents)));
+        backup.stores.extend(
+            list(world, host, &store).await.filter(|_| is_stable).map(|contents| (store, contents)),
+        );
     }
-    backup.registry = crate::cluster::list(world, host, "--timeout 500ms").await.unwrap_or_default();
+    backup.registry =
+        crate::cluster::list(world, host, "--timeout 500ms").await.unwrap_or_default();
     let shop = world.shop.borrow();
-    backup.orders = (!shop.is_excused && !world.notes.borrow().has_mistake).then(|| shop.acknowledged.clone());
+    backup.orders =
+        (!shop.is_excused && !world.notes.borrow().has_mistake).then(|| shop.acknowledged.clone());
     backup
 }
 
@@ -171,12 +216,17 @@ async fn back_up(world: &World, host: Host) {
     }
     let after = visible(world, host).await;
     backup.stores.retain(|store, contents| {
-        after.stores.get(store).inspect(|after| contents.retain(|key, _| after.contains_key(key))).is_some()
+        after
+            .stores
+            .get(store)
+            .inspect(|after| contents.retain(|key, _| after.contains_key(key)))
+            .is_some()
     });
     backup.registry.retain(|key, _| after.registry.contains_key(key));
     let document = output.document();
     let created = if document["backup"].is_object() { &document["backup"] } else { &document };
-    backup.orders = backup.orders.filter(|_| after.orders.is_some() && created["databases"][0].is_string());
+    backup.orders =
+        backup.orders.filter(|_| after.orders.is_some() && created["databases"][0].is_string());
     backup.id = created["id"].as_str().expect("a backup has an id").to_owned();
     let verified = world.look(host, &format!("backup verify backups/ --id {}", backup.id)).await;
     require!(Effect, verified.code != 6, "the new backup is damaged: {}", verified.stderr);
@@ -185,10 +235,14 @@ async fn back_up(world: &World, host: Host) {
 
 async fn restore(world: &World, host: Host, choice: usize, in_place: bool) {
     let Some(backup) = world.backup.borrow().clone() else { return };
-    let Some((store, expected)) = backup.stores.iter().nth(choice % backup.stores.len().max(1)) else { return };
+    let Some((store, expected)) = backup.stores.iter().nth(choice % backup.stores.len().max(1))
+    else {
+        return;
+    };
     let target = if in_place { store.clone() } else { format!("copy{}", world.unique()) };
     ledger(world, &target, |ledger| ledger.is_excused = true);
-    let line = format!("backup restore backups/ --id {} --store {store} --into {target} --yes", backup.id);
+    let line =
+        format!("backup restore backups/ --id {} --store {store} --into {target} --yes", backup.id);
     world.notes.borrow_mut().last_restore = Some((host, line.clone()));
     let faults = world.faults();
     if world.run(host, &line).await.is_ok()

@@ -116,7 +116,13 @@ impl World {
     pub fn new(plan: &Plan) -> World {
         let hosts = CLUSTER.into_iter().chain(plan.remote.then_some(REMOTE)).collect();
         let stores = RefCell::new([("main".to_owned(), Ledger::default())].into());
-        World { has_shop: plan.shop, hosts, stores, parser: RefCell::new(crate::cli::commands()), ..World::default() }
+        World {
+            has_shop: plan.shop,
+            hosts,
+            stores,
+            parser: RefCell::new(crate::cli::commands()),
+            ..World::default()
+        }
     }
 
     pub fn has_remote(&self) -> bool {
@@ -151,7 +157,13 @@ impl World {
         self.run_with(host, line, Vec::new(), PATIENCE).await
     }
 
-    pub async fn run_with(&self, host: Host, line: &str, input: Vec<u8>, patience: Duration) -> Output {
+    pub async fn run_with(
+        &self,
+        host: Host,
+        line: &str,
+        input: Vec<u8>,
+        patience: Duration,
+    ) -> Output {
         let shown: Vec<String> = arguments(line).map(|word| abbreviate(&word)).collect();
         let shown = shown.join(" ").replace(" --json", "");
         say(format_args!("{}$ quorate {shown}", HOSTS[host]));
@@ -166,10 +178,18 @@ impl World {
 
     async fn execute(&self, host: Host, line: &str, input: Vec<u8>, patience: Duration) -> Output {
         if self.machines.borrow()[host].is_off {
-            return Output { code: 4, stdout: String::new(), stderr: "(the machine is off)".to_owned() };
+            return Output {
+                code: 4,
+                stdout: String::new(),
+                stderr: "(the machine is off)".to_owned(),
+            };
         }
         if self.machines.borrow()[host].is_empty && line != "id" && !self.has_started(host) {
-            return Output { code: 4, stdout: String::new(), stderr: "(the node has not started yet)".to_owned() };
+            return Output {
+                code: 4,
+                stdout: String::new(),
+                stderr: "(the node has not started yet)".to_owned(),
+            };
         }
         let process = self.spawn(host, line);
         *process.state.borrow_mut().stdin.get_mut() = input;
@@ -182,7 +202,11 @@ impl World {
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         let output = Output { code, stdout: text(&state.stdout), stderr: text(&state.stderr) };
         let is_silent = output.stdout.is_empty() && output.stderr.is_empty();
-        require!(Effect, !is_silent || [0, 130, KILLED].contains(&code), "`{line}` exits with {code} and prints nothing");
+        require!(
+            Effect,
+            !is_silent || [0, 130, KILLED].contains(&code),
+            "`{line}` exits with {code} and prints nothing"
+        );
         output
     }
 
@@ -202,7 +226,10 @@ impl World {
             REMOTE => "mirror serve --quota 1GB --bootstrap 1 --join 10.0.0.4",
             _ => "up --bootstrap 3 --join 10.0.0.1,10.0.0.2,10.0.0.3",
         };
-        self.start_with(host, &format!("{options} --secret-file secret --node-name {}", HOSTS[host]));
+        self.start_with(
+            host,
+            &format!("{options} --secret-file secret --node-name {}", HOSTS[host]),
+        );
     }
 
     pub fn start_with(&self, host: Host, command: &str) {
@@ -217,7 +244,10 @@ impl World {
         self.check_exit(host);
         say(format_args!("{}$ quorate {command} --apps &", HOSTS[host]));
         let address = address(host);
-        let node = self.spawn(host, &format!("{command} --apps --listen {address}:4470 --http 127.0.0.1:4480"));
+        let node = self.spawn(
+            host,
+            &format!("{command} --apps --listen {address}:4470 --http 127.0.0.1:4480"),
+        );
         let mut machines = self.machines.borrow_mut();
         (machines[host].node, machines[host].is_off) = (Some(node), false);
         drop(machines);
@@ -229,7 +259,13 @@ impl World {
         let Some(node) = self.machines.borrow_mut()[host].node.take() else { return };
         let stderr = String::from_utf8_lossy(&node.state.borrow().stderr).into_owned();
         let is_expected = matches!(node.code(), Some(0 | KILLED)) || stderr.contains("in use");
-        require!(Recovery, is_expected, "the node on {} exited with {:?}: {stderr}", HOSTS[host], node.code());
+        require!(
+            Recovery,
+            is_expected,
+            "the node on {} exited with {:?}: {stderr}",
+            HOSTS[host],
+            node.code()
+        );
     }
 
     pub fn inject(&self, host: Host, fault: Fault) {
@@ -259,7 +295,9 @@ impl World {
                 self.machines.borrow_mut()[host].is_off = true;
                 Process::on(address(host)).iter().for_each(Process::kill);
             }
-            (Fault::CrashProgram, _) => self.shop.borrow().running.values().for_each(|crash| crash.notify_one()),
+            (Fault::CrashProgram, _) => {
+                self.shop.borrow().running.values().for_each(|crash| crash.notify_one())
+            }
             (Fault::Isolate, _) => {
                 say(format_args!("# {name} is cut off"));
                 cut.extend(self.hosts.iter().map(|other| (host, *other)));
@@ -289,7 +327,8 @@ impl World {
 
     /// Returns whether every node runs and reaches every other.
     pub fn is_calm(&self) -> bool {
-        let runs = |host: &Host| self.node(*host).is_some() && !self.machines.borrow()[*host].is_paused;
+        let runs =
+            |host: &Host| self.node(*host).is_some() && !self.machines.borrow()[*host].is_paused;
         self.cut_links.borrow().is_empty() && self.hosts.iter().all(runs)
     }
 

@@ -138,7 +138,8 @@ impl ReplicaTask {
 
     /// Waits until the replica is paused, or is not. Also returns once the last handle is dropped.
     async fn until_paused_is(&self, wanted: bool) {
-        let (mut paused, mut handles) = (self.node_context.paused.subscribe(), self.handles.clone());
+        let (mut paused, mut handles) =
+            (self.node_context.paused.subscribe(), self.handles.clone());
         tokio::select! {
             _ = paused.wait_for(|folders| folders.contains(&self.spec.folder) == wanted) => {}
             _ = handles.changed() => {}

@@ -177,7 +177,8 @@ impl BlobReconciler {
     fn begin(&mut self, wanted: BTreeMap<Hash, Reference>, members: u64) {
         let stored = self.shelf.kept();
         // A blob that no peer has may have been written again on this node.
-        self.retries.retain(|content, _| wanted.contains_key(content) && !stored.contains_key(content));
+        self.retries
+            .retain(|content, _| wanted.contains_key(content) && !stored.contains_key(content));
         let lacking = wanted.keys().filter(|content| !stored.contains_key(content)).count();
         self.shelf.set_missing(lacking, self.retries.keys().copied().collect());
         let fetched = self.under_way.keys().filter_map(|content| wanted.get(content));

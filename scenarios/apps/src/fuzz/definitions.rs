@@ -66,7 +66,7 @@ const KEYS: &[Values] = &[
         &[r#"{"need":[<65,"a%">]}"#, r#"{"prefer":[<65,"a%">]}"#, r#"{"avoid":[<65,"a%">]}"#, r#"{"nodes":[<65,"a%">]}"#,
           r#"{"beside":[<65,"a%">]}"#, r#"{"apart_from":[<65,"a%">]}"#, r#"{"beside":["shop"]}"#, r#"{"apart_from":["shop"]}"#,
           r#"{"beside":["b","a"],"apart_from":["a"]}"#, r#"{"need":["a="]}"#, r#"{"near":["a"]}"#, r#"{"window":"02:60-04:00"}"#]),
-    ("database", RUN | SINGLE, &[r#"{"a":{"path":"/var/a.db"}}"#, r#"{<8,"a%":{"path":"%.db","copies":3,"keep":"0s"}>}"#,
+    ("database", BACKENDS | SINGLE, &[r#"{"a":{"path":"/var/a.db"}}"#, r#"{<8,"a%":{"path":"%.db","copies":3,"keep":"0s"}>}"#,
           r#"{"a":{"path":"<1024:a>","copies":1,"keep":"8760h"}}"#],
         &[r#"{<9,"a%":{"path":"%.db"}>}"#, r#"{<2,"a%":{"path":"a.db"}>}"#, r#"{"a":{"path":"../a"}}"#, r#"{"a":{"path":"a/./b"}}"#,
           r#"{"a":{"path":"/a/"}}"#, r#"{"a":{"path":"<1025:a>"}}"#, r#"{"a":{"path":"a","copies":0}}"#, r#"{"a":{"path":"a","copies":4}}"#,

@@ -17,7 +17,10 @@ impl Handle {
         madsim::runtime::Handle::try_current().map(|_| Handle).map_err(|_| "no simulation runs")
     }
 
-    pub fn spawn<F: Future<Output: Send> + Send + 'static>(&self, task: F) -> JoinHandle<F::Output> {
+    pub fn spawn<F: Future<Output: Send> + Send + 'static>(
+        &self,
+        task: F,
+    ) -> JoinHandle<F::Output> {
         crate::spawn(task)
     }
 

@@ -25,7 +25,10 @@ pub mod unix {
             self.0.recv().await
         }
 
-        pub fn poll_recv(&mut self, cx: &mut std::task::Context<'_>) -> std::task::Poll<Option<()>> {
+        pub fn poll_recv(
+            &mut self,
+            cx: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Option<()>> {
             self.0.poll_recv(cx)
         }
     }

@@ -12,7 +12,9 @@ use tokio::sync::watch;
 const SLOW_JOBS: u64 = 8;
 const MAX_DELAY_MS: u64 = 20;
 
-pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+pub fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
     madsim::task::spawn_local(async move {
         let draw: u64 = madsim::rand::random();
         if draw.is_multiple_of(SLOW_JOBS) {
@@ -138,7 +140,10 @@ impl TaskTracker {
         TaskTracker::default()
     }
 
-    pub fn spawn<F: Future<Output: Send> + Send + 'static>(&self, task: F) -> JoinHandle<F::Output> {
+    pub fn spawn<F: Future<Output: Send> + Send + 'static>(
+        &self,
+        task: F,
+    ) -> JoinHandle<F::Output> {
         spawn(self.track_future(task))
     }
 

@@ -22,7 +22,8 @@ thread_local! {
 /// Runs blocking code as a thread. Dropping the future unwinds the thread.
 pub(crate) async fn run<T: 'static>(work: impl FnOnce() -> T + 'static) -> T {
     let stack = FREE_STACKS.with_borrow_mut(Vec::pop);
-    let stack = stack.unwrap_or_else(|| DefaultStack::new(STACK_BYTES).expect("memory for a stack"));
+    let stack =
+        stack.unwrap_or_else(|| DefaultStack::new(STACK_BYTES).expect("memory for a stack"));
     let mut thread = Coroutine::with_stack(stack, |yielder: &Yielder<Waker, ()>, waker| {
         CURRENT.set(yielder);
         WAKER.set(waker);

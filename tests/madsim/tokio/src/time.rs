@@ -72,11 +72,17 @@ impl Future for Sleep {
     }
 }
 
-pub fn timeout<F: Future>(limit: Duration, work: F) -> impl Future<Output = Result<F::Output, error::Elapsed>> {
+pub fn timeout<F: Future>(
+    limit: Duration,
+    work: F,
+) -> impl Future<Output = Result<F::Output, error::Elapsed>> {
     race(sleep(limit), work)
 }
 
-pub fn timeout_at<F: Future>(deadline: Instant, work: F) -> impl Future<Output = Result<F::Output, error::Elapsed>> {
+pub fn timeout_at<F: Future>(
+    deadline: Instant,
+    work: F,
+) -> impl Future<Output = Result<F::Output, error::Elapsed>> {
     race(sleep_until(deadline), work)
 }
 
