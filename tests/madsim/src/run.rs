@@ -77,7 +77,7 @@ async fn set_up(world: &World) {
         .and_then(|()| {
             fs::write(
                 "web.toml",
-                "name = \"web\"\nmode = \"pool\"\ninstances = 2\nrun = [\"web\"]\n",
+                "name = \"web\"\nmode = \"pool\"\ncount = 2\nrun = [\"web\"]\n",
             )
         })
         .expect("the run's directory is writable");
