@@ -128,6 +128,10 @@ async fn follow_advice(world: &World, host: Host, finding: &str, is_last_resort:
             world.run(host, &format!("store archive {store}")).await;
         }
     }
+    // Takes back an `invite` that was typed on the wrong host.
+    if let Some((_, invited)) = finding.split_once("not connected: ").filter(|_| host == REMOTE) {
+        world.run(host, &format!("remove {}", &invited[..10])).await;
+    }
     if finding.contains("quorate mirror trust") {
         world.run(REMOTE, &format!("mirror trust @{}", HOSTS[host])).await;
         world.run(host, "mirror renew").await;

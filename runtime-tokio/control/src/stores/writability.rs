@@ -138,6 +138,9 @@ impl Store {
         if let Some(why) = &self.hosted.closed {
             return Ok(Writability::ReadOnly(why.clone()));
         }
+        if self.hosted.joining.as_ref().is_some_and(|joining| joining.is_alone()) {
+            return Ok(Writability::Pending("this node has not joined its mesh yet".to_owned()));
+        }
         if let Some(error) = node.write_refusal().await.map_err(node_failure)? {
             return self.explain(error).await;
         }
