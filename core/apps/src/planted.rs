@@ -18,6 +18,7 @@ quorate_machine::bugs! {
     fences_are_not_heard in zones: "a returning zone continues to run an application that another zone has taken over"
     equal_epochs_stay in zones: "two zones that were promoted at the same time both stay primary"
     given_before_it_has_ended in zones: "a zone hands over an application's database before the program has exited"
+    taken_back_with_the_same_epoch in zones: "a zone that takes an application back claims the epoch that was just granted to another zone"
     returns_without_asking in zones: "a returning zone starts its program before checking which zone is now the primary"
     waits_for_its_company in placement: "two applications with mutual affinity each wait for the other to start"
     new_lives_leave_no_gap in events: "subscribers get no gap when a publishing node restarts, and miss its events unnoticed"
@@ -68,7 +69,7 @@ quorate_machine::retired_bugs! {
     lapsed_holders_announce everything_moves_at_once windows_are_always_open
     moves_are_paid_for_again leaves_before_the_next_is_ready next_build_overtakes
     runs_on_beyond_its_lease hand_overs_wait_for_ever tried_once_and_never_again
-    gone_instances_are_found old_zones_keep_nothing taken_back_with_the_same_epoch
+    gone_instances_are_found old_zones_keep_nothing
     old_copies_take_over witnesses_elect_whoever_asks any_zone_gives_the_lease
     only_witnesses_give_leases restarted_programs_are_not_told new_builds_inherit_the_rest
     steady_runs_do_not_clear_the_rests last_words_are_not_handed_over

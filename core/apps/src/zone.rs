@@ -219,6 +219,7 @@ impl Zone {
     #[must_use]
     pub fn next_claim(&self) -> Claim {
         let given = self.gives.map_or(0, |request| request.claim.epoch);
+        bug!(taken_back_with_the_same_epoch => let given = 0);
         let elected = self.elected.map_or(0, |claim| claim.epoch);
         Claim { epoch: self.claim.epoch.max(given).max(elected) + 1, zone: self.own }
     }

@@ -23,6 +23,18 @@ quorate_machine::bugs! {
     file_replaced_after_a_crash_is_trusted in replication: "a file that replaced the program's after a crash counts as the newest state"
     commit_is_released_before_it_is_durable in replication: "a commit returns to the program before the in-sync set has it"
     returned_file_stays_lost in replication: "a replica stays lost although its file is back unchanged"
+    own_write_hides_an_outside_one in replication: "a replica applies a change without checking whether another process has written to its file"
+    previous_state_is_trusted in replication: "a file that lacks the program's last commit counts as the newest state"
+    single_copy_trusts_any_file in replication: "with `copies = 1`, any file counts as the program's after a crash, although other replicas are in sync"
+    changes_reach_an_attached_file in replication: "changes from another node are accepted while a program has the file"
+    takeover_skips_verification in replication: "a replica takes over without verifying its pages"
+    partial_file_has_no_mark in replication: "a partly copied file is mistaken for a program's after a crash"
+    standby_change_is_not_redone in replication: "a standby replica does not complete a partly applied change after a crash"
+    standby_overwrites_own_commits in replication: "a former primary's file is overwritten instead of quarantined"
+    offline_edit_is_discarded in replication: "a migration of a stopped application's database is treated as damage"
+    initial_state_has_no_token in replication: "a replica that has only the initial database is quarantined if the first commit is large"
+    restored_replica_never_leads in replication: "a lost replica does not take over even as the only member of the in-sync set"
+    fetch_is_repeated_at_once in replication: "a primary floods a replica that is still reading its file with instructions to compare pages"
 }
 
 quorate_machine::retired_bugs! {

@@ -12,6 +12,25 @@ use crate::{ChangeId, Event, InSync, Message};
 
 /// Interval after which an unanswered message to a peer is retransmitted, in microseconds.
 const RETRANSMIT_US: u64 = 200_000;
+/// Minimum interval between instructions to compare pages, in microseconds. A replica that is not
+/// ready for one answers with its position again at once.
+const REFETCH_US: u64 = 50_000;
+
+impl Peer {
+    /// Instructs this peer, whose last change has the number `txid`, to compare pages.
+    fn order_fetch(&mut self, step: &mut StepContext<'_>, to: NodeId, token: u64, txid: u64) {
+        let now = step.cx.now;
+        let earliest =
+            self.last_fetch.filter(|(of, _)| *of == txid).map(|(_, at)| at.after_us(REFETCH_US));
+        bug!(fetch_is_repeated_at_once => let earliest = None);
+        if earliest > Some(now) {
+            self.retransmit_at = earliest;
+            return;
+        }
+        (self.last_fetch, self.retransmit_at) = (Some((txid, now)), Some(now.after_us(RETRY_US)));
+        step.fx.send_now(to, Message::Fetch { token });
+    }
+}
 
 impl Replication {
     /// Fences a peer and requests its position, because it has just connected or has not answered.
@@ -51,8 +70,7 @@ impl Replication {
         peer.compares = compares;
         if !in_history {
             (peer.acked, peer.hold_down_until) = (None, None);
-            peer.retransmit_at = Some(step.cx.now.after_us(RETRY_US));
-            return step.fx.send_now(from, Message::Fetch { token: *token });
+            return peer.order_fetch(step, from, *token, txid);
         }
         if peer.acked.is_none() && !members.contains(&from) {
             // Apply a hold-down time, so that commits do not repeatedly wait for a flapping
@@ -94,8 +112,7 @@ impl Replication {
             }
             None => {
                 peer.compares = true;
-                peer.retransmit_at = Some(step.cx.now.after_us(RETRY_US));
-                Message::Fetch { token: *token }
+                return peer.order_fetch(step, to, *token, peer.sent);
             }
         };
         // Send before the local fsync. A change that survives only on a replica is harmless,

@@ -25,7 +25,10 @@ impl Replication {
             window: _,
         } = self;
         let last = self.stand().position.txid;
-        let has_all = Peer { acked: Some(last), sent: last, ..Peer::default() };
+        let has_all = |peer: &Peer| {
+            let last_fetch = peer.last_fetch;
+            *peer == Peer { acked: Some(last), sent: last, last_fetch, ..Peer::default() }
+        };
         match role {
             _ if fetching.is_some() => Some("pages"),
             Role::Copy => None,
@@ -36,7 +39,7 @@ impl Replication {
             {
                 Some("a commit")
             }
-            Role::Primary(_) => peers.values().any(|peer| *peer != has_all).then_some("a copy"),
+            Role::Primary(_) => (!peers.values().all(has_all)).then_some("a copy"),
         }
     }
 }

@@ -162,6 +162,7 @@ impl Replication {
     pub fn may_lead(&self, me: NodeId, has_database: bool) -> bool {
         let Some(entry) = &self.registered.in_sync else { return has_database };
         let mut others = entry.members.iter().filter(|member| **member != me).peekable();
+        bug!(restored_replica_never_leads => if self.lost && others.peek().is_none() { return false });
         let has = match self.lost && others.peek().is_some() {
             true => others.any(|member| self.peers.contains_key(member)),
             false => has_database,
@@ -303,6 +304,9 @@ impl Replication {
 
     /// Handles a write by the local program.
     fn on_changed(&mut self, step: &mut StepContext<'_>, position: Position, body: Bytes) {
+        bug!(initial_state_has_no_token => if position.checksum == self.stand().position.checksum {
+            return;
+        });
         let token = match &self.role {
             Role::Primary(primary) => primary.token,
             // A write left over from a program, or made without the lock. Other replicas may have

@@ -48,6 +48,8 @@ pub(crate) struct Peer {
     /// Whether the replica was instructed to compare pages and has not reported a matching position
     /// since.
     pub(crate) compares: bool,
+    /// The replica's change number and the time, when it was last instructed to compare pages.
+    pub(crate) last_fetch: Option<(u64, Time)>,
 }
 
 /// The state of the primary.

@@ -238,7 +238,7 @@ impl Application {
     ) {
         self.reconcile_databases(io, shared);
         if let Some(databases) = &mut self.databases {
-            databases.poll(io, shared.view, sets);
+            databases.poll(io, shared, sets);
         }
         self.zones.poll(io, shared, self.databases.as_ref(), self.deadline.is_some());
         self.poll_election(io, shared);

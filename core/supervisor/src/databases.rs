@@ -14,7 +14,7 @@ use quorate_machine::{NodeId, Time};
 use quorate_replication::local::Status;
 use quorate_replication::{InSync, Registered};
 
-use crate::io::Io;
+use crate::io::{Io, Shared};
 use crate::message::{Event, Notice, ReplicaContext};
 use crate::registry::Get;
 
@@ -52,6 +52,8 @@ pub(crate) struct Databases {
     replicas: BTreeMap<Name, Replica>,
     /// Whether any node has run the application since the replicas were opened.
     has_run: bool,
+    /// The version of the view from which `has_run` and the contexts were computed.
+    view_version: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -97,7 +99,7 @@ impl Databases {
         let definition = Arc::new(definition.clone());
         io.events.push(Event::Open(Arc::clone(&definition)));
         let replicas = definition.database.keys().map(|it| (it.clone(), Replica::default()));
-        Databases { replicas: replicas.collect(), definition, has_run: false }
+        Databases { replicas: replicas.collect(), definition, has_run: false, view_version: None }
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
@@ -136,11 +138,12 @@ impl Databases {
     pub(crate) fn poll(
         &mut self,
         io: &mut Io<'_>,
-        view: &View,
+        shared: &Shared<'_>,
         sets: Option<&BTreeMap<Name, Registered>>,
     ) {
-        let (app, me) = (io.app, io.me());
-        self.has_run |= view.reports(app).any(|(_, report)| report.token.is_some());
+        let (app, me, view) = (io.app, io.me(), shared.view);
+        let is_new = self.view_version.replace(shared.view_version) != Some(shared.view_version);
+        self.has_run |= is_new && view.reports(app).any(|(_, report)| report.token.is_some());
         for (name, replica) in &mut self.replicas {
             let others = Replicas::of(view, app, name);
             let set = sets.and_then(|sets| sets.get(name));
@@ -149,8 +152,9 @@ impl Databases {
                 let set = set.cloned().unwrap_or_default();
                 io.events.push(Event::Register(app.clone(), name.clone(), set));
             }
-            let context = context(view, app, &others, me);
-            if replica.context.as_ref() != Some(&context) {
+            if let Some(context) = is_new.then(|| context(view, app, &others, me))
+                && replica.context.as_ref() != Some(&context)
+            {
                 io.events.push(Event::Context(app.clone(), name.clone(), context.clone()));
                 replica.context = Some(context);
             }

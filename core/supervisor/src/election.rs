@@ -166,7 +166,7 @@ impl Election {
         bug!(starts_without_rereading => return Some(true));
         match self.phase {
             Phase::Reading { get, is_confirmed } => {
-                self.phase = match get.poll_app(io.port)? {
+                self.phase = match get.poll_app(io)? {
                     Ok((Some(app), _)) if app.zone.is_some() && !is_confirmed => {
                         Phase::Waiting { until: io.now(), needs_zone: true }
                     }

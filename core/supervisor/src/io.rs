@@ -11,6 +11,7 @@ use quorate_cluster::client::{Port, Session};
 use quorate_cluster::cluster::ClusterId;
 use quorate_machine::{NodeId, Time};
 
+use crate::decoded::Decoded;
 use crate::message::{Event, Notice, Output, Task};
 
 /// The ticket and result of a finished task.
@@ -20,6 +21,7 @@ pub(crate) type Finished = (u64, Result<Output, String>);
 pub(crate) struct Io<'a> {
     pub(crate) port: &'a mut Port,
     pub(crate) app: &'a Name,
+    pub(crate) decoded: &'a mut Decoded,
     pub(crate) wall_ms: u64,
     pub(crate) finished: &'a mut Option<Finished>,
     pub(crate) events: &'a mut Vec<Event>,
@@ -28,6 +30,8 @@ pub(crate) struct Io<'a> {
 /// The parts of the supervisor that all applications share.
 pub(crate) struct Shared<'a> {
     pub(crate) view: &'a View,
+    /// Increases whenever `view` may have changed.
+    pub(crate) view_version: u64,
     /// Whether `view` is that of a cluster. Otherwise it says nothing about which applications exist.
     pub(crate) is_loaded: bool,
     pub(crate) cluster: Option<ClusterId>,

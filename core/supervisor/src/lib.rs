@@ -30,6 +30,7 @@ extern crate quorate_machine;
 
 mod application;
 mod databases;
+mod decoded;
 mod election;
 mod io;
 mod message;

@@ -150,6 +150,8 @@ pub enum Task {
     OpenStandby(Arc<Definition>),
     /// Fails if another process has changed a standby replica: [`Output::Files`].
     InspectStandby,
+    /// As `InspectStandby`, but compares every page with its checksum.
+    VerifyStandby,
     /// Sends a request for a database's pages, and stores those that differ from the standby
     /// replica: [`Output::Fetched`].
     Fetch(Gate, Box<ZoneRequest>),

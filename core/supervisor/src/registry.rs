@@ -15,6 +15,8 @@ use quorate_cluster::registry::{
 };
 use quorate_machine::NodeId;
 
+use crate::io::Io;
+
 /// Maximum attempts to update a record when concurrent writes conflict.
 const MAX_ATTEMPTS: u32 = 5;
 
@@ -70,13 +72,10 @@ impl Get {
 
     /// Returns the application and the revision of its last change, which is 0 if it does not
     /// exist. A record that a later version wrote has a revision but no application.
-    pub(crate) fn poll_app(self, port: &mut Port) -> Option<Result<(Option<App>, u64), Error>> {
-        let decode = |item: Item| {
-            let app =
-                view_of(core::slice::from_ref(&item)).apps().next().map(|(_, app)| app.clone());
-            (app, item.mod_revision)
-        };
-        Some(self.poll(port)?.map(|item| item.map_or((None, 0), decode)))
+    pub(crate) fn poll_app(self, io: &mut Io<'_>) -> Option<Result<(Option<App>, u64), Error>> {
+        let item = self.poll(io.port)?;
+        let decode = |item: Item| (io.decoded.item(&item).app(io.app).cloned(), item.mod_revision);
+        Some(item.map(|item| item.map_or((None, 0), decode)))
     }
 }
 
@@ -140,15 +139,10 @@ impl List {
         None
     }
 
-    pub(crate) fn poll_view(&mut self, port: &mut Port) -> Option<Result<View, Error>> {
-        Some(self.poll(port)?.map(|(_, items)| view_of(&items)))
+    /// Like [`poll`](Self::poll), for a list of one prefix.
+    pub(crate) fn poll_view(&mut self, io: &mut Io<'_>) -> Option<Result<View, Error>> {
+        Some(self.poll(io.port)?.map(|(_, items)| io.decoded.list(&items).clone()))
     }
-}
-
-fn view_of(items: &[Item]) -> View {
-    let mut view = View::default();
-    items.iter().for_each(|item| view.take(&item.key, Some(&item.value[..])));
-    view
 }
 
 /// What to do with an application record that an [`Update`] has read and changed.
@@ -201,12 +195,12 @@ impl Update {
     /// Returns the record as it is in the registry afterwards. `change` is called after each read.
     pub(crate) fn poll(
         &mut self,
-        port: &mut Port,
+        io: &mut Io<'_>,
         change: impl FnOnce(&mut App) -> Edit,
     ) -> Option<Result<App, UpdateError>> {
         match &self.phase {
             UpdatePhase::Reading(get) => {
-                let (before, previous) = match get.poll_app(port)? {
+                let (before, previous) = match get.poll_app(io)? {
                     Ok((Some(app), previous)) => (app, previous),
                     Ok((None, _)) => return Some(Err(UpdateError::Missing)),
                     Err(error) => return Some(Err(UpdateError::Cluster(error))),
@@ -218,12 +212,12 @@ impl Update {
                     Edit::Write => None,
                     Edit::TakeOver(node) => Some(node),
                 };
-                let ticket = port.change(write_app(&app, previous, first));
+                let ticket = io.port.change(write_app(&app, previous, first));
                 self.phase = UpdatePhase::Writing { ticket, app, previous };
                 None
             }
             UpdatePhase::Writing { ticket, app, previous } => {
-                let error = match port.answer(*ticket)? {
+                let error = match io.port.answer(*ticket)? {
                     Ok(Reply::Txn { held: true, .. }) => return Some(Ok((**app).clone())),
                     Ok(_) => Error::Refused(Refusal::StaleRevision { current: *previous }),
                     Err(error) => error,
@@ -232,7 +226,7 @@ impl Update {
                     return Some(Err(UpdateError::Cluster(error)));
                 }
                 self.attempts += 1;
-                self.phase = UpdatePhase::Reading(Get::app(port, &app.definition.name));
+                self.phase = UpdatePhase::Reading(Get::app(io.port, &app.definition.name));
                 None
             }
         }

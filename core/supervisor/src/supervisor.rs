@@ -13,6 +13,7 @@ use quorate_cluster::cluster::ClusterId;
 use quorate_machine::{Cx, Effects, Events, Input, Machine, Never, NodeId, Time, earliest};
 
 use crate::application::Application;
+use crate::decoded::Decoded;
 use crate::io::{Finished, Io, Shared};
 use crate::message::{Command, Event, ZoneReply};
 use crate::mirror::Mirror;
@@ -55,6 +56,8 @@ pub struct Supervisor {
     presence: Session,
     publications: Vec<(u64, Vec<String>, Time)>,
     applications: BTreeMap<Name, (Port, Application)>,
+    decoded: BTreeMap<Name, Decoded>,
+    view_version: u64,
     /// The application that owns each range of tickets.
     ranges: BTreeMap<u64, Name>,
     last_range: u64,
@@ -100,6 +103,8 @@ impl Supervisor {
             presence: Session::new(PRESENCE_TTL_MS),
             publications: Vec::new(),
             applications: BTreeMap::new(),
+            decoded: BTreeMap::new(),
+            view_version: 0,
             ranges: BTreeMap::new(),
             last_range: 0,
             cluster: None,
@@ -127,6 +132,7 @@ impl Supervisor {
             let port = Port::new(cx.me, self.last_range << TICKET_BITS);
             let application = Application::new(cx.now, self.config.standby.remove(name));
             self.applications.insert(name.clone(), (port, application));
+            self.decoded.insert(name.clone(), Decoded::default());
         }
         &mut self.applications.get_mut(name).expect("it was just inserted").1
     }
@@ -135,9 +141,11 @@ impl Supervisor {
         let Arrival { response, mut finished, mut event } = arrival;
         self.application(step.cx, name);
         let (port, application) = self.applications.get_mut(name).expect("it was just created");
+        let decoded = self.decoded.get_mut(name).expect("it was just created");
         let view = self.agent.view();
         let mut shared = Shared {
             view,
+            view_version: self.view_version,
             is_loaded: self.mirror.is_loaded,
             cluster: self.cluster,
             addresses: &self.addresses,
@@ -148,7 +156,7 @@ impl Supervisor {
         };
         let (wall_ms, events) = (step.cx.wall.0, &mut step.events);
         port.step(step.cx.now, response, |port| {
-            let io = &mut Io { port, app: name, wall_ms, finished: &mut finished, events };
+            let io = &mut Io { port, app: name, decoded, wall_ms, finished: &mut finished, events };
             application.poll(io, &mut shared, self.mirror.sets.get(name));
             if let Some(event) = event.take() {
                 application.on_event(io, &mut shared, event);
@@ -158,6 +166,7 @@ impl Supervisor {
         events.extend(port.take_calls().into_iter().map(Event::Call));
         if application.is_idle() && view.app(name).is_none() {
             self.applications.remove(name);
+            self.decoded.remove(name);
             self.ranges.retain(|_, owner| owner != name);
         }
     }
@@ -256,6 +265,7 @@ impl Supervisor {
         let mut events = Events::<Agent>::default();
         self.agent.handle(step.cx, input, &mut events);
         if view_changes {
+            self.view_version += 1;
             let names = self.view().apps().map(|(name, _)| name);
             let new = names.filter(|name| !self.applications.contains_key(*name));
             for name in new.cloned().collect::<Vec<_>>() {

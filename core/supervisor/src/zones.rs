@@ -92,6 +92,8 @@ struct Known {
 pub(crate) struct Zones {
     /// `None` unless the application has or had zones.
     known: Option<Known>,
+    /// The view's version and whether the databases were open, when `known` was last updated.
+    observed: Option<(u64, bool)>,
     vigil: Vigil,
     /// The lease that was last reported to the host.
     lease: Option<Time>,
@@ -107,6 +109,7 @@ impl Zones {
     pub(crate) fn new(now: Time, is_standby: bool) -> Zones {
         Zones {
             known: None,
+            observed: None,
             vigil: Vigil::new(now),
             lease: None,
             confirmation: Confirmation::default(),
@@ -150,7 +153,10 @@ impl Zones {
         databases: Option<&Databases>,
         runs: bool,
     ) {
-        self.observe(io, shared.view, databases.is_some());
+        let current = (shared.view_version, databases.is_some());
+        if self.observed.replace(current) != Some(current) {
+            self.observe(io, shared.view, databases.is_some());
+        }
         let zone = self.known.as_ref().and_then(|known| known.app.zone.as_ref());
         self.vigil.align(zone, runs, io.now());
         self.confirmation.poll(io, zone);

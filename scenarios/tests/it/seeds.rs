@@ -84,7 +84,10 @@ fn run(name: &str) {
 ///   branches of a fork.
 /// - Databases: a replica lost just when a new primary queried it; two replicas that each had
 ///   commits missing from the other; a primary that lost its file while a member compared pages.
-/// - Whole nodes: a returning node that replayed a registry without the other zone's endpoints.
+/// - Whole nodes: a returning node that replayed a registry without the other zone's endpoints;
+///   a replica overwritten between two changes; a crashed primary's file replaced with one that is
+///   one commit old, or with `copies = 1`; a flood of instructions to compare pages; a crash while a
+///   missing file was being recorded; a handover to a corrupt standby.
 /// - Others: a mirrored store's owner whose host did not report others' writes; a build that
 ///   arrived while the previous one was in transit; a definition at all its limits; a request to a
 ///   dead peer, picked at random, while live ones offered the entry.
@@ -151,6 +154,12 @@ fn regression_seeds_pass() {
         ("stores", 11_033),
         ("node_zones", 76),
         ("node_zones", 105),
+        ("node_cluster", 20),
+        ("node_cluster", 337),
+        ("node_cluster", 86),
+        ("node_cluster", 160),
+        ("node_cluster", 629),
+        ("node_zones", 38),
     ];
     for (name, seed) in seeds {
         let trial = find(name).expect("a scenario of this name").trial;

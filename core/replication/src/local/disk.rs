@@ -1,5 +1,6 @@
 //! The primitive operations on a database file and on the state files in its replica's directory.
 
+use alloc::format;
 use alloc::string::String;
 
 use bytes::Bytes;
@@ -219,7 +220,7 @@ pub trait Disk {
     fn checksum(&self) -> u64;
     /// Returns the replica's page size, or zero before its first change.
     fn page_size(&self) -> u32;
-    /// Returns whether the replica's metadata is the same as after its last fsync.
+    /// Returns whether the replica's metadata is the same as after this handle's last write.
     fn is_untouched(&self) -> bool;
     /// Reads the whole replica, and compares each page with its checksum.
     fn verify(&mut self) -> Result<(), FileError>;
@@ -243,6 +244,8 @@ pub trait Disk {
     fn capture(&mut self, reach: Reach) -> Result<Option<(Position, Bytes)>, FileError>;
     /// Returns the position after the last captured change.
     fn captured(&self) -> Position;
+    /// Fsyncs the WAL of the followed file.
+    fn fsync_wal(&mut self) -> Result<(), String>;
 
     /// Durably saves a quarantined copy of the replica.
     fn quarantine_copy(&mut self) -> Result<Self::Name, String>;
@@ -252,6 +255,17 @@ pub trait Disk {
     fn replace(&mut self, new: &Self::Name) -> Result<Option<Self::Name>, String>;
     /// Deletes the oldest quarantined files beyond the limit.
     fn prune_quarantined(&mut self);
+}
+
+/// Fails if another process has changed the open replica. Must precede each write, which would hide
+/// the other process's.
+pub(super) fn check_untouched(disk: &impl Disk) -> Result<(), String> {
+    if disk.is_untouched() { Ok(()) } else { Err(touched(disk)) }
+}
+
+/// Returns the error that reopens a replica, which reads and compares the whole file.
+pub(super) fn touched(disk: &impl Disk) -> String {
+    format!("another process has written to {}, so it will be read again", disk.path())
 }
 
 impl AppliedMark {

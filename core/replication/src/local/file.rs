@@ -7,7 +7,7 @@ use alloc::string::String;
 
 use quorate_machine::{NodeId, Time};
 
-use super::disk::{AppliedMark, Disk, FileErrorKind, State, StateFile};
+use super::disk::{AppliedMark, Disk, FileErrorKind, State, StateFile, check_untouched, touched};
 use super::log::ReplicaLog;
 use super::machine::{ReplicaCommand, ReplicaMachine};
 use super::offline;
@@ -214,14 +214,7 @@ impl ReplicaFile {
         if let Some(mark) = mark {
             self.open_replica(host, mark, redo)?;
         } else {
-            // A file that a program wrote last already contains everything in the log.
-            redo.for_each(drop);
-            if !self.was_left_by_program(host)? {
-                // The WAL belongs to the file that was previously at this path.
-                host.disk().move_wal()?;
-                return Err(origin::mark_lost(host)?);
-            }
-            self.adopt_file(host)?;
+            self.open_left_by_program(host, redo.last())?;
         }
         self.update(host, |status| status.read = true);
         Ok(())
@@ -294,7 +287,11 @@ impl ReplicaFile {
             self.durable = host.query(|_, log| log.next)?;
         }
         match core::mem::replace(&mut self.mode, FileMode::Nothing) {
-            FileMode::Copy => {}
+            FileMode::Copy => {
+                let checked = check_untouched(host.disk());
+                bug!(own_write_hides_an_outside_one => let checked = Ok(()));
+                checked?;
+            }
             FileMode::Nothing => create_replica(host, position)?,
             FileMode::Program => {
                 return Err("a change arrived while a program was using the file".into());
@@ -322,6 +319,8 @@ impl ReplicaFile {
         if self.mode != FileMode::Copy {
             return Ok(());
         }
+        // The open file may be intact, but no longer at the database's path.
+        check_untouched(host.disk())?;
         match host.disk().verify() {
             Err(error) if error.kind == FileErrorKind::Changed => Err(origin::mark_lost(host)?),
             verified => Ok(verified?),
@@ -378,8 +377,7 @@ impl ReplicaFile {
                 Ok(())
             }
             FileMode::Copy => self.fsync(host),
-            // The file may have been created in the meantime.
-            FileMode::Nothing => self.adopt_file(host),
+            FileMode::Nothing => self.adopt_new_file(host),
         }
     }
 
@@ -393,11 +391,10 @@ impl ReplicaFile {
             return Ok(());
         }
         let disk = host.disk();
-        if self.damaged || !self.dirty && !disk.is_untouched() {
-            // Failing reopens the replica, which reads and compares the whole file.
-            let path = disk.path();
-            return Err(format!("another process has written to {path}, so it will be read again"));
+        if self.damaged {
+            return Err(touched(disk));
         }
+        check_untouched(disk)?;
         if core::mem::take(&mut self.dirty) {
             disk.fsync()?;
             AppliedMark::write(disk, self.applied)?;
@@ -413,6 +410,7 @@ fn create_replica(host: &mut impl Host, position: u64) -> FileResult {
         report_quarantined(host, name);
     }
     let disk = host.disk();
+    bug!(partial_file_has_no_mark => return disk.open(0));
     // Write the mark first, so that after a crash the partial file is not mistaken for a program's.
     disk.write(State::Applied(AppliedMark { applied: position, page_size: 0, checksum: 0 }))?;
     disk.create_directories()?;

@@ -19,8 +19,8 @@ pub struct ReplicaLog {
     snapshot_at: u64,
     /// The position of the next record.
     pub(super) next: u64,
-    /// The database's checksums after the latest changes. A program's crash may roll back the last
-    /// change, which in that case was never acknowledged.
+    /// The database's checksums after the latest changes. A power failure may undo a program's
+    /// last change.
     pub(super) known: VecDeque<u64>,
 }
 

@@ -75,6 +75,7 @@ pub fn inspect(disk: &mut impl Disk) -> Result<(), String> {
         Err(error) if error.kind == FileErrorKind::Missing => None,
         now => Some(now?),
     };
+    bug!(offline_edit_is_discarded => let now = None);
     // A file that was moved to another disk has a new identity. Its checksum shows later that
     // nothing has changed.
     match now.filter(|now| *now != closed.file || disk.has_wal()) {

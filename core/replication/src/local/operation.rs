@@ -142,6 +142,7 @@ impl Query {
         match self {
             Query::IsPrimary(token) if copy.writes_under() == Some(token) => Step::Done(Ok(())),
             Query::IsPrimary(token) => {
+                bug!(takeover_skips_verification => return Step::take_over(token));
                 // A takeover removes unreachable members from the in-sync set. If this file turned
                 // out to be corrupt afterwards, the only intact replica might be among them.
                 Step::File(FileJob::Verify(token))

@@ -4,27 +4,43 @@
 use alloc::format;
 use alloc::string::String;
 
-use super::disk::{AppliedMark, Disk};
+use super::disk::{AppliedMark, Disk, State, check_untouched};
 use crate::Position;
 
-/// The state of an open standby replica. Its [`Disk`] has a state directory of its own.
+/// A [`Disk`] whose state directory is that of a standby replica. While that directory exists, no
+/// program may open the file.
+#[expect(clippy::missing_errors_doc, reason = "each method fails if its I/O does")]
+pub trait StandbyDisk: Disk {
+    /// Returns whether the standby replica's directory exists.
+    fn is_standby(&self) -> bool;
+    /// Durably creates the standby replica's directory, unless it exists.
+    fn mark_standby(&mut self) -> Result<(), String>;
+    /// Durably removes the standby replica's directory.
+    fn unmark_standby(&mut self) -> Result<(), String>;
+    /// Durably removes the directory of this zone's own replica, which must be closed.
+    fn discard_own_replica(&mut self) -> Result<(), String>;
+}
+
+/// The state of an open standby replica. After an error from any method, it must be opened again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StandbyFile {
     changes: u64,
+    /// Whether the last writer was a program of this zone or an operator.
     is_own: bool,
 }
 
 impl StandbyFile {
-    /// Opens the file, which no other process may be using, and completes a partly applied change.
+    /// Makes the file a standby replica, opens it, and completes a partly applied change.
     ///
     /// # Errors
     ///
     /// Fails if the file is in use, or cannot be read or written.
-    pub fn open(disk: &mut impl Disk) -> Result<StandbyFile, String> {
+    pub fn open(disk: &mut impl StandbyDisk) -> Result<StandbyFile, String> {
+        // Mark first, so that a partly removed directory is never opened as a replica.
+        disk.mark_standby()?;
+        // Its log will no longer describe the file.
+        disk.discard_own_replica()?;
         let Some(mark) = AppliedMark::read(disk)?.filter(|_| disk.exists()) else {
-            if let Some(pending) = disk.fetched()? {
-                disk.remove_fetched(pending)?;
-            }
             let is_own = disk.take()?;
             if !is_own {
                 disk.open(0)?;
@@ -33,18 +49,36 @@ impl StandbyFile {
         };
         disk.open(mark.page_size)?;
         let mut file = StandbyFile { changes: mark.applied, is_own: false };
-        match disk.fetched()? {
-            Some(pending) => file.put(disk, pending)?,
-            // Pages that another process has written are detected with the next change.
-            None => file.is_own = mark.checksum != disk.checksum(),
+        bug!(standby_change_is_not_redone => return Ok(file));
+        let mut expected = mark.checksum;
+        // Pages that were never applied may be left from an abandoned transfer, and be outdated.
+        if disk.checksum() != expected
+            && let Some(pending) = disk.fetched()?
+        {
+            file.put(disk, pending)?;
+            expected = pending;
         }
+        file.is_own = disk.checksum() != expected;
         Ok(file)
     }
 
-    /// Returns whether the last writer was a program of this zone or an operator.
-    #[must_use]
-    pub fn is_own(&self) -> bool {
-        self.is_own
+    /// Turns a standby replica into an ordinary database file, which this zone's programs may open.
+    /// `open` is its state, if it is open.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is in use, or cannot be read or written.
+    pub fn release(open: Option<StandbyFile>, disk: &mut impl StandbyDisk) -> Result<(), String> {
+        let is_complete = open.is_some_and(|_| disk.is_untouched());
+        disk.release();
+        if !disk.is_standby() {
+            return Ok(());
+        }
+        if !is_complete {
+            StandbyFile::open(disk)?;
+            disk.release();
+        }
+        disk.unmark_standby()
     }
 
     /// Returns the number of the primary's last change that the file has, if it is a replica.
@@ -53,40 +87,61 @@ impl StandbyFile {
         (!self.is_own && self.changes > 0).then_some(self.changes)
     }
 
-    /// Saves a quarantined copy of the file before the primary zone's state overwrites it.
+    /// Checks that no other process has changed the file. With `reads_pages`, also detects changes
+    /// that leave its metadata alone. Must precede each round of transfers.
     ///
     /// # Errors
     ///
-    /// Fails if the copy cannot be written.
-    pub fn quarantine<D: Disk>(disk: &mut D) -> Result<D::Name, String> {
-        let name = disk.quarantine_copy()?;
-        disk.prune_quarantined();
-        Ok(name)
+    /// Fails if the file has changed, or cannot be read.
+    pub fn inspect(&self, disk: &mut impl Disk, reads_pages: bool) -> Result<(), String> {
+        check_untouched(disk)?;
+        if reads_pages && self.changes().is_some() {
+            disk.verify()?;
+        }
+        // After a crash, only the pages that were being applied may be redone.
+        while let Some(abandoned) = disk.fetched()? {
+            disk.remove_fetched(abandoned)?;
+        }
+        Ok(())
     }
 
-    /// Applies the fetched pages that lead to position `to`.
+    /// Applies the fetched pages that lead to position `to`. If the primary zone may lack some of the
+    /// file's commits (`is_lost`) and they were made in this zone, first quarantines a copy, and returns
+    /// its name.
     ///
     /// # Errors
     ///
-    /// Fails if the file cannot be written, or has another checksum afterwards. It must then be
-    /// opened again.
-    pub fn apply(&mut self, disk: &mut impl Disk, to: Position) -> Result<(), String> {
-        if self.is_own || self.changes == 0 {
+    /// Fails if the file has changed, cannot be written, or has another checksum afterwards.
+    pub fn apply<D: Disk>(
+        &mut self,
+        disk: &mut D,
+        to: Position,
+        is_lost: bool,
+    ) -> Result<Option<D::Name>, String> {
+        check_untouched(disk)?;
+        bug!(standby_overwrites_own_commits => let is_lost = false);
+        let quarantined = (self.is_own && is_lost).then(|| disk.quarantine_copy()).transpose()?;
+        if quarantined.is_some() {
+            disk.prune_quarantined();
+        }
+        if self.changes().is_none() {
             // Mark the file as a replica first, so that the change is applied again after a crash.
-            AppliedMark::write(disk, self.changes)?;
+            AppliedMark::write(disk, 0)?;
         }
         self.put(disk, to.checksum)?;
         match disk.checksum() == to.checksum {
-            true => Ok(()),
+            true => Ok(quarantined),
             false => Err(format!("{} does not match the primary zone's database", disk.path())),
         }
     }
 
     fn put(&mut self, disk: &mut impl Disk, checksum: u64) -> Result<(), String> {
-        let last = disk.apply_fetched(checksum)?;
+        let applied = disk.apply_fetched(checksum)?;
         disk.fsync()?;
-        (self.changes, self.is_own) = (last, false);
-        AppliedMark::write(disk, self.changes)?;
+        (self.changes, self.is_own) = (applied, false);
+        // Record the expected checksum, so that a file which differs never counts as a replica.
+        let page_size = disk.page_size();
+        disk.write(State::Applied(AppliedMark { applied, page_size, checksum }))?;
         disk.remove_fetched(checksum)
     }
 }

@@ -114,7 +114,7 @@ impl Confirmation {
                 *self = Confirmation::Checking(Get::app(io.port, io.app));
             }
             Confirmation::Checking(get) => {
-                let Some(read) = get.poll_app(io.port) else { return };
+                let Some(read) = get.poll_app(io) else { return };
                 *self = match read.ok().and_then(|(app, _)| app?.zone) {
                     Some(zone) if zone.owns() => Confirmation::inquire(&zone, now),
                     Some(_) => Confirmation::Confirmed(now),

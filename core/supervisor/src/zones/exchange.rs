@@ -54,9 +54,9 @@ impl ZoneUpdate {
         io: &mut Io<'_>,
         change: impl FnOnce(&mut Zone),
     ) -> Option<Result<Zone, UpdateError>> {
-        let updated = self.0.poll(io.port, |app| {
-            app.zone.as_mut().map(change).map_or(Edit::Abort, |()| Edit::Write)
-        })?;
+        let updated = self
+            .0
+            .poll(io, |app| app.zone.as_mut().map(change).map_or(Edit::Abort, |()| Edit::Write))?;
         Some(updated.and_then(|app| app.zone.ok_or(UpdateError::Aborted)))
     }
 }

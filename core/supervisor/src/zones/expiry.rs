@@ -21,6 +21,7 @@ pub(super) struct Expiry {
 
 impl Expiry {
     pub(super) fn poll(&mut self, io: &mut Io<'_>, app: Option<&App>) {
+        bug!(abandoned_switchover_never_expires => return);
         let request = app.and_then(|app| app.zone.as_ref()?.wish());
         if self.pending.map(|(pending, _)| pending) != request {
             let stop_ms = app.map_or(0, |app| app.definition.stop_within.0);

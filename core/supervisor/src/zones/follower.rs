@@ -74,6 +74,8 @@ enum Phase {
     Inspecting(u64, Result<Box<Source>, String>),
     Fetching(u64, Transfer, Heartbeat),
     Applying(u64, Transfer),
+    /// After a handover these files are the only ones that count, so they are read first.
+    ReadingPages(u64),
     Completing(Update),
 }
 
@@ -173,7 +175,7 @@ impl Follower {
             }
             Phase::Verifying(get, intent, definition) => {
                 let (intent, definition) = (*intent, Arc::clone(definition));
-                let read = get.poll_app(io.port);
+                let read = get.poll_app(io);
                 read.map(|read| self.on_verified(io, shared, read, intent, definition))
             }
             Phase::Opening(ticket, definition) => {
@@ -223,6 +225,12 @@ impl Follower {
                         true => self.continue_transfer(io, shared, transfer, vigil),
                         false => rest(io, HEARTBEAT_MS),
                     }
+                })
+            }
+            Phase::ReadingPages(ticket) => {
+                io.result(*ticket).map(|result| match self.on_files(io, shared, result) {
+                    true => Phase::Completing(Update::start(io.port, io.app)),
+                    false => rest(io, 0),
                 })
             }
             Phase::Completing(update) => {
@@ -436,7 +444,8 @@ impl Follower {
         }
         replicas.publish(io, shared);
         if zone.may_complete_handover(replicas.standby.report()) {
-            return Phase::Completing(Update::start(io.port, io.app));
+            bug!(handover_skips_verification => return Phase::Completing(Update::start(io.port, io.app)));
+            return Phase::ReadingPages(io.start(Task::VerifyStandby));
         }
         // Pause for as long as the transfer took, so that the link and the primary's disk are idle half
         // of the time. A node that is shutting down cannot wait that long.
@@ -502,7 +511,7 @@ fn release(io: &mut Io<'_>, definition: Arc<Definition>) -> Phase {
 /// final state.
 fn complete_handover(io: &mut Io<'_>, update: &mut Update, report: &Followed) -> Option<Phase> {
     let me = io.me();
-    let completed = update.poll(io.port, |app| {
+    let completed = update.poll(io, |app| {
         if !app.zone.as_mut().is_some_and(|zone| zone.complete_handover(report)) {
             return Edit::Abort;
         }

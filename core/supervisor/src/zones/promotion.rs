@@ -15,6 +15,7 @@ use quorate_machine::{Cx, Effects, Input, Machine, Never, NodeId, Time};
 
 use super::HANDOVER_MS;
 use super::exchange::{Answer, StatusQuery, ZoneUpdate, primary_endpoints};
+use crate::decoded::Decoded;
 use crate::io::Io;
 use crate::message::{Command, Event};
 use crate::protocol::VOID_TICKET;
@@ -101,6 +102,7 @@ pub enum Cancellation {
 pub struct Promotion {
     app: Name,
     port: Port,
+    decoded: Decoded,
     state: State,
 }
 
@@ -135,7 +137,7 @@ impl Promotion {
     pub fn new(me: NodeId, app: Name, options: Options) -> Promotion {
         let phase = Phase::Sleeping(Time::ZERO);
         let state = State { options, until: Time::ZERO, handover: None, phase };
-        Promotion { app, port: Port::new(me, 0), state }
+        Promotion { app, port: Port::new(me, 0), decoded: Decoded::default(), state }
     }
 
     /// Returns the result, once the promotion is over.
@@ -165,7 +167,14 @@ impl Machine for Promotion {
         }
         self.port.step(cx.now, response, |port| {
             let (app, finished, events) = (&self.app, &mut finished, &mut events);
-            let io = &mut Io { port, app, wall_ms: cx.wall.0, finished, events };
+            let io = &mut Io {
+                port,
+                app,
+                decoded: &mut self.decoded,
+                wall_ms: cx.wall.0,
+                finished,
+                events,
+            };
             if let Some(next) = self.state.poll(io) {
                 self.state.phase = next;
                 io.port.progress();
@@ -201,7 +210,7 @@ impl State {
             Phase::Sleeping(until) => {
                 return io.reached(*until).then(|| Phase::Reading(List::app(io.port, io.app)));
             }
-            Phase::Reading(list) => match list.poll_view(io.port)? {
+            Phase::Reading(list) => match list.poll_view(io)? {
                 Ok(view) => return Some(self.on_view(io, view)),
                 // A leader election in this zone's cluster must not end the handover.
                 Err(_) if self.handover.is_some() => return Some(self.keep_waiting(io)),
@@ -226,7 +235,7 @@ impl State {
                 }
             }
             Phase::Requesting(update) => {
-                let requested = update.poll(io.port, |app| {
+                let requested = update.poll(io, |app| {
                     let request =
                         app.zone.as_mut().and_then(|zone| zone.request_handover(lossless));
                     request.map_or(Edit::Abort, |_| Edit::Write)
@@ -366,7 +375,7 @@ fn fail_over(io: &mut Io<'_>, update: &mut Update, decision: &Decision) -> Optio
     let (node, best) =
         decision.best.as_ref().expect("a failover is planned only if there is a replica");
     let mut aborted = Outcome::NoZones;
-    let updated = update.poll(io.port, |app| match &mut app.zone {
+    let updated = update.poll(io, |app| match &mut app.zone {
         Some(zone) if zone.owns() => Edit::Write,
         Some(zone) if zone.claim == decision.claim => {
             zone.take(best.sums());

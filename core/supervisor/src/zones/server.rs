@@ -124,7 +124,7 @@ impl Server {
                     Err(answer) => Some(answer),
                 },
                 Served::Disowning { get, secret, is_vote } => {
-                    get.poll_app(io.port).map(|read| disown(read, secret, *is_vote))
+                    get.poll_app(io).map(|read| disown(read, secret, *is_vote))
                 }
                 Served::Voting { update, announcement, request, granted } => {
                     vote(io, update, (announcement, request), granted, vigil)
@@ -349,9 +349,10 @@ impl LongPoll {
                     Ok(_) => false,
                     Err(error) => return Some(self.without_quorum(&error)),
                 };
+                bug!(handover_ignores_the_lock => let is_free = true);
                 read_app(io, self.zone.gives.filter(|_| is_free))
             }
-            Phase::ReadingApp(list, unlocked) => match list.poll_view(io.port)? {
+            Phase::ReadingApp(list, unlocked) => match list.poll_view(io)? {
                 Ok(read) => {
                     let sample = Sample::start(io, read.app(io.app), databases);
                     Phase::Attesting(sample, Box::new(read), *unlocked)

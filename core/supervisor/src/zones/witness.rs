@@ -125,7 +125,7 @@ impl Phase {
     fn poll(&mut self, io: &mut Io<'_>, shared: &Shared<'_>, vigil: &mut Vigil) -> Option<()> {
         let next = match self {
             Phase::Reading(get, started) => {
-                let app = get.poll_app(io.port)?.ok().and_then(|(app, _)| app);
+                let app = get.poll_app(io)?.ok().and_then(|(app, _)| app);
                 app.and_then(|app| begin(io, shared, vigil, (app.zone?, app.stopped), *started))
             }
             Phase::Voting(zone, votes, round) => {
@@ -137,23 +137,20 @@ impl Phase {
                 round.iter().for_each(|round| vigil.renewed(round));
                 return votes.is_empty().then_some(());
             }
-            Phase::ReadingOwnReplica(list, ballot) => {
-                list.poll_view(io.port)?.ok().and_then(|view| {
-                    let mut reports = view.followed(io.app);
-                    let (_, own) =
-                        reports.find(|(node, it)| *node == io.me() && it.claim.is_some())?;
-                    Some(Phase::RecordingOwnReplica(
-                        ZoneUpdate::start(io),
-                        own.clone().into(),
-                        ballot.clone(),
-                    ))
-                })
-            }
+            Phase::ReadingOwnReplica(list, ballot) => list.poll_view(io)?.ok().and_then(|view| {
+                let mut reports = view.followed(io.app);
+                let (_, own) = reports.find(|(node, it)| *node == io.me() && it.claim.is_some())?;
+                Some(Phase::RecordingOwnReplica(
+                    ZoneUpdate::start(io),
+                    own.clone().into(),
+                    ballot.clone(),
+                ))
+            }),
             Phase::RecordingOwnReplica(update, own, ballot) => {
                 let recorded = update.poll(io, |zone| zone.stand_with(own))?;
                 recorded.ok().map(|_| ask(io, shared, ballot))
             }
-            Phase::ReadingReplicas(list, claim) => list.poll_view(io.port)?.ok().and_then(|view| {
+            Phase::ReadingReplicas(list, claim) => list.poll_view(io)?.ok().and_then(|view| {
                 let (node, best) = view.furthest(io.app)?;
                 Some(Phase::Acceding(
                     Update::start(io.port, io.app),
@@ -163,7 +160,7 @@ impl Phase {
                 ))
             }),
             Phase::Acceding(update, claim, node, best) => {
-                let acceded = update.poll(io.port, |app| match &mut app.zone {
+                let acceded = update.poll(io, |app| match &mut app.zone {
                     Some(zone) if zone.elected == Some(*claim) && zone.may_accede_with(best) => {
                         zone.accede(best.sums());
                         app.stopped = core::mem::take(&mut zone.is_stopped_there);

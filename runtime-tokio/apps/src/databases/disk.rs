@@ -30,6 +30,18 @@ pub(crate) struct DatabaseDisk {
     pub(crate) path: PathBuf,
     replica: Option<Replica>,
     capture: Option<Capture>,
+    /// The file's metadata after it was opened, or after the last applied change.
+    written: Option<Stamp>,
+    /// Whether changes were applied since the last fsync.
+    is_dirty: bool,
+}
+
+/// A file's inode number, size and modification time.
+type Stamp = (u64, u64, i64, i64);
+
+fn stamp(path: &Path) -> Option<Stamp> {
+    let file = fs::metadata(path).ok()?;
+    Some((file.ino(), file.len(), file.mtime(), file.mtime_nsec()))
 }
 
 fn fingerprint(path: &Path) -> io::Result<Fingerprint> {
@@ -75,7 +87,7 @@ fn classify_io(error: &io::Error) -> FileError {
 impl DatabaseDisk {
     pub(crate) fn new(folder: &Path, path: &Path) -> DatabaseDisk {
         let (folder, path) = (folder.to_owned(), path.to_owned());
-        DatabaseDisk { folder, path, replica: None, capture: None }
+        DatabaseDisk { folder, path, replica: None, capture: None, written: None, is_dirty: false }
     }
 
     fn replica(&self) -> &Replica {
@@ -84,6 +96,13 @@ impl DatabaseDisk {
 
     fn replica_mut(&mut self) -> &mut Replica {
         self.replica.as_mut().expect("the file is open as a replica")
+    }
+
+    /// Applies a change to the replica, and returns the number of its last transaction.
+    fn write_pages(&mut self, change: impl io::Read) -> Result<u64, String> {
+        let header = self.replica_mut().apply(change).map_err(error_text)?;
+        (self.written, self.is_dirty) = (stamp(&self.path), true);
+        Ok(header.last)
     }
 
     fn beside(&self, suffix: &str) -> PathBuf {
@@ -196,6 +215,7 @@ impl Disk for DatabaseDisk {
 
     fn open(&mut self, page_size: u32) -> Result<(), String> {
         self.replica = Some(Replica::open(&self.path, page_size).map_err(error_text)?);
+        self.written = stamp(&self.path);
         Ok(())
     }
 
@@ -205,7 +225,7 @@ impl Disk for DatabaseDisk {
     }
 
     fn release(&mut self) {
-        (self.replica, self.capture) = (None, None);
+        (self.replica, self.capture, self.written, self.is_dirty) = (None, None, None, false);
     }
 
     fn checksum(&self) -> u64 {
@@ -217,7 +237,9 @@ impl Disk for DatabaseDisk {
     }
 
     fn is_untouched(&self) -> bool {
-        self.replica().is_untouched()
+        // The replica knows only the metadata after its last fsync.
+        (self.is_dirty || self.replica().is_untouched())
+            && self.written.is_none_or(|written| stamp(&self.path) == Some(written))
     }
 
     fn verify(&mut self) -> Result<(), FileError> {
@@ -225,10 +247,11 @@ impl Disk for DatabaseDisk {
     }
 
     fn apply(&mut self, body: &[u8]) -> Result<(), String> {
-        self.replica_mut().apply(body).map(drop).map_err(error_text)
+        self.write_pages(body).map(drop)
     }
 
     fn fsync(&mut self) -> Result<(), String> {
+        self.is_dirty = false;
         self.replica_mut().settle().map_err(error_text)
     }
 
@@ -238,7 +261,7 @@ impl Disk for DatabaseDisk {
 
     fn apply_fetched(&mut self, checksum: u64) -> Result<u64, String> {
         let file = File::open(mark::fetched(&self.folder, checksum)).map_err(error_text)?;
-        Ok(self.replica_mut().apply(BufReader::new(file)).map_err(error_text)?.last)
+        self.write_pages(BufReader::new(file))
     }
 
     fn remove_fetched(&mut self, checksum: u64) -> Result<(), String> {
@@ -273,6 +296,13 @@ impl Disk for DatabaseDisk {
 
     fn captured(&self) -> Position {
         self.capture.as_ref().expect("the file is followed").position()
+    }
+
+    fn fsync_wal(&mut self) -> Result<(), String> {
+        match File::open(self.beside("-wal")) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            wal => wal.and_then(|wal| wal.sync_data()).map_err(error_text),
+        }
     }
 
     fn quarantine_copy(&mut self) -> Result<PathBuf, String> {

@@ -9,72 +9,68 @@
 //! DATA/apps/NAME/zone/DB/fetched-SUM.ltx  a received change, until applied; redone after a crash
 //! ```
 
-use std::fs;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_core::apps::zone::standby::LocalFile;
-use quorate_core::replication::Position;
-use quorate_core::replication::local::{self, Disk};
-use quorate_database::Pages;
-use tracing::warn;
+use quorate_core::replication::local::{Disk, StandbyDisk, StandbyFile};
 
 use crate::databases::disk::DatabaseDisk;
+use crate::databases::error_text;
 
-/// A standby replica of one database. See the [module documentation](self).
+/// An open standby replica of one database. See the [module documentation](self).
 #[derive(Debug)]
-pub(super) struct StandbyFile {
-    disk: DatabaseDisk,
-    file: local::StandbyFile,
+pub(super) struct OpenStandby {
+    pub(super) disk: DatabaseDisk,
+    pub(super) file: StandbyFile,
 }
 
-impl StandbyFile {
-    /// Opens the file at `path`, which no other process may be using.
-    pub(super) fn open(folder: PathBuf, path: &Path) -> Result<StandbyFile, String> {
-        fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
-        let mut disk = DatabaseDisk::new(&folder, path);
-        let file = local::StandbyFile::open(&mut disk)?;
-        Ok(StandbyFile { disk, file })
-    }
-
+impl OpenStandby {
     /// Returns the file's checksum, and its position if it is a replica.
     pub(super) fn state(&self) -> LocalFile {
-        LocalFile { changes: self.file.changes(), checksum: self.checksum() }
+        LocalFile { changes: self.file.changes(), checksum: self.disk.checksum() }
+    }
+}
+
+/// Returns the directory of this zone's own replica of the same database.
+pub(super) fn own_folder(standby: &DatabaseDisk) -> PathBuf {
+    let database = standby.folder.file_name().expect("the directory has the database's name");
+    parent(&standby.folder).with_file_name("database").join(database)
+}
+
+fn parent(folder: &Path) -> &Path {
+    folder.parent().expect("the directory is in an application's")
+}
+
+fn sync_parent(folder: &Path) -> io::Result<()> {
+    File::open(parent(folder))?.sync_all()
+}
+
+/// Durably removes a directory with its contents, if it exists.
+pub(super) fn remove_folder(folder: &Path) -> Result<(), String> {
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| sync_parent(folder)).map_err(error_text),
+    }
+}
+
+impl StandbyDisk for DatabaseDisk {
+    fn is_standby(&self) -> bool {
+        self.folder.is_dir()
     }
 
-    /// Whether the last writer was a program of this zone or an operator.
-    pub(super) fn is_own(&self) -> bool {
-        self.file.is_own()
+    fn mark_standby(&mut self) -> Result<(), String> {
+        fs::create_dir_all(&self.folder).map_err(error_text)?;
+        // The application's directory and its marker may be new too.
+        self.folder.ancestors().take(3).try_for_each(sync_parent).map_err(error_text)
     }
 
-    /// Returns the paths of the state directory and of the database file.
-    pub(super) fn paths(&self) -> (&Path, &Path) {
-        (&self.disk.folder, &self.disk.path)
+    fn unmark_standby(&mut self) -> Result<(), String> {
+        remove_folder(&self.folder)
     }
 
-    pub(super) fn checksum(&self) -> u64 {
-        self.disk.checksum()
-    }
-
-    /// Whether the file has not been deleted, replaced or written to by another program.
-    pub(super) fn is_untouched(&self) -> bool {
-        self.disk.is_untouched()
-    }
-
-    pub(super) fn pages(&self) -> Pages {
-        self.disk.pages()
-    }
-
-    /// Saves a quarantined copy of the file before the primary zone's state overwrites it. Returns
-    /// the copy's path.
-    pub(super) fn quarantine(&mut self) -> Result<PathBuf, String> {
-        let name = local::StandbyFile::quarantine(&mut self.disk)?;
-        let (file, path) = (name.display(), self.disk.path.display());
-        warn!(%file, "another zone has taken over {path} without the latest commits made here: the local database was quarantined");
-        Ok(name)
-    }
-
-    /// Applies the received change that leads to position `to`.
-    pub(super) fn apply(&mut self, to: Position) -> Result<(), String> {
-        self.file.apply(&mut self.disk, to)
+    fn discard_own_replica(&mut self) -> Result<(), String> {
+        remove_folder(&own_folder(self))
     }
 }

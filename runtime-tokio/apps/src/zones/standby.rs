@@ -1,16 +1,17 @@
 //! The standby replicas on this node. Each application has a task that works on its files, one
-//! request at a time.
+//! request at a time. [`StandbyFile`] decides what happens to each file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::{fs, io};
 
-use quorate_core::apps::definition::Definition;
+use quorate_core::apps::definition::{Database, Definition};
 use quorate_core::apps::record::encode;
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::standby::Files;
 use quorate_core::apps::zone::{Followed, Gate};
 use quorate_core::replication::Position;
+use quorate_core::replication::local::{StandbyDisk, StandbyFile};
 use quorate_core::supervisor::protocol::{Ownership, RequestKind, ZoneRequest, ZoneResponse};
 use quorate_core::supervisor::{Output, Task};
 use quorate_runtime_tokio::net::streams::Streams;
@@ -18,8 +19,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::file::StandbyFile;
+use super::file::{OpenStandby, own_folder, remove_folder};
 use super::transport::{PAGES_TIMEOUT, exchange};
+use crate::databases::disk::DatabaseDisk;
 use crate::databases::ownership::apply_ownership;
 use crate::databases::{blocking, error_text, pages, path_of, until_closed};
 
@@ -102,7 +104,7 @@ struct Worker {
     apps: PathBuf,
     app: Name,
     streams: Streams,
-    files: BTreeMap<Name, StandbyFile>,
+    files: BTreeMap<Name, OpenStandby>,
     /// The ownership that was last applied to the files.
     ownership: Ownership,
 }
@@ -148,24 +150,29 @@ impl Worker {
                 let saved = saved.and_then(|text| serde_json::from_slice(&text).ok());
                 Ok(Output::Standby(saved, self.states()))
             }
-            Task::InspectStandby => match self.files.values().find(|file| !file.is_untouched()) {
-                Some(file) => {
-                    Err(format!("another process has changed {}", file.paths().1.display()))
-                }
-                None => Ok(Output::Files(self.states(), None)),
-            },
-            Task::Apply { database, to, is_lost } => {
-                let mut file =
-                    self.files.remove(&database).ok_or("the standby replica is not open")?;
-                let apply = move || {
-                    let quarantined =
-                        (is_lost && file.is_own()).then(|| file.quarantine()).transpose()?;
-                    file.apply(to)?;
-                    Ok((file, quarantined))
+            Task::InspectStandby | Task::VerifyStandby => {
+                let reads_pages = task == Task::VerifyStandby;
+                let mut files = std::mem::take(&mut self.files);
+                let inspect = move || {
+                    let mut open = files.values_mut();
+                    open.try_for_each(|it| it.file.inspect(&mut it.disk, reads_pages))?;
+                    Ok(files)
                 };
-                let (file, quarantined) = blocking(apply).await?;
-                self.files.insert(database, file);
-                Ok(Output::Files(self.states(), quarantined.map(|path| path.display().to_string())))
+                self.files = blocking(inspect).await?;
+                Ok(Output::Files(self.states(), None))
+            }
+            Task::Apply { database, to, is_lost } => {
+                let mut open =
+                    self.files.remove(&database).ok_or("the standby replica is not open")?;
+                let apply = move || Ok((open.file.apply(&mut open.disk, to, is_lost)?, open));
+                let (quarantined, open) = blocking(apply).await?;
+                let quarantined = quarantined.map(|path| path.display().to_string());
+                if let Some(file) = &quarantined {
+                    let path = open.disk.path.display();
+                    warn!(%file, "another zone has taken over {path} without the latest commits made here: the local database was quarantined");
+                }
+                self.files.insert(database, open);
+                Ok(Output::Files(self.states(), quarantined))
             }
             Task::ReleaseStandby(definition) => {
                 self.release(&definition).await.map(|()| Output::Done)
@@ -174,50 +181,39 @@ impl Worker {
         }
     }
 
-    /// Opens the application's database files as standby replicas. No program may be using them.
+    fn disk(&self, name: &Name, database: &Database) -> DatabaseDisk {
+        let path = path_of(&self.apps, &self.app, &database.path);
+        DatabaseDisk::new(&self.marker().join(name.as_str()), &path)
+    }
+
     async fn open(&mut self, definition: &Definition) -> Result<(), String> {
         self.files.clear();
         self.ownership.clear();
         let mut files = BTreeMap::new();
         for (name, database) in &definition.database {
-            let path = path_of(&self.apps, &self.app, &database.path);
-            let folder = self.marker().join(name.as_str());
-            let own = self.apps.join(self.app.as_str()).join("database").join(name.as_str());
-            // The log of this zone's own replica no longer describes the file.
-            until_closed(&own).await?;
-            let open = move || {
-                if own.exists() {
-                    fs::remove_dir_all(&own).map_err(error_text)?;
-                }
-                StandbyFile::open(folder, &path)
-            };
+            let mut disk = self.disk(name, database);
+            until_closed(&own_folder(&disk)).await?;
+            let open = move || Ok(OpenStandby { file: StandbyFile::open(&mut disk)?, disk });
             files.insert(name.clone(), blocking(open).await?);
         }
         self.files = files;
+        // An application may have no databases.
         fs::create_dir_all(self.marker()).map_err(error_text)
     }
 
-    /// Turns the standby replicas into ordinary database files, which this zone's programs may open.
     async fn release(&mut self, definition: &Definition) -> Result<(), String> {
+        let mut files = std::mem::take(&mut self.files);
+        for (name, database) in &definition.database {
+            let closed = self.disk(name, database);
+            let open = files.remove(name).filter(|open| open.disk.path == closed.path);
+            let (file, mut disk) = open.map_or((None, closed), |it| (Some(it.file), it.disk));
+            if disk.is_standby() {
+                until_closed(&own_folder(&disk)).await?;
+            }
+            blocking(move || StandbyFile::release(file, &mut disk)).await?;
+        }
         let marker = self.marker();
-        if !marker.is_dir() {
-            return Ok(());
-        }
-        let is_open = |(name, database): (&Name, &quorate_core::apps::definition::Database)| {
-            let path = path_of(&self.apps, &self.app, &database.path);
-            self.files.get(name).is_some_and(|file| file.paths().1 == path && file.is_untouched())
-        };
-        if !definition.database.iter().all(is_open) {
-            // Opening completes a partly applied change.
-            self.open(definition).await?;
-        }
-        let files = std::mem::take(&mut self.files);
-        blocking(move || {
-            // Dropping the files releases their locks.
-            drop(files);
-            fs::remove_dir_all(&marker).map_err(error_text)
-        })
-        .await
+        blocking(move || remove_folder(&marker)).await
     }
 
     /// Fetches the pages in which a database differs from the primary's, and returns the position
@@ -226,11 +222,12 @@ impl Worker {
         let RequestKind::Pages(database) = &request.what else {
             unreachable!("a fetch requests pages")
         };
-        let file = self.files.get(database).ok_or_else(|| io::Error::other("it is not open"))?;
+        let open = self.files.get(database).ok_or_else(|| io::Error::other("it is not open"))?;
+        let disk = &open.disk;
         let (ZoneResponse::Pages, _, stream) = exchange(&self.streams, gate, request).await? else {
             return Err(io::Error::other("the primary zone did not send the database"));
         };
-        let fetched = pages::fetch(stream, file.pages(), file.paths(), |_| {});
+        let fetched = pages::fetch(stream, disk.pages(), (&disk.folder, &disk.path), |_| {});
         Ok(timeout(PAGES_TIMEOUT, fetched).await??.0.stand.position)
     }
 
@@ -240,11 +237,11 @@ impl Worker {
     fn chown(&mut self, ownership: Ownership) {
         let own = path_of(&self.apps, &self.app, "");
         for (database, owners) in ownership {
-            let Some(file) = self.files.get(&database) else { continue };
+            let Some(open) = self.files.get(&database) else { continue };
             if self.ownership.get(&database) == Some(&owners) {
                 continue;
             }
-            let (_, file) = file.paths();
+            let file = open.disk.path.as_path();
             let paths = file.ancestors().take_while(|path| *path == file || path.starts_with(&own));
             for (path, owner) in paths.zip(&owners) {
                 if let Err(error) = apply_ownership(path, owner) {

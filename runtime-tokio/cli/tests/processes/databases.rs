@@ -199,6 +199,12 @@ async fn a_corrupt_replica_is_repaired_before_it_takes_over() {
         notes.acknowledged.len() > acked + 10
     })
     .await;
+    let is_repaired = |shop: &Json| {
+        let mut entries = fs::read_dir(file(&nodes[next]).parent().unwrap()).unwrap().flatten();
+        let is_kept = |file: fs::DirEntry| file.file_name().to_string_lossy().contains(".aside-");
+        entries.any(is_kept) && all_replicas_in_sync(shop)
+    };
+    nodes[holder].until_shop("the corrupt file is quarantined and copied again", is_repaired).await;
     nodes[holder].run(&["node", "cordon", &nodes[other].id]).ok();
     nodes[holder].kill();
     let id = nodes[next].id.clone();
@@ -207,9 +213,6 @@ async fn a_corrupt_replica_is_repaired_before_it_takes_over() {
     until(&notes, &nodes, "it commits there", |notes| notes.acknowledged.len() > acked + 10).await;
     nodes[holder].start();
     nodes[next].until_shop("all have copies again", all_replicas_in_sync).await;
-    let is_kept = |file: fs::DirEntry| file.file_name().to_string_lossy().contains(".aside-");
-    let mut entries = fs::read_dir(file(&nodes[next]).parent().unwrap()).unwrap().flatten();
-    assert!(entries.any(is_kept), "the corrupt file must be quarantined");
 }
 
 /// The corruption changes no timestamp, so only reading the file reveals it.

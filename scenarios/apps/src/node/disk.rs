@@ -4,8 +4,6 @@
 //! does not fsync is recorded either at once or only at the next fsync, at random, so a crash keeps
 //! any subset of those.
 
-use std::collections::BTreeSet;
-
 use quorate_core::replication::Record;
 use quorate_core::replication::local::{FileError, FileErrorKind};
 use quorate_sim::Rng;
@@ -27,6 +25,10 @@ pub(crate) enum FileFault {
     Replace(Pages),
     /// Copies a database over the existing file, which keeps its inode.
     Overwrite(Pages),
+    /// As `Overwrite`, with a copy from before the file's last commit.
+    UndoCommit,
+    /// Commits this row to a cleanly closed file, as `sqlite3` does.
+    Migrate(u32),
     Delete,
     /// Corrupts the page with this index, without changing the file's metadata.
     Corrupt(usize),
@@ -43,7 +45,7 @@ pub(crate) enum FileFault {
 struct Handle {
     sums: Sums,
     has_pages: bool,
-    /// The file's inode and modification time after the last fsync.
+    /// The file's inode and modification time after this handle's last write.
     stamp: Option<(u64, u64)>,
     /// The last captured transaction, while the file is followed.
     followed: Option<u64>,
@@ -100,13 +102,18 @@ impl SimulatedDisk {
         self.storage.file.as_ref().map(File::contents)
     }
 
-    /// Returns the rows of every file that was quarantined, even if it has been pruned since.
-    pub(crate) fn quarantined_rows(&self) -> BTreeSet<u32> {
-        self.storage.quarantined.iter().chain(&self.storage.pruned).flat_map(Pages::rows).collect()
+    /// Returns every file that was quarantined, even if it has been pruned since.
+    pub(crate) fn quarantined(&self) -> impl Iterator<Item = &Pages> {
+        self.storage.quarantined.iter().chain(&self.storage.pruned)
     }
 
-    pub(crate) fn is_standby(&self) -> bool {
-        self.storage.is_standby
+    /// Returns whether the open replica differs from what the node has written, with nothing in its
+    /// metadata to show that. Corrupt pages do not count.
+    pub(crate) fn has_hidden_change(&self) -> bool {
+        let (Some(handle), Some(file)) = (&self.handle, &self.storage.file) else { return false };
+        handle.stamp == Some(file.stamp())
+            && !file.pages.is_corrupt()
+            && file.pages.sums() != handle.sums
     }
 
     fn directory(&self) -> &Directory {
@@ -179,6 +186,7 @@ impl SimulatedDisk {
                 self.storage.apply(DiskRecord::Page(index, page));
             }
         }
+        self.handle_mut().stamp = Some(self.open_file().stamp());
     }
 
     /// Opens the replica's log, creating it if necessary, and returns its records.
@@ -254,6 +262,16 @@ impl SimulatedDisk {
             (FileFault::Replace(pages) | FileFault::Overwrite(pages), _) => {
                 self.relink(Some(pages));
             }
+            (FileFault::UndoCommit, Some(file)) => {
+                if let Some(pages) = file.contents().before_last_commit() {
+                    self.inject(FileFault::Overwrite(pages));
+                }
+            }
+            (FileFault::Migrate(row), Some(file)) if file.has_sentinel && self.handle.is_none() => {
+                (file.wal, file.has_sentinel) = (file.pages.insert(row).unwrap_or_default(), false);
+                file.checkpoint();
+                self.sync_file();
+            }
             (FileFault::Delete, _) => self.relink(None),
             (FileFault::Corrupt(index), Some(file)) => {
                 file.pages.corrupt(index);
@@ -265,11 +283,11 @@ impl SimulatedDisk {
             (FileFault::Mount, None) if self.storage.unmounted.is_some() => {
                 self.sync(DiskRecord::Mount);
             }
-            (FileFault::Corrupt(_) | FileFault::Unmount | FileFault::Mount, _) => {}
             (FileFault::Wipe, _) => {
                 assert!(self.handle.is_none(), "the file must be closed first");
                 self.sync(DiskRecord::Wipe);
             }
+            _ => {}
         }
     }
 }

@@ -20,14 +20,18 @@ use super::disk::FileFault;
 use super::replica::{DatabaseCommand, DatabaseEvent, SimulatedDatabase};
 use super::sites::{Sites, node_id, node_index};
 
+mod faults;
 mod interface;
 mod programs;
 mod requests;
+mod restore;
 mod tasks;
 
+use faults::Cut;
 pub(super) use interface::{NodeCommand, NodeEvent, NodeMessage, NodeRecord};
 use programs::Process;
 use requests::Outgoing;
+use restore::{RESTORE, Restore};
 use tasks::Gathering;
 
 /// Slower than the default, because heartbeats would dominate the cost of a run.
@@ -62,6 +66,11 @@ pub(crate) struct Node {
     /// `None` once the node has shut down.
     supervisor: Option<Supervisor>,
     promotion: Option<(u64, Promotion)>,
+    restore: Option<Box<Restore>>,
+    has_power: bool,
+    cut: Cut,
+    /// The result of `next_deadline` after the last step.
+    deadline: Option<Time>,
     pub(super) databases: Vec<SimulatedDatabase>,
     /// What has happened to the files while the node was down.
     offline_faults: Vec<(usize, FileFault)>,
@@ -118,6 +127,10 @@ impl Node {
             cluster: Cluster::new(config),
             supervisor: None,
             promotion: None,
+            restore: None,
+            has_power: true,
+            cut: Cut::Until(Time::ZERO),
+            deadline: None,
             databases: sites.databases.iter().map(|_| SimulatedDatabase::new()).collect(),
             offline_faults,
             saved_report: None,
@@ -131,10 +144,6 @@ impl Node {
             last_id: 0,
             sites,
         }
-    }
-
-    pub(super) fn holds_lock(&self) -> bool {
-        self.lock.is_some()
     }
 
     pub(super) fn is_promoting(&self) -> bool {
@@ -187,9 +196,15 @@ impl Node {
     }
 
     fn step_database(&mut self, index: usize, input: Input<SimulatedDatabase>, fx: Fx<'_>) {
+        if !self.has_power {
+            return;
+        }
         let cx = self.child_cx();
         let effects = &mut DatabaseEffects { index, fx, work: &mut self.work };
         self.databases[index].handle(cx, input, effects);
+        if self.databases[index].has_lost_power() {
+            self.lose_power(fx);
+        }
     }
 
     fn tell(&mut self, command: Command) {
@@ -249,9 +264,11 @@ impl Node {
             }
             NodeCommand::Write { pid, database, row } => self.write(pid, database, row, fx),
             NodeCommand::Crash(pid) => self.crash_process(pid, fx),
-            NodeCommand::Damage(index, fault) => {
-                self.tell_database(index, DatabaseCommand::Fault(fault), fx);
-            }
+            NodeCommand::Interrupt => self.promotion = None,
+            NodeCommand::Restore(database, pages) => self.start_restore(database, pages, fx),
+            NodeCommand::Damage(index, fault) => self.damage(index, fault, fx),
+            NodeCommand::FailPower => self.tell_databases(&DatabaseCommand::FailPower, fx),
+            NodeCommand::CutAtHandover(ms) => self.cut = Cut::Armed(ms),
             NodeCommand::Shutdown => self.tell(Command::Stop),
         }
     }
@@ -281,6 +298,9 @@ impl Node {
 
     fn on_cluster_event(&mut self, event: cluster::Event, fx: Fx<'_>) {
         match event {
+            cluster::Event::Answer { ticket, result } if ticket & RESTORE != 0 => {
+                self.step_restore(Some(Response::Answer(ticket, result)), fx);
+            }
             cluster::Event::Answer { ticket, result } => {
                 self.answer(ticket, |own| Command::Response(Response::Answer(own, result)), fx);
             }
@@ -288,7 +308,10 @@ impl Node {
                 if let WatchUpdate::Changed { changes, .. } = &update {
                     fx.emit_now(NodeEvent::Changed(changes.clone()));
                 }
-                self.tell(Command::Response(Response::Watched(watch, update)));
+                match Response::Watched(watch, update) {
+                    response if watch & RESTORE == 0 => self.tell(Command::Response(response)),
+                    response => self.step_restore(Some(response), fx),
+                }
                 self.step_cluster(Input::Command(cluster::Command::Taken { watch, count: 1 }), fx);
             }
             cluster::Event::Encode { ticket, state } => {
@@ -336,7 +359,7 @@ impl Node {
             Event::Reply(id, reply) => self.reply(id, reply, fx),
             Event::Notice(_, notice) => fx.emit_now(NodeEvent::Notice(notice)),
             Event::Stopped => {
-                (self.supervisor, self.promotion) = (None, None);
+                (self.supervisor, self.promotion, self.restore) = (None, None, None);
                 self.tell_databases(&DatabaseCommand::Close { stopped: false }, fx);
                 self.tell_databases(&DatabaseCommand::CloseStandby, fx);
                 fx.emit_now(NodeEvent::ShutDown);
@@ -376,6 +399,9 @@ impl Node {
         if is_due(self.promotion.as_ref().and_then(|(_, it)| it.deadline())) {
             self.step_promotion(Input::Tick, fx);
         }
+        if is_due(self.restore.as_ref().and_then(|it| it.port.deadline())) {
+            self.step_restore(None, fx);
+        }
         for index in 0..self.databases.len() {
             if is_due(self.databases[index].deadline()) {
                 self.step_database(index, Input::Tick, fx);
@@ -383,6 +409,24 @@ impl Node {
         }
         self.advance_processes(fx);
         self.time_out_requests(fx);
+    }
+
+    fn next_deadline(&self) -> Option<Time> {
+        let machines = self.supervisor.as_ref().and_then(|supervisor| {
+            let promotion = self.promotion.as_ref().and_then(|(_, it)| it.deadline());
+            let restore = self.restore.as_ref().and_then(|it| it.port.deadline());
+            [promotion, restore, self.cluster.deadline()]
+                .into_iter()
+                .fold(supervisor.deadline(), earliest)
+        });
+        let databases = self.databases.iter().map(Machine::deadline);
+        let processes = self.processes.values().map(Process::deadline);
+        let requests = self.outgoing.values().map(|request| Some(request.deadline));
+        databases
+            .chain(processes)
+            .chain(requests)
+            .fold(machines, earliest)
+            .filter(|_| self.has_power)
     }
 
     fn drain(&mut self, fx: Fx<'_>) {
@@ -416,6 +460,9 @@ impl Machine for Node {
     }
 
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
+        if !self.has_power {
+            return;
+        }
         (self.cx, self.rng) = (cx, Rng::new(cx.entropy));
         // The watchdog has acted on time, even if the node was paused.
         self.run_watchdog(fx);
@@ -431,32 +478,28 @@ impl Machine for Node {
                 NodeMessage::Database(index, message) => {
                     self.step_database(index, Input::Message { from, message }, fx);
                 }
+                NodeMessage::Request(..) | NodeMessage::Reply(..) if self.is_cut_off() => {}
                 NodeMessage::Request(id, request) => self.on_request(from, id, request, fx),
                 NodeMessage::Reply(id, reply) => self.on_reply(id, reply, fx),
             },
             Input::Tick => self.tick(fx),
         }
         self.drain(fx);
+        self.deadline = self.next_deadline();
         // One machine's tick can make another one due.
         for _ in 0..MAX_TICKS {
-            if !is_tick || self.deadline().is_none_or(|at| at > cx.now) {
+            if !is_tick || self.deadline.is_none_or(|at| at > cx.now) {
                 break;
             }
             self.run_watchdog(fx);
             self.tick(fx);
             self.drain(fx);
+            self.deadline = self.next_deadline();
         }
     }
 
     fn deadline(&self) -> Option<Time> {
-        let machines = self.supervisor.as_ref().and_then(|supervisor| {
-            let promotion = self.promotion.as_ref().and_then(|(_, it)| it.deadline());
-            earliest(earliest(supervisor.deadline(), promotion), self.cluster.deadline())
-        });
-        let databases = self.databases.iter().map(Machine::deadline);
-        let processes = self.processes.values().map(Process::deadline);
-        let requests = self.outgoing.values().map(|request| Some(request.deadline));
-        databases.chain(processes).chain(requests).fold(machines, earliest)
+        self.deadline
     }
 
     fn check(&self) {

@@ -185,6 +185,16 @@ impl Ledger {
         }
     }
 
+    /// Withdraws the promise for some rows, because the operator has restored a backup without them.
+    pub(super) fn forget(&mut self, is_lost: impl Fn(u32) -> bool) {
+        self.acknowledged.retain(|row, _| !is_lost(*row));
+        self.epochs.values_mut().for_each(|epoch| epoch.rows.retain(|row| !is_lost(*row)));
+    }
+
+    pub(super) fn is_acknowledged(&self, row: u32) -> bool {
+        self.acknowledged.contains_key(&row)
+    }
+
     /// Returns the acknowledged rows that are not among `rows`.
     pub(super) fn missing(&self, rows: &BTreeSet<u32>) -> Vec<u32> {
         self.acknowledged.keys().filter(|row| !rows.contains(row)).copied().collect()

@@ -8,21 +8,19 @@ use quorate_sim::{
     scenarios, secs,
 };
 
-use super::disk::pages::PAGES;
 use super::sites::{Sites, WITNESS, name};
-use super::system::{Assumptions, Damage, Deployment, Op};
+use super::system::{Assumptions, Deployment, Op};
+
+mod incidents;
 
 pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "whole nodes", Deployment;
-    node_cluster "a singleton with databases and a pool on three whole nodes, with an operator, damaged files and all faults" ["started on another node", "damaged", "replica failed", "shut down", "program killed on stop"];
-    node_zones "two zones of whole nodes, with promotions, site outages and all faults" ["handed over", "forced promotion", "lossless promotion refused", "standby report checked", "lost rows are quarantined"];
+    node_cluster "a singleton with databases and a pool on three whole nodes, with an operator, damaged files and all faults" ["started on another node", "damaged", "replica failed", "shut down", "program killed on stop", "power failed during a write", "remedy: backup restored"];
+    node_zones "two zones of whole nodes, with promotions, site outages and all faults" ["handed over", "forced promotion", "lossless promotion refused", "standby report checked", "lost rows are quarantined", "standby damaged"];
     node_witness "two zones of whole nodes and a zone witness, with promotions, site outages and all faults" ["elected", "zone lease ended", "handed over"];
 };
 
 /// No fault is injected and no command is given before this time.
 const SET_UP: SimTime = SimTime::secs(3);
-/// Maximum time between the start of a graceful shutdown and the end of the process, in
-/// microseconds.
-const SHUTDOWN_US: u64 = secs(5);
 
 fn node_cluster(seed: u64) -> (Deployment, Plan<Op>) {
     draw(seed, &[&[3]], SimTime::secs(30))
@@ -42,10 +40,23 @@ enum Incident {
     Lossless,
     Forced,
     Preview,
-    /// The application is stopped and started. In between, its volumes may be unmounted.
+    /// The application is stopped and started. In between, its volumes may be unmounted, or its
+    /// database migrated.
     StopAndStart,
     Command(Op),
     Damage,
+    /// All nodes go down, and a database is deleted on each.
+    TotalLoss,
+    /// A page rots unnoticed on one node, while the others go down in turn.
+    RollingOutage,
+    /// A node loses power in the middle of a write to a database.
+    TornWrite,
+    /// The command of a switchover is interrupted.
+    AbandonedSwitchover,
+    /// The zones lose contact during a switchover, and the operator takes the application back.
+    CutSwitchover,
+    /// A page rots unnoticed on one node, and its zone is promoted.
+    CorruptSwitchover,
     /// A node, or all nodes of a zone, lose power or are shut down.
     Outage {
         is_site: bool,
@@ -69,7 +80,7 @@ impl Incident {
     }
 }
 
-const INCIDENTS: [Incident; 16] = [
+const INCIDENTS: [Incident; 22] = [
     Incident::Lossless,
     Incident::Forced,
     Incident::Preview,
@@ -79,6 +90,12 @@ const INCIDENTS: [Incident; 16] = [
     Incident::Command(Op::CrashPrograms),
     Incident::Command(Op::Backup),
     Incident::Damage,
+    Incident::TotalLoss,
+    Incident::RollingOutage,
+    Incident::TornWrite,
+    Incident::AbandonedSwitchover,
+    Incident::CutSwitchover,
+    Incident::CorruptSwitchover,
     Incident::Outage { is_site: false, is_graceful: false },
     Incident::Outage { is_site: false, is_graceful: true },
     Incident::Outage { is_site: true, is_graceful: false },
@@ -92,6 +109,8 @@ struct Script<'a> {
     sites: &'a Sites,
     /// The incidents that the run's assumptions allow.
     incidents: Vec<Incident>,
+    /// For each zone, the node whose files may be damaged.
+    victims: Vec<usize>,
     rng: Rng,
     plan: Plan<Op>,
 }
@@ -107,9 +126,10 @@ fn draw(seed: u64, layouts: &[&[usize]], active: SimTime) -> (Deployment, Plan<O
             .take(1 + rng.below(3) as usize / 2)
             .map(name)
             .collect(),
+        copies: if rng.below(4) == 0 { 1 } else { 2 },
         ttl: Duration([2_000, 3_000, 5_000, 20_000][rng.below(4) as usize]),
         stop_within: Duration(500 << rng.below(4)),
-        legacy: (rng.below(8) == 0).then_some(0),
+        legacy: (rng.below(5) == 0).then_some(0),
         sizes,
     };
     let single_cuts = sites.sizes.len() > WITNESS && rng.below(10) == 0;
@@ -130,16 +150,25 @@ fn draw(seed: u64, layouts: &[&[usize]], active: SimTime) -> (Deployment, Plan<O
     // With a witness, the operator often leaves failover to it.
     let promotes = sites.sizes.len() <= WITNESS || rng.below(2) == 0;
     let is_allowed = |it: &Incident| match it {
-        Incident::Lossless | Incident::Forced => promotes,
+        Incident::Lossless
+        | Incident::Forced
+        | Incident::AbandonedSwitchover
+        | Incident::CorruptSwitchover => promotes,
+        Incident::CutSwitchover => promotes && !reliable_links,
         _ => !(reliable_links && it.is_cut()),
     };
     let incidents: Vec<_> = INCIDENTS.into_iter().filter(is_allowed).collect();
-    let mut script = Script { sites: &sites, incidents: incidents.clone(), rng, plan };
+    let mut script =
+        Script { sites: &sites, incidents: incidents.clone(), victims: Vec::new(), rng, plan };
+    script.victims = (0..sites.sizes.len()).map(|zone| script.node_of(zone)).collect();
     if single_cuts {
         script.cut_single_links();
     } else {
         incidents.into_iter().for_each(|incident| script.repeat(incident));
         script.skew_clocks();
+        if sites.sizes.len() == 2 && !reliable_links && script.below(3) == 0 {
+            script.evacuate();
+        }
     }
     (system, script.plan)
 }
@@ -195,8 +224,10 @@ impl Script<'_> {
         self.rng.below(limit as u64) as usize
     }
 
+    /// Prefers a zone's first node, on which the program first runs.
     fn node_of(&mut self, zone: usize) -> usize {
-        self.sites.members(zone).start + self.below(self.sites.sizes[zone])
+        let size = self.sites.sizes[zone];
+        self.sites.members(zone).start + self.below(size + 1) % size
     }
 
     /// Gives each node a clock rate at the documented bound, in some seeds.
@@ -236,12 +267,22 @@ impl Script<'_> {
             Incident::Lossless
             | Incident::Forced
             | Incident::Preview
+            | Incident::AbandonedSwitchover
+            | Incident::CutSwitchover
+            | Incident::CorruptSwitchover
             | Incident::LinkCut
             | Incident::SiteCut
                 if zones == 1 =>
             {
                 return;
             }
+            Incident::TotalLoss | Incident::RollingOutage if zones > 1 => return,
+            Incident::RollingOutage => (Ratio::new(1, 3), secs(30)),
+            Incident::TornWrite => (Ratio::new(1, 3), secs(16)),
+            Incident::TotalLoss => (Ratio::new(1, 10), secs(30)),
+            Incident::AbandonedSwitchover | Incident::CutSwitchover => (Ratio::new(1, 4), secs(20)),
+            Incident::CorruptSwitchover => (Ratio::new(1, 8), secs(20)),
+            Incident::Damage if zones > 1 => (Ratio::new(1, 4), secs(10)),
             Incident::Lossless | Incident::Forced if zones > WITNESS => {
                 (Ratio::new(1, 4), secs(20))
             }
@@ -249,7 +290,7 @@ impl Script<'_> {
             Incident::Lossless => (Ratio::new(1, 2), secs(10)),
             Incident::Forced | Incident::Command(_) => (Ratio::new(1, 3), secs(16)),
             Incident::NodeCut if zones > 1 => (Ratio::new(2, 3), secs(24)),
-            Incident::Damage if zones == 1 => (Ratio::new(3, 4), secs(8)),
+            Incident::Damage => (Ratio::new(3, 4), secs(8)),
             _ if zones == 1 => (Ratio::new(1, 2), secs(30)),
             Incident::SiteCut => (Ratio::new(1, 2), secs(40)),
             Incident::Outage { is_site: true, .. }
@@ -297,20 +338,16 @@ impl Script<'_> {
             Incident::Preview => {
                 self.op(at, node, Op::Promote { is_confirmed: false, lossless: false });
             }
-            Incident::StopAndStart => {
-                self.op(at, node, Op::Stop);
-                let start = at.after_us(lasts_us / 2);
-                self.op(start, node, Op::Start);
-                if zones == 1 && self.below(2) == 0 {
-                    for node in self.sites.members(zone) {
-                        self.op(at.after_us(lasts_us * 2 / 5), node, Op::Unmount);
-                        let mount = start.after_us(self.duration(secs(4)));
-                        self.op(mount, node, Op::Mount);
-                    }
-                }
-            }
+            Incident::StopAndStart => self.stop_and_start(at, node, lasts_us),
             Incident::Command(op) => self.op(at, node, op),
-            Incident::Damage => self.damage(at, node),
+            Incident::Damage => self.damage(at, self.victims[zone]),
+            Incident::RollingOutage => self.rolling_outage(at, lasts_us),
+            Incident::CorruptSwitchover => self.promote_corrupt_zone(at, zone),
+            Incident::TotalLoss => self.total_loss(at),
+            Incident::TornWrite => self.torn_write(at, node),
+            Incident::AbandonedSwitchover | Incident::CutSwitchover => {
+                self.interrupt_switchover(at, node, incident == Incident::CutSwitchover);
+            }
             Incident::Outage { is_site, is_graceful } => {
                 for node in if is_site { self.sites.members(zone) } else { node..node + 1 } {
                     let at = at.after_us(self.duration(secs(1)));
@@ -334,42 +371,5 @@ impl Script<'_> {
                 }
             }
         }
-    }
-
-    /// An operator in haste promotes again, here or in the other zone, without waiting.
-    fn promote(&mut self, mut at: SimTime, mut zone: usize, lossless: bool) {
-        for _ in 0..[1, 1, 2, 3][self.below(4)] {
-            let node = self.node_of(zone);
-            self.op(at, node, Op::Promote { is_confirmed: true, lossless });
-            (at, zone) = (at.after_us(self.duration(secs(3))), self.below(WITNESS));
-        }
-    }
-
-    fn damage(&mut self, at: SimTime, node: usize) {
-        let (database, page) = (self.below(self.sites.databases.len()), self.below(PAGES));
-        let kinds = [
-            Damage::Delete,
-            Damage::OlderCopy,
-            Damage::Foreign,
-            Damage::Wipe,
-            Damage::WipeAndForeign,
-            Damage::Corrupt(page),
-        ];
-        let damage = kinds[self.below(kinds.len())];
-        // Files are often tampered with while their node is down.
-        if self.below(3) == 0 {
-            let down_us = ms(1) + self.duration(secs(4));
-            self.fault(at, Fault::crash(node).lasting(down_us));
-        }
-        self.op(at.after_us(1), node, Op::Damage(database, damage));
-    }
-
-    fn outage(&mut self, mut at: SimTime, node: usize, is_graceful: bool, down_us: u64) {
-        if is_graceful && at.after_us(SHUTDOWN_US) < self.plan.active {
-            self.op(at, node, Op::Shutdown);
-            at = at.after_us(1 + self.rng.below(SHUTDOWN_US));
-        }
-        let down_us = down_us + self.duration(secs(2));
-        self.fault(at, Fault::crash(node).lasting(down_us));
     }
 }

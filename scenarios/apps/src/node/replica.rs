@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime, earliest};
 use quorate_core::replication::local::{
-    ReplicaCommand, ReplicaFile, ReplicaLog, ReplicaMachine, ReplicaProgress, ReportFlags,
-    StandbyFile, Status,
+    Disk, FileMode, ReplicaCommand, ReplicaFile, ReplicaLog, ReplicaMachine, ReplicaProgress,
+    ReportFlags, StandbyDisk, StandbyFile, StateFile, Status,
 };
 use quorate_core::replication::{Command, Registered};
 use quorate_sim::Rng;
@@ -23,7 +23,7 @@ mod standby;
 
 use file::Job;
 use interface::{Caller, Held};
-pub(crate) use interface::{DatabaseCommand, DatabaseEvent, DatabaseMessage, StandbyState};
+pub(crate) use interface::{DatabaseCommand, DatabaseEvent, DatabaseMessage};
 use network::Transfer;
 use operations::{Pending, Program};
 
@@ -53,6 +53,16 @@ struct OpenReplica {
     is_fetching: bool,
 }
 
+/// A power failure can interrupt a sequence of at least this many writes.
+const INTERRUPTED_WRITES: usize = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Power {
+    On,
+    Failing,
+    Off,
+}
+
 #[derive(Clone, Debug)]
 enum Output {
     Send(NodeId, DatabaseMessage),
@@ -71,6 +81,9 @@ pub(crate) struct SimulatedDatabase {
     /// The required number of replicas, while the replica should be open.
     copies: Option<usize>,
     is_stopped: bool,
+    /// Whether a restore keeps the replica closed.
+    is_paused: bool,
+    power: Power,
     open: Option<OpenReplica>,
     openings: u64,
     has_failed: bool,
@@ -96,6 +109,8 @@ impl SimulatedDatabase {
             outputs: Vec::new(),
             copies: None,
             is_stopped: false,
+            is_paused: false,
+            power: Power::On,
             open: None,
             openings: 0,
             has_failed: false,
@@ -123,9 +138,32 @@ impl SimulatedDatabase {
         self.contents().map(|pages| pages.rows()).unwrap_or_default()
     }
 
-    /// Returns the rows of every file that was quarantined, even if it has been pruned since.
-    pub(crate) fn quarantined_rows(&self) -> BTreeSet<u32> {
-        self.disk.quarantined_rows()
+    /// Returns the rows of each file that was quarantined, even if it has been pruned since.
+    pub(crate) fn quarantined_rows(&self) -> impl Iterator<Item = BTreeSet<u32>> {
+        self.disk.quarantined().map(Pages::rows)
+    }
+
+    pub(crate) fn is_attached(&self) -> bool {
+        let file = self.open.as_ref().and_then(|open| open.file.as_ref());
+        file.is_some_and(|file| file.mode() == FileMode::Program)
+    }
+
+    pub(crate) fn has_hidden_change(&self) -> bool {
+        self.disk.has_hidden_change()
+    }
+
+    /// Returns whether a lost replica would recognise its file, if that came back.
+    pub(crate) fn remembers_its_file(&self) -> bool {
+        self.disk.has(StateFile::BeforeLoss) || self.disk.has(StateFile::Recovered)
+    }
+
+    pub(crate) fn is_closed_cleanly(&self) -> bool {
+        self.open.is_none() && self.disk.has_sentinel()
+    }
+
+    /// Returns whether the power has failed. The parent must then halt the whole node.
+    pub(crate) fn has_lost_power(&self) -> bool {
+        self.power == Power::Off
     }
 
     /// Returns whether the file is marked as a standby replica. Valid from `Input::Start` on.
@@ -182,23 +220,36 @@ impl SimulatedDatabase {
             DatabaseCommand::OpenStandby { .. } | DatabaseCommand::ReleaseStandby { .. } => {
                 self.deferred.push_back(command);
             }
-            DatabaseCommand::InspectStandby { ticket } => self.answer_standby(ticket, Ok(())),
+            DatabaseCommand::InspectStandby { ticket, reads_pages } => {
+                let inspected = self.inspect_standby(reads_pages);
+                self.answer_standby(ticket, inspected);
+            }
+            DatabaseCommand::DescribeStandby { ticket } => self.answer_standby(ticket, Ok(())),
             DatabaseCommand::FetchStandby { ticket, from } => self.fetch_standby(ticket, from),
             DatabaseCommand::ApplyStandby { ticket, to, is_lost } => {
                 let applied = self.apply_standby(to, is_lost);
                 self.answer_standby(ticket, applied);
             }
             DatabaseCommand::CloseStandby => self.close_standby(),
-            DatabaseCommand::Fault(fault) => {
-                if fault == FileFault::Wipe {
-                    self.close_standby();
-                    if self.open.is_some() {
-                        self.on_closed(Err("the directory was emptied".to_owned()));
-                    }
-                }
-                self.disk.inject(fault);
+            DatabaseCommand::Install(..) => {
+                self.is_paused = true;
+                self.deferred.push_back(command);
+                self.request_close();
+            }
+            DatabaseCommand::Resume => self.is_paused = false,
+            DatabaseCommand::Fault(fault) => self.inject(fault),
+            DatabaseCommand::FailPower => self.power = Power::Failing,
+        }
+    }
+
+    fn inject(&mut self, fault: FileFault) {
+        if fault == FileFault::Wipe {
+            self.close_standby();
+            if self.open.is_some() {
+                self.on_closed(Err("the directory was emptied".to_owned()));
             }
         }
+        self.disk.inject(fault);
     }
 
     fn on_durable(&mut self, held: Held) {
@@ -259,7 +310,14 @@ impl Machine for SimulatedDatabase {
         self.start_fetch();
         self.schedule_job();
         self.publish();
-        self.disk.take_journal().into_iter().for_each(|record| fx.persist(record));
+        let (mut journal, rng) = (self.disk.take_journal(), &mut self.disk.rng);
+        if self.power == Power::Failing && journal.len() >= INTERRUPTED_WRITES && rng.below(2) == 0
+        {
+            journal.truncate(1 + rng.below(journal.len() as u64 - 1) as usize);
+            self.outputs.clear();
+            self.power = Power::Off;
+        }
+        journal.into_iter().for_each(|record| fx.persist(record));
         for output in self.outputs.drain(..) {
             match output {
                 Output::Send(to, message) => fx.send(to, message),

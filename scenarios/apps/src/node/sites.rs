@@ -20,6 +20,8 @@ pub(super) struct Sites {
     pub(super) singleton: Name,
     pub(super) pool: Option<Name>,
     pub(super) databases: Vec<Name>,
+    /// The `copies` of each database, in a zone with enough nodes.
+    pub(super) copies: usize,
     pub(super) ttl: Span,
     pub(super) stop_within: Span,
     /// A node that answers other zones without a trailer, as earlier versions do.
@@ -59,7 +61,7 @@ impl Sites {
     }
 
     pub(super) fn singleton_definition(&self, zone: usize) -> Definition {
-        let copies = self.sizes[zone].min(2) as u32;
+        let copies = self.sizes[zone].min(self.copies) as u32;
         let database = |name: &Name| {
             (name.clone(), Database { path: format!("{name}.db"), copies, keep: Span(0) })
         };

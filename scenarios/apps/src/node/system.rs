@@ -19,10 +19,13 @@ use super::replica::SimulatedDatabase;
 use super::sites::{Sites, node_id};
 
 mod convergence;
+mod damage;
 mod operator;
 
+pub(super) use damage::Damage;
+use damage::Migration;
+pub(super) use operator::Op;
 use operator::PendingPromotion;
-pub(super) use operator::{Damage, Op};
 
 /// Maximum pause between a program's commits, in microseconds.
 const COMMIT_PAUSE_US: u64 = 600_000;
@@ -49,6 +52,10 @@ struct Site {
     claim: Option<Claim>,
     /// The only node whose files are damaged during the run.
     victim: Option<usize>,
+    /// Whether it was damaged while this zone was a standby.
+    has_standby_damage: bool,
+    /// The highest fencing token of the in-sync sets at the last damage.
+    damage_token: Option<u64>,
 }
 
 /// The singleton's last process on a node.
@@ -75,6 +82,14 @@ pub(crate) struct Deployment {
     backups: BTreeMap<usize, Pages>,
     /// Damage to the files of nodes that are down.
     offline_damage: BTreeMap<usize, (usize, Damage)>,
+    /// The nodes on which someone else has written to a database.
+    tampered: BTreeSet<usize>,
+    has_unmounted: bool,
+    /// Whether a database was deleted on every node.
+    has_lost_all: bool,
+    migration: Option<Migration>,
+    /// Set once the damage has exceeded what the guarantees cover. Nothing is checked afterwards.
+    void: Option<&'static str>,
     /// When the operator first saw that the faults had ended.
     healed_at: Option<SimTime>,
 }
@@ -105,6 +120,11 @@ impl Deployment {
             last_promotion: 0,
             backups: BTreeMap::new(),
             offline_damage: BTreeMap::new(),
+            tampered: BTreeSet::new(),
+            has_unmounted: false,
+            has_lost_all: false,
+            migration: None,
+            void: None,
             healed_at: None,
         }
     }
@@ -144,11 +164,14 @@ impl Deployment {
                 Change::Deleted { key } => (key, None),
                 Change::Name { .. } => continue,
             };
-            let is_app = matches!(Key::read(key), Some(Key::App(_)));
+            let parsed = Key::read(key);
+            let is_app = matches!(parsed, Some(Key::App(_)));
             let before = self.zone(zone).filter(|_| is_app).cloned();
             self.zones[zone].records.take(key, value);
             if is_app {
                 self.on_app_changed(zone, before, view)?;
+            } else if let Some(Key::Database(_, database)) = parsed {
+                self.on_set_changed(zone, &database);
             }
         }
         Ok(())
@@ -161,6 +184,10 @@ impl Deployment {
         view: &View<'_, Self>,
     ) -> Result<(), String> {
         let after = self.zone(zone).cloned();
+        let is_damaged = self.zones[zone].has_standby_damage;
+        if is_damaged && after.as_ref().is_some_and(|it| it.elected.is_some()) {
+            self.void = Some("void: a damaged standby zone was elected");
+        }
         let claim = after.as_ref().map_or(NO_CLAIM, |after| after.claim);
         if after.as_ref().is_some_and(|it| !it.owns()) || self.zones[zone].claim == Some(claim) {
             return Ok(());
@@ -177,6 +204,9 @@ impl Deployment {
             }
             Origin::Election => view.mark("elected"),
             Origin::Handover => view.mark("handed over"),
+            Origin::Forced if is_damaged => {
+                self.void = Some("void: a damaged standby zone was promoted by force");
+            }
             Origin::Forced => view.mark("forced promotion"),
             Origin::Kept | Origin::First => {
                 view.mark("kept by force");
@@ -206,7 +236,9 @@ impl Deployment {
         }
         self.check_return(node, claim, &view)?;
         let machine = view.machine(node).expect("the node has emitted an event");
-        self.ledger.started(claim, &rows(machine))?;
+        let rows = rows(machine);
+        self.ledger.started(claim, &rows)?;
+        self.check_migration(&rows, &view)?;
         check_consistent(machine)?;
         if self.clients.keys().any(|other| *other != node && self.sites.zone_of(*other) == zone) {
             view.mark("started on another node");
@@ -220,6 +252,11 @@ impl Deployment {
     /// unless its query to the other zone has timed out.
     fn check_return(&self, node: usize, claim: Claim, view: &View<'_, Self>) -> Result<(), String> {
         let booted = self.booted[&node];
+        // This zone was promoted after the node had returned, by an operator who accepted the risk.
+        let own = &self.ledger.epochs[&claim];
+        if own.since >= booted && matches!(own.origin, Origin::Forced | Origin::Kept) {
+            return Ok(());
+        }
         let is_earlier = |at: SimTime| at.after_us(secs(2)) < booted;
         let is_up = |node: usize| {
             view.machine(node).is_some_and(|it| !it.is_shut_down())
@@ -306,7 +343,12 @@ impl Deployment {
     ) -> Result<(), String> {
         self.observe(node, &cx.view())?;
         match event {
-            NodeEvent::Visited => self.visit(node, cx),
+            NodeEvent::Visited => {
+                self.visit(node, cx);
+                self.check_noticed(node, &cx.view())?;
+                let is_acknowledged = |row| self.ledger.is_acknowledged(row);
+                self.check_quarantine(node, is_acknowledged, &cx.view())?;
+            }
             NodeEvent::Started(pid) => self.on_started(node, pid, cx)?,
             NodeEvent::Committed { row, ok: true, .. } => self.on_committed(node, row, cx)?,
             NodeEvent::Committed { pid, .. } => {
@@ -318,6 +360,19 @@ impl Deployment {
             NodeEvent::Promotion(id, outcome) => self.on_outcome(id, &outcome, cx)?,
             NodeEvent::Exited(_, why) => cx.mark(why),
             NodeEvent::ShutDown => cx.mark("shut down"),
+            NodeEvent::LostPower => cx.mark("power failed during a write"),
+            NodeEvent::Installed(index, pages) => {
+                cx.mark("remedy: backup restored");
+                let (count, kept) = (self.sites.databases.len(), pages.rows());
+                if self.has_lost_all {
+                    self.ledger.forget(|row| row as usize % count == index && !kept.contains(&row));
+                }
+            }
+            NodeEvent::ReplicaFailed(_, why)
+                if why.contains("changed from outside") && !self.tampered.contains(&node) =>
+            {
+                return Err("a file that nobody has changed must not be reported as damaged".into());
+            }
             NodeEvent::ReplicaFailed(..) => cx.mark("replica failed"),
             NodeEvent::Notice(Notice::ZoneLeaseEnding) => cx.mark("zone lease ended"),
             NodeEvent::Notice(_) | NodeEvent::Changed(_) => {}
@@ -343,7 +398,10 @@ impl System for Deployment {
             let create = |index| (index, FileFault::Replace(Pages::new(index as u32)));
             (0..self.sites.databases.len()).map(create).collect()
         } else {
-            let damage = self.offline_damage.get(&node).filter(|_| self.may_damage(node));
+            let damage = self
+                .offline_damage
+                .get(&node)
+                .filter(|_| self.has_lost_all || self.may_damage(node));
             damage.map(|(database, damage)| self.faults(*database, *damage)).unwrap_or_default()
         };
         Node::new(Arc::clone(&self.sites), faults)
@@ -351,7 +409,9 @@ impl System for Deployment {
 
     fn restarted(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {
         self.booted.insert(node, cx.now());
-        self.offline_damage.remove(&node);
+        if self.offline_damage.remove(&node).is_some() {
+            self.note_damage_token(self.sites.zone_of(node));
+        }
         cx.command_after(ms(1), NodeCommand::Visit);
     }
 
@@ -360,17 +420,19 @@ impl System for Deployment {
     }
 
     fn event(&mut self, node: usize, event: NodeEvent, cx: &mut HostCx<'_, Self>) {
-        if let Err(violation) = self.on_event(node, event, cx) {
+        if let Err(violation) = self.on_event(node, event, cx)
+            && self.void.is_none()
+        {
             cx.fail(violation);
         }
     }
 
     fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
-        self.observe(node, view)
+        self.observe(node, view).or_else(|violation| self.void.map(drop).ok_or(violation))
     }
 
     fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
-        self.check_converged(view)
+        self.void.map_or_else(|| self.check_converged(view), |_| Ok(()))
     }
 
     fn excuse(&self, view: &View<'_, Self>) -> Option<String> {
@@ -378,6 +440,8 @@ impl System for Deployment {
     }
 
     fn finished(&mut self, view: &View<'_, Self>) -> Result<(), String> {
-        self.check_final_rows(view)
+        let Some(why) = self.void else { return self.check_final_rows(view) };
+        view.mark(why);
+        Ok(())
     }
 }

@@ -6,10 +6,12 @@
 //! back acknowledged commits. Such a file is treated like a damaged one: it is compared with the
 //! other replicas and quarantined. An operator who does want it must request a restore, which this
 //! module also performs.
+//!
+//! A power failure may undo the program's last commit, which then was never acknowledged. That file
+//! cannot be told from a copy that is one commit old, so the commit is redone from the log.
 
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 
 use bytes::Bytes;
 
@@ -18,7 +20,7 @@ use crate::local::disk::{AppliedMark, Disk, FileErrorKind, OfflineChange, State,
 use crate::local::machine::ReplicaCommand;
 use crate::local::offline;
 use crate::local::state::{self, Reset};
-use crate::{ChangeId, Command, History, Position};
+use crate::{ChangeId, Command, History, Position, Record};
 
 /// Marks the replica as lost because its file has changed or disappeared, and returns the error
 /// message.
@@ -50,32 +52,89 @@ fn reset(host: &mut impl Host, make_reset: impl FnOnce(Option<History>) -> Reset
     state::reset(host.disk(), promised, make_reset(before.or(earlier)))
 }
 
+/// Returns whether the closed file has passed through the state with this checksum.
+fn goes_on_from(disk: &impl Disk, checksum: u64) -> FileResult<bool> {
+    disk.goes_on_from(&[checksum]).or_else(|error| match error.kind {
+        FileErrorKind::Locked | FileErrorKind::Io => Err(error.message),
+        FileErrorKind::NotADatabase => Ok(false),
+        // Taking the file reports the error.
+        _ => Ok(true),
+    })
+}
+
 impl ReplicaFile {
-    /// Returns whether the file may be the one that the last program to write left behind.
-    pub(super) fn was_left_by_program(&self, host: &mut impl Host) -> FileResult<bool> {
+    /// Opens a file that a program wrote last. `last` is the log's last change, with its position.
+    pub(super) fn open_left_by_program(
+        &mut self,
+        host: &mut impl Host,
+        last: Option<(u64, Record)>,
+    ) -> FileResult {
+        if self.was_left_by_program(host)? {
+            return self.adopt_file(host);
+        }
+        if let Some((position, record)) = last
+            && self.redo_last_commit(host, position, &record)?
+        {
+            return Ok(());
+        }
+        // The WAL belongs to the file that was previously at this path. But a single replica has to
+        // continue with whatever is there.
+        if self.copies > 1 {
+            host.disk().move_wal()?;
+        }
+        Err(mark_lost(host)?)
+    }
+
+    /// Applies the log's last change if that is all that the file lacks. Returns whether it did.
+    fn redo_last_commit(
+        &mut self,
+        host: &mut impl Host,
+        position: u64,
+        record: &Record,
+    ) -> FileResult<bool> {
+        let known = host.query(|_, log| log.known.clone())?;
+        let (Record::Change(change), Some(&before), 2) = (record, known.front(), known.len())
+        else {
+            return Ok(false);
+        };
+        let disk = host.disk();
+        if change.body.is_empty() || !goes_on_from(disk, before)? {
+            return Ok(false);
+        }
+        bug!(previous_state_is_trusted => return self.adopt_file(host).map(|()| true));
+        if !disk.take()? || disk.checksum() != before {
+            disk.release();
+            return Ok(false);
+        }
+        // From here on, a crash leaves an ordinary replica.
+        AppliedMark::write(disk, position)?;
+        self.mode = FileMode::Copy;
+        self.record(host, position, record)?;
+        self.fsync(host)?;
+        self.resolve_if_unchanged(host)?;
+        host.command(ReplicaCommand::Back).map(|()| true)
+    }
+
+    /// Returns whether the file may be the last program's, with every change in the log.
+    fn was_left_by_program(&self, host: &mut impl Host) -> FileResult<bool> {
         bug!(file_replaced_after_a_crash_is_trusted => return Ok(true));
-        let (lost, checksums) = host.query(|it, log| (it.copy.is_lost(), log.known.clone()))?;
+        let (lost, last) = host.query(|it, log| (it.copy.is_lost(), log.known.back().copied()))?;
         let disk = host.disk();
         let is_another = offline::is_another_file(disk);
         if let Some(State::Offline(OfflineChange::Edited { base })) =
             disk.read(StateFile::Offline)?
-            && base.map_or(!is_another, |base| checksums.back() == Some(&base))
+            && base.map_or(!is_another, |base| last == Some(base))
         {
             return Ok(true);
         }
         // A program that does not fsync its commits may have made any number of unknown ones, but
-        // only to the file that it was given. And with a single replica, no other node has better
-        // information.
-        let knows = self.copies > 1 && (is_another || !disk.has(StateFile::Unsynced));
-        if lost || checksums.is_empty() || !knows {
-            return Ok(true);
-        }
-        disk.goes_on_from(&Vec::from(checksums)).or_else(|error| match error.kind {
-            FileErrorKind::Locked | FileErrorKind::Io => Err(error.message),
-            FileErrorKind::NotADatabase => Ok(false),
-            // `adopt_file` reports the error.
+        // only to the file that it was given.
+        let knows = is_another || !disk.has(StateFile::Unsynced);
+        bug!(single_copy_trusts_any_file => let knows = knows && self.copies > 1);
+        match last {
+            Some(last) if knows && !lost => goes_on_from(disk, last),
             _ => Ok(true),
-        })
+        }
     }
 
     /// Recovers a lost replica whose file is back unchanged, for example after a mistyped path or
@@ -111,6 +170,18 @@ impl ReplicaFile {
     /// become a new change.
     pub(super) fn adopt_file(&mut self, host: &mut impl Host) -> FileResult {
         let (change_id, lost) = host.query(|it, _| (it.copy.stand(), it.copy.is_lost()))?;
+        self.adopt(host, change_id, lost)
+    }
+
+    /// Adopts a file that has been created since the replica was opened without one.
+    pub(super) fn adopt_new_file(&mut self, host: &mut impl Host) -> FileResult {
+        let (change_id, lost) = host.query(|it, _| (it.copy.stand(), it.copy.is_lost()))?;
+        // Otherwise another replica's state has arrived, and its record is queued for the file.
+        let is_empty = change_id == ChangeId::default();
+        if is_empty { self.adopt(host, change_id, lost) } else { Ok(()) }
+    }
+
+    fn adopt(&mut self, host: &mut impl Host, change_id: ChangeId, lost: bool) -> FileResult {
         let (is_taken, why) = match host.disk().take() {
             Err(error) if !lost || error.kind == FileErrorKind::Locked => return Err(error.message),
             // The file will be replaced from another replica, if there is one.

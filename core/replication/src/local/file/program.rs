@@ -14,8 +14,10 @@ impl ReplicaFile {
     pub(super) fn attach(&mut self, host: &mut impl Host, change_id: ChangeId) -> FileResult {
         self.has_all(host, change_id)?;
         if self.mode == FileMode::Program {
-            // The program is being restarted and the file is still attached.
-            return Ok(());
+            // The program is being restarted and the file is still attached. Its predecessor may have
+            // left a commit without an fsync, and only one commit can be redone after a crash.
+            self.read_unsynced(host)?;
+            return host.disk().fsync_wal();
         }
         self.mode = FileMode::Nothing;
         match host.disk().follow(change_id.position.txid) {
@@ -28,6 +30,7 @@ impl ReplicaFile {
         // program's.
         AppliedMark::remove(disk)?;
         (self.mode, self.wrote_last) = (FileMode::Program, true);
+        bug!(changes_reach_an_attached_file => host.command(ReplicaCommand::Back)?);
         self.resolve_edit(host)?;
         self.update(host, |status| status.unsynced_commits = false);
         Ok(())
@@ -44,6 +47,10 @@ impl ReplicaFile {
                 Ok(None) => return Ok(host.disk().captured().txid),
                 Err(error) => return Err(on_capture_error(host, error)),
             };
+            if body.is_empty() {
+                // The log cannot redo this commit, so a power failure must not undo it.
+                host.disk().fsync_wal()?;
+            }
             self.own.push_back(position);
             host.command(ReplicaCommand::Copy(Command::Changed { position, body }))?;
         }

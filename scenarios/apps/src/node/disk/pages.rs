@@ -28,6 +28,12 @@ pub(crate) fn total(sums: &Sums) -> u64 {
     sums.iter().copied().fold(0, mix) | 1 << 63
 }
 
+/// Returns the index of the page that holds a row. Only the first rows are on the last page, so no
+/// later commit repairs it by chance.
+fn page_of(row: u32) -> usize {
+    if row <= 4 { PAGES - 1 } else { 1 + row as usize % (PAGES - 2) }
+}
+
 /// The contents of a database file. The default is an empty file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Pages(pub(super) [Page; PAGES]);
@@ -78,9 +84,17 @@ impl Pages {
         self.0[index % PAGES] = [GARBAGE].into();
     }
 
+    /// Returns the database as it was before its last commit, unless it is empty or inconsistent.
+    pub(super) fn before_last_commit(&self) -> Option<Pages> {
+        let last = self.rows().pop_last().filter(|_| self.is_consistent())?;
+        let (header, index) = (&self.0[0], page_of(last));
+        let rows = self.0[index].iter().copied().filter(|row| *row != last).collect();
+        Some(self.with(&Delta::from([(0, [header[0], header[1] - 1].into()), (index, rows)])))
+    }
+
     /// Returns the commit that inserts a row, or `None` if it would read a corrupt page.
     pub(super) fn insert(&self, row: u32) -> Option<Delta> {
-        let index = 1 + row as usize % (PAGES - 1);
+        let index = page_of(row);
         let (&[origin, commits], page) = (&*self.0[0], &self.0[index]) else { return None };
         let rows = page.iter().copied().chain([row]).collect();
         let delta = Delta::from([(0, [origin, commits + 1].into()), (index, rows)]);

@@ -3,21 +3,17 @@
 use bytes::Bytes;
 use quorate_core::replication::Position;
 use quorate_core::replication::local::{
-    Disk, FileError, FileErrorKind, Fingerprint, Reach, State, StateFile,
+    Disk, FileError, FileErrorKind, Fingerprint, Reach, StandbyDisk, State, StateFile,
 };
 
 use super::pages::{Pages, decode, encode, page_sum, total};
-use super::storage::{DiskRecord, File};
+use super::storage::{DiskRecord, File, Owner};
 use super::{Handle, PATH, SimulatedDisk, error};
 
 /// Maximum number of quarantined files.
 const MAX_QUARANTINED: usize = 4;
 /// One change in this many is too large for a message.
-const LARGE_EVERY: u64 = 50;
-
-fn stamp(file: &File) -> (u64, u64) {
-    (file.inode, file.modified)
-}
+const LARGE_EVERY: u64 = 40;
 
 impl SimulatedDisk {
     fn file(&self) -> Result<&File, FileError> {
@@ -44,7 +40,7 @@ impl SimulatedDisk {
 
     fn read_file(&mut self) {
         let file = self.file().expect("the caller has checked that it exists");
-        let (sums, stamp) = (file.pages.sums(), Some(stamp(file)));
+        let (sums, stamp) = (file.pages.sums(), Some(file.stamp()));
         self.handle = Some(Handle { sums, has_pages: true, stamp, ..Handle::default() });
     }
 
@@ -113,7 +109,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn fingerprint(&self) -> Result<Fingerprint, FileError> {
-        let (inode, modified) = stamp(self.file()?);
+        let (inode, modified) = self.file()?.stamp();
         Ok(Fingerprint { identity: (inode, 0), version: (0, modified), counters: [0; 2] })
     }
 
@@ -162,7 +158,7 @@ impl Disk for SimulatedDisk {
             self.read_file();
         } else {
             self.relink(Some(Pages::default()));
-            self.handle = Some(Handle::default());
+            self.handle = Some(Handle { stamp: Some(self.file()?.stamp()), ..Handle::default() });
         }
         Ok(())
     }
@@ -191,7 +187,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn is_untouched(&self) -> bool {
-        self.handle().stamp.is_none_or(|synced| self.file().ok().map(stamp) == Some(synced))
+        self.handle().stamp.is_none_or(|synced| self.file().ok().map(File::stamp) == Some(synced))
     }
 
     fn verify(&mut self) -> Result<(), FileError> {
@@ -207,7 +203,6 @@ impl Disk for SimulatedDisk {
     }
 
     fn fsync(&mut self) -> Result<(), String> {
-        self.handle_mut().stamp = Some(stamp(self.open_file()));
         self.sync_file();
         Ok(())
     }
@@ -259,6 +254,11 @@ impl Disk for SimulatedDisk {
         Position { txid, checksum: self.checksum() }
     }
 
+    fn fsync_wal(&mut self) -> Result<(), String> {
+        self.sync_file();
+        Ok(())
+    }
+
     fn quarantine_copy(&mut self) -> Result<Pages, String> {
         let pages = self.file()?.pages.clone();
         if !self.storage.quarantined.contains(&pages) {
@@ -287,5 +287,26 @@ impl Disk for SimulatedDisk {
         while self.storage.quarantined.len() > MAX_QUARANTINED {
             self.record(DiskRecord::PruneOldest);
         }
+    }
+}
+
+impl StandbyDisk for SimulatedDisk {
+    fn is_standby(&self) -> bool {
+        self.storage.is_standby
+    }
+
+    fn mark_standby(&mut self) -> Result<(), String> {
+        self.sync(DiskRecord::MarkStandby);
+        Ok(())
+    }
+
+    fn unmark_standby(&mut self) -> Result<(), String> {
+        self.sync(DiskRecord::RemoveDirectory(Owner::Standby));
+        Ok(())
+    }
+
+    fn discard_own_replica(&mut self) -> Result<(), String> {
+        self.sync(DiskRecord::RemoveDirectory(Owner::Replica));
+        Ok(())
     }
 }

@@ -24,6 +24,10 @@ impl File {
         self.pages.with(&self.wal)
     }
 
+    pub(super) fn stamp(&self) -> (u64, u64) {
+        (self.inode, self.modified)
+    }
+
     pub(super) fn checkpoint(&mut self) {
         if !self.wal.is_empty() {
             (self.pages, self.wal) = (self.contents(), Delta::new());

@@ -8,6 +8,7 @@ use quorate_core::supervisor::protocol::ZoneRequest;
 use quorate_core::supervisor::zones::promotion::Outcome;
 use quorate_core::supervisor::{Notice, ZoneReply};
 
+use crate::node::disk::pages::Pages;
 use crate::node::disk::{DiskRecord, FileFault};
 use crate::node::replica::DatabaseMessage;
 
@@ -41,6 +42,10 @@ pub(crate) enum NodeCommand {
         is_confirmed: bool,
         lossless: bool,
     },
+    /// Abandons the promotion, as Ctrl-C does.
+    Interrupt,
+    /// Restores a database while the application is not running, unless a restore is in progress.
+    Restore(usize, Pages),
     /// Makes the singleton's process `pid` commit a row, if it is still running.
     Write {
         pid: u64,
@@ -50,6 +55,10 @@ pub(crate) enum NodeCommand {
     /// Makes the process exit, if it is still running.
     Crash(u64),
     Damage(usize, FileFault),
+    /// Halts the node in the middle of a later write to a database.
+    FailPower,
+    /// Cuts the node off from other zones for this many milliseconds, once it completes a handover.
+    CutAtHandover(u64),
     Shutdown,
 }
 
@@ -70,7 +79,10 @@ pub(crate) enum NodeEvent {
     /// A process has exited, for this reason.
     Exited(Name, &'static str),
     ShutDown,
-    /// For traces: the reason why a replica has failed.
+    LostPower,
+    /// A restore has replaced this database's file.
+    Installed(usize, Pages),
+    /// The reason why a replica has failed.
     ReplicaFailed(usize, String),
     /// For traces: the registry's changes as the supervisor learns of them.
     Changed(Vec<Change>),

@@ -34,7 +34,9 @@ impl Node {
         // A random id, so that a reply from before a restart matches no request.
         let (id, deadline) = (self.rng.next_u64(), self.cx.now.after_ms(timeout_ms));
         self.outgoing.insert(id, Outgoing { ticket, deadline, to, is_fetch });
-        fx.send_now(to, NodeMessage::Request(id, request));
+        if !self.is_cut_off() {
+            fx.send_now(to, NodeMessage::Request(id, request));
+        }
     }
 
     pub(super) fn on_request(
@@ -57,7 +59,9 @@ impl Node {
         if let ZoneReply::Send(_, trailer) = &mut reply {
             trailer.take_if(|_| self.sites.legacy == Some(node_index(self.cx.me)));
         }
-        fx.send_now(to, NodeMessage::Reply(theirs, Some(reply)));
+        if !self.is_cut_off() {
+            fx.send_now(to, NodeMessage::Reply(theirs, Some(reply)));
+        }
     }
 
     pub(super) fn on_reply(&mut self, id: u64, reply: Option<ZoneReply>, fx: Fx<'_>) {

@@ -2,12 +2,12 @@
 
 use quorate_core::apps::record::{CopyReport, Key, encode};
 use quorate_core::apps::zone::proof::Positions;
-use quorate_core::apps::zone::standby::{Files, LocalFile};
+use quorate_core::apps::zone::standby::Files;
 use quorate_core::replication::local::ReportFlags;
 use quorate_core::supervisor::{Command, Output, Task};
 
 use super::{Fx, Node, NodeEvent};
-use crate::node::replica::{DatabaseCommand, DatabaseEvent, StandbyState};
+use crate::node::replica::{DatabaseCommand, DatabaseEvent};
 
 /// A task that needs an answer from several databases.
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ impl Node {
                 for index in 0..self.databases.len() {
                     let command = match self.sites.databases[index] == database {
                         true => DatabaseCommand::ApplyStandby { ticket, to, is_lost },
-                        false => DatabaseCommand::InspectStandby { ticket },
+                        false => DatabaseCommand::DescribeStandby { ticket },
                     };
                     self.tell_database(index, command, fx);
                 }
@@ -48,8 +48,13 @@ impl Node {
                 let saved = self.saved_report.as_deref().cloned();
                 (Output::Standby(saved, Files::new()), DatabaseCommand::OpenStandby { ticket })
             }
-            Task::InspectStandby => {
-                (Output::Files(Files::new(), None), DatabaseCommand::InspectStandby { ticket })
+            Task::InspectStandby | Task::VerifyStandby => {
+                let reads_pages = task == Task::VerifyStandby;
+                if reads_pages {
+                    self.on_completing_handover();
+                }
+                let inspect = DatabaseCommand::InspectStandby { ticket, reads_pages };
+                (Output::Files(Files::new(), None), inspect)
             }
             Task::ReleaseStandby(_) => {
                 self.save_report(None, fx);
@@ -116,11 +121,10 @@ impl Node {
             }
             DatabaseEvent::Standby { ticket, result } => {
                 let add = |output: &mut Output| -> Result<(), String> {
-                    let StandbyState { changes, checksum, is_untouched } = result?;
                     if let Output::Standby(_, files) | Output::Files(files, _) = output {
-                        files.insert(database, LocalFile { changes, checksum });
+                        files.insert(database, result?);
                     }
-                    is_untouched.then_some(()).ok_or("another process has changed the file".into())
+                    Ok(())
                 };
                 self.collect(ticket, add, fx);
             }
@@ -128,6 +132,7 @@ impl Node {
                 self.finish_task(ticket, result.map(Output::Fetched), fx);
             }
             DatabaseEvent::Committed { ticket, ok } => self.on_committed(ticket as u32, ok, fx),
+            DatabaseEvent::Installed => self.on_installed(fx),
             DatabaseEvent::Failed(why) => fx.emit_now(NodeEvent::ReplicaFailed(index, why)),
         }
     }

@@ -17,6 +17,9 @@ use crate::node::disk::pages::{Pages, Sums};
 const JOB_DELAY_US: u64 = 1_000;
 const SLOW_JOB_DELAY_US: u64 = 200_000;
 const SLOW_EVERY: u64 = 100;
+/// The same for one in `SLOW_READ_EVERY` of the jobs that read the whole file.
+const SLOW_READ_DELAY_US: u64 = 2_000_000;
+const SLOW_READ_EVERY: u64 = 10;
 /// Minimum interval between polls, in microseconds. More frequent ones would only cost steps.
 const MIN_POLL_INTERVAL_US: u64 = 250_000;
 
@@ -78,7 +81,15 @@ impl SimulatedDatabase {
         let Some(open) = &mut self.open else { return };
         if open.job_at.is_none() && !open.is_blocked && !open.jobs.is_empty() {
             let rng = &mut self.disk.rng;
-            let limit = if rng.below(SLOW_EVERY) == 0 { SLOW_JOB_DELAY_US } else { JOB_DELAY_US };
+            let limit = match open.jobs[0] {
+                Job::Open(..) | Job::Step(_, FileJob::Verify(_) | FileJob::Detach)
+                    if rng.below(SLOW_READ_EVERY) == 0 =>
+                {
+                    SLOW_READ_DELAY_US
+                }
+                _ if rng.below(SLOW_EVERY) == 0 => SLOW_JOB_DELAY_US,
+                _ => JOB_DELAY_US,
+            };
             open.job_at = Some(self.cx.now.after_us(1 + rng.below(limit)));
         }
     }
@@ -86,6 +97,9 @@ impl SimulatedDatabase {
     pub(super) fn run_file_thread(&mut self) {
         let (now, Some(open)) = (self.cx.now, &mut self.open) else { return };
         if open.poll_at.take_if(|at| *at <= now).is_some() {
+            if open.jobs.is_empty() && !open.is_blocked {
+                open.job_at = Some(now);
+            }
             open.jobs.push_front(Job::Poll);
         }
         if open.job_at.take_if(|at| *at <= now).is_none() {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_core::apps::zone::standby::LocalFile;
 use quorate_core::machine::NodeId;
 use quorate_core::replication::local::{
     FileStatus, Operation, ReplicaEvent, ReportFlags, Status, Step,
@@ -9,7 +10,7 @@ use quorate_core::replication::local::{
 use quorate_core::replication::{History, Message, Position, Registered};
 
 use crate::node::disk::FileFault;
-use crate::node::disk::pages::{Page, Sums};
+use crate::node::disk::pages::{Page, Pages, Sums};
 
 /// A request to a simulated database. Tickets of pending `Perform` commands must be distinct.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -55,6 +56,11 @@ pub(crate) enum DatabaseCommand {
     /// Answered by `Standby`.
     InspectStandby {
         ticket: u64,
+        reads_pages: bool,
+    },
+    /// Answered by `Standby`, without accessing the file.
+    DescribeStandby {
+        ticket: u64,
     },
     /// Fetches and stores the pages that differ from another node's. Answered by `Fetched`.
     FetchStandby {
@@ -73,15 +79,13 @@ pub(crate) enum DatabaseCommand {
     ReleaseStandby {
         ticket: u64,
     },
+    /// Closes the replica, and replaces its file under this fencing token. Answered by `Installed`.
+    /// The replica stays closed until `Resume`.
+    Install(Pages, u64),
+    Resume,
     Fault(FileFault),
-}
-
-/// The state of an open standby replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct StandbyState {
-    pub(crate) changes: Option<u64>,
-    pub(crate) checksum: u64,
-    pub(crate) is_untouched: bool,
+    /// Makes the power fail in the middle of one of the next sequences of writes.
+    FailPower,
 }
 
 /// An event from a simulated database. Everything that it reveals is already durable, so a parent
@@ -105,12 +109,13 @@ pub(crate) enum DatabaseEvent {
     },
     Standby {
         ticket: u64,
-        result: Result<StandbyState, String>,
+        result: Result<LocalFile, String>,
     },
     Fetched {
         ticket: u64,
         result: Result<Position, String>,
     },
+    Installed,
     /// The replica has failed, and will be reopened. For traces and coverage.
     Failed(String),
 }

@@ -94,10 +94,15 @@ impl SimulatedDatabase {
                     let result = self.release_standby();
                     self.emit(DatabaseEvent::Done { ticket, result });
                 }
+                DatabaseCommand::Install(pages, token) => {
+                    local::install(&mut self.disk, &pages, token).expect("simulated I/O succeeds");
+                    self.emit(DatabaseEvent::Installed);
+                }
                 other => unreachable!("{other:?} is never deferred"),
             }
         }
         if let (Some(copies), None, None) = (self.copies, self.reopen_at, &self.standby)
+            && !self.is_paused
             && let Err(why) = self.open_replica(copies)
         {
             self.on_closed(Err(why));

@@ -8,7 +8,7 @@ use quorate_core::replication::{Change, Command, History};
 use super::file::Job;
 use super::interface::{DatabaseEvent, DatabaseMessage, Held};
 use super::{Output, SimulatedDatabase};
-use crate::node::disk::pages::Delta;
+use crate::node::disk::pages::{Delta, Sums, page_sum, total};
 
 /// Interval at which a replica dials the peers to which it is not connected, in milliseconds.
 const DIAL_INTERVAL_MS: u64 = 500;
@@ -24,6 +24,8 @@ pub(super) struct Transfer {
     pub(super) is_standby: bool,
     pub(super) deadline: Time,
     header: Option<(History, usize)>,
+    /// The checksums that were sent with the request.
+    sums: Sums,
     pages: Delta,
 }
 
@@ -141,7 +143,8 @@ impl SimulatedDatabase {
         self.end_transfer(None);
         let (id, deadline) = (self.disk.rng.next_u64(), self.cx.now.after_ms(TRANSFER_TIMEOUT_MS));
         let (header, pages, sums) = (None, Delta::new(), self.disk.sums());
-        self.transfer = Some(Transfer { id, from, ticket, is_standby, deadline, header, pages });
+        self.transfer =
+            Some(Transfer { id, from, ticket, is_standby, deadline, header, sums, pages });
         self.send(from, DatabaseMessage::PageRequest { transfer: id, sums, is_standby });
     }
 
@@ -163,7 +166,11 @@ impl SimulatedDatabase {
         add(transfer);
         let received = transfer.pages.len();
         if let Some((history, _)) = transfer.header.take_if(|(_, count)| *count == received) {
-            self.end_transfer(Some(history));
+            // Unlike a stream, the simulated network can mix the answers to a duplicated request.
+            let mut sums = transfer.sums;
+            transfer.pages.iter().for_each(|(index, page)| sums[*index] = page_sum(page));
+            let is_whole = total(&sums) == history.stand().position.checksum;
+            self.end_transfer(is_whole.then_some(history));
         }
     }
 

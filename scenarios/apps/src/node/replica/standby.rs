@@ -1,21 +1,19 @@
 //! Hosts the standby replica of another zone's database.
 
+use quorate_core::apps::zone::standby::LocalFile;
 use quorate_core::machine::NodeId;
 use quorate_core::replication::Position;
 use quorate_core::replication::local::{Disk, StandbyFile};
 
 use super::SimulatedDatabase;
-use super::interface::{DatabaseEvent, StandbyState};
-use crate::node::disk::{DiskRecord, Owner};
+use super::interface::DatabaseEvent;
+use crate::node::disk::Owner;
 
 const CLOSED: &str = "the standby replica is not open";
 
 impl SimulatedDatabase {
     pub(super) fn open_standby(&mut self) -> Result<(), String> {
         self.close_standby();
-        // The log of this zone's own replica no longer describes the file.
-        self.disk.sync(DiskRecord::RemoveDirectory(Owner::Replica));
-        self.disk.sync(DiskRecord::MarkStandby);
         self.disk.owner = Owner::Standby;
         let opened = StandbyFile::open(&mut self.disk);
         self.standby = Some(opened.inspect_err(|_| self.close_standby())?);
@@ -31,13 +29,15 @@ impl SimulatedDatabase {
     }
 
     pub(super) fn release_standby(&mut self) -> Result<(), String> {
-        if self.standby.is_none() || !self.disk.is_untouched() {
-            // Opening completes a partly applied change.
-            self.open_standby()?;
-        }
+        self.disk.owner = Owner::Standby;
+        let released = StandbyFile::release(self.standby.take(), &mut self.disk);
         self.close_standby();
-        self.disk.sync(DiskRecord::RemoveDirectory(Owner::Standby));
-        Ok(())
+        released
+    }
+
+    pub(super) fn inspect_standby(&mut self, reads_pages: bool) -> Result<(), String> {
+        let file = self.standby.as_ref().ok_or(CLOSED)?;
+        file.inspect(&mut self.disk, reads_pages).inspect_err(|_| self.close_standby())
     }
 
     pub(super) fn fetch_standby(&mut self, ticket: u64, from: NodeId) {
@@ -48,19 +48,14 @@ impl SimulatedDatabase {
     }
 
     pub(super) fn apply_standby(&mut self, to: Position, is_lost: bool) -> Result<(), String> {
-        let (file, disk) = (self.standby.as_mut().ok_or(CLOSED)?, &mut self.disk);
-        let saved = (file.is_own() && is_lost).then(|| StandbyFile::quarantine(disk)).transpose();
-        saved.and_then(|_| file.apply(disk, to)).inspect_err(|_| self.close_standby())
+        let file = self.standby.as_mut().ok_or(CLOSED)?;
+        file.apply(&mut self.disk, to, is_lost).map(drop).inspect_err(|_| self.close_standby())
     }
 
     pub(super) fn answer_standby(&mut self, ticket: u64, result: Result<(), String>) {
         let result = result.and_then(|()| {
             let file = self.standby.as_ref().ok_or(CLOSED)?;
-            Ok(StandbyState {
-                changes: file.changes(),
-                checksum: self.disk.checksum(),
-                is_untouched: self.disk.is_untouched(),
-            })
+            Ok(LocalFile { changes: file.changes(), checksum: self.disk.checksum() })
         });
         self.emit(DatabaseEvent::Standby { ticket, result });
     }

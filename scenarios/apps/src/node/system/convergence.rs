@@ -1,7 +1,5 @@
 //! What must hold once the faults have ended.
 
-use std::collections::BTreeSet;
-
 use quorate_core::apps::zone::Zone;
 use quorate_sim::View;
 
@@ -78,7 +76,7 @@ impl Deployment {
     pub(super) fn reason_for_outage(&self, view: &View<'_, Self>) -> Option<&'static str> {
         let is_alone = |zone: usize| {
             // A promotion starts from a single replica.
-            let owns = self.zone(zone).is_some_and(Zone::owns);
+            let owns = self.zone(zone).is_some_and(Zone::owns) && self.sites.sizes[zone] > 1;
             owns && self.zones[zone].victim.is_some_and(|node| !self.has_replicas_beside(node))
         };
         if view.machines().any(|(_, node)| node.is_shut_down()) {
@@ -88,16 +86,22 @@ impl Deployment {
     }
 
     /// Checks that without crashes and damage, only a file with rows of its own is quarantined.
-    fn check_quarantine(&self, live: &BTreeSet<u32>, view: &View<'_, Self>) -> Result<(), String> {
+    pub(super) fn check_quarantine(
+        &self,
+        node: usize,
+        is_live: impl Fn(u32) -> bool,
+        view: &View<'_, Self>,
+    ) -> Result<(), String> {
         let is_lossless = |it: &Epoch| matches!(it.origin, Origin::First | Origin::Handover);
         // After a handover, a replica that was not a follower is compared with an unrelated history.
         let is_calm = (self.zones.len() == 1 || self.sites.sizes.iter().all(|size| *size == 1))
             && self.ledger.epochs.values().all(is_lossless)
             && self.zones.iter().all(|zone| zone.victim.is_none())
+            && !self.has_unmounted
             && (0..view.nodes()).all(|node| view.deaths(node) == 0);
-        let mut databases = view.machines().flat_map(|(_, node)| &node.databases);
-        let is_needless = |rows: BTreeSet<u32>| !rows.is_empty() && rows.is_subset(live);
-        if is_calm && databases.any(|it| is_needless(it.quarantined_rows())) {
+        let databases = view.machine(node).into_iter().flat_map(|it| &it.databases);
+        let mut files = databases.flat_map(SimulatedDatabase::quarantined_rows);
+        if is_calm && files.any(|rows| rows.into_iter().all(&is_live)) {
             return Err("a database must not be quarantined without a cause".to_owned());
         }
         Ok(())
@@ -110,10 +114,16 @@ impl Deployment {
         if !self.ledger.missing(&live).is_empty() {
             view.mark("lost rows are quarantined");
         }
-        self.check_quarantine(&live, view)?;
+        for node in 0..view.nodes() {
+            self.check_quarantine(node, |row| live.contains(&row), view)?;
+        }
+        // A former primary zone may have had the only copy of such rows.
+        if self.zones.iter().any(|zone| zone.has_standby_damage && zone.claim.is_some()) {
+            return Ok(());
+        }
         let kept = |node: &Node| {
             let quarantined = node.databases.iter().flat_map(SimulatedDatabase::quarantined_rows);
-            quarantined.chain(rows(node)).collect::<Vec<_>>()
+            quarantined.flatten().chain(rows(node)).collect::<Vec<_>>()
         };
         match &self.ledger.missing(&view.machines().flat_map(|(_, it)| kept(it)).collect())[..] {
             [] => Ok(()),

@@ -3,6 +3,7 @@
 
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{App, Key, Moved, View};
+use quorate_core::apps::replicas::Replicas;
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::apps::zone::{Claim, Gate, Zone, ZoneId};
 use quorate_core::cluster::{Request, Seat};
@@ -13,14 +14,13 @@ use quorate_sim::{HostCx, ms, secs};
 use serde::{Deserialize, Serialize};
 
 use super::Deployment;
+use super::damage::Damage;
 use crate::node::disk::FileFault;
 use crate::node::disk::pages::Pages;
-use crate::node::host::NodeCommand;
+use crate::node::host::{Node, NodeCommand};
 use crate::node::ledger::Origin;
 use crate::node::sites::{TERMS, WITNESS, node_id};
 
-/// The origin of a database that has nothing to do with the application.
-const FOREIGN: u32 = 99;
 /// Time for which the operator waits for a pending promotion to complete, in microseconds.
 const PATIENCE_US: u64 = secs(30);
 
@@ -30,6 +30,10 @@ pub(crate) enum Op {
         is_confirmed: bool,
         lossless: bool,
     },
+    /// Interrupts the promotion that is running on the node.
+    Interrupt,
+    /// Cuts the node off from other zones for this many milliseconds, once it completes a handover.
+    CutAtHandover(u64),
     Stop,
     Start,
     /// Moves the singleton to the node on which the command is given.
@@ -38,22 +42,18 @@ pub(crate) enum Op {
     Apply,
     Shutdown,
     CrashPrograms,
-    /// Copies the node's databases, for [`Damage::OlderCopy`].
+    /// Copies the node's databases, for a restore and for [`Damage::OlderCopy`].
     Backup,
     Damage(usize, Damage),
+    /// Deletes a database on every node, if all are down.
+    LoseAll(usize),
+    /// Changes a database by hand, if the application is stopped.
+    Migrate,
+    /// Halts the node in the middle of a write. A crash must follow.
+    FailPower,
     /// Hides the files of a stopped application.
     Unmount,
     Mount,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) enum Damage {
-    Delete,
-    OlderCopy,
-    Foreign,
-    Wipe,
-    WipeAndForeign,
-    Corrupt(usize),
 }
 
 /// A promotion that may still take effect.
@@ -117,62 +117,26 @@ impl Deployment {
             }
             Op::Backup => {
                 let files = machine.iter().flat_map(|it| it.databases.iter().enumerate());
-                self.backups.extend(files.filter_map(|(index, it)| Some((index, it.contents()?))));
+                let files = files.filter_map(|(index, it)| Some((index, it.contents()?)));
+                self.backups.extend(files.filter(|(_, pages)| pages.is_consistent()));
             }
             Op::Unmount | Op::Mount => {
+                if op == Op::Unmount {
+                    self.has_unmounted = true;
+                    self.migration.iter_mut().for_each(|migration| migration.is_promised = false);
+                }
                 let fault = if op == Op::Mount { FileFault::Mount } else { FileFault::Unmount };
                 for index in 0..self.sites.databases.len() {
                     cx.command(NodeCommand::Damage(index, fault.clone()));
                 }
             }
-            // The guarantees do not cover a file that is changed under its running program.
-            Op::Damage(..)
-                if !self.may_damage(node) || machine.is_some_and(|it| it.holds_lock()) => {}
-            Op::Damage(database, damage) => {
-                self.zones[self.sites.zone_of(node)].victim = Some(node);
-                cx.mark("damaged");
-                if !cx.view().running(node) {
-                    self.offline_damage.insert(node, (database, damage));
-                }
-                for (index, fault) in self.faults(database, damage) {
-                    cx.command(NodeCommand::Damage(index, fault));
-                }
-            }
+            Op::Damage(database, damage) => self.damage(database, damage, cx),
+            Op::LoseAll(database) => self.lose_all(database, &cx.view()),
+            Op::Migrate => self.migrate(cx),
+            Op::Interrupt => drop(cx.command(NodeCommand::Interrupt)),
+            Op::CutAtHandover(ms) => drop(cx.command(NodeCommand::CutAtHandover(ms))),
+            Op::FailPower => drop(cx.command(NodeCommand::FailPower)),
         }
-    }
-
-    /// Returns whether every database has an in-sync replica on a node that is never damaged.
-    pub(super) fn may_damage(&self, node: usize) -> bool {
-        let zone = self.sites.zone_of(node);
-        self.zones[zone].victim.is_none_or(|victim| victim == node)
-            && self.app(zone).is_some_and(|app| app.zone.as_ref().is_none_or(Zone::owns))
-            && self.has_replicas_beside(node)
-    }
-
-    pub(super) fn has_replicas_beside(&self, node: usize) -> bool {
-        let records = &self.zones[self.sites.zone_of(node)].records;
-        self.sites.databases.iter().all(|database| {
-            let set = records.synced(&self.sites.singleton, database);
-            set.is_some_and(|set| set.members.iter().any(|member| member.0 != node_id(node)))
-        })
-    }
-
-    pub(super) fn faults(&self, database: usize, damage: Damage) -> Vec<(usize, FileFault)> {
-        let all =
-            |fault: FileFault| (0..self.sites.databases.len()).map(move |it| (it, fault.clone()));
-        let foreign = FileFault::Replace(Pages::new(FOREIGN));
-        let fault = match damage {
-            Damage::Wipe => return all(FileFault::Wipe).collect(),
-            Damage::WipeAndForeign => return all(FileFault::Wipe).chain(all(foreign)).collect(),
-            Damage::Delete => FileFault::Delete,
-            Damage::Foreign => foreign,
-            Damage::Corrupt(page) => FileFault::Corrupt(page),
-            Damage::OlderCopy => {
-                let backup = self.backups.get(&database).cloned();
-                FileFault::Overwrite(backup.unwrap_or_else(|| Pages::new(database as u32)))
-            }
-        };
-        vec![(database, fault)]
     }
 
     fn promote(&mut self, is_confirmed: bool, lossless: bool, cx: &mut HostCx<'_, Self>) {
@@ -257,6 +221,36 @@ impl Deployment {
         false
     }
 
+    /// Returns a database that no longer exists on any node, if it is to be restored on `node`. That
+    /// node must be in sync for the other databases, and have their migration if there is one.
+    fn database_to_restore(&self, node: usize) -> Option<usize> {
+        let (records, app) = (&self.zones[0].records, &self.sites.singleton);
+        let all = || self.sites.databases.iter().map(|it| Replicas::of(records, app, it));
+        let index = all().position(|it| self.has_lost_all && it.are_all_lost())?;
+        let is_eligible = |node: &usize| {
+            let may_start =
+                |it: Replicas<'_>| it.is_in_sync(node_id(*node)) && !it.must_wait(node_id(*node));
+            all().enumerate().all(|(other, it)| other == index || may_start(it))
+        };
+        let nodes = self.sites.nodes();
+        let mut rotated = (0..nodes).map(|it| (it + self.last_row as usize) % nodes);
+        (rotated.find(is_eligible) == Some(node)).then_some(index)
+    }
+
+    /// Returns a file that is back on `node`, but has to be restored from its own path: the node
+    /// crashed before it had recorded which file it was missing, and no other has the database.
+    fn unrecognised_file(&self, node: usize, machine: &Node) -> Option<(usize, Pages)> {
+        let (site, app) = (&self.zones[0], &self.sites.singleton);
+        let all = || self.sites.databases.iter().map(|it| Replicas::of(&site.records, app, it));
+        let index = all().position(|it| it.are_all_lost())?;
+        let is_due = self.has_unmounted
+            && !self.has_lost_all
+            && site.victim != Some(node)
+            && all().all(|it| it.is_in_sync(node_id(node)))
+            && !machine.databases[index].remembers_its_file();
+        Some((index, machine.databases[index].contents().filter(|_| is_due)?))
+    }
+
     fn apply_remedies(&mut self, node: usize, is_first: bool, cx: &mut HostCx<'_, Self>) {
         let (zone, healed_at) = (self.sites.zone_of(node), *self.healed_at.get_or_insert(cx.now()));
         let Some(machine) = cx.view().machine(node) else { return };
@@ -267,12 +261,19 @@ impl Deployment {
             reports.any(|(of, report)| of == node_id(node) && report.edited && report.lost)
         };
         let is_promoting = machine.is_promoting();
+        let unrecognised = self.unrecognised_file(node, machine);
         for index in (0..self.sites.databases.len()).filter(is_replaced) {
             cx.mark("remedy: replaced file deleted");
             cx.command(NodeCommand::Damage(index, FileFault::Delete));
         }
-        if self.zones.len() == 1 {
+        if self.has_unmounted {
             self.operate(node, Op::Mount, cx);
+        }
+        if let Some((index, file)) = unrecognised {
+            cx.command(NodeCommand::Restore(index, file));
+        }
+        if let Some(index) = self.database_to_restore(node) {
+            cx.command(NodeCommand::Restore(index, self.backup(index)));
         }
         if is_first && self.app(zone).is_some_and(|app| app.stopped) {
             self.operate(node, Op::Start, cx);

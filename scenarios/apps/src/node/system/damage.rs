@@ -1,0 +1,193 @@
+//! What happens to files behind a node's back, and which promises still hold afterwards.
+
+use std::collections::BTreeSet;
+
+use quorate_core::apps::replicas::Replicas;
+use quorate_core::apps::words::Name;
+use quorate_sim::{HostCx, View};
+use serde::{Deserialize, Serialize};
+
+use super::Deployment;
+use crate::node::disk::FileFault;
+use crate::node::disk::pages::Pages;
+use crate::node::host::NodeCommand;
+use crate::node::replica::SimulatedDatabase;
+use crate::node::sites::{WITNESS, node_id};
+
+/// The origin of a database that has nothing to do with the application.
+const FOREIGN: u32 = 99;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum Damage {
+    Delete,
+    OlderCopy,
+    /// A copy that lacks only the last commit.
+    PreviousCopy,
+    Foreign,
+    Wipe,
+    WipeAndForeign,
+    Corrupt(usize),
+}
+
+/// The operator's changes to the database of the stopped application. All are made on one node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Migration {
+    node: usize,
+    /// The row that was added, until a program starts.
+    row: Option<u32>,
+    /// Whether the program must find the row, unless a node goes down first.
+    pub(super) is_promised: bool,
+}
+
+impl Deployment {
+    pub(super) fn damage(&mut self, database: usize, damage: Damage, cx: &mut HostCx<'_, Self>) {
+        let (node, zone) = (cx.node(), self.sites.zone_of(cx.node()));
+        if !self.may_damage(node) {
+            return;
+        }
+        let is_standby = self.zone(zone).is_some_and(|zone| !zone.owns());
+        cx.mark(if is_standby { "standby damaged" } else { "damaged" });
+        self.zones[zone].victim = Some(node);
+        self.zones[zone].has_standby_damage |= is_standby;
+        self.note_damage_token(zone);
+        self.migration.iter_mut().for_each(|migration| migration.is_promised = false);
+        if !matches!(damage, Damage::Delete | Damage::Wipe) {
+            self.tampered.insert(node);
+        }
+        if !cx.view().running(node) {
+            self.offline_damage.insert(node, (database, damage));
+        }
+        for (index, fault) in self.faults(database, damage) {
+            cx.command(NodeCommand::Damage(index, fault));
+        }
+    }
+
+    pub(super) fn note_damage_token(&mut self, zone: usize) {
+        let site = &mut self.zones[zone];
+        let sets = self
+            .sites
+            .databases
+            .iter()
+            .filter_map(|it| site.records.synced(&self.sites.singleton, it));
+        site.damage_token = sets.map(|set| set.token).max();
+    }
+
+    /// Deletes a database on every node, if all are down.
+    pub(super) fn lose_all(&mut self, database: usize, view: &View<'_, Self>) {
+        let (app, name) = (&self.sites.singleton, &self.sites.databases[database]);
+        if view.machines().next().is_none() && self.zones[0].records.synced(app, name).is_some() {
+            self.has_lost_all = true;
+            self.offline_damage =
+                (0..view.nodes()).map(|it| (it, (database, Damage::Delete))).collect();
+        }
+    }
+
+    /// Returns whether another node has what `node` would lose, and is never damaged.
+    pub(super) fn may_damage(&self, node: usize) -> bool {
+        let zone = self.sites.zone_of(node);
+        let is_redundant = match self.zone(zone).filter(|zone| !zone.owns()) {
+            Some(standby) => {
+                zone != WITNESS && standby.wants.is_none() && standby.elected.is_none()
+            }
+            None => self.has_replicas_beside(node),
+        };
+        is_redundant && !self.has_lost_all && self.zones[zone].victim.is_none_or(|it| it == node)
+    }
+
+    pub(super) fn has_replicas_beside(&self, node: usize) -> bool {
+        let records = &self.zones[self.sites.zone_of(node)].records;
+        self.sites.databases.iter().all(|database| {
+            let set = records.synced(&self.sites.singleton, database);
+            set.is_some_and(|set| set.members.iter().any(|member| member.0 != node_id(node)))
+        })
+    }
+
+    /// With `copies = 1`, a write from before the damage may still make that node the only member.
+    pub(super) fn on_set_changed(&mut self, zone: usize, database: &Name) {
+        let site = &self.zones[zone];
+        if let Some(set) = site.records.synced(&self.sites.singleton, database)
+            && let Some(victim) = site.victim
+            && self.sites.copies == 1
+            && set.members.iter().all(|member| member.0 == node_id(victim))
+            && set.token > 0
+            && Some(set.token) <= site.damage_token
+        {
+            self.void = Some("void: the damaged node became the only in-sync replica");
+        }
+    }
+
+    pub(super) fn faults(&self, database: usize, damage: Damage) -> Vec<(usize, FileFault)> {
+        let all =
+            |fault: FileFault| (0..self.sites.databases.len()).map(move |it| (it, fault.clone()));
+        let foreign = FileFault::Replace(Pages::new(FOREIGN));
+        let fault = match damage {
+            Damage::Wipe => return all(FileFault::Wipe).collect(),
+            Damage::WipeAndForeign => return all(FileFault::Wipe).chain(all(foreign)).collect(),
+            Damage::Delete => FileFault::Delete,
+            Damage::Foreign => foreign,
+            Damage::Corrupt(page) => FileFault::Corrupt(page),
+            Damage::OlderCopy => FileFault::Overwrite(self.backup(database)),
+            Damage::PreviousCopy => FileFault::UndoCommit,
+        };
+        vec![(database, fault)]
+    }
+
+    pub(super) fn backup(&self, database: usize) -> Pages {
+        self.backups.get(&database).cloned().unwrap_or_else(|| Pages::new(database as u32))
+    }
+
+    /// Checks that the node can still notice any file that was overwritten under it.
+    pub(super) fn check_noticed(&self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
+        let mut databases = view.machine(node).into_iter().flat_map(|it| &it.databases);
+        match self.tampered.contains(&node) && databases.any(SimulatedDatabase::has_hidden_change) {
+            true => Err("a replica whose file was overwritten must not go on unnoticed".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    /// Adds a row by hand, as the manual describes: on an in-sync node, once the application has
+    /// stopped.
+    pub(super) fn migrate(&mut self, cx: &mut HostCx<'_, Self>) {
+        let (node, view, row) = (cx.node(), cx.view(), self.last_row + 1);
+        let index = row as usize % self.sites.databases.len();
+        let (site, app, name) =
+            (&self.zones[0], &self.sites.singleton, &self.sites.databases[index]);
+        let is_in_sync = |of: &Name| Replicas::of(&site.records, app, of).is_in_sync(node_id(node));
+        let is_ready = self.app(0).is_some_and(|app| app.stopped)
+            && site.records.copies(app, name).next().is_none()
+            && self.sites.databases.iter().all(is_in_sync)
+            && view.machine(node).is_some_and(|it| it.databases[index].is_closed_cleanly())
+            && site.victim != Some(node)
+            && self.migration.is_none_or(|earlier| earlier.node == node && earlier.row.is_none());
+        if is_ready {
+            let is_promised =
+                self.assumptions.reliable_links && site.victim.is_none() && !self.has_unmounted;
+            (self.migration, self.last_row) =
+                (Some(Migration { node, row: Some(row), is_promised }), row);
+            self.tampered.insert(node);
+            cx.command(NodeCommand::Damage(index, FileFault::Migrate(row)));
+        }
+    }
+
+    /// Checks that the first program after a migration has found it among its `rows`.
+    pub(super) fn check_migration(
+        &mut self,
+        rows: &BTreeSet<u32>,
+        view: &View<'_, Self>,
+    ) -> Result<(), String> {
+        let Some(migration) = &mut self.migration else { return Ok(()) };
+        let is_up = |node| {
+            view.deaths(node) == 0 && view.machine(node).is_some_and(|it| !it.is_shut_down())
+        };
+        match migration.row.take() {
+            Some(row) if rows.contains(&row) => view.mark("started after a migration"),
+            Some(row) if migration.is_promised && (0..view.nodes()).all(is_up) => {
+                return Err(format!(
+                    "a program must start with the offline migration: row {row} is missing"
+                ));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
