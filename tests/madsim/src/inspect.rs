@@ -107,7 +107,9 @@ async fn contradiction(world: &World, host: Host) -> Option<String> {
     }
     match failures.first().map(|why| why.trim()) {
         // Readiness ignores a store that the node is still joining, which every new store would affect.
-        Some(why) if before.is_ready && !why.contains("not a member of the store yet") => Some(format!("{name} is ready, but: {why}")),
+        Some(why) if before.is_ready && !why.contains("not a member of the store yet") => {
+            Some(format!("{name} is ready, but: {why}"))
+        }
         Some(why) if before.is_well => Some(format!("`doctor` passes on {name}, but: {why}")),
         _ if before.is_writable != main.is_ok() => {
             Some(format!("`status` on {name} says writable: {}; {main:?}", before.is_writable))

@@ -75,10 +75,7 @@ async fn set_up(world: &World) {
     fs::write("secret", "0123456789abcdef0123456789abcdef\n")
         .and_then(|()| fs::set_permissions("secret", fs::Permissions::from_mode(0o600)))
         .and_then(|()| {
-            fs::write(
-                "web.toml",
-                "name = \"web\"\nmode = \"pool\"\ncount = 2\nrun = [\"web\"]\n",
-            )
+            fs::write("web.toml", "name = \"web\"\nmode = \"pool\"\ncount = 2\nrun = [\"web\"]\n")
         })
         .expect("the run's directory is writable");
     for host in &world.hosts {

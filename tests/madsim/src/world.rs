@@ -322,7 +322,7 @@ impl World {
         let is_cut = |a: Host, b: Host| machines[a].is_off || cut.contains(&(a, b));
         let pairs = self.hosts.iter().flat_map(|a| self.hosts.iter().map(move |b| (*a, *b)));
         let blocked = pairs.filter(|(a, b)| a != b && (is_cut(*a, *b) || is_cut(*b, *a)));
-        tokio::os::block(blocked.map(|(a, b)| (address(a), address(b))).collect());
+        tokio::links::block(blocked.map(|(a, b)| (address(a), address(b))).collect());
     }
 
     /// Returns whether every node runs and reaches every other.

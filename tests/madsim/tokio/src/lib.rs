@@ -5,6 +5,7 @@
 //! [`net`] has its own sockets, because madsim's have no half-close and no Unix domain.
 #![cfg(madsim)]
 
+pub mod links;
 pub mod net;
 pub mod os;
 mod pipe;

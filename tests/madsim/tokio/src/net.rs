@@ -14,7 +14,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, ReadHalf, WriteHalf};
 pub use tokio::net::{UdpSocket, UnixDatagram};
 use tokio::sync::{Mutex, mpsc};
 
-use crate::os::{self, Process, kernel};
+use crate::links;
+use crate::os::{Process, kernel};
 use crate::pipe::Stream;
 pub use crate::pipe::Stream as TcpStream;
 
@@ -46,7 +47,7 @@ impl TcpStream {
     pub async fn connect<A: ToSocketAddrs>(address: A) -> io::Result<TcpStream> {
         let (machine, to) = resolve(address).await?;
         poll_fn(|cx| {
-            let blocked = |from, to| os::is_blocked(from, to, cx.waker());
+            let blocked = |from, to| links::is_blocked(from, to, cx.waker());
             match blocked(machine, to.ip()) || blocked(to.ip(), machine) {
                 true => Poll::Pending,
                 false => Poll::Ready(()),

@@ -1,10 +1,9 @@
 //! Simulated machines and processes. A process is a madsim node, so all its tasks end with it.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
-use std::task::Waker;
 
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
@@ -24,9 +23,6 @@ pub(crate) struct Kernel {
     pub(crate) child_socket: Option<Stream>,
     pub(crate) exec: Option<Exec>,
     pub(crate) last_port: u16,
-    blocked: BTreeSet<(IpAddr, IpAddr)>,
-    /// Tasks that wait for a link to be unblocked.
-    waiting: Vec<Waker>,
 }
 
 thread_local! {
@@ -41,26 +37,6 @@ pub(crate) fn kernel<T>(act: impl FnOnce(&mut Kernel) -> T) -> T {
 /// Sets what happens when a simulated process starts another.
 pub fn set_exec(exec: Exec) {
     kernel(|kernel| kernel.exec = Some(exec));
-}
-
-/// Replaces the set of directed links that deliver nothing.
-pub fn block(links: BTreeSet<(IpAddr, IpAddr)>) {
-    let waiting = kernel(|kernel| {
-        kernel.blocked = links;
-        std::mem::take(&mut kernel.waiting)
-    });
-    waiting.into_iter().for_each(Waker::wake);
-}
-
-/// Returns whether a link is blocked. If so, `waker` is woken when that may have changed.
-pub(crate) fn is_blocked(from: IpAddr, to: IpAddr, waker: &Waker) -> bool {
-    kernel(|kernel| {
-        let blocked = kernel.blocked.contains(&(from, to));
-        if blocked && !kernel.waiting.iter().any(|other| other.will_wake(waker)) {
-            kernel.waiting.push(waker.clone());
-        }
-        blocked
-    })
 }
 
 /// What a process has written, and the signals that it handles.

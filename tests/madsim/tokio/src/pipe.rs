@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, ReadHalf, WriteHalf};
 
-use crate::os;
+use crate::links;
 use crate::time::{Sleep, sleep_until};
 
 /// A writer waits while this many bytes are unread.
@@ -78,7 +78,7 @@ impl Stream {
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let mut pipe = lock(&self.outgoing);
         // Behind a blocked link, the writer cannot know that the reader has closed the socket.
-        let is_reset = || !os::is_blocked(self.peer.ip(), self.local.ip(), Waker::noop());
+        let is_reset = || !links::is_blocked(self.peer.ip(), self.local.ip(), Waker::noop());
         if pipe.writer_closed || (pipe.reader_closed && is_reset()) {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
@@ -109,7 +109,7 @@ impl AsyncRead for Stream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if os::is_blocked(this.peer.ip(), this.local.ip(), cx.waker()) {
+        if links::is_blocked(this.peer.ip(), this.local.ip(), cx.waker()) {
             return Poll::Pending;
         }
         let mut guard = lock(&this.incoming);
@@ -141,7 +141,7 @@ impl AsyncWrite for Stream {
     ) -> Poll<io::Result<usize>> {
         match self.try_write(bytes) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                os::is_blocked(self.peer.ip(), self.local.ip(), cx.waker());
+                links::is_blocked(self.peer.ip(), self.local.ip(), cx.waker());
                 lock(&self.outgoing).writer = Some(cx.waker().clone());
                 Poll::Pending
             }
