@@ -272,9 +272,9 @@ fn listen(page_sizes: &[u32]) -> io::Result<OwnedFd> {
     let trial = thread::Builder::new().spawn(|| -> io::Result<_> {
         Ok(send(&filter(&[])?, seccomp_notif_resp { id: 0, val: 0, error: 0, flags: CONTINUE }))
     })?;
-    match trial.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))? {
-        Err(Errno::EINVAL) => return unusable(Unusable::OldKernel),
-        Ok(()) | Err(_) => {}
+    let tried = trial.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+    if matches!(tried, Err(Errno::EINVAL)) {
+        return unusable(Unusable::OldKernel);
     }
     let listener = filter(page_sizes)?;
     // SAFETY: this request takes an integer. If it fails, the gate is only slower.
