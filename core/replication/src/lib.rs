@@ -53,6 +53,7 @@
 //! - [`local`]: the database file of one node: who may write to it, and whether it can be trusted.
 //! - [`tail`]: tracks how far a WAL that restarts periodically has been read, and whether any
 //!   commit was missed.
+//! - [`timeline`]: which recorded state a restore to a point in time uses.
 #![no_std]
 #![deny(missing_docs, clippy::missing_errors_doc)]
 // All nodes must compute bit-identical results, so decisions use integer arithmetic only.
@@ -73,6 +74,7 @@ mod replica;
 mod role;
 pub mod tail;
 mod takeover;
+pub mod timeline;
 mod window;
 
 pub use history::{Change, ChangeId, History, MAX_TURNS};

@@ -14,8 +14,10 @@ use std::time::Duration;
 
 use quorate_core::apps::record::Synced;
 use quorate_core::apps::words::Id;
+use quorate_core::machine::Time;
 use quorate_core::replication::Position;
 use quorate_core::replication::local::ReplicaMachine;
+use quorate_core::replication::timeline::{CHECK_INTERVAL_MS, Check, Recorder, Timeline};
 use quorate_database::{Folder, Gathered, Past, Retention};
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::node::cluster::{Cluster, Read};
@@ -27,12 +29,9 @@ use super::background::BackgroundTasks;
 use super::host::ReplicaEdge;
 use super::job::Job;
 use super::pages::disk_space;
-use super::timeline::{Check, Timeline};
 use super::{blocking, error_text, mark, run_job};
 use crate::guard::boot_ns;
 
-/// Interval between checks for changes to the database.
-const RECORD_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which the history is compacted and expired states are removed.
 const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
 /// The history leaves 1/`RESERVE_DIVISOR` of the disk free for the database itself.
@@ -61,36 +60,36 @@ impl BackgroundTasks<'_> {
         if self.spec.retention.is_zero() {
             return pending().await;
         }
-        let (mut past, mut recorded, mut last) = (None, None, String::new());
-        let (mut tidied, mut checked_ns) = (Instant::now(), None);
+        let (mut past, mut recorder, mut last) = (None, Recorder::default(), String::new());
+        let mut tidied = Instant::now();
         loop {
-            let Some(now) = self.position_if_in_sync(cluster).await else {
-                checked_ns = None;
+            let Some(position) = self.position_if_in_sync(cluster).await else {
+                recorder.on_out_of_sync();
                 sleep(IN_SYNC_POLL_INTERVAL).await;
                 continue;
             };
-            let before_ns = checked_ns.take();
             let done = async {
-                if past.is_none() || recorded != Some(now) {
+                if past.is_none() || recorder.needs_state(position) {
                     self.record_state(&mut past).await?;
                 }
-                self.confirm(past.as_ref().map_or(0, Past::last), now, before_ns).await
+                let (now, state) = (Time(boot_ns() / 1_000), past.as_ref().map_or(0, Past::last));
+                self.confirm(recorder.check(now, wall(), state, position)).await
             };
             match done.await {
-                Ok(at_ns) => (recorded, checked_ns, last) = (Some(now), Some(at_ns), String::new()),
+                Ok(()) => last.clear(),
                 Err(why) => {
                     if why != last {
                         let file = self.spec.path.display();
                         warn!(%file, why, "cannot record the database's history");
                     }
-                    (past, last) = (None, why);
+                    (past, recorder, last) = (None, Recorder::default(), why);
                 }
             }
             if tidied.elapsed() >= COMPACT_INTERVAL {
                 tidied = Instant::now();
                 self.compact_history(&mut past).await;
             }
-            sleep(RECORD_INTERVAL).await;
+            sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
         }
     }
 
@@ -110,21 +109,13 @@ impl BackgroundTasks<'_> {
         self.handle.query(query).await.ok()?.filter(|_| synced.members.contains(&Id(me)))
     }
 
-    /// Records in the timeline that the database is currently in `state`. Returns the monotonic
-    /// time in nanoseconds.
-    async fn confirm(
-        &self,
-        state: u64,
-        at: Position,
-        before_ns: Option<u64>,
-    ) -> Result<u64, String> {
-        let (now_ns, now_ms, folder) = (boot_ns(), wall().0, self.spec.history_dir.clone());
-        let elapsed_ms = before_ns.map(|before| now_ns.saturating_sub(before) / 1_000_000);
-        let check = Check { now_ms, elapsed_ms, state, position: (at.txid, at.checksum) };
+    /// Adds a check to the stored timeline.
+    async fn confirm(&self, check: Check) -> Result<(), String> {
+        let folder = self.spec.history_dir.clone();
         blocking(move || {
             let mut timeline = timeline(&folder, 0)?;
             timeline.observe(check);
-            mark::write_json(&folder, TIMELINE, &timeline).map(|()| now_ns).map_err(error_text)
+            mark::write_json(&folder, TIMELINE, &timeline).map_err(error_text)
         })
         .await
     }

@@ -15,8 +15,7 @@
 //! - `pages`: comparing pages with another node.
 //! - `quarantine`: quarantined databases, which diverged from the other replicas.
 //! - `ownership`: the owner and mode of the files.
-//! - `history`, `timeline`: point-in-time history, and the period for which each state is valid;
-//!   `restore` restores one of those states.
+//! - `history`: point-in-time history; `restore` restores one of its states.
 //! - `snapshot`: a consistent copy for backups.
 //!
 //! ```text
@@ -41,7 +40,6 @@ mod report;
 pub(crate) mod restore;
 mod serve;
 mod snapshot;
-mod timeline;
 
 use std::io;
 use std::path::{Path, PathBuf};

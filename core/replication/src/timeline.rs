@@ -4,23 +4,30 @@
 //! its clock may have been stepped. So the node records the intervals in which it followed the
 //! database, and refuses a restore to any other time.
 
+use alloc::vec::Vec;
+
+use quorate_machine::{Time, WallTime};
 use serde::{Deserialize, Serialize};
 
+use crate::Position;
+
+/// Interval between a host's checks of the database, in milliseconds.
+pub const CHECK_INTERVAL_MS: u64 = 10_000;
 /// Maximum number of intervals. The oldest are dropped.
 const MAX_INTERVALS: usize = 1_000;
 /// Time that an interval also covers after its end: the period between two checks, plus a second
 /// for the check itself.
-const GRACE_MS: u64 = 11_000;
+const GRACE_MS: u64 = CHECK_INTERVAL_MS + 1_000;
 /// Two checks further apart than this leave a gap, unless nothing was committed in between.
 const MAX_STEP_MS: u64 = 30_000;
 /// The wall clock was stepped if it has drifted further than this from the monotonic clock between two checks.
 const MAX_DRIFT_MS: u64 = 2_000;
 
 /// A recorded state: its number, and its time in milliseconds since the Unix epoch.
-pub(super) type State = (u64, u64);
+pub type State = (u64, u64);
 
 /// A period during which this node was in sync and its clock was not stepped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Interval {
     from_ms: u64,
     to_ms: u64,
@@ -31,31 +38,63 @@ struct Interval {
     position: (u64, u64),
 }
 
-/// One check of the database by an in-sync replica.
+/// One check of the database by an in-sync replica. See [`Recorder::check`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Check {
-    pub(super) now_ms: u64,
+pub struct Check {
+    now_ms: u64,
     /// Monotonic time since the previous check; `None` if the replica was closed or out of sync in between.
-    pub(super) elapsed_ms: Option<u64>,
+    elapsed_ms: Option<u64>,
     /// The number of the recorded state that the database is in.
-    pub(super) state: u64,
-    pub(super) position: (u64, u64),
+    state: u64,
+    position: (u64, u64),
+}
+
+/// What an open replica remembers between its checks. After a failure to store a state or the
+/// timeline, the host starts again with a new one.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Recorder {
+    position: Option<Position>,
+    checked_at: Option<Time>,
+}
+
+impl Recorder {
+    /// Records that the replica may be missing acknowledged commits.
+    pub fn on_out_of_sync(&mut self) {
+        self.checked_at = None;
+    }
+
+    /// Returns whether the host must record the database's state before a check at `position`.
+    #[must_use]
+    pub fn needs_state(&self, position: Position) -> bool {
+        self.position != Some(position)
+    }
+
+    /// Returns the check for [`Timeline::observe`] of an in-sync replica whose pages are those of
+    /// the recorded `state`. The clock of `now` must keep running while the machine is suspended.
+    pub fn check(&mut self, now: Time, wall: WallTime, state: u64, position: Position) -> Check {
+        self.position = Some(position);
+        let elapsed_ms = self.checked_at.replace(now).map(|before| now.since_us(before) / 1_000);
+        Check { now_ms: wall.0, elapsed_ms, state, position: (position.txid, position.checksum) }
+    }
 }
 
 /// The intervals in which this node followed a database. See the [module documentation](self).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Timeline {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Timeline {
     /// States up to this number were recorded by a version that did not record intervals.
     legacy: u64,
     intervals: Vec<Interval>,
 }
 
 impl Timeline {
-    pub(super) fn new(legacy: u64) -> Timeline {
+    /// Returns an empty timeline. States up to number `legacy` are found by their timestamps alone.
+    #[must_use]
+    pub fn new(legacy: u64) -> Timeline {
         Timeline { legacy, intervals: Vec::new() }
     }
 
-    pub(super) fn observe(&mut self, Check { now_ms, elapsed_ms, state, position }: Check) {
+    /// Extends the last interval up to this check, or starts a new one.
+    pub fn observe(&mut self, Check { now_ms, elapsed_ms, state, position }: Check) {
         if self.intervals.last().is_some_and(|last| last.last > state) {
             // The states were deleted externally, and their numbering has restarted.
             *self = Timeline::new(0);
@@ -64,13 +103,14 @@ impl Timeline {
             let expected_ms = elapsed_ms.map(|elapsed| last.to_ms + elapsed);
             let is_stepped = expected_ms.is_some_and(|it| it.abs_diff(now_ms) > MAX_DRIFT_MS);
             // Compare positions, not just pages: rows may have been inserted and deleted again.
-            let is_followed = last.position == position
-                || elapsed_ms.is_some_and(|elapsed| elapsed <= MAX_STEP_MS);
+            let is_prompt = elapsed_ms.is_some_and(|elapsed| elapsed <= MAX_STEP_MS);
+            let is_followed = is_prompt || last.position == position;
+            bug!(restore_points_span_outages => let is_followed = true);
             if is_followed && !is_stepped && now_ms >= last.to_ms {
                 (last.to_ms, last.last, last.position) = (now_ms, state, position);
                 return;
             }
-            if is_followed {
+            if is_prompt {
                 last.to_ms = expected_ms.unwrap_or(last.to_ms);
             }
         }
@@ -83,21 +123,26 @@ impl Timeline {
 
     /// Returns the state at `at_ms`, from `states` sorted by number. Returns `None` if this node
     /// cannot know it, or if its clock showed that time twice with different states.
-    pub(super) fn state_at(&self, states: &[State], at_ms: u64) -> Option<State> {
+    #[must_use]
+    pub fn state_at(&self, states: &[State], at_ms: u64) -> Option<State> {
         let within = |interval: &Interval| {
+            bug!(restore_trusts_timestamps => return states.iter().rfind(|it| it.1 <= at_ms).copied());
             let own = states.iter().filter(|it| (interval.first..=interval.last).contains(&it.0));
             own.take_while(|it| it.0 == interval.first || it.1 <= at_ms).last().copied()
         };
-        let covering = |grace_ms: u64| {
-            let covers = move |it: &&Interval| (it.from_ms..=it.to_ms + grace_ms).contains(&at_ms);
-            self.intervals.iter().filter(covers)
+        let covers = |grace_ms: u64| {
+            move |it: &&Interval| (it.from_ms..=it.to_ms + grace_ms).contains(&at_ms)
         };
-        let mut exact = covering(0).map(within);
-        if let Some(state) = exact.next() {
-            return state.filter(|_| exact.all(|other| other == state));
+        let mut intervals = self.intervals.iter();
+        if let Some(first) = intervals.find(covers(0)) {
+            // The clock may have shown that time again just after a later interval's last check.
+            let grace_ms = GRACE_MS;
+            bug!(repeated_time_is_missed => let grace_ms = 0);
+            let (state, mut later) = (within(first), intervals.filter(covers(grace_ms)));
+            return state.filter(|_| later.all(|other| within(other) == state));
         }
-        if let Some(interval) = covering(GRACE_MS).max_by_key(|it| it.to_ms) {
-            return within(interval);
+        if let Some(last) = self.intervals.iter().rfind(covers(GRACE_MS)) {
+            return within(last);
         }
         let is_legacy = self.intervals.first().is_none_or(|first| at_ms < first.from_ms);
         states
@@ -108,7 +153,8 @@ impl Timeline {
     }
 
     /// Returns the closest covered times before and after `at_ms`.
-    pub(super) fn around(&self, at_ms: u64) -> (Option<u64>, Option<u64>) {
+    #[must_use]
+    pub fn around(&self, at_ms: u64) -> (Option<u64>, Option<u64>) {
         let before = self.intervals.iter().map(|it| it.to_ms).filter(|to| *to < at_ms).max();
         (before, self.intervals.iter().map(|it| it.from_ms).filter(|from| *from > at_ms).min())
     }
