@@ -70,6 +70,7 @@ pub enum StateFile {
     Closed,
     Lent,
     Offline,
+    Unlogged,
 }
 
 /// The contents of a state file.
@@ -93,6 +94,13 @@ pub enum State {
     Lent(Fingerprint),
     /// How the file was changed while the replica was closed.
     Offline(OfflineChange),
+    /// The program's file was found to have commits that the log is missing.
+    Unlogged {
+        /// The checksum after the log's last change.
+        from: u64,
+        /// The checksum after the file's last commit.
+        to: u64,
+    },
 }
 
 impl State {
@@ -109,6 +117,7 @@ impl State {
             State::Closed(_) => StateFile::Closed,
             State::Lent(_) => StateFile::Lent,
             State::Offline(_) => StateFile::Offline,
+            State::Unlogged { .. } => StateFile::Unlogged,
         }
     }
 }
@@ -189,8 +198,9 @@ pub trait Disk {
     fn exists(&self) -> bool;
     /// Returns the fingerprint of the file at the database's path.
     fn fingerprint(&self) -> Result<Fingerprint, FileError>;
-    /// Returns whether the closed database, including its WAL, passed through one of these states.
-    fn goes_on_from(&self, checksums: &[u64]) -> Result<bool, FileError>;
+    /// Returns the checksum of the closed database, including its WAL, if it passed through one of
+    /// these states.
+    fn goes_on_from(&self, checksums: &[u64]) -> Result<Option<u64>, FileError>;
     /// Returns whether a WAL exists and is not empty.
     fn has_wal(&self) -> bool;
     /// Moves the WAL out of the way, and removes its index.
@@ -224,6 +234,8 @@ pub trait Disk {
     fn is_untouched(&self) -> bool;
     /// Reads the whole replica, and compares each page with its checksum.
     fn verify(&mut self) -> Result<(), FileError>;
+    /// Reads the whole replica, and describes the first defect in its structure, if it has one.
+    fn find_corruption(&self) -> Option<String>;
     /// Writes a change's pages to the replica, without an fsync.
     fn apply(&mut self, body: &[u8]) -> Result<(), String>;
     /// Fsyncs the replica.

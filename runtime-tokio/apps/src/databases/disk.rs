@@ -12,7 +12,7 @@ use quorate_core::replication::Position;
 use quorate_core::replication::local::{
     Disk, FileError, FileErrorKind, Fingerprint, Reach, State, StateFile,
 };
-use quorate_database::{Capture, Error, Gathered, Pages, Replica, goes_on_from};
+use quorate_database::{Capture, Error, Gathered, Pages, Replica, checksum_after, find_corruption};
 use quorate_runtime_tokio::disk::storage::FILE_NAME;
 
 use super::{error_text, mark, ownership, quarantine};
@@ -168,8 +168,8 @@ impl Disk for DatabaseDisk {
         fingerprint(&self.path).map_err(|error| classify_io(&error))
     }
 
-    fn goes_on_from(&self, checksums: &[u64]) -> Result<bool, FileError> {
-        goes_on_from(&self.path, checksums).map_err(|error| classify(&error, &self.path))
+    fn goes_on_from(&self, checksums: &[u64]) -> Result<Option<u64>, FileError> {
+        checksum_after(&self.path, checksums).map_err(|error| classify(&error, &self.path))
     }
 
     fn has_wal(&self) -> bool {
@@ -244,6 +244,10 @@ impl Disk for DatabaseDisk {
 
     fn verify(&mut self) -> Result<(), FileError> {
         self.replica_mut().verify().map_err(|error| classify(&error, &self.path))
+    }
+
+    fn find_corruption(&self) -> Option<String> {
+        find_corruption(&self.path)
     }
 
     fn apply(&mut self, body: &[u8]) -> Result<(), String> {

@@ -10,6 +10,7 @@
 //! recovered            that history after the file has come back; the log continues it
 //! lent, closed         fingerprints of the file as given to a program and as closed
 //! offline              how the file was changed while the replica was closed
+//! unlogged             checksums before and after the commits that a crash kept out of the log
 //! ownership, created   owner and mode on the primary, and directories created here (see `ownership`)
 //! ```
 
@@ -41,6 +42,7 @@ fn name(file: StateFile) -> &'static str {
         StateFile::Closed => "closed",
         StateFile::Lent => "lent",
         StateFile::Offline => "offline",
+        StateFile::Unlogged => "unlogged",
     }
 }
 
@@ -61,6 +63,7 @@ pub(super) fn write(folder: &Path, state: &State) -> io::Result<()> {
         State::Closed(closed) => write_json(folder, name, closed),
         State::Lent(fingerprint) => write_json(folder, name, fingerprint),
         State::Offline(change) => write_json(folder, name, change),
+        State::Unlogged { from, to } => write_json(folder, name, &(from, to)),
     }
 }
 
@@ -82,6 +85,9 @@ pub(super) fn read(folder: &Path, file: StateFile) -> io::Result<Option<State>> 
         StateFile::Closed => read_json(folder, name)?.map(State::Closed),
         StateFile::Lent => read_json(folder, name)?.map(State::Lent),
         StateFile::Offline => read_json(folder, name)?.map(State::Offline),
+        StateFile::Unlogged => {
+            read_json(folder, name)?.map(|(from, to)| State::Unlogged { from, to })
+        }
     })
 }
 

@@ -6,7 +6,7 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 /// Returns the first structural defect of the database at `path`, if it has one.
 ///
-/// The file must be a private copy without a WAL. What depends on the application's extensions,
+/// The file must have no WAL and no writer. What depends on the application's extensions,
 /// such as virtual tables and constraints, is not checked.
 #[must_use]
 pub fn find_corruption(path: &Path) -> Option<String> {

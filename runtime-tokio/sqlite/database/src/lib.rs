@@ -64,6 +64,6 @@ pub use folder::{Folder, Position, To};
 pub use gathered::Gathered;
 pub use history::Past;
 pub use integrity::find_corruption;
-pub use origin::goes_on_from;
+pub use origin::{checksum_after, goes_on_from};
 pub use prepare::create_empty;
 pub use replica::{Pages, Replica};

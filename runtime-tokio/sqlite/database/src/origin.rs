@@ -26,6 +26,12 @@ use crate::sums::{lock_page, page_sum};
 /// states, given as checksums over all pages. Reads the whole database without changing it, and
 /// locks out other processes meanwhile.
 pub fn goes_on_from(path: &Path, checksums: &[u64]) -> Result<bool, Error> {
+    Ok(checksum_after(path, checksums)?.is_some())
+}
+
+/// Like [`goes_on_from`], but returns the checksum that the database has once its WAL is recovered.
+/// Returns `None` if it passed through none of the states.
+pub fn checksum_after(path: &Path, checksums: &[u64]) -> Result<Option<u64>, Error> {
     let file = open_exclusive(path)?.ok_or_else(|| Error::Missing(path.to_owned()))?;
     let mut image = Image::new(Some(file));
     let found = follow(&mut image, path, checksums);
@@ -33,20 +39,21 @@ pub fn goes_on_from(path: &Path, checksums: &[u64]) -> Result<bool, Error> {
     found
 }
 
-fn follow(image: &mut Image, path: &Path, checksums: &[u64]) -> Result<bool, Error> {
-    let Some(file) = &image.file else { return Ok(false) };
+fn follow(image: &mut Image, path: &Path, checksums: &[u64]) -> Result<Option<u64>, Error> {
+    let Some(file) = &image.file else { return Ok(None) };
     let header = match DatabaseHeader::read(file, path) {
         // A program cannot leave WAL mode, so this is another file.
-        Err(Error::NotWal(_)) => return Ok(false),
+        Err(Error::NotWal(_)) => return Ok(None),
         header => header?,
     };
     let (page_size, pages) =
         (header.page_size, header.pages(file.metadata().doing("read", path)?.len()));
     image.read(page_size, pages).doing("read", path)?;
     let sums = &mut image.sums;
-    let mut found = checksums.contains(&sums.total());
+    let mut last = sums.total();
+    let mut found = checksums.contains(&last);
     let left = LeftoverWal::open(path, page_size).doing("read the WAL of", path)?;
-    let Some(left) = left.filter(LeftoverWal::applies) else { return Ok(found) };
+    let Some(left) = left.filter(LeftoverWal::applies) else { return Ok(found.then_some(last)) };
     let mut recovered = 0;
     let walked = log::walk(&left.file, left.start, None, left.evidence, |frame| {
         recovered = if frame.size > 0 { frame.end.frame } else { recovered };
@@ -70,10 +77,13 @@ fn follow(image: &mut Image, path: &Path, checksums: &[u64]) -> Result<bool, Err
             }
         }
         sums.resize(size);
+        if end.frame <= recovered {
+            last = sums.total();
+        }
         if checksums.contains(&sums.total()) {
             found = end.frame <= recovered;
         }
     });
     walked.doing("read the WAL of", path)?;
-    Ok(found)
+    Ok(found.then_some(last))
 }

@@ -52,14 +52,40 @@ fn reset(host: &mut impl Host, make_reset: impl FnOnce(Option<History>) -> Reset
     state::reset(host.disk(), promised, make_reset(before.or(earlier)))
 }
 
-/// Returns whether the closed file has passed through the state with this checksum.
-fn goes_on_from(disk: &impl Disk, checksum: u64) -> FileResult<bool> {
-    disk.goes_on_from(&[checksum]).or_else(|error| match error.kind {
+/// Returns the closed file's checksum, if it has passed through one of these states.
+fn goes_on_from(disk: &impl Disk, checksums: &[u64]) -> FileResult<Option<u64>> {
+    disk.goes_on_from(checksums).or_else(|error| match error.kind {
         FileErrorKind::Locked | FileErrorKind::Io => Err(error.message),
-        FileErrorKind::NotADatabase => Ok(false),
+        FileErrorKind::NotADatabase => Ok(None),
         // Taking the file reports the error.
-        _ => Ok(true),
+        _ => Ok(checksums.first().copied()),
     })
+}
+
+/// Returns whether the closed file continues the log, whose last checksum is `last`.
+///
+/// Taking the file checkpoints its WAL, which destroys the evidence for that. Any further commits
+/// are therefore recorded first, in case the node crashes again before they are in the log.
+fn continues_log(disk: &mut impl Disk, last: u64) -> FileResult<bool> {
+    let known = match disk.read(StateFile::Unlogged)? {
+        Some(State::Unlogged { from, to }) if from == last => to,
+        _ => last,
+    };
+    let Some(to) = goes_on_from(disk, &[last, known])? else { return Ok(false) };
+    if to != last && to != known {
+        disk.write(State::Unlogged { from: last, to })?;
+    }
+    Ok(true)
+}
+
+/// Marks the replica as lost if its file is corrupt. No checksum covers a manual change, and
+/// adopting it would overwrite the intact pages of every other replica.
+fn check_structure(host: &mut impl Host) -> FileResult {
+    bug!(corrupt_migration_is_adopted => return Ok(()));
+    match host.disk().find_corruption() {
+        Some(defect) => Err(format!("{} ({defect})", mark_lost(host)?)),
+        None => Ok(()),
+    }
 }
 
 impl ReplicaFile {
@@ -98,7 +124,7 @@ impl ReplicaFile {
             return Ok(false);
         };
         let disk = host.disk();
-        if change.body.is_empty() || !goes_on_from(disk, before)? {
+        if change.body.is_empty() || goes_on_from(disk, &[before])?.is_none() {
             return Ok(false);
         }
         bug!(previous_state_is_trusted => return self.adopt_file(host).map(|()| true));
@@ -132,7 +158,7 @@ impl ReplicaFile {
         let knows = is_another || !disk.has(StateFile::Unsynced);
         bug!(single_copy_trusts_any_file => let knows = knows && self.copies > 1);
         match last {
-            Some(last) if knows && !lost => goes_on_from(disk, last),
+            Some(last) if knows && !lost => continues_log(disk, last),
             _ => Ok(true),
         }
     }
@@ -204,6 +230,9 @@ impl ReplicaFile {
                 self.recover_if_back(host, checksum)?;
             }
             if checksum != change_id.position.checksum {
+                if self.status.edited && !lost {
+                    check_structure(host)?;
+                }
                 let position = Position { txid: change_id.position.txid + 1, checksum };
                 self.own.push_back(position);
                 let body = Bytes::new();

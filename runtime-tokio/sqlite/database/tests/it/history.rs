@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_database::{
-    Capture, Error, Gathered, Past, Reach, Replica, To, copy_backup, goes_on_from,
+    Capture, Error, Gathered, Past, Reach, Replica, To, checksum_after, copy_backup, goes_on_from,
 };
 
 use crate::program::{Fixture, Program};
@@ -89,6 +89,22 @@ fn a_programs_file_is_distinguished_from_a_replacement() {
         !goes_on_from(&fixture.database, &checksums).unwrap(),
         "the WAL belongs to another database"
     );
+}
+
+#[test]
+fn the_checksum_after_a_recovery_is_known_in_advance() {
+    let (fixture, mut program) = Fixture::with_program();
+    program.write(1, 1);
+    drop(program);
+    let before = Replica::take(&fixture.database).unwrap().unwrap().checksum();
+    let mut program = fixture.program();
+    program.write(2, 1);
+    drop(program);
+    let predicted = checksum_after(&fixture.database, &[before]).unwrap();
+    let after = Replica::take(&fixture.database).unwrap().unwrap().checksum();
+    assert_ne!(before, after);
+    assert_eq!(predicted, Some(after));
+    assert_eq!(checksum_after(&fixture.database, &[before]).unwrap(), None);
 }
 
 #[test]

@@ -113,9 +113,10 @@ impl Disk for SimulatedDisk {
         Ok(Fingerprint { identity: (inode, 0), version: (0, modified), counters: [0; 2] })
     }
 
-    fn goes_on_from(&self, checksums: &[u64]) -> Result<bool, FileError> {
+    fn goes_on_from(&self, checksums: &[u64]) -> Result<Option<u64>, FileError> {
         let file = self.unlocked_database()?;
-        Ok([&file.pages, &file.contents()].iter().any(|it| checksums.contains(&it.checksum())))
+        let (first, last) = (file.pages.checksum(), file.contents().checksum());
+        Ok((checksums.contains(&first) || checksums.contains(&last)).then_some(last))
     }
 
     fn has_wal(&self) -> bool {
@@ -195,6 +196,10 @@ impl Disk for SimulatedDisk {
             true => Ok(()),
             false => Err(error(FileErrorKind::Changed, "has changed")),
         }
+    }
+
+    fn find_corruption(&self) -> Option<String> {
+        self.open_file().pages.is_corrupt().then(|| "a page is corrupt".to_owned())
     }
 
     fn apply(&mut self, body: &[u8]) -> Result<(), String> {
