@@ -1,8 +1,11 @@
 //! Queries about one database's replicas in the registry: which are in sync, and what prevents the
 //! program from starting.
 
+use alloc::vec::Vec;
+
 use quorate_machine::NodeId;
 
+use crate::placement::explain;
 use crate::record::{CopyReport, Synced, View};
 use crate::words::{Id, Name};
 
@@ -72,12 +75,169 @@ impl<'a> Replicas<'a> {
         let is_lost = |node| self.report(node).is_some_and(|report| report.lost);
         self.synced.is_some() && self.in_sync().all(is_lost)
     }
+
+    /// Returns whether `node` is up and could start the program with the current database: it is in
+    /// sync, has the data or can copy it, and no other replica was changed by hand.
+    fn is_current_on(&self, node: NodeId) -> bool {
+        let is_edited = |other| other != node && self.report(other).is_some_and(|it| it.edited);
+        let has_data = self.report(node).is_none_or(|it| !it.lost) || self.has_source(node);
+        self.view.is_up(node) && self.is_in_sync(node) && has_data && !self.in_sync().any(is_edited)
+    }
+}
+
+/// Iterates over the databases of `app` that have an in-sync set.
+fn started<'a>(view: &'a View, app: &'a Name) -> impl Iterator<Item = Replicas<'a>> {
+    let names = view.app(app).into_iter().flat_map(|it| it.definition.database.keys());
+    names.map(move |name| Replicas::of(view, app, name)).filter(|it| it.synced.is_some())
+}
+
+/// Returns the eligible node that has the most of `databases`.
+fn best_node(view: &View, app: &Name, databases: &[Replicas<'_>]) -> Option<NodeId> {
+    let eligible = explain(view, app).into_iter().filter(|it| it.score.is_some());
+    // Of several maxima the last is returned, and the preferred node is listed first.
+    eligible.rev().map(|it| it.node).max_by_key(|node| count_current(databases, *node))
+}
+
+fn count_current(databases: &[Replicas<'_>], node: NodeId) -> usize {
+    databases.iter().filter(|it| it.is_current_on(node)).count()
+}
+
+/// Decides whether `me` may restore `database` while the application is not running. It would be
+/// the only node with that database, so no other node may have more of the remaining ones. If one
+/// does, returns a database that `me` is missing, and the node on which to restore instead.
+#[must_use]
+pub fn better_node_for_restore<'a>(
+    view: &'a View,
+    app: &'a Name,
+    database: &Name,
+    me: NodeId,
+) -> Option<(&'a Name, NodeId)> {
+    let others: Vec<_> = started(view, app).filter(|it| it.database != database).collect();
+    let best = best_node(view, app, &others)?;
+    // A node that has just started may not have announced itself yet.
+    let is_here = |it: &Replicas<'_>| it.is_current_on(me) || !view.is_up(me) && it.is_in_sync(me);
+    if others.iter().filter(|it| is_here(it)).count() >= count_current(&others, best) {
+        return None;
+    }
+    others.iter().find(|it| it.is_current_on(best) && !is_here(it)).map(|it| (it.database, best))
+}
+
+/// An application that cannot start because each of its databases is on some node, but no node has
+/// all of them. The remedy is to restore a copy of `database` from node `from` on node `to`, and to
+/// repeat that for as long as the databases are split.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Split<'a> {
+    /// A database that `to` is missing.
+    pub database: &'a Name,
+    /// A node that has it.
+    pub from: NodeId,
+    /// The eligible node that has the most databases.
+    pub to: NodeId,
+}
+
+impl<'a> Split<'a> {
+    /// Returns the next step of the remedy, if the databases of `app` are split.
+    #[must_use]
+    pub fn of(view: &'a View, app: &'a Name) -> Option<Split<'a>> {
+        let all: Vec<_> = started(view, app).collect();
+        let holder = |it: &Replicas<'_>| {
+            let has_file = |node| it.report(node).is_none_or(|it| !it.lost && !it.failed);
+            it.in_sync().find(|node| it.is_current_on(*node) && has_file(*node))
+        };
+        let is_complete = |node| count_current(&all, node) == all.len();
+        if all.first()?.in_sync().any(is_complete) || all.iter().any(|it| holder(it).is_none()) {
+            return None;
+        }
+        let to = best_node(view, app, &all)?;
+        let missing = all.iter().find(|it| !it.is_current_on(to))?;
+        Some(Split { database: missing.database, from: holder(missing)?, to })
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{Key, Table, encode};
+    use crate::definition::{Database, Definition};
+    use crate::record::{App, Key, Table, encode};
+    use crate::words::Span;
+
+    const NODES: [NodeId; 3] = [NodeId([1; 32]), NodeId([2; 32]), NodeId([3; 32])];
+
+    fn names() -> (Name, [Name; 3]) {
+        ("shop".parse().unwrap(), ["a", "b", "c"].map(|it| it.parse().unwrap()))
+    }
+
+    /// Returns a view in which each database is in sync on the nodes whose bits are set.
+    fn view_of(sets: [usize; 3]) -> View {
+        let ((app, databases), mut view) = (names(), View::default());
+        let mut put = |key: Key, value: &[u8]| view.take(key.text().as_bytes(), Some(value));
+        let mut definition = Definition::new(app.clone(), ["/opt/shop".into()].into());
+        for (name, set) in databases.into_iter().zip(sets) {
+            let members = (0..3).filter(|it| set >> it & 1 == 1).map(|it| Id(NODES[it])).collect();
+            let synced = Synced { token: 1, primary: Id(NODES[0]), members };
+            put(Key::Database(app.clone(), name.clone()), &encode(&synced));
+            let path = alloc::format!("{name}.db");
+            definition.database.insert(name, Database { path, copies: 2, keep: Span(0) });
+        }
+        let record = App { definition, build: 1, stopped: false, moved: None, zone: None };
+        put(Key::App(app), &encode(&record));
+        NODES.into_iter().for_each(|node| put(Key::Up(node), b"{}"));
+        view
+    }
+
+    fn all_sets() -> impl Iterator<Item = [usize; 3]> {
+        (0..7 * 7 * 7).map(|it| [1 + it % 7, 1 + it / 7 % 7, 1 + it / 49])
+    }
+
+    fn bit(node: NodeId) -> usize {
+        1 << (node.0[0] - 1)
+    }
+
+    #[test]
+    fn a_restore_never_splits_the_databases_and_names_a_node_that_accepts_it() {
+        let (app, [a, ..]) = names();
+        for (sets, me) in all_sets().flat_map(|sets| NODES.map(|me| (sets, me))) {
+            let (view, shared) = (view_of(sets), sets[1] & sets[2]);
+            let node = better_node_for_restore(&view, &app, &a, me).map_or(me, |(_, node)| node);
+            assert_eq!(better_node_for_restore(&view, &app, &a, node), None, "{sets:?}");
+            assert!(shared == 0 || shared & bit(node) != 0, "{sets:?}");
+            assert!(shared & bit(me) == 0 || node == me, "{sets:?}");
+        }
+    }
+
+    #[test]
+    fn following_the_remedy_brings_split_databases_together() {
+        let (app, databases) = names();
+        for mut sets in all_sets() {
+            for _ in 0..2 {
+                let view = view_of(sets);
+                let Some(Split { database, from, to }) = Split::of(&view, &app) else { break };
+                assert_eq!(sets[0] & sets[1] & sets[2], 0, "{sets:?} is not split");
+                assert_eq!(better_node_for_restore(&view, &app, database, to), None, "{sets:?}");
+                let set = &mut sets[databases.iter().position(|it| it == database).unwrap()];
+                assert_ne!(*set & bit(from), 0, "the copy must have every commit");
+                *set = bit(to);
+            }
+            assert_ne!(sets[0] & sets[1] & sets[2], 0, "{sets:?}");
+        }
+    }
+
+    #[test]
+    fn a_manual_change_counts_only_on_its_node() {
+        let ((app, [a, b, _]), mut view) = (names(), view_of([7; 3]));
+        let edit = |view: &mut View, database: &Name, node| {
+            let key = Key::Copy(app.clone(), database.clone(), node).text();
+            view.take(key.as_bytes(), Some(br#"{"edited":true}"#));
+        };
+        edit(&mut view, &b, NODES[1]);
+        assert_eq!(better_node_for_restore(&view, &app, &a, NODES[0]), Some((&b, NODES[1])));
+        assert_eq!(Split::of(&view, &app), None);
+        edit(&mut view, &a, NODES[0]);
+        let Split { database, from, to } = Split::of(&view, &app).unwrap();
+        assert!(
+            [(&a, NODES[0], NODES[1]), (&b, NODES[1], NODES[0])].contains(&(database, from, to))
+        );
+    }
 
     #[test]
     fn a_start_waits_for_the_replicas_that_are_up() {

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_core::apps::record::{Key, Synced, encode};
+use quorate_core::apps::replicas::better_node_for_restore;
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::replication::local;
 use quorate_database::{Folder, To, copy_backup};
@@ -28,6 +29,7 @@ use super::job::Job;
 use super::{
     Database, DatabaseSpec, blocking, error_text, history, ownership, quarantine, run_job, serve,
 };
+use crate::registry::Registry;
 
 /// Timeout for closing a replica, which may have to finish reading a large database first.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -150,9 +152,25 @@ impl Database {
         result.await.map_err(error_text)?
     }
 
+    /// Fails if the restore would separate this database from the application's others. The caller
+    /// holds the lock, so that no restore on another node can change the answer.
+    async fn check_other_databases(&self) -> Result<(), String> {
+        let (node, app) = (&self.node_context.node, &self.spec.app);
+        let view = Registry::new(node.cluster()).view().await.map_err(error_text)?;
+        match better_node_for_restore(&view, app, &self.spec.name, node.id()) {
+            Some((other, node)) => Err(format!(
+                "this node does not have the current database `{other}`, which `{app}` also needs: \
+                 run the command on node {}",
+                node.short()
+            )),
+            None => Ok(()),
+        }
+    }
+
     async fn take_over(&self, source: Source, guard: &Guard) -> Result<(), String> {
         let (spec, token) = (Arc::clone(&self.spec), guard.token());
         let unchanged = |why: String| format!("`{}` is unchanged: {why}", self.spec.name);
+        self.check_other_databases().await.map_err(unchanged)?;
         let _paused = Paused::new(self);
         let closed = timeout(CLOSE_TIMEOUT, serve::lock(&spec.folder)).await;
         let closed = closed.map_err(|_| unchanged("its replica is still in use".to_owned()))?;
