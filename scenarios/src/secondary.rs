@@ -5,10 +5,11 @@
 //!   author was removed or lost its disk, and those that it made after its removal.
 //! - In the end every member can write, and all have expelled a removed member at the same entry.
 
-mod server;
-
 use std::collections::BTreeSet;
 
+use quorate_app_scenarios::server::{
+    Damage, ENDS_CHAIN, Event, MAIN, RECOVERS, Request, SECONDARY, Server, has,
+};
 use quorate_core::entry::Link;
 use quorate_core::identity::Identity;
 use quorate_core::machine::NodeId;
@@ -17,17 +18,14 @@ use quorate_core::store::{Change, Founding, Store};
 use quorate_sim::{Fault, HostCx, Plan, Rng, SimTime, System, View, ms, secs};
 use serde::{Deserialize, Serialize};
 
-use crate::memo::remembered_identity;
+use crate::memo::{remembered, remembered_identity};
 use crate::scenario::{Named, scenarios};
-use server::{Damage, Event, MAIN, Request, SECONDARY, Server};
 
 pub(crate) static SCENARIOS: [Named; 2] = scenarios! { "secondary stores", SecondaryStore;
     secondary_restored "a member of a secondary store loses its disk or is rolled back while the others are down" [RECOVERS, WROTE];
     secondary_removed "a node that lags in a secondary store removes a member that is writing to it" [ENDS_CHAIN, WROTE];
 };
 
-const RECOVERS: &str = "opened behind the write fence";
-const ENDS_CHAIN: &str = "recorded the end of a chain";
 const WROTE: &str = "wrote to the secondary store";
 
 /// An action of a client or an operator.
@@ -61,12 +59,6 @@ fn store<'a>(view: &View<'a, SecondaryStore>, node: usize) -> Option<&'a Store> 
     view.machine(node)?.nodes[SECONDARY].as_ref()?.store()
 }
 
-fn has(store: &Store, write: &Link) -> bool {
-    let end = store.membership().expelled_at(&write.author).unwrap_or(u64::MAX);
-    write.seq <= store.tip(&write.author).height.min(end)
-        && store.hash_at(&write.author, write.seq) == Some(write.hash)
-}
-
 impl SecondaryStore {
     /// Gives up the writes of `author` that no other member has.
     fn give_up_unreplicated(&mut self, author: usize, view: &View<'_, Self>) {
@@ -94,7 +86,7 @@ impl System for SecondaryStore {
         let others = (0..self.nodes()).filter(|other| *other != node).map(|other| self.id(other));
         let seeds = others.map(|node| Contact { node, address: format!("node-{node:?}") });
         let mesh = Founding { founder: self.id(0), nonce: [1; 16] };
-        Server::new(self.identities[node].clone(), mesh, seeds.collect())
+        Server::new(self.identities[node].clone(), remembered, mesh, seeds.collect())
     }
 
     fn op(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
@@ -133,8 +125,9 @@ impl System for SecondaryStore {
                 let after_us = if store == SECONDARY { self.read_us } else { 0 };
                 cx.command_after(after_us, Request::Node(store, bodies));
             }
-            Event::Acknowledged(_) if [self.removed, self.damaged].contains(&Some(node)) => {}
-            Event::Acknowledged(write) => {
+            Event::Acknowledged(MAIN, _) | Event::Cluster(_) => {}
+            Event::Acknowledged(..) if [self.removed, self.damaged].contains(&Some(node)) => {}
+            Event::Acknowledged(_, write) => {
                 cx.mark(WROTE);
                 self.promised.push(write);
             }
@@ -152,11 +145,7 @@ impl System for SecondaryStore {
     fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
         let mut ends = BTreeSet::new();
         for node in (0..self.nodes()).filter(|node| Some(*node) != self.removed) {
-            let open = view.machine(node).and_then(|server| server.nodes[SECONDARY].as_ref());
-            let store = store(view, node).filter(|store| {
-                open.is_some_and(|open| open.status().writable)
-                    && store.membership().is_active(&self.id(node))
-            });
+            let store = view.machine(node).and_then(|server| server.writable(SECONDARY));
             let store = store.ok_or_else(|| {
                 format!("every member must be able to write to the store: node {node} cannot")
             })?;

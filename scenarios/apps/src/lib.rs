@@ -1,6 +1,6 @@
 //! Simulator scenarios for applications: placement, database replication, zones and pub/sub events.
 //!
-//! These scenarios do not depend on stores or meshes, so they form a separate package that compiles
+//! These scenarios need none of the mesh scenarios' code, so they form a separate package that compiles
 //! in parallel with the other scenarios. `quorate-scenarios` includes them in its catalogue.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
@@ -9,6 +9,9 @@ mod databases;
 mod events;
 mod fuzz;
 mod node;
+mod restores;
+#[doc(hidden)]
+pub mod server;
 mod witnesses;
 
 use quorate_sim::trial::Named;
@@ -17,7 +20,7 @@ pub use databases::{Act as DatabaseAct, Databases, Logs, Move as LogMove};
 pub use events::{Act as EventAct, Events};
 
 /// The scenario table of each system. To add a system, give it its own file with a similar table.
-pub static SYSTEMS: [&[Named]; 16] = [
+pub static SYSTEMS: [&[Named]; 17] = [
     &apps::activation::SCENARIOS,
     &apps::SCENARIOS,
     &apps::pairs::SCENARIOS,
@@ -29,6 +32,7 @@ pub static SYSTEMS: [&[Named]; 16] = [
     &fuzz::OF_APPS,
     &databases::SCENARIOS,
     &databases::LOGS,
+    &restores::SCENARIOS,
     &node::SCENARIOS,
     &witnesses::SCENARIOS,
     &fuzz::OF_ZONES,

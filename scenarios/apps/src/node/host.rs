@@ -18,13 +18,15 @@ use quorate_sim::Rng;
 
 use super::disk::FileFault;
 use super::replica::{DatabaseCommand, DatabaseEvent, SimulatedDatabase};
-use super::sites::{Sites, node_id, node_index};
+use super::sites::Sites;
+use crate::server::Server;
 
 mod faults;
 mod interface;
 mod programs;
 mod requests;
 mod restore;
+mod stores;
 mod tasks;
 
 use faults::Cut;
@@ -62,7 +64,9 @@ pub(crate) struct Node {
     cx: Cx,
     rng: Rng,
     work: VecDeque<Work>,
-    pub(super) cluster: Cluster,
+    /// Unused if there are stores: their node then contains the cluster.
+    cluster: Cluster,
+    pub(super) stores: Option<Box<Server>>,
     /// `None` once the node has shut down.
     supervisor: Option<Supervisor>,
     promotion: Option<(u64, Promotion)>,
@@ -117,7 +121,11 @@ impl Effects<SimulatedDatabase> for DatabaseEffects<'_> {
 }
 
 impl Node {
-    pub(super) fn new(sites: Arc<Sites>, offline_faults: Vec<(usize, FileFault)>) -> Node {
+    pub(super) fn new(
+        sites: Arc<Sites>,
+        node: usize,
+        offline_faults: Vec<(usize, FileFault)>,
+    ) -> Node {
         let config =
             cluster::Config { timing: TIMING, compact_entries: 128, keep_entries: 16, priority: 0 };
         Node {
@@ -125,6 +133,7 @@ impl Node {
             rng: Rng::new(0),
             work: VecDeque::new(),
             cluster: Cluster::new(config),
+            stores: stores::server(&sites, node).map(|it| Box::new(it.with_cluster(config))),
             supervisor: None,
             promotion: None,
             restore: None,
@@ -166,6 +175,9 @@ impl Node {
     fn step_cluster(&mut self, input: Input<Cluster>, fx: Fx<'_>) {
         if self.is_shut_down() {
             return;
+        }
+        if self.stores.is_some() {
+            return self.step_stores(stores::for_cluster(input), fx);
         }
         let cx = self.child_cx();
         let (message, record, event) = (NodeMessage::Cluster, NodeRecord::Cluster, Work::Cluster);
@@ -238,9 +250,11 @@ impl Node {
         self.supervisor = Some(Supervisor::new(self.cx.me, Config { replicates: true, standby }));
         self.step_cluster(Input::Start, fx);
         self.step_supervisor(Input::Start);
-        self.tell(Command::Membership(self.cluster.id()));
-        let peers = self.sites.members(self.sites.zone_of(node_index(self.cx.me)));
-        self.tell(Command::Addresses(peers.map(|it| (node_id(it), format!("n{it}"))).collect()));
+        self.tell(Command::Membership(self.cluster().id()));
+        let peers = self.sites.members(self.sites.zone_of(self.sites.index(self.cx.me)));
+        self.tell(Command::Addresses(
+            peers.map(|it| (self.sites.id(it), format!("n{it}"))).collect(),
+        ));
     }
 
     fn on_command(&mut self, command: NodeCommand, fx: Fx<'_>) {
@@ -269,12 +283,15 @@ impl Node {
             NodeCommand::Damage(index, fault) => self.damage(index, fault, fx),
             NodeCommand::FailPower => self.tell_databases(&DatabaseCommand::FailPower, fx),
             NodeCommand::CutAtHandover(ms) => self.cut = Cut::Armed(ms),
+            NodeCommand::Stores(request) => self.step_stores(Input::Command(*request), fx),
             NodeCommand::Shutdown => self.tell(Command::Stop),
         }
     }
 
     fn on_link(&mut self, peer: NodeId, up: bool, fx: Fx<'_>) {
-        if self.sites.zone_of(node_index(peer)) == self.sites.zone_of(node_index(self.cx.me)) {
+        if self.sites.zone_of(self.sites.index(peer))
+            == self.sites.zone_of(self.sites.index(self.cx.me))
+        {
             self.step_cluster(Input::Link { peer, up }, fx);
         }
         for index in 0..self.databases.len() {
@@ -321,7 +338,9 @@ impl Node {
             cluster::Event::Joined(_)
             | cluster::Event::Left(_)
             | cluster::Event::LeaderChanged(_)
-            | cluster::Event::HealthChanged(_) => self.tell(Command::Membership(self.cluster.id())),
+            | cluster::Event::HealthChanged(_) => {
+                self.tell(Command::Membership(self.cluster().id()))
+            }
             _ => {}
         }
     }
@@ -390,7 +409,7 @@ impl Node {
     fn tick(&mut self, fx: Fx<'_>) {
         let now = self.cx.now;
         let is_due = |deadline: Option<Time>| deadline.is_some_and(|at| at <= now);
-        if is_due(self.cluster.deadline()) {
+        if is_due(self.cluster_deadline()) {
             self.step_cluster(Input::Tick, fx);
         }
         if is_due(self.supervisor.as_ref().and_then(Machine::deadline)) {
@@ -415,7 +434,7 @@ impl Node {
         let machines = self.supervisor.as_ref().and_then(|supervisor| {
             let promotion = self.promotion.as_ref().and_then(|(_, it)| it.deadline());
             let restore = self.restore.as_ref().and_then(|it| it.port.deadline());
-            [promotion, restore, self.cluster.deadline()]
+            [promotion, restore, self.cluster_deadline()]
                 .into_iter()
                 .fold(supervisor.deadline(), earliest)
         });
@@ -456,6 +475,9 @@ impl Machine for Node {
             NodeRecord::Cluster(record) => self.cluster.restore(record),
             NodeRecord::Database(index, record) => self.databases[index].restore(record),
             NodeRecord::Standby(report) => self.saved_report = report,
+            NodeRecord::Stores(record) => {
+                self.stores.as_mut().expect("the node has stores").restore(*record);
+            }
         }
     }
 
@@ -474,6 +496,9 @@ impl Machine for Node {
             Input::Message { from, message } => match message {
                 NodeMessage::Cluster(message) => {
                     self.step_cluster(Input::Message { from, message }, fx);
+                }
+                NodeMessage::Stores(packet) => {
+                    self.step_stores(Input::Message { from, message: *packet }, fx);
                 }
                 NodeMessage::Database(index, message) => {
                     self.step_database(index, Input::Message { from, message }, fx);

@@ -4,8 +4,8 @@
 use quorate_core::apps::words::Span as Duration;
 use quorate_sim::trial::Named;
 use quorate_sim::{
-    Action, Fault, Kind, NetworkConditions, Plan, Ratio, Regions, Rng, SimTime, Span, Swarm, ms,
-    scenarios, secs,
+    Action, Fault, Kind, NetworkConditions, Plan, Ratio, Regions, Rng, SimTime, Span, Swarm,
+    System, ms, scenarios, secs,
 };
 
 use super::sites::{Sites, WITNESS, name};
@@ -13,14 +13,17 @@ use super::system::{Assumptions, Deployment, Op};
 
 mod incidents;
 
-pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "whole nodes", Deployment;
+pub(crate) static SCENARIOS: [Named; 4] = scenarios! { "whole nodes", Deployment;
     node_cluster "a singleton with databases and a pool on three whole nodes, with an operator, damaged files and all faults" ["started on another node", "damaged", "replica failed", "shut down", "program killed on stop", "power failed during a write", "remedy: backup restored"];
     node_zones "two zones of whole nodes, with promotions, site outages and all faults" ["handed over", "forced promotion", "lossless promotion refused", "standby report checked", "lost rows are quarantined", "standby damaged"];
     node_witness "two zones of whole nodes and a zone witness, with promotions, site outages and all faults" ["elected", "zone lease ended", "handed over"];
+    node_stores "whole nodes whose cluster runs over the mesh, beside a main and a secondary store, with all faults" ["started on another node", "wrote to the main store", "wrote to the secondary store", "handed over"];
 };
 
 /// No fault is injected and no command is given before this time.
 const SET_UP: SimTime = SimTime::secs(3);
+/// Number of clients' writes to stores in a run.
+const STORE_WRITES: usize = 48;
 
 fn node_cluster(seed: u64) -> (Deployment, Plan<Op>) {
     draw(seed, &[&[3]], SimTime::secs(30))
@@ -32,6 +35,21 @@ fn node_zones(seed: u64) -> (Deployment, Plan<Op>) {
 
 fn node_witness(seed: u64) -> (Deployment, Plan<Op>) {
     draw(seed, &[&[3, 3, 1], &[3, 1, 1], &[1, 3, 1], &[1, 1, 1], &[1, 1, 1]], SimTime::secs(50))
+}
+
+fn node_stores(seed: u64) -> (Deployment, Plan<Op>) {
+    let layouts: &[&[usize]] = &[&[3], &[3], &[3], &[3, 1], &[3, 3], &[3, 1, 1]];
+    let (system, mut plan) = draw_with(seed, layouts, SimTime::secs(30), Sites::add_stores);
+    let rng = &mut Rng::stream(seed, "whole nodes' stores", 0);
+    for _ in 0..STORE_WRITES {
+        let at = SET_UP.after_us(rng.below(plan.active.0 - SET_UP.0));
+        let op = [Op::PutMain, Op::PutSecondary][rng.below(2) as usize];
+        plan = plan.op(at, rng.below(system.nodes() as u64) as usize, op);
+    }
+    if system.nodes() == 3 && rng.below(3) == 0 {
+        plan = incidents::corrupt_migration(plan, rng);
+    }
+    (system, plan)
 }
 
 /// A recurring fault or command.
@@ -116,9 +134,18 @@ struct Script<'a> {
 }
 
 fn draw(seed: u64, layouts: &[&[usize]], active: SimTime) -> (Deployment, Plan<Op>) {
+    draw_with(seed, layouts, active, |_| ())
+}
+
+fn draw_with(
+    seed: u64,
+    layouts: &[&[usize]],
+    active: SimTime,
+    extend: fn(&mut Sites),
+) -> (Deployment, Plan<Op>) {
     let mut rng = Rng::stream(seed, "whole nodes", 0);
     let sizes = rng.pick(layouts).expect("there are layouts").to_vec();
-    let sites = Sites {
+    let mut sites = Sites {
         singleton: name("shop"),
         pool: (sizes.len() == 1 && rng.below(2) == 0).then(|| name("web")),
         databases: ["main", "more"]
@@ -130,8 +157,10 @@ fn draw(seed: u64, layouts: &[&[usize]], active: SimTime) -> (Deployment, Plan<O
         ttl: Duration([2_000, 3_000, 5_000, 20_000][rng.below(4) as usize]),
         stop_within: Duration(500 << rng.below(4)),
         legacy: (rng.below(5) == 0).then_some(0),
+        keys: Vec::new(),
         sizes,
     };
+    extend(&mut sites);
     let single_cuts = sites.sizes.len() > WITNESS && rng.below(10) == 0;
     let reliable_links = !single_cuts && rng.below(4) == 0;
     let steady_clocks = rng.below(4) != 0;
@@ -278,7 +307,6 @@ impl Script<'_> {
             }
             Incident::TotalLoss | Incident::RollingOutage if zones > 1 => return,
             Incident::RollingOutage => (Ratio::new(1, 3), secs(30)),
-            Incident::TornWrite => (Ratio::new(1, 3), secs(16)),
             Incident::TotalLoss => (Ratio::new(1, 10), secs(30)),
             Incident::AbandonedSwitchover | Incident::CutSwitchover => (Ratio::new(1, 4), secs(20)),
             Incident::CorruptSwitchover => (Ratio::new(1, 8), secs(20)),
@@ -288,7 +316,9 @@ impl Script<'_> {
             }
             Incident::SiteCut if zones > WITNESS => (Ratio::new(3, 4), secs(30)),
             Incident::Lossless => (Ratio::new(1, 2), secs(10)),
-            Incident::Forced | Incident::Command(_) => (Ratio::new(1, 3), secs(16)),
+            Incident::Forced | Incident::TornWrite | Incident::Command(_) => {
+                (Ratio::new(1, 3), secs(16))
+            }
             Incident::NodeCut if zones > 1 => (Ratio::new(2, 3), secs(24)),
             Incident::Damage => (Ratio::new(3, 4), secs(8)),
             _ if zones == 1 => (Ratio::new(1, 2), secs(30)),

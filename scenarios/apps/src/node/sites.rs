@@ -5,6 +5,7 @@ use std::ops::Range;
 use quorate_core::apps::definition::{Database, Definition};
 use quorate_core::apps::words::{Mode, Name, Span};
 use quorate_core::apps::zone::witness::Terms;
+use quorate_core::identity::Identity;
 use quorate_core::machine::NodeId;
 
 /// The shortest terms that a witness accepts, so that runs are short.
@@ -26,23 +27,35 @@ pub(super) struct Sites {
     pub(super) stop_within: Span,
     /// A node that answers other zones without a trailer, as earlier versions do.
     pub(super) legacy: Option<usize>,
+    /// Each node's key, if every zone is a mesh with stores. Otherwise empty.
+    pub(super) keys: Vec<Identity>,
 }
 
 pub(super) fn name(text: &str) -> Name {
     text.parse().expect("a valid name")
 }
 
-pub(super) fn node_id(node: usize) -> NodeId {
+/// Returns the id of a node that has no key.
+fn plain_id(node: usize) -> NodeId {
     let mut id = [0; 32];
     id[4] = node as u8;
     NodeId(id)
 }
 
-pub(super) fn node_index(id: NodeId) -> usize {
-    usize::from(id.0[4])
-}
-
 impl Sites {
+    /// Gives each node a key, so that it can run stores.
+    pub(super) fn add_stores(&mut self) {
+        self.keys = (0..self.nodes()).map(|it| Identity::from_seed([it as u8 + 1; 32])).collect();
+    }
+
+    pub(super) fn id(&self, node: usize) -> NodeId {
+        self.keys.get(node).map_or_else(|| plain_id(node), Identity::id)
+    }
+
+    pub(super) fn index(&self, id: NodeId) -> usize {
+        self.keys.iter().position(|key| key.id() == id).unwrap_or(usize::from(id.0[4]))
+    }
+
     pub(super) fn nodes(&self) -> usize {
         self.sizes.iter().sum()
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorate_core::apps::record::{App, Key, View as Records};
 use quorate_core::apps::zone::{ANSWER_WITHIN_MS, Claim, Followed, Zone};
+use quorate_core::entry::Link;
 use quorate_core::machine::NodeId;
 use quorate_core::registry::Change;
 use quorate_core::supervisor::Notice;
@@ -16,11 +17,12 @@ use super::disk::pages::Pages;
 use super::host::{Node, NodeCommand, NodeEvent};
 use super::ledger::{Ledger, NO_CLAIM, Origin};
 use super::replica::SimulatedDatabase;
-use super::sites::{Sites, node_id};
+use super::sites::Sites;
 
 mod convergence;
 mod damage;
 mod operator;
+mod stores;
 
 pub(super) use damage::Damage;
 use damage::Migration;
@@ -56,6 +58,8 @@ struct Site {
     has_standby_damage: bool,
     /// The highest fencing token of the in-sync sets at the last damage.
     damage_token: Option<u64>,
+    /// The acknowledged writes to the main and the secondary store.
+    writes: [Vec<Link>; 2],
 }
 
 /// The singleton's last process on a node.
@@ -151,7 +155,7 @@ impl Deployment {
         let (zone, Some(machine)) = (self.sites.zone_of(node), view.machine(node)) else {
             return Ok(());
         };
-        let (registry, known) = (machine.cluster.registry(), self.zones[zone].revision);
+        let (registry, known) = (machine.cluster().registry(), self.zones[zone].revision);
         if registry.revision() <= known {
             return Ok(());
         }
@@ -375,6 +379,7 @@ impl Deployment {
             }
             NodeEvent::ReplicaFailed(..) => cx.mark("replica failed"),
             NodeEvent::Notice(Notice::ZoneLeaseEnding) => cx.mark("zone lease ended"),
+            NodeEvent::Stores(event) => self.on_store_event(*event, cx)?,
             NodeEvent::Notice(_) | NodeEvent::Changed(_) => {}
         }
         Ok(())
@@ -390,7 +395,7 @@ impl System for Deployment {
     }
 
     fn id(&self, node: usize) -> NodeId {
-        node_id(node)
+        self.sites.id(node)
     }
 
     fn boot(&self, node: usize) -> Node {
@@ -404,7 +409,7 @@ impl System for Deployment {
                 .filter(|_| self.has_lost_all || self.may_damage(node));
             damage.map(|(database, damage)| self.faults(*database, *damage)).unwrap_or_default()
         };
-        Node::new(Arc::clone(&self.sites), faults)
+        Node::new(Arc::clone(&self.sites), node, faults)
     }
 
     fn restarted(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {

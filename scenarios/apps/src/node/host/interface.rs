@@ -11,25 +11,28 @@ use quorate_core::supervisor::{Notice, ZoneReply};
 use crate::node::disk::pages::Pages;
 use crate::node::disk::{DiskRecord, FileFault};
 use crate::node::replica::DatabaseMessage;
+use crate::server;
 
 /// Databases are identified by their index.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) enum NodeMessage {
     Cluster(cluster::Message),
     Database(usize, DatabaseMessage),
     Request(u64, Box<ZoneRequest>),
     /// `None` if the connection was refused.
     Reply(u64, Option<ZoneReply>),
+    Stores(Box<server::Packet>),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) enum NodeRecord {
     Cluster(cluster::Record),
     Database(usize, DiskRecord),
     Standby(Option<Box<Followed>>),
+    Stores(Box<server::Record>),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) enum NodeCommand {
     /// Emits [`NodeEvent::Visited`].
     Visit,
@@ -60,9 +63,10 @@ pub(crate) enum NodeCommand {
     /// Cuts the node off from other zones for this many milliseconds, once it completes a handover.
     CutAtHandover(u64),
     Shutdown,
+    Stores(Box<server::Request>),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) enum NodeEvent {
     Visited,
     /// The singleton's program has started, with this process id.
@@ -86,4 +90,5 @@ pub(crate) enum NodeEvent {
     ReplicaFailed(usize, String),
     /// For traces: the registry's changes as the supervisor learns of them.
     Changed(Vec<Change>),
+    Stores(Box<server::Event>),
 }

@@ -6,7 +6,6 @@ use quorate_core::supervisor::{Command, Output, ZoneReply};
 
 use super::{Fx, Node, NodeMessage};
 use crate::node::replica::DatabaseCommand;
-use crate::node::sites::node_index;
 
 /// Time after which a connection is refused, in milliseconds.
 const REFUSAL_MS: u64 = 20;
@@ -57,7 +56,7 @@ impl Node {
     pub(super) fn reply(&mut self, id: u64, mut reply: ZoneReply, fx: Fx<'_>) {
         let (to, theirs) = self.incoming.remove(&id).expect("a request is answered once");
         if let ZoneReply::Send(_, trailer) = &mut reply {
-            trailer.take_if(|_| self.sites.legacy == Some(node_index(self.cx.me)));
+            trailer.take_if(|_| self.sites.legacy == Some(self.sites.index(self.cx.me)));
         }
         if !self.is_cut_off() {
             fx.send_now(to, NodeMessage::Reply(theirs, Some(reply)));

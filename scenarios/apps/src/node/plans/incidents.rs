@@ -1,6 +1,6 @@
 //! The incidents that consist of several faults and commands.
 
-use quorate_sim::{Fault, SimTime, ms, secs};
+use quorate_sim::{Fault, Plan, Rng, SimTime, ms, secs};
 
 use super::{SET_UP, Script};
 use crate::node::disk::pages::PAGES;
@@ -10,6 +10,16 @@ use crate::node::system::{Damage, Op};
 /// Maximum time between the start of a graceful shutdown and the end of the process, in
 /// microseconds.
 const SHUTDOWN_US: u64 = secs(5);
+
+/// The application is stopped and migrated on one of three nodes, where a page rots before it starts.
+pub(super) fn corrupt_migration(plan: Plan<Op>, rng: &mut Rng) -> Plan<Op> {
+    let (at, node) = (SET_UP.after_us(rng.below(secs(2))), rng.below(3) as usize);
+    let rot = Op::Damage(0, Damage::Corrupt(rng.below(PAGES as u64) as usize));
+    let steps = [(0, Op::Stop), (3_000, Op::Migrate), (3_100, rot), (3_200, Op::Start)];
+    steps
+        .into_iter()
+        .fold(plan, |plan, (after_ms, op)| plan.op(at.after_us(ms(after_ms)), node, op))
+}
 
 impl Script<'_> {
     pub(super) fn stop_and_start(&mut self, at: SimTime, node: usize, lasts_us: u64) {

@@ -7,7 +7,7 @@ use super::{Deployment, FINAL_COMMITS, rows};
 use crate::node::host::Node;
 use crate::node::ledger::{Epoch, Origin};
 use crate::node::replica::SimulatedDatabase;
-use crate::node::sites::{POOL_SIZE, WITNESS, node_index};
+use crate::node::sites::{POOL_SIZE, WITNESS};
 
 /// Number of nodes of a standby zone that have a replica.
 const FOLLOWERS: usize = 2;
@@ -26,6 +26,7 @@ impl Deployment {
         }
         for zone in 0..self.zones.len() {
             self.check_zone(zone, primary, view)?;
+            self.check_stores(zone, view)?;
         }
         let Some(pool) = &self.sites.pool else { return Ok(()) };
         let instances = view.machines().filter_map(|(at, it)| it.process(pool, view.monotonic(at)));
@@ -66,7 +67,7 @@ impl Deployment {
             files(node).eq(files(primary)) || self.zones[zone].victim == Some(node) && is_rotten()
         };
         let placed = records.table(&self.sites.singleton).iter().take(replicas);
-        if placed.filter(|id| is_equal(node_index(id.0))).count() == replicas {
+        if placed.filter(|id| is_equal(self.sites.index(id.0))).count() == replicas {
             return Ok(());
         }
         let kind = if zone == home { "replicas" } else { "standby replicas" };

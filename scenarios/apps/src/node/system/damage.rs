@@ -12,7 +12,7 @@ use crate::node::disk::FileFault;
 use crate::node::disk::pages::Pages;
 use crate::node::host::NodeCommand;
 use crate::node::replica::SimulatedDatabase;
-use crate::node::sites::{WITNESS, node_id};
+use crate::node::sites::WITNESS;
 
 /// The origin of a database that has nothing to do with the application.
 const FOREIGN: u32 = 99;
@@ -98,7 +98,7 @@ impl Deployment {
         let records = &self.zones[self.sites.zone_of(node)].records;
         self.sites.databases.iter().all(|database| {
             let set = records.synced(&self.sites.singleton, database);
-            set.is_some_and(|set| set.members.iter().any(|member| member.0 != node_id(node)))
+            set.is_some_and(|set| set.members.iter().any(|member| member.0 != self.sites.id(node)))
         })
     }
 
@@ -108,7 +108,7 @@ impl Deployment {
         if let Some(set) = site.records.synced(&self.sites.singleton, database)
             && let Some(victim) = site.victim
             && self.sites.copies == 1
-            && set.members.iter().all(|member| member.0 == node_id(victim))
+            && set.members.iter().all(|member| member.0 == self.sites.id(victim))
             && set.token > 0
             && Some(set.token) <= site.damage_token
         {
@@ -152,7 +152,8 @@ impl Deployment {
         let index = row as usize % self.sites.databases.len();
         let (site, app, name) =
             (&self.zones[0], &self.sites.singleton, &self.sites.databases[index]);
-        let is_in_sync = |of: &Name| Replicas::of(&site.records, app, of).is_in_sync(node_id(node));
+        let is_in_sync =
+            |of: &Name| Replicas::of(&site.records, app, of).is_in_sync(self.sites.id(node));
         let is_ready = self.app(0).is_some_and(|app| app.stopped)
             && site.records.copies(app, name).next().is_none()
             && self.sites.databases.iter().all(is_in_sync)

@@ -19,7 +19,8 @@ use crate::node::disk::FileFault;
 use crate::node::disk::pages::Pages;
 use crate::node::host::{Node, NodeCommand};
 use crate::node::ledger::Origin;
-use crate::node::sites::{TERMS, WITNESS, node_id};
+use crate::node::sites::{TERMS, WITNESS};
+use crate::server::{MAIN, SECONDARY};
 
 /// Time for which the operator waits for a pending promotion to complete, in microseconds.
 const PATIENCE_US: u64 = secs(30);
@@ -54,6 +55,9 @@ pub(crate) enum Op {
     /// Hides the files of a stopped application.
     Unmount,
     Mount,
+    /// Writes to the main store.
+    PutMain,
+    PutSecondary,
 }
 
 /// A promotion that may still take effect.
@@ -76,7 +80,7 @@ impl PendingPromotion {
 fn edit(name: &Name, cx: &mut HostCx<'_, Deployment>, change: impl FnOnce(&mut App, u64)) {
     let Some(machine) = cx.view().machine(cx.node()) else { return };
     let get = Query::Get { key: Key::App(name.clone()).text().into() };
-    let registry = machine.cluster.registry();
+    let registry = machine.cluster().registry();
     let Ok(Reply::Value { item: Some(item), .. }) = registry.query(&get) else { return };
     let mut records = View::default();
     records.take(&item.key, Some(&item.value));
@@ -99,7 +103,7 @@ impl Deployment {
             Op::Start => edit(singleton, cx, |app, _| app.stopped = false),
             Op::Move => {
                 edit(singleton, cx, |app, at| {
-                    app.moved = Some(Moved { to: Id(node_id(node)), at });
+                    app.moved = Some(Moved { to: Id(self.sites.id(node)), at });
                 });
             }
             Op::Apply => {
@@ -132,6 +136,8 @@ impl Deployment {
             }
             Op::Damage(database, damage) => self.damage(database, damage, cx),
             Op::LoseAll(database) => self.lose_all(database, &cx.view()),
+            Op::PutMain => self.put(MAIN, cx),
+            Op::PutSecondary => self.put(SECONDARY, cx),
             Op::Migrate => self.migrate(cx),
             Op::Interrupt => drop(cx.command(NodeCommand::Interrupt)),
             Op::CutAtHandover(ms) => drop(cx.command(NodeCommand::CutAtHandover(ms))),
@@ -185,7 +191,7 @@ impl Deployment {
     pub(super) fn visit(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {
         let zone = self.sites.zone_of(node);
         let is_first = node == self.sites.members(zone).start;
-        let is_set_up = !is_first || self.set_up(zone, cx);
+        let is_set_up = !is_first || self.set_up_stores(zone, cx) && self.set_up(zone, cx);
         if cx.view().healed().is_some() {
             self.apply_remedies(node, is_first, cx);
         }
@@ -196,12 +202,12 @@ impl Deployment {
     /// `zone witness`. Returns whether none is left.
     fn set_up(&self, zone: usize, cx: &mut HostCx<'_, Self>) -> bool {
         let Some(machine) = cx.view().machine(cx.node()) else { return false };
-        let Some(cluster) = machine.cluster.id() else { return !cx.command(NodeCommand::Init) };
+        let Some(cluster) = machine.cluster().id() else { return !cx.command(NodeCommand::Init) };
         let view = cx.view();
         let is_outside =
-            |node: &usize| view.machine(*node).is_some_and(|it| it.cluster.id().is_none());
+            |node: &usize| view.machine(*node).is_some_and(|it| it.cluster().id().is_none());
         if let Some(node) = self.sites.members(zone).find(is_outside) {
-            let add = Request::Add { node: node_id(node), seat: Seat::Voter };
+            let add = Request::Add { node: self.sites.id(node), seat: Seat::Voter };
             return !cx.command(NodeCommand::Ask(add));
         }
         if self.app(zone).is_some() {
@@ -212,7 +218,7 @@ impl Deployment {
         let mut record = Zone::new(ZoneId(cluster.0), "secret".to_owned());
         if zone > 0 {
             let Some(first) = self.zone(0) else { return false };
-            let gate = |node| Gate { node: Id(node_id(node)), address: format!("n{node}") };
+            let gate = |node| Gate { node: Id(self.sites.id(node)), address: format!("n{node}") };
             record.claim = first.claim;
             record.gates.insert(first.own, self.sites.members(0).map(gate).collect());
         }
@@ -228,8 +234,9 @@ impl Deployment {
         let all = || self.sites.databases.iter().map(|it| Replicas::of(records, app, it));
         let index = all().position(|it| self.has_lost_all && it.are_all_lost())?;
         let is_eligible = |node: &usize| {
-            let may_start =
-                |it: Replicas<'_>| it.is_in_sync(node_id(*node)) && !it.must_wait(node_id(*node));
+            let may_start = |it: Replicas<'_>| {
+                it.is_in_sync(self.sites.id(*node)) && !it.must_wait(self.sites.id(*node))
+            };
             all().enumerate().all(|(other, it)| other == index || may_start(it))
         };
         let nodes = self.sites.nodes();
@@ -246,7 +253,7 @@ impl Deployment {
         let is_due = self.has_unmounted
             && !self.has_lost_all
             && site.victim != Some(node)
-            && all().all(|it| it.is_in_sync(node_id(node)))
+            && all().all(|it| it.is_in_sync(self.sites.id(node)))
             && !machine.databases[index].remembers_its_file();
         Some((index, machine.databases[index].contents().filter(|_| is_due)?))
     }
@@ -254,11 +261,15 @@ impl Deployment {
     fn apply_remedies(&mut self, node: usize, is_first: bool, cx: &mut HostCx<'_, Self>) {
         let (zone, healed_at) = (self.sites.zone_of(node), *self.healed_at.get_or_insert(cx.now()));
         let Some(machine) = cx.view().machine(node) else { return };
-        // A file that was replaced while the application was stopped is discarded by deleting it.
+        // A file that was replaced, or migrated and then damaged, while the application was stopped
+        // is discarded by deleting it.
         let is_replaced = |index: &usize| {
-            let records = &self.zones[zone].records;
-            let mut reports = records.copies(&self.sites.singleton, &self.sites.databases[*index]);
-            reports.any(|(of, report)| of == node_id(node) && report.edited && report.lost)
+            let site = &self.zones[zone];
+            let replicas =
+                Replicas::of(&site.records, &self.sites.singleton, &self.sites.databases[*index]);
+            let report = replicas.report(self.sites.id(node));
+            report
+                .is_some_and(|it| it.edited && (it.lost || it.failed && site.victim == Some(node)))
         };
         let is_promoting = machine.is_promoting();
         let unrecognised = self.unrecognised_file(node, machine);

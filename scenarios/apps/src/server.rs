@@ -1,34 +1,45 @@
 //! One process with two real nodes, for the main store and a secondary store, and a host that does
-//! what [`quorate_core::node::secondary`] decides.
+//! what [`quorate_core::node::secondary`] decides. The main store's node also runs the cluster, if
+//! there is one. Both the secondary store scenarios and whole nodes use this host.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_core::cluster::{self, Cluster};
 use quorate_core::dag::SlotName;
 use quorate_core::entry::{Entry, Link, Op as EntryOp};
-use quorate_core::identity::Identity;
+use quorate_core::identity::{Identity, Verify};
 use quorate_core::invitation::Invitation;
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
 use quorate_core::node::secondary::declaration::Declared;
 use quorate_core::node::secondary::members::{Action, Mesh, Reconciler, chain_end};
 use quorate_core::node::secondary::{Directory, Facts, Opening, is_kept, knows_all_declarations};
 use quorate_core::node::{self, Command, Config, Contact, Node, Notice, StoreRecord};
-use quorate_core::store::{Change, Founding};
+use quorate_core::store::{Change, Founding, Store};
 use serde::{Deserialize, Serialize};
 
-use crate::memo::remembered;
-
-pub(super) const MAIN: usize = 0;
-pub(super) const SECONDARY: usize = 1;
+pub const MAIN: usize = 0;
+pub const SECONDARY: usize = 1;
 /// Interval between reconciliations, as in production.
 const POLL_MS: u64 = 500;
 const DECLARATION: &str = "declaration";
 /// The ticket of clients' writes.
 const CLIENT: u64 = 1;
+/// Coverage marks.
+pub const RECOVERS: &str = "opened behind the write fence";
+pub const ENDS_CHAIN: &str = "recorded the end of a chain";
+
+/// Returns whether `write` counts in `store`.
+#[must_use]
+pub fn has(store: &Store, write: &Link) -> bool {
+    let end = store.membership().expelled_at(&write.author).unwrap_or(u64::MAX);
+    write.seq <= store.tip(&write.author).height.min(end)
+        && store.hash_at(&write.author, write.seq) == Some(write.hash)
+}
 
 /// What an operator finds after a disk failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) enum Damage {
+pub enum Damage {
     /// The data directory is restored from its backup.
     RolledBack,
     /// Only the key is left.
@@ -39,7 +50,7 @@ pub(crate) enum Damage {
 
 /// A change to the data directory.
 #[derive(Clone, Debug, Hash)]
-pub(crate) enum Record {
+pub enum Record {
     Log(usize, StoreRecord),
     /// The directory of the secondary store is created.
     Created {
@@ -50,11 +61,14 @@ pub(crate) enum Record {
     Recovered,
     BackedUp,
     Damaged(Damage),
+    Cluster(cluster::Record),
 }
 
 #[derive(Clone, Debug, Default)]
 struct Disk {
     logs: [Vec<StoreRecord>; 2],
+    /// The cluster's records from before this start.
+    cluster: Vec<cluster::Record>,
     is_suspect: [bool; 2],
     has_directory: bool,
     may_have_written: bool,
@@ -63,7 +77,7 @@ struct Disk {
 
 /// A frame of one store's stream. The node with the lower id opens the stream.
 #[derive(Clone, Debug, Hash)]
-pub(crate) enum Frame {
+pub enum Frame {
     Open,
     Accept,
     Data(node::Message),
@@ -71,7 +85,7 @@ pub(crate) enum Frame {
 }
 
 #[derive(Clone, Debug, Hash)]
-pub(crate) enum Request {
+pub enum Request {
     Node(usize, Command),
     Write(usize, Vec<Change>),
     Create,
@@ -81,22 +95,26 @@ pub(crate) enum Request {
 }
 
 #[derive(Clone, Debug, Hash)]
-pub(crate) enum Event {
+pub enum Event {
     /// The reply to a read from the log, for the host to pass back.
     Read(usize, Command),
-    Acknowledged(Link),
+    /// A client's write to this store is durable.
+    Acknowledged(usize, Link),
     Forked(NodeId),
     Mark(&'static str),
+    Cluster(cluster::Event),
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Server {
+pub struct Server {
     identity: Identity,
+    verify: Verify,
+    cluster: Option<cluster::Config>,
     mesh: Founding,
     seeds: Vec<Contact>,
     disk: Disk,
     backup: Disk,
-    pub(super) nodes: [Option<Node>; 2],
+    pub nodes: [Option<Node>; 2],
     links: BTreeSet<NodeId>,
     /// The id of each store's stream to each peer, and whether it is established.
     streams: BTreeMap<(usize, NodeId), (u64, bool)>,
@@ -107,9 +125,12 @@ pub(crate) struct Server {
 type Fx<'a> = &'a mut dyn Effects<Server>;
 
 impl Server {
-    pub(super) fn new(identity: Identity, mesh: Founding, seeds: Vec<Contact>) -> Server {
+    #[must_use]
+    pub fn new(identity: Identity, verify: Verify, mesh: Founding, seeds: Vec<Contact>) -> Server {
         Server {
             identity,
+            verify,
+            cluster: None,
             mesh,
             seeds,
             disk: Disk::default(),
@@ -120,6 +141,25 @@ impl Server {
             reconciler: Reconciler::default(),
             poll_at: None,
         }
+    }
+
+    pub(crate) fn with_cluster(self, config: cluster::Config) -> Server {
+        Server { cluster: Some(config), ..self }
+    }
+
+    pub(crate) fn cluster(&self) -> Option<&Cluster> {
+        self.nodes[MAIN].as_ref().map(Node::cluster)
+    }
+
+    /// Returns a store, if it is open and this node can write to it.
+    #[must_use]
+    pub fn writable(&self, store: usize) -> Option<&Store> {
+        let node = self.nodes[store].as_ref().filter(|node| node.status().writable)?;
+        node.store().filter(|store| store.membership().is_active(&node.id()))
+    }
+
+    pub(crate) fn is_declared(&self) -> bool {
+        !self.values(DECLARATION).is_empty()
     }
 
     fn persist(&mut self, record: Record, fx: Fx<'_>) {
@@ -150,7 +190,7 @@ impl Server {
     fn feed(&mut self, cx: Cx, store: usize, input: Input<Node>, fx: Fx<'_>) {
         let Some(node) = &mut self.nodes[store] else { return };
         let (log, streams) = (&mut self.disk.logs[store], &self.streams);
-        let mut effects = NodeEffects { fx, store, log, streams, events: Vec::new() };
+        let mut effects = NodeEffects { fx, me: cx.me, store, log, streams, events: Vec::new() };
         node.handle(cx, input, &mut effects);
         for event in effects.events {
             match event {
@@ -158,10 +198,14 @@ impl Server {
                     let bodies = positions.iter().map(|at| self.entry(store, *at)).collect();
                     fx.emit(Event::Read(store, Command::Bodies { ticket, bodies }));
                 }
-                node::Event::Written { ticket: CLIENT, result: Ok(link) } if store == SECONDARY => {
-                    fx.emit(Event::Acknowledged(link));
+                node::Event::Written { ticket: CLIENT, result: Ok(link) } => {
+                    fx.emit(Event::Acknowledged(store, link));
                 }
                 node::Event::Notice(Notice::Forked(fork)) => fx.emit(Event::Forked(fork.author)),
+                node::Event::Cluster(event) if event.at_once() => {
+                    fx.emit_now(Event::Cluster(event))
+                }
+                node::Event::Cluster(event) => fx.emit(Event::Cluster(event)),
                 node::Event::Disconnect { peer, .. } => self.close(cx, store, peer, fx),
                 _ => {}
             }
@@ -208,7 +252,7 @@ impl Server {
                 self.streams.insert((store, peer), (id, true));
                 self.feed(cx, store, Input::Link { peer, up: true }, fx);
             }
-            (Frame::Data(message), Some(true)) => {
+            (Frame::Data(message), is_up) if is_up == Some(true) || peer == cx.me => {
                 self.feed(cx, store, Input::Message { from: peer, message }, fx);
             }
             (Frame::Close, Some(_)) => self.close(cx, store, peer, fx),
@@ -225,7 +269,11 @@ impl Server {
         fx: Fx<'_>,
     ) {
         let (identity, address) = (self.identity.clone(), Some(format!("node-{:?}", cx.me)));
-        let mut node = Node::new(Config { identity, verify: remembered, address, suspect });
+        let mut node = Node::new(Config { identity, verify: self.verify, address, suspect });
+        if let Some(config) = self.cluster.filter(|_| store == MAIN) {
+            node.configure_cluster(config);
+            self.disk.cluster.drain(..).for_each(|it| node.restore(node::Record::Cluster(it)));
+        }
         for record in &self.disk.logs[store] {
             node.restore(node::Record::Store(record.clone()));
         }
@@ -261,7 +309,7 @@ impl Server {
             self.persist(Record::Created { is_suspect }, fx);
         }
         if is_suspect {
-            fx.emit(Event::Mark(super::RECOVERS));
+            fx.emit(Event::Mark(RECOVERS));
         }
         if opening != Opening::Found {
             contacts.extend(mesh.contacts(declared).cloned());
@@ -312,7 +360,7 @@ impl Server {
                 Action::Command(command) => self.command(cx, SECONDARY, command, fx),
                 Action::Invite(changes) => self.write(cx, SECONDARY, changes, fx),
                 Action::RecordEnd { member, height } => {
-                    fx.emit(Event::Mark(super::ENDS_CHAIN));
+                    fx.emit(Event::Mark(ENDS_CHAIN));
                     let (key, value) = (format!("end/{member}").into(), height.to_string().into());
                     self.write(cx, MAIN, vec![Change::Put { key, value }], fx);
                 }
@@ -349,7 +397,7 @@ impl Server {
 }
 
 /// The store, the id of its stream, and a frame.
-type Packet = (usize, u64, Frame);
+pub type Packet = (usize, u64, Frame);
 
 impl Machine for Server {
     type Message = Packet;
@@ -362,6 +410,7 @@ impl Machine for Server {
         let restored = |disk| Disk { is_suspect: [true; 2], is_restored: true, ..disk };
         match record {
             Record::Log(store, record) => disk.logs[store].push(record),
+            Record::Cluster(record) => disk.cluster.push(record),
             Record::Created { is_suspect } => {
                 (disk.has_directory, disk.is_suspect[SECONDARY]) = (true, is_suspect);
             }
@@ -419,26 +468,41 @@ impl Machine for Server {
 /// Forwards the records and messages of one store's node, and collects its events.
 struct NodeEffects<'a> {
     fx: Fx<'a>,
+    me: NodeId,
     store: usize,
     log: &'a mut Vec<StoreRecord>,
     streams: &'a BTreeMap<(usize, NodeId), (u64, bool)>,
     events: Vec<node::Event>,
 }
 
+impl NodeEffects<'_> {
+    /// Returns the id of the stream to `peer`, if it is established. A node needs none to itself.
+    fn stream(&self, peer: NodeId) -> Option<u64> {
+        match self.streams.get(&(self.store, peer)) {
+            Some((id, true)) => Some(*id),
+            _ => (peer == self.me).then_some(0),
+        }
+    }
+}
+
 impl Effects<Node> for NodeEffects<'_> {
     fn persist(&mut self, record: node::Record) {
-        let node::Record::Store(record) = record else { unreachable!("there is no cluster") };
-        self.log.push(record.clone());
-        self.fx.persist(Record::Log(self.store, record));
+        self.fx.persist(match record {
+            node::Record::Cluster(record) => Record::Cluster(record),
+            node::Record::Store(record) => {
+                self.log.push(record.clone());
+                Record::Log(self.store, record)
+            }
+        });
     }
     fn send(&mut self, to: NodeId, message: node::Message) {
-        if let Some((id, true)) = self.streams.get(&(self.store, to)) {
-            self.fx.send(to, (self.store, *id, Frame::Data(message)));
+        if let Some(id) = self.stream(to) {
+            self.fx.send(to, (self.store, id, Frame::Data(message)));
         }
     }
     fn send_now(&mut self, to: NodeId, message: node::Message) {
-        if let Some((id, true)) = self.streams.get(&(self.store, to)) {
-            self.fx.send_now(to, (self.store, *id, Frame::Data(message)));
+        if let Some(id) = self.stream(to) {
+            self.fx.send_now(to, (self.store, id, Frame::Data(message)));
         }
     }
     fn emit(&mut self, event: node::Event) {
