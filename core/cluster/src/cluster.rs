@@ -51,7 +51,7 @@
 //! leader; `applying` applies committed entries; `members` handles membership; `suspension` suspends a
 //! node whose journal may have been rolled back; `recovery` recovers a cluster from permanent
 //! quorum loss; `backup` exports the registry and creates a cluster from an export; `upgrade`
-//! manages the cluster-wide feature level.
+//! manages the cluster-wide feature level; `peers` detects diverged clusters.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -70,6 +70,7 @@ mod leading;
 mod leak_check;
 mod members;
 mod message;
+mod peers;
 mod proposals;
 mod recovery;
 mod report;
@@ -91,9 +92,10 @@ pub use message::{
     Health, InitialState, Message, Reach, Read, Record, Request, Seat, State, WatchEnd,
     WatchUpdate,
 };
+pub use peers::ForeignPeer;
 use proposals::PendingProposal;
 pub use recovery::{GENERATION, LOST_AFTER_MS};
-pub use report::{Counters, MemberStatus, Role, Status, SuspensionState};
+pub use report::{Counters, LocalState, MemberStatus, Role, Status, SuspensionState};
 use requests::Requests;
 use suspension::Suspension;
 pub use upgrade::Levels;
@@ -196,6 +198,10 @@ pub struct Cluster {
     level: u8,
     /// The highest level that each linked peer supports.
     peer_levels: BTreeMap<NodeId, u8>,
+    /// The cluster that each linked peer last claimed to be in.
+    peer_clusters: BTreeMap<NodeId, ClusterId>,
+    /// Whether this node tells its peers when it joins or leaves a cluster.
+    announces: bool,
     /// Set while this node is suspended because its journal may have been rolled back.
     suspension: Option<Suspension>,
     log: Log,
@@ -276,6 +282,8 @@ impl Cluster {
             supported: Level::LATEST,
             level: Level::V1.number(),
             peer_levels: BTreeMap::new(),
+            peer_clusters: BTreeMap::new(),
+            announces: false,
             suspension: None,
             log: Log::new(config.timing, config.priority),
             registry: Registry::default(),
@@ -539,7 +547,7 @@ impl Machine for Cluster {
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
         let (bus, answers, forwards) = Default::default();
         let mut step = Step { cx, fx, bus, answers, forwards, change_submitted: false };
-        let revision = self.registry.revision();
+        let (revision, id) = (self.registry.revision(), self.id);
         self.now = cx.now;
         if let Input::Message { from, .. } = &input
             && let Some(last_heard) = self.links.get_mut(from)
@@ -548,6 +556,10 @@ impl Machine for Cluster {
         }
         if let Input::Link { peer, up: false } = &input {
             self.peer_levels.remove(peer);
+            self.peer_clusters.remove(peer);
+        }
+        if let Input::Message { from, message } = &input {
+            self.note_cluster_of(*from, message);
         }
         match input {
             input if self.suspension.is_some() => self.handle_suspended(&mut step, input),
@@ -559,6 +571,9 @@ impl Machine for Cluster {
             Input::Tick => self.tick(&mut step),
         }
         self.finish_step(&mut step);
+        if self.announces && self.id != id {
+            self.announce(&mut step);
+        }
         self.moved = self.registry.revision() != revision;
     }
 

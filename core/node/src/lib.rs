@@ -241,6 +241,11 @@ impl Node {
         self.children.cluster.stand_aside();
     }
 
+    /// See [`Cluster::announce_changes`]. Must be called after [`Node::configure_cluster`].
+    pub fn announce_cluster_changes(&mut self) {
+        self.children.cluster.announce_changes();
+    }
+
     /// Puts the node in mirror mode, in which it only holds the store for others. It joins no
     /// cluster, even if invited, and it neither writes nor signs. Another process may be doing
     /// those things with the same key, if the machine is also a member of the store.

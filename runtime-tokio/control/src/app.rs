@@ -27,8 +27,8 @@ use tokio::time::{Instant, sleep};
 use super::date::now_ms;
 use super::hosted::{Hosted, Replies, send};
 use super::names;
-use super::nodes::resolve;
-use super::protocol::app::{AppAnswer, AppAsk};
+use super::nodes::{resolve, resolve_target};
+use super::protocol::app::{AppAnswer, AppAsk, NodeChange};
 use super::protocol::{Code, Failure, Reply};
 use super::refusals::failure;
 pub(super) use health::examine;
@@ -60,17 +60,18 @@ pub(super) async fn answer(
         AppAsk::Owner { name, key } => apps.owner(&name, &key).await,
         AppAsk::Logs { name, lines, node, follow } => {
             let node = match node {
-                Some(node) => Some(resolve(&hosted.node, &node).await?),
+                Some(node) => Some(resolve_target(&hosted.node, &node).await?),
                 None => None,
             };
             let lines = usize::try_from(lines).unwrap_or(usize::MAX);
             apps.logs(&name, lines, node, follow).await
         }
         AppAsk::Move { name, node } => {
-            let node = resolve(&hosted.node, &node).await?;
+            let node = resolve_target(&hosted.node, &node).await?;
             let view = apps.view().await?;
             ring::check_movable(&view, &name)?;
-            if !view.is_up(node) {
+            // A node that has left the cluster counts as up until its lease expires.
+            if !view.is_up(node) || health::Members::of(hosted).await.lacks(node) {
                 let message = format!(
                     "{} is not running applications: `quorate node list` shows the nodes that are",
                     node.short()
@@ -122,7 +123,12 @@ pub(super) async fn answer(
         }
         AppAsk::Nodes => apps.nodes().await,
         AppAsk::Node { node, change } => {
-            apps.change_node(resolve(&hosted.node, &node).await?, change).await
+            let node = match change {
+                // Settings can be taken back on any node.
+                NodeChange::Uncordon => resolve(&hosted.node, &node).await?,
+                _ => resolve_target(&hosted.node, &node).await?,
+            };
+            apps.change_node(node, change).await
         }
     }
 }
@@ -170,7 +176,7 @@ impl Apps<'_> {
         definition.check().map_err(|wrong| Failure::new(Code::Usage, wrong.to_string()))?;
         check_platform(&definition).map_err(|why| Failure::new(Code::Refused, why))?;
         for node in &mut definition.place.nodes {
-            *node = resolve(&self.hosted.node, node).await?.to_string();
+            *node = resolve_target(&self.hosted.node, node).await?.to_string();
         }
         let name = definition.name.clone();
         let mut done = "defined";
@@ -315,10 +321,10 @@ impl Apps<'_> {
             is_found = true;
             self.send(AppAnswer::App(Box::new(unreadable_app_status(app_name)))).await?;
         }
-        let unreachable = health::unreachable(self.hosted).await;
+        let members = health::Members::of(self.hosted).await;
         for app in view.apps().filter(|(app_name, _)| wanted(app_name)) {
             is_found = true;
-            let mut doc = health::assess(&view, &names, &unreachable, app);
+            let mut doc = health::assess(&view, &names, &members, app);
             restoring::annotate(self.registry.cluster(), &mut doc).await;
             self.send(AppAnswer::App(Box::new(doc))).await?;
         }

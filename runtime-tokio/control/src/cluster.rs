@@ -15,7 +15,7 @@ use quorate_runtime_tokio::node::cluster::{
 
 use super::audit;
 use super::hosted::{Hosted, Replies, send};
-use super::nodes::{is_member, resolve, resolve_strictly};
+use super::nodes::{is_member, resolve_strictly, resolve_target};
 use super::protocol::cluster::{
     Answer, Ask, ChangeDoc, ClusterDoc, FenceDoc, GivenDoc, KeyDoc, ReadDoc, TargetDoc, TxnDoc,
 };
@@ -24,6 +24,7 @@ use super::protocol::{Blob, Code, Failure, Reply};
 use super::refusals::{failure, recovery_warning};
 use super::token::is_reserved;
 
+pub mod split;
 mod upgrade;
 
 pub(crate) use upgrade::examine;
@@ -129,7 +130,7 @@ async fn execute_unchecked(
             Ok(Answer::Made { cluster: cluster.to_string() })
         }
         Ask::Add { node, seat } => {
-            let node = resolve(&hosted.node, &node).await?;
+            let node = resolve_target(&hosted.node, &node).await?;
             is_member(&hosted.node, node).await?;
             cluster.add(node, seat.into()).await.map_err(|error| match error {
                 ClusterError::Refused(Error::WrongSeat(node)) => upgrade::too_old(node),
@@ -154,18 +155,11 @@ async fn execute_unchecked(
             Ok(Answer::Dissolved)
         }
         Ask::Promote { node } => {
-            let node = resolve(&hosted.node, &node).await?;
+            let node = resolve_target(&hosted.node, &node).await?;
             cluster.promote(node).await.map_err(failed)?;
             Ok(Answer::Seated { node: node.to_string(), seat: Seat::Voter.into() })
         }
-        Ask::Status => {
-            let status = cluster.status().await.map_err(failed)?;
-            let cut_off = cluster.cut_off().await.map_err(failed)?;
-            let levels = cluster.levels().await.map_err(failed)?;
-            let halted = cluster.halted().await.map_err(failed)?;
-            let doc = ClusterDoc::of(me.to_string(), &status, &cut_off, &levels, halted);
-            Ok(Answer::Standing(Box::new(doc)))
-        }
+        Ask::Status => Ok(Answer::Standing(Box::new(status(hosted).await.map_err(failed)?))),
         Ask::Cas { key, expected, value, lease, fence } => {
             let key = Bytes::from(key.0);
             let expected_value = Subject::Value(expected.0.into());
@@ -184,7 +178,7 @@ async fn execute_unchecked(
         }
         Ask::StepDown { name, to } => {
             let to = match to {
-                Some(to) => Some(resolve(&hosted.node, &to).await?),
+                Some(to) => Some(resolve_target(&hosted.node, &to).await?),
                 None => None,
             };
             // `timeout` limits only the wait for the holder. Use the default request timeout, so
@@ -202,6 +196,20 @@ async fn execute_unchecked(
             to_answer(&subject, reply)
         }
     }
+}
+
+async fn status(hosted: &Hosted) -> Result<ClusterDoc, ClusterError> {
+    let cluster = hosted.node.cluster();
+    let (status, cut_off) = (cluster.status().await?, cluster.cut_off().await?);
+    let (levels, halted) = (cluster.levels().await?, cluster.halted().await?);
+    let mut doc = ClusterDoc::of(hosted.node.id().to_string(), &status, &cut_off, &levels, halted);
+    if status.leader.is_none() {
+        doc.local = cluster.local_state().await?.map(Into::into);
+    }
+    doc.foreign_peers =
+        cluster.foreign_peers().await?.iter().map(|peer| peer.node.to_string()).collect();
+    doc.split = split::describe(hosted).await;
+    Ok(doc)
 }
 
 /// Converts a control request into the corresponding registry request.

@@ -22,7 +22,7 @@ use super::failures::{node_failure, write_failure};
 use super::hosted::{Hosted, Replies, send};
 use super::ids::full_id;
 use super::list::list;
-use super::nodes::{resolve, resolve_strictly};
+use super::nodes::{check_not_removed, resolve, resolve_strictly};
 use super::protocol::{Blob, Code, Failure, Pattern, Reply, Request};
 use super::token::is_listed;
 use super::writing::{changes, is_open, write};
@@ -114,6 +114,7 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         Request::Status { quick } => {
             let mut status = stores::status(hosted, quick).await?;
             status.restoring = crate::backup::is_restoring(hosted);
+            status.split = cluster::split::describe(hosted).await;
             send(replies, Reply::Status(Box::new(status))).await
         }
         Request::Peers => peers(node, replies).await,
@@ -303,6 +304,9 @@ async fn invite(hosted: &Hosted, text: &str, mirror: bool) -> Result<Reply, Fail
         let message =
             format!("`{invited}` is not a valid node id: it is not an Ed25519 public key");
         return Err(Failure::new(Code::Usage, message));
+    }
+    if let (Some(main), false) = (&hosted.first, mirror) {
+        check_not_removed(main, invited).await?;
     }
     let ticket = match mirror {
         false => hosted.node.invite(invited).await,

@@ -8,6 +8,8 @@
 use std::collections::BTreeMap;
 
 use quorate_core::machine::NodeId;
+use quorate_core::membership::State;
+use quorate_core::store::Change;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::read::{Keys, Value};
 
@@ -20,8 +22,36 @@ pub(super) const NAMES: &str = ".quorate/names/";
 /// Maximum length of an alias, in bytes.
 const MAX_BYTES: usize = 64;
 
-/// Returns all aliases, keyed by node id or maintainer `npub`.
+type Aliases = BTreeMap<String, String>;
+
+/// Returns the aliases in use, keyed by node id or maintainer `npub`. Those of removed nodes are
+/// free, and omitted.
 pub async fn all(node: &Node) -> Result<BTreeMap<String, String>, Failure> {
+    Ok(used_and_freed(node).await?.0)
+}
+
+/// Returns the changes that give `name` to `who`, and take it from any removed node.
+pub(super) async fn assign(node: &Node, who: &str, name: &str) -> Result<Vec<Change>, Failure> {
+    let (_, freed) = used_and_freed(node).await?;
+    let key = |who: &str| format!("{NAMES}{who}").into();
+    let former = freed.iter().filter(|(_, of)| *of == name);
+    let deletes = former.map(|(other, _)| Change::Delete { key: key(other) });
+    Ok(deletes.chain([Change::Put { key: key(who), value: name.to_owned().into() }]).collect())
+}
+
+/// Returns the aliases in use, and those of removed nodes.
+async fn used_and_freed(node: &Node) -> Result<(Aliases, Aliases), Failure> {
+    let mut used = stored(node).await?;
+    if used.is_empty() {
+        return Ok(Default::default());
+    }
+    let members = node.quick_status().await.map_err(node_failure)?.members;
+    let removed = members.iter().filter(|member| member.state == State::Removed);
+    let freed = removed.filter_map(|member| used.remove_entry(&member.node.to_string())).collect();
+    Ok((used, freed))
+}
+
+async fn stored(node: &Node) -> Result<Aliases, Failure> {
     // Do not wait for the node to catch up: status output shows aliases, and must be available
     // before then.
     let snapshot = node.snapshot_at_once().await.map_err(node_failure)?;
@@ -79,13 +109,15 @@ pub async fn members(node: &Node) -> Result<Vec<Member>, Failure> {
     Ok(members.collect())
 }
 
-/// Returns the node with the alias `name`, if there is one.
+/// Returns the node with the alias `name`, if there is one. A removed node answers to its alias
+/// until another node takes it.
 pub(super) async fn named(node: &Node, name: &str) -> Result<Option<NodeId>, Failure> {
     if validate(name).is_err() {
         return Ok(None);
     }
-    let found: Vec<NodeId> = all(node)
-        .await?
+    let (used, freed) = used_and_freed(node).await?;
+    let aliases = if used.values().any(|of| of == name) { used } else { freed };
+    let found: Vec<NodeId> = aliases
         .into_iter()
         .filter(|(_, of)| of == name)
         .filter_map(|(who, _)| full_id(&who).ok())

@@ -1,6 +1,5 @@
 //! Handles `quorate name`: lists, assigns and removes the aliases of nodes and maintainers.
 
-use quorate_core::membership::State;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::rollout::keys::{npub, parse_public};
 
@@ -8,8 +7,8 @@ use super::backup::take_over;
 use super::failures::node_failure;
 use super::hosted::{Hosted, Replies, send};
 use super::ids::full_id;
-use super::names::{NAMES, all, validate};
-use super::nodes::resolve;
+use super::names::{NAMES, all, assign, validate};
+use super::nodes::{check_not_removed, resolve};
 use super::protocol::{Code, Failure, NameAsk, Reply};
 
 pub(super) async fn answer(
@@ -27,18 +26,17 @@ pub(super) async fn answer(
         NameAsk::Give { who, name } => {
             let who = resolve_subject(&hosted.node, &who).await?;
             validate(&name)?;
+            if let Ok(id) = full_id(&who) {
+                check_not_removed(&hosted.node, id).await?;
+            }
             for (other, of) in all(&hosted.node).await? {
-                if of == name
-                    && other != who
-                    && !was_removed(&hosted.node, &other).await?
-                    && !take_over(hosted, &other, &who).await?
-                {
+                if of == name && other != who && !take_over(hosted, &other, &who).await? {
                     let message = format!("`{name}` is already the name of {other}");
                     return Err(Failure::new(Code::Refused, message));
                 }
             }
-            let key = format!("{NAMES}{who}");
-            hosted.node.put(key.as_bytes(), name.as_bytes()).await.map_err(node_failure)?;
+            let changes = assign(&hosted.node, &who, &name).await?;
+            hosted.node.write(changes).await.map_err(node_failure)?;
             send(replies, Reply::Name { who, name }).await
         }
         NameAsk::Take { who } => {
@@ -47,12 +45,6 @@ pub(super) async fn answer(
             hosted.node.delete(key.as_bytes()).await.map(drop).map_err(node_failure)
         }
     }
-}
-
-/// Returns whether `who` is a removed node, whose alias may be reused by its replacement.
-async fn was_removed(node: &Node, who: &str) -> Result<bool, Failure> {
-    let Ok(id) = full_id(who) else { return Ok(false) };
-    Ok(node.standing(id).await.map_err(node_failure)? == Some(State::Removed))
 }
 
 async fn resolve_subject(node: &Node, who: &str) -> Result<String, Failure> {

@@ -16,6 +16,7 @@ use super::protocol::{Code, Failure};
 const INVITATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between membership polls while waiting for an invitation to arrive.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const REMOVED: &str = "was removed from the mesh";
 
 /// Resolves `text`, which is a full node id, an alias or an id prefix.
 pub(super) async fn resolve(node: &Node, text: &str) -> Result<NodeId, Failure> {
@@ -41,6 +42,33 @@ pub(super) async fn resolve(node: &Node, text: &str) -> Result<NodeId, Failure> 
             Err(Failure::new(Code::Usage, message))
         }
     }
+}
+
+/// Resolves a node that a command gives work or a role to, and refuses one that can never take it.
+pub(super) async fn resolve_target(mesh: &Node, text: &str) -> Result<NodeId, Failure> {
+    let node = resolve(mesh, text).await?;
+    let why = match mesh.standing(node).await.map_err(node_failure)? {
+        Some(State::Active) | None => return Ok(node),
+        Some(State::Removed) => REMOVED,
+        Some(State::Forked) => "has forked its chain and must be replaced",
+        Some(State::Mirror) => "is only a mirror of this mesh",
+    };
+    Err(unusable(node, why))
+}
+
+/// Fails if `node` was removed from the mesh.
+pub(super) async fn check_not_removed(mesh: &Node, node: NodeId) -> Result<(), Failure> {
+    match mesh.standing(node).await.map_err(node_failure)? {
+        Some(State::Removed) => Err(unusable(node, REMOVED)),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the refusal of a command whose target `node` cannot be used.
+pub(super) fn unusable(node: NodeId, why: &str) -> Failure {
+    let message =
+        format!("{} {why}: choose another node; `quorate status` lists them", node.short());
+    Failure::new(Code::Refused, message)
 }
 
 /// Resolves a node for a destructive command. An id prefix must be long enough to rule out a typo.

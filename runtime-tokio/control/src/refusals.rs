@@ -1,5 +1,6 @@
 //! Converts cluster errors, including those with an unknown outcome, into exit codes and messages.
 
+use quorate_core::cluster::LOST_AFTER_MS;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::cluster::{ClusterError, Error, Reach, Refusal};
 
@@ -53,8 +54,9 @@ pub(super) fn failure(
 fn rejection(me: NodeId, error: &Error) -> Failure {
     match error {
         Error::NoCluster => {
-            let message = "this node is not in a cluster: create one with `quorate cluster init`, or have a \
-                 member add this node with `quorate cluster add`";
+            let message = "this node is not in a cluster: have a member add it with `quorate cluster add`, \
+                 or if `quorate cluster status` finds no cluster in the mesh, create one with \
+                 `quorate cluster init`";
             Failure::new(Code::Refused, message)
         }
         Error::NotAMember(node) => {
@@ -107,14 +109,7 @@ fn rejection(me: NodeId, error: &Error) -> Failure {
             );
             Failure::new(Code::Refused, message)
         }
-        Error::NotLost(reach) => {
-            let why = match reach.leader {
-                Some(leader) => format!("{} is its leader", leader.short()),
-                None => "it may still elect a leader: wait a few seconds".to_owned(),
-            };
-            let Failure { message, .. } = unreachable_failure(me, &why, reach);
-            Failure::new(Code::Refused, format!("the cluster does not need recovery: {message}"))
-        }
+        Error::NotLost(reach) => not_lost(me, reach),
         Error::LastVoter => {
             let message = "that node is the last voter that stores data, so removing it would lose the \
                  cluster's data. To dissolve the cluster, remove the other members, then run on \
@@ -123,6 +118,26 @@ fn rejection(me: NodeId, error: &Error) -> Failure {
         }
         _ => Failure::new(Code::Refused, error.to_string()),
     }
+}
+
+/// Explains why `cluster recover` is refused: the cluster works, or its loss is too recent to tell.
+fn not_lost(me: NodeId, reach: &Reach) -> Failure {
+    let has_majority = reach.reachable.len() > reach.unreachable.len();
+    let wait_s = LOST_AFTER_MS.div_ceil(1_000);
+    let why = match reach.leader {
+        Some(leader) if has_majority => format!(
+            "the cluster does not need recovery: {} is its leader. If voters have only just \
+             failed, retry in {} s",
+            leader.short(),
+            2 * wait_s
+        ),
+        leader => format!(
+            "it is too early to recover: the cluster must have had no leader for {wait_s} s, and \
+             no majority may be reachable. Retry in {} s",
+            if leader.is_some() { 2 * wait_s } else { wait_s }
+        ),
+    };
+    Failure::new(Code::Refused, unreachable_failure(me, &why, reach).message)
 }
 
 /// Converts a refusal by the registry into a failure.
@@ -213,8 +228,8 @@ pub(super) fn recovery_warning(voters: &[NodeId], last: u64) -> Failure {
          log ends at index {last}). Writes that the others acknowledged after that are lost, and \
          those nodes discard their cluster data when they return. Lock holders on those nodes \
          keep running until then, so stop them; fencing tokens continue to increase. If other \
-         members are running, recover on the one whose `quorate cluster status` shows the longest \
-         log. If that is this node, and the others are permanently lost: `quorate cluster recover \
+         members are running, recover on only one: that whose log in `quorate cluster status` has \
+         the highest epoch, and then the highest revision. If that is this node, and the others are permanently lost: `quorate cluster recover \
          {}`",
         named.join(" ")
     );

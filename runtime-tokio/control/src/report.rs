@@ -61,6 +61,7 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
             .map(Backups::status)
             .filter(|status| *status != Default::default()),
         restoring: false,
+        split: None,
         joining: hosted.joining.as_ref().and_then(Joining::progress),
         flight_recorder_bytes: hosted.node.recorder_limit(),
         panic_capsule: panic_capsule(hosted).map(|file| file.display().to_string()),

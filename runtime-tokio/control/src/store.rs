@@ -63,11 +63,15 @@ pub(super) async fn answer(
             let mut nodes = BTreeSet::new();
             for node in &only_for {
                 let id = resolve(&hosted.node, node).await?;
-                if hosted.node.standing(id).await.map_err(node_failure)? != Some(State::Active) {
-                    let message = format!("{id} is not a member: invite it first");
-                    return Err(Failure::new(Code::NotFound, message));
-                }
-                nodes.insert(id);
+                let why = match hosted.node.standing(id).await.map_err(node_failure)? {
+                    Some(State::Active) => {
+                        nodes.insert(id);
+                        continue;
+                    }
+                    Some(State::Removed) => "was removed from the mesh: choose another node",
+                    _ => "is not a member: invite it first",
+                };
+                return Err(Failure::new(Code::NotFound, format!("{id} {why}")));
             }
             let only_for = Some(nodes).filter(|nodes| !nodes.is_empty());
             let made = stores(hosted)?.create(&name, only_for).await.map_err(stores_failure)?;

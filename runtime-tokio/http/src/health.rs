@@ -65,6 +65,9 @@ pub(super) async fn readyz(State(shared): State<Front>, RawQuery(query): RawQuer
     if let Ok(Some(halt)) = shared.hosted.node.cluster().halted().await {
         checks.push(("cluster", false, format!("halted: {halt}")));
     }
+    if quorate_control::cluster::split::describe(&shared.hosted).await.is_some() {
+        checks.push(("split", false, "the cluster has split: see quorate doctor".to_owned()));
+    }
     let parameters: Vec<&str> = query.as_deref().unwrap_or_default().split('&').collect();
     checks.retain(|(name, ..)| {
         !parameters.iter().any(|one| one.strip_prefix("exclude=") == Some(name))

@@ -33,14 +33,15 @@ use crate::host::edge::Actions;
 use crate::host::handle::{Handle, Stopped};
 
 mod backup;
+mod survey;
 mod upgrade;
 
 pub use super::requests::ClusterView;
 pub use backup::RestoreError;
 pub use quorate_core::cluster::{
-    ClusterId, Error, Halt, Health, InvalidState, Levels, MemberStatus, Reach, Read, Request, Role,
-    Seat, State as RegistrySnapshot, Status, SuspensionState, WatchEnd, WatchUpdate,
-    first_revision_after_restore,
+    ClusterId, Error, ForeignPeer, Halt, Health, InvalidState, Levels, LocalState, MemberStatus,
+    Reach, Read, Request, Role, Seat, State as RegistrySnapshot, Status, SuspensionState, WatchEnd,
+    WatchUpdate, first_revision_after_restore,
 };
 pub use quorate_core::registry::{
     Candidate, Change as Happened, Compare, Fence, Holder, Item, LeaseView, NameView, Op, Outcome,

@@ -104,7 +104,11 @@ pub enum DataDirError {
         mode: u32,
     },
     /// The key file has the wrong length.
-    #[error("{path} has {bytes} bytes, but a key has {SEED_BYTES}; restore it from a backup")]
+    #[error(
+        "{path} has {bytes} bytes, but a key has {SEED_BYTES}. Put back your own copy of the key; \
+         Quorate's backups contain none. Without a copy, start a new node in an empty directory, \
+         and `quorate remove` this one"
+    )]
     NotAKey {
         /// Path of the key file.
         path: PathBuf,
@@ -468,7 +472,9 @@ fn read_seed(path: &Path) -> Result<[u8; SEED_BYTES], DataDirError> {
     let mut bytes = Vec::new();
     let read = (&mut file).take(SEED_BYTES as u64 + 1).read_to_end(&mut bytes);
     read.map_err(|error| io_at(path, error))?;
-    let not_a_key = DataDirError::NotAKey { path: path.to_owned(), bytes: bytes.len() };
+    let length = file.metadata().map_err(|error| io_at(path, error))?.len();
+    let length = usize::try_from(length).unwrap_or(usize::MAX);
+    let not_a_key = DataDirError::NotAKey { path: path.to_owned(), bytes: length };
     bytes.try_into().map_err(|_| not_a_key)
 }
 

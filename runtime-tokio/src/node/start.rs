@@ -325,6 +325,7 @@ fn machine(
 ) -> Machine {
     let mut machine = Machine::new(config);
     machine.configure_cluster(cluster);
+    machine.announce_cluster_changes();
     if is_further {
         machine.ask_peers_every(ROOM_INTERVAL_MS);
     }

@@ -20,7 +20,7 @@ use crate::log::{self, Ballot, Log, Position};
 /// This node's departure from its most recent cluster, which it may since have rejoined.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct Left {
-    cluster: ClusterId,
+    pub(super) cluster: ClusterId,
     /// The index as of which this node was no longer a member.
     at: u64,
     /// Upper bound on the ballots of the entries that this node acknowledged in that cluster. The

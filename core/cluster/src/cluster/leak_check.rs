@@ -51,6 +51,8 @@ impl Cluster {
             peer_levels: _,
             // Bounded per node: see `served`.
             served: _,
+            peer_clusters: _,
+            announces: _,
         } = self;
         assert!(founding.is_none(), "a request to create the cluster is still unanswered");
         assert!(

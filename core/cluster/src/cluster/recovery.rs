@@ -36,6 +36,7 @@ use quorate_machine::{Input, Machine, NodeId};
 
 use super::applying::apply;
 use super::message::{Body, ClusterId, Error, Event, Message, Record};
+use super::report::LocalState;
 use super::{Cluster, Step};
 use crate::log::{self, Ballot, Checkpoint, Log, Members, Position, Snapshot};
 use crate::registry::Registry;
@@ -62,7 +63,12 @@ impl ClusterId {
     #[must_use]
     pub fn succeeds(&self, other: &ClusterId) -> bool {
         let later = self.generation().wrapping_sub(other.generation());
-        self.0[..LINEAGE_BYTES] == other.0[..LINEAGE_BYTES] && (1..1 << 15).contains(&later)
+        self.is_related_to(other) && (1..1 << 15).contains(&later)
+    }
+
+    /// Returns whether both ids descend from the same founding of a cluster.
+    pub(super) fn is_related_to(&self, other: &ClusterId) -> bool {
+        self.0[..LINEAGE_BYTES] == other.0[..LINEAGE_BYTES]
     }
 
     fn generation(&self) -> u16 {
@@ -111,6 +117,16 @@ impl Cluster {
             return Err(Error::GivesUp(others));
         }
         Ok(())
+    }
+
+    /// Returns what a recovery on this node would retain, or `None` if the node stores no data or
+    /// cannot apply its log. This applies every entry that is not known to be committed: after a
+    /// restart, all since the last snapshot.
+    #[must_use]
+    pub fn local_state(&self) -> Option<LocalState> {
+        let registry = self.stores_data().then(|| self.registry_with_uncommitted())?.ok()?;
+        let ((keys, bytes), epoch) = (registry.size(), self.log.last().ballot.number);
+        Some(LocalState { revision: registry.revision(), epoch, keys, bytes })
     }
 
     /// Returns the other voters that this node knows of.

@@ -54,6 +54,20 @@ pub struct Status {
     pub counters: Counters,
 }
 
+/// A node's registry with its whole log applied, committed or not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LocalState {
+    /// The revision of the last log entry.
+    pub revision: u64,
+    /// The epoch in which that entry was written.
+    pub epoch: u64,
+    /// The number of keys.
+    pub keys: usize,
+    /// The total size of keys, lock names and values, in bytes.
+    pub bytes: u64,
+}
+
 /// The progress of a node that is suspended because its journal may have been rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SuspensionState {

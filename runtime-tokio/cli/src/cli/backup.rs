@@ -215,6 +215,14 @@ async fn ask(data: &Path, request: BackupAsk) -> Result<Session, Failure> {
     Ok(session)
 }
 
+/// Refuses a location among a data directory's own files.
+pub(super) fn check_location(location: &Location) -> Result<(), Failure> {
+    match location {
+        Location::File(path) | Location::Folder(path) => super::own_files::refuse(path),
+        _ => Ok(()),
+    }
+}
+
 async fn create(
     data: &Path,
     location: &Location,
@@ -228,6 +236,7 @@ async fn create(
             "a file holds one backup: --keep needs a folder or a bucket",
         ));
     }
+    check_location(location)?;
     let mut session = Session::open_soon(data, true).await?;
     let mut saver = Saver::new(Writer::create(location, passphrase, full).await.map_err(failure)?);
     let mut progress = Progress::new(output.is_json());

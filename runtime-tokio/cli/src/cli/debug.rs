@@ -5,11 +5,14 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 
-use super::destination::{Destination, Readers};
+use super::destination::{Destination, Readers, holds_other_data};
 use super::output::Output;
 use quorate_control::date::now_ms;
 use quorate_control::protocol::{Code, Failure, Reply, Request};
 use quorate_control::session::Session;
+
+/// How every capsule begins.
+const MAGIC: &[u8] = b"quorate flight recorder\n";
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum DebugCommand {
@@ -18,7 +21,7 @@ pub(super) enum DebugCommand {
     /// The node must run with --flight-recorder. The capsule contains your data and the store's
     /// encryption keys, but not the node's private key.
     Capture {
-        /// The file to write; `-` writes standard output [default: quorate-TIME.capsule]
+        /// The file to write, which may replace only another capsule; `-` writes standard output [default: quorate-TIME.capsule]
         file: Option<PathBuf>,
     },
 }
@@ -52,6 +55,11 @@ async fn save(path: &Path, session: &mut Session) -> Result<Option<usize>, Failu
         Failure::new(Code::Failed, format!("cannot write {}: {error}", path.display()))
     };
     let mut file = Destination::open(path, Readers::Nobody).map_err(cannot)?;
+    if !file.is_stdout && holds_other_data(path, MAGIC).map_err(cannot)? {
+        let message =
+            format!("{} exists and is not a capsule: choose another name", path.display());
+        return Err(Failure::new(Code::Refused, message));
+    }
     session.ask(Request::Capture).await?;
     let mut bytes = 0;
     while let Some(reply) = session.next().await? {

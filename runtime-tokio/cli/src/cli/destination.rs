@@ -1,13 +1,16 @@
 //! Writes an output file that the user named on the command line.
 //!
 //! `-` means standard output. Devices and pipes are written in place, and symbolic links are
-//! followed. An existing regular file is replaced atomically.
+//! followed. An existing regular file is replaced atomically. A data directory's own files are
+//! refused.
 
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
+
+use super::own_files;
 
 /// Maximum number of symbolic links to follow.
 const MAX_LINKS: usize = 40;
@@ -58,6 +61,7 @@ impl Destination {
         if path == Path::new("-") {
             return Ok(Destination { file: stdout, temp: None, is_stdout: true });
         }
+        own_files::check(path)?;
         let metadata = match fs::metadata(path) {
             Ok(metadata) => Some(metadata),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -124,6 +128,16 @@ pub(super) fn write(path: &Path, readers: Readers, bytes: &[u8]) -> io::Result<b
     let is_stdout = file.is_stdout;
     file.write_all(bytes)?;
     file.finish().map(|()| is_stdout)
+}
+
+/// Returns whether `path` is a regular file with contents that do not begin with `prefix`.
+pub(super) fn holds_other_data(path: &Path, prefix: &[u8]) -> io::Result<bool> {
+    if !fs::metadata(path).is_ok_and(|found| found.is_file() && found.len() > 0) {
+        return Ok(false);
+    }
+    let mut start = Vec::new();
+    File::open(path)?.take(prefix.len() as u64).read_to_end(&mut start)?;
+    Ok(start != prefix)
 }
 
 /// Resolves symbolic links to the final path, which need not exist. Returns `None` for a path under

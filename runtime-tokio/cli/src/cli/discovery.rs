@@ -113,6 +113,14 @@ async fn refresh_nodes(node: Node, tx: watch::Sender<Nodes>) {
 }
 
 fn check_file_sd_path(file: &Path) -> Result<(), Failure> {
+    super::own_files::refuse(file)?;
+    if super::destination::holds_other_data(file, b"[").unwrap_or(false) {
+        let message = format!(
+            "file_sd `{}` exists and is not a list of targets: choose another name",
+            file.display()
+        );
+        return Err(Failure::new(Code::Refused, message));
+    }
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
     if folder.unwrap_or(Path::new(".")).is_dir() && !file.is_dir() {
         return Ok(());

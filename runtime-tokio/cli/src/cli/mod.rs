@@ -30,6 +30,7 @@ mod join_token;
 mod log;
 mod mirror;
 mod output;
+mod own_files;
 mod print;
 mod progress;
 mod quoting;

@@ -375,6 +375,9 @@ pub(super) fn init(data: &Path, named: Option<&Path>, output: &mut Output) -> Re
         }
         _ => Failure::new(Code::Storage, format!("{}: {error}", path.display())),
     };
+    if !path.ends_with(FILE) {
+        super::own_files::refuse(&path)?;
+    }
     if named.is_none() {
         fs::create_dir_all(data).map_err(failed)?;
     }

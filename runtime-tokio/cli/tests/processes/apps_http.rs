@@ -22,11 +22,11 @@ fn node() -> TestNode {
 }
 
 /// Starts a cluster of one node, on which `shop` is ready.
-fn single() -> TestNode {
+async fn single() -> TestNode {
     let node = node();
     node.run(&["cluster", "init"]).ok();
     assert_eq!(request(&node.http(), "PUT", "/v1/apps/shop", &[], SHOP).json()["done"], "defined");
-    until(&node, "/v1/apps/shop", "\"kind\":\"start\"");
+    until(&node, "/v1/apps/shop", "\"kind\":\"start\"").await;
     node
 }
 
@@ -35,8 +35,7 @@ fn send(node: &TestNode, method: &str, path: &str) -> Answer {
 }
 
 /// Polls `path` until its body contains `text`.
-#[track_caller]
-fn until(node: &TestNode, path: &str, text: &str) -> Answer {
+async fn until(node: &TestNode, path: &str, text: &str) -> Answer {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let answer = send(node, "GET", path);
@@ -44,7 +43,7 @@ fn until(node: &TestNode, path: &str, text: &str) -> Answer {
             return answer;
         }
         assert!(Instant::now() < deadline, "no `{text}` in {}\n{}", answer.body, node.log());
-        std::thread::sleep(Duration::from_millis(100));
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
@@ -52,9 +51,9 @@ fn printed(node: &TestNode, args: &[&str]) -> Json {
     serde_json::from_str(&node.run(&[args, &["--json"]].concat()).ok()).unwrap()
 }
 
-#[test]
-fn the_routes_do_what_the_commands_do() {
-    let node = single();
+#[tokio::test]
+async fn the_routes_do_what_the_commands_do() {
+    let node = single().await;
     let put = |path: &str, body: &str| request(&node.http(), "PUT", path, &[], body);
     assert_eq!(send(&node, "GET", "/v1/apps").json(), json!([printed(&node, &["app", "list"])]));
     assert_eq!(send(&node, "GET", "/v1/nodes").json(), json!([printed(&node, &["node", "list"])]));
@@ -66,7 +65,7 @@ fn the_routes_do_what_the_commands_do() {
     for wrong in ["", "{}", r#"{ "run": ["sh"], "colour": 1 }"#] {
         assert_eq!(put("/v1/apps/shop", wrong).status, 400, "{wrong}");
     }
-    assert_eq!(until(&node, "/v1/apps/shop/logs?lines=1", "hush").body, "hush\n");
+    assert_eq!(until(&node, "/v1/apps/shop/logs?lines=1", "hush").await.body, "hush\n");
     let mut stream = TcpStream::connect(node.http()).unwrap();
     write!(stream, "GET /v1/apps/shop/logs/watch HTTP/1.1\r\nHost: {}\r\n\r\n", node.http())
         .unwrap();
@@ -79,16 +78,17 @@ fn the_routes_do_what_the_commands_do() {
     assert_eq!(cordoned("uncordon")["cordoned"], false);
     for (verb, state) in [("stop", "stopped"), ("start", "ready")] {
         assert_eq!(send(&node, "POST", &format!("/v1/apps/shop/{verb}")).status, 200);
-        until(&node, "/metrics", &format!("quorate_app_state{{app=\"shop\",state=\"{state}\"}} 1"));
+        until(&node, "/metrics", &format!("quorate_app_state{{app=\"shop\",state=\"{state}\"}} 1"))
+            .await;
     }
     assert_eq!(send(&node, "DELETE", "/v1/apps/shop").json()["done"], "removed");
     assert_eq!(send(&node, "GET", "/v1/apps/shop").status, 404);
     assert!(!send(&node, "GET", "/metrics").body.contains("shop"));
 }
 
-#[test]
-fn a_token_reads_only_the_status_and_a_stranger_nothing() {
-    let node = single();
+#[tokio::test]
+async fn a_token_reads_only_the_status_and_a_stranger_nothing() {
+    let node = single().await;
     let bearer = |args: &[&str]| {
         format!(
             "Authorization: Bearer {}",
@@ -124,9 +124,9 @@ fn a_token_reads_only_the_status_and_a_stranger_nothing() {
     assert!(metrics.contains("\nquorate_app_metrics_withheld 1\n"));
 }
 
-#[test]
-fn restarts_and_failing_health_checks_are_exported_and_shown_first() {
-    let node = single();
+#[tokio::test]
+async fn restarts_and_failing_health_checks_are_exported_and_shown_first() {
+    let node = single().await;
     let apply = |name: &str, definition: Json| {
         let path = format!("/v1/apps/{name}");
         assert_eq!(request(&node.http(), "PUT", &path, &[], &definition.to_string()).status, 200);
@@ -136,46 +136,49 @@ fn restarts_and_failing_health_checks_are_exported_and_shown_first() {
     let ready = format!("tcp:{}", listener.local_addr().unwrap().port());
     let check = json!({ "every": "200ms", "failures": 1_000 });
     apply("web", json!({ "run": ["sleep", "1000"], "ready": ready, "check": check }));
-    until(&node, "/metrics", "quorate_app_instances_ready{app=\"web\"} 1\n");
+    until(&node, "/metrics", "quorate_app_instances_ready{app=\"web\"} 1\n").await;
     drop(listener);
-    until(&node, "/metrics", &format!("check_failing{{app=\"web\",node=\"{}\"}} 1\n", node.id));
-    until(&node, "/metrics", "quorate_app_restarts_total{app=\"worker\"} 5\n");
+    until(&node, "/metrics", &format!("check_failing{{app=\"web\",node=\"{}\"}} 1\n", node.id))
+        .await;
+    until(&node, "/metrics", "quorate_app_restarts_total{app=\"worker\"} 5\n").await;
     let page = send(&node, "GET", "/").body;
     let order = ["worker", "web", "shop"].map(|name| page.find(&format!("<h3>{name}<")).unwrap());
     assert!(order.is_sorted(), "{page}");
 }
 
-#[test]
-fn every_node_shows_the_same_moves_even_after_its_restart() {
+#[tokio::test]
+async fn every_node_shows_the_same_moves_even_after_its_restart() {
     let mut nodes = joined([node(), node(), node()]);
     request(&nodes[0].http(), "PUT", "/v1/apps/shop", &[], SHOP);
-    let first = until(&nodes[0], "/v1/apps/shop", "\"moves\"").json()["moves"][0]["to"].clone();
+    let first =
+        until(&nodes[0], "/v1/apps/shop", "\"moves\"").await.json()["moves"][0]["to"].clone();
     nodes.sort_by_key(|node| first != node.id);
     let [ada, ben, cai] = &mut nodes;
-    until(ada, "/metrics", &format!("instance_standby{{app=\"shop\",node=\"{}\"}} 1", ben.id));
+    until(ada, "/metrics", &format!("instance_standby{{app=\"shop\",node=\"{}\"}} 1", ben.id))
+        .await;
     assert_eq!(send(cai, "POST", &format!("/v1/apps/shop/move?node={}", ben.id)).status, 200);
-    until(cai, "/metrics", "quorate_app_switchovers_total{app=\"shop\"} 1\n");
+    until(cai, "/metrics", "quorate_app_switchovers_total{app=\"shop\"} 1\n").await;
     ben.kill();
-    until(cai, "/metrics", "quorate_app_failovers_total{app=\"shop\"} 1\n");
-    let moves = until(cai, "/v1/apps/shop", "failover").json()["moves"].clone();
+    until(cai, "/metrics", "quorate_app_failovers_total{app=\"shop\"} 1\n").await;
+    let moves = until(cai, "/v1/apps/shop", "failover").await.json()["moves"].clone();
     let kinds: Vec<_> = moves.as_array().unwrap().iter().map(|it| &it["kind"]).collect();
     assert_eq!(kinds, ["start", "switchover", "failover"]);
     assert!(moves[2]["from"] == ben.id && moves[2]["duration_ms"].as_u64() >= Some(2_000));
     ben.start_with(&HTTP);
     for node in [&*ada, ben] {
-        until(node, "/v1/apps/shop", &format!("\"moves\":{moves}"));
+        until(node, "/v1/apps/shop", &format!("\"moves\":{moves}")).await;
     }
-    until(ben, "/", &format!("failed over from {}", &ben.id[..10]));
+    until(ben, "/", &format!("failed over from {}", &ben.id[..10])).await;
     let status = ben.run(&["app", "status", "shop"]).out;
     assert!(status.contains(&format!("failover from {}", &ben.id[..10])), "{status}");
 
     let host = moves[2]["to"].as_str().unwrap();
     assert_eq!(send(ben, "POST", &format!("/v1/nodes/{host}/drain")).json()["apps"], json!([]));
-    until(ben, "/metrics", &format!("quorate_app_node_draining{{node=\"{host}\"}} 1\n"));
+    until(ben, "/metrics", &format!("quorate_app_node_draining{{node=\"{host}\"}} 1\n")).await;
 }
 
-#[test]
-fn a_promotion_needs_a_confirmation() {
+#[tokio::test]
+async fn a_promotion_needs_a_confirmation() {
     let (primary, standby) = (node(), node());
     let home = tempfile::tempdir().unwrap();
     let files = primary.data.join("apps/shop/files");
@@ -187,21 +190,21 @@ fn a_promotion_needs_a_confirmation() {
         node.run(&["cluster", "init"]).ok();
     }
     primary.run(&["app", "apply", &crate::databases::definition(home.path(), 1)]).ok();
-    until(&primary, "/metrics", "replicas_in_sync{app=\"shop\",database=\"main\"} 1\n");
+    until(&primary, "/metrics", "replicas_in_sync{app=\"shop\",database=\"main\"} 1\n").await;
     let ticket = primary.run(&["zone", "invite", "shop"]).ok();
     standby.run(&["zone", "follow", ticket.trim()]).ok();
-    until(&standby, "/metrics", "quorate_zone_lag_seconds{app=\"shop\"}");
-    until(&standby, "/", "is a standby of zone");
+    until(&standby, "/metrics", "quorate_zone_lag_seconds{app=\"shop\"}").await;
+    until(&standby, "/", "is a standby of zone").await;
     let refused = send(&standby, "POST", "/v1/zones/shop/promote");
     assert_eq!((refused.status, &refused.json()["preview"]["how"]), (409, &json!("moved")));
     assert_eq!(send(&standby, "GET", "/v1/zones").json()[0]["state"], "follows");
     let promoted = send(&standby, "POST", "/v1/zones/shop/promote?lossless=true");
     assert_eq!(promoted.json()["done"], "promoted", "{promoted:?}");
-    until(&standby, "/metrics", "quorate_zone_primary{app=\"shop\"} 1\n");
+    until(&standby, "/metrics", "quorate_zone_primary{app=\"shop\"} 1\n").await;
 }
 
-#[test]
-fn app_init_writes_a_definition_that_applies() {
+#[tokio::test]
+async fn app_init_writes_a_definition_that_applies() {
     let node = node();
     node.run(&["cluster", "init"]).ok();
     let file = node.data.with_file_name("shop.toml");
@@ -210,5 +213,5 @@ fn app_init_writes_a_definition_that_applies() {
     node.run(&init).ok();
     assert!(node.run(&init).refused(4).contains("already exists"));
     node.run(&["app", "apply", file]).ok();
-    until(&node, "/metrics", "quorate_app_instances_ready{app=\"shop\"} 1\n");
+    until(&node, "/metrics", "quorate_app_instances_ready{app=\"shop\"} 1\n").await;
 }

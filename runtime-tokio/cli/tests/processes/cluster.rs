@@ -505,3 +505,30 @@ fn a_copied_directory_does_not_vote_until_it_is_trusted() {
     copy.start();
     copy.put("k", "3");
 }
+
+#[test]
+fn a_command_does_not_outlive_a_killed_lock_holder() {
+    use std::io::{BufRead, Read};
+
+    let node = TestNode::up();
+    node.run(&["cluster", "init"]).ok();
+    for signal in ["-KILL", "-ALRM"] {
+        // The first line shows that the command and its own child have started.
+        let script = "sleep 30 & sleep 0.2; echo started; wait; echo survived";
+        let mut holder =
+            crate::process::quorate(&node.data, &["lock", &signal[1..], "--", "sh", "-c", script]);
+        let mut holder = holder.stdout(std::process::Stdio::piped()).spawn().unwrap();
+        let mut output = std::io::BufReader::new(holder.stdout.take().unwrap());
+        let mut text = String::new();
+        output.read_line(&mut text).unwrap();
+        let (pid, since) = (holder.id().to_string(), std::time::Instant::now());
+        assert!(
+            std::process::Command::new("kill").args([signal, &pid]).status().unwrap().success()
+        );
+        holder.wait().unwrap();
+        // The output ends when all of the command's processes have exited.
+        output.read_to_string(&mut text).unwrap();
+        assert_eq!(text, "started\n");
+        assert!(since.elapsed().as_secs() < 10, "the command outlived the lease");
+    }
+}

@@ -31,6 +31,7 @@ mod network;
 mod networks;
 mod openapi;
 mod operators_http;
+mod output_files;
 mod portable;
 mod process;
 mod pruning;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value as Json, json};
 
 use crate::events::Stream;
+use crate::http::request;
 use crate::process::TestNode;
 
 /// Returns the JSON document that a command prints, whatever its exit code.
@@ -137,4 +138,99 @@ async fn a_watch_does_not_resume_across_a_recovery() {
     let mut events = Stream::open(&ada.http(), "/v1/registry/watch", &seen.to_string()).unwrap();
     assert_eq!(events.next().unwrap()["event"], "reset");
     assert_eq!(events.next().unwrap()["value"], "old");
+}
+
+#[tokio::test]
+async fn two_recoveries_are_reported_and_the_remedy_reunites_them() {
+    let mut nodes = cluster(2);
+    nodes[0].run(&["reg", "put", "kept", "v"]).ok();
+    nodes.iter_mut().for_each(TestNode::kill);
+    for (survivor, lost) in [(0, 1), (1, 0)] {
+        let lost = nodes[lost].id.clone();
+        let node = &mut nodes[survivor];
+        node.start();
+        let recover = ["cluster", "recover", "--without", &lost];
+        // The restarted node has not applied its log, but shows what it holds.
+        let local = &document(node, &["cluster", "status"])["local"];
+        assert!(
+            local["keys"].as_u64() >= Some(1) && local["revision"].as_u64() > Some(0),
+            "{local}"
+        );
+        node.until("it recovers", |_| {
+            let done = node.run(&recover);
+            assert!(done.code == 0 || done.err.contains("too early"), "{done:?}");
+            done.code == 0
+        })
+        .await;
+        node.kill();
+    }
+    nodes.iter_mut().for_each(|node| node.start_with(&["--http", "127.0.0.1:0"]));
+    let get = |node: &TestNode, path| request(&node.http(), "GET", path, &[], "");
+    for node in &nodes {
+        node.until("it notices the split", |status| status["split"].is_string()).await;
+        let doctor = node.run(&["doctor"]);
+        assert!(doctor.code == 1 && doctor.out.contains("cluster dissolve"), "{doctor:?}");
+        assert_eq!(get(node, "/readyz").status, 503);
+        assert!(get(node, "/metrics").body.contains("quorate_check_failed{reason=\"split\"} 1"));
+        assert!(get(node, "/").body.contains("the cluster has split"));
+    }
+
+    let [kept, other] = &nodes[..] else { unreachable!("there are two") };
+    other.until("it dissolves", |_| other.run(&["cluster", "dissolve"]).code == 0).await;
+    kept.until("the split is over", |status| status["split"].is_null()).await;
+    let outside = other.run(&["cluster", "status"]).ok();
+    assert!(outside.contains("cluster add") && !outside.contains("cluster init"), "{outside}");
+    kept.run(&["cluster", "add", &other.id]).ok();
+    assert_eq!(other.run(&["reg", "get", "kept"]).ok(), "v");
+    for node in &nodes {
+        node.until("it is healthy", |_| node.run(&["doctor"]).code == 0).await;
+        assert_eq!(get(node, "/readyz").status, 200);
+    }
+}
+
+#[tokio::test]
+async fn a_removed_node_is_no_target_and_its_name_is_free() {
+    let mut nodes = cluster(3);
+    let file = nodes[0].data.with_file_name("shop.toml");
+    let definition = "name = \"shop\"\nrun = [\"sleep\", \"600\"]\n\
+                      database.main = { path = \"main.db\", copies = 2 }\n";
+    std::fs::write(&file, definition).unwrap();
+    let apply = ["app", "apply", file.to_str().unwrap()];
+    nodes[0].run(&apply).ok();
+    let states = |shop: &Json| -> Vec<(String, String)> {
+        let copies = shop["databases"][0]["copies"].as_array().into_iter().flatten();
+        let text = |field: &Json| field.as_str().unwrap().to_owned();
+        copies.map(|copy| (text(&copy["node"]), text(&copy["state"]))).collect()
+    };
+    let founder = nodes[0].id.clone();
+    let replica = |shop: &Json| {
+        states(shop).into_iter().find(|(node, state)| *node != founder && state != "behind")
+    };
+    let (old, _) =
+        replica(&nodes[0].until_shop("it replicates", |it| replica(it).is_some()).await).unwrap();
+    nodes.sort_by_key(|node| (node.id != founder, node.id == old));
+    let [ada, heir, lost] = &mut nodes[..] else { unreachable!("there are three") };
+    ada.run(&["name", &old, "n3"]).ok();
+    lost.kill();
+    ada.until("it is removed", |_| ada.run(&["remove", "n3"]).code == 0).await;
+
+    let shop = ada.until_shop("it has a status", |shop| !states(shop).is_empty()).await;
+    assert!(states(&shop).iter().all(|(node, state)| *node != old || state == "behind"), "{shop}");
+    std::fs::write(&file, format!("{definition}place.nodes = [\"n3\"]\n")).unwrap();
+    for command in [
+        &["app", "move", "shop", "n3"][..],
+        &["node", "drain", "n3"],
+        &["node", "label", "n3", "disk=ssd"],
+        &["cluster", "add", "n3"],
+        &["cluster", "promote", "n3"],
+        &["name", "n3", "ghost"],
+        &apply,
+    ] {
+        let refusal = ada.run(command).refused(4);
+        assert!(refusal.contains("was removed from the mesh"), "{command:?}: {refusal}");
+    }
+    assert!(ada.run(&["node", "cordon", &TestNode::new().id]).refused(4).contains("not a member"));
+    assert!(!ada.run(&["name"]).out.contains("n3"));
+    ada.run(&["name", &heir.id, "n3"]).ok();
+    assert!(ada.run(&["app", "move", "shop", "n3"]).ok().contains("requested"));
 }

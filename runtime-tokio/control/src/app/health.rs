@@ -20,26 +20,56 @@ use crate::protocol::app::{AppDoc, DatabaseDoc};
 /// Maximum number of findings listed in one check.
 const MAX_LISTED: usize = 8;
 
+/// The members of the cluster, as this node sees them.
+#[derive(Debug, Default)]
+pub(super) struct Members {
+    /// Empty if the members are unknown.
+    all: BTreeSet<NodeId>,
+    pub(super) unreachable: BTreeSet<NodeId>,
+}
+
+impl Members {
+    pub(super) async fn of(hosted: &Hosted) -> Members {
+        let status = hosted.node.cluster().status().await;
+        let members = status.map(|status| status.members).unwrap_or_default();
+        let unreachable = members.iter().filter(|member| !member.reachable);
+        Members {
+            all: members.iter().map(|member| member.node).collect(),
+            unreachable: unreachable.map(|member| member.node).collect(),
+        }
+    }
+
+    /// Returns whether `node` is known not to be a member.
+    pub(super) fn lacks(&self, node: NodeId) -> bool {
+        !self.all.is_empty() && !self.all.contains(&node)
+    }
+}
+
 /// The members of the cluster that this node has no connection to.
 pub(super) async fn unreachable(hosted: &Hosted) -> BTreeSet<NodeId> {
-    let status = hosted.node.cluster().status().await;
-    let members = status.into_iter().flat_map(|status| status.members);
-    members.filter(|member| !member.reachable).map(|member| member.node).collect()
+    Members::of(hosted).await.unreachable
 }
 
 /// The status of an application, with everything that keeps it from being fully healthy.
 pub(super) fn assess(
     view: &View,
     names: &NodeNames,
-    unreachable: &BTreeSet<NodeId>,
+    members: &Members,
     (name, app): (&Name, &App),
 ) -> AppDoc {
     let mut doc = app_status(view, names, name, app);
+    // The registry lists a removed node as in sync until a running primary replaces it.
+    for copy in doc.databases.iter_mut().flat_map(|database| &mut database.copies) {
+        if copy.node.parse::<Id>().is_ok_and(|id| members.lacks(id.0)) {
+            "behind".clone_into(&mut copy.state);
+            "the node was removed from the cluster".clone_into(&mut copy.why);
+        }
+    }
     if !app.runs() {
         return doc;
     }
     let is_down = |node: &NodeId| !view.is_up(*node) && could_run(view, app, *node);
-    let down: Vec<NodeId> = unreachable.iter().copied().filter(is_down).collect();
+    let down: Vec<NodeId> = members.unreachable.iter().copied().filter(is_down).collect();
     doc.down = down.iter().map(NodeId::to_string).collect();
     if doc.state == "ready"
         && let Some((why, help)) = outage(view, names, (name, app), &doc)
@@ -151,9 +181,9 @@ async fn applications(hosted: &Hosted) -> Option<CheckDoc> {
             return Some(CheckDoc::warn("apps", format!("the registry cannot be read: {error}")));
         }
     };
-    let (names, unreachable) =
-        (node_names(hosted).await.unwrap_or_default(), unreachable(hosted).await);
-    let readable = view.apps().map(|app| assess(&view, &names, &unreachable, app));
+    let (names, members) =
+        (node_names(hosted).await.unwrap_or_default(), Members::of(hosted).await);
+    let readable = view.apps().map(|app| assess(&view, &names, &members, app));
     let newer = view.unread().filter(|name| view.app(name).is_none()).map(unreadable_app_status);
     let mut all: Vec<AppDoc> = readable.chain(newer).collect();
     for app in &mut all {
@@ -253,7 +283,8 @@ mod tests {
         let synced = Synced { token: 1, primary, members: members.into() };
         put(Key::Database(name.clone(), name.clone()), encode(&synced));
         let unreachable = has_dead_node.then_some(node(9)).into_iter().collect();
-        verdict(&[assess(&view, &NodeNames::default(), &unreachable, (&name, &app))], true)
+        let members = Members { unreachable, ..Members::default() };
+        verdict(&[assess(&view, &NodeNames::default(), &members, (&name, &app))], true)
     }
 
     #[track_caller]

@@ -10,6 +10,8 @@ use quorate_core::machine::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::{Apps, POLL_INTERVAL, WAIT_MAX, health};
+use crate::failures::node_failure;
+use crate::nodes::unusable;
 use crate::protocol::app::{AppAnswer, NodeChange, NodeDoc};
 use crate::protocol::{Code, Failure};
 
@@ -40,6 +42,10 @@ impl Apps<'_> {
             let message =
                 format!("a node can have only one value for the label `{}`", twice.1.key());
             return Err(Failure::new(Code::Usage, message));
+        }
+        let standing = self.hosted.node.standing(node).await.map_err(node_failure)?;
+        if standing.is_none() && !self.view().await?.nodes().contains(&node) {
+            return Err(unusable(node, "is not a member of the mesh"));
         }
         let drains = matches!(change, NodeChange::Drain);
         let changed = self.registry.change_card(node, |card| apply(card, change)).await;

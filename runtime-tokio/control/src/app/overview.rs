@@ -39,10 +39,10 @@ impl Overview {
             return Overview::default();
         };
         let names = node_names(hosted).await.unwrap_or_default();
-        let unreachable = health::unreachable(hosted).await;
+        let members = health::Members::of(hosted).await;
         let mut apps = Vec::new();
         for (name, app) in view.apps() {
-            let mut doc = health::assess(&view, &names, &unreachable, (name, app));
+            let mut doc = health::assess(&view, &names, &members, (name, app));
             restoring::annotate(&cluster, &mut doc).await;
             doc.moves = moves.of(name);
             apps.push((doc, moves.totals(name)));
@@ -51,7 +51,7 @@ impl Overview {
         apps.extend(newer.map(|name| (unreadable_app_status(name), Totals::default())));
         let is_current = cluster.status().await.is_ok_and(|status| status.leader.is_some());
         let has_zones = view.apps().any(|(_, app)| app.zone.is_some());
-        let nodes = nodes::documents(&view, &unreachable);
+        let nodes = nodes::documents(&view, &members.unreachable);
         Overview { is_current, apps, nodes, aliases: names.0, has_zones }
     }
 

@@ -56,6 +56,13 @@ pub(super) fn app_status(view: &View, names: &NodeNames, name: &Name, app: &App)
             let why = "it was stopped by an operator".to_owned();
             ("stopped", Some(why), Some(format!("quorate app start {name}")))
         }
+        () if app.zone.as_ref().is_some_and(|zone| zone.owns() && !zone.runs()) => {
+            let why = "it is stopped until another zone completes or cancels a handover";
+            let help = format!(
+                "if that zone is lost, `quorate zone promote {name}` takes the application back"
+            );
+            ("waiting", Some(why.to_owned()), Some(help))
+        }
         () if !app.runs() => {
             let why = "it is running, or about to start, in another zone".to_owned();
             ("elsewhere", Some(why), Some(format!("quorate zone status {name}")))

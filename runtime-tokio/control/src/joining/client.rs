@@ -94,8 +94,9 @@ async fn name_founder(hosted: &Hosted, joining: &Joining) -> Result<(), Failure>
         return Ok(());
     }
     let name = joining.config().name.as_deref();
-    if let Some(change) = server::naming(&hosted.node, hosted.node.id(), name).await?
-        && let Err(error) = hosted.node.write(vec![change]).await
+    let changes = server::naming(&hosted.node, hosted.node.id(), name).await?;
+    if !changes.is_empty()
+        && let Err(error) = hosted.node.write(changes).await
     {
         warn!(%error, "cannot name this node: use `quorate name`");
     }

@@ -24,7 +24,7 @@ use crate::audit;
 use crate::failures::{node_failure, write_failure};
 use crate::hosted::Hosted;
 use crate::joining_state::Joining;
-use crate::names::{self, NAMES};
+use crate::names;
 use crate::protocol::joining::JoinRole;
 use crate::protocol::properties::Audit;
 use crate::protocol::{Code, Failure};
@@ -160,18 +160,20 @@ impl Admission {
     }
 }
 
-/// The change that names the new member `id`. A name that is in use gets the node's short id
+/// The changes that name the new member `id`. A name that is in use gets the node's short id
 /// appended.
 pub(super) async fn naming(
     node: &Node,
     id: NodeId,
     wanted: Option<&str>,
-) -> Result<Option<Change>, Failure> {
-    let Some(wanted) = wanted else { return Ok(None) };
+) -> Result<Vec<Change>, Failure> {
+    let Some(wanted) = wanted else { return Ok(Vec::new()) };
     let (who, taken) = (id.to_string(), names::all(node).await?);
     let is_free =
         |name: &String| names::validate(name).is_ok() && !taken.values().any(|it| it == name);
     let name = [wanted.to_owned(), format!("{wanted}-{}", &who[..4])].into_iter().find(is_free);
-    let name = name.filter(|_| !taken.contains_key(&who));
-    Ok(name.map(|name| Change::Put { key: format!("{NAMES}{who}").into(), value: name.into() }))
+    match name.filter(|_| !taken.contains_key(&who)) {
+        Some(name) => names::assign(node, &who, &name).await,
+        None => Ok(Vec::new()),
+    }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Not;
 
 use bytes::Bytes;
-use quorate_core::cluster::{Halt, Levels, Read, Role, Seat, Status};
+use quorate_core::cluster::{Halt, Levels, LocalState, Read, Role, Seat, Status};
 use quorate_core::machine::NodeId;
 use quorate_core::registry::{
     Change, Compare, Fence, Holder, Item, Op, Outcome, Relation, Subject, Target,
@@ -512,6 +512,31 @@ pub struct ClusterDoc {
     /// The reason why this node has halted, if it cannot apply the consensus log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub halted: Option<String>,
+    /// What `cluster recover` would retain on this node. Present only while there is no leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local: Option<LocalStateDoc>,
+    /// The connected peers that are in a cluster of which this node is not a member.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub foreign_peers: Vec<String>,
+    /// The problem and its remedy, if a connected peer is in a diverged cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split: Option<String>,
+}
+
+/// A node's registry with its whole log applied, committed or not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalStateDoc {
+    pub revision: u64,
+    /// The epoch of the last log entry.
+    pub epoch: u64,
+    pub keys: u64,
+    pub bytes: u64,
+}
+
+impl From<LocalState> for LocalStateDoc {
+    fn from(LocalState { revision, epoch, keys, bytes, .. }: LocalState) -> LocalStateDoc {
+        LocalStateDoc { revision, epoch, keys: keys as u64, bytes }
+    }
 }
 
 /// A member of a cluster.
@@ -591,6 +616,9 @@ impl ClusterDoc {
             feature_level: levels.cluster,
             supported_level: levels.supported,
             halted: halted.map(|reason| reason.to_string()),
+            local: None,
+            foreign_peers: Vec::new(),
+            split: None,
             counters: [
                 ("asked", counters.asked),
                 ("forwarded", counters.forwarded),

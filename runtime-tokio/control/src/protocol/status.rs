@@ -32,6 +32,9 @@ pub struct StatusDoc {
     /// Whether a restore of the whole node is unfinished.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restoring: bool,
+    /// The problem and its remedy, if a connected peer is in a diverged cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split: Option<String>,
     /// What a node that was started with `--join` is still waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joining: Option<String>,

@@ -287,7 +287,7 @@ fn put(html: &mut Html, store: &str) {
 fn names(html: &mut Html, view: &View) {
     html.raw("<section id=\"names\"><h2>Locks and leaders</h2>");
     if view.cluster.is_none() {
-        html.raw("<p class=\"quiet\">Locks and leader elections require a cluster: <code>quorate cluster init</code></p>");
+        html.raw("<p class=\"quiet\">Locks and leader elections require a cluster. <code>quorate cluster status</code> shows how to join or create one</p>");
     } else if view.names.is_empty() {
         html.raw(
             "<p class=\"quiet\">No locks are held. Acquire one with <code>quorate lock NAME -- COMMAND</code></p>",

@@ -119,7 +119,12 @@ pub(super) const ROUTES: &[Route] = &[
         handlers: || post(apps::move_to),
         operations: &[Operation {
             query: &[("node", "The target node (required): an id, id prefix or name")],
-            ..on("POST", "moveApp", Permission::Owner, "Move an application to another node")
+            ..on(
+                "POST",
+                "moveApp",
+                Permission::Owner,
+                "Request a move of an application to another node",
+            )
         }],
     },
     Route {

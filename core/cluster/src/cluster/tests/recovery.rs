@@ -174,3 +174,29 @@ fn a_newcomer_recovers_a_partial_log_once_its_leader_is_listed() {
     assert!(net.hosts[1].cluster.id().unwrap().succeeds(&cluster));
     assert_eq!(net.get(1, "early", Read::Linearizable), Ok(Some(b("v"))));
 }
+
+/// Two survivors recover without hearing of each other.
+#[test]
+fn diverged_clusters_are_reported_until_one_dissolves() {
+    let mut net = Net::cluster(5);
+    net.hosts.iter_mut().for_each(|host| host.cluster.announce_changes());
+    (2..5).for_each(|n| net.crash(n));
+    net.cut(0, 1, true);
+    net.run_ms(4_000);
+    assert!(recover(&mut net, 0, &[1, 2, 3, 4]).is_ok());
+    assert!(recover(&mut net, 1, &[0, 2, 3, 4]).is_ok());
+    net.cut(0, 1, false);
+    net.run_ms(100);
+    let foreign = |net: &Net, n: usize| -> Vec<(NodeId, bool)> {
+        let peers = net.hosts[n].cluster.foreign_peers();
+        peers.iter().map(|peer| (peer.node, peer.diverged)).collect()
+    };
+    assert_eq!((foreign(&net, 0), foreign(&net, 1)), (vec![(id(1), true)], vec![(id(0), true)]));
+    let _ = net.ask(1, 5_000, Request::Dissolve);
+    net.run_ms(100);
+    assert_eq!((foreign(&net, 0), foreign(&net, 1)), (vec![], vec![(id(0), false)]));
+    // A cluster that was founded separately shares no locks.
+    net.step(1, Input::Command(Command::Init { ticket: u64::MAX }));
+    net.run_ms(2_000);
+    assert_eq!(foreign(&net, 0), [(id(1), false)]);
+}

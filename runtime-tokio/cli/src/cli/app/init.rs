@@ -10,6 +10,7 @@ use quorate_core::apps::words::Name;
 use serde_json::json;
 
 use crate::cli::output::Output;
+use crate::cli::own_files;
 use quorate_control::protocol::{Code, Failure};
 
 /// The column at which comments start, unless the setting is longer.
@@ -43,6 +44,7 @@ pub(in crate::cli) fn run(init: &Init, output: &mut Output) -> Result<(), Failur
         let text = if output.is_json() { format!("{}\n", json!({ "text": text })) } else { text };
         return output.raw(text.as_bytes());
     }
+    own_files::refuse(&path)?;
     let file = path.display().to_string();
     let written = File::create_new(&path).and_then(|mut new| new.write_all(text.as_bytes()));
     written.map_err(|error| match error.kind() {

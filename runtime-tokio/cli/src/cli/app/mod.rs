@@ -92,7 +92,7 @@ pub(super) enum AppCommand {
         #[arg(long, short)]
         follow: bool,
     },
-    /// Move an application to another node (a planned switchover)
+    /// Request a move of an application to another node (a planned switchover)
     Move {
         /// The application's name
         name: Name,

@@ -60,6 +60,10 @@ impl Show for AppAnswer {
                         out,
                         "{name} is removed but has not exited yet: `quorate node list` shows where it is running"
                     )?,
+                    "moves" => writeln!(
+                        out,
+                        "requested the move of {name}; `quorate app status {name}` shows when it has moved"
+                    )?,
                     "stops" => writeln!(out, "{name} is stopping")?,
                     "starts" => writeln!(out, "{name} is starting")?,
                     done => writeln!(out, "{name} {done}")?,

@@ -1,5 +1,5 @@
 //! The child process that runs while a lock is held. It gets its own process group, so that any
-//! processes it starts can be killed with it.
+//! processes it starts can be killed with it. A sentinel kills the group if this process dies.
 //!
 //! At a terminal, job control works as if the command had been started directly. The terminal's
 //! foreground stays with the shell's job, which may include a pager, until the command accesses the
@@ -8,17 +8,20 @@
 //! stops the whole job and the shell regains the terminal. `fg` and `bg` resume both.
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, getpgrp};
+use quorate_platform::process::Sentinel;
 use rustix::process::{WaitId, WaitIdOptions, waitid};
 use tokio::process::{Child as Process, Command};
 use tokio::signal::unix::Signal as Stream;
 
 use super::terminal::{Terminal, has_shell};
+use crate::cli::output::note;
 use crate::cli::signals::{interrupted_at_the_terminal, listen, listen_unless_ignored, next};
 use quorate_control::protocol::{Code, Failure};
 
@@ -30,6 +33,7 @@ pub(super) struct Child {
     /// SIGCHLD: the child has stopped or exited.
     changes: Stream,
     job: Option<Job>,
+    _sentinel: Option<Sentinel>,
 }
 
 /// Job-control state, present only when there is a controlling terminal.
@@ -90,7 +94,14 @@ impl Child {
             .map_err(failed)?;
         let pid = process.id().and_then(|id| i32::try_from(id).ok());
         let group = Pid::from_raw(pid.expect("a child that has not been reaped has a pid"));
-        Ok(Child { process, group, changes, job })
+        let sentinel = File::open("/dev/null").and_then(|null| Sentinel::start(group, null));
+        // Some containers have no shell.
+        if let Err(error) = &sentinel {
+            note(&format!(
+                "warning: cannot start /bin/sh, so the command would survive if quorate were killed: {error}"
+            ));
+        }
+        Ok(Child { process, group, changes, job, _sentinel: sentinel.ok() })
     }
 
     /// Sends a signal to the command's process group.

@@ -181,12 +181,23 @@ fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
         row("node", status.node.clone());
         row(
             "cluster",
-            "none: create one with `quorate cluster init`, or have a cluster member add this node"
-                .into(),
+            match status.foreign_peers.first() {
+                Some(member) => format!(
+                    "none, but the mesh has one. To join it, run on {}: `quorate cluster add {}`",
+                    short_id(member),
+                    short_id(&status.node)
+                ),
+                None => {
+                    "none: have a cluster member add this node, or if the mesh has no cluster, \
+                     create one with `quorate cluster init`"
+                        .into()
+                }
+            },
         );
         return table(out, &rows);
     };
     row("cluster", cluster.clone());
+    status.split.iter().for_each(|split| row("split", split.clone()));
     row("node", status.node.clone());
     row("role", status.role.clone());
     let leader = match &status.leader {
@@ -198,16 +209,28 @@ fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
     row("level", level(status));
     let behind = status.commit.saturating_sub(status.revision);
     let behind = if behind > 0 { format!(", {behind} behind") } else { String::new() };
-    row("revision", format!("{}{behind}", status.revision));
+    row(
+        "revision",
+        match status.local {
+            Some(local) => {
+                format!("{} in this node's log, written in epoch {}", local.revision, local.epoch)
+            }
+            None => format!("{}{behind}", status.revision),
+        },
+    );
     let voters = status.members.iter().filter(|member| member.seat != SeatDoc::Learner);
     let (voters, all) = (voters.count(), status.members.len());
     row("members", format!("{all} ({voters} voting, quorum {})", voters / 2 + 1));
     for member in &status.members {
         row("", member_row(status, member));
     }
-    row("keys", format!("{}, {}", status.keys, size(status.bytes)));
-    row("leases", status.leases.to_string());
-    row("locks", status.names.to_string());
+    if let Some(local) = status.local {
+        row("keys", format!("{}, {} in this node's log", local.keys, size(local.bytes)));
+    } else {
+        row("keys", format!("{}, {}", status.keys, size(status.bytes)));
+        row("leases", status.leases.to_string());
+        row("locks", status.names.to_string());
+    }
     row("watches", format!("{} on this node", status.watches));
     table(out, &rows)
 }

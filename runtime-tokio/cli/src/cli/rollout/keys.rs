@@ -10,6 +10,7 @@ use quorate_runtime_tokio::rollout::keys::{self, KeyError, npub};
 use super::args::{KeyFile, KeysCommand};
 use crate::cli::input::{path_of, unreadable};
 use crate::cli::output::{Output, note};
+use crate::cli::own_files;
 use quorate_control::protocol::{Code, Failure};
 
 /// The default name of a maintainer's key file in the data directory.
@@ -23,6 +24,9 @@ pub(super) fn keys(data: &Path, command: KeysCommand, output: &mut Output) -> Re
             if path == Path::new("-") {
                 let message = "a new key cannot be written to standard output: specify a file, which only you will be able to read";
                 return Err(Failure::new(Code::Usage, message));
+            }
+            if !path.ends_with(KEY_FILE) {
+                own_files::refuse(&path)?;
             }
             let folder = path.parent().unwrap_or(Path::new("."));
             let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);

@@ -11,7 +11,7 @@ use toml::{Spanned, Value};
 
 use super::flags::Up;
 use super::{File, Origin, Resolver, Setting};
-use crate::cli::backup::{passphrase, retention};
+use crate::cli::backup::{check_location, passphrase, retention};
 
 const BACKUP: Setting = Setting {
     name: "backup",
@@ -84,6 +84,7 @@ pub(super) fn schedule(
     if matches!(location, Location::File(_)) {
         return Err(usage(&"scheduled backups need a folder or a bucket: end the path with `/`"));
     }
+    check_location(&location).map_err(|failure| usage(&failure.message))?;
     Ok(Some(Schedule {
         location,
         every: interval(&every.unwrap_or_default()).map_err(|why| usage(&why))?,
