@@ -249,6 +249,7 @@ mod tests {
     use quorate_core::apps::definition::{Database, Definition};
     use quorate_core::apps::record::{Key, PROBATION, Synced, Table, encode};
     use quorate_core::apps::words::Span;
+    use quorate_core::apps::zone::{Claim, SwitchoverRequest, Zone, ZoneId};
 
     use super::*;
 
@@ -295,6 +296,20 @@ mod tests {
             (true, false) => "pass",
         };
         assert!(is == level && check.finding.contains(text), "{check:?}");
+    }
+
+    #[test]
+    fn an_unfinished_handover_needs_attention_and_has_a_remedy() {
+        let name: Name = "shop".parse().unwrap();
+        let mut zone = Zone::new(ZoneId([1; 16]), String::new());
+        let claim = Claim { epoch: 2, zone: ZoneId([2; 16]) };
+        zone.gives = Some(SwitchoverRequest { claim, turn: 1 });
+        let definition = Definition::new(name.clone(), vec!["/bin/shop".to_owned()]);
+        let app = App { definition, build: 1, stopped: false, moved: None, zone: Some(zone) };
+        let doc =
+            assess(&View::default(), &NodeNames::default(), &Members::default(), (&name, &app));
+        assert!(doc.needs_attention(), "{doc:?}");
+        assert!(doc.help.is_some_and(|help| help.contains("zone promote shop")));
     }
 
     #[test]
