@@ -78,7 +78,7 @@ pub struct Sentinel(Child);
 impl Sentinel {
     /// The first line names the group. A second line dismisses the sentinel.
     const SCRIPT: &str = r#"trap '' HUP INT TERM
-        read -r group && ! read -r dismissed && kill -s KILL -- "-$group""#;
+        read -r group && [ "$group" ] && ! read -r dismissed && kill -s KILL -- "-$group""#;
 
     /// Starts a sentinel, which keeps `lock` open until it has exited.
     ///
@@ -86,12 +86,30 @@ impl Sentinel {
     ///
     /// Fails if the shell cannot be started.
     pub fn start(group: Pid, lock: File) -> io::Result<Sentinel> {
+        Sentinel::prepare(lock)?.watch(group)
+    }
+
+    /// Starts a sentinel for a group that does not exist yet. It does nothing until
+    /// [`watch`](Sentinel::watch) is called.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the shell cannot be started.
+    pub fn prepare(lock: File) -> io::Result<Sentinel> {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", Sentinel::SCRIPT]).env_clear().process_group(0);
-        let mut shell = command.stdin(Stdio::piped()).stdout(lock).stderr(Stdio::null()).spawn()?;
-        let pipe = shell.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?;
+        command.stdin(Stdio::piped()).stdout(lock).stderr(Stdio::null()).spawn().map(Sentinel)
+    }
+
+    /// Names the group of a prepared sentinel.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the shell has exited.
+    pub fn watch(mut self, group: Pid) -> io::Result<Sentinel> {
+        let pipe = self.0.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?;
         pipe.write_all(format!("{group}\n").as_bytes())?;
-        Ok(Sentinel(shell))
+        Ok(self)
     }
 }
 

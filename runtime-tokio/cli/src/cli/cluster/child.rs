@@ -8,7 +8,6 @@
 //! stops the whole job and the shell regains the terminal. `fg` and `bg` resume both.
 
 use std::ffi::OsString;
-use std::fs::File;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
@@ -85,6 +84,13 @@ impl Child {
         let changes = listen(Signal::SIGCHLD).map_err(failed)?;
         let job = Job::new().map_err(failed)?;
         let environment = environment.iter().map(|(name, value)| (name, value));
+        // Start the sentinel first: the command would run unwatched meanwhile, and a Ctrl-Z meant
+        // for it could stop the sentinel before that has left this process group.
+        #[cfg(not(madsim))]
+        let sentinel = std::fs::File::open("/dev/null").and_then(Sentinel::prepare);
+        // The simulation must start no real process.
+        #[cfg(madsim)]
+        let sentinel: io::Result<Sentinel> = Err(io::ErrorKind::Unsupported.into());
         let process = Command::new(program)
             .args(arguments)
             .envs(environment)
@@ -94,7 +100,7 @@ impl Child {
             .map_err(failed)?;
         let pid = process.id().and_then(|id| i32::try_from(id).ok());
         let group = Pid::from_raw(pid.expect("a child that has not been reaped has a pid"));
-        let sentinel = File::open("/dev/null").and_then(|null| Sentinel::start(group, null));
+        let sentinel = sentinel.and_then(|sentinel| sentinel.watch(group));
         // Some containers have no shell.
         if let Err(error) = &sentinel {
             note(&format!(

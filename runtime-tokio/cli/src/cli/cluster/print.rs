@@ -185,7 +185,7 @@ fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
                 Some(member) => format!(
                     "none, but the mesh has one. To join it, run on {}: `quorate cluster add {}`",
                     short_id(member),
-                    short_id(&status.node)
+                    status.node
                 ),
                 None => {
                     "none: have a cluster member add this node, or if the mesh has no cluster, \
