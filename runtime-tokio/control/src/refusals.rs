@@ -50,7 +50,6 @@ pub(super) fn failure(
 
 /// Converts a request's rejection by the cluster or by this node into a failure with a suggested
 /// fix.
-#[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
 fn rejection(me: NodeId, error: &Error) -> Failure {
     match error {
         Error::NoCluster => {

@@ -143,7 +143,7 @@ fn a_prefix_token_cannot_use_the_leases_of_other_clients() {
         page["items"].as_array().unwrap().iter().map(|item| item["key"].clone()).collect::<Vec<_>>()
     };
     assert_eq!(keys(""), ["a/1"]);
-    assert_eq!(keys("?prefix=.quorate/"), [format!(".quorate/leases/{own}")]);
+    assert_eq!(keys("?prefix=.quorate/leases/"), [format!(".quorate/leases/{own}")]);
     assert_eq!(send("DELETE", &format!("leases/{own}"), "").status, 200);
-    assert!(keys("").is_empty() && keys("?prefix=.quorate/").is_empty());
+    assert!(keys("").is_empty() && keys("?prefix=.quorate/leases/").is_empty());
 }
