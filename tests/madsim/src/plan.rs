@@ -178,6 +178,15 @@ impl Plan {
             };
             steps.extend([Create, Put(1), PutBlob(1), Backup].map(step));
         }
+        if dice.percent(50) {
+            let copy = |host| Step {
+                after_ms: 0,
+                hasty: false,
+                host,
+                action: Action::Disk(DiskAction::Copy),
+            };
+            steps.extend(CLUSTER.map(copy));
+        }
         for _ in 0..12 + dice.below(24) {
             let kind = dice.pick(&kinds);
             let action = draw_action(&mut dice, kind);
@@ -189,6 +198,11 @@ impl Plan {
             let is_remote = remote && may_be_remote && dice.percent(share);
             let host = if is_remote { REMOTE } else { dice.pick(&CLUSTER) };
             let inspects = matches!(action, Action::Disk(_)) && dice.percent(30);
+            // Recovery from a disk fault is hardest while a peer is unreachable.
+            if matches!(action, Action::Disk(_)) && dice.percent(30) {
+                let (host, action) = (dice.pick(&CLUSTER), Action::Fault(Fault::Isolate));
+                steps.push(Step { after_ms: 0, hasty: false, host, action });
+            }
             steps.push(Step {
                 after_ms: dice.pick(&pauses),
                 hasty: dice.percent(haste),

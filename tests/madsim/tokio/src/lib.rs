@@ -1,8 +1,8 @@
-//! The parts of `tokio`, `tokio_util` and `hyper_util` that Quorate uses, on [madsim].
+//! The parts of `tokio`, `tokio_util` and `hyper_util` that Quorate uses, on madsim.
 //!
 //! Under `cfg(madsim)` the runtime's packages import this one under those names. madsim supplies the
-//! scheduler, the clocks and randomness. [`os`] adds machines and processes, which it lacks, and
-//! [`net`] has its own sockets, because madsim's have no half-close and no Unix domain.
+//! scheduler, the clocks and randomness. `os` adds machines and processes, which it lacks, and
+//! `net` has its own sockets, because madsim's have no half-close and no Unix domain.
 #![cfg(madsim)]
 
 pub mod links;
