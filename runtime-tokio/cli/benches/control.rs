@@ -3,17 +3,20 @@
 //!
 //! Runs a single-node cluster and varies the number of connections and of in-flight requests per
 //! connection. Reports replies per second and the node's CPU time per reply. A local read measures
-//! the socket's overhead alone; a put also includes a durable write.
+//! the socket's overhead alone; a put also includes a durable write. The last column is the
+//! relative throughput of a second node that runs the flight recorder.
 
 use std::io::{BufRead, BufReader};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader as Lines};
 use tokio::net::UnixStream;
 
-const MEASURED: Duration = Duration::from_secs(2);
+/// The nodes take short turns, so that the machine's other load affects both.
+const TURN: Duration = Duration::from_millis(100);
+const TURNS: usize = 41;
 /// Lines per response: the reply and its end-of-response line.
 const LINES_PER_ANSWER: usize = 2;
 /// Clock ticks per second, the unit in which `/proc` reports CPU time.
@@ -27,41 +30,68 @@ const PUT: &str = concat!(
     r#""lease":null,"given":{}}}}"#,
 );
 
+/// A running single-node cluster.
+struct Node {
+    process: Child,
+    data: PathBuf,
+}
+
+impl Node {
+    fn start(data: PathBuf, recorder: &str) -> Node {
+        let up = ["up", "--json", "--listen", "127.0.0.1:0", "--flight-recorder", recorder];
+        let mut process =
+            quorate(&data, &up).stdout(Stdio::piped()).spawn().expect("the node starts");
+        let mut banner = String::new();
+        let out = process.stdout.take().expect("the node's stdout is piped");
+        BufReader::new(out).read_line(&mut banner).expect("the node prints its banner");
+        for args in [&["cluster", "init"][..], &["reg", "put", "k", "v"]] {
+            let done = quorate(&data, args).stdout(Stdio::null()).status();
+            assert!(done.expect("the command starts").success(), "{args:?}");
+        }
+        Node { process, data }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.process.kill().expect("the node is running");
+        self.process.wait().expect("the node exits");
+    }
+}
+
 fn main() {
     let home = tempfile::tempdir().expect("a directory");
-    let data = home.path().join("data");
-    let mut node = quorate(&data, &["up", "--json", "--listen", "127.0.0.1:0"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("the node starts");
-    let mut banner = String::new();
-    let out = node.stdout.take().expect("the node's stdout is piped");
-    BufReader::new(out).read_line(&mut banner).expect("the node prints its banner");
-    for args in [&["cluster", "init"][..], &["reg", "put", "k", "v"]] {
-        let done = quorate(&data, args)
-            .stdout(Stdio::null())
-            .status()
-            .expect("the quorate process is running");
-        assert!(done.success(), "{args:?}");
-    }
+    let nodes = ["off", "64MB"].map(|recorder| Node::start(home.path().join(recorder), recorder));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime");
-    println!(
-        "{:<6} {:>11} {:>9} {:>12} {:>14}",
-        "", "connections", "in flight", "answers/s", "CPU us/answer"
-    );
+    println!("       connections in flight    answers/s  CPU us/answer  recording");
     for (name, request) in [("read", READ), ("put", PUT)] {
         for (connections, under_way) in [(1, 1), (16, 1), (256, 1), (1, 16), (16, 64)] {
-            let before = cpu_seconds(&node);
-            let started_at = Instant::now();
-            let answers = runtime.block_on(hammer(&data, request, connections, under_way));
-            let (spent, took) = (cpu_seconds(&node) - before, started_at.elapsed().as_secs_f64());
-            let (rate, cost) = (answers as f64 / took, spent * 1e6 / answers as f64);
-            println!("{name:<6} {connections:>11} {under_way:>9} {rate:>12.0} {cost:>14.1}");
+            let before = cpu_seconds(&nodes[0].process);
+            let (mut answers, mut rates, mut ratios) = (0, Vec::new(), Vec::new());
+            for turn in 0..TURNS {
+                let mut rate = [0.0; 2];
+                for which in [turn % 2, 1 - turn % 2] {
+                    let (started_at, data) = (Instant::now(), &nodes[which].data);
+                    let count = runtime.block_on(hammer(data, request, connections, under_way));
+                    rate[which] = count as f64 / started_at.elapsed().as_secs_f64();
+                    answers += if which == 0 { count } else { 0 };
+                }
+                rates.push(rate[0]);
+                ratios.push(rate[1] / rate[0]);
+            }
+            let cost = (cpu_seconds(&nodes[0].process) - before) * 1e6 / answers as f64;
+            let (rate, ratio) = (median(rates), median(ratios));
+            println!(
+                "{name:<6} {connections:>11} {under_way:>9} {rate:>12.0} {cost:>14.1} {ratio:>10.3}"
+            );
         }
     }
-    node.kill().expect("the quorate process is running");
-    node.wait().expect("the node exits");
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
 }
 
 fn quorate(data: &Path, args: &[&str]) -> Command {
@@ -70,9 +100,9 @@ fn quorate(data: &Path, args: &[&str]) -> Command {
     command
 }
 
-/// Sends requests for `MEASURED`, and returns the number of replies on all connections.
+/// Sends requests for `TURN`, and returns the number of replies on all connections.
 async fn hammer(data: &Path, request: &str, connections: usize, under_way: usize) -> usize {
-    let until = Instant::now() + MEASURED;
+    let until = Instant::now() + TURN;
     let batch = format!("{request}\n").repeat(under_way);
     let mut clients = tokio::task::JoinSet::new();
     for _ in 0..connections {
