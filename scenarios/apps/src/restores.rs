@@ -282,9 +282,11 @@ impl System for Restores {
 
     fn event(&mut self, node: usize, (): (), cx: &mut HostCx<'_, Self>) {
         self.checked_ms = cx.view().wall(node).0;
-        if self.is_disturbed() && self.checked_ms >= self.stalled_until_ms {
+        if self.is_disturbed() {
             let (from_ms, to_ms) = self.disturbances.last_mut().expect("there is a disturbance");
-            *to_ms = self.checked_ms;
+            if self.checked_ms >= self.stalled_until_ms {
+                *to_ms = self.checked_ms;
+            }
             let periods = self.periods.iter_mut().filter(|period| period.from_ms >= *from_ms);
             periods.for_each(|period| period.is_unobserved = true);
         }
