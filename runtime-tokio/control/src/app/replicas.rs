@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::apps::definition::Database;
 use quorate_core::apps::record::{App, CopyReport, View};
-use quorate_core::apps::replicas::Replicas;
+use quorate_core::apps::replicas::{Replicas, Split};
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::machine::NodeId;
 
@@ -57,6 +57,18 @@ pub(super) fn obstacle(
     let name = &app.definition.name;
     if view.table(name).is_empty() || view.reports(name).any(|(_, it)| it.token.is_some()) {
         return None;
+    }
+    if let Some(Split { database, from, to }) = Split::of(view, name) {
+        let (from, to) = (node_name(from), node_name(to));
+        let why = format!(
+            "its databases are on different nodes: `{database}` is on {from}, but not on {to}"
+        );
+        let help = format!(
+            "run `quorate app stop {name}`, and copy the file of `{database}` from {from} to \
+             {to}. There, run `quorate app restore {name} --database {database} --from FILE` and \
+             `quorate app start {name}`"
+        );
+        return Some((why, help));
     }
     app.definition.database.keys().find_map(|database| {
         let flag = match app.definition.database.len() {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_app_host::{Database, RestoreError, Source};
 use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::{App, Moved, State, View};
-use quorate_core::apps::replicas::Replicas;
+use quorate_core::apps::replicas::{Replicas, better_node_for_restore};
 use quorate_core::apps::words::{Id, Name};
 use tokio::time::timeout;
 
@@ -172,18 +172,12 @@ impl Apps<'_> {
             );
             return Err(refused(message));
         }
-        for other in app.definition.database.keys().filter(|other| *other != database) {
-            let replicas = Replicas::of(view, name, other);
-            let has =
-                |node: &_| view.is_up(*node) && replicas.report(*node).is_none_or(|it| !it.lost);
-            let having: Vec<_> = replicas.in_sync().filter(has).collect();
-            if let Some(node) = having.first().filter(|_| !having.contains(&me)) {
-                let node = names.node(*node);
-                return Err(refused(format!(
-                    "this node does not have the database `{other}`, which `{name}` also needs: \
-                     run the command on {node}"
-                )));
-            }
+        if let Some((other, node)) = better_node_for_restore(view, name, database, me) {
+            let node = names.node(node);
+            return Err(refused(format!(
+                "this node does not have the database `{other}`, which `{name}` also needs: \
+                 run the command on {node}"
+            )));
         }
         Ok(())
     }
