@@ -7,11 +7,15 @@ cargo build --locked
 operator=${CARGO_TARGET_DIR:-../../target/madsim}/debug/quorate-operator
 [ $# = 0 ] || exec "$operator" "$@"
 "$operator" regressions regressions
-while read -r bug seed; do
-    if "$operator" --bug "$bug" replay "$seed" >/dev/null; then
-        echo "seed $seed no longer finds $bug: search with \`run.sh --bug $bug run\`, and update planted.txt" >&2
+"$operator" regressions planted
+for plan in planted/*.json; do
+    bug=$(basename "$plan" .json)
+    status=0
+    "$operator" --bug "$bug" replay "$plan" >/dev/null || status=$?
+    if [ "$status" != 1 ]; then
+        echo "$plan no longer finds its bug: search with \`run.sh --bug $bug run\`, and shrink the seed to that file" >&2
         exit 1
     fi
     echo "$bug: found"
-done <planted.txt
+done
 "$operator" run --seeds 40

@@ -94,6 +94,19 @@ fn an_application_waits_for_another() {
 }
 
 #[test]
+fn the_late_exit_of_a_stopped_program_is_no_failure() {
+    let mut shop = app("shop", Mode::Singleton, None);
+    let mut stage = running(&shop, 1);
+    let (run, why) = (stage.host.programs[&A], "a late exit".to_owned());
+    // The missing dependency holds the next activation back before it starts its program.
+    (shop.build, shop.definition.after) = (2, vec![name("db")]);
+    define(&mut stage, &shop, 1_000);
+    stage.ask(A, Command::Broke { app: name("shop"), run, why: why.clone() });
+    define(&mut stage, &app("db", Mode::Pool, Some(1)), 1_000);
+    assert!(!format!("{:?}", stage.machine(A)).contains(&why), "{}", stage.transcript());
+}
+
+#[test]
 fn a_singleton_is_moved_and_drained() {
     let mut shop = app("shop", Mode::Singleton, None);
     let mut stage = running(&shop, 3);

@@ -25,7 +25,7 @@ mod support;
 use std::sync::Arc;
 
 pub(super) use health::examine;
-pub(super) use replacement::take_over;
+pub(super) use replacement::{examine as examine_names, take_over};
 pub use support::failure;
 
 use super::hosted::{Hosted, Replies};

@@ -70,6 +70,7 @@ pub(super) async fn examine(
         checks.extend(zone::examine(hosted).await);
     }
     checks.extend(super::backup::examine(hosted));
+    checks.extend(super::backup::examine_names(hosted).await?);
     checks.extend(super::recorder::examine(hosted));
     let well = checks.iter().all(|check| check.ok);
     for check in checks {

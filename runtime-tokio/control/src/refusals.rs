@@ -225,7 +225,8 @@ pub(super) fn recovery_warning(voters: &[NodeId], last: u64) -> Failure {
     let message = format!(
         "recovery would make this node the only member, with its own replica of the registry (its \
          log ends at index {last}). Writes that the others acknowledged after that are lost, and \
-         those nodes discard their cluster data when they return. Lock holders on those nodes \
+         those nodes discard their cluster data when they return. Applications continue from this \
+         node's replicas of their databases, which lack every commit since it was last in touch. Lock holders on those nodes \
          keep running until then, so stop them; fencing tokens continue to increase. If other \
          members are running, recover on only one: that whose log in `quorate cluster status` has \
          the highest epoch, and then the highest revision. If that is this node, and the others are permanently lost: `quorate cluster recover \

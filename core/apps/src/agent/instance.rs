@@ -424,6 +424,8 @@ impl Instance {
                 activation::Event::Fallen { .. } => {
                     self.ring.on_program_exit();
                     (self.check_error, self.probation) = (None, None);
+                    // The exit of the stopped program may be reported after the next activation begins.
+                    (self.program_run, self.address_run) = (0, 0);
                     if let Some(why) = self.failure.take() {
                         self.last_failure = why;
                         self.health.failed(here.cx.now);

@@ -17,6 +17,7 @@ mod blobs;
 mod cluster;
 mod consent;
 mod debug;
+mod deletion;
 mod demo;
 mod destination;
 mod dev;

@@ -34,6 +34,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info, warn};
 
+use super::deletion;
 use super::discovery::Discovery;
 use super::input::path_of;
 use super::log;
@@ -264,11 +265,12 @@ impl Daemon {
         } = self;
         let secondaries = tokio::spawn(serve_secondary_stores(stores));
         let rolling = rollout.as_mut().map(|(_, running)| running);
-        let mut unjoined = None;
+        let mut fatal = None;
         let stop = async {
             tokio::select! {
                 () = signals.recv() => {}
-                failure = joining => unjoined = Some(failure),
+                failure = joining => fatal = Some(failure),
+                failure = deletion::watch(data) => fatal = Some(failure),
             }
         };
         let result = wait_for_shutdown(stop, running, rolling, &mut mirroring).await;
@@ -301,16 +303,12 @@ impl Daemon {
             Some((_, running)) => running.stop().await.map_err(|error| host_failure(&error)),
             None => Ok(()),
         };
-        let through = through.and(unjoined.map_or(Ok(()), Err));
+        let through = fatal.map_or(through, Err);
         match result? {
             Some(running) => {
                 outdate_copies(data);
-                running
-                    .stop()
-                    .await
-                    .map_err(|error| host_failure(&error))
-                    .and(through)
-                    .and(mirrored)
+                let stopped = running.stop().await.map_err(|error| host_failure(&error));
+                through.and(stopped).and(mirrored)
             }
             None => through.and(mirrored),
         }

@@ -209,3 +209,25 @@ fn settings_that_cannot_form_a_cluster_are_refused() {
         assert!(node.run(&[&["config", "show"], args].concat()).refused(2).contains(cause));
     }
 }
+
+#[tokio::test]
+async fn doctor_advises_passing_on_the_names_of_a_restored_backup() {
+    let (hosts, old) = (Hosts::new(), TestNode::up());
+    let (lost, file) = (TestNode::new(), hosts.home.path().join("backup"));
+    old.run(&["invite", &lost.id]).ok();
+    old.run(&["name", &old.id, "first"]).ok();
+    old.run(&["name", &lost.id, "db"]).ok();
+    old.run(&["backup", "create", file.to_str().unwrap()]).ok();
+    let mut nodes = [(); 3].map(|()| TestNode::new());
+    nodes[0].start();
+    nodes[0].run(&["backup", "restore", file.to_str().unwrap()]).ok();
+    assert_eq!(nodes[0].terminate(), 0);
+    nodes.iter_mut().enumerate().for_each(|(host, node)| hosts.start(node, host));
+    joined(&nodes[1]).await;
+    let given = format!("db-{}", &nodes[1].id[..4]);
+    let advice = format!("`quorate name {given} db`");
+    nodes[1].synced().await;
+    assert!(nodes[0].run(&["doctor"]).out.contains(&advice));
+    nodes[0].run(&["name", &given, "db"]).ok();
+    assert!(!nodes[0].run(&["doctor"]).out.contains("restored backup"));
+}

@@ -234,3 +234,14 @@ async fn a_removed_node_is_no_target_and_its_name_is_free() {
     ada.run(&["name", &heir.id, "n3"]).ok();
     assert!(ada.run(&["app", "move", "shop", "n3"]).ok().contains("requested"));
 }
+
+#[test]
+fn a_node_stops_when_its_data_directory_is_gone() {
+    let [mut moved, mut emptied] = [TestNode::up(), TestNode::up()];
+    std::fs::rename(&moved.data, moved.data.with_extension("old")).unwrap();
+    std::fs::remove_file(emptied.data.join("log.redb")).unwrap();
+    for node in [&mut moved, &mut emptied] {
+        assert_ne!(node.ended(), 0);
+        assert!(node.log().contains("deleted, moved or replaced"), "{}", node.log());
+    }
+}

@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use super::support::{cluster_failure, malformed, refused};
 use crate::failures::node_failure;
 use crate::hosted::Hosted;
-use crate::names::NAMES;
-use crate::protocol::Failure;
+use crate::names::{self, NAMES};
+use crate::protocol::{CheckDoc, Failure};
 
 pub(super) const FORMER: &str = ".quorate/former/";
 
@@ -61,6 +61,32 @@ pub(crate) async fn take_over(hosted: &Hosted, old: &str, new: &str) -> Result<b
     let delete = |key: String| Change::Delete { key: key.into() };
     let freed = hosted.node.write(vec![delete(key), delete(format!("{NAMES}{old}"))]).await;
     freed.map(|_| true).map_err(node_failure)
+}
+
+/// Warns of members that asked for the alias of a node from a restored backup when they joined.
+/// They do not get it automatically, because it also grants that node's restricted stores.
+pub(crate) async fn examine(hosted: &Hosted) -> Result<Option<CheckDoc>, Failure> {
+    let names = names::all(&hosted.node).await?;
+    let mut commands = Vec::new();
+    for (new, given) in &names {
+        let suffix = format!("-{}", new.get(..4).unwrap_or_default());
+        let Some(wanted) = given.strip_suffix(&suffix) else { continue };
+        let Some((old, _)) = names.iter().find(|(_, name)| *name == wanted) else { continue };
+        let snapshot = hosted.node.snapshot_at_once().await.map_err(node_failure)?;
+        let key = format!("{FORMER}{old}");
+        if snapshot.get(key.as_bytes()).await.map_err(node_failure)?.is_some() {
+            commands.push(format!("`quorate name {given} {wanted}`"));
+        }
+    }
+    Ok((!commands.is_empty()).then(|| {
+        let finding = format!(
+            "nodes from the restored backup still have their names, and with them their labels, \
+             pinned applications and stores. To pass these on, run on the node that did the \
+             restore: {}",
+            commands.join(", ")
+        );
+        CheckDoc::warn("names", finding)
+    }))
 }
 
 async fn in_registry(hosted: &Hosted, card: Option<Card>, old: Id, new: Id) -> Result<(), Failure> {
