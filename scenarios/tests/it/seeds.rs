@@ -158,6 +158,7 @@ const REGRESSION_SEEDS: &[(&str, u64)] = &[
     ("node_cluster", 86),
     ("node_cluster", 160),
     ("node_cluster", 629),
+    ("node_cluster", 37_809),
     ("node_zones", 38),
     ("node_cluster", 5_163),
     ("node_cluster", 13_054),

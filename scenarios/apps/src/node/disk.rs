@@ -155,6 +155,8 @@ impl SimulatedDisk {
     fn relink(&mut self, pages: Option<Pages>) {
         let inode = self.rng.next_u64();
         let new = pages.map(|pages| File { inode, pages, ..File::default() });
+        // As when the record is replayed after a crash.
+        self.storage.unmounted.take_if(|_| new.is_some());
         let old = std::mem::replace(&mut self.storage.file, new);
         if let Some(Handle { unlinked: unlinked @ None, .. }) = &mut self.handle {
             *unlinked = old;
