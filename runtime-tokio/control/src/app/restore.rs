@@ -70,6 +70,8 @@ impl Apps<'_> {
         if !yes {
             return self.send(AppAnswer::Restores(doc)).await;
         }
+        // Restore points are seconds apart, so this is usually before the requested time.
+        let point = doc.at_ms.map(|at_ms| format!("the restored state is from {}", utc(at_ms)));
         if !is_running {
             // The lock becomes free once the program exits or a dead node's lease expires. If it is
             // held for longer, the program has restarted.
@@ -92,14 +94,27 @@ impl Apps<'_> {
                 let is_idle = |view: &View| view.reports(name).all(|(_, it)| !it.is_at_work());
                 let _ = timeout(PROPAGATION_DELAY, self.wait_while(is_idle)).await;
             }
-            let note = app.stopped.then(|| {
+            let stopped = app.stopped.then(|| {
                 format!(
                     "the application is stopped; only this node has the restored database until \
                      you run `quorate app start {name}`"
                 )
             });
+            let note = point.into_iter().chain(stopped).reduce(|all, next| all + "; " + &next);
             return self.done(name, "restored", note).await;
         }
+        self.restore_running(app, &copy, source).await?;
+        self.done(name, "restored", point).await
+    }
+
+    /// Restarts the program on this node, and restores its database in between.
+    async fn restore_running(
+        &self,
+        app: &App,
+        copy: &Database,
+        source: Source,
+    ) -> Result<(), Failure> {
+        let (name, database) = (&app.definition.name, copy.name());
         let ended = copy.wish(source).await.map_err(refused)?;
         let restarted = self.write(name, |existing, revision| {
             Ok(App { build: revision, ..existing.ok_or_else(|| missing(name))? })
@@ -110,7 +125,7 @@ impl Apps<'_> {
         }
         let limit = WAIT_MAX + Duration::from_millis(app.definition.stop_within.0);
         match timeout(limit, ended).await {
-            Ok(Ok(Ok(()))) => self.done(name, "restored", None).await,
+            Ok(Ok(Ok(()))) => Ok(()),
             Ok(Ok(Err(why))) => Err(refused(format!("`{database}` was not restored: {why}"))),
             Ok(Err(_)) | Err(_) => {
                 copy.forget_wish();

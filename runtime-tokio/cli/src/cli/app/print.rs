@@ -140,8 +140,9 @@ impl Show for AppDoc {
                     let quarantined = plain(quarantined);
                     writeln!(
                         out,
-                        "      quarantined database on that node: {quarantined}\n      to return to it, \
-                         pass that path to `quorate app restore {app} --from`"
+                        "      quarantined database on that node: {quarantined}\n      it may lack \
+                         later commits; `quorate app restore {app} --from` with that path replaces \
+                         the current database"
                     )?;
                 }
             }
