@@ -203,7 +203,7 @@ impl Server {
                 }
                 node::Event::Notice(Notice::Forked(fork)) => fx.emit(Event::Forked(fork.author)),
                 node::Event::Cluster(event) if event.at_once() => {
-                    fx.emit_now(Event::Cluster(event))
+                    fx.emit_now(Event::Cluster(event));
                 }
                 node::Event::Cluster(event) => fx.emit(Event::Cluster(event)),
                 node::Event::Disconnect { peer, .. } => self.close(cx, store, peer, fx),

@@ -339,7 +339,7 @@ impl Node {
             | cluster::Event::Left(_)
             | cluster::Event::LeaderChanged(_)
             | cluster::Event::HealthChanged(_) => {
-                self.tell(Command::Membership(self.cluster().id()))
+                self.tell(Command::Membership(self.cluster().id()));
             }
             _ => {}
         }
