@@ -558,6 +558,21 @@ impl<'a> Planner<'a> {
         holder.and_then(|(_, node)| self.index(node))
     }
 
+    /// Returns whether an operator's move has been carried out or abandoned. A singleton has moved
+    /// only when the target holds its lock, because another candidate may acquire the lock first.
+    fn is_move_settled(&self, name: &Name, app: &App, request: Moved, chosen: &[usize]) -> bool {
+        let (table, target) = (self.view.tables.get(name), self.index(request.to.0));
+        if table.is_some_and(|table| table.moved == Some(request.at)) {
+            return true;
+        }
+        let is_chosen = target.is_some_and(|target| chosen.contains(&target));
+        match app.definition.mode {
+            Mode::Pool | Mode::Ring => is_chosen,
+            Mode::Singleton if is_chosen => self.holder(name) == target,
+            Mode::Singleton => self.view.table(name).first() == Some(&request.to),
+        }
+    }
+
     /// Chooses the nodes for one application and returns its placement table.
     fn place(
         &mut self,
@@ -592,11 +607,8 @@ impl<'a> Planner<'a> {
         }
         let id = |at: usize| Id(self.nodes[at].id);
         let nodes: Vec<Id> = table.into_iter().map(id).collect();
-        let applied_move = self.view.tables.get(name).and_then(|table| table.moved);
-        let followed = |request: &Moved| {
-            applied_move == Some(request.at) || chosen.iter().any(|at| id(*at) == request.to)
-        };
-        let moved = app.moved.filter(followed).map(|request| request.at);
+        let is_settled = |request: &Moved| self.is_move_settled(name, app, *request, &chosen);
+        let moved = app.moved.filter(is_settled).map(|request| request.at);
         let mut owners = Vec::new();
         if app.definition.mode == Mode::Ring && !nodes.is_empty() {
             let before = (self.view.tables.get(name), self.view.ring(name));

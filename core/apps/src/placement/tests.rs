@@ -212,6 +212,19 @@ fn a_move_request_outweighs_labels_and_a_failure_outweighs_both() {
 }
 
 #[test]
+fn a_move_survives_another_candidate_acquiring_the_lock_first() {
+    let (mut view, shop) = (nodes(3).with("shop", |_| {}), name("shop"));
+    view.apply_plan(Allowance::ALL);
+    // Node 0 has the lock, but the placer sees the request before that node's report.
+    let reports = core::mem::take(&mut view.reports);
+    view.apps.get_mut(&shop).unwrap().moved = Some(Moved { to: Id(node(2)), at: 7 });
+    view.apply_plan(NONE);
+    view.reports = reports;
+    view.apply_plan(NONE);
+    assert_eq!(view.at("shop")[0], 2);
+}
+
+#[test]
 fn affinity_anti_affinity_and_capacity() {
     let mut view = nodes(3).with("db", |_| {}).with("shop", |app| {
         app.definition.place.beside = vec![name("db")];

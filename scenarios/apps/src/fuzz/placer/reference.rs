@@ -234,7 +234,12 @@ impl<'a> Planner<'a> {
             table.nodes.extend(others.into_iter().take(STANDBYS).map(Id));
             table.from = self.holder(name).filter(|node| !chosen.contains(node)).map(Id);
         }
-        let moved = app.moved.filter(|it| self.is_followed(name, *it) || chosen.contains(&it.to.0));
+        let is_over = |it: &Moved| match (mode == Mode::Singleton, chosen.contains(&it.to.0)) {
+            (true, true) => self.holder(name) == Some(it.to.0),
+            (true, false) => self.view.table(name).first() == Some(&it.to),
+            (false, is_chosen) => is_chosen,
+        };
+        let moved = app.moved.filter(|it| self.is_followed(name, *it) || is_over(it));
         table.moved = moved.map(|moved| moved.at);
         if mode == Mode::Ring && !chosen.is_empty() {
             table.owners = self.deal(app, &table.nodes);
