@@ -162,6 +162,8 @@ const REGRESSION_SEEDS: &[(&str, u64)] = &[
     ("node_zones", 38),
     ("node_cluster", 5_163),
     ("node_cluster", 13_054),
+    ("node_cluster", 25_857),
+    ("node_cluster", 33_341),
 ];
 
 #[test]

@@ -34,6 +34,10 @@ enum Phase {
 }
 
 impl Node {
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.restore.is_some()
+    }
+
     pub(super) fn start_restore(&mut self, database: usize, pages: Pages, fx: Fx<'_>) {
         if self.restore.is_some() || self.is_shut_down() {
             return;

@@ -161,8 +161,16 @@ impl Deployment {
             && site.victim != Some(node)
             && self.migration.is_none_or(|earlier| earlier.node == node && earlier.row.is_none());
         if is_ready {
-            let is_promised =
-                self.assumptions.reliable_links && site.victim.is_none() && !self.has_unmounted;
+            // An unacknowledged commit that only the last primary has wins over the migration.
+            let contents = |node| view.machine(node)?.databases[index].contents();
+            let primary = Replicas::of(&site.records, app, name).primary();
+            let is_level = (0..view.nodes())
+                .filter(|other| Some(self.sites.id(*other)) == primary)
+                .all(|primary| contents(primary) == contents(node));
+            let is_promised = self.assumptions.reliable_links
+                && site.victim.is_none()
+                && !self.has_unmounted
+                && is_level;
             (self.migration, self.last_row) =
                 (Some(Migration { node, row: Some(row), is_promised }), row);
             self.tampered.insert(node);

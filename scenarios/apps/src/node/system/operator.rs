@@ -234,8 +234,11 @@ impl Deployment {
         let all = || self.sites.databases.iter().map(|it| Replicas::of(records, app, it));
         let index = all().position(|it| self.has_lost_all && it.are_all_lost())?;
         let is_eligible = |node: &usize| {
-            let may_start = |it: Replicas<'_>| {
-                it.is_in_sync(self.sites.id(*node)) && !it.must_wait(self.sites.id(*node))
+            let id = self.sites.id(*node);
+            let may_start = |it: Replicas<'_>| match it.primary() {
+                Some(_) => it.is_in_sync(id) && !it.must_wait(id),
+                // The first start was interrupted before this database got an in-sync set.
+                None => all().any(|it| it.primary() == Some(id)),
             };
             all().enumerate().all(|(other, it)| other == index || may_start(it))
         };
@@ -283,7 +286,10 @@ impl Deployment {
         if let Some((index, file)) = unrecognised {
             cx.command(NodeCommand::Restore(index, file));
         }
-        if let Some(index) = self.database_to_restore(node) {
+        // Concurrent restores on different nodes would split the databases between them.
+        let is_restoring = |node| cx.view().machine(node).is_some_and(Node::is_restoring);
+        let may_restore = !(0..self.sites.nodes()).any(is_restoring);
+        if let Some(index) = self.database_to_restore(node).filter(|_| may_restore) {
             cx.command(NodeCommand::Restore(index, self.backup(index)));
         }
         if is_first && self.app(zone).is_some_and(|app| app.stopped) {
