@@ -114,6 +114,8 @@ fn shrink_and_replay_explain_invalid_input() {
     std::fs::write(file, "quorate capsule 1\nseed seven\n").unwrap();
     let stderr = run(&["replay", file]).refused(2);
     assert!(stderr.contains("line 2: "), "{stderr}");
+    let stderr = run(&["replay", file, "--html", file]).refused(2);
+    assert!(stderr.contains("is the capsule"), "{stderr}");
     std::fs::write(file, [0xff, 0xfe]).unwrap();
     let stderr = run(&["replay", file]).refused(2);
     assert!(stderr.contains("not a capsule: the file is not UTF-8 text"), "{stderr}");

@@ -45,6 +45,21 @@ pub struct ReplayArgs {
 }
 
 impl ReplayArgs {
+    /// Refuses to overwrite the capsule, which may be the only record of a failure.
+    fn check_outputs(&self) -> Result<(), Failure> {
+        let resolve = |file: &Option<PathBuf>| fs::canonicalize(file.as_ref()?).ok();
+        match resolve(&self.which.capsule) {
+            Some(capsule)
+                if [&self.html, &self.shiviz].map(resolve).contains(&Some(capsule.clone())) =>
+            {
+                let capsule = capsule.display();
+                let message = format!("{capsule} is the capsule: write the output to another file");
+                Err(Failure::new(Code::Usage, message))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn keep(&self) -> Keep {
         match (&self.html, &self.shiviz, self.trace) {
             (Some(_), ..) => Keep::States,
@@ -55,6 +70,7 @@ impl ReplayArgs {
 }
 
 pub(crate) fn run(program: &Program, args: &ReplayArgs, as_json: bool) -> Result<(), Failure> {
+    args.check_outputs()?;
     if let Some((mut recording, command)) = args.which.recording(program)? {
         return run_recording(args, recording.as_mut(), command, as_json);
     }

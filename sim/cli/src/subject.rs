@@ -17,7 +17,7 @@ use crate::recording::{OpenRecording, Recording};
 pub(crate) struct SubjectArgs {
     /// A capsule: a saved run, or a recording from production
     #[arg(required_unless_present = "scenario", conflicts_with_all = ["scenario", "seed"])]
-    capsule: Option<PathBuf>,
+    pub(crate) capsule: Option<PathBuf>,
     /// The scenario
     #[arg(long, value_name = "NAME", requires = "seed")]
     scenario: Option<String>,
