@@ -327,6 +327,22 @@ impl Database {
         self.perform_with(operation, |wait| wait).await
     }
 
+    /// Waits until the in-sync replicas have every change that this primary has now.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the replica is not the primary, or stops being it.
+    pub async fn replicated(&self) -> Result<(), String> {
+        let (OpenReplica { handle, mut progress, .. }, me) =
+            (self.now()?, self.node_context.node.id());
+        let position = handle.query(move |machine, _| machine.in_sync_position(me)).await;
+        let position = position.map_err(error_text)?.ok_or("this node is no longer in sync")?;
+        let wait = Wait::Commit(position.txid);
+        let ended = progress.wait_for(|progress| wait.poll(progress).is_some()).await;
+        let result = ended.ok().and_then(|progress| wait.poll(&progress));
+        result.unwrap_or_else(|| Err(wait.interrupted()))
+    }
+
     /// Captures a blocked commit, and waits until `lag` allows it to be acknowledged.
     pub(crate) async fn commit(&self, lag: &Mutex<Lag>) -> Result<(), String> {
         let relax = |wait| {

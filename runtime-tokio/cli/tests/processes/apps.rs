@@ -430,3 +430,21 @@ async fn programs_stop_and_restart_with_their_node() {
     node.until_shop("ready again", |shop| shop["ready"] == 1).await;
     assert_eq!(shop.runs().len(), 2);
 }
+
+#[tokio::test]
+async fn a_drain_that_is_cancelled_fails() {
+    let (nodes, shop) = (three(), Shop::new());
+    // The program ignores SIGTERM, so the drain waits for `stop_within`.
+    let file = shop.file(&format!("trap '' TERM{WORK}"), "stop_within = \"1m\"");
+    nodes[0].run(&["app", "apply", &file]).ok();
+    let all = |shop: &Json| shop["instances"].as_array().is_some_and(|all| all.len() == 3);
+    nodes[0].until_shop("all take part", all).await;
+    let (node, _) = nodes[0].until_ready_beside(&shop, &[]).await;
+    let mut drain = quorate(&nodes[0].data, &["node", "drain", &node]);
+    let drain = drain.stderr(Stdio::piped()).spawn().unwrap();
+    nodes[1].until_shop("it is stopping", |shop| shop.to_string().contains("stopping")).await;
+    nodes[1].run(&["node", "uncordon", &node]).ok();
+    let output = drain.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(4), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("was cancelled"), "{output:?}");
+}

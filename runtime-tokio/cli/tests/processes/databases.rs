@@ -341,6 +341,11 @@ async fn a_restore_reaches_all_replicas_and_can_be_undone() {
         let logs = || nodes.iter().map(TestNode::log).collect::<Vec<_>>().join("\n---\n");
         let status = || nodes[at].run(&["app", "status", "shop"]);
         assert!(done.out.contains("shop is restored"), "{done:?}\n{:?}\n{}", status(), logs());
+        assert_eq!(
+            done.out.contains("the restored state is from 20"),
+            more[0] == "--at",
+            "{done:?}"
+        );
     };
     assert!(restore(1, &["--at", "0s"]).refused(4).contains("runs on"));
     assert!(restore(0, &["--at", "2020-02-02 20:20"]).refused(3).contains("its history starts at"));
@@ -370,6 +375,38 @@ async fn a_restore_reaches_all_replicas_and_can_be_undone() {
     let before = aside(&shop).unwrap();
     restored(1, &["--from", before, "--yes"]);
     assert!(until_begun(&notes, 4).await.len() as u64 >= acked);
+}
+
+#[tokio::test]
+async fn a_failover_does_not_undo_a_restore_that_has_succeeded() {
+    const PADDING: &str = "CREATE TABLE padding AS SELECT randomblob(8000000)";
+    let (mut nodes, home) = (three(), tempfile::tempdir().unwrap());
+    let (notes, backup) = (home.path().join("notes"), home.path().join("backup.db"));
+    let files = nodes[0].data.join("apps/shop/files");
+    fs::create_dir_all(&files).unwrap();
+    for file in [&files.join("main.db"), &backup] {
+        python(TABLE, file);
+        python(WAL, file);
+    }
+    // The replicas need a moment to copy this.
+    python(&WAL.replace("PRAGMA journal_mode=WAL", PADDING), &backup);
+    nodes[0].run(&["app", "apply", &definition(home.path(), 2)]).ok();
+    until(&notes, &nodes, "it commits", |notes| notes.acknowledged.len() > 3).await;
+    nodes[0].until_shop("all have copies", all_replicas_in_sync).await;
+    let restore = ["app", "restore", "shop", "--from", backup.to_str().unwrap(), "--yes"];
+    let primary = nodes.iter().position(|node| node.run(&restore).code == 0).unwrap();
+    nodes.swap(0, primary);
+    nodes[0].kill();
+    let runs_elsewhere = |shop: &Json| {
+        let mut instances = shop["instances"].as_array().into_iter().flatten();
+        instances.any(|it| it["state"] == "ready" && it["node"] != nodes[0].id.as_str())
+    };
+    nodes[1].until_shop("it fails over", runs_elsewhere).await;
+    let has_padding = |node: &TestNode| {
+        let size = |end| fs::metadata(node.data.join(format!("apps/shop/files/main.db{end}")));
+        ["", "-wal"].into_iter().flat_map(size).any(|file| file.len() > 8_000_000)
+    };
+    assert!(nodes[1..].iter().any(has_padding));
 }
 
 #[tokio::test]

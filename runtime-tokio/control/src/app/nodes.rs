@@ -65,6 +65,14 @@ impl Apps<'_> {
         let mut moved = BTreeSet::new();
         loop {
             let view = self.view().await?;
+            if !view.card(node).is_some_and(|card| card.draining) {
+                let message = format!(
+                    "the drain of {} was cancelled by `quorate node uncordon`, and applications may \
+                     still run there",
+                    node.short()
+                );
+                return Err(Failure::new(Code::Refused, message));
+            }
             let leaving = leaving(&view, node);
             let was_ready = |name: &&&Name| view.report(name, node).is_some_and(Report::is_stable);
             moved.extend(leaving.iter().filter(was_ready).map(|name| (*name).clone()));

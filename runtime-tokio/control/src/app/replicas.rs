@@ -135,7 +135,8 @@ impl Diagnosis<'_> {
         let report = self.replicas.report(node)?;
         let (database, nodes, restore) = (self.database, self.names(&edited), &self.restore);
         let choose = format!(
-            "to keep a modified file, run {restore} on its node, with its path; to discard the file, delete it"
+            "to keep a modified file, run {restore} on its node, with its path; to discard the file, delete it. \
+             If `path` has changed, these may be old files: move the database from the previous path"
         );
         let why = match () {
             () if report.failed => {

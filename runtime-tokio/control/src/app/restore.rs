@@ -22,6 +22,8 @@ use crate::protocol::{Code, Failure};
 
 /// How long nodes are given to act on a change in the registry.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(3);
+/// How long the replicas are given to copy a restored database.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Parses the restore source of a request: either a time or an absolute file path.
 pub(super) fn source(at_ms: Option<u64>, from: Option<String>) -> Result<Source, Failure> {
@@ -125,7 +127,7 @@ impl Apps<'_> {
         }
         let limit = WAIT_MAX + Duration::from_millis(app.definition.stop_within.0);
         match timeout(limit, ended).await {
-            Ok(Ok(Ok(()))) => Ok(()),
+            Ok(Ok(Ok(()))) => self.wait_until_replicated(name, copy).await,
             Ok(Ok(Err(why))) => Err(refused(format!("`{database}` was not restored: {why}"))),
             Ok(Err(_)) | Err(_) => {
                 copy.forget_wish();
@@ -136,6 +138,25 @@ impl Apps<'_> {
                 Err(refused(message))
             }
         }
+    }
+
+    /// Waits until the in-sync replicas have the restored database. Until then a failover would undo
+    /// the restore.
+    async fn wait_until_replicated(&self, name: &Name, copy: &Database) -> Result<(), Failure> {
+        let (view, database, me) = (self.view().await?, copy.name(), self.hosted.node.id());
+        if Replicas::of(&view, name, database).in_sync().all(|node| node == me) {
+            return Ok(());
+        }
+        let (code, why) = match timeout(REPLICATION_TIMEOUT, copy.replicated()).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(why)) => (Code::Failed, why),
+            Err(_) => (Code::TimedOut, "they are unreachable or still copying it".to_owned()),
+        };
+        let message = format!(
+            "`{database}` was restored on this node, but its replicas have not confirmed it: {why}. \
+             A failover may undo the restore: check `quorate app status {name}` and the data"
+        );
+        Err(Failure::new(code, message))
     }
 
     /// Returns `true` if the application runs on this node and `false` if it runs nowhere. Fails if
