@@ -24,6 +24,7 @@ use super::protocol::{Blob, Code, Failure, Reply};
 use super::refusals::{failure, recovery_warning};
 use super::token::is_reserved;
 
+mod leadership;
 pub mod split;
 mod upgrade;
 
@@ -34,8 +35,17 @@ const PAGE: u32 = 1_024;
 /// Registry key prefix that records which access token a lease was granted to over HTTP, for tokens
 /// that are restricted to some keys.
 pub const LEASES: &str = ".quorate/leases/";
+/// The key that is read to confirm the leader. It need not exist.
+const PROBE_KEY: &str = "health";
 /// Maximum number of characters of a value quoted in an error message.
 const MAX_QUOTED_CHARS: usize = 60;
+
+/// Returns whether a leader with a quorum answers a read within `timeout`. Counting the reachable
+/// voters does not show this, because a voter that has lost its disk cannot vote.
+pub async fn has_leader(hosted: &Hosted, timeout: Duration) -> bool {
+    let cluster = hosted.node.cluster().with_timeout(timeout);
+    cluster.get(PROBE_KEY, Read::Linearizable).await.is_ok()
+}
 
 /// Executes and audits a cluster request that has exactly one reply.
 pub async fn answer(hosted: &Hosted, timeout_ms: u64, request: Ask) -> Reply {
@@ -159,6 +169,7 @@ async fn execute_unchecked(
             cluster.promote(node).await.map_err(failed)?;
             Ok(Answer::Seated { node: node.to_string(), seat: Seat::Voter.into() })
         }
+        Ask::TransferLeader { to } => leadership::transfer(hosted, timeout, to.as_deref()).await,
         Ask::Status => Ok(Answer::Standing(Box::new(status(hosted).await.map_err(failed)?))),
         Ask::Cas { key, expected, value, lease, fence } => {
             let key = Bytes::from(key.0);
@@ -256,6 +267,7 @@ fn request(request: Ask) -> Request {
         | Ask::Upgrade
         | Ask::Recover { .. }
         | Ask::Promote { .. }
+        | Ask::TransferLeader { .. }
         | Ask::Status
         | Ask::List { .. }
         | Ask::Cas { .. }

@@ -4,6 +4,7 @@
 mod stores;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_core::cluster::SuspensionState;
 use quorate_core::machine::{NodeId, WallTime, bug};
@@ -25,6 +26,8 @@ use super::{address, app, mirror, names, report, rollout, zone};
 /// Clock offset, in milliseconds, at which the `clock` check fails. Well below the offset at which
 /// entries are parked.
 const CLOCK_OFFSET_MS: i64 = 30_000;
+/// Time for which the `quorum` check waits for a leader, which covers several elections.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of nodes or findings listed in one check.
 const MAX_LISTED: usize = 8;
 
@@ -45,7 +48,7 @@ pub(super) async fn examine(
     }
     let warning = hosted.joining.as_ref().and_then(|joining| joining.warning());
     checks.extend(warning.map(|warning| CheckDoc::warn("join", warning)));
-    checks.extend(node_checks(hosted, &status, &names));
+    checks.extend(node_checks(hosted, &status, &names).await);
     if let Some(replaced) = hosted.node.replaced().await.map_err(node_failure)? {
         checks.push(history(&report::replaced(&hosted.node, replaced)));
     }
@@ -122,7 +125,7 @@ async fn missing_blobs(hosted: &Hosted, count: u64) -> Result<String, Failure> {
 }
 
 /// Checks the node's disk and its cluster membership.
-fn node_checks(
+async fn node_checks(
     hosted: &Hosted,
     status: &Status,
     names: &BTreeMap<String, String>,
@@ -143,7 +146,7 @@ fn node_checks(
     if status.in_cluster {
         checks.push(check("cluster", status.cut_off.is_empty(), voters(&status.cut_off)));
         if hosted.running && status.stands_aside.is_none() {
-            checks.push(quorum(status, names));
+            checks.push(quorum(hosted, status, names).await);
         }
     }
     checks
@@ -444,9 +447,9 @@ fn connected(
     (open > 0 || others == 0, format!("{open} of {others} other members are connected{rest}"))
 }
 
-/// Checks the cluster's quorum: fails if no majority is reachable, and warns if any voter is
-/// unreachable.
-fn quorum(status: &Status, names: &BTreeMap<String, String>) -> CheckDoc {
+/// Checks the cluster's quorum: fails if no majority is reachable or no leader answers, and warns
+/// if any voter is unreachable.
+async fn quorum(hosted: &Hosted, status: &Status, names: &BTreeMap<String, String>) -> CheckDoc {
     let (voters, reached) = status.voters;
     let finding = format!(
         "{reached} of {voters} voters are reachable{}",
@@ -454,6 +457,9 @@ fn quorum(status: &Status, names: &BTreeMap<String, String>) -> CheckDoc {
     );
     if reached <= voters / 2 {
         CheckDoc::fail("quorum", format!("{finding}; there is no quorum: quorate cluster status"))
+    } else if !crate::cluster::has_leader(hosted, LEADER_TIMEOUT).await {
+        let advice = "a reachable voter may be unable to vote: run `quorate doctor` on each";
+        CheckDoc::fail("quorum", format!("{finding}, but no leader answers; {advice}"))
     } else if reached < voters {
         let advice = "start each unreachable voter, or replace it (`quorate cluster remove`, `quorate cluster add`)";
         CheckDoc::warn("quorum", format!("{finding}: {advice}"))

@@ -18,6 +18,7 @@ use super::keys::document;
 use super::problem::Problem;
 use super::{Front, documents};
 use quorate_control::protocol::app::{AppAnswer, AppAsk, NodeChange};
+use quorate_control::protocol::cluster::Ask;
 use quorate_control::protocol::{Reply, Request};
 
 /// Timeout of each cluster request, in milliseconds.
@@ -156,6 +157,15 @@ pub(super) async fn uncordon(State(state): State<Front>, Segment(node): Segment<
 
 pub(super) async fn drain(State(state): State<Front>, Segment(node): Segment<String>) -> Answer {
     one(&state, AppAsk::Node { node, change: NodeChange::Drain }).await
+}
+
+pub(super) async fn transfer_leader(
+    State(state): State<Front>,
+    Segment(node): Segment<String>,
+) -> Answer {
+    let ask = Ask::TransferLeader { to: Some(node) };
+    let request = Request::Cluster { timeout_ms: TIMEOUT_MS, ask: Box::new(ask) };
+    Ok(Json(documents(&state.run_request(request).await?).pop().into()))
 }
 
 fn request(ask: AppAsk) -> Request {

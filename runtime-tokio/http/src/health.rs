@@ -1,17 +1,22 @@
 //! The liveness and readiness probes, `/livez` and `/readyz`.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
+use quorate_control::cluster::has_leader;
 use quorate_control::stores::{self, Writability};
 use quorate_core::membership::State as Standing;
 
 use quorate_runtime_tokio::node::cluster::SuspensionState;
 
 use super::Front;
+
+/// Longer than an election, and shorter than the default timeout of a Kubernetes probe.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Reports whether the process is responsive. Deliberately ignores quorum, disk space and peers:
 /// restarting a node for those reasons would only remove one more node.
@@ -23,7 +28,7 @@ pub(super) async fn livez(State(state): State<Front>) -> Response {
 }
 
 /// Reports whether this node should receive requests: every store accepts writes and, in a cluster,
-/// a quorum is reachable. `?verbose` lists every check, and `?exclude=NAME` skips one.
+/// a leader answers. `?verbose` lists every check, and `?exclude=NAME` skips one.
 pub(super) async fn readyz(State(shared): State<Front>, RawQuery(query): RawQuery) -> Response {
     let status = match shared.hosted.node.quick_status().await {
         Ok(status) => status,
@@ -32,7 +37,12 @@ pub(super) async fn readyz(State(shared): State<Front>, RawQuery(query): RawQuer
         }
     };
     let (voters, reached) = status.voters;
-    let quorum = !status.in_cluster || 2 * reached > voters;
+    let mut quorum = !status.in_cluster || 2 * reached > voters;
+    let mut reachable = format!("{reached} of {voters} voters are reachable");
+    if quorum && status.in_cluster && !has_leader(&shared.hosted, LEADER_TIMEOUT).await {
+        quorum = false;
+        reachable.push_str(", but no leader answers: see quorate doctor");
+    }
     let me = shared.hosted.node.id();
     let own = status.members.iter().find(|member| member.node == me);
     let removed = own.is_some_and(|own| matches!(own.state, Standing::Removed));
@@ -42,7 +52,7 @@ pub(super) async fn readyz(State(shared): State<Front>, RawQuery(query): RawQuer
     let mut checks = vec![
         ("log", true, "the record log is loaded".to_owned()),
         ("member", !removed, membership.to_owned()),
-        ("quorum", quorum, format!("{reached} of {voters} voters are reachable")),
+        ("quorum", quorum, reachable),
         ("writes", writes, refusals),
     ];
     // A node that may never have been in a cluster is suspended too, but has no registry to serve.

@@ -34,6 +34,7 @@ const CHECKED: &[&str] = &[
     "cluster add",
     "cluster remove",
     "cluster promote",
+    "cluster transfer-leader",
     "cluster recover",
     "cluster status",
     "reg put",

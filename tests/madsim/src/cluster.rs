@@ -59,6 +59,7 @@ pub async fn perform(world: &World, host: Host, action: ClusterAction) {
         ClusterAction::Put => return put(world, host).await,
         ClusterAction::Get(choice) => return get(world, host, choice).await,
         ClusterAction::Delete(choice) => return delete(world, host, choice).await,
+        ClusterAction::TransferLeader(node) => return transfer_leader(world, host, node).await,
         ClusterAction::Remove(node) => ("remove", node, &[None]),
         ClusterAction::Add(node) => ("add", node, &[Some("voter")]),
         ClusterAction::AddLearner(node) => {
@@ -82,6 +83,20 @@ pub async fn perform(world: &World, host: Host, action: ClusterAction) {
             !is_settled || expected.contains(&role),
             "after `cluster {command}`, {} is {role:?}",
             HOSTS[node]
+        );
+    }
+}
+
+async fn transfer_leader(world: &World, host: Host, node: Host) {
+    let change = Change::begin(world);
+    if change.run(host, &format!("cluster transfer-leader @{}", HOSTS[node])).await.is_ok() {
+        let status = world.look(node, "cluster status --json").await.document();
+        require!(
+            Effect,
+            status["role"] == "leader" || !change.is_undisturbed(),
+            "after `cluster transfer-leader`, {} is {}",
+            HOSTS[node],
+            status["role"]
         );
     }
 }

@@ -76,6 +76,7 @@ pub enum ClusterAction {
     Add(Host),
     AddLearner(Host),
     Promote(Host),
+    TransferLeader(Host),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -248,7 +249,7 @@ fn draw_action(dice: &mut Dice, kind: usize) -> Action {
         2 => Action::Cluster(dice.pick(&[
             C::Put,
             C::Put,
-            C::Put,
+            C::TransferLeader(other),
             C::Get(n),
             C::Get(n),
             C::Delete(n),

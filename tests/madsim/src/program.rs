@@ -123,12 +123,14 @@ impl Program {
         self.pending = self
             .database
             .query(&format!("INSERT INTO orders VALUES ({order})"))
+            .inspect_err(|error| tracing::info!(error, "shop cannot insert"))
             .ok()
             .map(|_| order);
         self.pending
     }
 
     fn answer(&mut self, is_replicated: bool) {
+        tracing::debug!(is_replicated, "shop's commit is answered");
         let mut shop = self.world.shop.borrow_mut();
         if let Some(order) = self.pending.take().filter(|_| is_replicated) {
             shop.acknowledged.insert(order);

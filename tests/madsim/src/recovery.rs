@@ -55,15 +55,16 @@ async fn heal(world: &World) {
     }
 }
 
-/// Returns the host that leads the cluster.
+/// Returns the host that leads the cluster. A removed host may have founded a smaller one.
 async fn leader(world: &World) -> Option<(Host, Value)> {
+    let mut leaders = Vec::new();
     for host in CLUSTER {
         let status = world.look(host, "cluster status --json").await.document();
         if status["role"] == "leader" {
-            return Some((host, status));
+            leaders.push((host, status));
         }
     }
-    None
+    leaders.into_iter().rev().max_by_key(|(_, status)| status["members"].as_array().map(Vec::len))
 }
 
 /// Runs `doctor`, and the commands that its findings name. Returns the failed checks.
@@ -131,6 +132,10 @@ async fn follow_advice(world: &World, host: Host, finding: &str, is_last_resort:
     // Takes back an `invite` that was typed on the wrong host.
     if let Some((_, invited)) = finding.split_once("not connected: ").filter(|_| host == REMOTE) {
         world.run(host, &format!("remove {}", &invited[..10])).await;
+    }
+    // Takes back a pool of two that was applied to the zone of one host.
+    if host == REMOTE && finding.contains("web: there are fewer eligible nodes") {
+        world.run(host, "app remove web").await;
     }
     if finding.contains("quorate mirror trust") {
         world.run(REMOTE, &format!("mirror trust @{}", HOSTS[host])).await;
@@ -204,6 +209,10 @@ async fn restore_members(world: &World) -> Vec<String> {
             None => "add",
         };
         let output = world.run(leader, &format!("cluster {command} @{}", HOSTS[host])).await;
+        // Takes back a `cluster init` on a node that had been removed.
+        if output.stderr.contains("quorate cluster dissolve") {
+            world.run(host, "cluster dissolve").await;
+        }
         problems.push(format!("{} is not a voter: {}", HOSTS[host], output.stderr.trim()));
     }
     problems
@@ -237,7 +246,7 @@ async fn restore_shop(world: &World, is_last_resort: bool) -> Vec<String> {
             .await;
     } else if status["state"] == "stopped" || status["state"] == "failed" {
         world.run(primary, "app start shop").await;
-    } else if advice.contains("put the file back")
+    } else if (advice.contains("put the file back") || advice.contains("from the previous path"))
         && std::mem::take(&mut world.shop.borrow_mut().has_moved)
     {
         world

@@ -1,16 +1,20 @@
 //! Commands on stores, and their effects.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use crate::ledger::{Contents, Ledger};
 use crate::plan::{CLUSTER, HOSTS, Host, StoreAction};
 use crate::report::require;
-use crate::world::{Backup, Output, PATIENCE, World};
+use crate::world::{Backup, Output, PATIENCE, World, eventually};
 
 /// The prefix of the keys whose values are checked.
 pub const PREFIX: &str = "key/";
 /// Larger than an entry, so that the value is stored as a blob.
 const BLOB_BYTES: usize = 270_000;
+/// Time within which nodes reconnect after a partition.
+const RECONNECT_TIME: Duration = Duration::from_secs(60);
 
 /// Returns the keys and values in the output of `list` or `reg list`.
 pub fn contents(output: &Output) -> Option<Contents> {
@@ -32,7 +36,10 @@ pub fn is_blob(value: &str) -> bool {
 }
 
 pub async fn check_blob(world: &World, host: Host, store: &str, key: &str) {
-    let blob = world.look(host, &format!("--store {store} get {key}")).await;
+    let get = async || world.look(host, &format!("--store {store} get {key}")).await;
+    // The only node with the blob may not have reconnected yet, and the error says to try again.
+    eventually(RECONNECT_TIME, async || !get().await.stderr.contains("try again")).await;
+    let blob = get().await;
     let is_whole = blob.stdout.trim().len() == BLOB_BYTES;
     require!(
         Durability,

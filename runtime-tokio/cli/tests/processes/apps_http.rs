@@ -76,6 +76,8 @@ async fn the_routes_do_what_the_commands_do() {
     let cordoned = |verb| send(&node, "POST", &format!("/v1/nodes/{}/{verb}", node.id)).json();
     assert_eq!(cordoned("cordon")["cordoned"], true);
     assert_eq!(cordoned("uncordon")["cordoned"], false);
+    let transferred = send(&node, "POST", &format!("/v1/nodes/{}/transfer-leader", node.id));
+    assert_eq!(transferred.json()["leader"], node.id.as_str());
     for (verb, state) in [("stop", "stopped"), ("start", "ready")] {
         assert_eq!(send(&node, "POST", &format!("/v1/apps/shop/{verb}")).status, 200);
         until(&node, "/metrics", &format!("quorate_app_state{{app=\"shop\",state=\"{state}\"}} 1"))

@@ -66,6 +66,33 @@ async fn a_cluster_whose_nodes_are_restarted_in_turn_serves_all_the_time() {
     assert_eq!(nodes[0].run(&["reg", "get", "k"]).ok(), "2");
 }
 
+#[tokio::test]
+async fn leadership_is_transferred_from_any_node_and_only_to_a_running_voter() {
+    let mut nodes = three();
+    leader_first(&mut nodes).await;
+    let lease = nodes[0].json(&["reg", "lease", "grant", "--ttl", "10m"])["lease"].to_string();
+    nodes[0].run(&["reg", "put", "k", "v", "--lease", &lease]).ok();
+    let transferred = nodes[1].json(&["cluster", "transfer-leader", &nodes[2].id]);
+    assert_eq!(transferred["leader"], json!(nodes[2].id));
+    assert_eq!(nodes[2].json(&["cluster", "status"])["role"], "leader");
+    assert_eq!(nodes[0].run(&["reg", "get", "k"]).ok(), "v");
+    let again = nodes[0].run(&["cluster", "transfer-leader", &nodes[2].id]).ok();
+    assert!(again.contains("already the leader"), "{again}");
+    let any = nodes[2].json(&["cluster", "transfer-leader"]);
+    assert_ne!(any["leader"], any["previous_leader"]);
+
+    leader_first(&mut nodes).await;
+    nodes[2].kill();
+    nodes[1].refusal(&["cluster", "transfer-leader", &nodes[2].id, "--timeout", "2s"], 5);
+    nodes[1].put("k", "after");
+
+    let learner = TestNode::up();
+    nodes[0].admit(&learner);
+    nodes[0].run(&["cluster", "add", "--learner", &learner.id]).ok();
+    let refused = nodes[0].run(&["cluster", "transfer-leader", &learner.id]).refused(4);
+    assert!(refused.contains("only a voter can lead"), "{refused}");
+}
+
 /// Waits until the cluster has a leader and moves that node to index 0.
 async fn leader_first(nodes: &mut [TestNode; 3]) {
     loop {

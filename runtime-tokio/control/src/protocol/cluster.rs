@@ -40,6 +40,10 @@ pub enum Ask {
     Promote {
         node: String,
     },
+    /// Transfers the leadership to the voter `to`, or to the most up-to-date one.
+    TransferLeader {
+        to: Option<String>,
+    },
     Status,
     Get {
         key: Blob,
@@ -317,6 +321,11 @@ tagged! { "answer"
         Recovered {
             cluster: String,
             revision: u64,
+        },
+        /// The leader before and after a transfer of leadership.
+        Transferred {
+            leader: String,
+            previous_leader: String,
         },
         /// The cluster's status.
         Standing(Box<ClusterDoc>),

@@ -222,6 +222,9 @@ impl Ask {
                 .audited("remove from cluster", node)
                 .confirmed(Confirmation::AboutId("Remove {} from the cluster?", node)),
             Ask::Promote { node } => change().audited("promote in cluster", node),
+            Ask::TransferLeader { to } => {
+                change().audited("transfer cluster leadership", to.as_deref().unwrap_or_default())
+            }
             Ask::Upgrade => {
                 let question = "Raise the cluster's feature level? Its members cannot be downgraded afterwards.";
                 change().audited("upgrade cluster", "").confirmed(Confirmation::Question(question))

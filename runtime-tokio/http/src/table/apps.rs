@@ -181,6 +181,16 @@ pub(super) const ROUTES: &[Route] = &[
         )],
     },
     Route {
+        path: "/v1/nodes/{node}/transfer-leader",
+        handlers: || post(apps::transfer_leader),
+        operations: &[on(
+            "POST",
+            "transferLeader",
+            Permission::Owner,
+            "Make a voter the cluster's leader",
+        )],
+    },
+    Route {
         path: "/v1/zones",
         handlers: || get(zones::list),
         operations: &[on(

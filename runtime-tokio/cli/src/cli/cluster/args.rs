@@ -56,6 +56,16 @@ pub(in crate::cli) enum ClusterCommand {
         #[command(flatten)]
         limit: RequestTimeout,
     },
+    /// Transfer the cluster's leadership to another voter
+    ///
+    /// Requests wait during the transfer, and locks and leases are unaffected. A leader that shuts down does this by itself.
+    TransferLeader {
+        /// The new leader: an id, id prefix or name; by default the most up-to-date voter
+        #[arg(value_name = "NODE-ID")]
+        node: Option<String>,
+        #[command(flatten)]
+        limit: RequestTimeout,
+    },
     /// Finish a rolling upgrade: raise the cluster's feature level to that of this version
     ///
     /// Every voter, witness and learner must be running and support the new level; otherwise the command names those

@@ -59,6 +59,9 @@ pub(super) fn cluster_request(command: ClusterCommand) -> Request {
             with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Recover { without })
         }
         ClusterCommand::Promote { node, limit } => within(limit, Ask::Promote { node }),
+        ClusterCommand::TransferLeader { node, limit } => {
+            within(limit, Ask::TransferLeader { to: node })
+        }
         ClusterCommand::Upgrade { limit } => within(limit, Ask::Upgrade),
         ClusterCommand::Status => with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Status),
     }

@@ -50,6 +50,13 @@ impl Show for Answer {
             Answer::Upgraded { feature_level, previous_level } => {
                 writeln!(out, "raised the feature level from {previous_level} to {feature_level}")
             }
+            Answer::Transferred { leader, previous_leader } if leader == previous_leader => {
+                writeln!(out, "{} is already the leader", short_id(leader))
+            }
+            Answer::Transferred { leader, previous_leader } => {
+                let (from, to) = (short_id(previous_leader), short_id(leader));
+                writeln!(out, "transferred the leadership from {from} to {to}")
+            }
             Answer::Recovered { cluster, revision } => writeln!(
                 out,
                 "recovered: this node is the only voter of the new cluster {cluster}, from \

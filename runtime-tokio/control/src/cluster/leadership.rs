@@ -1,0 +1,74 @@
+//! `cluster transfer-leader`.
+
+use std::time::Duration;
+
+use quorate_core::machine::NodeId;
+use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, Error, Read};
+
+use super::PROBE_KEY;
+use crate::hosted::Hosted;
+use crate::nodes::resolve_target;
+use crate::protocol::cluster::Answer;
+use crate::protocol::{Code, Failure};
+use crate::refusals::failure;
+
+/// Transfers the leadership to the voter `to`, or to the most up-to-date one. Succeeds only once the
+/// new leader has served a read.
+pub(super) async fn transfer(
+    hosted: &Hosted,
+    timeout: Duration,
+    to: Option<&str>,
+) -> Result<Answer, Failure> {
+    let (cluster, me) = (hosted.node.cluster().with_timeout(timeout), hosted.node.id());
+    let to = match to {
+        Some(to) => Some(resolve_target(&hosted.node, to).await?),
+        None => None,
+    };
+    let previous = confirmed_leader(&cluster, me).await?;
+    if to != Some(previous) {
+        // An attempt that cannot succeed would still delay requests.
+        let members = cluster.status().await.map_err(|error| refusal(me, &error))?.members;
+        if let Some(target) = members.iter().find(|it| Some(it.node) == to && !it.reachable) {
+            let target = target.node.short();
+            let message = format!("{target} is unreachable: start it, or choose another voter");
+            return Err(Failure::new(Code::Unreachable, message));
+        }
+        cluster.hand_over(to).await.map_err(|error| refusal(me, &error))?;
+    }
+    let leader = confirmed_leader(&cluster, me).await?;
+    if to.map_or(leader == previous, |to| leader != to) {
+        return Err(not_transferred(leader));
+    }
+    Ok(Answer::Transferred { leader: leader.to_string(), previous_leader: previous.to_string() })
+}
+
+/// Returns the leader after a linearizable read, which shows that this node's view is current.
+async fn confirmed_leader(cluster: &Cluster, me: NodeId) -> Result<NodeId, Failure> {
+    let failed = |error: ClusterError| failure(me, "", None, &error);
+    cluster.get(PROBE_KEY, Read::Linearizable).await.map_err(failed)?;
+    let leader = cluster.status().await.map_err(failed)?.leader;
+    leader.ok_or_else(|| Failure::new(Code::Unreachable, "an election is in progress: try again"))
+}
+
+fn refusal(me: NodeId, error: &ClusterError) -> Failure {
+    let message = match error {
+        ClusterError::Refused(Error::WrongSeat(node)) => format!(
+            "{} is a learner or a witness, and only a voter can lead: `quorate cluster status` shows the roles",
+            node.short()
+        ),
+        ClusterError::Refused(Error::LastVoter) => {
+            "no other voter can lead: add one with `quorate cluster add`".to_owned()
+        }
+        _ => return failure(me, "", None, error),
+    };
+    Failure::new(Code::Refused, message)
+}
+
+fn not_transferred(leader: NodeId) -> Failure {
+    let message = format!(
+        "the transfer failed, and {} is the leader: check with `quorate cluster status` that the \
+         target is reachable and has caught up, and try again",
+        leader.short()
+    );
+    Failure::new(Code::Unreachable, message).with("leader", leader.to_string())
+}
