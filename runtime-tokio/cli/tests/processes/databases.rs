@@ -342,7 +342,7 @@ async fn a_restore_reaches_all_replicas_and_can_be_undone() {
         let status = || nodes[at].run(&["app", "status", "shop"]);
         assert!(done.out.contains("shop is restored"), "{done:?}\n{:?}\n{}", status(), logs());
         assert_eq!(
-            done.out.contains("the restored state is from 20"),
+            done.err.contains("the restored state is from 20"),
             more[0] == "--at",
             "{done:?}"
         );
