@@ -37,7 +37,7 @@ pub fn is_blob(value: &str) -> bool {
 
 pub async fn check_blob(world: &World, host: Host, store: &str, key: &str) {
     let get = async || world.look(host, &format!("--store {store} get {key}")).await;
-    // The only node with the blob may not have reconnected yet, and the error says to try again.
+    // Retry while the error is transient: the only node with the blob may still be reconnecting.
     eventually(RECONNECT_TIME, async || !get().await.stderr.contains("try again")).await;
     let blob = get().await;
     let is_whole = blob.stdout.trim().len() == BLOB_BYTES;
