@@ -65,6 +65,8 @@ struct Replica {
     context: Option<ReplicaContext>,
     /// The revision of the last in-sync set that was passed on from the mirror.
     revision: Option<u64>,
+    /// The highest fencing token of the in-sync sets that were passed on.
+    token: u64,
     /// The opening and serial number of the last write request that was started.
     last_write: Option<(u64, u64)>,
     write: Option<SetWrite>,
@@ -144,13 +146,13 @@ impl Databases {
         let (app, me, view) = (io.app, io.me(), shared.view);
         let is_new = self.view_version.replace(shared.view_version) != Some(shared.view_version);
         self.has_run |= is_new && view.reports(app).any(|(_, report)| report.token.is_some());
+        let lowest_token = self.lowest_token();
         for (name, replica) in &mut self.replicas {
             let others = Replicas::of(view, app, name);
             let set = sets.and_then(|sets| sets.get(name));
             let revision = set.map_or(0, |set| set.revision);
             if replica.revision.replace(revision) != Some(revision) {
-                let set = set.cloned().unwrap_or_default();
-                io.events.push(Event::Register(app.clone(), name.clone(), set));
+                replica.register(io, name, set.cloned().unwrap_or_default());
             }
             if let Some(context) = is_new.then(|| context(view, app, &others, me))
                 && replica.context.as_ref() != Some(&context)
@@ -160,9 +162,17 @@ impl Databases {
             }
             replica.is_promotable = (replica.status.as_ref())
                 .is_some_and(|status| is_promotable(status, &others, me, self.has_run));
-            replica.poll_write(io, name);
+            replica.poll_write(io, name, lowest_token);
             replica.poll_start_over(io, name, &others);
         }
+        if self.lowest_token() != lowest_token {
+            io.port.progress();
+        }
+    }
+
+    /// Returns the lowest fencing token of the in-sync sets.
+    fn lowest_token(&self) -> u64 {
+        self.replicas.values().map(|replica| replica.token).min().unwrap_or(0)
     }
 }
 
@@ -191,8 +201,14 @@ fn put(key: &Key, synced: &Synced, previous: u64, fence: Option<Fence>) -> Comma
 }
 
 impl Replica {
+    /// Passes an in-sync set from the registry to the replication machine.
+    fn register(&mut self, io: &mut Io<'_>, name: &Name, set: Registered) {
+        self.token = self.token.max(set.in_sync.as_ref().map_or(0, |set| set.token));
+        io.events.push(Event::Register(io.app.clone(), name.clone(), set));
+    }
+
     /// Writes each in-sync set that the replication machine requests.
-    fn poll_write(&mut self, io: &mut Io<'_>, name: &Name) {
+    fn poll_write(&mut self, io: &mut Io<'_>, name: &Name, lowest_token: u64) {
         let key = || Key::Database(io.app.clone(), name.clone());
         match self.write {
             None => {
@@ -201,6 +217,11 @@ impl Replica {
                 else {
                     return;
                 };
+                // Members change only once the takeover has claimed every database. If it fails,
+                // the previous primary may be the only node that has all of them.
+                if self.token == set.token && lowest_token < set.token {
+                    return;
+                }
                 if self.last_write.replace((*opening, *serial)) == Some((*opening, *serial)) {
                     return;
                 }
@@ -221,8 +242,7 @@ impl Replica {
                 self.write = None;
                 // If the read has failed, the replication machine repeats its request.
                 if let Ok(item) = answer {
-                    let set = registered(item.as_ref());
-                    io.events.push(Event::Register(io.app.clone(), name.clone(), set));
+                    self.register(io, name, registered(item.as_ref()));
                 }
             }
         }
@@ -264,5 +284,31 @@ impl Replica {
             }
         };
         self.start_over = next.unwrap_or_else(|| StartOver::NotBefore(io.after_ms(START_OVER_MS)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use quorate_cluster::client::Port;
+
+    use super::*;
+    use crate::decoded::Decoded;
+
+    #[test]
+    fn only_the_claim_is_written_until_every_database_is_claimed() {
+        let (me, name): (_, Name) = (NodeId([1; 32]), "shop".parse().unwrap());
+        let writes = |token, lowest_token| {
+            let set = InSync { token: 7, primary: me, members: [me].into() };
+            let status = Some(Status { write: Some((1, 1, set)), ..Status::default() });
+            let mut replica = Replica { status, token, ..Replica::default() };
+            let (port, decoded) = (&mut Port::new(me, 0), &mut Decoded::default());
+            let (finished, events) = (&mut None, &mut Vec::new());
+            let io = &mut Io { port, app: &name, decoded, wall_ms: 0, finished, events };
+            replica.poll_write(io, &name, lowest_token);
+            !port.take_calls().is_empty()
+        };
+        assert_eq!([writes(6, 6), writes(7, 6), writes(7, 7)], [true, false, true]);
     }
 }

@@ -164,6 +164,7 @@ const REGRESSION_SEEDS: &[(&str, u64)] = &[
     ("node_cluster", 13_054),
     ("node_cluster", 25_857),
     ("node_cluster", 33_341),
+    ("node_cluster", 45_250),
 ];
 
 #[test]

@@ -97,6 +97,8 @@ pub enum ReplicaEvent {
     Copy(Event),
     /// The machine's status has changed.
     Status(MachineStatus),
+    /// A takeover has begun under this token, so the outcome of the previous one is obsolete.
+    Takeover(u64),
 }
 
 /// A command for [`ReplicaMachine`].
@@ -135,6 +137,14 @@ impl Machine for ReplicaMachine {
                 message: Message::Append { token, .. } | Message::Fetch { token },
             } if self.attached => Input::Message { from, message: Message::Seal { token } },
             Input::Message { from, message } => Input::Message { from, message },
+            Input::Command(ReplicaCommand::Copy(Command::Lead(token))) => {
+                // A program that is restarted during a takeover requests it again.
+                if self.copy.is_leading() && self.copy.promised() == token {
+                    return;
+                }
+                fx.emit(ReplicaEvent::Takeover(token));
+                Input::Command(Command::Lead(token))
+            }
             Input::Command(ReplicaCommand::Copy(command)) => Input::Command(command),
             Input::Command(ReplicaCommand::Lend(token)) => {
                 self.attached |= self.copy.writes_under() == Some(token);
@@ -191,5 +201,44 @@ impl Effects<Replication> for InOrder<'_> {
 
     fn emit_now(&mut self, event: Event) {
         self.0.emit(event);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_machine::WallTime;
+
+    use super::*;
+    use crate::local::{ReplicaProgress, Wait};
+    use crate::{Config, Registered};
+
+    impl Effects<ReplicaMachine> for ReplicaProgress {
+        fn persist(&mut self, _: Record) {}
+        fn send(&mut self, _: NodeId, _: Message) {}
+        fn send_now(&mut self, _: NodeId, _: Message) {}
+        fn emit(&mut self, event: ReplicaEvent) {
+            self.apply(event);
+        }
+        fn emit_now(&mut self, event: ReplicaEvent) {
+            self.apply(event);
+        }
+    }
+
+    #[test]
+    fn repeating_a_takeover_does_not_change_its_outcome() {
+        let cx = Cx { me: NodeId([1; 32]), now: Time::ZERO, wall: WallTime::ZERO, entropy: 0 };
+        let mut machine = ReplicaMachine::new(Replication::new(Config::default()), false);
+        let mut progress = ReplicaProgress::default();
+        let mut submit = |command| {
+            machine.handle(cx, Input::Command(ReplicaCommand::Copy(command)), &mut progress);
+            progress.clone()
+        };
+        let in_sync = submit(Command::Lead(7)).write.map(|(_, set)| set);
+        assert_eq!(Wait::Lead(7).poll(&submit(Command::Lead(7))), None);
+        submit(Command::Registered(Registered { revision: 1, in_sync }));
+        let repeated = submit(Command::Lead(7));
+        assert_eq!(Wait::Lead(7).poll(&repeated), Some(Ok(())));
+        assert_eq!(Wait::Commit(0).poll(&repeated), Some(Ok(())));
+        assert_eq!(Wait::Lead(8).poll(&repeated), None, "the outcome is that of token 7");
     }
 }

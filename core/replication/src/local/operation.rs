@@ -48,8 +48,6 @@ pub enum Step {
     File(FileJob),
     /// Submit a command to the state machine, then continue.
     Command(ReplicaCommand, Box<Step>),
-    /// Set [`ReplicaProgress::lead`] to `None`, then continue.
-    ClearLead(Box<Step>),
     /// Pause briefly, then continue.
     Sleep(Box<Step>),
     /// End with the first result of [`Wait::poll`].
@@ -94,8 +92,8 @@ pub enum FileJob {
 /// A step that waits for the state machine's events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Wait {
-    /// Until the takeover has an outcome.
-    Lead,
+    /// Until the takeover under this token has an outcome.
+    Lead(u64),
     /// Until this transaction is durable. Fails if the replica is no longer the primary.
     Commit(u64),
     /// Until this transaction is durable, or the replica is no longer the primary.
@@ -130,7 +128,7 @@ impl Step {
     /// Returns the steps of a takeover that follow the verification of the file.
     pub(super) fn take_over(token: u64) -> Step {
         let lead = ReplicaCommand::Copy(Command::Lead(token));
-        Step::ClearLead(Box::new(Step::Command(lead, Box::new(Step::Wait(Wait::Lead)))))
+        Step::Command(lead, Box::new(Step::Wait(Wait::Lead(token))))
     }
 }
 
@@ -166,7 +164,8 @@ impl Wait {
     pub fn poll(self, progress: &ReplicaProgress) -> Option<Result<(), String>> {
         let is_primary = progress.lead == Some(LeadOutcome::Ready);
         match self {
-            Wait::Lead => Some(match progress.lead? {
+            Wait::Lead(token) if progress.token != Some(token) => None,
+            Wait::Lead(_) => Some(match progress.lead? {
                 LeadOutcome::Ready => Ok(()),
                 LeadOutcome::Cannot(Why::NotInSync) => {
                     Err("the database replica may be missing commits".to_owned())
@@ -188,7 +187,7 @@ impl Wait {
     #[must_use]
     pub fn interrupted(self) -> String {
         match self {
-            Wait::Lead | Wait::Flush(_) => "the database replica has failed".to_owned(),
+            Wait::Lead(_) | Wait::Flush(_) => "the database replica has failed".to_owned(),
             Wait::Commit(_) => TAKEN_OVER.to_owned(),
         }
     }

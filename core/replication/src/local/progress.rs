@@ -20,6 +20,8 @@ pub enum LeadOutcome {
 /// each kind outstanding, so a newer event replaces an older one.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaProgress {
+    /// The fencing token of the last takeover.
+    pub(super) token: Option<u64>,
     /// The outcome of the last takeover.
     pub lead: Option<LeadOutcome>,
     /// Commits up to this transaction ID may be acknowledged to the program.
@@ -41,6 +43,10 @@ impl ReplicaProgress {
         let event = match event {
             ReplicaEvent::Status(status) => {
                 self.machine = status;
+                return;
+            }
+            ReplicaEvent::Takeover(token) => {
+                (self.token, self.lead) = (Some(token), None);
                 return;
             }
             ReplicaEvent::Copy(event) => event,

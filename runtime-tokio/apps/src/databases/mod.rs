@@ -59,7 +59,6 @@ use quorate_core::replication::local::{
 };
 use quorate_platform::clock::boot_ns;
 use quorate_runtime_tokio::Node;
-use quorate_runtime_tokio::host::edge::Actions;
 use quorate_runtime_tokio::host::handle::{Handle, Stopped};
 use quorate_runtime_tokio::net::rooms::Rooms;
 use quorate_runtime_tokio::net::streams::Stream;
@@ -337,10 +336,7 @@ impl Database {
             (self.now()?, self.node_context.node.id());
         let position = handle.query(move |machine, _| machine.in_sync_position(me)).await;
         let position = position.map_err(error_text)?.ok_or("this node is no longer in sync")?;
-        let wait = Wait::Commit(position.txid);
-        let ended = progress.wait_for(|progress| wait.poll(progress).is_some()).await;
-        let result = ended.ok().and_then(|progress| wait.poll(&progress));
-        result.unwrap_or_else(|| Err(wait.interrupted()))
+        finish(Wait::Commit(position.txid), &mut progress).await
     }
 
     /// Captures a blocked commit, and waits until `lag` allows it to be acknowledged.
@@ -375,24 +371,11 @@ impl Database {
                     handle.command(command).await.map_err(stopped)?;
                     *next
                 }
-                Step::ClearLead(next) => {
-                    let clear = |edge: &mut ReplicaEdge, _: &mut Actions<'_, ReplicaMachine>| {
-                        edge.progress.send_modify(|progress| progress.lead = None);
-                        edge.publish();
-                    };
-                    handle.with_edge(clear).await.map_err(stopped)?;
-                    *next
-                }
                 Step::Sleep(next) => {
                     sleep(RETRY).await;
                     *next
                 }
-                Step::Wait(wait) => {
-                    let wait = adjust(wait);
-                    let ended = progress.wait_for(|progress| wait.poll(progress).is_some()).await;
-                    let result = ended.ok().and_then(|progress| wait.poll(&progress));
-                    return result.unwrap_or_else(|| Err(wait.interrupted()));
-                }
+                Step::Wait(wait) => return finish(adjust(wait), &mut progress).await,
                 Step::Restore => {
                     self.apply_pending_restore(&jobs).await;
                     return Ok(());
@@ -401,6 +384,13 @@ impl Database {
             };
         }
     }
+}
+
+/// Executes the step that ends an operation.
+async fn finish(wait: Wait, progress: &mut watch::Receiver<ReplicaProgress>) -> Result<(), String> {
+    let ended = progress.wait_for(|progress| wait.poll(progress).is_some()).await;
+    let result = ended.ok().and_then(|progress| wait.poll(&progress));
+    result.unwrap_or_else(|| Err(wait.interrupted()))
 }
 
 pub(crate) fn error_text(error: impl std::fmt::Display) -> String {

@@ -73,10 +73,6 @@ impl SimulatedDatabase {
                     self.submit(command);
                     *next
                 }
-                Step::ClearLead(next) => {
-                    self.replica().progress.lead = None;
-                    *next
-                }
                 Step::Sleep(next) => break Pending::Sleep(self.cx.now.after_ms(SLEEP_MS), *next),
                 Step::Wait(wait) => break Pending::Progress(wait),
                 // The simulated operator requests no restores.
