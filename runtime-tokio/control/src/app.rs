@@ -4,6 +4,7 @@
 mod after;
 mod health;
 mod logs;
+mod moves;
 mod nodes;
 pub(crate) mod overview;
 mod replicas;
@@ -18,8 +19,8 @@ use quorate_app_host::check_platform;
 use quorate_app_host::registry::Registry;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::placement::{Reason, awaits, explain};
-use quorate_core::apps::record::{App, Moved, View};
-use quorate_core::apps::words::{Id, Mode, Name};
+use quorate_core::apps::record::{App, View};
+use quorate_core::apps::words::{Mode, Name};
 use quorate_core::machine::WallTime;
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use tokio::time::{Instant, sleep};
@@ -42,7 +43,6 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Initial and maximum interval between polls for the completion of a change.
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
-#[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
 pub(super) async fn answer(
     hosted: &Hosted,
     timeout_ms: u64,
@@ -66,37 +66,7 @@ pub(super) async fn answer(
             let lines = usize::try_from(lines).unwrap_or(usize::MAX);
             apps.logs(&name, lines, node, follow).await
         }
-        AppAsk::Move { name, node } => {
-            let node = resolve_target(&hosted.node, &node).await?;
-            let view = apps.view().await?;
-            ring::check_movable(&view, &name)?;
-            // A node that has left the cluster counts as up until its lease expires.
-            if !view.is_up(node) || health::Members::of(hosted).await.lacks(node) {
-                let message = format!(
-                    "{} is not running applications: `quorate node list` shows the nodes that are",
-                    node.short()
-                );
-                return Err(Failure::new(Code::Refused, message));
-            }
-            let judged = explain(&view, &name).into_iter().find(|judged| judged.node == node);
-            let barred = judged.iter().flat_map(|judged| &judged.reasons).find(|it| it.bars);
-            if let Some(reason) = barred {
-                let message = format!(
-                    "{} is not eligible to run the application: {}",
-                    node.short(),
-                    reason.text
-                );
-                return Err(Failure::new(Code::Refused, message));
-            }
-            let to = Id(node);
-            let moved = |app: &mut App, at| {
-                app.moved = Some(Moved { to, at });
-                app.stopped.then_some(
-                    "the application is stopped; it will run on that node when it is started",
-                )
-            };
-            apps.change(&name, "moves", moved).await
-        }
+        AppAsk::Move { name, node } => apps.request_move(&name, &node).await,
         AppAsk::Restart { name } => {
             apps.check_not_restoring(&name).await?;
             let restarted = |app: &mut App, revision| {

@@ -148,8 +148,19 @@ async fn node_checks(
         if hosted.running && status.stands_aside.is_none() {
             checks.push(quorum(hosted, status, names).await);
         }
+    } else if expects_cluster(hosted) && status.stands_aside.is_none() {
+        let finding = format!(
+            "this node was started with --bootstrap, but is no longer in a cluster, so it has no \
+             registry and runs no applications. To undo that, run on a member: quorate cluster add {}",
+            hosted.node.id().short()
+        );
+        checks.push(CheckDoc::warn("cluster", finding));
     }
     checks
+}
+
+fn expects_cluster(hosted: &Hosted) -> bool {
+    hosted.joining.as_ref().is_some_and(|joining| joining.expects_cluster())
 }
 
 fn check(name: &str, ok: bool, finding: String) -> CheckDoc {
@@ -327,7 +338,7 @@ fn directory(status: &Status) -> (bool, String) {
 fn journal(hosted: &Hosted, status: &Status) -> (bool, String) {
     let next = match status.stands_aside {
         None => return (true, "this node's consensus state is intact".into()),
-        Some(SuspensionState::Unheard) if !status.in_cluster => {
+        Some(SuspensionState::Unheard) if !status.in_cluster && !expects_cluster(hosted) => {
             let finding = "may be an old copy, and records no cluster; if this node has since joined one, \
                  have a member remove it and add it again before the cluster relies on it";
             return (true, finding.into());

@@ -126,6 +126,13 @@ impl Joining {
         self.joiner().stage() == Stage::Alone
     }
 
+    /// Whether the node was started with `--bootstrap` and has finished joining, so that it belongs
+    /// in a cluster.
+    #[must_use]
+    pub fn expects_cluster(&self) -> bool {
+        self.0.config.bootstrap && self.joiner().stage() == Stage::Done
+    }
+
     /// Whether `quorate cluster init` cannot create a second cluster beside that of a seed.
     pub(crate) fn may_found_cluster(&self) -> bool {
         let joiner = self.joiner();

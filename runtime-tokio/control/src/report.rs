@@ -35,6 +35,7 @@ pub(super) const REMOVED: Disconnect = Disconnect::RefusedBy(Reason::Removed);
 pub const UNKEPT: &str = "tells of entries and does not send them";
 
 pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
+    let no_quorum = no_quorum(&status).filter(|_| hosted.running);
     let (node, host) = (status.node, status.host);
     let me = hosted.node.id();
     let traffic = host.peers.values().chain([&host.other_peers]);
@@ -62,6 +63,7 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
             .filter(|status| *status != Default::default()),
         restoring: false,
         split: None,
+        no_quorum,
         joining: hosted.joining.as_ref().and_then(Joining::progress),
         flight_recorder_bytes: hosted.node.recorder_limit(),
         panic_capsule: panic_capsule(hosted).map(|file| file.display().to_string()),
@@ -98,6 +100,16 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
         bytes_in,
         bytes_out,
     }
+}
+
+fn no_quorum(status: &Status) -> Option<String> {
+    let (voters, reached) = status.voters;
+    (status.in_cluster && reached <= voters / 2).then(|| {
+        format!(
+            "no quorum: {reached} of {voters} voters are reachable, so the registry, locks and \
+             singletons are unavailable. See `quorate cluster status`"
+        )
+    })
 }
 
 fn member(member: &Member) -> MemberDoc {

@@ -56,10 +56,9 @@ pub(super) async fn readyz(State(shared): State<Front>, RawQuery(query): RawQuer
         ("writes", writes, refusals),
     ];
     // A node that may never have been in a cluster is suspended too, but has no registry to serve.
-    if status
-        .stands_aside
-        .is_some_and(|state| status.in_cluster || state == SuspensionState::Member)
-    {
+    let is_member = status.in_cluster
+        || shared.hosted.joining.as_ref().is_some_and(|joining| joining.expects_cluster());
+    if status.stands_aside.is_some_and(|state| is_member || state == SuspensionState::Member) {
         let why = "this member is suspended, since its disk may be old: see quorate doctor";
         checks.push(("journal", false, why.to_owned()));
     }

@@ -167,6 +167,9 @@ where
                 Action::Command(command) => self.local.push_back(Input::Command(command)),
                 Action::Read { positions, then } => self.log.read(positions, then),
                 Action::Work(work) => self.jobs.push_back(spawn_blocking(work)),
+                // A founder that rejoins with its saved key finds its own address in the ticket.
+                Action::Dial(target) | Action::Hear { target, .. }
+                    if target.expected == Some(self.me) => {}
                 Action::Dial(target) => {
                     if let Err(error) = self.dials.add(target.clone(), self.clock.now()) {
                         warn!(addr = target.addr, ?error, "address not dialled");

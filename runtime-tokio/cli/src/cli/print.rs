@@ -200,6 +200,7 @@ fn anomalies(status: &StatusDoc, row: &mut impl FnMut(&'static str, String)) {
             row(name, format!("{count} {reason}"));
         }
     }
+    status.no_quorum.iter().for_each(|why| row("cluster", why.clone()));
     status.split.iter().for_each(|split| row("split", split.clone()));
     if status.restoring {
         let remedy = "if it was interrupted, run `quorate backup restore` again";

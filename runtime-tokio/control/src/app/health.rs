@@ -96,6 +96,10 @@ pub(super) fn assess(
         }
     }
     warnings.extend(down.iter().map(|node| format!("node {} is down", names.node(*node))));
+    if let Some(request) = app.moved.filter(|request| down.contains(&request.to.0)) {
+        let target = names.node(request.to.0);
+        warnings.push(format!("the move to {target} is not in effect, because that node is down"));
+    }
     doc.warnings = warnings;
     doc
 }

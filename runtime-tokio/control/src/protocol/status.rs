@@ -35,6 +35,9 @@ pub struct StatusDoc {
     /// The problem and its remedy, if a connected peer is in a diverged cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split: Option<String>,
+    /// The problem and its remedy, if this node is running and cannot reach a quorum of its cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_quorum: Option<String>,
     /// What a node that was started with `--join` is still waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joining: Option<String>,

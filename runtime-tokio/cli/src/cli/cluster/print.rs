@@ -190,7 +190,8 @@ fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
             "cluster",
             match status.foreign_peers.first() {
                 Some(member) => format!(
-                    "none, but the mesh has one. To join it, run on {}: `quorate cluster add {}`",
+                    "none, but the mesh has one. To join it, run on {}: `quorate cluster add {}`, \
+                     which needs a quorum there",
                     short_id(member),
                     status.node
                 ),
