@@ -243,6 +243,9 @@ impl ReplicaFile {
         if expected != 0 && expected != host.disk().checksum() {
             return Err(origin::mark_lost(host)?);
         }
+        if expected != 0 {
+            origin::finish_interrupted_reset(host)?;
+        }
         self.mode = FileMode::Copy;
         self.set_exists(host);
         self.fsync(host)?;

@@ -158,7 +158,7 @@ impl SimulatedDatabase {
     }
 
     pub(crate) fn is_closed_cleanly(&self) -> bool {
-        self.open.is_none() && self.disk.has_sentinel()
+        self.open.is_none() && self.disk.has_sentinel() && self.disk.has(StateFile::Closed)
     }
 
     /// Returns whether the power has failed. The parent must then halt the whole node.

@@ -39,6 +39,19 @@ pub(super) fn mark_lost(host: &mut impl Host) -> FileResult<String> {
     })
 }
 
+/// Completes a [`reset`] that crashed after it had discarded the history, and returns an error in
+/// that case, so that the replica is reopened. The caller has found a database in the file.
+pub(super) fn finish_interrupted_reset(host: &mut impl Host) -> FileResult {
+    if host.query(|it, _| it.copy.stand() != ChangeId::default())? {
+        return Ok(());
+    }
+    reset(host, Reset::Lost)?;
+    Err(format!(
+        "{} was missing or damaged before a crash, and will be reopened",
+        host.disk().path()
+    ))
+}
+
 /// Takes the replica out of service and arranges for its log to be discarded when it is next
 /// opened. `make_reset` receives the history that the replica had when it was last intact.
 fn reset(host: &mut impl Host, make_reset: impl FnOnce(Option<History>) -> Reset) -> FileResult {
