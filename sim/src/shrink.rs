@@ -142,7 +142,10 @@ fn shrink_drawn<S: System<Op: Send + Sync>>(
     match &outcome.result {
         Ok(()) => return Err(Stale("the run does not fail".to_owned())),
         Err(failure) if failure.fingerprint() != wanted => {
-            return Err(Stale(format!("the run now fails differently: {failure}")));
+            return Err(Stale(format!(
+                "the run now fails differently: {failure}. To shrink that failure, put its \
+                 `kind` and `reason` in the capsule"
+            )));
         }
         Err(_) => {}
     }

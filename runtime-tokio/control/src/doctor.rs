@@ -11,7 +11,7 @@ use quorate_core::machine::{NodeId, WallTime, bug};
 use quorate_core::membership::State;
 use quorate_core::node::PeerStatus;
 use quorate_runtime_tokio::node::content::shelf::MIN_FREE_BYTES;
-use quorate_runtime_tokio::node::data_dir::disk;
+use quorate_runtime_tokio::node::data_dir::{DataDirError, IDENTITY_FILE, disk, node_id};
 use quorate_runtime_tokio::node::status::Status;
 
 use super::date::utc;
@@ -141,6 +141,7 @@ async fn node_checks(
             false => CheckDoc::pass("disk", finding),
         });
     }
+    checks.extend(key_problem(hosted).map(|finding| CheckDoc::fail("key", finding)));
     let (ok, finding) = journal(hosted, status);
     checks.push(check("journal", ok, finding));
     if status.in_cluster {
@@ -151,12 +152,28 @@ async fn node_checks(
     } else if expects_cluster(hosted) && status.stands_aside.is_none() {
         let finding = format!(
             "this node was started with --bootstrap, but is no longer in a cluster, so it has no \
-             registry and runs no applications. To undo that, run on a member: quorate cluster add {}",
+             registry and runs no applications. Restart it without --bootstrap, or run on a \
+             member: quorate cluster add {}",
             hosted.node.id().short()
         );
-        checks.push(CheckDoc::warn("cluster", finding));
+        checks.push(CheckDoc::fail("cluster", finding));
     }
     checks
+}
+
+/// Returns why the node could not restart with the key file as it is now.
+fn key_problem(hosted: &Hosted) -> Option<String> {
+    if hosted.first.is_some() || !hosted.running {
+        return None;
+    }
+    let cause = match node_id(&hosted.data) {
+        Ok(id) if id == hosted.node.id() => return None,
+        Ok(_) | Err(DataDirError::Missing(_)) => {
+            format!("{IDENTITY_FILE} was deleted or replaced: put back your own copy of the key")
+        }
+        Err(error) => error.to_string(),
+    };
+    Some(format!("this node cannot restart: {cause}"))
 }
 
 fn expects_cluster(hosted: &Hosted) -> bool {
@@ -374,7 +391,7 @@ fn voters(cut_off: &[NodeId]) -> String {
     }
 }
 
-/// Checks a store's record log and peers. Key file permissions and log checksums are not checked
+/// Checks a store's record log and peers. Log checksums are not checked
 /// again here, because the node verified them at startup.
 fn log_checks(
     hosted: &Hosted,

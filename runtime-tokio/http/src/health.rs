@@ -61,6 +61,12 @@ pub(super) async fn readyz(State(shared): State<Front>, RawQuery(query): RawQuer
     if status.stands_aside.is_some_and(|state| is_member || state == SuspensionState::Member) {
         let why = "this member is suspended, since its disk may be old: see quorate doctor";
         checks.push(("journal", false, why.to_owned()));
+    } else if is_member && !status.in_cluster {
+        checks.push((
+            "cluster",
+            false,
+            "this node has left its cluster: see quorate doctor".into(),
+        ));
     }
     if let Some(joining) = &shared.hosted.joining
         && joining.progress().is_some()

@@ -5,15 +5,18 @@
 #![forbid(unsafe_code)]
 
 mod bugs;
+#[path = "../../../runtime-tokio/cli/src/cli/own_files/paths.rs"]
+mod own_files;
 mod recording;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use quorate_scenarios::small::CONFIGURATIONS;
 use quorate_scenarios::{catalogue, origin};
-use quorate_sim_cli::{Command, Program, print};
+use quorate_sim_cli::{Code, Command, Failure, Program, print};
 
 /// Run meshes, clusters and rollouts in the simulator, under partitions, crashes and malicious
 /// peers.
@@ -37,6 +40,17 @@ enum Commands {
     Completions { shell: Shell },
 }
 
+/// Refuses an output file that belongs to a data directory, of which the generic simulator knows nothing.
+fn check_outputs() -> Result<(), Failure> {
+    let matches = Cli::command().get_matches();
+    let output = |option| matches.subcommand()?.1.try_get_one::<PathBuf>(option).ok().flatten();
+    ["out", "html", "shiviz"].into_iter().filter_map(output).try_for_each(|path| {
+        own_files::check(path).map_err(|error| {
+            Failure::new(Code::Storage, format!("cannot write {}: {error}", path.display()))
+        })
+    })
+}
+
 fn main() -> ExitCode {
     let program = Program::new(catalogue().copied())
         .with_small(&CONFIGURATIONS)
@@ -44,7 +58,9 @@ fn main() -> ExitCode {
         .called("quorate sim")
         .built_from(origin());
     program.start(|cli: Cli| match cli.command {
-        Commands::OfAnySimulator(command) => program.run(&command, cli.json),
+        Commands::OfAnySimulator(command) => {
+            check_outputs().and_then(|()| program.run(&command, cli.json))
+        }
         Commands::Bugs => bugs::run(cli.json),
         Commands::Completions { shell } => {
             let mut script = Vec::new();

@@ -196,3 +196,17 @@ fn an_unusable_flight_capsule_is_explained() {
         assert!(panic.err.contains("reproduced the recorded panic"), "{panic:?}");
     }
 }
+
+#[test]
+fn no_output_replaces_a_file_of_a_data_directory() {
+    let data = tempfile::tempdir().unwrap();
+    let key = data.path().join("identity.key");
+    fs::write(&key, [7; 32]).unwrap();
+    for (command, option) in
+        [("replay", "--html"), ("replay", "--shiviz"), ("replay", "--out"), ("shrink", "--out")]
+    {
+        let args = [command, "--scenario", "swarm", "--seed", "0", option, key.to_str().unwrap()];
+        assert!(run(&args).refused(6).contains("belongs to the data directory"));
+    }
+    assert_eq!(fs::read(&key).unwrap(), [7; 32]);
+}

@@ -15,7 +15,7 @@ use crate::recording::{OpenRecording, Recording};
 /// Arguments that select a run: a scenario and a seed, or a capsule file.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct SubjectArgs {
-    /// A capsule: a saved run, or a recording from production
+    /// A capsule: a saved run; `replay` also accepts a recording from production
     #[arg(required_unless_present = "scenario", conflicts_with_all = ["scenario", "seed"])]
     pub(crate) capsule: Option<PathBuf>,
     /// The scenario

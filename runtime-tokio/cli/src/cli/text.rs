@@ -50,6 +50,7 @@ pub(super) fn with_names(sentence: &str) -> String {
 }
 
 /// Inserts `name` after the first occurrence of `id`, full or abbreviated, in a message.
+/// Commands are skipped, because people paste them.
 fn named(mut sentence: String, id: &str, name: &str) -> String {
     // The message already quotes the alias.
     if sentence.contains(&format!("`{name}`")) {
@@ -57,12 +58,21 @@ fn named(mut sentence: String, id: &str, name: &str) -> String {
     }
     let end = [id, digits(id)].into_iter().find_map(|id| {
         let ends = sentence.match_indices(id).map(|(at, _)| at + id.len());
-        ends.into_iter().find(|end| !sentence[*end..].starts_with(char::is_alphanumeric))
+        ends.into_iter().find(|end| {
+            !sentence[*end..].starts_with(char::is_alphanumeric)
+                && !ends_in_command(&sentence[..*end])
+        })
     });
     if let Some(end) = end {
         sentence.insert_str(end, &format!(" ({name})"));
     }
     sentence
+}
+
+fn ends_in_command(text: &str) -> bool {
+    let command = text.rsplit_once("quorate ").map(|(_, command)| command);
+    text.matches('`').count() % 2 == 1
+        || command.is_some_and(|it| !it.contains(['`', ';', ')']) && !it.contains(". "))
 }
 
 /// Like [`short`], but padded to a common width for use in a table.
@@ -103,7 +113,12 @@ mod tests {
         let ada = |sentence: &str| named(sentence.to_owned(), id, "ada");
         assert_eq!(ada("0123456789abcdef is away"), "0123456789abcdef (ada) is away");
         assert_eq!(ada("no leader but 0123456789"), "no leader but 0123456789 (ada)");
-        for other in ["01234567890 is away", "`ada` is the name of 0123456789abcdef"] {
+        for other in [
+            "run `quorate cluster recover --without 0123456789`",
+            "run: quorate cluster add 0123456789",
+            "01234567890 is away",
+            "`ada` is the name of 0123456789abcdef",
+        ] {
             assert_eq!(ada(other), other);
         }
     }

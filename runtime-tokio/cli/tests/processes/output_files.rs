@@ -59,3 +59,13 @@ fn a_bad_key_file_is_described_correctly() {
     let error = node.run(&["get", "k"]).refused(6);
     assert!(error.contains("has 1215 bytes") && error.contains("backups contain none"), "{error}");
 }
+
+#[test]
+fn doctor_notices_a_lost_key_while_the_node_still_runs() {
+    let node = TestNode::up();
+    for key in [&[7; 32][..], b"text"] {
+        fs::write(node.data.join("identity.key"), key).unwrap();
+        let done = node.run(&["doctor"]);
+        assert!(done.code == 1 && done.out.contains("cannot restart"), "{done:?}");
+    }
+}

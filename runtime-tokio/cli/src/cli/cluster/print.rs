@@ -60,7 +60,8 @@ impl Show for Answer {
             Answer::Recovered { cluster, revision } => writeln!(
                 out,
                 "recovered: this node is the only voter of the new cluster {cluster}, from \
-                 revision {revision}\nNodes that return leave the old cluster; then add them: \
+                 revision {revision}\nRegistry writes and database commits that it had not received \
+                 are lost\nNodes that return leave the old cluster; then add them: \
                  quorate cluster add NODE-ID"
             ),
             Answer::Standing(status) => print_status(out, status),

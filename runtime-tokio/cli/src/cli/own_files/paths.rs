@@ -1,11 +1,9 @@
-//! Keeps commands from writing to the files of a data directory, whichever node it belongs to.
+//! Recognises the files of a data directory. `quorate-sim` compiles this file too, so it uses only `std`.
 
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
-
-use quorate_control::protocol::{Code, Failure};
 
 /// Maximum number of symbolic links to follow.
 const MAX_LINKS: usize = 40;
@@ -40,16 +38,9 @@ const NAMES: [&str; 22] = [
 const PREFIXES: [&str; 2] = ["log.", "journal."];
 
 /// Fails if `path`, which need not exist, leads to or into one of a data directory's own files.
-pub(super) fn check(path: &Path) -> io::Result<()> {
+pub(crate) fn check(path: &Path) -> io::Result<()> {
     let mut links_left = MAX_LINKS;
     follow(&mut PathBuf::new(), &std::path::absolute(path)?, &mut links_left)
-}
-
-/// Like [`check`], with the error as a command's failure.
-pub(super) fn refuse(path: &Path) -> Result<(), Failure> {
-    check(path).map_err(|error| {
-        Failure::new(Code::Refused, format!("cannot write {}: {error}", path.display()))
-    })
 }
 
 /// Walks `path` from the directory `at`. Every step is checked, because a data directory's own

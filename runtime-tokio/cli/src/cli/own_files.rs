@@ -1,0 +1,16 @@
+//! Keeps commands from writing to the files of a data directory, whichever node it belongs to.
+
+mod paths;
+
+use std::path::Path;
+
+use quorate_control::protocol::{Code, Failure};
+
+pub(super) use paths::check;
+
+/// Like [`check`], with the error as a command's failure.
+pub(super) fn refuse(path: &Path) -> Result<(), Failure> {
+    check(path).map_err(|error| {
+        Failure::new(Code::Refused, format!("cannot write {}: {error}", path.display()))
+    })
+}
