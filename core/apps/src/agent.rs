@@ -238,6 +238,12 @@ impl Agent {
         &self.view
     }
 
+    /// Returns whether this node decides where applications run.
+    #[must_use]
+    pub fn is_placer(&self) -> bool {
+        self.placing.is_some()
+    }
+
     /// Returns whether no instance is left that needs a graceful stop.
     #[must_use]
     pub fn is_idle(&self) -> bool {

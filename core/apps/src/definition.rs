@@ -21,6 +21,7 @@ use crate::activation::{Planned, Step};
 use crate::address::{self, Address};
 use crate::process::{Limits, StopSignal};
 use crate::service::Service;
+use crate::strategy::Policy;
 use crate::window::Window;
 use crate::words::{Label, Mode, Name, Ready, Span, Wrong};
 
@@ -40,6 +41,8 @@ pub const MAX_WORDS: usize = 256;
 pub const MAX_WORDS_BYTES: usize = 64 << 10;
 /// Maximum number of labels, nodes or applications in one list of a definition.
 pub const MAX_LISTED: usize = 64;
+/// Maximum sum of the weights of preferred labels, so that they never outweigh an avoided one.
+pub const MAX_TOTAL_WEIGHT: u32 = 99;
 /// Minimum and maximum `ttl` in milliseconds: how long an unresponsive node retains a singleton's
 /// lock.
 pub const TTL_MS: (u64, u64) = (1_000, 300_000);
@@ -131,6 +134,9 @@ pub struct Definition {
     /// The time allowed for the program to exit after it is asked to stop.
     #[serde(default = "stop_within")]
     pub stop_within: Span,
+    /// How this version is tried when it replaces another, and rolled back if it fails.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub update: Option<Policy>,
     /// The placement constraints.
     #[serde(default)]
     pub place: Constraints,
@@ -181,6 +187,9 @@ pub struct Constraints {
     /// Labels of preferred nodes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub prefer: Vec<Label>,
+    /// The weights of labels in `prefer`; 1 by default.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub weights: BTreeMap<Label, u8>,
     /// Labels of nodes to use only if no other node is eligible.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub avoid: Vec<Label>,
@@ -196,6 +205,13 @@ pub struct Constraints {
     /// The maintenance window. Optional moves happen only during it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub window: Option<Window>,
+}
+
+impl Constraints {
+    /// Returns the weight of a preferred label.
+    pub(crate) fn weight(&self, label: &Label) -> u8 {
+        self.weights.get(label).copied().unwrap_or(1)
+    }
 }
 
 /// The timing of the health checks of a program with a TCP or HTTP probe.
@@ -270,6 +286,7 @@ impl Definition {
             ttl: ttl(),
             start_within: start_within(),
             stop_within: stop_within(),
+            update: None,
             place: Constraints::default(),
             after: Vec::new(),
             size: one(),
@@ -300,10 +317,11 @@ impl Definition {
     }
 
     /// Returns whether a program started from `other` also satisfies this definition without a
-    /// restart: the two differ only in placement, dependencies or services.
+    /// restart: the two differ only in placement, dependencies, services or update policy.
     #[must_use]
     pub fn runs_like(&self, other: &Definition) -> bool {
         let what = |of: &Definition| Definition {
+            update: None,
             place: Constraints::default(),
             count: None,
             after: Vec::new(),
@@ -404,6 +422,7 @@ impl Definition {
         }
         self.check_databases()?;
         self.check_settings()?;
+        self.update.map_or(Ok(()), |policy| policy.check(self.mode, self.instances()))?;
         self.check_services()?;
         address::check(&self.address, self.mode, self.ttl)?;
         self.check_place()
@@ -456,12 +475,22 @@ impl Definition {
     }
 
     fn check_place(&self) -> Result<(), Wrong> {
-        let Constraints { need, prefer, avoid, nodes, beside, apart_from, window: _ } = &self.place;
+        let Constraints { need, prefer, weights, avoid, nodes, beside, apart_from, window: _ } =
+            &self.place;
         let lengths = [need.len(), prefer.len(), avoid.len(), nodes.len(), beside.len()];
         let most = lengths.into_iter().chain([apart_from.len(), self.after.len()]).max();
         if most > Some(MAX_LISTED) {
             return wrong(format!(
                 "`after` and each list in `place` can have at most {MAX_LISTED} entries"
+            ));
+        }
+        if let Some(label) = weights.keys().find(|label| !prefer.contains(label)) {
+            return wrong(format!("`place.weights`: `{label}` is not in `prefer`: add it there"));
+        }
+        let total: u32 = prefer.iter().map(|label| u32::from(self.place.weight(label))).sum();
+        if total > MAX_TOTAL_WEIGHT {
+            return wrong(format!(
+                "`place.weights` must add up to at most {MAX_TOTAL_WEIGHT}, not {total}: scale them down"
             ));
         }
         if [beside, apart_from, &self.after].into_iter().flatten().any(|name| *name == self.name) {

@@ -35,7 +35,8 @@
 use quorate_machine::NodeId;
 
 use crate::placement::explain;
-use crate::record::{App, Report, State, View};
+use crate::record::{AWAITING_TRAFFIC, App, Report, State, View};
+use crate::update::Trial;
 use crate::words::{Id, Mode, Name};
 
 /// The priority with which the first node of a placement table campaigns for a singleton's lock.
@@ -103,6 +104,9 @@ pub fn duty(view: &View, name: &Name, me: NodeId, now: Now) -> Duty {
         }
         mode @ (Mode::Pool | Mode::Ring) => match rank {
             Some(rank) => Duty::Run { priority: 0, renews: may_update(view, name, table, rank) },
+            None if at_work && Trial::of(view, name).is_some_and(|trial| trial.is_blue(me)) => {
+                Duty::Run { priority: 0, renews: false }
+            }
             None if at_work && mode == Mode::Ring && owns(view, name, me) => {
                 Duty::Run { priority: 0, renews: false }
             }
@@ -122,10 +126,18 @@ fn owns(view: &View, name: &Name, node: NodeId) -> bool {
 /// Returns whether the node at index `rank` of the table may restart with a new build now.
 fn may_update(view: &View, name: &Name, table: &[Id], rank: usize) -> bool {
     let report = |id: &Id| view.report(name, id.0);
-    // Restarting an instance that is not ready costs no availability.
+    let trial = Trial::of(view, name);
+    let is_held_back = |id: &Id| trial.is_some_and(|trial| trial.holds_back(id.0));
+    if is_held_back(&table[rank]) {
+        return false;
+    }
+    // Restarting an instance that is not ready, or receives no traffic, costs no availability.
     let Some(mine) = report(&table[rank]).filter(|it| it.state == State::Ready) else {
         return true;
     };
+    if mine.why == AWAITING_TRAFFIC {
+        return true;
+    }
     let is_updated = |id| {
         let Some(it) = report(id) else { return false };
         let is_newer = it.build > mine.build;
@@ -136,6 +148,7 @@ fn may_update(view: &View, name: &Name, table: &[Id], rank: usize) -> bool {
         bug!(updates_overlook_missing_instances => if report(id).is_none() { return true });
         match report(id) {
             Some(it) if it.state == State::Ready && it.build == mine.build => true,
+            Some(it) if it.state == State::Ready && is_held_back(id) => true,
             _ => is_updated(id),
         }
     };

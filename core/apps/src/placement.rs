@@ -43,14 +43,17 @@ use quorate_machine::{NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::definition::STANDBYS;
+use crate::record::update::Update;
 use crate::record::{App, Card, Moved, Report, State, Table, View};
 use crate::ring::table::assign_partitions;
+use crate::update::is_retiring;
 use crate::window::Window;
 use crate::words::{Id, Label, Mode, Name};
 use choice::Choice;
 
 mod choice;
 pub mod pace;
+pub mod rebalance;
 #[cfg(test)]
 mod tests;
 
@@ -238,6 +241,7 @@ struct Rules<'r> {
     app: &'r App,
     /// The node to which an operator has moved the application.
     requested_node: Option<NodeId>,
+    update: Option<&'r Update>,
     need: Vec<Labelled<'r>>,
     prefer: Vec<Labelled<'r>>,
     avoid: Vec<Labelled<'r>>,
@@ -389,6 +393,7 @@ impl<'a> Planner<'a> {
             name,
             app,
             requested_node: app.moved.filter(counts).map(|request| request.to.0),
+            update: self.view.update(name),
             need: labelled(&placement.need),
             prefer: labelled(&placement.prefer),
             avoid: labelled(&placement.avoid),
@@ -449,7 +454,7 @@ impl<'a> Planner<'a> {
         for (label, nodes) in &rules.prefer {
             weigh(
                 has(nodes),
-                PREFERRED,
+                PREFERRED * i64::from(definition.place.weight(label)),
                 format_args!("it has the label `{label}`, which is preferred"),
             );
         }
@@ -486,6 +491,8 @@ impl<'a> Planner<'a> {
         };
         let has = |nodes: &Option<&Vec<bool>>| nodes.is_some_and(|nodes| nodes[at]);
         bar(node.card.is_some_and(|card| card.draining), format_args!("it is drained"));
+        let is_blue = rules.update.is_some_and(|update| is_retiring(self.view, update, node.id));
+        bar(is_blue, format_args!("it runs the previous version during a blue-green update"));
         let cordoned = node.card.is_some_and(|card| card.cordoned) && !here;
         bar(cordoned, format_args!("it is cordoned and accepts no new instances"));
         for (label, nodes) in &rules.need {

@@ -3,6 +3,7 @@
 //! ```text
 //! .quorate/app/NAME                desired state: an App
 //! .quorate/app/NAME/place          placement: a Table, written by the holder of the PLACER lock
+//! .quorate/app/NAME/update         the last change of the definition: an Update
 //! .quorate/app/NAME/at/NODE        instance status: a Report, attached to the node's lease
 //! .quorate/app/NAME/db/DB          in-sync set: a Synced, written under the lock's fencing token
 //! .quorate/app/NAME/db/DB/at/NODE  replica status: a CopyReport, attached to the node's lease
@@ -32,8 +33,10 @@ use crate::window::Window;
 use crate::words::{Id, Label, Name};
 use crate::zone::{Followed, Zone};
 use ring::{Members, RingKey};
+use update::Update;
 
 pub mod ring;
+pub mod update;
 
 /// The prefix of all application keys in the registry.
 pub const APPS: &str = ".quorate/app/";
@@ -44,6 +47,8 @@ pub const PLACER: &str = ".quorate/placer";
 
 /// The [`Report::why`] of an instance of a pool or ring that is ready, but has not run long enough to count as stable.
 pub const PROBATION: &str = "started a moment ago";
+/// The [`Report::why`] of a healthy instance that a blue-green update keeps out of service discovery.
+pub const AWAITING_TRAFFIC: &str = "receives no traffic until the update has passed its trial";
 
 /// The feature of a node that can decode the [`settings`](crate::settings) of a definition.
 pub const SETTINGS: &str = "settings";
@@ -301,6 +306,8 @@ pub enum Key {
     Up(NodeId),
     /// The status of a node's replicas of another zone's databases.
     Followed(Name, NodeId),
+    /// The last change of an application's definition.
+    Update(Name),
 }
 
 impl Key {
@@ -310,6 +317,7 @@ impl Key {
         match self {
             Key::App(name) => format!("{APPS}{name}"),
             Key::Table(name) => format!("{APPS}{name}/place"),
+            Key::Update(name) => format!("{APPS}{name}/update"),
             Key::Report(name, node) => format!("{APPS}{name}/at/{node}"),
             Key::Database(name, database) => format!("{APPS}{name}/db/{database}"),
             Key::Copy(name, database, node) => format!("{APPS}{name}/db/{database}/at/{node}"),
@@ -337,6 +345,7 @@ impl Key {
         let name = name.parse().ok()?;
         match what {
             "" if !rest.ends_with('/') => Some(Key::App(name)),
+            "update" => Some(Key::Update(name)),
             "place" => Some(Key::Table(name)),
             _ => match what.split_once('/')? {
                 ("at", node) => Some(Key::Report(name, id(node)?)),
@@ -374,6 +383,7 @@ pub struct View {
     databases: BTreeMap<(Name, Name), Synced>,
     copies: BTreeMap<(Name, Name, NodeId), CopyReport>,
     followed: BTreeMap<(Name, NodeId), Followed>,
+    updates: BTreeMap<Name, Update>,
     rings: BTreeMap<Name, Members>,
     pub(crate) cards: BTreeMap<NodeId, Card>,
     pub(crate) up: BTreeSet<NodeId>,
@@ -386,6 +396,7 @@ impl View {
         match Key::read(key) {
             Some(Key::App(name)) => self.take_app(name, value),
             Some(Key::Table(name)) => put(&mut self.tables, name, value),
+            Some(Key::Update(name)) => put(&mut self.updates, name, value),
             Some(Key::Report(name, node)) => {
                 let all = self.reports.entry(name.clone()).or_default();
                 put(all, node, value);
@@ -449,6 +460,13 @@ impl View {
     #[must_use]
     pub fn app(&self, name: &Name) -> Option<&App> {
         self.apps.get(name)
+    }
+
+    /// Returns the update that led to an application's current definition, if it was recorded.
+    #[must_use]
+    pub fn update(&self, name: &Name) -> Option<&Update> {
+        let (update, app) = (self.updates.get(name)?, self.app(name)?);
+        (update.current == app.definition).then_some(update)
     }
 
     /// Returns whether the application's current record cannot be decoded by this version.
@@ -575,7 +593,8 @@ impl Report {
     /// Returns the instance's current or most recent problem, if any.
     #[must_use]
     pub fn problem(&self) -> Option<&str> {
-        Some(self.why.as_str()).filter(|why| !why.is_empty() && *why != PROBATION)
+        Some(self.why.as_str())
+            .filter(|why| !why.is_empty() && ![PROBATION, AWAITING_TRAFFIC].contains(why))
     }
 }
 
@@ -604,6 +623,7 @@ mod tests {
         let keys = [
             Key::App(name.clone()),
             Key::Table(name.clone()),
+            Key::Update(name.clone()),
             Key::Report(name.clone(), node),
             Key::Database(name.clone(), "main".parse().unwrap()),
             Key::Copy(name.clone(), "main".parse().unwrap(), node),

@@ -63,6 +63,8 @@ impl Definition {
             ("limits", !self.limits.is_empty()),
             ("network", self.network.is_some()),
             ("max_lag", self.max_lag.is_some()),
+            ("update", self.update.is_some()),
+            ("place.weights", !self.place.weights.is_empty()),
             // Earlier versions accept a database only with `run`.
             ("database", !self.database.is_empty() && self.run.is_empty()),
         ];

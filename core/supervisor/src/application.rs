@@ -30,6 +30,7 @@ use crate::election::{Conditions, Departures, Election};
 use crate::io::{Io, Shared};
 use crate::message::{Event, Task};
 use crate::ring;
+use crate::trial::TrialMonitor;
 use crate::zones::Zones;
 
 /// Maximum time that a resigning primary waits for the replicas to store its last commit, in
@@ -53,6 +54,7 @@ pub(crate) struct Application {
     leaving: Option<Leaving>,
     /// The tickets of a ring's writes, with the runs that requested them.
     ring_writes: Vec<(u64, u64)>,
+    trial: Option<TrialMonitor>,
     pub(crate) zones: Zones,
 }
 
@@ -97,6 +99,7 @@ impl Application {
             program: None,
             leaving: None,
             ring_writes: Vec::new(),
+            trial: None,
             zones: Zones::new(now, is_standby),
         }
     }
@@ -249,6 +252,7 @@ impl Application {
             self.program = Some(Program::Broken);
             shared.to_agent.push_back(agent::Command::Broke { app: io.app.clone(), run, why });
         }
+        TrialMonitor::poll(&mut self.trial, io, shared);
         self.departures.poll(io.port);
         self.poll_leaving(io, shared);
         self.ring_writes.retain(|(ticket, run)| {

@@ -40,6 +40,7 @@ pub(crate) struct Shared<'a> {
     pub(crate) to_agent: &'a mut VecDeque<agent::Command>,
     /// Whether this node's platform can replicate databases.
     pub(crate) replicates: bool,
+    pub(crate) is_placer: bool,
     pub(crate) is_stopping: bool,
 }
 

@@ -41,6 +41,7 @@ pub mod protocol;
 pub mod registry;
 pub mod ring;
 mod supervisor;
+mod trial;
 pub mod zones;
 
 pub use message::{Command, Event, Notice, Output, ReplicaContext, Task, ZoneReply};

@@ -219,6 +219,10 @@ pub enum Notice {
     ZoneLeaseEnding,
     /// An operation on local files or a placement write failed, and will be retried.
     Failed(String),
+    /// The new version has passed its trial.
+    UpdatePassed,
+    /// The new version was rolled back for this reason.
+    RolledBack(String),
 }
 
 impl Notice {
@@ -231,6 +235,7 @@ impl Notice {
                 | Notice::Elected(_)
                 | Notice::ZoneLeaseEnding
                 | Notice::Failed(_)
+                | Notice::RolledBack(_)
         )
     }
 }
@@ -264,6 +269,8 @@ impl fmt::Display for Notice {
                 "neither the zone witness nor the other zones have renewed the application's \
                  lease: stopping it on this node",
             ),
+            Notice::UpdatePassed => f.write_str("the update has passed its trial"),
+            Notice::RolledBack(why) => write!(f, "the update was rolled back: {why}"),
             Notice::Failed(why) => f.write_str(why),
         }
     }

@@ -10,5 +10,6 @@ quorate_machine::bugs! {
     lossless_is_ignored in supervisor: "a promotion that must be lossless proceeds with a method that can lose commits"
     handover_skips_verification in supervisor: "a zone completes a handover without reading its replica, which may be corrupt"
     handover_ignores_the_lock in supervisor: "a zone hands over once no node reports the program, although one still holds the lock"
+    trial_passes_unobserved in supervisor: "an update passes its trial as soon as the new instances are stable"
     abandoned_switchover_never_expires in supervisor: "a switchover that cannot complete stays pending after its command was interrupted"
 }

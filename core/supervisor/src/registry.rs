@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use bytes::Bytes;
-use quorate_apps::record::{App, Key, Synced, View, encode};
+use quorate_apps::record::{self, App, Key, Synced, View, encode};
 use quorate_apps::words::{Id, Name};
 use quorate_cluster::client::{Port, TIMEOUT_MS};
 use quorate_cluster::cluster::{Error, Read, Request};
@@ -26,19 +26,36 @@ const MAX_ATTEMPTS: u32 = 5;
 #[must_use]
 pub fn write_app(app: &App, previous: u64, first: Option<NodeId>) -> Command {
     let name = &app.definition.name;
-    let put = |key: Key, value: Vec<u8>| Op::Put {
-        key: key.text().into(),
-        value: value.into(),
-        lease: None,
-    };
-    let mut then = vec![put(Key::App(name.clone()), encode(app))];
+    let mut then = Vec::new();
     if let Some(first) = first.map(Id) {
         let synced = encode(&Synced { token: 0, primary: first, members: [first].into() });
         let keys = app.definition.database.keys().map(|of| Key::Database(name.clone(), of.clone()));
-        then.extend(keys.map(|key| put(key, synced.clone())));
+        then.extend(keys.map(|key| put(&key, synced.clone())));
     }
+    write_with(app, previous, then)
+}
+
+/// Returns the transaction that writes `app` and the record of its last update, if the revision of
+/// `app` is still `previous`.
+#[must_use]
+pub fn write_update(app: &App, update: Option<&record::update::Update>, previous: u64) -> Command {
+    let key = Key::Update(app.definition.name.clone());
+    let op = match update {
+        Some(update) => put(&key, encode(update)),
+        None => Op::Delete { key: key.text().into() },
+    };
+    write_with(app, previous, vec![op])
+}
+
+fn put(key: &Key, value: Vec<u8>) -> Op {
+    Op::Put { key: key.text().into(), value: value.into(), lease: None }
+}
+
+fn write_with(app: &App, previous: u64, mut then: Vec<Op>) -> Command {
+    let key = Key::App(app.definition.name.clone());
+    then.insert(0, put(&key, encode(app)));
     let unchanged = Compare {
-        key: Key::App(name.clone()).text().into(),
+        key: key.text().into(),
         subject: Subject::ModRevision(previous),
         relation: Relation::Equal,
     };

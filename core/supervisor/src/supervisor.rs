@@ -152,6 +152,7 @@ impl Supervisor {
             presence: &mut self.presence,
             to_agent: &mut step.to_agent,
             replicates: self.config.replicates,
+            is_placer: self.agent.is_placer(),
             is_stopping: self.shutdown.is_some(),
         };
         let (wall_ms, events) = (step.cx.wall.0, &mut step.events);
@@ -263,8 +264,9 @@ impl Supervisor {
             }
         }
         let mut events = Events::<Agent>::default();
+        let was_placer = self.agent.is_placer();
         self.agent.handle(step.cx, input, &mut events);
-        if view_changes {
+        if view_changes || was_placer != self.agent.is_placer() {
             self.view_version += 1;
             let names = self.view().apps().map(|(name, _)| name);
             let new = names.filter(|name| !self.applications.contains_key(*name));

@@ -1,13 +1,14 @@
 //! Registry operations for the commands that manage applications.
 
 use quorate_core::apps::agent::Entry;
+use quorate_core::apps::record::update::Update;
 use quorate_core::apps::record::{APPS, App, Card, Key, NODES, View, encode};
 use quorate_core::apps::ring::Partition;
 use quorate_core::apps::ring::registry::{Owner, RingKey, Seat};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
-use quorate_core::registry::{MAX_OPS, Reply};
-use quorate_core::supervisor::registry::write_app;
+use quorate_core::registry::{Command, MAX_OPS, Reply};
+use quorate_core::supervisor::registry::{write_app, write_update};
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, Error, Item, List, Op, Read, Refusal, Request, Txn, WriteOptions,
 };
@@ -136,7 +137,25 @@ impl Registry {
     ///
     /// Fails if the application has changed since `previous`, or the cluster returns an error.
     pub async fn take(&self, app: &App, previous: u64, first: NodeId) -> Result<(), ClusterError> {
-        match self.cluster.request(Request::Change(write_app(app, previous, Some(first)))).await? {
+        self.compare_and_swap(write_app(app, previous, Some(first)), previous).await
+    }
+
+    /// Writes an application with the record of its last update, if its revision is still `previous`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the application has changed since `previous`, or the cluster returns an error.
+    pub async fn put_update(
+        &self,
+        app: &App,
+        update: Option<&Update>,
+        previous: u64,
+    ) -> Result<(), ClusterError> {
+        self.compare_and_swap(write_update(app, update, previous), previous).await
+    }
+
+    async fn compare_and_swap(&self, txn: Command, previous: u64) -> Result<(), ClusterError> {
+        match self.cluster.request(Request::Change(txn)).await? {
             Reply::Txn { held: true, .. } => Ok(()),
             _ => Err(Error::Refused(Refusal::StaleRevision { current: previous }).into()),
         }
@@ -161,6 +180,7 @@ impl Registry {
     pub async fn remove_app(&self, name: &Name) -> Result<bool, ClusterError> {
         let key = Key::App(name.clone()).text();
         let existed = self.cluster.delete(key, WriteOptions::default()).await?.existed;
+        self.cluster.delete(Key::Update(name.clone()).text(), WriteOptions::default()).await?;
         self.delete_partition_notes(name).await?;
         Ok(existed)
     }

@@ -2,6 +2,7 @@
 //! only read and write the cluster's registry; each node then reconciles itself with the registry.
 
 mod after;
+mod apply;
 mod health;
 mod logs;
 mod moves;
@@ -15,12 +16,10 @@ mod status;
 
 use std::time::Duration;
 
-use quorate_app_host::check_platform;
 use quorate_app_host::registry::Registry;
-use quorate_core::apps::definition::Definition;
 use quorate_core::apps::placement::{Reason, awaits, explain};
 use quorate_core::apps::record::{App, View};
-use quorate_core::apps::words::{Mode, Name};
+use quorate_core::apps::words::Name;
 use quorate_core::machine::WallTime;
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use tokio::time::{Instant, sleep};
@@ -54,6 +53,8 @@ pub(super) async fn answer(
     let apps = Apps { hosted, registry, replies };
     match request {
         AppAsk::Apply { definition } => apps.apply(*definition).await,
+        AppAsk::Rollback { name } => apps.roll_back(&name).await,
+        AppAsk::Rebalance { dry_run } => apps.rebalance(dry_run).await,
         AppAsk::Status { name } => apps.status_with_moves(name.as_ref()).await,
         AppAsk::Show { name } => apps.show(&name).await,
         AppAsk::Explain { name } => apps.explain(&name).await,
@@ -140,70 +141,6 @@ impl Apps<'_> {
 
     async fn done(&self, name: &Name, done: &str, note: Option<String>) -> Result<(), Failure> {
         self.send(AppAnswer::Done { name: name.to_string(), done: done.to_owned(), note }).await
-    }
-
-    async fn apply(&self, mut definition: Definition) -> Result<(), Failure> {
-        definition.check().map_err(|wrong| Failure::new(Code::Usage, wrong.to_string()))?;
-        check_platform(&definition).map_err(|why| Failure::new(Code::Refused, why))?;
-        for node in &mut definition.place.nodes {
-            *node = resolve_target(&self.hosted.node, node).await?.to_string();
-        }
-        let name = definition.name.clone();
-        let mut done = "defined";
-        let view = self.view().await?;
-        ring::check_compatible(&view, &definition)?;
-        let unreachable = self.registry.unreachable().await;
-        let unreachable = unreachable.map_err(|error| self.failed(name.as_str(), &error))?;
-        let supported = definition.check_supported(&view, &unreachable);
-        supported.map_err(|why| Failure::new(Code::Refused, why.to_string()))?;
-        if let Some(round) = after::find_cycle(&view, &definition) {
-            let round: Vec<String> = round.iter().map(|name| format!("`{name}`")).collect();
-            let message = format!(
-                "`after` forms a dependency cycle, so none of these applications could start: {}",
-                round.join(" waits for ")
-            );
-            return Err(Failure::new(Code::Refused, message));
-        }
-        let unknown: Vec<String> =
-            after::unknown(&view, &definition).map(|other| format!("`{other}`")).collect();
-        let note = (!unknown.is_empty()).then(|| {
-            format!(
-                "the application waits for dependencies that are not defined yet: {}",
-                unknown.join(" and ")
-            )
-        });
-        let pools = view.reports(&name).any(|(_, it)| it.is_at_work() && it.token.is_none());
-        self.write(&name, |existing, revision| {
-            let was_pool = existing.as_ref().map_or(pools, |it| it.definition.mode == Mode::Pool);
-            // A pool's instances may keep running on partitioned nodes, which would break the
-            // guarantee that a singleton never runs twice.
-            if was_pool && definition.mode == Mode::Singleton {
-                let message = format!(
-                    "`{name}` is or was a pool, and its instances may still be running: run \
-                     `quorate app remove {name}`, then `apply` again once `quorate node list` \
-                     shows it on no node; or choose another name"
-                );
-                return Err(Failure::new(Code::Refused, message));
-            }
-            let Some(existing) = existing else {
-                let definition = definition.clone();
-                return Ok(App {
-                    definition,
-                    build: revision,
-                    stopped: false,
-                    moved: None,
-                    zone: None,
-                });
-            };
-            done = if existing.definition == definition { "unchanged" } else { "changed" };
-            // Changing the placement constraints cancels an earlier manual move.
-            let moved = existing.moved.filter(|_| existing.definition.place == definition.place);
-            let same = existing.definition.runs_like(&definition);
-            let build = if same { existing.build } else { revision };
-            Ok(App { definition: definition.clone(), build, moved, ..existing })
-        })
-        .await?;
-        self.done(&name, done, note).await
     }
 
     /// Applies `change` to an existing application. `change` may return a note for the user.

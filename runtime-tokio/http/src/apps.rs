@@ -95,6 +95,18 @@ pub(super) async fn restart(State(state): State<Front>, Segment(name): Segment<N
     one(&state, AppAsk::Restart { name }).await
 }
 
+pub(super) async fn roll_back(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
+    one(&state, AppAsk::Rollback { name }).await
+}
+
+pub(super) async fn plan_rebalance(State(state): State<Front>) -> Answer {
+    one(&state, AppAsk::Rebalance { dry_run: true }).await
+}
+
+pub(super) async fn rebalance(State(state): State<Front>) -> Answer {
+    one(&state, AppAsk::Rebalance { dry_run: false }).await
+}
+
 pub(super) async fn move_to(
     State(state): State<Front>,
     Segment(name): Segment<Name>,

@@ -165,6 +165,8 @@ const REGRESSION_SEEDS: &[(&str, u64)] = &[
     ("node_cluster", 25_857),
     ("node_cluster", 33_341),
     ("node_cluster", 45_250),
+    ("node_cluster", 104_481),
+    ("node_updates", 47),
 ];
 
 #[test]
@@ -233,7 +235,7 @@ scenarios! {
     ring ring_heirs ring_moves services service_moves service_deaths app_ill app_bad_version app_breaks_late app_stays app_prefers app_grows
     databases database_flapping database_lagging database_returns database_damaged database_restarts
     database_log database_log_emptied events events_many events_announced
-    node_cluster node_zones node_witness node_stores database_restores
+    node_cluster node_zones node_witness node_stores node_updates database_restores
     witness_swarm witness_owner_lost witness_one_away witness_last_moment
     app_pairs app_flaws app_definitions service_catalog witness_pairs event_pairs event_subjects
     database_operators database_pairs content_pairs streams_pairs lan_pairs crowd_pairs providers_hours fleet_pairs mirror_pairs

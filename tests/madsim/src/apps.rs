@@ -17,13 +17,15 @@ pub fn is_same_zone(a: Host, b: Host) -> bool {
 
 /// Writes a definition for the zone of `host`, and returns the file's name.
 pub fn write_definition(host: Host, version: Definition) -> String {
-    let program = if version == Definition::WrongProgram { "shpo" } else { "shop" };
+    let update = if version == Definition::WrongOnTrial { "update = {}\n" } else { "" };
+    let program =
+        if version == Definition::WrongProgram || !update.is_empty() { "shpo" } else { "shop" };
     let path = if version == Definition::WrongPath { "mian.db" } else { "main.db" };
     let copies = if host == REMOTE { 1 } else { 2 };
     let name = format!("shop-{}-{version:?}.toml", &HOSTS[host][..1]).to_lowercase();
     let definition = format!(
         "name = \"shop\"\nrun = [\"{program}\"]\nenv.CHANGED = \"{}\"\n\
-         database.main = {{ path = \"{path}\", copies = {copies} }}\n",
+         database.main = {{ path = \"{path}\", copies = {copies} }}\n{update}",
         version == Definition::Changed
     );
     std::fs::write(&name, definition).expect("the run's directory is writable");
@@ -59,8 +61,13 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
             | A::Cordon(_)
             | A::Remove
             | A::Part
-            | A::Apply(Definition::WrongPath | Definition::WrongProgram)
+            | A::Rollback
+            | A::Apply(Definition::WrongPath | Definition::WrongProgram | Definition::WrongOnTrial)
     );
+    let was_healthy = was_running && {
+        let notes = world.notes.borrow();
+        !notes.has_mistake && !notes.has_lost_redundancy
+    };
     world.notes.borrow_mut().has_mistake |= is_mistake;
     let was_excused = world.shop.borrow().is_excused;
     if is_restore || matches!(action, A::Failover) {
@@ -68,6 +75,11 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
         world.notes.borrow_mut().origin = None;
     }
     let change = Change::begin(world);
+    let definition = async || match action {
+        A::Rollback => Some(world.look(host, "app show shop").await.stdout),
+        _ => None,
+    };
+    let before = definition().await.filter(|shown| !shown.is_empty());
     let output = change.run(host, &line.0).await;
     if output.is_refused() && change.is_alone() {
         world.shop.borrow_mut().is_excused = was_excused;
@@ -78,6 +90,7 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
     if is_restore && change.is_alone() && !was_excused {
         world.notes.borrow_mut().origin = line.1;
     }
+    let is_changed = before.is_none() || before != definition().await;
     let can_run = || {
         let notes = world.notes.borrow();
         !notes.has_mistake && !notes.has_lost_redundancy && !was_excused
@@ -85,7 +98,12 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
     let has_effect = |shop: &Shop| match action {
         A::Stop | A::Remove => !runs_here(shop) || world.notes.borrow().has_lost_redundancy,
         A::Drain(node) => !shop.running.contains_key(&node),
+        A::Rollback => is_changed,
+        A::Apply(Definition::WrongOnTrial) if was_healthy && !was_excused => {
+            runs_here(shop) && shop.starts > starts
+        }
         _ if !can_run() => true,
+        A::Rebalance => !was_running || runs_here(shop),
         A::Move(node) => !was_running || shop.running.contains_key(&node),
         A::Restart | A::RestoreFile | A::RestoreTime => {
             !was_running || (runs_here(shop) && shop.starts > starts)
@@ -109,6 +127,8 @@ async fn command(world: &World, host: Host, action: AppAction) -> Option<(String
         AppAction::Stop => "app stop shop".to_owned(),
         AppAction::Start => "app start shop".to_owned(),
         AppAction::Restart => "app restart shop".to_owned(),
+        AppAction::Rollback => "app rollback shop".to_owned(),
+        AppAction::Rebalance => "app rebalance".to_owned(),
         AppAction::Move(node) => format!("app move shop @{}", HOSTS[node]),
         AppAction::Drain(node) => format!("node drain @{}", HOSTS[node]),
         AppAction::Cordon(node) => format!("node cordon @{}", HOSTS[node]),

@@ -44,6 +44,8 @@ const CHECKED: &[&str] = &[
     "app apply",
     "app status",
     "app move",
+    "app rollback",
+    "app rebalance",
     "app restart",
     "app stop",
     "app start",

@@ -89,6 +89,8 @@ pub enum AppAction {
     Cordon(Host),
     Uncordon(Host),
     Apply(Definition),
+    Rollback,
+    Rebalance,
     Remove,
     RestoreFile,
     RestoreTime,
@@ -106,6 +108,8 @@ pub enum Definition {
     Changed,
     WrongPath,
     WrongProgram,
+    /// A wrong program, with an `update` policy that rolls it back.
+    WrongOnTrial,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -270,6 +274,9 @@ fn draw_action(dice: &mut Dice, kind: usize) -> Action {
             A::Uncordon(other),
             A::Apply(Definition::Correct),
             A::Apply(wrong),
+            A::Apply(Definition::WrongOnTrial),
+            A::Rollback,
+            A::Rebalance,
             A::Remove,
             A::RestoreFile,
             A::RestoreTime,

@@ -16,9 +16,10 @@ use crate::activation::{self, Activation, Step};
 use crate::definition::Definition;
 use crate::duty::{Duty, Now, duty, has_failed, is_proven, waits_for};
 use crate::health::Health;
-use crate::record::{App, Key, PROBATION, Report, State, View};
+use crate::record::{AWAITING_TRAFFIC, App, Key, PROBATION, Report, State, View};
 use crate::ring::registry::RingKey;
 use crate::ring::{self, Ring};
+use crate::update::{Trial, is_withheld, reinstated_build};
 use crate::words::{Mode, Name};
 
 /// A node's state for one application.
@@ -139,6 +140,9 @@ impl Instance {
         if self.activation.deadline().is_some_and(|deadline| deadline <= now) {
             self.drive(Input::Tick, here);
         }
+        if !self.activation.is_down() {
+            self.build = self.build.max(reinstated_build(here.view, &self.definition).unwrap_or(0));
+        }
         let mut duty = self.duty(here);
         if !self.activation.is_down() && !self.activation.is_falling() && self.must_stop(duty, here)
         {
@@ -246,8 +250,15 @@ impl Instance {
         let (Duty::Run { priority, .. }, Some(app)) = (duty, here.view.app(here.name)) else {
             return self.leave(here);
         };
-        if self.build != app.build {
-            self.build = app.build;
+        // A failed instance of the new version keeps its build, so that the placer sees the failure.
+        let is_held_back =
+            |it: &Trial<'_>| it.holds_back(here.cx.me) && self.build < it.update.build;
+        let (definition, build) = match Trial::of(here.view, here.name).filter(is_held_back) {
+            Some(trial) => (&trial.update.previous, trial.update.previous_build),
+            None => (&app.definition, app.build),
+        };
+        if self.build != build {
+            self.build = build;
             self.health = Health::default();
             self.last_failure.clear();
         }
@@ -288,7 +299,7 @@ impl Instance {
         if self.health.until().is_some() || waits_for(here.view, app).is_some() {
             return;
         }
-        self.definition = Arc::new(app.definition.clone());
+        self.definition = Arc::new(definition.clone());
         let way = self.definition.way();
         self.drive(Input::Command(activation::Command::Up { token, way }), here);
     }
@@ -486,13 +497,14 @@ impl Instance {
     }
 
     /// Why a ready program does not count as stable; empty if it does.
-    fn instability(&self) -> String {
+    fn instability(&self, view: &View) -> String {
         match (&self.check_error, self.probation) {
             (Some(cause), _) => format!("its last health check failed: {cause}"),
             (None, Some(_)) if self.health.failures() > 0 => {
                 format!("restarted after a failure: {}", self.last_failure)
             }
             (None, Some(_)) => PROBATION.into(),
+            (None, None) if is_withheld(view, &self.definition) => AWAITING_TRAFFIC.into(),
             (None, None) => String::new(),
         }
     }
@@ -507,7 +519,7 @@ impl Instance {
         }
         let mut why = self.last_failure.clone();
         let state = if self.activation.is_up() {
-            why = self.instability();
+            why = self.instability(here.view);
             State::Ready
         } else if self.activation.is_falling() {
             State::Stopping

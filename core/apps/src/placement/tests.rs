@@ -340,3 +340,32 @@ fn a_database_without_a_primary_starts_where_an_in_sync_replica_is() {
     view.apply_plan(Allowance::ALL);
     assert_eq!(view.table(&name("shop"))[0], members[0], "the application stays once it runs");
 }
+
+#[test]
+fn a_heavy_preference_beats_two_light_ones_but_not_an_avoided_label() {
+    let view = nodes(3).labelled(0, "a").labelled(0, "b").labelled(1, "c");
+    let view = ["a", "b", "c", "old"].into_iter().fold(view, |view, it| view.labelled(2, it));
+    let mut view = view.with("shop", |app| {
+        let place = r#"{"prefer":["a","b","c"],"weights":{"c":97},"avoid":["old"]}"#;
+        app.definition.place = serde_json::from_str(place).unwrap();
+    });
+    view.apply_plan(Allowance::ALL);
+    assert_eq!(view.at("shop"), [1, 0, 2]);
+}
+
+#[test]
+fn rebalancing_evens_out_singletons_and_respects_their_preferences() {
+    let view = ["b", "c", "d", "e", "f"].into_iter().fold(nodes(1), |it, app| it.with(app, |_| ()));
+    let prefers = |app: &mut App| app.definition.place.prefer = vec!["ssd".parse().unwrap()];
+    let mut view = view.labelled(0, "ssd").with("a", prefers);
+    view.apply_plan(Allowance::ALL);
+    view.up.extend([node(1), node(2), node(3)]);
+    view.cards.entry(node(3)).or_default().cordoned = true;
+    for transfer in rebalance::rebalance(&view) {
+        view.apps.get_mut(&transfer.app).unwrap().moved =
+            Some(Moved { to: Id(transfer.to), at: 2 });
+    }
+    view.apply_plan(NONE);
+    assert_eq!([0, 1, 2, 3].map(|n| view.running_on(node(n)).count()), [2, 2, 2, 0]);
+    assert_eq!((view.at("a")[0], rebalance::rebalance(&view)), (0, vec![]));
+}

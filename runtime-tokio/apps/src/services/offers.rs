@@ -8,6 +8,7 @@ use std::sync::Arc;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{View, encode};
 use quorate_core::apps::service::{Answers, Instance, State, id_of, key};
+use quorate_core::apps::update::is_withheld;
 use quorate_core::apps::words::{Id, Name};
 use quorate_runtime_tokio::Node;
 
@@ -27,6 +28,8 @@ struct PublishedProgram {
     definition: Arc<Definition>,
     /// Whether the program's services are published.
     is_up: bool,
+    /// Whether a blue-green update keeps them out of the catalogue.
+    is_withheld: bool,
     answers: Answers,
     state: State,
     /// The cause of the last health check's failure, or empty if it passed.
@@ -45,6 +48,7 @@ impl Offers {
         let program = PublishedProgram {
             definition: Arc::clone(definition),
             is_up: false,
+            is_withheld: false,
             answers: Answers::new(definition.check.failures),
             state: State::Passing,
             why: String::new(),
@@ -82,6 +86,7 @@ impl Offers {
         for app in apps {
             let latest = view.app(&app).map(|app| &app.definition);
             self.change(&app, |program| {
+                program.is_withheld = is_withheld(view, &program.definition);
                 let newer = latest.filter(|latest| {
                     latest.service != program.definition.service
                         && latest.runs_like(&program.definition)
@@ -102,7 +107,8 @@ impl Offers {
         // A program with a virtual IP is published at that address.
         let moves = program.definition.address.first().map(|vip| vip.ip.address.to_string());
         let mut keys = BTreeMap::new();
-        for (name, service) in program.definition.service.iter().filter(|_| program.is_up) {
+        let is_listed = program.is_up && !program.is_withheld;
+        for (name, service) in program.definition.service.iter().filter(|_| is_listed) {
             let instance = Instance {
                 node,
                 app: Some(app.clone()),

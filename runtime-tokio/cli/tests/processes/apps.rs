@@ -3,6 +3,7 @@
 
 mod settings;
 mod supervision;
+mod updates;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};

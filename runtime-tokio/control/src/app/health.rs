@@ -8,6 +8,7 @@ use quorate_core::apps::duty::has_failed;
 use quorate_core::apps::record::{App, Report, State, View};
 use quorate_core::apps::service::State as ServiceState;
 use quorate_core::apps::service::catalog::{Filter, Found};
+use quorate_core::apps::update::Trial;
 use quorate_core::apps::words::{Id, Mode, Name};
 use quorate_core::machine::NodeId;
 
@@ -84,7 +85,9 @@ pub(super) fn assess(
             warnings.push(format!("on {}: {why}", names.node(node)));
         }
     }
-    warnings.extend(update(view, (name, app)));
+    let (state, warning) = trial(view, name).unzip();
+    doc.update = state.map(str::to_owned);
+    warnings.extend(warning.or_else(|| update(view, (name, app))));
     if let Some(ring) = doc.ring.as_ref().filter(|ring| ring.unowned > 0) {
         warnings.push(format!("{} of {} partitions have no owner", ring.unowned, ring.partitions));
     }
@@ -139,7 +142,9 @@ fn outage(
     let (node, report) = view.reports(name).find(|(_, it)| is_failing(it))?;
     let node = names.node(node);
     let why = format!("the update is paused: the new version failed on {node}: {}", report.why);
-    let help = format!("`quorate app logs {name} --on {node}`; then apply a version that works");
+    let help = format!(
+        "`quorate app logs {name} --on {node}`; then `quorate app rollback {name}`, or apply a version that works"
+    );
     (outdated(view, (name, app)) > 0).then_some((why, help))
 }
 
@@ -148,6 +153,25 @@ fn outdated(view: &View, (name, app): (&Name, &App)) -> usize {
     let is_old = |it: &Report| it.state == State::Ready && it.build != app.build;
     let rolls = app.definition.mode != Mode::Singleton;
     view.reports(name).filter(|(_, it)| rolls && is_old(it)).count()
+}
+
+/// Returns the state and a description of an update that is on trial, or has failed it.
+fn trial(view: &View, name: &Name) -> Option<(&'static str, String)> {
+    if let Some(trial) = Trial::of(view, name) {
+        let (stable, required, observe) =
+            (trial.stable().len(), trial.required(), trial.policy.observe);
+        let text = format!(
+            "the update is on trial: {stable} of {required} new instances are stable, and must stay \
+             so for {observe}; `quorate app rollback {name}` aborts it"
+        );
+        return Some(("trial", text));
+    }
+    let why = Some(&view.update(name)?.failure).filter(|why| !why.is_empty())?;
+    let text = format!(
+        "the last update was rolled back: {why}. To clear this warning, apply a corrected definition \
+         or the current one"
+    );
+    Some(("rolled_back", text))
 }
 
 /// Describes the progress of the rolling update, if one is in progress.

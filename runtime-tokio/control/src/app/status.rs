@@ -71,6 +71,7 @@ pub(super) fn app_status(view: &View, names: &NodeNames, name: &Name, app: &App)
         () => context.explain_shortfall(if ready > 0 { Some("partly") } else { None }),
     };
     AppDoc {
+        update: None,
         name: name.to_string(),
         mode: app.definition.mode.to_string(),
         state: state.to_owned(),
@@ -120,6 +121,7 @@ pub(super) fn local_app_status(
         None => "no quorum, so the state of other nodes is unknown; it is not running on this node",
     };
     AppDoc {
+        update: None,
         name: name.to_string(),
         mode: app.definition.mode.to_string(),
         state: "unknown".to_owned(),
@@ -139,6 +141,7 @@ pub(super) fn local_app_status(
 /// Returns the status of an application whose definition this version cannot parse.
 pub(super) fn unreadable_app_status(name: &Name) -> AppDoc {
     AppDoc {
+        update: None,
         name: name.to_string(),
         mode: "unknown".to_owned(),
         state: "unknown".to_owned(),

@@ -51,6 +51,15 @@ pub enum AppAsk {
         name: Name,
         node: String,
     },
+    /// Restores the definition from before the last change.
+    Rollback {
+        name: Name,
+    },
+    /// Moves singletons to nodes with less load.
+    Rebalance {
+        #[serde(default)]
+        dry_run: bool,
+    },
     Restart {
         name: Name,
     },
@@ -145,7 +154,7 @@ tagged! { "answer"
         Done {
             name: String,
             /// The outcome: `defined`, `changed`, `unchanged`, `moves`, `restarts`, `stops`,
-            /// `starts`, `restored`, `removed`, or `ending` (removed, but some instances are still
+            /// `starts`, `restored`, `rolled_back`, `removed`, or `ending` (removed, but some instances are still
             /// running).
             done: String,
             /// An additional note for the user.
@@ -153,7 +162,20 @@ tagged! { "answer"
             note: Option<String>,
         },
         Node(NodeDoc),
+        /// The moves that a rebalancing has made, or would make.
+        Rebalanced {
+            moves: Vec<TransferDoc>,
+            dry_run: bool,
+        },
     }
+}
+
+/// One move of a rebalancing.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TransferDoc {
+    pub name: String,
+    pub from: String,
+    pub to: String,
 }
 
 /// The status of an application.
@@ -185,6 +207,9 @@ pub struct AppDoc {
     /// unfinished update or a lost replica.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// `trial` while a new version is on trial, or `rolled_back` after it has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub update: Option<String>,
     /// The latest starts, switchovers and failovers, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub moves: Vec<Move>,

@@ -235,7 +235,13 @@ impl Ask {
                 change().audited("dissolve cluster", "").confirmed(Confirmation::Question(question))
             }
             Ask::Recover { without } => {
-                change().audited("recover cluster without", &without.join(", "))
+                let question = "Recover without the other voters? Registry writes and database \
+                                commits that this node has not received will be lost.";
+                let recover = change().audited("recover cluster without", &without.join(", "));
+                match without.is_empty() {
+                    true => recover,
+                    false => recover.confirmed(Confirmation::Question(question)),
+                }
             }
             Ask::Put { key, .. } | Ask::Cas { key, .. } => change().of_key(key, KeyChange::Set),
             Ask::Delete { key, .. } => change().of_key(key, KeyChange::Clear),
@@ -359,7 +365,10 @@ fn of_app(request: &AppAsk) -> Properties<'_> {
         | AppAsk::Explain { .. }
         | AppAsk::Owner { .. }
         | AppAsk::Logs { .. }
+        | AppAsk::Rebalance { dry_run: true }
         | AppAsk::Nodes => read(),
+        AppAsk::Rebalance { dry_run: false } => change().audited("rebalance", "applications"),
+        AppAsk::Rollback { name } => change().audited("roll back application", name.as_str()),
         AppAsk::Apply { definition } => {
             change().audited("define application", definition.name.as_str())
         }

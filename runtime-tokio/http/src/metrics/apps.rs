@@ -38,6 +38,14 @@ const OF_APPS: &[Metric<AppDoc, Option<f64>>] = &[
     ("quorate_app_needs_attention", "Whether `quorate app status` reports a failure", |app| {
         Some(f64::from(app.needs_attention()))
     }),
+    ("quorate_app_update_on_trial", "Whether a new version is on trial", |app| {
+        Some(f64::from(app.update.as_deref() == Some("trial")))
+    }),
+    (
+        "quorate_app_update_rolled_back",
+        "Whether the last update failed and was rolled back",
+        |app| Some(f64::from(app.update.as_deref() == Some("rolled_back"))),
+    ),
     (
         "quorate_app_last_failover_time_seconds",
         "End of the latest failover, as a Unix timestamp",

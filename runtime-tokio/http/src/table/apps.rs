@@ -115,6 +115,34 @@ pub(super) const ROUTES: &[Route] = &[
         operations: &[on("POST", "restartApp", Permission::Owner, "Restart an application")],
     },
     Route {
+        path: "/v1/apps/{name}/rollback",
+        handlers: || post(apps::roll_back),
+        operations: &[on(
+            "POST",
+            "rollBackApp",
+            Permission::Owner,
+            "Return an application to its previous definition",
+        )],
+    },
+    Route {
+        path: "/v1/rebalance",
+        handlers: || get(apps::plan_rebalance).post(apps::rebalance),
+        operations: &[
+            on(
+                "GET",
+                "planRebalance",
+                Permission::ReadAll,
+                "List the moves that `rebalance` would make",
+            ),
+            on(
+                "POST",
+                "rebalance",
+                Permission::Owner,
+                "Move singletons to nodes with less load, one at a time",
+            ),
+        ],
+    },
+    Route {
         path: "/v1/apps/{name}/move",
         handlers: || post(apps::move_to),
         operations: &[Operation {

@@ -12,12 +12,16 @@ use super::sites::{Sites, WITNESS, name};
 use super::system::{Assumptions, Deployment, Op};
 
 mod incidents;
+mod updates;
 
-pub(crate) static SCENARIOS: [Named; 4] = scenarios! { "whole nodes", Deployment;
+use updates::node_updates;
+
+pub(crate) static SCENARIOS: [Named; 5] = scenarios! { "whole nodes", Deployment;
     node_cluster "a singleton with databases and a pool on three whole nodes, with an operator, damaged files and all faults" ["started on another node", "damaged", "replica failed", "shut down", "program killed on stop", "power failed during a write", "remedy: backup restored"];
     node_zones "two zones of whole nodes, with promotions, site outages and all faults" ["handed over", "forced promotion", "lossless promotion refused", "standby report checked", "lost rows are quarantined", "standby damaged"];
     node_witness "two zones of whole nodes and a zone witness, with promotions, site outages and all faults" ["elected", "zone lease ended", "handed over"];
     node_stores "whole nodes whose cluster runs over the mesh, beside a main and a secondary store, with all faults" ["started on another node", "wrote to the main store", "wrote to the secondary store", "handed over"];
+    node_updates "rolling, canary and blue-green updates on four whole nodes, some to versions that crash" ["update passed", "update rolled back"];
 };
 
 /// No fault is injected and no command is given before this time.
@@ -169,8 +173,10 @@ fn draw_with(
     if single_cuts || reliable_links {
         swarm.on = Ratio::NEVER;
     }
-    let system =
-        Deployment::new(sites.clone(), Assumptions { steady_clocks, reliable_links, single_cuts });
+    let system = Deployment::new(
+        sites.clone(),
+        Assumptions { steady_clocks, reliable_links, single_cuts, is_calm: false },
+    );
     let mut plan = Plan { swarm, settle_us: secs(180), poll_us: ms(250), ..Plan::new(active) };
     plan.regions = (sites.sizes.len() > 1 && rng.below(3) != 0).then(|| regions(&sites, &mut rng));
     plan.script = plan.draw(&system, seed).schedule;

@@ -23,11 +23,13 @@ mod convergence;
 mod damage;
 mod operator;
 mod stores;
+mod updates;
 
 pub(super) use damage::Damage;
 use damage::Migration;
 pub(super) use operator::Op;
 use operator::PendingPromotion;
+pub(super) use updates::Release;
 
 /// Maximum pause between a program's commits, in microseconds.
 const COMMIT_PAUSE_US: u64 = 600_000;
@@ -43,6 +45,8 @@ pub(super) struct Assumptions {
     pub(super) reliable_links: bool,
     /// At most one link between two sites is down at a time, and nothing else fails.
     pub(super) single_cuts: bool,
+    /// There are no faults, and each release ends before the next.
+    pub(super) is_calm: bool,
 }
 
 /// A zone as its most advanced node knows it.
@@ -92,6 +96,8 @@ pub(crate) struct Deployment {
     /// Whether a database was deleted on every node.
     has_lost_all: bool,
     migration: Option<Migration>,
+    /// The last release of the pool, and the processes that served it until then.
+    last_release: Option<(Release, Vec<u64>)>,
     /// Set once the damage has exceeded what the guarantees cover. Nothing is checked afterwards.
     void: Option<&'static str>,
     /// When the operator first saw that the faults had ended.
@@ -128,6 +134,7 @@ impl Deployment {
             has_unmounted: false,
             has_lost_all: false,
             migration: None,
+            last_release: None,
             void: None,
             healed_at: None,
         }
@@ -176,6 +183,8 @@ impl Deployment {
                 self.on_app_changed(zone, before, view)?;
             } else if let Some(Key::Database(_, database)) = parsed {
                 self.on_set_changed(zone, &database);
+            } else if let Some(Key::Update(name)) = parsed {
+                self.on_update_changed(&name, view)?;
             }
         }
         Ok(())
@@ -433,6 +442,7 @@ impl System for Deployment {
     }
 
     fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
+        self.check_capacity(view)?;
         self.observe(node, view).or_else(|violation| self.void.map(drop).ok_or(violation))
     }
 

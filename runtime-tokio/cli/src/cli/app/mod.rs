@@ -100,6 +100,17 @@ pub(super) enum AppCommand {
         #[arg(value_name = "NODE-ID")]
         node: String,
     },
+    /// Return to the definition from before the last change; the application's data is unchanged
+    Rollback {
+        /// The application's name
+        name: Name,
+    },
+    /// Move singletons to nodes with less load, one at a time; each is down while it moves
+    Rebalance {
+        /// Only list the moves
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Restart an application; a pool or ring restarts one instance at a time (rolling restart)
     Restart {
         /// The application's name
@@ -205,6 +216,8 @@ pub(super) fn app_request(command: AppCommand) -> Result<Request, Failure> {
             AppAsk::Logs { name, lines, node: on, follow }
         }
         AppCommand::Move { name, node } => AppAsk::Move { name, node },
+        AppCommand::Rollback { name } => AppAsk::Rollback { name },
+        AppCommand::Rebalance { dry_run } => AppAsk::Rebalance { dry_run },
         AppCommand::Restart { name } => AppAsk::Restart { name },
         AppCommand::Stop { name } => AppAsk::Stop { name },
         AppCommand::Start { name } => AppAsk::Start { name },

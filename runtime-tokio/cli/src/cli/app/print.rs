@@ -10,6 +10,7 @@ use crate::cli::text::{self, column, line, short, utc};
 use quorate_control::protocol::Blob;
 use quorate_control::protocol::app::{
     AppAnswer, AppDoc, CopyDoc, DatabaseDoc, InstanceDoc, NodeDoc, OwnerDoc, RestoreDoc, RingDoc,
+    TransferDoc,
 };
 
 /// Number of moves in the status of an application. `--json` has all that are kept.
@@ -64,6 +65,10 @@ impl Show for AppAnswer {
                         out,
                         "requested the move of {name}; `quorate app status {name}` shows when it has moved"
                     )?,
+                    "rolled_back" => writeln!(
+                        out,
+                        "{name} has its previous definition; check its progress with `quorate app status {name}`"
+                    )?,
                     "stops" => writeln!(out, "{name} is stopping")?,
                     "starts" => writeln!(out, "{name} is starting")?,
                     done => writeln!(out, "{name} {done}")?,
@@ -71,8 +76,19 @@ impl Show for AppAnswer {
                 note.iter().try_for_each(|note| out.print_note(note))
             }
             AppAnswer::Node(node) => node.show(out),
+            AppAnswer::Rebalanced { moves, dry_run } => print_transfers(moves, *dry_run, out),
         }
     }
+}
+
+fn print_transfers(moves: &[TransferDoc], dry_run: bool, out: &mut Output) -> io::Result<()> {
+    if moves.is_empty() {
+        writeln!(out, "nothing to move: no singleton has a suitable node with less load")?;
+    }
+    let verb = if dry_run { "would move" } else { "moved" };
+    moves.iter().try_for_each(|TransferDoc { name, from, to }| {
+        writeln!(out, "{verb} {name} from {} to {}", short(from), short(to))
+    })
 }
 
 /// Describes the effect of a database restore, including the data that would be lost.
@@ -108,6 +124,7 @@ impl Show for AppDoc {
             ring,
             down,
             warnings,
+            update: _,
             moves,
         } = self;
         let app = name;

@@ -69,6 +69,7 @@ impl CaseShape {
             beside: self.some(rng, 1, &others),
             apart_from: self.some(rng, 3, &others),
             window: self.window(rng),
+            ..Constraints::default()
         };
         let Constraints { prefer, avoid, beside, apart_from, .. } = &mut it.place;
         apart_from.retain(|other| !beside.contains(other));

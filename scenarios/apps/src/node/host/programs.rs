@@ -1,14 +1,18 @@
 //! Simulated processes and their watchdog. A process takes time to start and to stop, may ignore
 //! the request to stop, and dies with its node.
 
+use std::sync::Arc;
+
 use quorate_core::apps::activation::Step;
 use quorate_core::apps::agent;
+use quorate_core::apps::definition::Definition;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::{Time, earliest};
 use quorate_core::supervisor::Command;
 
 use super::{Fx, Node, NodeEvent};
 use crate::node::replica::DatabaseCommand;
+use crate::node::sites::CRASH_AFTER;
 
 /// Maximum time that a process takes to start, to become ready, or to stop, in microseconds.
 const DELAY_US: u64 = 400_000;
@@ -28,12 +32,15 @@ pub(super) struct Process {
     until: Option<Time>,
     /// The row whose commit it is waiting for.
     row: Option<u32>,
+    definition: Arc<Definition>,
+    /// When it crashes, if its version is broken.
+    crashes: Option<Time>,
 }
 
 impl Process {
     pub(super) fn deadline(&self) -> Option<Time> {
         let (ready, exit) = (self.starting.map(|(_, at)| at), self.stopping.and_then(|(_, at)| at));
-        earliest(earliest(ready, exit), self.until)
+        earliest(earliest(ready, exit), earliest(self.until, self.crashes))
     }
 }
 
@@ -42,6 +49,12 @@ impl Node {
     pub(in crate::node) fn process(&self, app: &Name, now: Time) -> Option<u64> {
         let process = self.processes.get(app)?;
         process.until.is_none_or(|until| now < until).then_some(process.pid)
+    }
+
+    /// Returns the id and the definition of an application's process, unless it is starting or stopping.
+    pub(in crate::node) fn serving(&self, app: &Name) -> Option<(u64, &Definition)> {
+        let is_serving = |it: &&Process| it.starting.is_none() && it.stopping.is_none();
+        self.processes.get(app).filter(is_serving).map(|it| (it.pid, &*it.definition))
     }
 
     pub(super) fn set_deadline(&mut self, until: Option<Time>) {
@@ -54,7 +67,9 @@ impl Node {
     pub(super) fn on_agent_event(&mut self, event: agent::Event, fx: Fx<'_>) {
         let at = self.cx.now.after_us(1 + (self.rng.below(DELAY_US) >> self.rng.below(6)));
         match event {
-            agent::Event::Do { app, run, step: Step::Start, .. } => self.spawn(app, run, at, fx),
+            agent::Event::Do { run, step: Step::Start, definition, .. } => {
+                self.spawn(definition, run, at, fx);
+            }
             agent::Event::Do { app, run, .. } => {
                 if let Some(process) = self.processes.get_mut(&app) {
                     process.starting = Some((run, at));
@@ -72,11 +87,23 @@ impl Node {
         }
     }
 
-    fn spawn(&mut self, app: Name, run: u64, at: Time, fx: Fx<'_>) {
+    fn spawn(&mut self, definition: Arc<Definition>, run: u64, at: Time, fx: Fx<'_>) {
+        let app = definition.name.clone();
+        let crashes =
+            definition.env.get(CRASH_AFTER).map(|ms| at.after_ms(ms.parse().expect("a number")));
         let (pid, is_singleton) = (self.rng.next_u64(), app == self.sites.singleton);
         let until = is_singleton.then(|| self.lock.expect("a singleton starts under its lock"));
         let starting = Some((run, at));
-        let process = Process { pid, started_by: run, starting, stopping: None, until, row: None };
+        let process = Process {
+            pid,
+            started_by: run,
+            starting,
+            stopping: None,
+            until,
+            row: None,
+            definition,
+            crashes,
+        };
         let earlier = self.processes.insert(app, process);
         assert!(earlier.is_none(), "a program must not be started twice on one node");
         if is_singleton && until > Some(self.cx.now) {
@@ -120,6 +147,9 @@ impl Node {
         let now = self.cx.now;
         if let Some(app) = self.find(|it| matches!(it.stopping, Some((_, Some(at))) if at <= now)) {
             self.exit(&app, "program stopped", fx);
+        }
+        if let Some(app) = self.find(|it| it.crashes.is_some_and(|at| at <= now)) {
+            self.exit(&app, "broken version crashed", fx);
         }
         let started = self.processes.iter_mut().find_map(|(app, process)| {
             Some((process.starting.take_if(|(_, at)| *at <= now)?.0, app.clone()))

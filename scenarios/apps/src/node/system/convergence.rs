@@ -1,5 +1,6 @@
 //! What must hold once the faults have ended.
 
+use quorate_core::apps::definition::STANDBYS;
 use quorate_core::apps::zone::Zone;
 use quorate_sim::View;
 
@@ -28,6 +29,7 @@ impl Deployment {
             self.check_zone(zone, primary, view)?;
             self.check_stores(zone, view)?;
         }
+        self.check_versions(view)?;
         let Some(pool) = &self.sites.pool else { return Ok(()) };
         let instances = view.machines().filter_map(|(at, it)| it.process(pool, view.monotonic(at)));
         if instances.count() != POOL_SIZE as usize {
@@ -54,7 +56,7 @@ impl Deployment {
         }
         let replicas = match zone {
             WITNESS => 0,
-            _ if zone == home => self.sites.sizes[zone],
+            _ if zone == home => self.sites.sizes[zone].min(1 + STANDBYS),
             _ => self.sites.sizes[zone].min(FOLLOWERS),
         };
         let files = |node: usize| {

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Deployment;
 use super::damage::Damage;
+use super::updates::Release;
 use crate::node::disk::FileFault;
 use crate::node::disk::pages::Pages;
 use crate::node::host::{Node, NodeCommand};
@@ -58,6 +59,7 @@ pub(crate) enum Op {
     /// Writes to the main store.
     PutMain,
     PutSecondary,
+    Release(Release),
 }
 
 /// A promotion that may still take effect.
@@ -138,6 +140,7 @@ impl Deployment {
             Op::LoseAll(database) => self.lose_all(database, &cx.view()),
             Op::PutMain => self.put(MAIN, cx),
             Op::PutSecondary => self.put(SECONDARY, cx),
+            Op::Release(release) => drop(self.release(release, cx)),
             Op::Migrate => self.migrate(cx),
             Op::Interrupt => drop(cx.command(NodeCommand::Interrupt)),
             Op::CutAtHandover(ms) => drop(cx.command(NodeCommand::CutAtHandover(ms))),

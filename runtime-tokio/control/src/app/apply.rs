@@ -1,0 +1,151 @@
+//! `quorate app apply` and `quorate app rollback`.
+
+use quorate_app_host::check_platform;
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::placement::explain;
+use quorate_core::apps::record::update::{Phase, Update};
+use quorate_core::apps::record::{App, Key, View, encode};
+use quorate_core::apps::strategy::Strategy;
+use quorate_core::apps::update::{self, Trial};
+use quorate_core::apps::words::{Mode, Name};
+
+use super::{Apps, MAX_ATTEMPTS, after, missing, ring, too_new};
+use crate::nodes::resolve_target;
+use crate::protocol::{Code, Failure};
+
+type Records = (App, Option<Update>);
+
+fn refused(why: impl ToString) -> Failure {
+    Failure::new(Code::Refused, why.to_string())
+}
+
+impl Apps<'_> {
+    pub(super) async fn apply(&self, mut definition: Definition) -> Result<(), Failure> {
+        definition.check().map_err(|wrong| Failure::new(Code::Usage, wrong.to_string()))?;
+        for node in &mut definition.place.nodes {
+            *node = resolve_target(&self.hosted.node, node).await?.to_string();
+        }
+        let name = &definition.name;
+        let next = |view: &View, build| match view.app(name) {
+            Some(app) => {
+                update::apply((app, view.update(name)), &definition, build).map_err(refused)
+            }
+            None => {
+                let definition = definition.clone();
+                Ok((App { definition, build, stopped: false, moved: None, zone: None }, None))
+            }
+        };
+        let before = self.define(name, next).await?;
+        let done = match before.app(name) {
+            None => "defined",
+            Some(app) if app.definition == definition => "unchanged",
+            Some(_) => "changed",
+        };
+        let unknown: Vec<String> =
+            after::unknown(&before, &definition).map(|other| format!("`{other}`")).collect();
+        let note = (!unknown.is_empty()).then(|| {
+            let unknown = unknown.join(" and ");
+            format!("the application waits for dependencies that are not defined yet: {unknown}")
+        });
+        self.done(name, done, note).await
+    }
+
+    pub(super) async fn roll_back(&self, name: &Name) -> Result<(), Failure> {
+        self.check_not_restoring(name).await?;
+        let next = |view: &View, revision| {
+            let app = view.app(name).ok_or_else(|| missing(name))?;
+            let why = match view.update(name) {
+                None => "has no earlier definition",
+                Some(update) if update.phase == Phase::Aborted => "is already rolled back",
+                Some(update) => {
+                    let (app, update) = update::roll_back(app, update, revision, String::new());
+                    return Ok((app, Some(update)));
+                }
+            };
+            Err(refused(format!(
+                "`{name}` {why}: use `quorate app apply FILE` for another version"
+            )))
+        };
+        let before = self.define(name, next).await?;
+        let has_data = before.app(name).is_some_and(|app| !app.definition.database.is_empty());
+        let note = has_data.then(|| {
+            format!(
+                "its data is unchanged; `quorate app restore {name} --at TIME` undoes a migration"
+            )
+        });
+        self.done(name, "rolled_back", note).await
+    }
+
+    /// Writes the records that `next` computes from the registry and its revision, and retries on a
+    /// concurrent write. Returns the registry as it was before.
+    async fn define(
+        &self,
+        name: &Name,
+        next: impl Fn(&View, u64) -> Result<Records, Failure>,
+    ) -> Result<View, Failure> {
+        let failed = |error| self.failed(name.as_str(), &error);
+        for remaining in (0..MAX_ATTEMPTS).rev() {
+            // The revision is read first, so the write fails if the view has a later record.
+            let (_, previous, revision) = self.registry.app(name).await.map_err(failed)?;
+            let view = self.view().await?;
+            if view.is_unread(name) {
+                return Err(too_new(name));
+            }
+            let (app, update) = next(&view, revision)?;
+            let unreachable = self.registry.unreachable().await.map_err(failed)?;
+            app.definition.check_supported(&view, &unreachable).map_err(refused)?;
+            check_change(&view, &app.definition)?;
+            update.iter().try_for_each(|update| check_spare_nodes(view.clone(), &app, update))?;
+            match self.registry.put_update(&app, update.as_ref(), previous).await.map_err(failed) {
+                Err(failure) if failure.code == Code::Stale && remaining > 0 => {}
+                written => return written.map(|()| view),
+            }
+        }
+        unreachable!("the last attempt always returns")
+    }
+}
+
+/// Checks that `definition` may replace the one in `view`.
+fn check_change(view: &View, definition: &Definition) -> Result<(), Failure> {
+    check_platform(definition).map_err(refused)?;
+    ring::check_compatible(view, definition)?;
+    if let Some(cycle) = after::find_cycle(view, definition) {
+        let cycle: Vec<String> = cycle.iter().map(|name| format!("`{name}`")).collect();
+        return Err(refused(format!(
+            "`after` forms a dependency cycle, so none of these applications could start: {}",
+            cycle.join(" waits for ")
+        )));
+    }
+    let name = &definition.name;
+    let was_pool = match view.app(name) {
+        Some(app) => app.definition.mode == Mode::Pool,
+        None => view.reports(name).any(|(_, it)| it.is_at_work() && it.token.is_none()),
+    };
+    // A pool's instances may keep running on partitioned nodes, which would break the guarantee
+    // that a singleton never runs twice.
+    if was_pool && definition.mode == Mode::Singleton {
+        return Err(refused(format!(
+            "`{name}` is or was a pool, and its instances may still be running: run `quorate app \
+             remove {name}`, then `apply` again once `quorate node list` shows it on no node; or \
+             choose another name"
+        )));
+    }
+    Ok(())
+}
+
+/// Refuses a blue-green update that could only time out.
+fn check_spare_nodes(mut view: View, app: &App, update: &Update) -> Result<(), Failure> {
+    let name = &app.definition.name;
+    view.take(Key::App(name.clone()).text().as_bytes(), Some(&encode(app)));
+    view.take(Key::Update(name.clone()).text().as_bytes(), Some(&encode(update)));
+    let trial = Trial::of(&view, name).filter(|it| it.policy.strategy == Strategy::BlueGreen);
+    let Some(required) = trial.map(Trial::required) else { return Ok(()) };
+    let spare = explain(&view, name).iter().filter(|node| node.score.is_some()).count();
+    if spare >= required {
+        return Ok(());
+    }
+    Err(refused(format!(
+        "a blue-green update of `{name}` needs one spare eligible node per instance, but has {spare} \
+         of {required}: add nodes, wait for an earlier update to finish, or use another `update.strategy`"
+    )))
+}

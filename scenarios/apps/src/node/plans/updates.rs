@@ -1,0 +1,56 @@
+//! Releases on four nodes, which leaves room for a blue-green update of the pool.
+
+use quorate_core::apps::strategy::Strategy;
+use quorate_core::apps::words::Span;
+use quorate_sim::{Plan, Ratio, Rng, SimTime, ms, secs};
+
+use super::{Incident, Script, swarm};
+use crate::node::sites::{Sites, name};
+use crate::node::system::{Assumptions, Deployment, Op, Release};
+
+const INCIDENTS: [Incident; 6] = [
+    Incident::Command(Op::Apply),
+    Incident::Command(Op::CrashPrograms),
+    Incident::Outage { is_site: false, is_graceful: false },
+    Incident::Outage { is_site: false, is_graceful: true },
+    Incident::Outage { is_site: true, is_graceful: false },
+    Incident::NodeCut,
+];
+
+pub(super) fn node_updates(seed: u64) -> (Deployment, Plan<Op>) {
+    let mut rng = Rng::stream(seed, "updates", 0);
+    let sites = Sites {
+        sizes: vec![4],
+        singleton: name("shop"),
+        pool: Some(name("web")),
+        databases: vec![name("main")],
+        copies: 2,
+        ttl: Span(3_000),
+        stop_within: Span(1_000),
+        legacy: None,
+        keys: Vec::new(),
+    };
+    let (is_calm, mut swarm) = (rng.below(2) == 0, swarm(true));
+    swarm.on = Ratio::NEVER;
+    let active = SimTime::secs(if is_calm { 52 } else { 40 });
+    let plan = Plan { swarm, settle_us: secs(180), poll_us: ms(250), ..Plan::new(active) };
+    let mut script =
+        Script { sites: &sites, incidents: INCIDENTS.into(), victims: vec![0], rng, plan };
+    let mut at = SimTime::secs(10);
+    while at < active {
+        let is_pool = script.below(4) != 0;
+        let strategies = [Strategy::Rolling, Strategy::Canary, Strategy::BlueGreen];
+        let strategy = strategies[if is_pool { script.below(3) } else { 0 }];
+        // A later crash could go unreported for the rest of the trial, if the node is cut off.
+        let latest_ms = if is_pool { 8_000 } else { 3_000 };
+        let crash_after_ms = (script.below(2) == 0).then(|| script.duration(latest_ms));
+        let node = script.below(4);
+        script.op(at, node, Op::Release(Release { is_pool, strategy, crash_after_ms }));
+        at = at.after_us(if is_calm { secs(40) } else { script.duration(secs(30)) });
+    }
+    if !is_calm {
+        INCIDENTS.into_iter().for_each(|incident| script.repeat(incident));
+    }
+    let plan = script.plan;
+    (Deployment::new(sites, Assumptions { is_calm, ..Assumptions::default() }), plan)
+}
