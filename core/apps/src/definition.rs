@@ -488,6 +488,11 @@ impl Definition {
             return wrong(format!("`place.weights`: `{label}` is not in `prefer`: add it there"));
         }
         let total: u32 = prefer.iter().map(|label| u32::from(self.place.weight(label))).sum();
+        if weights.values().any(|weight| *weight == 0) {
+            return wrong(
+                "`place.weights` must be 1 or more: remove the label from `prefer` instead",
+            );
+        }
         if total > MAX_TOTAL_WEIGHT {
             return wrong(format!(
                 "`place.weights` must add up to at most {MAX_TOTAL_WEIGHT}, not {total}: scale them down"

@@ -46,7 +46,7 @@ use crate::definition::STANDBYS;
 use crate::record::update::Update;
 use crate::record::{App, Card, Moved, Report, State, Table, View};
 use crate::ring::table::assign_partitions;
-use crate::update::is_retiring;
+use crate::update::{Trial, is_retiring};
 use crate::window::Window;
 use crate::words::{Id, Label, Mode, Name};
 use choice::Choice;
@@ -56,6 +56,7 @@ pub mod pace;
 pub mod rebalance;
 #[cfg(test)]
 mod tests;
+mod updates;
 
 /// Weights of the scoring factors. Each outweighs all lesser factors combined.
 const GIVEN_UP: i64 = -1_000_000_000_000;
@@ -436,7 +437,7 @@ impl<'a> Planner<'a> {
             MOVE_REQUESTED,
             format_args!("an operator moved the application there"),
         );
-        let alone = !here && !self.followers_fit(rules, at);
+        let alone = !here && !rules.followers.is_empty() && !self.followers_fit(rules, at);
         weigh(
             alone,
             BREAKS_AFFINITY,
@@ -589,6 +590,9 @@ impl<'a> Planner<'a> {
         later: &mut Deferred,
     ) -> Table {
         let now = self.unassign(name, app);
+        let kept = self.after_abort(name, app, &now);
+        let is_updating = kept.is_some() || Trial::of(self.view, name).is_some();
+        let now = kept.unwrap_or(now);
         let rules = self.rules(name, app, &now);
         let judge = |at| self.score(&rules, at, now.contains(&at), &mut |_, _| {});
         let scores = (0..self.nodes.len()).map(judge).collect();
@@ -598,6 +602,7 @@ impl<'a> Planner<'a> {
             app,
             requested_node: rules.requested_node,
             current: now,
+            is_updating,
             scores,
         };
         let mut chosen = match app.definition.mode {
@@ -612,6 +617,7 @@ impl<'a> Planner<'a> {
             table.extend(choice.standbys(&chosen));
             from = self.holder(name).filter(|holder| !chosen.contains(holder));
         }
+        self.order_canaries(name, &mut table);
         let id = |at: usize| Id(self.nodes[at].id);
         let nodes: Vec<Id> = table.into_iter().map(id).collect();
         let is_settled = |request: &Moved| self.is_move_settled(name, app, *request, &chosen);

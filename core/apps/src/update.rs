@@ -138,7 +138,8 @@ impl<'a> Trial<'a> {
     #[must_use]
     pub fn stable(self) -> Vec<(NodeId, u64)> {
         let is_stable = |it: &Report| it.is_stable() || it.why == AWAITING_TRAFFIC;
-        let stable = self.new_instances().filter(|(_, report)| is_stable(report));
+        let stable =
+            self.new_instances().filter(|(node, it)| is_stable(it) && !self.holds_back(*node));
         stable.map(|(node, report)| (node, report.since_ms)).collect()
     }
 

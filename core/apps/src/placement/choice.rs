@@ -20,6 +20,8 @@ pub(super) struct Choice<'c> {
     pub(super) requested_node: Option<NodeId>,
     /// The indices of the application's current nodes.
     pub(super) current: Vec<usize>,
+    /// Whether an update is on trial or being rolled back, which suspends optional moves.
+    pub(super) is_updating: bool,
     /// Each node's score, or `None` for an ineligible node.
     pub(super) scores: Vec<Option<Score>>,
 }
@@ -98,6 +100,9 @@ impl Choice<'_> {
             && self.score(other) > self.score(chosen[worst])
         {
             let costs = self.runs(chosen[worst]) && !self.is_requested(other);
+            if costs && self.is_updating {
+                break;
+            }
             if costs {
                 let from = chosen[worst];
                 bug!(windows_of_the_old_node_do_not_count => let from = other);

@@ -369,3 +369,23 @@ fn rebalancing_evens_out_singletons_and_respects_their_preferences() {
     assert_eq!([0, 1, 2, 3].map(|n| view.running_on(node(n)).count()), [2, 2, 2, 0]);
     assert_eq!((view.at("a")[0], rebalance::rebalance(&view)), (0, vec![]));
 }
+
+#[test]
+fn a_node_that_joins_a_trial_is_a_canary_only_in_place_of_a_lost_one() {
+    let mut view = nodes(3).pool("web", 2);
+    view.up.remove(&node(0));
+    view.apply_plan(Allowance::ALL);
+    let mut next = view.apps[&name("web")].definition.clone();
+    (next.run, next.update) =
+        (vec!["v2".into()], serde_json::from_str(r#"{"strategy":"canary"}"#).ok());
+    let (app, update) = crate::update::apply((&view.apps[&next.name], None), &next, 2).unwrap();
+    view.take(Key::Update(name("web")).text().as_bytes(), Some(&crate::record::encode(&update)));
+    view.apps.insert(name("web"), app);
+    for (new, lost, table) in [(0, 2, [1, 0]), (3, 1, [3, 0])] {
+        view.up.insert(node(new));
+        view.up.remove(&node(lost));
+        view.apply_plan(Allowance::ALL);
+        assert_eq!(view.at("web"), table);
+        assert!(plan(&view, Allowance::ALL).tables.is_empty());
+    }
+}

@@ -5,7 +5,7 @@
 //! node with the fewest. No other way of balancing needs fewer moves, because each move takes a
 //! partition from an overloaded node and gives it to an underloaded one.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -59,7 +59,7 @@ fn loads(owners: &[Option<usize>], may: &[bool]) -> BTreeSet<(usize, usize)> {
         .collect()
 }
 
-/// Returns the intended owner of each partition, as an index into the sorted `nodes`.
+/// Returns the intended owner of each partition, as an index into `nodes`.
 ///
 /// `levels` decides whether owned partitions may move to balance the loads, and is called only if
 /// such moves are needed. While the ring has no members, balancing moves nothing and is always
@@ -70,7 +70,8 @@ pub(crate) fn assign_partitions(
     partitions: u32,
     levels: impl FnOnce() -> bool,
 ) -> Vec<u16> {
-    let index_of = |id: &Id| nodes.binary_search(id).ok();
+    let indices: BTreeMap<&Id, usize> = nodes.iter().zip(0..).collect();
+    let index_of = |id: &Id| indices.get(id).copied();
     let owner = |partition: u16| {
         let planned =
             previous.and_then(|table| table.owner(partition)).and_then(|id| index_of(&id));

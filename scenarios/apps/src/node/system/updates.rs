@@ -100,8 +100,10 @@ impl Deployment {
             Strategy::BlueGreen if working.len() < POOL_SIZE as usize => {
                 Err("a blue-green update must keep the pool at its full size".to_owned())
             }
-            Strategy::Canary if release.crash_after_ms.is_some() && !is_untouched => {
-                Err("a failed canary must not restart the other instances".to_owned())
+            Strategy::Canary | Strategy::BlueGreen
+                if release.crash_after_ms.is_some() && !is_untouched =>
+            {
+                Err("a failed trial must not replace the old instances".to_owned())
             }
             _ => Ok(()),
         }
