@@ -166,6 +166,8 @@ const REGRESSION_SEEDS: &[(&str, u64)] = &[
     ("node_cluster", 33_341),
     ("node_cluster", 45_250),
     ("node_cluster", 104_481),
+    ("node_stores", 101_605),
+    ("node_stores", 102_019),
     ("node_updates", 47),
 ];
 

@@ -17,6 +17,8 @@ pub struct ReplicaMachine {
     pub(super) attached: bool,
     /// The history that [`ReplicaCommand::Lose`] discarded, unless the replica was already lost.
     pub(super) before_loss: Option<History>,
+    /// Whether the replica was given up with [`ReplicaCommand::Lose`], and must be reopened.
+    is_resetting: bool,
     /// Whether the registry's entry has arrived.
     is_registered: bool,
     /// The status that was last emitted.
@@ -26,7 +28,14 @@ pub struct ReplicaMachine {
 impl ReplicaMachine {
     pub(super) fn new(copy: Replication, attached: bool) -> ReplicaMachine {
         let status = MachineStatus::default();
-        ReplicaMachine { copy, attached, before_loss: None, is_registered: false, status }
+        ReplicaMachine {
+            copy,
+            attached,
+            before_loss: None,
+            is_resetting: false,
+            is_registered: false,
+            status,
+        }
     }
 
     /// Returns the replication protocol's state.
@@ -152,11 +161,11 @@ impl Machine for ReplicaMachine {
             }
             Input::Command(ReplicaCommand::Lose) => {
                 self.before_loss = (!self.copy.is_lost()).then(|| self.copy.history().clone());
-                self.attached = true;
+                (self.attached, self.is_resetting) = (true, true);
                 Input::Command(Command::Lost)
             }
             Input::Command(ReplicaCommand::Back) => {
-                self.attached = false;
+                self.attached = self.is_resetting;
                 return;
             }
         };

@@ -42,7 +42,7 @@ pub fn record_closed(
     disk.write(State::Closed(Closed { file, checksum, stopped, primary }))
 }
 
-/// Returns whether the file cannot be the one that was last given to a program.
+/// Returns whether the file cannot be the one that was last given to a program, or found edited.
 pub(super) fn is_another_file(disk: &impl Disk) -> bool {
     let Ok(Some(State::Lent(attached))) = disk.read(StateFile::Lent) else { return false };
     disk.fingerprint().is_ok_and(|now| !may_descend(&now, &attached))
@@ -84,6 +84,8 @@ pub fn inspect(disk: &mut impl Disk) -> Result<(), String> {
                 && may_descend(&now, &closed.file)
                 && (closed.stopped || closed.primary) =>
         {
+            // The verdict applies to this file, not to one that replaces it before it is adopted.
+            disk.write(State::Lent(now))?;
             disk.write(State::Offline(OfflineChange::Edited { base: Some(closed.checksum) }))?;
             AppliedMark::remove(disk)?;
         }

@@ -162,7 +162,8 @@ impl ReplicaFile {
         let is_another = offline::is_another_file(disk);
         if let Some(State::Offline(OfflineChange::Edited { base })) =
             disk.read(StateFile::Offline)?
-            && base.map_or(!is_another, |base| last == Some(base))
+            && !is_another
+            && base.is_none_or(|base| last == Some(base))
         {
             return Ok(true);
         }

@@ -100,7 +100,8 @@ impl ReplicaFile {
             self.capture_commits(host, Reach::Committed)?;
         }
         host.command(ReplicaCommand::Copy(Command::Resign))?;
-        if was_lent { self.back_to_replica(host) } else { Ok(()) }
+        // An attachment that was cancelled halfway has reached the machine, but not the file.
+        if was_lent { self.back_to_replica(host) } else { host.command(ReplicaCommand::Back) }
     }
 
     /// Takes the file back from a program that has exited.
