@@ -13,7 +13,7 @@ pub(super) const TERMS: Terms = Terms { ttl: Span(5_000), lag: Span(5_000) };
 /// Index of the witness's zone. Zone 0 is the first primary, and zone 1 its standby.
 pub(super) const WITNESS: usize = 2;
 pub(super) const POOL_SIZE: u32 = 2;
-/// The variable in a broken version's definition that says after how many milliseconds it crashes.
+/// Environment variable with the delay before a broken version crashes, in milliseconds.
 pub(super) const CRASH_AFTER: &str = "CRASH_AFTER_MS";
 
 #[derive(Clone, Debug)]
