@@ -34,6 +34,7 @@ pub mod activation;
 pub mod address;
 pub mod agent;
 pub mod backend;
+pub mod change;
 pub mod definition;
 pub mod duty;
 pub mod event;

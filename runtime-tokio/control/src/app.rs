@@ -1,7 +1,6 @@
 //! Commands for applications: definitions, status and per-node scheduling settings. The commands
 //! only read and write the cluster's registry; each node then reconciles itself with the registry.
 
-mod after;
 mod apply;
 mod health;
 mod logs;

@@ -210,6 +210,11 @@ pub trait Disk {
     fn create_sentinel(&mut self) -> Result<(), String>;
     /// Returns whether the sentinel exists and is still empty.
     fn has_sentinel(&self) -> bool;
+    /// Returns whether the file was written after SQLite last closed it. SQLite deletes the WAL
+    /// after its last write, so such a file is newer than its directory.
+    fn was_written_after_close(&self) -> bool {
+        false
+    }
     /// Removes the sentinel.
     fn remove_sentinel(&mut self) -> Result<(), String>;
     /// Creates the database's missing parent directories.

@@ -19,6 +19,8 @@ pub struct ReplicaMachine {
     pub(super) before_loss: Option<History>,
     /// Whether the replica was given up with [`ReplicaCommand::Lose`], and must be reopened.
     is_resetting: bool,
+    /// Whether [`ReplicaCommand::Close`] has arrived.
+    is_closing: bool,
     /// Whether the registry's entry has arrived.
     is_registered: bool,
     /// The status that was last emitted.
@@ -33,6 +35,7 @@ impl ReplicaMachine {
             attached,
             before_loss: None,
             is_resetting: false,
+            is_closing: false,
             is_registered: false,
             status,
         }
@@ -122,6 +125,9 @@ pub enum ReplicaCommand {
     /// The file is missing or has different contents. No change is accepted until the replica is
     /// reopened.
     Lose,
+    /// The file is about to be closed. No further change is accepted, so that the closed file has
+    /// every change in the log.
+    Close,
 }
 
 impl Machine for ReplicaMachine {
@@ -144,7 +150,9 @@ impl Machine for ReplicaMachine {
             Input::Message {
                 from,
                 message: Message::Append { token, .. } | Message::Fetch { token },
-            } if self.attached => Input::Message { from, message: Message::Seal { token } },
+            } if self.attached || self.is_closing => {
+                Input::Message { from, message: Message::Seal { token } }
+            }
             Input::Message { from, message } => Input::Message { from, message },
             Input::Command(ReplicaCommand::Copy(Command::Lead(token))) => {
                 // A program that is restarted during a takeover requests it again.
@@ -163,6 +171,10 @@ impl Machine for ReplicaMachine {
                 self.before_loss = (!self.copy.is_lost()).then(|| self.copy.history().clone());
                 (self.attached, self.is_resetting) = (true, true);
                 Input::Command(Command::Lost)
+            }
+            Input::Command(ReplicaCommand::Close) => {
+                self.is_closing = true;
+                return;
             }
             Input::Command(ReplicaCommand::Back) => {
                 self.attached = self.is_resetting;

@@ -25,6 +25,12 @@ fn may_descend(now: &Fingerprint, earlier: &Fingerprint) -> bool {
     now.identity == earlier.identity && counters.all(|(now, then)| now >= then)
 }
 
+/// Returns whether something other than SQLite has written to the file since `earlier`. `cp -p` sets
+/// the modification time back.
+fn was_overwritten(disk: &impl Disk, now: &Fingerprint, earlier: &Fingerprint) -> bool {
+    now != earlier && (now.version.1 < earlier.version.1 || disk.was_written_after_close())
+}
+
 /// Records the state of the file when its replica closes. The caller must still hold the file's
 /// lock. `stopped` is set if the application was stopped or removed, and `primary` if this node's
 /// program wrote last.
@@ -45,7 +51,10 @@ pub fn record_closed(
 /// Returns whether the file cannot be the one that was last given to a program, or found edited.
 pub(super) fn is_another_file(disk: &impl Disk) -> bool {
     let Ok(Some(State::Lent(attached))) = disk.read(StateFile::Lent) else { return false };
-    disk.fingerprint().is_ok_and(|now| !may_descend(&now, &attached))
+    disk.fingerprint().is_ok_and(|now| {
+        !may_descend(&now, &attached)
+            || disk.has(StateFile::Offline) && was_overwritten(disk, &now, &attached)
+    })
 }
 
 /// Records that the application was stopped while a process still had the database open, so that
@@ -82,6 +91,7 @@ pub fn inspect(disk: &mut impl Disk) -> Result<(), String> {
         Some(now)
             if was_opened
                 && may_descend(&now, &closed.file)
+                && !was_overwritten(disk, &now, &closed.file)
                 && (closed.stopped || closed.primary) =>
         {
             // The verdict applies to this file, not to one that replaces it before it is adopted.

@@ -197,6 +197,12 @@ impl Disk for DatabaseDisk {
         fs::metadata(self.beside("-shm")).is_ok_and(|index| index.len() == 0)
     }
 
+    fn was_written_after_close(&self) -> bool {
+        let modified = |path: &Path| fs::metadata(path).and_then(|it| it.modified()).ok();
+        !self.beside("-wal").exists()
+            && modified(&self.path) > self.path.parent().and_then(modified)
+    }
+
     fn remove_sentinel(&mut self) -> Result<(), String> {
         mark::remove(&self.beside("-shm")).map_err(error_text)
     }
@@ -355,9 +361,18 @@ mod tests {
         let open = |path: &Path| fs::remove_file(quarantine::with_suffix(path, "-shm")).unwrap();
         let write = |path: &Path, byte| fs::write(path, [byte; 200]).unwrap();
         let commit = |path: &Path| {
-            open(path);
             write(path, 6);
+            open(path);
         };
+        // `cp` after a migration, and `cp -p`.
+        for seconds in [u32::MAX, 1] {
+            let overwrite = |path: &Path| {
+                commit(path);
+                let time = UNIX_EPOCH + std::time::Duration::from_secs(seconds.into());
+                File::open(path).unwrap().set_modified(time).unwrap();
+            };
+            assert_eq!(verdict(stopped, overwrite), Some(Change::Replaced));
+        }
         assert_eq!(verdict(stopped, |_| {}), None);
         assert_eq!(verdict(stopped, open), None);
         assert_eq!(verdict(stopped, |path| fs::remove_file(path).unwrap()), None);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use quorate_core::apps::record::{CopyReport, encode};
 use quorate_core::hash::Hash;
 use quorate_core::replication::local::{
-    self, Disk, Loaded, ReplicaFile, ReplicaProgress, StateFile, Status,
+    self, Disk, Loaded, ReplicaCommand, ReplicaFile, ReplicaProgress, StateFile, Status,
 };
 use quorate_core::replication::{Config, Registered};
 use quorate_runtime_tokio::disk::storage::{Storage, StorageError};
@@ -243,6 +243,9 @@ impl ReplicaTask {
         }
         self.status.send_replace(None);
         let stopped = self.context.borrow().stopped;
+        // The query returns once every earlier record is queued for the file.
+        let _ = handle.command(ReplicaCommand::Close).await;
+        let _ = handle.query(|_, _| ()).await;
         let _ = jobs.send(Job::Close { stopped });
         ended.await.map_err(early).flatten()
     }

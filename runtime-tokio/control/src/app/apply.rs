@@ -1,15 +1,16 @@
 //! `quorate app apply` and `quorate app rollback`.
 
 use quorate_app_host::check_platform;
+use quorate_core::apps::change;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::update::{Phase, Update};
 use quorate_core::apps::record::{App, Key, View, encode};
 use quorate_core::apps::strategy::Strategy;
 use quorate_core::apps::update::{self, Trial};
-use quorate_core::apps::words::{Mode, Name};
+use quorate_core::apps::words::Name;
 
-use super::{Apps, MAX_ATTEMPTS, after, missing, ring, too_new};
+use super::{Apps, MAX_ATTEMPTS, missing, too_new};
 use crate::nodes::resolve_target;
 use crate::protocol::{Code, Failure};
 
@@ -41,8 +42,9 @@ impl Apps<'_> {
             Some(app) if app.definition == definition => "unchanged",
             Some(_) => "changed",
         };
-        let unknown: Vec<String> =
-            after::unknown(&before, &definition).map(|other| format!("`{other}`")).collect();
+        let unknown: Vec<String> = change::unknown_dependencies(&before, &definition)
+            .map(|other| format!("`{other}`"))
+            .collect();
         let note = (!unknown.is_empty()).then(|| {
             let unknown = unknown.join(" and ");
             format!("the application waits for dependencies that are not defined yet: {unknown}")
@@ -94,7 +96,8 @@ impl Apps<'_> {
             let (app, update) = next(&view, revision)?;
             let unreachable = self.registry.unreachable().await.map_err(failed)?;
             app.definition.check_supported(&view, &unreachable).map_err(refused)?;
-            check_change(&view, &app.definition)?;
+            check_platform(&app.definition).map_err(refused)?;
+            change::check(&view, &app.definition).map_err(refused)?;
             update.iter().try_for_each(|update| check_spare_nodes(view.clone(), &app, update))?;
             match self.registry.put_update(&app, update.as_ref(), previous).await.map_err(failed) {
                 Err(failure) if failure.code == Code::Stale && remaining > 0 => {}
@@ -103,34 +106,6 @@ impl Apps<'_> {
         }
         unreachable!("the last attempt always returns")
     }
-}
-
-/// Checks that `definition` may replace the one in `view`.
-fn check_change(view: &View, definition: &Definition) -> Result<(), Failure> {
-    check_platform(definition).map_err(refused)?;
-    ring::check_compatible(view, definition)?;
-    if let Some(cycle) = after::find_cycle(view, definition) {
-        let cycle: Vec<String> = cycle.iter().map(|name| format!("`{name}`")).collect();
-        return Err(refused(format!(
-            "`after` forms a dependency cycle, so none of these applications could start: {}",
-            cycle.join(" waits for ")
-        )));
-    }
-    let name = &definition.name;
-    let was_pool = match view.app(name) {
-        Some(app) => app.definition.mode == Mode::Pool,
-        None => view.reports(name).any(|(_, it)| it.is_at_work() && it.token.is_none()),
-    };
-    // A pool's instances may keep running on partitioned nodes, which would break the guarantee
-    // that a singleton never runs twice.
-    if was_pool && definition.mode == Mode::Singleton {
-        return Err(refused(format!(
-            "`{name}` is or was a pool, and its instances may still be running: run `quorate app \
-             remove {name}`, then `apply` again once `quorate node list` shows it on no node; or \
-             choose another name"
-        )));
-    }
-    Ok(())
 }
 
 /// Refuses a blue-green update that could only time out.

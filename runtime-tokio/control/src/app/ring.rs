@@ -1,7 +1,5 @@
-//! Rings: partition ownership, and the check that a new definition is compatible with the current
-//! one.
+//! Rings: partition ownership.
 
-use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::View;
 use quorate_core::apps::ring::registry::Members;
 use quorate_core::apps::ring::{Partition, partition};
@@ -42,26 +40,6 @@ impl Apps<'_> {
         let (partition, node) = (u64::from(partition), owner.node.to_string());
         self.send(AppAnswer::Owner(OwnerDoc { partition, node, address, token })).await
     }
-}
-
-/// Checks that `definition` may replace the application of the same name. A key has at most one
-/// owner, so all instances must partition the key space in the same way.
-pub(super) fn check_compatible(view: &View, definition: &Definition) -> Result<(), Failure> {
-    let name = &definition.name;
-    let divided = |of: &Definition| (of.mode == Mode::Ring, of.partitions());
-    let refused = match view.app(name) {
-        Some(existing) if divided(&existing.definition) != divided(definition) => format!(
-            "this definition would change how the keys of `{name}` are partitioned, or whether it \
-             is a ring: run `quorate app remove {name}` first, or choose another name"
-        ),
-        None if view.ring(name).is_some() => {
-            format!(
-                "the ring `{name}` was removed and its instances are still stopping: try again in a moment"
-            )
-        }
-        _ => return Ok(()),
-    };
-    Err(Failure::new(Code::Refused, refused))
 }
 
 /// Checks that an application can be moved to a single node. A ring cannot.

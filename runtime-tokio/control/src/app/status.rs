@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_core::apps::change;
 use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::{App, Report, State, View};
 use quorate_core::apps::words::{Id, Mode, Name};
 use quorate_core::apps::zone::Zone;
 use quorate_core::machine::NodeId;
 
-use super::{after, replicas, ring};
+use super::{replicas, ring};
 use crate::protocol::app::{AppDoc, InstanceDoc};
 
 /// Display names of nodes, by node id, for use in messages.
@@ -199,7 +200,9 @@ impl StatusContext<'_> {
             return verdict("waiting", why, help);
         }
         if let Some((_, report)) = first(State::Waiting) {
-            if let Some(other) = after::unknown(self.view, &self.app.definition).next() {
+            if let Some(other) =
+                change::unknown_dependencies(self.view, &self.app.definition).next()
+            {
                 let why = format!("it depends on `{other}`, but no application has that name");
                 let help = "define that application with `quorate app apply`, or correct `after`";
                 return verdict("waiting", why, help.to_owned());

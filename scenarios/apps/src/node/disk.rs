@@ -259,6 +259,7 @@ impl SimulatedDisk {
         match (fault, &mut self.storage.file) {
             (FileFault::Overwrite(pages), Some(file)) => {
                 (file.pages, file.wal, file.modified) = (pages, Delta::new(), file.modified + 1);
+                file.is_overwritten = true;
                 self.sync_file();
             }
             (FileFault::Replace(pages) | FileFault::Overwrite(pages), _) => {

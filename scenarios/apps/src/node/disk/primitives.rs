@@ -129,12 +129,16 @@ impl Disk for SimulatedDisk {
     }
 
     fn create_sentinel(&mut self) -> Result<(), String> {
-        self.modify(|file| file.has_sentinel = true);
+        self.modify(|file| (file.has_sentinel, file.is_overwritten) = (true, false));
         Ok(())
     }
 
     fn has_sentinel(&self) -> bool {
         self.file().is_ok_and(|file| file.has_sentinel)
+    }
+
+    fn was_written_after_close(&self) -> bool {
+        self.file().is_ok_and(|file| file.is_overwritten && file.wal.is_empty())
     }
 
     fn remove_sentinel(&mut self) -> Result<(), String> {

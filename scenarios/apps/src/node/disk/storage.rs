@@ -16,6 +16,8 @@ pub(crate) struct File {
     /// The last commit, until it is checkpointed.
     pub(super) wal: Delta,
     pub(super) has_sentinel: bool,
+    /// Whether the last write was a `cp`.
+    pub(super) is_overwritten: bool,
 }
 
 impl File {
@@ -31,7 +33,7 @@ impl File {
     pub(super) fn checkpoint(&mut self) {
         if !self.wal.is_empty() {
             (self.pages, self.wal) = (self.contents(), Delta::new());
-            self.modified += 1;
+            (self.modified, self.is_overwritten) = (self.modified + 1, false);
         }
     }
 

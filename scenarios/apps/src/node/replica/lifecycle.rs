@@ -154,6 +154,7 @@ impl SimulatedDatabase {
         if let Some(open) = self.open.as_mut().filter(|open| !open.is_closing) {
             open.is_closing = true;
             open.jobs.push_back(Job::Close { stopped: self.is_stopped });
+            self.submit(ReplicaCommand::Close);
         }
     }
 

@@ -42,10 +42,7 @@ pub(super) struct Migration {
 impl Deployment {
     pub(super) fn damage(&mut self, database: usize, damage: Damage, cx: &mut HostCx<'_, Self>) {
         let (node, zone) = (cx.node(), self.sites.zone_of(cx.node()));
-        // The node mistakes an in-place overwrite of a migrated file for part of the migration.
-        let is_migrated = self.migration.is_some_and(|it| it.node == node && it.row.is_some());
-        let is_in_place = matches!(damage, Damage::OlderCopy | Damage::PreviousCopy);
-        if !self.may_damage(node) || is_migrated && is_in_place {
+        if !self.may_damage(node) {
             return;
         }
         let is_standby = self.zone(zone).is_some_and(|zone| !zone.owns());
