@@ -118,6 +118,14 @@ groups:
           summary: "`{{ $labels.app }}` keeps failing and being restarted"
           description: "`quorate app logs {{ $labels.app }}` shows its output."
 
+      - alert: QuorateAppWarning
+        expr: max by (job, app) (quorate_app_warnings) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "`{{ $labels.app }}` has a warning, such as failing snapshots, a refused move or a rollback"
+          description: "`quorate app status {{ $labels.app }}` shows it."
+
       - alert: QuorateAppFailedOver
         expr: time() - max by (job, app) (quorate_app_last_failover_time_seconds) < 600
         labels: { severity: info }

@@ -36,6 +36,7 @@ tests:
       - { series: 'quorate_database_replica_lag_transactions{instance="a",app="shop"}', values: 0+10x40 }
       - { series: 'quorate_zone_lag_seconds{instance="standby",app="shop"}', values: 0+60x40 }
       - { series: 'quorate_zone_replicas{instance="standby",app="mail"}', values: 0x40 }
+      - { series: 'quorate_app_warnings{instance="a",app="mail"}', values: 1x40 }
       - { series: 'quorate_app_metrics_withheld{instance="c"}', values: 1x40 }
     promql_expr_test:
       - expr: count by (alertname, app) (ALERTS{alertstate="firing"})
@@ -50,3 +51,4 @@ tests:
           - { labels: '{alertname="QuorateStandbyZoneBehind",app="shop"}', value: 1 }
           - { labels: '{alertname="QuorateStandbyZoneEmpty",app="mail"}', value: 1 }
           - { labels: '{alertname="QuorateAppMetricsWithheld"}', value: 1 }
+          - { labels: '{alertname="QuorateAppWarning",app="mail"}', value: 1 }

@@ -113,7 +113,9 @@ cat >/srv/writer.sh <<'SCRIPT'
 sql() { sqlite3 -cmd '.timeout 5000' "$QUORATE_DATABASE_MAIN" "PRAGMA synchronous=OFF; $1"; }
 number=$(sql 'CREATE TABLE IF NOT EXISTS t (x); SELECT count(*) FROM t') || exit
 echo "found $number" >>"$1"
-while sql 'INSERT INTO t VALUES (1)'; do
+files=${QUORATE_FILES_1:-/tmp}
+[ "$number" = 0 ] || [ -s "$files/$number" ] || exit
+while echo upload >"$files/$((number + 1))" && sql 'INSERT INTO t VALUES (1)'; do
     number=$((number + 1))
     echo "told $number" >>"$1"
     sleep 0.02
@@ -143,7 +145,7 @@ ExecStart=/bin/sh /srv/writer.sh \
 UNIT
 systemctl daemon-reload
 install --directory --owner=nobody /srv/writer
-printf 'name = "writer"\nunit = "writer.service"\nttl = "20s"\ndatabase.main = { path = "/srv/writer/main.db", copies = 1 }\n' |
+printf 'name = "writer"\nunit = "writer.service"\nttl = "20s"\nfiles = ["/srv/writer"]\ndatabase.main = { path = "/srv/writer/main.db", copies = 1 }\n' |
     quorate app apply - >/dev/null
 until_ "it commits" has_passed 10
 [[ $(quorate app status writer) != *"did not wait"* ]] || fail "a commit has bypassed the gate"
@@ -234,6 +236,19 @@ until_ "it runs as that user" has_said "Uid: 1234"
 quorate app apply /srv/shop.toml >/dev/null
 until_ "it gets that signal" has_said "got USR1"
 
+step "health checks run inside the container"
+printf 'FROM shop:7\nHEALTHCHECK CMD echo unwell; test ! -e /data/unwell\n' >/srv/image/Containerfile
+podman build --quiet --format docker --tag shop:8 /srv/image >/dev/null
+{
+    sed s/shop:7/shop:8/ /srv/shop.toml
+    echo 'health.own = { image = true, every = "1s", within = "20s" }'
+    echo 'health.mount = { run = ["/bin/sh", "-c", "test -d /data/image"], within = "20s" }'
+} | quorate app apply - >/dev/null
+until_ "the image's check passes" says "check own: passing"
+touch /srv/unwell
+until_ "it is restarted" says "failed 3 times in a row: it exited with code 1: unwell"
+quorate app apply /srv/shop.toml >/dev/null
+
 step "another container that would start by itself is refused"
 quorate app stop shop >/dev/null
 until_ "it is stopped" says stopped
@@ -244,7 +259,7 @@ until_ "it is refused" says "docker rm -f old"
 quorate app remove shop >/dev/null
 podman rm old >/dev/null
 
-step "a container fails over with every acknowledged commit"
+step "a container fails over with every acknowledged commit and its file"
 notes=/srv/notes/container
 peer() { quorate --data "/var/lib/node$1" "${@:2}"; }
 run_peer() {
@@ -266,13 +281,14 @@ args = ["/bin/sh", "/data/writer.sh", "/data/notes/container"]
 user = "1234"
 mounts = ["/srv/writer.sh:/data/writer.sh:ro", "/srv/notes:/data/notes"]
 database.main.path = "main.db"
+files = ["uploads"]
 FILE
 mkdir -p "$QUORATE_DATA/apps/shop/files"
 chown 1234 "$QUORATE_DATA/apps/shop/files"
 sqlite3 "$QUORATE_DATA/apps/shop/files/main.db" 'CREATE TABLE t (x)'
 quorate app apply /srv/shop.toml >/dev/null
 until_ "it commits" has_passed 10
-is_replicated() { [ "$(quorate app status shop | grep --count 'has every commit')" = 2 ]; }
+is_replicated() { [ "$(quorate app status shop | grep --count 'has every commit')" = 4 ]; }
 until_ "it has two replicas" is_replicated
 ! says "did not wait" || fail "a commit has bypassed the gate"
 systemctl kill --signal=KILL node2 node3

@@ -21,6 +21,7 @@ use quorate_machine::{Cx, Effects, Input, Machine, Never, Time, earliest};
 
 use crate::activation::Step;
 use crate::definition::Definition;
+use crate::hooks::Invocation;
 use crate::placement::pace::Pace;
 use crate::placement::plan_at;
 use crate::record::{Key, Report, Table, View};
@@ -115,6 +116,26 @@ pub enum Command {
     },
     /// The node is shutting down: stop all instances gracefully.
     Stop,
+    /// The result of a named health check of a ready program.
+    Checked {
+        /// The application's name.
+        app: Name,
+        /// The ID of the operation that started the program.
+        run: u64,
+        /// The check's name.
+        check: Name,
+        /// Success, or the reason why the check failed.
+        result: Result<(), String>,
+    },
+    /// A hook has exited or timed out.
+    HookEnded {
+        /// The application's name.
+        app: Name,
+        /// The request to run the hook.
+        invocation: Invocation,
+        /// Success, or the reason for the failure.
+        result: Result<(), String>,
+    },
 }
 
 /// A request from the agent to its host.
@@ -197,6 +218,14 @@ pub enum Event {
         app: Name,
         /// The request for the host to carry out.
         order: ring::Order,
+    },
+    /// Asks the host to run a hook of the latest definition, and then to reply with
+    /// [`Command::HookEnded`].
+    Hook {
+        /// The application's name.
+        app: Name,
+        /// The hook and its arguments.
+        invocation: Invocation,
     },
 }
 
@@ -327,6 +356,16 @@ impl Agent {
             }
             Command::Ring { app, news } => {
                 self.with_instance(cx, &app, out, |instance, here| instance.ring(news, here));
+            }
+            Command::Checked { app, run, check, result } => {
+                self.with_instance(cx, &app, out, |it, here| {
+                    it.on_named_check(run, &check, result, here)
+                });
+            }
+            Command::HookEnded { app, invocation, result } => {
+                self.with_instance(cx, &app, out, |it, _| {
+                    it.hooks.on_result(now, &invocation, result)
+                });
             }
             Command::Stop => self.stopping = true,
         }

@@ -18,7 +18,8 @@ use alloc::format;
 use alloc::string::String;
 
 use crate::definition::{Definition, MAX_LISTED, MAX_WORDS, MAX_WORDS_BYTES};
-use crate::words::{Ready, Wrong};
+use crate::process::Commands;
+use crate::words::{Ready, Wrong, check_command};
 
 /// Maximum length of a systemd unit name, in bytes.
 const MAX_UNIT_BYTES: usize = 255;
@@ -35,19 +36,42 @@ pub enum Backend<'a> {
 }
 
 impl Definition {
-    /// Returns the backend that runs this application.
+    /// Returns the backend that runs this application. A custom backend counts as a process: its
+    /// `start` command.
     #[must_use]
     pub fn backend(&self) -> Backend<'_> {
         match (&self.unit, &self.image) {
             (Some(unit), _) => Backend::Unit(unit),
             (None, Some(image)) => Backend::Container(image),
-            (None, None) => Backend::Process(&self.run),
+            (None, None) => {
+                Backend::Process(self.backend.as_ref().map_or(&self.run, |it| &it.start))
+            }
         }
+    }
+
+    fn check_custom(&self, Commands { start, stop, status, kill }: &Commands) -> Result<(), Wrong> {
+        let kill = Some(("kill", kill)).filter(|_| !kill.is_empty());
+        for (key, command) in
+            [("start", start), ("stop", stop), ("status", status)].into_iter().chain(kill)
+        {
+            check_command(&format!("backend.{key}"), command)?;
+        }
+        if self.ready == Ready::Notify || self.stop_signal.is_some() || !self.limits.is_empty() {
+            return wrong(
+                "a custom `backend` supports neither `ready = \"notify\"`, `stop_signal` nor `limits`",
+            );
+        }
+        Ok(())
     }
 
     /// Checks that exactly one backend is specified and that the other settings are valid for it.
     pub(crate) fn check_backend(&self) -> Result<(), Wrong> {
-        let is_set = [!self.run.is_empty(), self.unit.is_some(), self.image.is_some()];
+        let is_set = [
+            !self.run.is_empty(),
+            self.unit.is_some(),
+            self.image.is_some(),
+            self.backend.is_some(),
+        ];
         match is_set.into_iter().filter(|is_set| *is_set).count() {
             0 => {
                 return wrong(
@@ -58,9 +82,12 @@ impl Definition {
             }
             1 => {}
             _ => {
-                return wrong("`run`, `unit` and `image` exclude each other: set only one of them");
+                return wrong(
+                    "`run`, `unit`, `image` and `backend` exclude each other: set only one of them",
+                );
             }
         }
+        self.backend.iter().try_for_each(|commands| self.check_custom(commands))?;
         match self.backend() {
             Backend::Process(run) => check_program(&run[0])?,
             Backend::Unit(unit) => self.check_unit(unit)?,

@@ -19,8 +19,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::activation::{Planned, Step};
 use crate::address::{self, Address};
-use crate::process::{Limits, StopSignal};
+use crate::checks::{self, Checks};
+use crate::hooks::Hooks;
+use crate::process::{Commands, Limits, StopSignal};
 use crate::service::Service;
+use crate::snapshots::Snapshots;
 use crate::strategy::Policy;
 use crate::window::Window;
 use crate::words::{Label, Mode, Name, Ready, Span, Wrong};
@@ -64,12 +67,14 @@ const CATCH_UP_TIMEOUT_MS: u64 = 900_000;
 /// Timeout in milliseconds for the required number of replicas to become available. It is very long
 /// because an operator may have to start a node.
 const REPLICAS_TIMEOUT_MS: u64 = 365 * 24 * 3_600_000;
+/// Timeout in milliseconds for importing or extracting the directories before the program starts.
+const FILES_TIMEOUT_MS: u64 = 24 * 3_600_000;
 /// Default and maximum retention of a database's point-in-time history, in milliseconds.
 const RETENTION_MS: (u64, u64) = (24 * 3_600_000, 365 * 24 * 3_600_000);
 
 /// The definition of an application.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, remote = "Self")]
 pub struct Definition {
     /// The application's name.
     pub name: Name,
@@ -92,6 +97,9 @@ pub struct Definition {
     /// A container image to start, as an alternative to `run`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// The commands of a custom backend, as an alternative to `run`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backend: Option<Commands>,
     /// The arguments passed to the container.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub args: Vec<String>,
@@ -125,6 +133,12 @@ pub struct Definition {
     /// The timing of health checks once the program is ready.
     #[serde(default)]
     pub check: Check,
+    /// Further health checks, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub health: Checks,
+    /// The commands that run when the application moves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hooks: Option<Hooks>,
     /// The lease TTL: how long after a singleton's node was last seen another node may take over.
     #[serde(default = "ttl")]
     pub ttl: Span,
@@ -149,6 +163,12 @@ pub struct Definition {
     /// The replicated SQLite databases, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub database: BTreeMap<Name, Database>,
+    /// The replicated directories. See [`files`](crate::files).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<String>,
+    /// Where the databases and directories are copied outside the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshots: Option<Snapshots>,
     /// Makes replication asynchronous: a commit waits only for the commits that are this much older.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_lag: Option<Span>,
@@ -159,6 +179,20 @@ pub struct Definition {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(serialize_with = "address::write", deserialize_with = "address::read")]
     pub address: Vec<Address>,
+}
+
+impl Serialize for Definition {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Definition::serialize(self, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Definition {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Definition, D::Error> {
+        let mut definition = Definition::deserialize(deserializer)?;
+        definition.add_archive();
+        Ok(definition)
+    }
 }
 
 /// A replicated SQLite database.
@@ -175,6 +209,12 @@ pub struct Database {
     /// The retention period for point-in-time restore. `0s` disables the history.
     #[serde(default = "day", skip_serializing_if = "is_day")]
     pub keep: Span,
+}
+
+impl Database {
+    pub(crate) fn at(path: String) -> Database {
+        Database { path, copies: two(), keep: day() }
+    }
 }
 
 /// An application's placement constraints.
@@ -291,6 +331,11 @@ impl Definition {
             after: Vec::new(),
             size: one(),
             database: BTreeMap::new(),
+            backend: None,
+            health: Checks::new(),
+            hooks: None,
+            files: Vec::new(),
+            snapshots: None,
             max_lag: None,
             service: BTreeMap::new(),
             address: Vec::new(),
@@ -317,10 +362,13 @@ impl Definition {
     }
 
     /// Returns whether a program started from `other` also satisfies this definition without a
-    /// restart: the two differ only in placement, dependencies, services or update policy.
+    /// restart: the two differ only in placement, dependencies, services, hooks, snapshots or update
+    /// policy.
     #[must_use]
     pub fn runs_like(&self, other: &Definition) -> bool {
         let what = |of: &Definition| Definition {
+            hooks: None,
+            snapshots: None,
             update: None,
             place: Constraints::default(),
             count: None,
@@ -345,7 +393,7 @@ impl Definition {
         let program = [
             Planned {
                 step: Step::Start,
-                up_ms: LOCAL_STEP_TIMEOUT_MS,
+                up_ms: if self.files.is_empty() { LOCAL_STEP_TIMEOUT_MS } else { FILES_TIMEOUT_MS },
                 down_ms: self.stop_within.0,
             },
             Planned {
@@ -412,14 +460,16 @@ impl Definition {
             _ => {}
         }
         let (least, most) = TTL_MS;
-        within("ttl", self.ttl, least, most)?;
-        within("start_within", self.start_within, 1, MAX_LIMIT_MS)?;
-        within("stop_within", self.stop_within, 1, MAX_LIMIT_MS)?;
-        within("check.every", self.check.every, 100, MAX_LIMIT_MS)?;
-        within("check.within", self.check.within, 1, MAX_LIMIT_MS)?;
+        self.ttl.check("ttl", least..=most)?;
+        self.start_within.check("start_within", 1..=MAX_LIMIT_MS)?;
+        self.stop_within.check("stop_within", 1..=MAX_LIMIT_MS)?;
+        self.check.every.check("check.every", 100..=MAX_LIMIT_MS)?;
+        self.check.within.check("check.within", 1..=MAX_LIMIT_MS)?;
         if self.check.failures == 0 || self.size == 0 {
             return wrong("`check.failures` and `size` must be 1 or more");
         }
+        checks::validate(&self.health, self.image.is_some())?;
+        self.check_files()?;
         self.check_databases()?;
         self.check_settings()?;
         self.update.map_or(Ok(()), |policy| policy.check(self.mode, self.instances()))?;
@@ -442,10 +492,7 @@ impl Definition {
         }
         let most = STANDBYS + 1;
         for (name, Database { path, copies, keep }) in &self.database {
-            let is_file = |part: &str| !part.is_empty() && part != "." && part != "..";
-            let below = path.strip_prefix('/').unwrap_or(path);
-            if !below.split('/').all(is_file) || path.len() > MAX_PATH_BYTES || path.contains('\0')
-            {
+            if !is_path(path) {
                 return wrong(format!(
                     "`database.{name}`: `{}` is not a valid file path, such as \"/var/lib/shop/main.db\"",
                     path.escape_debug()
@@ -456,7 +503,7 @@ impl Definition {
                     "`database.{name}`: `copies` must be 1 to {most}, including the primary, not {copies}"
                 ));
             }
-            within(&format!("database.{name}.keep"), *keep, 0, RETENTION_MS.1)?;
+            keep.check(&format!("database.{name}.keep"), 0..=RETENTION_MS.1)?;
         }
         let paths: BTreeSet<&String> = self.database.values().map(|it| &it.path).collect();
         if paths.len() < self.database.len() {
@@ -514,11 +561,11 @@ fn wrong(why: impl Into<String>) -> Result<(), Wrong> {
     Err(Wrong(why.into()))
 }
 
-fn within(what: &str, span: Span, least: u64, most: u64) -> Result<(), Wrong> {
-    if (least..=most).contains(&span.0) {
-        return Ok(());
-    }
-    wrong(format!("`{what}` must be between {} and {}, not {span}", Span(least), Span(most)))
+/// Returns whether `path` is valid for a database or a directory.
+pub(crate) fn is_path(path: &str) -> bool {
+    let is_name = |part: &str| !part.is_empty() && part != "." && part != "..";
+    let below = path.strip_prefix('/').unwrap_or(path);
+    below.split('/').all(is_name) && path.len() <= MAX_PATH_BYTES && !path.contains('\0')
 }
 
 /// The former name of [`Constraints`].

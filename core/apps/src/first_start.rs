@@ -52,7 +52,17 @@ pub fn decide(
         Some(synced) => synced.members.contains(&Id(node)),
         None => is_new(other) || !is_absent(other, node),
     };
-    let creator = table.iter().find(|node| all.keys().all(|other| has(other, node.0)));
+    // A new file archive starts with the files of the node that creates it.
+    let archive = record.definition.archive();
+    let has_files = |node| {
+        archive
+            .and_then(|it| Replicas::of(view, app, it).report(node))
+            .is_some_and(|it| it.has_files)
+    };
+    let ran_last = |node| all.keys().any(|it| Replicas::of(view, app, it).primary() == Some(node));
+    let candidates = table.iter().filter(|node| all.keys().all(|other| has(other, node.0)));
+    let creator =
+        candidates.min_by_key(|it| (!has_files(it.0), archive.is_some() && !ran_last(it.0)));
     let Some(settings) = all.get(database).filter(|_| is_new(database) && creator == Some(&Id(me)))
     else {
         return Creation::Leave;
@@ -63,7 +73,11 @@ pub fn decide(
         let eligible = explain(view, app).into_iter().filter(|it| it.score.is_some());
         eligible.map(|it| it.node).find(|node| !table.contains(&Id(*node)))
     };
-    let unknown = unreachable.or_else(|| settings.path.starts_with('/').then(unasked)?);
+    let lacks_files = archive == Some(database) && !has_files(me);
+    let directories = record.definition.files.iter().filter(|_| lacks_files && !ran_last(me));
+    let is_absolute = directories.chain([&settings.path]).any(|path| path.starts_with('/'));
+    let with_files = table.iter().map(|id| id.0).find(|node| lacks_files && has_files(*node));
+    let unknown = unreachable.or(with_files).or_else(|| is_absolute.then(unasked)?);
     unknown.map_or(Creation::Create, Creation::MayBeOn)
 }
 

@@ -58,13 +58,14 @@ impl Health {
     /// failure history. No rolling update waits for a singleton.
     #[must_use]
     pub fn probation_ms(&self, definition: &Definition) -> u64 {
-        let Definition { mode, ready, check, .. } = definition;
+        let Definition { mode, ready, check, health, .. } = definition;
+        let named_ms = health.values().map(|it| it.every.0 + it.within.0).max().unwrap_or(0);
         match (mode, ready) {
             _ if self.failures > 0 => STEADY_MS,
             (Mode::Singleton, _) => 0,
-            (_, Ready::Started | Ready::Notify) => PROBATION_MS,
+            (_, Ready::Started | Ready::Notify) => named_ms.clamp(PROBATION_MS, STEADY_MS),
             (_, Ready::Tcp(_) | Ready::Http { .. }) => {
-                (check.every.0 + check.within.0).clamp(PROBATION_MS, STEADY_MS)
+                (check.every.0 + check.within.0).max(named_ms).clamp(PROBATION_MS, STEADY_MS)
             }
         }
     }

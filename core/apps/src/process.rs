@@ -2,12 +2,29 @@
 
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
 use crate::words::{Wrong, as_text};
+
+/// The commands of a custom backend, each with its arguments.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table with the commands `start`, `stop` and `status`")]
+#[non_exhaustive]
+pub struct Commands {
+    /// Starts the workload, and exits.
+    pub start: Vec<String>,
+    /// Stops the workload.
+    pub stop: Vec<String>,
+    /// Exits with 0 if the workload is running.
+    pub status: Vec<String>,
+    /// Stops the workload at once. If it is empty, `stop` is used.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kill: Vec<String>,
+}
 
 /// Minimum memory limit in bytes. Docker refuses less.
 const MIN_MEMORY_BYTES: u64 = 6 << 20;

@@ -19,6 +19,7 @@
 //! an application, it leaves the application as it was: no node starts or stops it based on a
 //! partly understood definition.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
@@ -28,6 +29,7 @@ use quorate_machine::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::checks::CheckStatus;
 use crate::definition::Definition;
 use crate::window::Window;
 use crate::words::{Id, Label, Name};
@@ -203,6 +205,13 @@ pub struct CopyReport {
     /// On the primary: owner and mode of the file, then of the directories above it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ownership: Vec<FileOwner>,
+    /// For a file archive that does not exist yet: whether the node's directories have files.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub has_files: bool,
+    /// On the primary: the last time at which the latest snapshot had every commit, in milliseconds
+    /// since the Unix epoch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot_ms: Option<u64>,
 }
 
 /// Owner and mode of a file or directory.
@@ -263,6 +272,20 @@ pub struct Report {
     /// [stable](Report::is_stable).
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why: String,
+    /// The results of the instance's named health checks and hooks, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<Box<Details>>,
+}
+
+/// The part of a [`Report`] that only operators read.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Details {
+    /// The status of each named health check.
+    pub checks: BTreeMap<Name, CheckStatus>,
+    /// A warning about a hook, or empty.
+    pub hook: String,
 }
 
 /// The state of an application's instance on a node.

@@ -43,6 +43,8 @@ impl Definition {
                 );
             }
         }
+        self.hooks.iter().try_for_each(|hooks| hooks.check(self.mode))?;
+        self.snapshots.iter().try_for_each(|it| it.check(!self.database.is_empty()))?;
         match self.max_lag {
             Some(_) if self.database.is_empty() => {
                 wrong("`max_lag` applies only to a `database`: add one, or remove it")
@@ -58,6 +60,11 @@ impl Definition {
     /// Returns the key of a setting that earlier versions cannot decode, if one is used.
     fn new_setting(&self) -> Option<&'static str> {
         let used = [
+            ("files", !self.files.is_empty()),
+            ("health", !self.health.is_empty()),
+            ("hooks", self.hooks.is_some()),
+            ("backend", self.backend.is_some()),
+            ("snapshots", self.snapshots.is_some()),
             ("user", self.user.is_some()),
             ("stop_signal", self.stop_signal.is_some()),
             ("limits", !self.limits.is_empty()),
@@ -149,6 +156,9 @@ mod tests {
             (PROCESS, r#""limits":{"memory":"2G","cpu":"150%"}"#),
             (CONTAINER, r#""network":"back_end""#),
             (PROCESS, r#""max_lag":"1m""#),
+            (PROCESS, r#""files":["/srv/a","/srv/ab"]"#),
+            (PROCESS, r#""hooks":{"after_move":["x"],"within":"5s"}"#),
+            (r#""size":1"#, r#""backend":{"start":["a"],"stop":["b"],"status":["c"]}"#),
             (CONTAINER, r#""database":{"main":{"path":"a","copies":2}}"#),
         ] {
             let definition = read(base, setting).unwrap();
@@ -180,6 +190,18 @@ mod tests {
             (CONTAINER, r#""network":"container:a""#, "not a valid name"),
             (CONTAINER, r#""network":"host""#, "cannot be published"),
             (CONTAINER, r#""max_lag":"1s""#, "only to a `database`"),
+            (PROCESS, r#""files":["/a/b","/a/"]"#, "already included"),
+            (PROCESS, r#""files":["/"]"#, "not a valid directory"),
+            (PROCESS, r#""health":{"a":{}}"#, "exactly one"),
+            (PROCESS, r#""health":{"a":{"image":true}}"#, "only to containers"),
+            (PROCESS, r#""health":{"a":{"run":["x"],"after":["a"]}}"#, "cycle"),
+            (PROCESS, r#""hooks":{"misplaced":["./x"]}"#, "absolute path"),
+            (PROCESS, r#""snapshots":{"to":"s3://"}"#, "BUCKET"),
+            (
+                r#""size":1"#,
+                r#""backend":{"start":[],"stop":["b"],"status":["c"]}"#,
+                "`backend.start`",
+            ),
             (PROCESS, r#""max_lag":"0s""#, "between 1ms and 1m"),
             (PROCESS, r#""max_lag":"61s""#, "between 1ms and 1m"),
         ] {

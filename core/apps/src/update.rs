@@ -68,11 +68,11 @@ fn check_reversible(from: &Definition, to: &Definition) -> Result<(), Wrong> {
     let paths = |of: &Definition| -> Vec<(Name, String)> {
         of.database.iter().map(|(name, it)| (name.clone(), it.path.clone())).collect()
     };
-    if from.mode == to.mode && paths(from) == paths(to) {
+    if from.mode == to.mode && paths(from) == paths(to) && from.files == to.files {
         return Ok(());
     }
     Err(Wrong(
-        "a change of `mode` or of the database files cannot be rolled back automatically: apply it \
+        "a change of `mode`, `files` or the database files cannot be rolled back automatically: apply it \
          without `update` first"
             .into(),
     ))

@@ -150,7 +150,8 @@ impl FromStr for Span {
     fn from_str(text: &str) -> Result<Span, Wrong> {
         let digits = text.find(|char: char| !char.is_ascii_digit()).unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);
-        let unit = UNITS.iter().find(|(name, _)| *name == unit);
+        // Days are written as hours, which earlier versions can read.
+        let unit = UNITS.iter().chain(&[("d", 86_400_000)]).find(|(name, _)| *name == unit);
         let ms = unit.and_then(|(_, ms)| number.parse::<u64>().ok()?.checked_mul(*ms));
         ms.map(Span).ok_or_else(|| {
             let text = text.escape_debug();
@@ -293,6 +294,40 @@ impl FromStr for Id {
         }
         Ok(Id(NodeId(id)))
     }
+}
+
+impl Span {
+    /// Checks that the setting `key` is within a range of milliseconds.
+    pub(crate) fn check(
+        self,
+        key: &str,
+        range: core::ops::RangeInclusive<u64>,
+    ) -> Result<(), Wrong> {
+        if range.contains(&self.0) {
+            return Ok(());
+        }
+        let (least, most) = (Span(*range.start()), Span(*range.end()));
+        Err(Wrong(format!("`{key}` must be between {least} and {most}, not {self}")))
+    }
+}
+
+/// Maximum size of a hook, a health check or a backend's command, in bytes.
+const MAX_COMMAND_BYTES: usize = 4 << 10;
+
+/// Checks the command and arguments of the setting `key`.
+pub(crate) fn check_command(key: &str, command: &[String]) -> Result<(), Wrong> {
+    let why = match command.first().filter(|program| !program.is_empty()) {
+        None => "must be a program and its arguments, as in [\"/opt/shop/ctl\", \"status\"]",
+        Some(program) if program.contains('/') && !program.starts_with('/') => {
+            "needs the program's absolute path"
+        }
+        _ if command.iter().any(|word| word.contains('\0')) => "cannot contain a zero byte",
+        _ if command.iter().map(|word| word.len() + 1).sum::<usize>() > MAX_COMMAND_BYTES => {
+            "is longer than 4 KiB: move it into a script"
+        }
+        _ => return Ok(()),
+    };
+    Err(Wrong(format!("`{key}` {why}")))
 }
 
 #[cfg(test)]

@@ -51,6 +51,7 @@
 //!
 //! - [`Replication`]: the state machine, one on each node that has a replica.
 //! - [`local`]: the database file of one node: who may write to it, and whether it can be trusted.
+//! - [`files`]: captures directories, so that they can be replicated in a database.
 //! - [`tail`]: tracks how far a WAL that restarts periodically has been read, and whether any
 //!   commit was missed.
 //! - [`timeline`]: which recorded state a restore to a point in time uses.
@@ -63,6 +64,7 @@ extern crate alloc;
 #[macro_use]
 extern crate quorate_machine;
 
+pub mod files;
 mod history;
 pub mod local;
 mod message;

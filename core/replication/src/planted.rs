@@ -38,6 +38,8 @@ quorate_machine::bugs! {
     restore_points_span_outages in replication: "a restore to a time at which the node was down or out of sync uses its last state from before"
     restore_trusts_timestamps in replication: "a restore uses a later state whose timestamp is earlier, because the clock was stepped back"
     repeated_time_is_missed in replication: "a restore to the last few seconds uses an old state from when the clock was ahead"
+    capture_ignores_concurrent_changes in replication: "a directory's capture is published although its files changed while they were read"
+    overflow_is_not_rescanned in replication: "a directory is not scanned after its change notifications were lost"
     corrupt_migration_is_adopted in replication: "a file that was migrated offline replaces the other replicas although it has a corrupt page"
 }
 

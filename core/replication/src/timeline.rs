@@ -160,6 +160,13 @@ impl Timeline {
     }
 }
 
+/// Returns the maximum distance between restore points of this age, in milliseconds. Older ones
+/// are compacted.
+#[must_use]
+pub fn resolution_ms(age_ms: u64) -> u64 {
+    CHECK_INTERVAL_MS * 3 / 2 + if age_ms < 240_000 { 0 } else { 60_000 }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -292,6 +292,7 @@ impl Supervisor {
                 self.presence.set(key, report.as_ref().map(encode));
                 step.events.push(Event::Agent(event));
             }
+            agent::Event::Hook { .. } => step.events.push(Event::Agent(event)),
             agent::Event::Campaign { ref app, .. }
             | agent::Event::Leave { ref app }
             | agent::Event::Do { ref app, .. }

@@ -11,8 +11,8 @@
 //! implements publish/subscribe between programs. [`zones`] communicates with the other clusters that
 //! share an application.
 //!
-//! `backend` implements the three ways to run a program: as a process, a systemd unit or a
-//! container.
+//! `backend` implements the ways to run a program: as a process, a systemd unit or a container, or
+//! through custom commands.
 //!
 //! ```text
 //! DATA/apps/NAME/output, output.1     the program's output; output.1 is the older part
@@ -21,6 +21,8 @@
 //! DATA/apps/NAME/ring                 socket on which a ring's program receives its partitions
 //! DATA/apps/NAME/group                the program's cgroup, if the node may create one
 //! DATA/apps/NAME/outside              the unit or container that may be running, for cleanup
+//! DATA/apps/NAME/files.memo           the replicated directories as the program last had them here
+//! DATA/apps/NAME/quarantine/          files from those directories that were never replicated
 //! DATA/apps/NAME/zone                 marks the databases as standby replicas of another zone's
 //! DATA/apps/NAME/address-IP           records that the virtual IP was assigned to this node
 //! ```
@@ -43,6 +45,8 @@ mod address;
 #[path = "address/unsupported.rs"]
 mod address;
 mod backend;
+mod checks;
+mod command;
 mod databases;
 pub mod events;
 mod follow;

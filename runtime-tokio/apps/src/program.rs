@@ -171,7 +171,12 @@ async fn supervise(
     note: watch::Sender<ProgramStatus>,
 ) {
     let env = spec.env.clone();
-    let with_lag = |database| Arc::new((database, Mutex::new(Lag::new(spec.max_lag_ms * 1_000))));
+    let archive = spec.files.as_ref().and(databases.last().cloned());
+    let with_lag = |database| {
+        // The files must not lag behind the rows that refer to them.
+        let lag_ms = if archive.as_ref() == Some(&database) { 0 } else { spec.max_lag_ms };
+        Arc::new((database, Mutex::new(Lag::new(lag_ms * 1_000))))
+    };
     let databases: Vec<_> = databases.into_iter().map(with_lag).collect();
     let (read, mut guard) = stream.into_split();
     let mut words = BufReader::new(read).lines();
@@ -202,6 +207,7 @@ async fn supervise(
                     Ok(WatchdogEvent::Started(id)) => status.started = Some(id),
                     Ok(WatchdogEvent::Ready) => status.ready = true,
                     Ok(WatchdogEvent::Ended(how)) => status.ended = Some(how),
+                    Ok(WatchdogEvent::Files(text)) => archive.iter().for_each(|it| it.report_files(&text)),
                     Ok(WatchdogEvent::Syncs(..)) | Err(_) => {}
                 });
             }
@@ -227,6 +233,7 @@ async fn supervise(
             }
         }
     }
+    archive.iter().for_each(|it| it.report_files(""));
     let _ = child.wait().await;
     kill_group(&note);
     group::kill_all(folder).await;

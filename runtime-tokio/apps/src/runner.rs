@@ -310,6 +310,12 @@ impl Runner {
                 self.steps.begin(&app, (run, step, token), &definition, until, databases);
             }
             agent::Event::Undo { app, run, step } => self.steps.undo(&app, run, step),
+            agent::Event::Hook { app, invocation } => {
+                let token = self.local.reports.borrow().get(&app).and_then(|it| it.token);
+                if let Some(app) = self.supervisor.view().app(&app) {
+                    self.steps.run_hook(&app.definition, token.unwrap_or(0), invocation);
+                }
+            }
             agent::Event::Cancel { app, run } => self.steps.cancel(&app, run),
             agent::Event::Halt { app, .. } => {
                 warn!(%app, "the application did not stop in time and is being killed");

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use quorate_core::apps::activation::Step;
 use quorate_core::apps::agent::Command;
-use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::hooks::{Hook, Invocation};
 use quorate_core::apps::process::Limits;
 use quorate_core::apps::record::Key;
 use quorate_core::apps::ring::registry::RingKey;
@@ -22,17 +22,18 @@ use quorate_runtime_tokio::Node;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::address::VirtualIps;
-use crate::backend;
-use crate::databases::{Database, variables};
+use crate::checks::Checker;
+use crate::databases::{Database, directories, variables};
 use crate::guard::{Spec, group};
 use crate::probe::Probe;
 use crate::program::Program;
 use crate::ring::{RingSocket, address};
 use crate::services::offers::Offers;
 use crate::support::check_platform;
+use crate::{backend, command};
 
 /// Interval between readiness checks while a program is starting.
 const READINESS_INTERVAL: Duration = Duration::from_millis(50);
@@ -66,6 +67,7 @@ pub(crate) struct Steps {
     /// The programs' entries in the service catalogue.
     pub(crate) offers: Offers,
     addresses: BTreeMap<Name, VirtualIps>,
+    hooks: BTreeMap<(Name, Hook), AbortOnDropHandle<()>>,
 }
 
 impl Steps {
@@ -91,6 +93,7 @@ impl Steps {
             waits,
             offers,
             addresses,
+            hooks: BTreeMap::new(),
         }
     }
 
@@ -128,7 +131,7 @@ impl Steps {
                 self.offers.begin(app, definition);
                 self.start(app, (run, token), definition, until, databases);
             }
-            Step::Ready => self.wait_until_ready(app, run, Arc::clone(definition)),
+            Step::Ready => self.wait_until_ready(app, (run, token), Arc::clone(definition)),
             Step::Seal | Step::CatchUp | Step::Replicate => {
                 unreachable!("the supervisor performs the database steps")
             }
@@ -172,11 +175,14 @@ impl Steps {
         (run, token): (u64, u64),
         definition: &Definition,
         until: Option<watch::Receiver<Option<u64>>>,
-        databases: Vec<Database>,
+        mut databases: Vec<Database>,
     ) {
         let mut spec = self.spec(app, token, definition);
+        let archive = databases.extract_if(.., |it| definition.is_archive(it.name())).next();
+        spec.files = directories(&self.folder, self.node.id(), definition);
         spec.databases = databases.iter().map(|it| it.path().to_owned()).collect();
         spec.owned = databases.iter().flat_map(Database::owned_paths).collect();
+        databases.extend(archive);
         let folder = self.folder.join(app.as_str());
         if definition.mode == Mode::Ring {
             let address = address(self.node.address(), &definition.ready);
@@ -215,8 +221,9 @@ impl Steps {
         self.waits.insert(app.clone(), AbortOnDropHandle::new(tokio::spawn(wait)));
     }
 
-    fn spec(&self, app: &Name, token: u64, definition: &Definition) -> Spec {
-        let mut env = definition.env.clone();
+    /// Returns a program's complete environment.
+    fn environment(&self, token: u64, definition: &Definition) -> BTreeMap<String, String> {
+        let (app, mut env) = (&definition.name, definition.env.clone());
         let mut set = |name: &str, value: String| drop(env.insert(name.to_owned(), value));
         set("QUORATE_APP", app.to_string());
         set("QUORATE_NODE", self.node.id().to_string());
@@ -234,6 +241,29 @@ impl Steps {
         for (name, value) in variables(&self.folder, definition) {
             set(&name, value);
         }
+        env
+    }
+
+    /// Runs a hook on behalf of the program that has the fencing token `token`.
+    pub(crate) fn run_hook(&mut self, definition: &Definition, token: u64, invocation: Invocation) {
+        let (hooks, hook) = (definition.hooks.clone().unwrap_or_default(), invocation.hook);
+        let mut command = command::prepare(&self.guard, definition, hooks.command(hook));
+        command.envs(self.environment(token, definition)).env("QUORATE_REASON", &invocation.reason);
+        command.env("QUORATE_FROM", invocation.from.to_string());
+        command.env("QUORATE_TO", invocation.to.map(|it| it.to_string()).unwrap_or_default());
+        let (app, agent) = (definition.name.clone(), self.tell.clone());
+        let work = async move {
+            let result =
+                command::run(command, hooks.within).await.map_err(|failure| failure.message);
+            info!(%app, hook = hook.key(), error = result.as_ref().err(), "a hook has run");
+            let _ = agent.send(Command::HookEnded { app, invocation, result }).await;
+        };
+        self.hooks
+            .insert((definition.name.clone(), hook), AbortOnDropHandle::new(tokio::spawn(work)));
+    }
+
+    fn spec(&self, app: &Name, token: u64, definition: &Definition) -> Spec {
+        let env = self.environment(token, definition);
         let (run, env) = backend::command(definition, env, &self.folder.join(app.as_str()));
         let outside = backend::uses_proxy(&env);
         Spec {
@@ -253,17 +283,25 @@ impl Steps {
 
     /// Waits until the program is ready. If it has a network health check, keeps running that as a
     /// liveness check.
-    fn wait_until_ready(&mut self, app: &Name, run: u64, definition: Arc<Definition>) {
+    fn wait_until_ready(
+        &mut self,
+        app: &Name,
+        (run, token): (u64, u64),
+        definition: Arc<Definition>,
+    ) {
         let Some((start, program)) = self.programs.get(app).cloned() else { return };
         let (command_tx, name) = (self.tell.clone(), app.clone());
         let check = definition.check;
         let [every, within] = [check.every, check.within].map(|span| Duration::from_millis(span.0));
         let mut probe = Probe::of_app(&definition, self.node.address());
+        let complete =
+            Definition { env: self.environment(token, &definition), ..(*definition).clone() };
+        let mut checkers = Checker::all(complete, &self.guard, self.node.address());
         let care = async move {
             let checked =
                 |answer| command_tx.send(Command::Asked { app: name.clone(), run: start, answer });
             let readiness = &definition.ready;
-            let outside = !matches!(definition.backend(), Backend::Process(_));
+            let outside = definition.run.is_empty();
             if outside || *readiness == Ready::Notify {
                 // An exit of the program is reported by another task.
                 if program.ready().await.is_err() {
@@ -281,13 +319,20 @@ impl Steps {
                 }
                 sleep(READINESS_INTERVAL).await;
             }
-            if reported.is_some() {
+            for checker in &mut checkers {
+                checker.until_passing(start, &command_tx).await;
+            }
+            if reported.is_some() || !checkers.is_empty() {
                 let _ = checked(Ok(())).await;
             }
             let _ =
                 command_tx.send(Command::Ended { app: name.clone(), run, result: Ok(()) }).await;
+            let repeat = |it: Checker| {
+                AbortOnDropHandle::new(tokio::spawn(it.repeat(start, command_tx.clone())))
+            };
+            let _checks: Vec<_> = checkers.into_iter().map(repeat).collect();
             if matches!(readiness, Ready::Started | Ready::Notify) {
-                return;
+                return std::future::pending().await;
             }
             loop {
                 sleep(every).await;

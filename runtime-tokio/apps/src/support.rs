@@ -20,6 +20,8 @@ pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
 pub fn check_platform(definition: &Definition) -> Result<(), String> {
     let feature = match definition.backend() {
         _ if !quorate_platform::is_portable() => return Ok(()),
+        _ if !definition.files.is_empty() => "`files`",
+        _ if definition.backend.is_some() => "a custom `backend`",
         _ if !definition.database.is_empty() => "a replicated database",
         _ if !definition.address.is_empty() => "a virtual IP",
         _ if definition.user.is_some() => "`user`",

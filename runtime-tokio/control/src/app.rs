@@ -305,7 +305,7 @@ fn too_new(name: &Name) -> Failure {
     Failure::new(Code::Refused, message)
 }
 
-fn missing(name: &Name) -> Failure {
+pub(crate) fn missing(name: &Name) -> Failure {
     let message = format!(
         "there is no application `{name}`: `quorate app list` shows all applications, and \
          `quorate app apply FILE` defines one"

@@ -18,6 +18,7 @@ mod replacement;
 mod restore;
 pub mod save;
 mod schedule;
+mod snapshots;
 pub mod stage;
 mod store;
 mod support;
@@ -56,6 +57,14 @@ pub(super) async fn answer(
             let created = schedule::run_now(hosted).await?;
             reply(replies, BackupAnswer::Created(Box::new(created))).await
         }
+        BackupAsk::CreateSnapshot { app } => {
+            let created = snapshots::create(hosted, &app, false).await?;
+            reply(replies, BackupAnswer::Created(Box::new(created))).await
+        }
+        BackupAsk::ListSnapshots { app } => snapshots::list(hosted, &app, replies).await,
+        BackupAsk::ExportDatabase { app, database, id } => {
+            snapshots::export(hosted, (&app, database), id, replies).await
+        }
         BackupAsk::CheckRestore { scope, origin } => {
             match restore::check(hosted, &scope, &origin).await? {
                 Some(what) => reply(replies, BackupAnswer::Overwrites { what }).await,
@@ -71,5 +80,9 @@ pub(super) async fn answer(
 /// Runs the node's backup schedule and serves database snapshots to other nodes, until it is dropped.
 pub async fn serve(hosted: Hosted) {
     let hosted = Arc::new(hosted);
-    tokio::join!(databases::serve(Arc::clone(&hosted)), schedule::run(&hosted));
+    tokio::join!(
+        databases::serve(Arc::clone(&hosted)),
+        schedule::run(&hosted),
+        snapshots::run(&hosted)
+    );
 }

@@ -218,6 +218,10 @@ impl Zones<'_> {
             );
             return Err(Failure::new(Code::Usage, message));
         }
+        if theirs.as_ref().is_some_and(|theirs| theirs.files != definition.files) {
+            let message = "the definition's `files` differ from those in the other zone: their paths must match";
+            return Err(Failure::new(Code::Usage, message));
+        }
         if theirs.is_some_and(|theirs| !theirs.database.keys().eq(definition.database.keys())) {
             let message = "the definition's databases differ from those in the other zone: their names must match";
             return Err(Failure::new(Code::Usage, message));

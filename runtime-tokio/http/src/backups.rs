@@ -18,6 +18,7 @@ use quorate_control::execute::execute;
 use quorate_control::hosted::REPLY_QUEUE;
 use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, RestoreOptions, RestoreScope};
 use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_core::apps::words::Name;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -25,7 +26,7 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument, warn};
 
-use super::extract::QueryParams;
+use super::extract::{QueryParams, Segment};
 use super::problem::Problem;
 use super::{Front, documents};
 
@@ -42,7 +43,12 @@ pub(super) async fn status(State(state): State<Front>) -> Result<Response, Probl
 
 /// Runs the scheduled backup now.
 pub(super) async fn run(State(state): State<Front>) -> Result<Response, Problem> {
-    let replies = state.run_request(Request::Backup { ask: BackupAsk::Run }).await?;
+    answer(&state, BackupAsk::Run).await
+}
+
+/// Returns the reply to a request. A backup that it has created must be complete.
+async fn answer(state: &Front, ask: BackupAsk) -> Result<Response, Problem> {
+    let replies = state.run_request(Request::Backup { ask }).await?;
     if let Some(Reply::Backup(BackupAnswer::Created(created))) = replies.last()
         && let Some(defect) = defect(created)
     {
@@ -150,4 +156,54 @@ pub(super) async fn restore(
     let request = BackupAsk::Restore { file: stage::name_of(&staged), options };
     let replies = state.run_request(Request::Backup { ask: request }).await?;
     Ok(Json(documents(&replies[replies.len().saturating_sub(1)..]).pop()).into_response())
+}
+
+pub(super) async fn snapshots(
+    State(state): State<Front>,
+    Segment(app): Segment<Name>,
+) -> Result<Response, Problem> {
+    answer(&state, BackupAsk::ListSnapshots { app }).await
+}
+
+pub(super) async fn snapshot(
+    State(state): State<Front>,
+    Segment(app): Segment<Name>,
+) -> Result<Response, Problem> {
+    answer(&state, BackupAsk::CreateSnapshot { app }).await
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct ExportQuery {
+    database: Option<Name>,
+    id: Option<String>,
+}
+
+/// Streams a database. If its source fails or it is corrupt, the transfer is aborted.
+pub(super) async fn export(
+    State(state): State<Front>,
+    Segment(app): Segment<Name>,
+    QueryParams(ExportQuery { database, id }): QueryParams<ExportQuery>,
+) -> Result<Response, Problem> {
+    let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
+    let request = Request::Backup { ask: BackupAsk::ExportDatabase { app, database, id } };
+    let export = execute(Arc::clone(&state.hosted), request, sender).in_current_span();
+    let task = AbortOnDropHandle::new(tokio::spawn(export));
+    let first = loop {
+        match replies.recv().await {
+            Some(Reply::Failure(failure)) => return Err(failure.into()),
+            Some(Reply::Backup(BackupAnswer::PartStart { .. })) => {}
+            first => break first,
+        }
+    };
+    let stream = unfold((first, replies, task), |(first, mut replies, task)| async move {
+        let piece = match if first.is_some() { first } else { replies.recv().await } {
+            Some(Reply::Piece { piece, .. }) => Ok(piece),
+            Some(Reply::Backup(BackupAnswer::PartEnd { .. })) => Ok(Bytes::new()),
+            Some(Reply::End) => return None,
+            _ => Err(io::Error::other("the export has failed")),
+        };
+        Some((piece, (None, replies, task)))
+    });
+    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(stream))
+        .into_response())
 }

@@ -6,6 +6,7 @@
 
 mod apps;
 mod databases;
+mod directories;
 mod events;
 mod fuzz;
 mod node;
@@ -20,7 +21,7 @@ pub use databases::{Act as DatabaseAct, Databases, Logs, Move as LogMove};
 pub use events::{Act as EventAct, Events};
 
 /// The scenario table of each system. To add a system, give it its own file with a similar table.
-pub static SYSTEMS: [&[Named]; 17] = [
+pub static SYSTEMS: [&[Named]; 18] = [
     &apps::activation::SCENARIOS,
     &apps::SCENARIOS,
     &apps::pairs::SCENARIOS,
@@ -33,6 +34,7 @@ pub static SYSTEMS: [&[Named]; 17] = [
     &databases::SCENARIOS,
     &databases::LOGS,
     &restores::SCENARIOS,
+    &directories::SCENARIOS,
     &node::SCENARIOS,
     &witnesses::SCENARIOS,
     &fuzz::OF_ZONES,

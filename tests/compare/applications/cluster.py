@@ -110,9 +110,8 @@ class Cluster:
             status = self.status(asked)
             ready = [one["node"] for one in status.get("instances", []) if one["state"] == "ready"]
             waiting = [one for one in status.get("instances", []) if one["state"] == "standing_by"]
-            copies = [copy for database in status.get("databases", []) for copy in database["copies"]]
-            whole = [copy for copy in copies if copy["state"] == "in_sync"]
-            return self.machine_of(ready[0]) if len(ready) == 1 and len(waiting) == len(whole) == standbys else None
+            whole = {sum(copy["state"] == "in_sync" for copy in it["copies"]) for it in status.get("databases", [])}
+            return self.machine_of(ready[0]) if len(ready) == 1 and {len(waiting), *whole} == {standbys} else None
 
         try:
             return until("the program is ready, and all copies have every commit", holder, within, every=0.1)

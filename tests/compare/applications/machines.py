@@ -146,7 +146,7 @@ class Lan:
             self._children.append(child)
         return child
 
-    def _processes(self, machine: int) -> set[int]:
+    def processes(self, machine: int) -> set[int]:
         """Returns the pids of all processes on a machine, except this process and the address monitor."""
         network, found = os.fstat(self._networks[machine]), set()
         for name in filter(str.isdigit, os.listdir("/proc")):
@@ -159,7 +159,7 @@ class Lan:
         told: set[int] = set()
         # Repeat to catch processes that were started in the meantime.
         for _ in range(100):
-            new = self._processes(machine) - told
+            new = self.processes(machine) - told
             if not new:
                 return
             for process in new:
@@ -177,7 +177,7 @@ class Lan:
         # Suspend all processes first, so that none observes another's death.
         self.pause(machine)
         self._signal(machine, signal.SIGKILL)
-        until(f"the processes of machine {machine} end", lambda: not self._processes(machine), every=0.005)
+        until(f"the processes of machine {machine} end", lambda: not self.processes(machine), every=0.005)
 
     def pull_cable(self, machine: int) -> None:
         """Disconnects a machine at the switch. Its link stays up, so it is not notified."""

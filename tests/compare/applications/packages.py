@@ -3,6 +3,7 @@
 Imported by `programs.py` and `targets.py`. Delete the directory to download them again.
 """
 
+import json
 import shutil
 import sys
 from pathlib import Path
@@ -31,6 +32,18 @@ def from_conda_forge(name: str, version: str) -> Path:
         run("micromamba", "create", "--yes", "--quiet", "--prefix", folder, "-c", "conda-forge", f"{name}={version}")
         (folder / "complete").touch()
     return folder / "bin"
+
+
+def from_npm(name: str, version: str, overrides: dict[str, str]) -> Path:
+    """Installs an npm package with these versions of its dependencies, and returns the directory of its commands."""
+    folder = PACKAGES / f"{name}-{version}"
+    if not (folder / "complete").exists():
+        say(f"installing {name} {version}")
+        folder.mkdir(parents=True, exist_ok=True)
+        (folder / "package.json").write_text(json.dumps({"dependencies": {name: version}, "overrides": overrides}))
+        run("npm", "install", "--prefix", folder, within=1800)
+        (folder / "complete").touch()
+    return folder / "node_modules" / ".bin"
 
 
 def from_debian(*names: str) -> Path:

@@ -5,8 +5,8 @@
 
 Each runs as a singleton with a database (`copies = 2`), an address and `ttl = "3s"` on three machines, which are
 network namespaces. A round has each fault once, at the machine that has the program then, and takes some 40 seconds for
-each program. After each fault all writes that were ever acknowledged are read back through the program. In the end each
-machine's file gets `PRAGMA integrity_check`.
+each program. After each fault all writes that were ever acknowledged are read back through the program; an upload
+is downloaded after the next fault and in the end. Finally each machine's file gets `PRAGMA integrity_check`.
 
 | fault | is, until another machine answers and the lease is over |
 |---|---|
@@ -18,7 +18,7 @@ machine's file gets `PRAGMA integrity_check`.
 It prints a table in Markdown, and ends with 1 if an acknowledged write is lost, if two machines had the address at
 once, or if a file is damaged. The last column counts faults that followed a warning about commits that did not wait.
 
-Needs root, `ip`, `micromamba`, and `apt-get` with its lists. The programs are installed into
+Needs root, `ip`, `npm`, `micromamba`, and `apt-get` with its lists. The programs are installed into
 `target/compare-applications`, where the logs of the last run stay, too. A killed machine keeps what its system has not
 yet written, so this is no test of lost power.
 """
@@ -29,6 +29,7 @@ import shutil
 import sqlite3
 import sys
 import time
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -37,12 +38,20 @@ from pathlib import Path
 from client import Writer, median_and_longest, writing
 from cluster import NAME, WITH_ADDRESS, Cluster, singleton, wait_at_random
 from machines import Failure, lan, prepare, say, until
-from real_programs import PROGRAMS, Program
+from real_programs import Datasette, Fossil, Isso, PowerDns, Program, Soul
+from uploads import Filepond, Gitea
 
+PROGRAMS: dict[str, type[Program]] = {
+    "powerdns": PowerDns,
+    "isso": Isso,
+    "datasette": Datasette,
+    "fossil": Fossil,
+    "soul": Soul,
+    "django": Filepond,
+    "gitea": Gitea,
+}
 TTL = 3
 FAULTS = ("killed", "cut off", "split off", "paused")
-# Seconds between writes.
-PAUSE = 0.01
 # Text in `app status` that warns that commits do not wait for replicas.
 WARNING = "the writer did not wait"
 COLUMNS = (
@@ -72,9 +81,9 @@ def mark_of(number: int) -> str:
     return f"mark{number}end"
 
 
-def missing(program: Program, writer: Writer) -> set[int]:
+def missing(read: Callable[[], str], writer: Writer) -> set[int]:
     acknowledged = {it.number for it in list(writer.acknowledged)}
-    return acknowledged - set(map(int, re.findall(r"mark(\d+)end", program.read())))
+    return acknowledged - set(map(int, re.findall(r"mark(\d+)end", read())))
 
 
 def end_of_silence(writer: Writer, since: float) -> float:
@@ -112,28 +121,28 @@ def integrity(database: Path) -> str:
         return str(error)
 
 
-def try_out(name: str, program: Program, binary: Path, rounds: int) -> Outcome:
+def try_out(name: str, program: Program, binary: Path, rounds: int, pause: float) -> Outcome:
     outcome = Outcome()
     with lan(name) as machines:
         cluster = Cluster(machines, binary)
         command = program.prepare(cluster.database(1), machines.home)
-        cluster.apply(command, [*singleton(TTL), WITH_ADDRESS])
+        cluster.apply(command, [*singleton(TTL), WITH_ADDRESS, *program.settings])
         try:
             holder = cluster.settled()
             program.begin()
-            with writing(lambda number: program.write(mark_of(number)), PAUSE) as writer:
+            with writing(lambda number: program.write(mark_of(number)), max(pause, program.pause)) as writer:
                 for fault in FAULTS * rounds:
                     writer.first_after(time.monotonic())
                     wait_at_random()
                     outcome.warnings += WARNING in cluster.status_text(holder)
                     outcome.outages.append(suffer(fault, cluster, holder, writer))
                     before, holder = holder, cluster.settled(cluster.other_than(holder))
-                    outcome.lost |= missing(program, writer)
+                    outcome.lost |= missing(program.read, writer)
                     say(
                         f"{name}: machine {before} {fault}, {holder} resumes after {outcome.outages[-1]:.2f} s; "
                         f"{len(outcome.lost)} of {len(writer.acknowledged)} writes are lost"
                     )
-            outcome.lost |= missing(program, writer)
+            outcome.lost |= missing(program.read_all, writer)
             outcome.acknowledged = len(writer.acknowledged)
             cluster.stop()
         finally:
@@ -174,6 +183,7 @@ def main() -> int:
     parser.add_argument("binary", type=Path, help="quorate")
     parser.add_argument("--rounds", type=int, default=1, metavar="N", help="repetitions of each fault (default: 1)")
     parser.add_argument("--only", choices=PROGRAMS, action="append", help="this program alone; may be given again")
+    parser.add_argument("--pause", type=float, default=0, metavar="SECONDS", help="minimum time between writes")
     arguments = parser.parse_args()
     if arguments.rounds < 1 or not arguments.binary.is_file():
         parser.error("it takes the path of a binary, and one round or more")
@@ -182,7 +192,7 @@ def main() -> int:
     for name in arguments.only or PROGRAMS:
         try:
             program = PROGRAMS[name]()
-            outcome = try_out(name, program, arguments.binary.resolve(), arguments.rounds)
+            outcome = try_out(name, program, arguments.binary.resolve(), arguments.rounds, arguments.pause)
         except Failure as failure:
             problems.append(f"{name}: {failure}")
             continue

@@ -13,14 +13,19 @@ use quorate_machine::{Cx, Events, Input, Machine, Time, earliest};
 
 use super::{Event, Office};
 use crate::activation::{self, Activation, Step};
+use crate::checks::Monitor;
 use crate::definition::Definition;
 use crate::duty::{Duty, Now, duty, has_failed, is_proven, waits_for};
 use crate::health::Health;
-use crate::record::{AWAITING_TRAFFIC, App, Key, PROBATION, Report, State, View};
+use crate::hooks::{HookRunner, Observation};
+use crate::placement::explain;
+use crate::record::{App, Key, Report, State, View};
 use crate::ring::registry::RingKey;
 use crate::ring::{self, Ring};
-use crate::update::{Trial, is_withheld, reinstated_build};
+use crate::update::{Trial, reinstated_build};
 use crate::words::{Mode, Name};
+
+mod report;
 
 /// A node's state for one application.
 #[derive(Clone, Debug)]
@@ -57,6 +62,8 @@ pub(crate) struct Instance {
     ring: Ring,
     /// The undo operation that finishes once the ring has handed over this node's partitions.
     handover_run: Option<u64>,
+    monitor: Monitor,
+    pub(super) hooks: HookRunner,
 }
 
 /// The state of this node's campaign for the application's lock.
@@ -114,6 +121,8 @@ impl Instance {
             gave_up_on_build: false,
             ring: Ring::default(),
             handover_run: None,
+            monitor: Monitor::default(),
+            hooks: HookRunner::default(),
         }
     }
 
@@ -125,7 +134,10 @@ impl Instance {
 
     pub(crate) fn deadline(&self) -> Option<Time> {
         let first = earliest(self.activation.deadline(), self.health.until());
-        earliest(earliest(first, self.probation), self.ring.deadline())
+        earliest(
+            earliest(first, self.probation),
+            earliest(self.ring.deadline(), self.hooks.deadline()),
+        )
     }
 
     /// Takes the next actions towards the desired state, and reports the resulting status.
@@ -144,6 +156,10 @@ impl Instance {
             self.build = self.build.max(reinstated_build(here.view, &self.definition).unwrap_or(0));
         }
         let mut duty = self.duty(here);
+        self.run_hooks(duty, here);
+        if self.hooks.blocks_move() {
+            duty = Duty::Run { priority: 0, renews: true };
+        }
         if !self.activation.is_down() && !self.activation.is_falling() && self.must_stop(duty, here)
         {
             self.deactivate(matches!(duty, Duty::Nothing | Duty::GiveWay), here);
@@ -167,6 +183,34 @@ impl Instance {
             LockState::Aside | LockState::Leaving => Now::Apart,
         };
         duty(here.view, here.name, here.cx.me, now)
+    }
+
+    fn run_hooks(&mut self, duty: Duty, here: &mut InstanceContext<'_>) {
+        let (view, name, Cx { me, now, .. }) = (here.view, here.name, here.cx);
+        let Some(hooks) = view.app(name).and_then(|app| app.definition.hooks.as_ref()) else {
+            self.hooks = HookRunner::default();
+            return;
+        };
+        let is_up = self.activation.is_up();
+        let others =
+            view.reports(name).filter(|(node, it)| *node != me && it.state == State::Ready);
+        let obstacle = || {
+            let judged = explain(view, name).into_iter().find(|it| it.node == me)?;
+            judged.reasons.into_iter().find(|it| it.bars).map(|it| it.text)
+        };
+        let seen = Observation {
+            me,
+            now,
+            is_up,
+            elsewhere: others.filter_map(|(node, it)| Some((it.token?, node))).max(),
+            token: if let LockState::Holder { token } = self.lock { token } else { 0 },
+            target: view.table(name).first().map(|id| id.0).filter(|_| duty == Duty::GiveWay),
+            misplaced: (is_up && view.is_up(me) && !hooks.misplaced.is_empty())
+                .then(obstacle)
+                .flatten(),
+        };
+        let due = self.hooks.poll(hooks, seen).into_iter();
+        here.out.extend(due.map(|invocation| Event::Hook { app: name.clone(), invocation }));
     }
 
     fn must_stop(&self, duty: Duty, here: &InstanceContext<'_>) -> bool {
@@ -382,6 +426,21 @@ impl Instance {
         }
     }
 
+    pub(crate) fn on_named_check(
+        &mut self,
+        run: u64,
+        check: &Name,
+        result: Result<(), String>,
+        here: &mut InstanceContext<'_>,
+    ) {
+        if run == self.program_run
+            && !self.activation.is_falling()
+            && let Some(why) = self.monitor.record(&self.definition.health, check, result)
+        {
+            self.on_broke(run, why, here);
+        }
+    }
+
     fn drive(&mut self, input: Input<Activation>, here: &mut InstanceContext<'_>) {
         let mut events = Events::<Activation>::default();
         self.activation.handle(here.cx, input, &mut events);
@@ -434,6 +493,7 @@ impl Instance {
                 }
                 activation::Event::Fallen { .. } => {
                     self.ring.on_program_exit();
+                    self.monitor = Monitor::default();
                     (self.check_error, self.probation) = (None, None);
                     // The exit of the stopped program may be reported after the next activation begins.
                     (self.program_run, self.address_run) = (0, 0);
@@ -447,109 +507,5 @@ impl Instance {
                 }
             });
         }
-    }
-
-    /// Publishes the instance's status if it has changed.
-    fn publish_report(&mut self, duty: Duty, here: &mut InstanceContext<'_>) {
-        let current_app =
-            here.view.app(here.name).filter(|app| app.runs() && app.build == self.build);
-        self.gave_up_on_build =
-            self.health.is_given_up() && current_app.is_some() && !here.stopping;
-        let mut report = self.report(duty, here);
-        let alike = |new: &Report, old: &Report| {
-            let at = Report { since_ms: old.since_ms, ..new.clone() };
-            at == *old
-        };
-        if let (Some(new), Some(old)) = (&mut report, &self.report) {
-            if new.state == old.state {
-                new.since_ms = old.since_ms;
-            }
-            if alike(new, old) {
-                return;
-            }
-        }
-        if report != self.report {
-            self.report.clone_from(&report);
-            here.out.push_back(Event::Report { app: here.name.clone(), report });
-        }
-    }
-
-    /// Returns whether an instance that has been given up should still be reported as failed.
-    ///
-    /// The placer skips a node that reports a failure, so a permanent report would prevent any
-    /// retry. The report therefore lasts only for the backoff and, if the node campaigns right
-    /// after that, until the campaign is answered. The exception is a singleton with placement
-    /// preferences that is ready elsewhere: it must not be moved back to a preferred node only to
-    /// fail there again.
-    fn reports_failure(&self, here: &InstanceContext<'_>) -> bool {
-        // Use the latest definition, because placement constraints change without a restart.
-        let app = here.view.app(here.name);
-        bug!(rests_go_by_old_wishes => let app = None);
-        let Definition { place, mode, .. } = app.map_or(&*self.definition, |app| &app.definition);
-        let chooses = *mode == Mode::Singleton && place.prefer.len() + place.avoid.len() > 0;
-        let mut reports = here.view.reports(here.name);
-        if chooses && reports.any(|(node, it)| node != here.cx.me && it.state == State::Ready) {
-            return true;
-        }
-        let has_failed = self.report.as_ref().is_some_and(|report| report.state == State::Failed);
-        let campaigns = matches!(self.lock, LockState::Candidate { queued: false, .. });
-        self.health.until().is_some() || has_failed && campaigns
-    }
-
-    /// Why a ready program does not count as stable; empty if it does.
-    fn instability(&self, view: &View) -> String {
-        match (&self.check_error, self.probation) {
-            (Some(cause), _) => format!("its last health check failed: {cause}"),
-            (None, Some(_)) if self.health.failures() > 0 => {
-                format!("restarted after a failure: {}", self.last_failure)
-            }
-            (None, Some(_)) => PROBATION.into(),
-            (None, None) if is_withheld(view, &self.definition) => AWAITING_TRAFFIC.into(),
-            (None, None) => String::new(),
-        }
-    }
-
-    fn report(&self, duty: Duty, here: &InstanceContext<'_>) -> Option<Report> {
-        let runs = matches!(duty, Duty::Run { .. });
-        let (mut token, mut priority) = (None, None);
-        if let LockState::Holder { token: lock_token }
-        | LockState::Ending { token: lock_token, .. } = self.lock
-        {
-            token = Some(lock_token);
-        }
-        let mut why = self.last_failure.clone();
-        let state = if self.activation.is_up() {
-            why = self.instability(here.view);
-            State::Ready
-        } else if self.activation.is_falling() {
-            State::Stopping
-        } else if !self.activation.is_down() {
-            if let Some(cause) = self.check_error.as_ref().filter(|_| why.is_empty()) {
-                why = format!("not ready yet: {cause}");
-            }
-            State::Starting
-        } else if self.gave_up_on_build && self.reports_failure(here) {
-            State::Failed
-        } else if !runs {
-            return None;
-        } else if self.health.until().is_some() {
-            State::Pausing
-        } else if let LockState::Behind { .. } = self.lock {
-            why = "its database replica is not caught up, so it cannot take over".into();
-            State::StandingBy
-        } else if let LockState::Candidate { priority: lock_priority, queued: true } = self.lock {
-            priority = Some(lock_priority);
-            State::StandingBy
-        } else if let Some(other) =
-            here.view.app(here.name).and_then(|app| waits_for(here.view, app))
-            && (token.is_some() || self.lock == LockState::Aside)
-        {
-            why = format!("waiting for `{other}`, which is not ready on any node");
-            State::Waiting
-        } else {
-            return None;
-        };
-        let (build, failures, since_ms) = (self.build, self.health.failures(), here.cx.wall.0);
-        Some(Report { state, build, token, priority, failures, since_ms, why })
     }
 }

@@ -38,7 +38,7 @@ fn put(view: &mut View, key: &Key, value: &impl serde::Serialize) {
 fn add_report(view: &mut View, n: u8, state: State, build: u64, rest: (Option<u64>, Option<u8>)) {
     let (token, priority) = rest;
     let (failures, since_ms, why) = (0, 0, String::new());
-    let report = Report { state, build, token, priority, failures, since_ms, why };
+    let report = Report { state, build, token, priority, failures, since_ms, why, details: None };
     view.take(Key::Up(node(n)).text().as_bytes(), Some(b"{}"));
     put(view, &Key::Report(name(), node(n)), &report);
 }

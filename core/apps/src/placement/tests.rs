@@ -60,6 +60,7 @@ impl View {
             for (at, id) in nodes.iter().enumerate() {
                 let holds = !singleton || at == 0;
                 let report = Report {
+                    details: None,
                     state: if holds { State::Ready } else { State::StandingBy },
                     build: 1,
                     token: (singleton && holds).then_some(1),

@@ -60,7 +60,16 @@ impl Cluster {
 
     fn report(&mut self, since_ms: u64, n: u8, state: State) {
         let (token, failures, why) = (Some(self.token), self.failures, String::new());
-        let report = Report { state, build: 1, token, priority: None, failures, since_ms, why };
+        let report = Report {
+            state,
+            build: 1,
+            token,
+            priority: None,
+            failures,
+            since_ms,
+            why,
+            details: None,
+        };
         self.write(since_ms, &Key::Report(shop(), node(n)), Some(&encode(&report)));
     }
 

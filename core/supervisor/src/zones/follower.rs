@@ -407,7 +407,7 @@ impl Follower {
         source: Box<Source>,
         vigil: &mut Vigil,
     ) -> Phase {
-        let Replicas { standby, files, .. } =
+        let Replicas { standby, files, definition, .. } =
             self.replicas.as_mut().expect("a round needs open replicas");
         standby.begin(&source.statement, io.now());
         let differing = source.statement.positions.iter().rev().filter(|(name, (_, checksum))| {
@@ -415,7 +415,9 @@ impl Follower {
                 .get(*name)
                 .is_some_and(|file| file.changes.is_none() || file.checksum != *checksum)
         });
-        let databases = differing.map(|(name, _)| name.clone()).collect();
+        let mut databases: Vec<Name> = differing.map(|(name, _)| name.clone()).collect();
+        // The archive is copied last, so that it has the files that the others refer to.
+        databases.sort_by_key(|name| !definition.is_archive(name));
         self.continue_transfer(io, shared, Transfer { source, started: io.now(), databases }, vigil)
     }
 

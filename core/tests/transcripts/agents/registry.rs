@@ -88,6 +88,7 @@ impl Host for Registry {
                 let result = if fails { Err("the step failed".to_owned()) } else { Ok(()) };
                 stage.answer(n, STEP_MS, Command::Ended { app, run, result });
             }
+            Event::Hook { .. } => unreachable!("these applications have no hooks"),
             Event::Undo { app, run, .. } | Event::Halt { app, run } => {
                 stage.answer(n, STEP_MS, ended(app, run));
             }

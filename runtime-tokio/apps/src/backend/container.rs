@@ -14,6 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::engine::{Engine, EngineResponse};
 use super::limits::CPU_PERIOD_US;
 use super::{ExternalWorkload, container_gate};
+use crate::command::{Failure, TAIL_BYTES};
 
 /// Delay before a request is retried when the engine does not respond.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -192,6 +193,42 @@ impl<'a> Container<'a> {
         })));
     }
 
+    /// Runs a health check in the container: `command`, or else the image's own.
+    pub(super) async fn exec(&self, command: &[String]) -> Result<(), String> {
+        let call = async |method, path: String, body: Option<Json>| {
+            let response = self.engine.request(method, &path, body.as_ref()).await?;
+            if response.status.is_success() {
+                Ok(response)
+            } else {
+                Err(response.error_message().await)
+            }
+        };
+        let command = match command {
+            [] => {
+                health_command(&call(Method::GET, self.path("/json"), None).await?.json().await?)?
+            }
+            command => json!(command),
+        };
+        let exec = json!({ "Cmd": command, "AttachStdout": true, "AttachStderr": true });
+        let exec = call(Method::POST, self.path("/exec"), Some(exec)).await?.json().await?;
+        let id = exec["Id"].as_str().unwrap_or_default();
+        let mut stream = call(Method::POST, format!("/exec/{id}/start"), Some(json!({}))).await?;
+        let (mut left, mut output) = (Vec::new(), Vec::new());
+        while let Ok(Some(piece)) = stream.next_chunk().await {
+            left.extend_from_slice(&piece);
+            left.drain(..forward_frames(&left, &mut output));
+            output.drain(..output.len().saturating_sub(TAIL_BYTES));
+        }
+        loop {
+            let state = call(Method::GET, format!("/exec/{id}/json"), None).await?.json().await?;
+            match state["ExitCode"].as_i64().filter(|_| state["Running"] != true) {
+                Some(0) => return Ok(()),
+                Some(code) => return Err(Failure::exited(Some(code as i32), &output).message),
+                None => sleep(REMOVE_RETRY_DELAY).await,
+            }
+        }
+    }
+
     async fn remove(&mut self) {
         if let Some(output) = self.output.take() {
             let _ = timeout(OUTPUT_DRAIN_TIME, output).await;
@@ -275,6 +312,15 @@ impl ExternalWorkload for Container<'_> {
         // Kill first, because a removal may wait for the container to stop.
         let _ = self.engine.request(Method::POST, &self.path("/kill?signal=KILL"), None).await;
         self.remove().await;
+    }
+}
+
+/// Returns the command of a container's `HEALTHCHECK`.
+fn health_command(container: &Json) -> Result<Json, String> {
+    match container["Config"]["Healthcheck"]["Test"].as_array().map(Vec::as_slice) {
+        Some([kind, command @ ..]) if kind == "CMD" => Ok(json!(command)),
+        Some([kind, script]) if kind == "CMD-SHELL" => Ok(json!(["/bin/sh", "-c", script])),
+        _ => Err("the image has no `HEALTHCHECK`: use `run` or `probe` instead".to_owned()),
     }
 }
 

@@ -13,6 +13,8 @@ use super::wrapper::{self, SOCKET, WRAPPER};
 const INSIDE: &str = "/.quorate";
 /// The prefix of the environment variables with the databases' paths.
 const DATABASE: &str = "QUORATE_DATABASE_";
+/// The same for replicated directories.
+const DIRECTORY: &str = "QUORATE_FILES_";
 
 /// Adds the wrapper and the databases to `request`. `image` is the image's configuration.
 pub(super) fn add(request: &mut Json, definition: &Definition, image: &Json) -> Result<(), String> {
@@ -23,6 +25,9 @@ pub(super) fn add(request: &mut Json, definition: &Definition, image: &Json) -> 
             format!("{INSIDE}/gate")
         } else if name.starts_with(DATABASE) {
             mount_database(&mut mounts, Path::new(value))?.display().to_string()
+        } else if name.starts_with(DIRECTORY) {
+            let inside = mount_database(&mut mounts, &Path::new(value).join("any"))?;
+            inside.parent().unwrap_or(&inside).display().to_string()
         } else {
             value.clone()
         };

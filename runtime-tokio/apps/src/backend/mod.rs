@@ -1,11 +1,12 @@
 //! The ways to run an application on this machine: as a child process (`process`), a systemd unit
-//! (`unit`), or a container (`container`). Each runs under a [watchdog](crate::guard).
+//! (`unit`), a container (`container`), or through the user's commands (`custom`), which are treated
+//! like a unit. Each runs under a [watchdog](crate::guard).
 //!
 //! With the process backend, the watchdog's child *is* the program. A unit or a container is the
 //! child of another service, so the watchdog's child is a **proxy process** for it. The proxy
 //! starts the unit or container, forwards its output, exits when it exits, and stops it on request.
 //! The watchdog therefore handles readiness, output, timeouts and leases in the same way for all
-//! three backends.
+//! backends.
 //!
 //! Neither systemd nor the container engine stops anything when a lease expires. So when one of
 //! Quorate's processes dies, a surviving one kills the unit or container:
@@ -27,6 +28,7 @@
 
 mod container;
 mod container_gate;
+mod custom;
 mod engine;
 pub(crate) mod limits;
 mod process;
@@ -97,8 +99,8 @@ pub(crate) fn command(
     env: BTreeMap<String, String>,
     folder: &Path,
 ) -> (Vec<String>, BTreeMap<String, String>) {
-    if let Backend::Process(run) = definition.backend() {
-        return (run.to_vec(), env);
+    if !definition.run.is_empty() {
+        return (definition.run.clone(), env);
     }
     let definition = Definition { env, ..definition.clone() };
     let task = Task { definition, folder: folder.to_owned() };
@@ -137,6 +139,14 @@ pub(crate) fn run(program: &OsStr, args: impl Iterator<Item = OsString>, guard: 
         }
         None => process::exec_program(program, args),
     }
+}
+
+/// Runs a health check in a program's container: `command`, or else the image's own.
+pub(crate) async fn exec_in_container(
+    definition: &Definition,
+    command: &[String],
+) -> Result<(), String> {
+    container::Container::new(definition)?.exec(command).await
 }
 
 /// Looks up a user of this machine by name or ID.
@@ -220,6 +230,9 @@ fn run_proxy(task: &Task, guard: i32) -> ExitCode {
         match task.definition.backend() {
             Backend::Unit(unit) => {
                 supervise(task, guard, unit::Unit::new(unit, &task.definition)).await
+            }
+            _ if let Some(commands) = &task.definition.backend => {
+                supervise(task, guard, custom::Custom(&task.definition, commands)).await
             }
             _ => supervise(task, guard, container::Container::new(&task.definition)?).await,
         }
@@ -322,6 +335,9 @@ pub(crate) fn end() -> ExitCode {
     let work = async {
         match task.definition.backend() {
             Backend::Unit(unit) => unit::Unit::new(unit, &task.definition).kill().await,
+            _ if let Some(commands) = &task.definition.backend => {
+                custom::Custom(&task.definition, commands).kill().await
+            }
             _ => container::Container::new(&task.definition)?.kill().await,
         }
         Ok::<(), String>(())

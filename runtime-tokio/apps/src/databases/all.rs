@@ -19,6 +19,11 @@ pub(super) struct Context {
     pub(super) others: ReplicaContext,
     /// Whether the replica is closing because the application was stopped or removed.
     pub(super) stopped: bool,
+    /// On the primary of a file archive: progress or a warning.
+    pub(super) files: String,
+    /// On the primary: when the latest snapshot was last known to be current, and why no newer one
+    /// was taken.
+    pub(super) snapshot: (Option<u64>, String),
 }
 
 /// All database replicas that are open on this node.
@@ -108,6 +113,18 @@ impl Databases {
 impl Database {
     pub(crate) fn set_context(&self, others: ReplicaContext) {
         self.context.send_modify(|context| context.others = others);
+    }
+
+    pub(crate) fn report_files(&self, status: &str) {
+        self.context.send_modify(|context| status.clone_into(&mut context.files));
+    }
+
+    /// Publishes in the primary's status when the latest snapshot was last known to be current,
+    /// and a warning, which may be empty.
+    pub fn report_snapshot(&self, current_ms: Option<u64>, warning: &str) {
+        let status = (current_ms, warning.to_owned());
+        self.context
+            .send_if_modified(|it| std::mem::replace(&mut it.snapshot, status.clone()) != status);
     }
 
     pub(crate) fn register(&self, set: Registered) {

@@ -5,12 +5,13 @@ use std::time::Duration;
 use quorate_core::apps::first_start::{self, Creation, SETTLE_MS};
 use quorate_core::replication::InSync;
 use quorate_database::create_empty;
+use quorate_files::{Config, create_archive};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use super::background::BackgroundTasks;
-use super::{blocking, error_text};
+use super::{blocking, directories, error_text};
 use crate::registry::Registry;
 
 /// Interval between decisions. Each reads the registry.
@@ -22,12 +23,12 @@ impl BackgroundTasks<'_> {
         let mut since = None;
         while !matches!(*entry.borrow(), Some(Some(_))) {
             let why = match self.decide().await {
-                Some(Creation::Create) => {
+                Some((Creation::Create, files)) => {
                     let waited = since.get_or_insert_with(Instant::now).elapsed();
                     let is_due = waited >= Duration::from_millis(SETTLE_MS);
-                    if is_due { self.create().await.err() } else { None }
+                    if is_due { self.create(files).await.err() } else { None }
                 }
-                Some(Creation::MayBeOn(node)) => {
+                Some((Creation::MayBeOn(node), _)) => {
                     since = None;
                     Some(format!("node {} may have it", node.short()))
                 }
@@ -43,7 +44,8 @@ impl BackgroundTasks<'_> {
         std::future::pending::<()>().await;
     }
 
-    async fn decide(&self) -> Option<Creation> {
+    /// Also returns the directories, if the database is their archive.
+    async fn decide(&self) -> Option<(Creation, Option<Config>)> {
         if self.found.borrow().status.exists {
             return None;
         }
@@ -52,11 +54,21 @@ impl BackgroundTasks<'_> {
         let view = registry.view().await.ok()?;
         let unreachable =
             registry.unreachable().await.ok()?.into_iter().find(|it| !view.is_up(*it));
-        Some(first_start::decide(&view, (&self.spec.app, &self.spec.name), node.id(), unreachable))
+        let definition = &view.app(&self.spec.app)?.definition;
+        let files = directories(&self.node_context.folder, node.id(), definition);
+        let files = files.filter(|_| definition.is_archive(&self.spec.name));
+        if let Some(files) = files.clone() {
+            let has_files = blocking(move || Ok(files.has_files())).await.ok()?;
+            self.found.send_modify(|found| found.has_files = has_files);
+        }
+        Some((
+            first_start::decide(&view, (&self.spec.app, &self.spec.name), node.id(), unreachable),
+            files,
+        ))
     }
 
     /// Creates no directory, because a missing one may be a volume that is not mounted yet.
-    async fn create(&self) -> Result<(), String> {
+    async fn create(&self, files: Option<Config>) -> Result<(), String> {
         let path = self.spec.path.clone();
         if path.parent().is_some_and(|directory| !directory.exists()) {
             return Err("its directory does not exist either".to_owned());
@@ -64,7 +76,11 @@ impl BackgroundTasks<'_> {
         if path.metadata().is_ok_and(|file| file.len() > 0) {
             return Ok(());
         }
-        blocking(move || create_empty(&path).map_err(error_text)).await?;
+        blocking(move || match files {
+            Some(files) => create_archive(&files),
+            None => create_empty(&path).map_err(error_text),
+        })
+        .await?;
         info!(file = %self.spec.path.display(), "created an empty database, because no node has one");
         Ok(())
     }

@@ -40,6 +40,8 @@ pub(super) struct FileReport {
     pub(super) copying: String,
     /// The reason why a missing database is not created.
     pub(super) not_created: Option<String>,
+    /// Whether the directories of a missing file archive have files.
+    pub(super) has_files: bool,
     /// The most recently quarantined file.
     pub(super) quarantined: Option<PathBuf>,
 }

@@ -198,7 +198,31 @@ pub(crate) fn variables(folder: &Path, definition: &Definition) -> Vec<(String, 
         let path = path_of(folder, &definition.name, &database.path);
         (format!("QUORATE_DATABASE_{name}"), path.to_string_lossy().into_owned())
     };
-    definition.database.iter().map(variable).collect()
+    let directory = |(number, path): (usize, &String)| {
+        let path = path_of(folder, &definition.name, path);
+        (format!("QUORATE_FILES_{number}"), path.to_string_lossy().into_owned())
+    };
+    let databases = definition.database.iter().filter(|(name, _)| !definition.is_archive(name));
+    databases.map(variable).chain((1..).zip(&definition.files).map(directory)).collect()
+}
+
+/// Returns an application's replicated directories on node `me`, if it has any.
+pub(crate) fn directories(
+    folder: &Path,
+    me: NodeId,
+    definition: &Definition,
+) -> Option<quorate_files::Config> {
+    let resolve = |path: &String| path_of(folder, &definition.name, path);
+    let databases = definition.database.values().map(|it| resolve(&it.path));
+    Some(quorate_files::Config {
+        archive: resolve(&definition.database[definition.archive()?].path),
+        directories: definition.files.iter().map(|it| (it.clone(), resolve(it))).collect(),
+        // The node's data directory may be inside a replicated one.
+        excluded: databases.chain(folder.parent().map(Path::to_owned)).collect(),
+        state: folder.join(definition.name.as_str()),
+        node: me.to_string(),
+        numeric_owners: definition.image.is_some(),
+    })
 }
 
 impl Database {
@@ -295,7 +319,7 @@ impl Database {
     }
 
     /// Returns the last transaction ID and page checksum of each replica, if all are trusted.
-    pub(crate) async fn positions(databases: &[Database]) -> Option<Positions> {
+    pub async fn positions(databases: &[Database]) -> Option<Positions> {
         let mut positions = Positions::new();
         for database in databases {
             let me = database.node_context.node.id();

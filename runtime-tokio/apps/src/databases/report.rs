@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use quorate_core::apps::files::ARCHIVE;
 use quorate_core::apps::record::CopyReport;
 use quorate_core::apps::words::Id;
 use quorate_core::machine::NodeId;
 use quorate_core::replication::InSync;
 use quorate_core::replication::local::{ReplicaMachine, ReportFlags};
+use quorate_files::latest_quarantine;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
@@ -89,6 +91,7 @@ impl BackgroundTasks<'_> {
     }
 
     /// Builds the report. `entry` is `None` until the registry has been read.
+    #[allow(clippy::too_many_lines, reason = "one list of causes, by priority")]
     #[allow(clippy::option_option, reason = "the registry may be unknown, or have no entry")]
     fn compose(
         &self,
@@ -114,7 +117,21 @@ impl BackgroundTasks<'_> {
                 .unwrap_or_default(),
             ..CopyReport::default()
         };
+        report.has_files = absent && found.has_files;
+        if report.aside.is_empty() && self.spec.name.as_str() == ARCHIVE {
+            let files = latest_quarantine(&self.node_context.folder.join(self.spec.app.as_str()));
+            report.aside = files.map(|it| format!("{}/", it.display())).unwrap_or_default();
+        }
+        let mut notes = Vec::new();
         if status.is_primary {
+            let context = self.context.borrow();
+            report.snapshot_ms = context.snapshot.0;
+            notes.extend(
+                [&context.files, &context.snapshot.1]
+                    .into_iter()
+                    .filter(|it| !it.is_empty())
+                    .cloned(),
+            );
             let lag = |&(node, acked): &(NodeId, u64)| (Id(node), earlier.saturating_sub(acked));
             report.behind = status.acknowledged.iter().map(lag).collect();
         }
@@ -156,7 +173,7 @@ impl BackgroundTasks<'_> {
         } else if report.edited {
             format!("{path} was changed while the application was stopped")
         } else {
-            String::new()
+            notes.join("; ")
         };
         report
     }

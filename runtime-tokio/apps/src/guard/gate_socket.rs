@@ -91,7 +91,7 @@ fn prepare(stream: &UnixStream, spec: &Spec) -> Result<Databases, String> {
         )
     })?;
     if owner.0 != 0 {
-        give(&spec.owned, owner)?;
+        give(spec, owner)?;
     }
     Databases::open(&spec.databases).map_err(|error| error.to_string())
 }

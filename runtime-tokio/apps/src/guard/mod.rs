@@ -30,6 +30,7 @@
 //! the program's output.
 
 mod backup;
+mod files;
 mod gate_socket;
 pub(crate) mod group;
 mod processes;
@@ -40,7 +41,8 @@ mod watch;
 use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsString;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -92,6 +94,8 @@ pub(crate) enum WatchdogEvent {
     /// The program is blocked in a commit. Contains the commit's number and the database's
     /// index.
     Syncs(u64, usize),
+    /// The progress of the replication of its directories, a warning, or nothing.
+    Files(String),
     /// All of the program's processes have exited. Describes how the program ended.
     Ended(String),
 }
@@ -111,6 +115,8 @@ pub(crate) struct Spec {
     pub(crate) until: Option<u64>,
     /// The program's databases. Their commits wait for the node's confirmation, and fail without it.
     pub(crate) databases: Vec<PathBuf>,
+    /// The program's replicated directories. Their archive has the index after the last database.
+    pub(crate) files: Option<quorate_files::Config>,
     /// How far replication may lag behind the commits, in milliseconds. Only the node uses this.
     pub(crate) max_lag_ms: u64,
     pub(crate) user: Option<String>,
@@ -130,6 +136,7 @@ pub fn run_if_asked() -> Option<ExitCode> {
         GUARDING => Some(watch::run()),
         PROGRAM => Some(exec_program(args)),
         backend::wrapper::WRAPPER => Some(backend::wrapper::run(args)),
+        crate::command::RUNNER => Some(exec_command(args)),
         backend::END => Some(backend::end()),
         _ => None,
     }
@@ -153,4 +160,16 @@ fn exec_program(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     }
     let Some(program) = args.next() else { return ExitCode::FAILURE };
     backend::run(&program, args, getppid().as_raw())
+}
+
+/// Executes a hook, a health check or a backend's command. The arguments start with the user, which
+/// is empty for the node's own.
+fn exec_command(mut args: impl Iterator<Item = OsString>) -> ExitCode {
+    let (Some(name), Some(program)) = (args.next(), args.next()) else { return ExitCode::FAILURE };
+    let mut command = std::process::Command::new(&program);
+    let switched = user::assume(name.into_string().ok().filter(|it| !it.is_empty()), &mut command);
+    let _ = signal_on_parent_death(Signal::SIGKILL);
+    let exec = || format!("cannot run `{}`: {}", program.display(), command.args(args).exec());
+    let _ = writeln!(io::stderr(), "{}", switched.err().unwrap_or_else(exec));
+    ExitCode::from(127)
 }

@@ -15,7 +15,9 @@ use quorate_gate::{Commit, CommitGate, Databases, Restarter, Unusable};
 use tokio::sync::mpsc;
 
 use super::Spec;
+use super::files::{FileEvent, FileThread};
 use super::gate_socket::GateSocket;
+use super::user::Account;
 use crate::backend;
 
 /// Maximum number of commits queued for reporting to the node. No program has more threads that
@@ -43,10 +45,19 @@ enum Entrance {
     Socket(GateSocket),
 }
 
+pub(super) enum SyncEvent {
+    /// The number and the database index of a blocked commit.
+    Commit(u64, usize),
+    Files(FileEvent),
+}
+
 /// A program's blocked commits.
 pub(super) struct Syncs {
     entrance: Entrance,
-    intercepted: mpsc::Receiver<Commit>,
+    /// Each commit, with the index of its gate's first database.
+    intercepted: mpsc::Receiver<(Commit, usize)>,
+    /// The thread that replicates the directories, until it has ended.
+    pub(super) files: Option<FileThread>,
     /// The commits that were reported to the node, by number.
     blocked: BTreeMap<u64, Commit>,
     next: u64,
@@ -61,16 +72,37 @@ impl Syncs {
     /// The node then detects the commits that did not wait, replicates them, and reports that. An
     /// error explains why the program must not start.
     pub(super) fn intercept(spec: &Spec) -> Result<(Option<Syncs>, String), String> {
-        if spec.databases.is_empty() {
+        if spec.databases.is_empty() && spec.files.is_none() {
             return Ok((None, String::new()));
         }
         let refuse = |error| {
             format!("it was not started, because its commits cannot wait for replication: {error}")
         };
         let (sender, intercepted) = mpsc::channel(QUEUE);
-        let serve = move |gate| forward(gate, sender.clone());
+        let mut files = None;
+        if let Some(config) = spec.files.clone() {
+            // The extraction restores the directories' earlier owner.
+            let owner = spec.clone();
+            let (thread, gate) =
+                FileThread::start(config, move || Account::prepare(&owner).map(drop))
+                    .map_err(refuse)?;
+            forward(gate, spec.databases.len(), sender.clone());
+            files = Some(thread);
+        }
+        let barrier = files.as_ref().map(FileThread::barrier);
+        let serve = move |mut gate: CommitGate| {
+            barrier.iter().for_each(|barrier| gate.set_barrier(barrier.clone()));
+            forward(gate, 0, sender.clone());
+        };
         let new = |entrance, restarter| {
-            Some(Syncs { entrance, intercepted, blocked: BTreeMap::new(), next: 0, restarter })
+            Some(Syncs {
+                entrance,
+                intercepted,
+                files,
+                blocked: BTreeMap::new(),
+                next: 0,
+                restarter,
+            })
         };
         if backend::uses_proxy(&spec.env) {
             // Do not trace: a traced process cannot finish dying while the watchdog waits for that.
@@ -85,7 +117,10 @@ impl Syncs {
         };
         let (gate, launcher) = match start_launcher(&spec.databases).map_err(refuse)? {
             Ok(started) => started,
-            Err(error) if error.get_ref().is_some_and(|inner| inner.is::<Unusable>()) => {
+            Err(error)
+                if spec.files.is_some()
+                    || error.get_ref().is_some_and(|inner| inner.is::<Unusable>()) =>
+            {
                 return Err(refuse(error));
             }
             Err(error) => {
@@ -123,10 +158,17 @@ impl Syncs {
             .map(|restarter| restarter.cover(thread.as_raw().cast_unsigned()));
     }
 
-    /// Returns the number and database index of the next blocked commit. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Option<(u64, usize)> {
+    /// Returns the next event. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Option<SyncEvent> {
         loop {
-            let commit = self.intercepted.recv().await?;
+            let (commit, first) = tokio::select! {
+                Some(commit) = self.intercepted.recv() => commit,
+                Some(event) = async { Some(self.files.as_mut()?.next().await) } => {
+                    self.files.take_if(|_| matches!(event, FileEvent::Ended(_)));
+                    return Some(SyncEvent::Files(event));
+                }
+                else => return None,
+            };
             // The commit may be followed by an fsync that the gate answers itself.
             self.cover(Pid::from_raw(commit.thread().cast_signed()));
             let Some(database) = commit.database() else {
@@ -135,7 +177,7 @@ impl Syncs {
             };
             self.next += 1;
             self.blocked.insert(self.next, commit);
-            return Some((self.next, database));
+            return Some(SyncEvent::Commit(self.next, first + database));
         }
     }
 
@@ -153,11 +195,11 @@ impl Syncs {
 }
 
 /// Starts a thread that sends the gate's commits to `sender`, until no process is behind the gate.
-fn forward(mut gate: CommitGate, sender: mpsc::Sender<Commit>) {
+fn forward(mut gate: CommitGate, first: usize, sender: mpsc::Sender<(Commit, usize)>) {
     thread::spawn(move || {
         while let Ok(Some(commit)) = gate.next() {
             // If the watchdog is exiting, the commit is dropped, which makes it fail.
-            drop(sender.blocking_send(commit));
+            drop(sender.blocking_send((commit, first)));
         }
     });
 }

@@ -5,6 +5,7 @@ use std::env;
 use std::ffi::CString;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{
     DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown, fchown,
 };
@@ -44,7 +45,7 @@ impl Account {
         }
         let (uid, gid, databases) = (user.uid.as_raw(), user.gid.as_raw(), spec.databases.clone());
         let account = Account { name: user.name, uid, gid, home: user.dir, databases };
-        give(&spec.owned, (uid, gid))?;
+        give(spec, (uid, gid))?;
         Ok(Some(account))
     }
 
@@ -56,8 +57,18 @@ impl Account {
     }
 }
 
-/// Changes the owner of those of `paths` that exist. The user may have put links there.
-pub(super) fn give(paths: &[PathBuf], (uid, gid): (u32, u32)) -> Result<(), String> {
+/// Changes the owner of the program's databases and replicated directories, but not of the
+/// directories' contents. The user may have put links there.
+pub(super) fn give(spec: &Spec, (uid, gid): (u32, u32)) -> Result<(), String> {
+    let failed =
+        |path: &Path, error| format!("cannot give {} to the user {uid}: {error}", path.display());
+    for (_, path) in spec.files.iter().flat_map(|files| &files.directories) {
+        let directory = quorate_files::create_directory(path)?;
+        if directory.metadata().is_ok_and(|it| it.uid() == 0) {
+            let open = format!("/proc/self/fd/{}", directory.as_raw_fd());
+            chown(open, Some(uid), Some(gid)).map_err(|error| failed(path, error))?;
+        }
+    }
     let give_one = |path: &Path| {
         let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
         let file = match File::options().read(true).custom_flags(flags.bits()).open(path) {
@@ -72,18 +83,25 @@ pub(super) fn give(paths: &[PathBuf], (uid, gid): (u32, u32)) -> Result<(), Stri
             _ => fchown(&file, Some(uid), Some(gid)),
         }
     };
-    paths.iter().try_for_each(|path| {
-        give_one(path)
-            .map_err(|error| format!("cannot give {} to the user {uid}: {error}", path.display()))
-    })
+    spec.owned.iter().try_for_each(|path| give_one(path).map_err(|error| failed(path, error)))
 }
 
 /// Switches this process to the user that the watchdog has passed, if any. That clears the
 /// parent-death signal.
 pub(super) fn switch() -> Result<(), String> {
     let Ok(account) = env::var(ACCOUNT) else { return Ok(()) };
-    let Account { name, uid, gid, databases, .. } =
-        serde_json::from_str(&account).map_err(|error| error.to_string())?;
+    switch_to(serde_json::from_str(&account).map_err(|error| error.to_string())?)
+}
+
+/// Switches this process to `user`, if there is one, in order to execute `command`.
+pub(super) fn assume(user: Option<String>, command: &mut Command) -> Result<(), String> {
+    let Some(account) = Account::prepare(&Spec { user, ..Spec::default() })? else { return Ok(()) };
+    account.pass_to(command).map_err(|error| error.to_string())?;
+    command.env_remove(ACCOUNT);
+    switch_to(account)
+}
+
+fn switch_to(Account { name, uid, gid, databases, .. }: Account) -> Result<(), String> {
     let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
     let switched = set_groups(&name, gid).and_then(|()| setgid(gid)).and_then(|()| setuid(uid));
     switched.map_err(|error| format!("cannot switch to the user `{name}`: {error}"))?;

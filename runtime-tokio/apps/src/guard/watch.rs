@@ -23,8 +23,9 @@ use tokio::net::{UnixDatagram, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
+use super::files::FileEvent;
 use super::processes::Processes;
-use super::syncs::Syncs;
+use super::syncs::{SyncEvent, Syncs};
 use super::user::{Account, UserSocket};
 use super::{PROGRAM, Spec, WatchdogCommand, WatchdogEvent, boot_ns, group};
 use crate::{backend, output};
@@ -95,6 +96,7 @@ async fn guard() -> io::Result<()> {
     let stop_signal = spec.stop_signal.and_then(|signal| signal.to_string().parse().ok());
     let mut processes = Processes::new(program.id, stop_signal.unwrap_or(Signal::SIGTERM));
     let grace_ends = || boot_ns().saturating_add(spec.stop_ms.saturating_mul(1_000_000));
+    let (mut is_released, mut file_error) = (spec.files.is_none(), None);
     let reason = loop {
         if let Some(reason) = processes.ended() {
             break reason;
@@ -134,13 +136,26 @@ async fn guard() -> io::Result<()> {
                     kill_at.get_or_insert_with(grace_ends);
                 }
             },
-            (number, at) = next_sync(&mut syncs) => {
-                // Without a node to replicate it, the commit must not be acknowledged.
-                if !connected || send(&mut node, &WatchdogEvent::Syncs(number, at)).await.is_err() {
-                    syncs.iter_mut().for_each(|syncs| syncs.answer(number, false));
+            event = next_sync(&mut syncs) => match event {
+                SyncEvent::Commit(number, at) => {
+                    // Without a node to replicate it, the commit must not be acknowledged.
+                    if !connected || send(&mut node, &WatchdogEvent::Syncs(number, at)).await.is_err() {
+                        syncs.iter_mut().for_each(|syncs| syncs.answer(number, false));
+                    }
                 }
-            }
-            begun = exec_succeeded(&mut program.begins) => if begun {
+                SyncEvent::Files(FileEvent::Ready) => if let Some(child) = &mut program.begins {
+                    is_released = child.write_all(&[0]).await.is_ok();
+                },
+                SyncEvent::Files(FileEvent::Status(text)) => {
+                    let _ = send(&mut node, &WatchdogEvent::Files(text)).await;
+                }
+                SyncEvent::Files(FileEvent::Ended(result)) => {
+                    file_error = result.err();
+                    processes.terminate();
+                    kill_at.get_or_insert_with(grace_ends);
+                }
+            },
+            begun = exec_succeeded(&mut program.begins) => if begun && is_released {
                 program.has_begun = true;
                 let _ = send(&mut node, &WatchdogEvent::Started(program.id.as_raw())).await;
             },
@@ -151,8 +166,44 @@ async fn guard() -> io::Result<()> {
     };
     processes.kill_remaining().await;
     let why = finish(&program, &spec, reason).await;
-    let _ = send(&mut node, &WatchdogEvent::Ended(why)).await;
+    if let Some(syncs) = &mut syncs {
+        // A start that is cancelled has nothing to save.
+        let until = until.filter(|_| connected && program.has_begun);
+        stop_files(syncs, until, (&mut orders, &mut node)).await;
+    }
+    let _ = send(&mut node, &WatchdogEvent::Ended(file_error.unwrap_or(why))).await;
     Ok(())
+}
+
+/// Replicates the files that the program wrote last, while the lease lasts `until`. Returns once the
+/// archive is closed.
+async fn stop_files(
+    syncs: &mut Syncs,
+    mut until: Option<u64>,
+    (orders, node): (&mut CommandLines, &mut OwnedWriteHalf),
+) {
+    let mut requested = None;
+    while let Some(files) = &syncs.files {
+        let may_finish = until.is_some();
+        if requested.replace(may_finish) != Some(may_finish) {
+            files.stop(may_finish);
+        }
+        if !may_finish {
+            syncs.refuse_all();
+        }
+        tokio::select! {
+            () = sleep_until_boot_time(until) => until = None,
+            order = next(orders), if may_finish => match order {
+                Some(WatchdogCommand::Until(time)) => until = Some(time),
+                Some(WatchdogCommand::Synced(number, may)) => syncs.answer(number, may),
+                Some(WatchdogCommand::Kill) | None => until = None,
+                Some(_) => {}
+            },
+            event = syncs.next() => if let (Some(SyncEvent::Commit(number, at)), true) = (event, may_finish) {
+                let _ = send(node, &WatchdogEvent::Syncs(number, at)).await;
+            },
+        }
+    }
 }
 
 /// Kills everything that remains of a program that has exited. Returns `reason` with the program's
@@ -244,6 +295,15 @@ struct Setup {
 
 /// Starts the program. The error is the reason for the user.
 fn launch(spec: &Spec, lock: &File) -> Result<(RunningProgram, Option<Syncs>), String> {
+    let is_replicated = |dir: &&String| {
+        spec.files
+            .iter()
+            .flat_map(|it| &it.directories)
+            .any(|(_, it)| Path::new(dir).starts_with(it))
+    };
+    if let Some(dir) = spec.dir.as_ref().filter(is_replicated) {
+        quorate_files::create_directory(Path::new(dir))?;
+    }
     let account = Account::prepare(spec)?;
     let (syncs, warning) = Syncs::intercept(spec)?;
     let setup =
@@ -303,8 +363,11 @@ fn start(spec: &Spec, setup: &Setup, lock: &File) -> io::Result<RunningProgram> 
         added.map_err(|error| io::Error::other(format!("`limits` cannot be enforced: {error}")))?;
     }
     let sentinel = is_portable().then(|| Sentinel::start(id, lock.try_clone()?)).transpose()?;
-    // The child waits for this byte. If it has already exited, that is reported as usual.
-    let _ = io::Write::write_all(&mut begins, &[0]);
+    // The child waits for this byte, and so for its files. If it has already exited, that is
+    // reported as usual.
+    if spec.files.is_none() {
+        let _ = io::Write::write_all(&mut begins, &[0]);
+    }
     begins.set_nonblocking(true)?;
     Ok(RunningProgram {
         id,
@@ -339,8 +402,8 @@ async fn sleep_until_boot_time(deadline: Option<u64>) {
     }
 }
 
-/// Returns the next blocked commit. Never completes if there is no commit gate.
-async fn next_sync(syncs: &mut Option<Syncs>) -> (u64, usize) {
+/// Returns the next blocked commit or message about files. Never completes if there is no commit gate.
+async fn next_sync(syncs: &mut Option<Syncs>) -> SyncEvent {
     let next = match syncs {
         Some(syncs) => syncs.next().await,
         None => None,

@@ -209,7 +209,7 @@ pub(super) async fn run(
     Err(Failure::new(Code::Failed, interrupted))
 }
 
-async fn ask(data: &Path, request: BackupAsk) -> Result<Session, Failure> {
+pub(super) async fn ask(data: &Path, request: BackupAsk) -> Result<Session, Failure> {
     let mut session = Session::open_soon(data, true).await?;
     session.ask(Request::Backup { ask: request }).await?;
     Ok(session)
@@ -265,7 +265,7 @@ async fn create_scheduled(data: &Path, output: &mut Output) -> Result<(), Failur
     }
 }
 
-fn report(created: CreatedDoc, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn report(created: CreatedDoc, output: &mut Output) -> Result<(), Failure> {
     let defect = defect(&created);
     output.reply(&Reply::Backup(BackupAnswer::Created(Box::new(created))))?;
     output.end()?;

@@ -1,6 +1,8 @@
 //! Applications with real programs: failover when a node is killed or hangs, at most one instance
 //! of a singleton, and explanations for applications that do not run.
 
+mod commands;
+mod files;
 mod settings;
 mod supervision;
 mod updates;

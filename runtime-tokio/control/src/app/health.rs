@@ -84,6 +84,7 @@ pub(super) fn assess(
         if let Some(why) = report.problem().filter(|why| is_failure && !is_told(why)) {
             warnings.push(format!("on {}: {why}", names.node(node)));
         }
+        warnings.extend(details(report).map(|why| format!("on {}: {why}", names.node(node))));
     }
     let (state, warning) = trial(view, name).unzip();
     doc.update = state.map(str::to_owned);
@@ -105,6 +106,15 @@ pub(super) fn assess(
     }
     doc.warnings = warnings;
     doc
+}
+
+/// Describes an instance's failed hooks, and the failing checks that its `why` does not name.
+fn details(report: &Report) -> impl Iterator<Item = String> {
+    let checks = report.details.iter().flat_map(|it| &it.checks);
+    let failing = checks
+        .filter(|(name, it)| !it.why.is_empty() && !report.why.contains(&format!("`{name}`: ")));
+    let hook = report.details.iter().map(|it| it.hook.clone()).filter(|it| !it.is_empty());
+    hook.chain(failing.map(|(name, it)| format!("the health check `{name}` fails: {}", it.why)))
 }
 
 /// Returns whether the placement constraints allow `node`, as far as that can be determined for a
@@ -229,7 +239,7 @@ fn verdict(all: &[AppDoc], has_leader: bool) -> CheckDoc {
         |app: &AppDoc| format!("{}: {}", app.name, app.why.as_deref().unwrap_or(&app.state));
     let failures: Vec<String> = all.iter().filter(|app| app.needs_attention()).map(state).collect();
     let mut warnings = Vec::new();
-    for app in all {
+    for app in all.iter().filter(|app| !app.needs_attention()) {
         let is_settled = ["ready", "stopped", "elsewhere"].contains(&app.state.as_str());
         warnings.extend((!is_settled).then(|| state(app)));
         warnings.extend(app.warnings.iter().map(|warning| format!("{}: {warning}", app.name)));
@@ -239,7 +249,7 @@ fn verdict(all: &[AppDoc], has_leader: bool) -> CheckDoc {
             CheckDoc::pass("apps", format!("{0} of {0} applications are healthy", all.len()))
         }
         ([], _) => CheckDoc::warn("apps", summary(&warnings, "quorate app status")),
-        _ => CheckDoc::fail("apps", summary(&failures, "quorate app status")),
+        _ => CheckDoc::fail("apps", summary(&[failures, warnings].concat(), "quorate app status")),
     }
 }
 
@@ -302,7 +312,8 @@ mod tests {
         let mut table = Table::default();
         for (n, (state, build, failures, why)) in (1..).zip(instances.iter().copied()) {
             let (token, priority, why) = (None, None, why.to_owned());
-            let report = Report { state, build, token, priority, failures, since_ms: 0, why };
+            let report =
+                Report { state, build, token, priority, failures, since_ms: 0, why, details: None };
             put(Key::Up(node(n)), b"{}".to_vec());
             put(Key::Report(name.clone(), node(n)), encode(&report));
             table.nodes.push(Id(node(n)));

@@ -43,6 +43,13 @@ pub(super) fn database(
         name: name.to_string(),
         path: database.path.clone(),
         wanted: u64::from(database.copies),
+        files: view
+            .app(app)
+            .iter()
+            .filter(|it| it.definition.is_archive(name))
+            .flat_map(|it| it.definition.files.clone())
+            .collect(),
+        snapshot_ms: reports.values().filter_map(|report| report.snapshot_ms).max(),
         copies: nodes.into_iter().map(copy).collect(),
     }
 }

@@ -12,6 +12,7 @@ use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::{App, Moved, State, View};
 use quorate_core::apps::replicas::{Replicas, better_node_for_restore};
 use quorate_core::apps::words::{Id, Name};
+use quorate_core::replication::timeline::resolution_ms;
 use tokio::time::timeout;
 
 use super::status::NodeNames;
@@ -50,94 +51,128 @@ impl Apps<'_> {
         &self,
         name: &Name,
         database: Option<&Name>,
-        source: Source,
+        mut source: Source,
         yes: bool,
     ) -> Result<(), Failure> {
         let view = self.view().await?;
         let app = view.app(name).ok_or_else(|| missing(name))?;
-        let database = select_database(name, app, database)?;
+        let databases = select_databases(app, database, &source)?;
         let names = node_names(self.hosted).await?;
         let is_running = self.runs_here(&view, &names, name, app)?;
-        let copy = self.hosted.apps.as_ref().and_then(|it| it.database(&app.definition, database));
-        let copy = copy.ok_or_else(|| {
-            refused("this node does not run applications: run the command on a node that was started with `--apps`")
-        })?;
-        if !is_running {
-            self.may_take_over(&view, &names, app, database)?;
+        let (me, mut plan, mut docs) = (self.hosted.node.id(), Vec::new(), Vec::new());
+        for database in databases {
+            let copy =
+                self.hosted.apps.as_ref().and_then(|it| it.database(&app.definition, database));
+            let copy = copy.ok_or_else(|| {
+                refused("this node does not run applications: run the command on a node that was started with `--apps`")
+            })?;
+            if !is_running {
+                self.may_take_over(&view, &names, app, database)?;
+            }
+            let others = Replicas::of(&view, name, database).in_sync().filter(|node| *node != me);
+            let others: Vec<String> = others.map(|node| names.node(node)).collect();
+            let doc = document(name, &copy, &source, &others).await?;
+            plan.push((copy.clone(), source.clone()));
+            if let (true, Source::Time(at_ms), Some(state_ms)) =
+                (app.definition.is_archive(database), &mut source, doc.at_ms)
+            {
+                *at_ms = unchanged_until(&copy, *at_ms).await.max(state_ms);
+            }
+            docs.push(doc);
         }
-        let me = self.hosted.node.id();
-        let others = Replicas::of(&view, name, database).in_sync().filter(|node| *node != me);
-        let others: Vec<String> = others.map(|node| names.node(node)).collect();
-        let doc = document(name, &copy, &source, &others).await?;
+        let merge = |all: RestoreDoc, next: RestoreDoc| RestoreDoc {
+            database: format!("{} and {}", next.database, all.database),
+            ..next
+        };
+        let doc = docs.into_iter().reduce(merge).expect("a database is selected");
         if !yes {
             return self.send(AppAnswer::Restores(doc)).await;
         }
         // Restore points are seconds apart, so this is usually before the requested time.
         let point = doc.at_ms.map(|at_ms| format!("the restored state is from {}", utc(at_ms)));
         if !is_running {
-            // The lock becomes free once the program exits or a dead node's lease expires. If it is
-            // held for longer, the program has restarted.
-            let is_stopping = view.reports(name).any(|(_, report)| report.is_at_work());
-            let exit_ms = if is_stopping { app.definition.stop_within.0 } else { 0 };
-            let limit = PROPAGATION_DELAY + Duration::from_millis(app.definition.ttl.0 + exit_ms);
-            copy.restore_offline(source, limit).await.map_err(refused)?;
-            // Only this node has the database now. A new build clears earlier failures.
-            let is_placed = view.table(name).contains(&Id(me));
-            self.write(name, |existing, at| {
-                let existing = existing.ok_or_else(|| missing(name))?;
-                let moved = Some(Moved { to: Id(me), at })
-                    .filter(|_| !is_placed || existing.moved.is_some());
-                Ok(App { build: at, moved, ..existing })
-            })
-            .await?;
-            if !app.stopped {
-                // Wait briefly, so that the next command sees the application starting. The restore
-                // is complete either way.
-                let is_idle = |view: &View| view.reports(name).all(|(_, it)| !it.is_at_work());
-                let _ = timeout(PROPAGATION_DELAY, self.wait_while(is_idle)).await;
-            }
-            let stopped = app.stopped.then(|| {
-                format!(
-                    "the application is stopped; only this node has the restored database until \
-                     you run `quorate app start {name}`"
-                )
-            });
-            let note = point.into_iter().chain(stopped).reduce(|all, next| all + "; " + &next);
-            return self.done(name, "restored", note).await;
+            return self.restore_stopped(&view, app, plan, point).await;
         }
-        self.restore_running(app, &copy, source).await?;
+        self.restore_running(app, &plan).await?;
         self.done(name, "restored", point).await
     }
 
-    /// Restarts the program on this node, and restores its database in between.
-    async fn restore_running(
+    /// Restores the databases of an application that runs nowhere. `point` describes the new state.
+    async fn restore_stopped(
         &self,
+        view: &View,
         app: &App,
-        copy: &Database,
-        source: Source,
+        plan: Vec<(Database, Source)>,
+        point: Option<String>,
     ) -> Result<(), Failure> {
-        let (name, database) = (&app.definition.name, copy.name());
-        let ended = copy.wish(source).await.map_err(refused)?;
-        let restarted = self.write(name, |existing, revision| {
-            Ok(App { build: revision, ..existing.ok_or_else(|| missing(name))? })
+        let (name, me) = (&app.definition.name, self.hosted.node.id());
+        if plan.len() > 1 && !app.stopped {
+            return Err(refused(format!(
+                "`{name}` could start with only a part of its data restored: run `quorate app stop {name}` first"
+            )));
+        }
+        // The lock becomes free once the program exits or a dead node's lease expires. If it is
+        // held for longer, the program has restarted.
+        let is_stopping = view.reports(name).any(|(_, report)| report.is_at_work());
+        let exit_ms = if is_stopping { app.definition.stop_within.0 } else { 0 };
+        let limit = PROPAGATION_DELAY + Duration::from_millis(app.definition.ttl.0 + exit_ms);
+        for (copy, source) in plan {
+            copy.restore_offline(source, limit).await.map_err(refused)?;
+        }
+        // Only this node has the database now. A new build clears earlier failures.
+        let is_placed = view.table(name).contains(&Id(me));
+        self.write(name, |existing, at| {
+            let existing = existing.ok_or_else(|| missing(name))?;
+            let moved =
+                Some(Moved { to: Id(me), at }).filter(|_| !is_placed || existing.moved.is_some());
+            Ok(App { build: at, moved, ..existing })
+        })
+        .await?;
+        if !app.stopped {
+            // Wait briefly, so that the next command sees the application starting. The restore
+            // is complete either way.
+            let is_idle = |view: &View| view.reports(name).all(|(_, it)| !it.is_at_work());
+            let _ = timeout(PROPAGATION_DELAY, self.wait_while(is_idle)).await;
+        }
+        let stopped = app.stopped.then(|| {
+            format!(
+                "the application is stopped; only this node has the restored database until \
+                     you run `quorate app start {name}`"
+            )
         });
-        if let Err(failure) = restarted.await {
-            copy.forget_wish();
-            return Err(failure);
-        }
-        let limit = WAIT_MAX + Duration::from_millis(app.definition.stop_within.0);
-        match timeout(limit, ended).await {
-            Ok(Ok(Ok(()))) => self.wait_until_replicated(name, copy).await,
-            Ok(Ok(Err(why))) => Err(refused(format!("`{database}` was not restored: {why}"))),
-            Ok(Err(_)) | Err(_) => {
-                copy.forget_wish();
-                let message = format!(
-                    "`{database}` was not restored: the program did not restart on this node in \
-                     time; `quorate app status {name}` shows why"
-                );
-                Err(refused(message))
+        let note = point.into_iter().chain(stopped).reduce(|all, next| all + "; " + &next);
+        self.done(name, "restored", note).await
+    }
+
+    /// Restarts the program on this node, and restores its databases in between.
+    async fn restore_running(&self, app: &App, plan: &[(Database, Source)]) -> Result<(), Failure> {
+        let name = &app.definition.name;
+        let swapped = async {
+            let mut pending = Vec::new();
+            for (copy, source) in plan {
+                pending.push((copy.name(), copy.wish(source.clone()).await.map_err(refused)?));
             }
+            self.write(name, |existing, build| {
+                Ok(App { build, ..existing.ok_or_else(|| missing(name))? })
+            })
+            .await?;
+            let limit = WAIT_MAX + Duration::from_millis(app.definition.stop_within.0);
+            let late = format!(
+                "the program did not restart on this node in time; `quorate app status {name}` shows why"
+            );
+            for (database, ended) in pending {
+                let result = timeout(limit, ended).await.ok().and_then(Result::ok);
+                result
+                    .unwrap_or_else(|| Err(late.clone()))
+                    .map_err(|why| refused(format!("`{database}` was not restored: {why}")))?;
+            }
+            Ok::<(), Failure>(())
+        };
+        swapped.await.inspect_err(|_| plan.iter().for_each(|(copy, _)| copy.forget_wish()))?;
+        for (copy, _) in plan {
+            self.wait_until_replicated(name, copy).await?;
         }
+        Ok(())
     }
 
     /// Waits until the in-sync replicas have the restored database. Until then a failover would undo
@@ -219,23 +254,37 @@ impl Apps<'_> {
     }
 }
 
-/// Returns the database to restore: the requested one, or the application's only database.
-fn select_database<'a>(
-    name: &Name,
+/// Returns a time up to `at_ms` by which the file archive had no change that its restore point for
+/// `at_ms` lacks. A database from that time refers to no later file.
+async fn unchanged_until(archive: &Database, at_ms: u64) -> u64 {
+    let resolution_ms = resolution_ms(now_ms().saturating_sub(at_ms));
+    let later_ms = now_ms().min(at_ms + resolution_ms);
+    let is_same = archive.kept_at(later_ms).await == archive.kept_at(at_ms).await;
+    if is_same { later_ms } else { at_ms }.saturating_sub(resolution_ms)
+}
+
+/// Returns the databases to restore: the requested one, or the only one. An application with `files`
+/// goes back in time as a whole, and its archive comes first.
+fn select_databases<'a>(
     app: &'a App,
     requested: Option<&'a Name>,
-) -> Result<&'a Name, Failure> {
-    let all: Vec<&Name> = app.definition.database.keys().collect();
+    source: &Source,
+) -> Result<Vec<&'a Name>, Failure> {
+    let (name, has_files) = (&app.definition.name, app.definition.archive().is_some());
+    let all: Vec<&Name> = app.definition.copy_order().collect();
     let named = || all.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
     match (requested, &all[..]) {
         (_, []) => Err(refused(format!("`{name}` has no replicated `database`"))),
-        (None, [only]) => Ok(only),
+        (None, _) if has_files && matches!(source, Source::Time(_)) => {
+            Ok(all.into_iter().rev().collect())
+        }
+        (None, [only]) => Ok(vec![only]),
         (None, _) => {
             let message =
                 format!("`{name}` has several databases: add `--database` with one of {}", named());
             Err(Failure::new(Code::Usage, message))
         }
-        (Some(requested), _) if all.contains(&requested) => Ok(requested),
+        (Some(requested), _) if all.contains(&requested) => Ok(vec![requested]),
         (Some(requested), _) => {
             let message =
                 format!("`{name}` has no database `{requested}`; its databases are: {}", named());

@@ -22,7 +22,7 @@ pub(crate) async fn is_marked(cluster: &Cluster, name: &Name) -> Result<bool, Cl
     Ok(cluster.get(key(name.as_str()), Read::Linearizable).await?.1.is_some())
 }
 
-pub(super) fn explanation(name: &str) -> String {
+pub(crate) fn explanation(name: &str) -> String {
     format!(
         "a restore is unfinished, so its databases may be from different times. If it was \
          interrupted, run `quorate backup restore --app {name}` again"

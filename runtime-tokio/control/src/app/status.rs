@@ -105,6 +105,7 @@ fn instance(app: &App, node: NodeId, report: &Report) -> InstanceDoc {
         current: report.build == app.build,
         failures: report.failures,
         since_ms: report.since_ms,
+        checks: report.details.as_ref().map(|it| it.checks.clone()).unwrap_or_default(),
         why: report.problem().unwrap_or_default().to_owned(),
     }
 }

@@ -62,7 +62,7 @@ pub(super) async fn export(hosted: &Hosted, view: &View, replies: &Replies) -> R
             reply(replies, BackupAnswer::Note { text }).await?;
             continue;
         }
-        for name in record.definition.database.keys() {
+        for name in record.definition.copy_order().collect::<Vec<_>>() {
             let Err(why) = from_any_replica(hosted, view, (app, name), replies).await? else {
                 continue;
             };
@@ -82,7 +82,7 @@ pub(super) async fn export(hosted: &Hosted, view: &View, replies: &Replies) -> R
 
 /// Exports a database from the first replica that delivers it. The outer error aborts the export;
 /// the inner error explains why every replica failed.
-async fn from_any_replica(
+pub(super) async fn from_any_replica(
     hosted: &Hosted,
     view: &View,
     (app, name): (&Name, &Name),

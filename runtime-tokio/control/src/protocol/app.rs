@@ -1,5 +1,8 @@
 //! Control protocol requests and replies for applications and the nodes that run them.
 
+use std::collections::BTreeMap;
+
+use quorate_core::apps::checks::CheckStatus;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::placement::Reason;
 use quorate_core::apps::record::State;
@@ -287,6 +290,13 @@ pub struct DatabaseDoc {
     /// acknowledged to the program.
     pub wanted: u64,
     pub copies: Vec<CopyDoc>,
+    /// The replicated directories, if this database is their archive.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<String>,
+    /// The last time at which the latest snapshot had every commit, in milliseconds since the Unix
+    /// epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_ms: Option<u64>,
 }
 
 /// The status of one replica of a database.
@@ -303,7 +313,7 @@ pub struct CopyDoc {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why: String,
     /// The path of the newest database file that was quarantined on the node because it had
-    /// diverged from the other replicas.
+    /// diverged from the other replicas. A directory with quarantined files ends with `/`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub aside: String,
 }
@@ -323,6 +333,9 @@ pub struct InstanceDoc {
     pub since_ms: u64,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why: String,
+    /// The latest results of the named health checks.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub checks: BTreeMap<Name, CheckStatus>,
 }
 
 impl InstanceDoc {

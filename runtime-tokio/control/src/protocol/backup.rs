@@ -1,6 +1,7 @@
 //! Requests and replies about backups.
 
 use quorate_backup::{Contents, Manifest, Origin};
+use quorate_core::apps::words::Name;
 use serde::{Deserialize, Serialize};
 
 use super::tagged::tagged;
@@ -23,6 +24,12 @@ pub enum BackupAsk {
     CheckRestore { scope: RestoreScope, origin: Origin },
     /// Restores from an unencrypted single-file backup with this name in the data directory.
     Restore { file: String, options: RestoreOptions },
+    /// Takes a snapshot of an application now, at the location in its definition.
+    CreateSnapshot { app: Name },
+    /// Lists an application's snapshots.
+    ListSnapshots { app: Name },
+    /// Streams a database as one part: from the snapshot `id`, or else from an in-sync replica.
+    ExportDatabase { app: Name, database: Option<Name>, id: Option<String> },
 }
 
 /// What to restore.
@@ -71,6 +78,8 @@ tagged! { "answer"
         Overwrites { what: String },
         Status(BackupStatusDoc),
         Created(Box<CreatedDoc>),
+        /// An application's snapshots, oldest first, and the ids of those that cannot be read.
+        Snapshots { location: String, snapshots: Vec<BackupDoc>, damaged: Vec<String> },
         /// The restore has finished. `todo` lists the steps left for the operator.
         Restored { todo: Vec<String> },
     }

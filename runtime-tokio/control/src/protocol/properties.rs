@@ -421,7 +421,11 @@ fn of_zone(request: &ZoneAsk) -> Properties<'_> {
 
 fn of_backup(request: &BackupAsk) -> Properties<'_> {
     match request {
-        BackupAsk::Status | BackupAsk::CheckRestore { .. } => read(),
+        BackupAsk::Status | BackupAsk::CheckRestore { .. } | BackupAsk::ListSnapshots { .. } => {
+            read()
+        }
+        BackupAsk::CreateSnapshot { app } => change().audited("create snapshot", app.as_str()),
+        BackupAsk::ExportDatabase { app, .. } => read().audited("export database", app.as_str()),
         // An export changes nothing, but is audited because it discloses all data.
         BackupAsk::Export => read().audited("export backup", ""),
         BackupAsk::Record(_) => change(),

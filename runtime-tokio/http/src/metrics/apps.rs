@@ -38,6 +38,14 @@ const OF_APPS: &[Metric<AppDoc, Option<f64>>] = &[
     ("quorate_app_needs_attention", "Whether `quorate app status` reports a failure", |app| {
         Some(f64::from(app.needs_attention()))
     }),
+    ("quorate_app_warnings", "Warnings in `quorate app status`", |app| {
+        Some(app.warnings.len() as f64)
+    }),
+    (
+        "quorate_app_snapshot_time_seconds",
+        "Unix timestamp up to which the latest snapshot has every commit",
+        |app| app.databases.iter().filter_map(|it| it.snapshot_ms).min().map(|ms| ms as f64 / 1e3),
+    ),
     ("quorate_app_update_on_trial", "Whether a new version is on trial", |app| {
         Some(f64::from(app.update.as_deref() == Some("trial")))
     }),
@@ -155,6 +163,18 @@ fn applications(out: &mut Exposition, overview: &Overview) {
         out.counter(name, help);
         for (app, totals) in &overview.apps {
             out.sample(&[("app", &app.name)], read(totals));
+        }
+    }
+    out.gauge(
+        "quorate_app_check_passing",
+        "Whether the named health check passed when it last ran",
+    );
+    for (app, instance) in apps().flat_map(|app| app.instances.iter().map(move |it| (app, it))) {
+        for (name, check) in &instance.checks {
+            out.sample(
+                &[("app", &app.name), ("node", &instance.node), ("check", name.as_str())],
+                u8::from(check.why.is_empty()),
+            );
         }
     }
     for (name, help, read) in OF_INSTANCES {

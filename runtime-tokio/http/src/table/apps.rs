@@ -7,7 +7,7 @@ use axum::routing::{get, post};
 
 use super::common::{EVENTS, KEY, on, with};
 use crate::operation::{Operation, Permission, Route};
-use crate::{apps, zones};
+use crate::{apps, backups, zones};
 
 const LOGS: &[(&str, &str)] = &[
     ("lines", "Number of most recent lines; 200 by default"),
@@ -91,6 +91,36 @@ pub(super) const ROUTES: &[Route] = &[
                 "followAppLogs",
                 Permission::Owner,
                 "Stream an application's output, also across moves",
+            )
+        }],
+    },
+    Route {
+        path: "/v1/apps/{name}/snapshots",
+        handlers: || get(backups::snapshots).post(backups::snapshot),
+        operations: &[
+            on("GET", "listSnapshots", Permission::Owner, "List an application's snapshots"),
+            on(
+                "POST",
+                "createSnapshot",
+                Permission::Owner,
+                "Take a snapshot of an application now",
+            ),
+        ],
+    },
+    Route {
+        path: "/v1/apps/{name}/export",
+        handlers: || get(backups::export),
+        operations: &[Operation {
+            query: &[
+                ("database", "The database, if the application has several"),
+                ("id", "A snapshot's id or number; the current state by default"),
+            ],
+            gives: "application/octet-stream",
+            ..on(
+                "GET",
+                "exportDatabase",
+                Permission::Owner,
+                "Download a database as an SQLite file",
             )
         }],
     },

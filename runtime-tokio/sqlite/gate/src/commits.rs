@@ -135,6 +135,15 @@ pub struct CommitGate {
     databases: Vec<Database>,
     /// The remaining commits of a call that may belong to several databases.
     ready: VecDeque<Commit>,
+    barrier: Option<Barrier>,
+}
+
+struct Barrier(Box<dyn Fn() -> io::Result<()> + Send + Sync>);
+
+impl std::fmt::Debug for Barrier {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Barrier")
+    }
 }
 
 /// The databases for a [`CommitGate`].
@@ -165,7 +174,17 @@ impl Databases {
 
 impl CommitGate {
     pub(crate) fn new(gate: Gate, Databases(databases): Databases) -> CommitGate {
-        CommitGate { gate, databases, ready: VecDeque::new() }
+        CommitGate { gate, databases, ready: VecDeque::new(), barrier: None }
+    }
+
+    /// Calls `barrier` before each commit is completed in the WAL, where a recovery would find it.
+    /// An error fails the commit.
+    pub fn set_barrier(&mut self, barrier: impl Fn() -> io::Result<()> + Send + Sync + 'static) {
+        self.barrier = Some(Barrier(Box::new(barrier)));
+    }
+
+    fn pass_barrier(&self) -> io::Result<()> {
+        self.barrier.as_ref().map_or(Ok(()), |Barrier(barrier)| barrier())
     }
 
     /// Puts the calling thread behind the gate, together with all threads and processes that it
@@ -227,7 +246,14 @@ impl CommitGate {
 
     fn judge(&mut self, held: &Held) -> io::Result<Verdict> {
         let verdict = match held.call() {
-            Call::Fsync => return Ok(self.on_fsync(held)),
+            Call::Fsync => {
+                let verdict = self.on_fsync(held);
+                // This may be the only sign of a commit whose writes could not be inspected.
+                if matches!(&verdict, Verdict::HoldFsync(databases) if !databases.is_empty()) {
+                    self.pass_barrier()?;
+                }
+                return Ok(verdict);
+            }
             Call::Truncate => Ok(self.on_truncate(held)),
             Call::Write { length: FRAME_HEADER_BYTES } => self.on_frame_header(held),
             Call::Write { length } => self.on_page(held, length),
@@ -324,6 +350,7 @@ impl CommitGate {
         data: &[u8],
         offset: u64,
     ) -> io::Result<Verdict> {
+        self.pass_barrier()?;
         // If the writer is killed right after this check, the next writer's frames still wait for
         // this thread, so ours cannot overwrite them.
         held.check_is_blocked()?;

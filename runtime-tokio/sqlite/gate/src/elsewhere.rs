@@ -116,6 +116,9 @@ impl CommitGate {
         Gate::around(start).map(|(_, started)| (CommitGate(()), started))
     }
 
+    /// Does nothing.
+    pub fn set_barrier(&mut self, _: impl Fn() -> io::Result<()> + Send + Sync + 'static) {}
+
     /// Returns `None`, because no commit is ever blocked on this platform.
     ///
     /// # Errors

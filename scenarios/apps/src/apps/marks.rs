@@ -72,6 +72,9 @@ quorate_sim::marks! {
         ;
         // `app_ill` covers this.
         Command::Asked { .. } => "health check result received",
+        Command::Checked { .. } => "named check result received",
+        // `node_updates` covers this.
+        Command::HookEnded { .. } => "hook ended",
     }
 
     /// Coverage marks for the agent's events.
@@ -100,6 +103,9 @@ quorate_sim::marks! {
         Event::Ring { order: Order::Ask { .. }, .. } => "ring write requested",
         Event::Ring { order: Order::Tell(ToProgram::Own { .. }), .. } => "partition assigned to the program",
         Event::Ring { order: Order::Tell(ToProgram::Release(_)), .. } => "partition release requested",
+        ;
+        // `node_updates` covers this.
+        Event::Hook { .. } => "hook started",
     }
 
     /// Coverage marks for the events of the virtual IP state machine.

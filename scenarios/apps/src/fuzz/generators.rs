@@ -38,7 +38,7 @@ pub(super) fn entry(key: &Key, value: Option<&impl Serialize>) -> Entry {
 
 pub(super) fn report(state: State, build: u64) -> Report {
     let (token, priority, why) = (None, None, String::new());
-    Report { state, build, token, priority, failures: 0, since_ms: 0, why }
+    Report { state, build, token, priority, failures: 0, since_ms: 0, why, details: None }
 }
 
 pub(super) fn zone_id(rng: &mut Rng) -> ZoneId {

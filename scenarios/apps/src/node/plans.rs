@@ -159,6 +159,7 @@ fn draw_with(
             .collect(),
         copies: if rng.below(4) == 0 { 1 } else { 2 },
         ttl: Duration([2_000, 3_000, 5_000, 20_000][rng.below(4) as usize]),
+        hooks: None,
         stop_within: Duration(500 << rng.below(4)),
         legacy: (rng.below(5) == 0).then_some(0),
         keys: Vec::new(),

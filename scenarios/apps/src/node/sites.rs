@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use quorate_core::apps::definition::{Database, Definition};
+use quorate_core::apps::hooks::Hooks;
 use quorate_core::apps::words::{Mode, Name, Span};
 use quorate_core::apps::zone::witness::Terms;
 use quorate_core::identity::Identity;
@@ -26,6 +27,7 @@ pub(super) struct Sites {
     /// The `copies` of each database, in a zone with enough nodes.
     pub(super) copies: usize,
     pub(super) ttl: Span,
+    pub(super) hooks: Option<Hooks>,
     pub(super) stop_within: Span,
     /// A node that answers other zones without a trailer, as earlier versions do.
     pub(super) legacy: Option<usize>,
@@ -82,6 +84,7 @@ impl Sites {
         };
         Definition {
             database: self.databases.iter().map(database).collect(),
+            hooks: self.hooks.clone(),
             ..self.definition(&self.singleton)
         }
     }

@@ -4,6 +4,7 @@
 mod file;
 pub(super) mod init;
 pub(super) mod print;
+pub(super) mod snapshot;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -31,6 +32,7 @@ Optional keys include:
 
   ready = "http://127.0.0.1:8080/health"                  # health check
   database.main = { path = "main.db", copies = 2 }        # SQLite replication
+  files = ["/var/lib/shop/uploads"]                       # file replication
   address = { ip = "10.0.0.100/32", interface = "eth0" }  # virtual IP
   service.web = { port = 8080 }                           # service discovery
   place = { need = ["disk=ssd"] }                         # placement
@@ -145,6 +147,9 @@ pub(super) enum AppCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// Create, list and export snapshots of an application's data
+    #[command(subcommand)]
+    Snapshot(snapshot::SnapshotCommand),
     /// Stop an application, wait for it to exit and delete its definition; its data remains
     #[command(aliases = ["rm", "delete"])]
     Remove {
@@ -205,7 +210,7 @@ pub(super) enum NodeCommand {
 /// Converts a `quorate app` command into its control request.
 pub(super) fn app_request(command: AppCommand) -> Result<Request, Failure> {
     Ok(wrap_request(match command {
-        AppCommand::Init(_) => unreachable!("`app init` needs no node"),
+        AppCommand::Init(_) | AppCommand::Snapshot(_) => unreachable!("these have their own `run`"),
         AppCommand::Apply { file } => AppAsk::Apply { definition: Box::new(file::read(&file)?) },
         AppCommand::List => AppAsk::Status { name: None },
         AppCommand::Status { name } => AppAsk::Status { name },

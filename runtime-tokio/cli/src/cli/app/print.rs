@@ -127,43 +127,18 @@ impl Show for AppDoc {
             update: _,
             moves,
         } = self;
-        let app = name;
         writeln!(out, "{name:<20} {mode:<10} {state:<9} {ready} of {wanted}")?;
         for instance in instances {
             writeln!(out, "  {}  {}", column(&instance.node), instance_status(instance))?;
+            for (name, check) in &instance.checks {
+                let state = if check.why.is_empty() { "passing" } else { "failing" };
+                writeln!(out, "      check {name}: {state}  {}", plain(&check.history))?;
+            }
         }
         for node in down {
             writeln!(out, "  {}  down", column(node))?;
         }
-        for DatabaseDoc { name, path, wanted, copies } in databases {
-            let copies_of = if *wanted == 1 { "replica" } else { "replicas" };
-            writeln!(
-                out,
-                "  database {name}: {}, each commit needs {wanted} {copies_of}",
-                plain(path)
-            )?;
-            for CopyDoc { node, state, lacks, why, aside: quarantined } in copies {
-                let state = match (&state[..], lacks) {
-                    ("writes", _) => "primary".to_owned(),
-                    (_, Some(1..)) => format!("{} changes behind", lacks.unwrap_or(0)),
-                    ("in_sync", _) => "in sync, has every commit".to_owned(),
-                    _ => "not in sync".to_owned(),
-                };
-                writeln!(out, "    {}  {state}", column(node))?;
-                if !why.is_empty() {
-                    writeln!(out, "      {}", plain(why))?;
-                }
-                if !quarantined.is_empty() {
-                    let quarantined = plain(quarantined);
-                    writeln!(
-                        out,
-                        "      quarantined database on that node: {quarantined}\n      it may lack \
-                         later commits; `quorate app restore {app} --from` with that path replaces \
-                         the current database"
-                    )?;
-                }
-            }
-        }
+        databases.iter().try_for_each(|database| print_database(name, database, out))?;
         if let Some(ring) = ring {
             ring.show(out)?;
         }
@@ -179,6 +154,44 @@ impl Show for AppDoc {
         }
         Ok(())
     }
+}
+
+fn print_database(app: &str, database: &DatabaseDoc, out: &mut Output) -> io::Result<()> {
+    let DatabaseDoc { name, path, wanted, copies, files, snapshot_ms } = database;
+    let path =
+        &if files.is_empty() { path.clone() } else { format!("the files in {}", files.join(", ")) };
+    let copies_of = if *wanted == 1 { "replica" } else { "replicas" };
+    writeln!(out, "  database {name}: {}, each commit needs {wanted} {copies_of}", plain(path))?;
+    for CopyDoc { node, state, lacks, why, aside: quarantined } in copies {
+        let state = match (&state[..], lacks) {
+            ("writes", _) => "primary".to_owned(),
+            (_, Some(1..)) => format!("{} changes behind", lacks.unwrap_or(0)),
+            ("in_sync", _) => "in sync, has every commit".to_owned(),
+            _ => "not in sync".to_owned(),
+        };
+        writeln!(out, "    {}  {state}", column(node))?;
+        if !why.is_empty() {
+            writeln!(out, "      {}", plain(why))?;
+        }
+        if quarantined.ends_with('/') {
+            writeln!(
+                out,
+                "      files on that node that were not replicated are in {}",
+                plain(quarantined)
+            )?;
+        } else if !quarantined.is_empty() {
+            let quarantined = plain(quarantined);
+            writeln!(
+                out,
+                "      quarantined database on that node: {quarantined}\n      it may lack \
+                         later commits; `quorate app restore {app} --from` with that path replaces \
+                         the current database"
+            )?;
+        }
+    }
+    snapshot_ms.iter().try_for_each(|at_ms| {
+        writeln!(out, "    the latest snapshot has every commit up to {}", utc(*at_ms))
+    })
 }
 
 fn print_moves(moves: &[Move], out: &mut Output) -> io::Result<()> {

@@ -14,6 +14,11 @@ use crate::cli::text::{size, span, utc};
 
 impl Show for BackupAnswer {
     fn show(&self, output: &mut Output) -> io::Result<()> {
+        if let BackupAnswer::Snapshots { location, snapshots, damaged } = self {
+            writeln!(output, "{} in {location}", count(snapshots.len() as u64, "snapshot"))?;
+            snapshots.iter().try_for_each(|it| writeln!(output, "{}", summary(it)))?;
+            return damaged.iter().try_for_each(|id| writeln!(output, "{id}  DAMAGED"));
+        }
         let BackupAnswer::Created(created) = self else { return Ok(()) };
         let CreatedDoc { backup, location, encrypted, stored_bytes, deleted, .. } = &**created;
         let encrypted = if *encrypted { ", encrypted" } else { "" };
@@ -38,6 +43,10 @@ fn count(number: u64, noun: &str) -> String {
 }
 
 fn contents(backup: &BackupDoc) -> String {
+    // A snapshot of one application has no store.
+    if backup.stores.is_empty() && !backup.databases.is_empty() {
+        return backup.databases.join(", ");
+    }
     let mut parts = vec![format!(
         "{} with {}",
         count(backup.stores.len() as u64, "store"),
@@ -59,19 +68,22 @@ fn print_json_or_text(output: &mut Output, document: &Value, text: &str) -> Resu
     output.raw(line.as_bytes())
 }
 
+fn summary(backup: &BackupDoc) -> String {
+    format!(
+        "{}  {}  node {:.10}  {:<9}  {:>9}  {}{}",
+        backup.id,
+        utc(backup.created_ms),
+        backup.node,
+        if backup.scheduled { "scheduled" } else { "manual" },
+        size(backup.bytes),
+        if backup.complete { "" } else { "INCOMPLETE: " },
+        contents(backup),
+    )
+}
+
 pub(super) fn listing(listing: &Listing, output: &mut Output) -> Result<(), Failure> {
     for backup in listing.backups.iter().map(BackupDoc::from) {
-        let text = format!(
-            "{}  {}  node {:.10}  {:<9}  {:>9}  {}{}",
-            backup.id,
-            utc(backup.created_ms),
-            backup.node,
-            if backup.scheduled { "scheduled" } else { "manual" },
-            size(backup.bytes),
-            if backup.complete { "" } else { "INCOMPLETE: " },
-            contents(&backup),
-        );
-        print_json_or_text(output, &json!(backup), &text)?;
+        print_json_or_text(output, &json!(backup), &summary(&backup))?;
     }
     for id in &listing.damaged {
         print_json_or_text(

@@ -82,6 +82,10 @@ impl Node {
                 }
                 _ => self.tell(Command::Agent(agent::Command::Ended { app, run, result: Ok(()) })),
             },
+            agent::Event::Hook { app, invocation } => {
+                let result = if self.rng.below(3) == 0 { Err("busy".to_owned()) } else { Ok(()) };
+                self.tell(Command::Agent(agent::Command::HookEnded { app, invocation, result }));
+            }
             agent::Event::Halt { app, .. } => self.exit(&app, "program killed on stop", fx),
             _ => {}
         }

@@ -1,5 +1,6 @@
 //! Releases on four nodes, which leaves room for a blue-green update of the pool.
 
+use quorate_core::apps::hooks::Hooks;
 use quorate_core::apps::strategy::Strategy;
 use quorate_core::apps::words::Span;
 use quorate_sim::{Plan, Ratio, Rng, SimTime, ms, secs};
@@ -8,18 +9,22 @@ use super::{Incident, Script, swarm};
 use crate::node::sites::{Sites, name};
 use crate::node::system::{Assumptions, Deployment, Op, Release};
 
-const INCIDENTS: [Incident; 6] = [
+const INCIDENTS: [Incident; 7] = [
     Incident::Command(Op::Apply),
     Incident::Command(Op::CrashPrograms),
     Incident::Outage { is_site: false, is_graceful: false },
     Incident::Outage { is_site: false, is_graceful: true },
     Incident::Outage { is_site: true, is_graceful: false },
     Incident::NodeCut,
+    Incident::Command(Op::Move),
 ];
 
 pub(super) fn node_updates(seed: u64) -> (Deployment, Plan<Op>) {
     let mut rng = Rng::stream(seed, "updates", 0);
+    let mut hooks = Hooks::default();
+    (hooks.before_move, hooks.after_move) = (vec!["is-idle".into()], vec!["notify".into()]);
     let sites = Sites {
+        hooks: Some(hooks),
         sizes: vec![4],
         singleton: name("shop"),
         pool: Some(name("web")),

@@ -1,0 +1,220 @@
+//! Commands that run when a singleton moves. A failover never waits for one.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use quorate_machine::{NodeId, Time};
+use serde::{Deserialize, Serialize};
+
+use crate::words::{Mode, Span, Wrong, check_command};
+
+/// Delay before a hook that has refused a move is run again, in milliseconds.
+pub const RETRY_MS: u64 = 10_000;
+/// How long the failure of any other hook is reported, in milliseconds.
+const REPORT_MS: u64 = 600_000;
+
+/// An application's hooks. Each is a command with its arguments, or empty.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(
+    default,
+    deny_unknown_fields,
+    expecting = "a table, as in { before_move = [\"/opt/shop/is-idle\"] }"
+)]
+#[non_exhaustive]
+pub struct Hooks {
+    /// Runs on the old node before a planned move, which waits until it succeeds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub before_move: Vec<String>,
+    /// Runs on the new node once the program is ready, also after a failover.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub after_move: Vec<String>,
+    /// Runs when the program's node is no longer eligible for it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub misplaced: Vec<String>,
+    /// The timeout of each hook.
+    pub within: Span,
+}
+
+impl Default for Hooks {
+    fn default() -> Hooks {
+        Hooks {
+            before_move: Vec::new(),
+            after_move: Vec::new(),
+            misplaced: Vec::new(),
+            within: Span(30_000),
+        }
+    }
+}
+
+/// The occasion for a hook. See [`Hooks`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(missing_docs, reason = "documented in `Hooks`")]
+#[non_exhaustive]
+pub enum Hook {
+    BeforeMove,
+    AfterMove,
+    Misplaced,
+}
+
+impl Hook {
+    /// Returns the hook's key in a definition.
+    #[must_use]
+    pub fn key(self) -> &'static str {
+        match self {
+            Hook::BeforeMove => "before_move",
+            Hook::AfterMove => "after_move",
+            Hook::Misplaced => "misplaced",
+        }
+    }
+}
+
+impl Hooks {
+    /// Returns the command of a hook, which is empty if it has none.
+    #[must_use]
+    pub fn command(&self, hook: Hook) -> &[String] {
+        match hook {
+            Hook::BeforeMove => &self.before_move,
+            Hook::AfterMove => &self.after_move,
+            Hook::Misplaced => &self.misplaced,
+        }
+    }
+
+    pub(crate) fn check(&self, mode: Mode) -> Result<(), Wrong> {
+        if mode != Mode::Singleton {
+            return Err(Wrong("`hooks` apply only to a singleton: remove them".into()));
+        }
+        for hook in [Hook::BeforeMove, Hook::AfterMove, Hook::Misplaced] {
+            if !self.command(hook).is_empty() {
+                check_command(&format!("hooks.{}", hook.key()), self.command(hook))?;
+            }
+        }
+        self.within.check("hooks.within", 1..=3_600_000)
+    }
+}
+
+/// A request to run a hook. It replaces any earlier run of the same hook.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Invocation {
+    /// The hook to run.
+    pub hook: Hook,
+    /// The time of the request, which identifies it.
+    pub at: Time,
+    /// The node that the program leaves.
+    pub from: NodeId,
+    /// The node that the program moves to, if that is known.
+    pub to: Option<NodeId>,
+    /// Why the program is misplaced, or empty.
+    pub reason: String,
+}
+
+/// What an instance knows when it polls its hooks.
+pub(crate) struct Observation {
+    pub(crate) me: NodeId,
+    pub(crate) now: Time,
+    /// Whether the program is ready on this node.
+    pub(crate) is_up: bool,
+    /// The fencing token and node of the newest instance that is ready elsewhere.
+    pub(crate) elsewhere: Option<(u64, NodeId)>,
+    /// This node's fencing token, or zero.
+    pub(crate) token: u64,
+    /// The target of a planned move.
+    pub(crate) target: Option<NodeId>,
+    /// Why this node is not eligible.
+    pub(crate) misplaced: Option<String>,
+}
+
+/// Decides when one instance's hooks run.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HookRunner {
+    /// The fencing token and node of the newest instance that was seen to be ready.
+    last_ready: Option<(u64, NodeId)>,
+    is_misplaced: bool,
+    target: Option<NodeId>,
+    consent: Consent,
+    /// Each hook's last failure, and until when it is reported.
+    failures: BTreeMap<Hook, (String, Time)>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Consent {
+    #[default]
+    Unasked,
+    AskedAt(Time),
+    RefusedUntil(Time),
+    Given,
+}
+
+impl HookRunner {
+    /// Returns the hooks that are due.
+    pub(crate) fn poll(&mut self, hooks: &Hooks, seen: Observation) -> Vec<Invocation> {
+        let Observation { me, now, is_up, .. } = seen;
+        let invoke = |hook, from, to, reason| Invocation { hook, at: now, from, to, reason };
+        let mut due = Vec::new();
+        self.failures.retain(|_, (_, until)| is_up && now < *until);
+        self.last_ready = self.last_ready.max(seen.elsewhere);
+        if is_up
+            && self.last_ready < Some((seen.token, me))
+            && let Some((_, from)) =
+                self.last_ready.replace((seen.token, me)).filter(|it| it.1 != me)
+        {
+            due.push(invoke(Hook::AfterMove, from, Some(me), String::new()));
+        }
+        let misplaced = seen.misplaced.filter(|_| is_up);
+        if !core::mem::replace(&mut self.is_misplaced, misplaced.is_some()) {
+            due.extend(misplaced.map(|reason| invoke(Hook::Misplaced, me, None, reason)));
+        }
+        // A program that is not ready has no work to protect.
+        let target = seen.target.filter(|_| is_up && !hooks.before_move.is_empty());
+        if core::mem::replace(&mut self.target, target) != target {
+            self.consent = Consent::Unasked;
+            self.failures.remove(&Hook::BeforeMove);
+        }
+        let may_retry = matches!(self.consent, Consent::RefusedUntil(until) if until <= now);
+        if target.is_some() && (self.consent == Consent::Unasked || may_retry) {
+            self.consent = Consent::AskedAt(now);
+            due.push(invoke(Hook::BeforeMove, me, target, String::new()));
+        }
+        due.retain(|it| !hooks.command(it.hook).is_empty());
+        due
+    }
+
+    pub(crate) fn on_result(&mut self, now: Time, of: &Invocation, result: Result<(), String>) {
+        if of.hook == Hook::BeforeMove {
+            if self.consent != Consent::AskedAt(of.at) || self.target != of.to {
+                return;
+            }
+            let refusal = Consent::RefusedUntil(now.after_ms(RETRY_MS));
+            self.consent = if result.is_ok() { Consent::Given } else { refusal };
+        }
+        match result {
+            Ok(()) => self.failures.remove(&of.hook),
+            Err(why) => self.failures.insert(of.hook, (why, now.after_ms(REPORT_MS))),
+        };
+    }
+
+    pub(crate) fn blocks_move(&self) -> bool {
+        self.target.is_some() && self.consent != Consent::Given
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        let retry =
+            if let Consent::RefusedUntil(until) = self.consent { Some(until) } else { None };
+        self.failures.values().map(|(_, until)| *until).chain(retry).min()
+    }
+
+    /// Returns a warning for the operator, or an empty string.
+    pub(crate) fn warning(&self) -> String {
+        match self.failures.first_key_value() {
+            Some((Hook::BeforeMove, (why, _))) => format!(
+                "`hooks.before_move` has refused the move, and is retried every {}: {why}. To move \
+                 anyway, apply the definition without that hook",
+                Span(RETRY_MS)
+            ),
+            _ if self.blocks_move() => "the move is waiting for `hooks.before_move`".into(),
+            Some((hook, (why, _))) => format!("`hooks.{}` has failed: {why}", hook.key()),
+            None => String::new(),
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The setting `snapshots`: periodic copies of an application's data outside the cluster.
+
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::words::{Span, Wrong};
+
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+/// Number of the latest snapshots that never expire, whatever the clocks say.
+const ALWAYS_KEPT: usize = 10;
+
+/// Where and how often an application's snapshots are taken.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table, as in { to = \"s3://backups/apps\" }")]
+#[non_exhaustive]
+pub struct Snapshots {
+    /// A bucket or a shared directory. Each application has a subdirectory there.
+    pub to: String,
+    /// The interval between snapshots while the data changes.
+    pub every: Span,
+    /// The retention period.
+    pub keep: Span,
+    /// The file on each node with the passphrase that encrypts the snapshots.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub passphrase_file: Option<String>,
+}
+
+impl Default for Snapshots {
+    fn default() -> Snapshots {
+        Snapshots {
+            to: String::new(),
+            every: Span(60_000),
+            keep: Span(7 * DAY_MS),
+            passphrase_file: None,
+        }
+    }
+}
+
+impl Snapshots {
+    pub(crate) fn check(&self, has_data: bool) -> Result<(), Wrong> {
+        let wrong = |why: &str| Err(Wrong(why.into()));
+        let is_bucket =
+            self.to.strip_prefix("s3://").is_some_and(|it| it.starts_with(char::is_alphanumeric));
+        if !has_data {
+            return wrong(
+                "`snapshots` need a `database` or `files`: add one, or remove the setting",
+            );
+        }
+        if !is_bucket && !self.to.starts_with('/') {
+            return wrong("`snapshots.to` must be \"s3://BUCKET/PREFIX\" or an absolute path");
+        }
+        if self.passphrase_file.as_ref().is_some_and(|it| !it.starts_with('/')) {
+            return wrong("`snapshots.passphrase_file` must be an absolute path");
+        }
+        self.every.check("snapshots.every", 1_000..=30 * DAY_MS)?;
+        self.keep.check("snapshots.keep", self.every.0..=3_650 * DAY_MS)
+    }
+
+    /// Returns the indexes of the snapshots to delete. `all` has each one's time and whether it was
+    /// scheduled, oldest first. Scheduled ones are thinned to one per hour, and after a day to one
+    /// per day.
+    #[must_use]
+    pub fn expired(&self, all: &[(u64, bool)]) -> Vec<usize> {
+        let (older, latest) = all.split_at(all.len().saturating_sub(ALWAYS_KEPT));
+        // The minimum, so that a clock that is briefly ahead deletes nothing.
+        let now_ms = latest.iter().map(|(at_ms, _)| *at_ms).min().unwrap_or(0);
+        let mut periods = BTreeSet::new();
+        let is_expired = |index: &usize| {
+            let (at_ms, is_scheduled) = older[*index];
+            let age_ms = now_ms.saturating_sub(at_ms);
+            let period_ms = if age_ms < DAY_MS { HOUR_MS } else { DAY_MS };
+            age_ms > self.keep.0 || is_scheduled && !periods.insert((period_ms, at_ms / period_ms))
+        };
+        (0..older.len()).filter(is_expired).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_month_of_snapshots_leaves_few_that_cover_the_last_week() {
+        let (mut all, manual) = (Vec::new(), (25 * DAY_MS + 600_000, false));
+        for at_ms in (0..30 * DAY_MS).step_by(600_000).chain([9_000 * DAY_MS]) {
+            all.push((at_ms, at_ms != manual.0));
+            for index in Snapshots::default().expired(&all).into_iter().rev() {
+                all.remove(index);
+            }
+        }
+        let days: BTreeSet<u64> = all.iter().map(|(at_ms, _)| at_ms / DAY_MS).collect();
+        assert!(days.into_iter().eq((23..30).chain([9_000])));
+        assert!(all.contains(&manual) && (34..45).contains(&all.len()), "{}", all.len());
+    }
+}

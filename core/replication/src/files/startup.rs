@@ -1,0 +1,74 @@
+//! Decides what happens to a replicated directory before its program starts.
+//!
+//! The archive has every acknowledged file. The local directory may be months old, or have lost
+//! data in a power failure. So the archive wins unless the directory is known to continue it, and a
+//! local file is deleted only if the archive once had it.
+
+use super::Contents;
+
+/// What a node knows about one replicated directory.
+#[derive(Clone, Copy, Debug)]
+pub struct Situation {
+    /// Whether the archive has the whole directory.
+    pub is_archived: bool,
+    /// Whether another node has files that it has yet to import.
+    pub awaits_other_node: bool,
+    /// Whether this same directory was equal to the archive when the program last stopped, and the
+    /// archive has not changed and the machine has not been rebooted since.
+    pub continues_archive: bool,
+    /// Whether the local directory is empty, as it is if its volume is not mounted.
+    pub is_empty: bool,
+}
+
+/// What a node does with one replicated directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// It updates the archive from the directory.
+    Import,
+    /// It updates the directory from the archive.
+    Extract,
+    /// It does not start the program, which would find its files missing.
+    Refuse,
+}
+
+impl Situation {
+    /// Returns what to do.
+    #[must_use]
+    pub fn decide(self) -> Action {
+        match self {
+            Situation { is_archived: false, awaits_other_node: true, is_empty: true, .. } => {
+                Action::Refuse
+            }
+            Situation { is_archived: false, .. }
+            | Situation { continues_archive: true, is_empty: false, .. } => Action::Import,
+            _ => Action::Extract,
+        }
+    }
+}
+
+/// What an extraction does with a local file or link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disposal {
+    /// It is the archived one.
+    Keep,
+    /// It is an earlier version from the archive.
+    Delete,
+    /// It may exist nowhere else.
+    Quarantine,
+}
+
+/// `remembered` is what the archive had at this path when the program last ran on this node.
+#[must_use]
+pub fn dispose(
+    local: &Contents,
+    archived: Option<&Contents>,
+    remembered: Option<&Contents>,
+) -> Disposal {
+    if archived == Some(local) {
+        Disposal::Keep
+    } else if remembered == Some(local) {
+        Disposal::Delete
+    } else {
+        Disposal::Quarantine
+    }
+}

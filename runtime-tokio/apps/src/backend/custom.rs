@@ -1,0 +1,106 @@
+//! A workload that the user's own commands start, stop and query.
+
+use std::io;
+use std::time::Duration;
+
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::process::Commands;
+use quorate_core::apps::words::Span;
+use quorate_platform::process::own_executable;
+use tokio::time::sleep;
+
+use super::{ExternalWorkload, TASK, wrapper};
+use crate::command::{self, Failure};
+
+/// Interval between queries while the workload starts or stops.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Delay before a failed attempt to kill the workload is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+pub(super) struct Custom<'a>(pub(super) &'a Definition, pub(super) &'a Commands);
+
+impl Custom<'_> {
+    fn command(&self, words: &[String]) -> std::process::Command {
+        let mut command = command::prepare(own_executable(), self.0, words);
+        command.env_remove(TASK);
+        command
+    }
+
+    async fn run(&self, words: &[String], within: Span) -> Result<(), Failure> {
+        command::run(self.command(words), within).await
+    }
+
+    /// A query that hangs or cannot be executed proves nothing.
+    async fn is_running(&self) -> Result<bool, String> {
+        match self.run(&self.1.status, self.0.check.within).await {
+            Ok(()) => Ok(true),
+            Err(Failure { code: Some(..126), .. }) => Ok(false),
+            Err(failure) => Err(format!("`backend.status` has failed: {}", failure.message)),
+        }
+    }
+
+    async fn until_running_is(&self, wanted: bool, interval: Duration) {
+        while self.is_running().await != Ok(wanted) {
+            sleep(interval).await;
+        }
+    }
+}
+
+impl ExternalWorkload for Custom<'_> {
+    async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), String> {
+        if self.is_running().await? {
+            return Err(
+                "`backend.status` reports that it is already running, so it could run twice: \
+                 stop it, and disable whatever has started it"
+                    .to_owned(),
+            );
+        }
+        begins().map_err(|error| error.to_string())?;
+        let mut words = self.1.start.clone();
+        if !self.0.database.is_empty() {
+            words.splice(..0, [wrapper::binary()?, wrapper::WRAPPER.to_owned()]);
+        }
+        // Its descendants stay alive, and share the program's output.
+        let status =
+            tokio::process::Command::from(self.command(&words)).kill_on_drop(true).status().await;
+        let status = status.map_err(|error| format!("cannot run `backend.start`: {error}"))?;
+        if !status.success() {
+            return Err(format!(
+                "`backend.start` has failed: {}",
+                Failure::exited(status.code(), &[]).message
+            ));
+        }
+        self.until_running_is(true, POLL_INTERVAL).await;
+        Ok(())
+    }
+
+    async fn ended(&mut self) -> u8 {
+        self.until_running_is(false, Duration::from_millis(self.0.check.every.0)).await;
+        // It may have failed only in part.
+        self.kill().await;
+        let _ = io::Write::write_all(
+            &mut io::stderr(),
+            b"`backend.status` reports that it is no longer running\n",
+        );
+        super::REFUSED as u8
+    }
+
+    async fn stop(&mut self) -> Result<(), String> {
+        self.run(&self.1.stop, self.0.stop_within).await.map_err(|failure| failure.message)?;
+        self.until_running_is(false, POLL_INTERVAL).await;
+        Ok(())
+    }
+
+    async fn kill(&mut self) {
+        let Commands { stop, kill, .. } = self.1;
+        let mut delay = POLL_INTERVAL;
+        loop {
+            // Only the status counts: many scripts fail if there is nothing to stop.
+            let _ = self.run(if kill.is_empty() { stop } else { kill }, self.0.stop_within).await;
+            if self.is_running().await == Ok(false) {
+                return;
+            }
+            sleep(std::mem::replace(&mut delay, RETRY_DELAY)).await;
+        }
+    }
+}

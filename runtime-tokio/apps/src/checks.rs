@@ -1,0 +1,82 @@
+//! Runs a program's [named health checks](quorate_core::apps::checks).
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_core::apps::agent::Command;
+use quorate_core::apps::checks::dependencies;
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::words::Name;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use crate::probe::Probe;
+use crate::{backend, command};
+
+/// Maximum interval between attempts while the program is starting, in milliseconds.
+const STARTUP_INTERVAL_MS: u64 = 500;
+
+pub(crate) struct Checker {
+    name: Name,
+    /// The definition, with the program's complete environment.
+    definition: Arc<Definition>,
+    binary: PathBuf,
+    probe: Option<Probe>,
+}
+
+impl Checker {
+    /// Returns a program's checks, each after its dependencies. `node` is the node's address.
+    pub(crate) fn all(definition: Definition, binary: &Path, node: Option<&str>) -> Vec<Checker> {
+        let definition = Arc::new(definition);
+        let probe = |ready| Probe::of_app(&Definition { ready, ..(*definition).clone() }, node);
+        let all = definition.health.iter().map(|(name, check)| Checker {
+            name: name.clone(),
+            definition: Arc::clone(&definition),
+            binary: binary.to_owned(),
+            probe: check.probe.clone().map(probe),
+        });
+        let mut all: Vec<Checker> = all.collect();
+        all.sort_by_key(|it| dependencies(&definition.health, &it.name).len());
+        all
+    }
+
+    async fn check(&mut self) -> Result<(), String> {
+        let check = &self.definition.health[&self.name];
+        let within = Duration::from_millis(check.within.0);
+        if let Some(probe) = &mut self.probe {
+            return probe.check(within).await;
+        }
+        if self.definition.image.is_some() {
+            let result =
+                timeout(within, backend::exec_in_container(&self.definition, &check.run)).await;
+            return result
+                .unwrap_or_else(|_| Err(format!("it did not finish within {}", check.within)));
+        }
+        let command = command::prepare(&self.binary, &self.definition, &check.run);
+        command::run(command, check.within).await.map_err(|failure| failure.message)
+    }
+
+    /// Waits until the check passes, unless it is only informational.
+    pub(crate) async fn until_passing(&mut self, run: u64, agent: &mpsc::Sender<Command>) {
+        let check = self.definition.health[&self.name].clone();
+        while check.failures > 0
+            && let Err(why) = self.check().await
+        {
+            let answer = Err(format!("the health check `{}` fails: {why}", self.name));
+            let _ =
+                agent.send(Command::Asked { app: self.definition.name.clone(), run, answer }).await;
+            sleep(Duration::from_millis(check.every.0.min(STARTUP_INTERVAL_MS))).await;
+        }
+    }
+
+    /// Reports each result to the agent, until it is dropped.
+    pub(crate) async fn repeat(mut self, run: u64, agent: mpsc::Sender<Command>) {
+        loop {
+            let (app, check) = (self.definition.name.clone(), self.name.clone());
+            let _ =
+                agent.send(Command::Checked { app, run, check, result: self.check().await }).await;
+            sleep(Duration::from_millis(self.definition.health[&self.name].every.0)).await;
+        }
+    }
+}

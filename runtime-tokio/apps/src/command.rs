@@ -1,0 +1,103 @@
+//! Short commands that run with a program's user and environment: hooks, health checks, and those of
+//! a custom backend.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::words::Span;
+use quorate_runtime_tokio::disk::open_files::with_the_usual_limit;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::time::timeout;
+
+/// First argument of the process that switches to the user and executes the command.
+pub(crate) const RUNNER: &str = "--as-user";
+/// Maximum length of the output in an error, in bytes.
+pub(crate) const TAIL_BYTES: usize = 200;
+/// Time to wait for the output of a command that has exited.
+const DRAIN_TIME: Duration = Duration::from_millis(100);
+
+/// Prepares a command. `definition` must have the program's complete environment.
+pub(crate) fn prepare(binary: &Path, definition: &Definition, words: &[String]) -> Command {
+    // A container's user and directory do not exist on the host.
+    let on_host = |it: &Option<String>| it.clone().filter(|_| definition.image.is_none());
+    let mut command = Command::new(binary);
+    command
+        .arg0("quorate")
+        .arg(RUNNER)
+        .arg(on_host(&definition.user).unwrap_or_default())
+        .args(words);
+    command.current_dir(on_host(&definition.dir).as_deref().unwrap_or("/")).process_group(0);
+    command.env_remove("NOTIFY_SOCKET").envs(&definition.env).stdin(Stdio::null());
+    command
+}
+
+/// Kills a process group when it is dropped.
+struct Group(Option<u32>);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        let _ = self.0.map(|id| killpg(Pid::from_raw(id.cast_signed()), Signal::SIGKILL));
+    }
+}
+
+/// Why a command did not succeed.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    /// The exit code, unless the command was killed or could not be started.
+    pub(crate) code: Option<i32>,
+    pub(crate) message: String,
+}
+
+impl Failure {
+    pub(crate) fn exited(code: Option<i32>, output: &[u8]) -> Failure {
+        let how =
+            code.map_or("it was killed".to_owned(), |code| format!("it exited with code {code}"));
+        let output = String::from_utf8_lossy(output);
+        let line = output.trim().lines().next_back().map(|line| format!(": {line}"));
+        Failure { code, message: how + &line.unwrap_or_default() }
+    }
+}
+
+/// Runs a command, and kills whatever it leaves in its process group.
+pub(crate) async fn run(mut command: Command, within: Span) -> Result<(), Failure> {
+    let failed = |message| Failure { code: None, message };
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut command = tokio::process::Command::from(command);
+    let mut child = with_the_usual_limit(|| command.spawn())
+        .map_err(|error| failed(format!("it cannot be started: {error}")))?;
+    let (group, mut out, mut err) = (Group(child.id()), Vec::new(), Vec::new());
+    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    let status = {
+        let mut output =
+            std::pin::pin!(async { tokio::join!(tail(stdout, &mut out), tail(stderr, &mut err)) });
+        let mut exit = std::pin::pin!(timeout(Duration::from_millis(within.0), child.wait()));
+        tokio::select! {
+            _ = &mut output => exit.await,
+            status = &mut exit => {
+                drop(group);
+                let _ = timeout(DRAIN_TIME, output).await;
+                status
+            }
+        }
+    };
+    let status = status.map_err(|_| failed(format!("it did not finish within {within}")))?;
+    let status = status.map_err(|error| failed(error.to_string()))?;
+    if status.success() {
+        Ok(())
+    } else {
+        Err(Failure::exited(status.code(), if err.is_empty() { &out } else { &err }))
+    }
+}
+
+async fn tail(stream: Option<impl AsyncRead + Unpin>, last: &mut Vec<u8>) {
+    let (Some(mut stream), mut buffer) = (stream, vec![0; 16 << 10]) else { return };
+    while let Ok(length @ 1..) = stream.read(&mut buffer).await {
+        last.extend(&buffer[..length]);
+        last.drain(..last.len().saturating_sub(TAIL_BYTES));
+    }
+}

@@ -1,0 +1,176 @@
+//! The thread that replicates a program's directories. It writes the file archive behind a commit
+//! gate of its own, like a second program, and dies with the watchdog.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::SigSet;
+use quorate_core::replication::files::capture::Scope;
+use quorate_files::{Archiver, Config};
+use quorate_gate::{CommitGate, Databases};
+use tokio::sync::mpsc;
+
+/// Minimum interval between captures that no commit waits for, and between reports.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between the transactions that free the space of deleted files.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
+/// Captures of open files take at most one part in this many of the time, because they delay commits.
+const DUTY_CYCLE: u32 = 5;
+/// Capacity of the queues. Each gate has at most one request in progress.
+const QUEUE: usize = 64;
+
+/// A message from the thread.
+pub(super) enum FileEvent {
+    /// The directories are current, so the program may start.
+    Ready,
+    /// Progress or a warning for the operator, or empty.
+    Status(String),
+    /// The thread has closed the archive.
+    Ended(Result<(), String>),
+}
+
+enum Request {
+    /// Reply once the replicas have every closed file.
+    Barrier(SyncSender<()>),
+    Stop,
+}
+
+/// The watchdog's handle to the thread.
+pub(super) struct FileThread {
+    requests: SyncSender<Request>,
+    events: mpsc::Receiver<FileEvent>,
+    is_cancelled: Arc<AtomicBool>,
+}
+
+impl FileThread {
+    /// Starts the thread, and returns the gate at which its commits arrive. `prepare` runs once the
+    /// directories are current.
+    pub(super) fn start(
+        config: Config,
+        prepare: impl FnOnce() -> Result<(), String> + Send + 'static,
+    ) -> io::Result<(FileThread, CommitGate)> {
+        let archive = Databases::open(std::slice::from_ref(&config.archive))?;
+        let ((requests, inbox), (sender, events)) = (sync_channel(QUEUE), mpsc::channel(QUEUE));
+        let ((report, gate), is_cancelled) = (sync_channel(1), Arc::default());
+        let mut reporter = Reporter {
+            events: sender,
+            is_cancelled: Arc::clone(&is_cancelled),
+            activity: ("", 0),
+            reported: (String::new(), Instant::now()),
+        };
+        std::thread::Builder::new().name("files".to_owned()).spawn(move || {
+            // A signal would interrupt a commit at the gate.
+            let _ = SigSet::all().thread_block();
+            let gate = CommitGate::before_this_thread(archive);
+            let is_gated = gate.is_ok();
+            if report.send(gate).is_ok() && is_gated {
+                let result = run(&config, prepare, inbox, &mut reporter);
+                reporter.send(FileEvent::Ended(result));
+            }
+        })?;
+        Ok((FileThread { requests, events, is_cancelled }, gate.recv().map_err(io::Error::other)??))
+    }
+
+    /// Returns a function that waits until the replicas have every closed file.
+    pub(super) fn barrier(&self) -> impl Fn() -> io::Result<()> + Clone + Send + Sync + use<> {
+        let requests = self.requests.clone();
+        move || {
+            let (reply, done) = sync_channel(1);
+            drop(requests.send(Request::Barrier(reply)));
+            done.recv().map_err(io::Error::other)
+        }
+    }
+
+    /// Ends the thread, after a last capture if it `may_finish`.
+    pub(super) fn stop(&self, may_finish: bool) {
+        self.is_cancelled.fetch_or(!may_finish, Ordering::Relaxed);
+        let requests = self.requests.clone();
+        // The watchdog's main thread must not block.
+        std::thread::spawn(move || drop(requests.send(Request::Stop)));
+    }
+
+    /// Cancel-safe.
+    pub(super) async fn next(&mut self) -> FileEvent {
+        let panicked =
+            || FileEvent::Ended(Err("the replication of its files has crashed".to_owned()));
+        self.events.recv().await.unwrap_or_else(panicked)
+    }
+}
+
+struct Reporter {
+    events: mpsc::Sender<FileEvent>,
+    is_cancelled: Arc<AtomicBool>,
+    /// The current activity, and the bytes that it has processed.
+    activity: (&'static str, usize),
+    /// The last status, and the time from which the next report of progress is counted.
+    reported: (String, Instant),
+}
+
+impl Reporter {
+    fn send(&self, event: FileEvent) {
+        // The watchdog may be exiting.
+        let _ = self.events.blocking_send(event);
+    }
+
+    fn report(&mut self, status: String) {
+        if std::mem::replace(&mut self.reported, (status.clone(), Instant::now())).0 != status {
+            self.send(FileEvent::Status(status));
+        }
+    }
+
+    /// Returns the progress callback for a new piece of work.
+    fn progress(&mut self) -> impl FnMut(&'static str, usize) -> Result<(), String> {
+        (self.activity, self.reported.1) = (("", 0), Instant::now());
+        |activity, bytes| {
+            self.activity =
+                (activity, bytes + if self.activity.0 == activity { self.activity.1 } else { 0 });
+            if self.reported.1.elapsed() >= INTERVAL {
+                self.report(format!("{activity} files: {} MB so far", self.activity.1 / 1_000_000));
+            }
+            if self.is_cancelled.load(Ordering::Relaxed) {
+                Err("the program was stopped".to_owned())
+            } else {
+                Ok(())
+            }
+        }
+    }
+}
+
+/// Takes `requests` by value, so that waiting commits fail as soon as it returns.
+fn run(
+    config: &Config,
+    prepare: impl FnOnce() -> Result<(), String>,
+    requests: Receiver<Request>,
+    reporter: &mut Reporter,
+) -> Result<(), String> {
+    let mut archiver = Archiver::start(config, &mut reporter.progress())?;
+    prepare()?;
+    reporter.send(FileEvent::Ready);
+    let (mut capture_at, mut sweep_at) = (Instant::now(), Instant::now());
+    loop {
+        match requests
+            .recv_timeout(capture_at.min(sweep_at).saturating_duration_since(Instant::now()))
+        {
+            Ok(Request::Barrier(reply)) => {
+                archiver.capture(Scope::Closed, &mut reporter.progress())?;
+                let _ = reply.send(());
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+            Ok(Request::Stop) | Err(_) => return archiver.stop(&mut reporter.progress()),
+        }
+        let now = Instant::now();
+        if capture_at <= now {
+            archiver.capture(Scope::All, &mut reporter.progress())?;
+            capture_at = now + INTERVAL.max(now.elapsed() * DUTY_CYCLE);
+            reporter.report(archiver.warning());
+        } else if sweep_at <= now {
+            // Closed files need not wait for the open ones.
+            archiver.capture(Scope::Closed, &mut reporter.progress())?;
+            let pause = if archiver.sweep()? { SWEEP_INTERVAL } else { INTERVAL };
+            sweep_at = Instant::now() + pause;
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! `quorate app snapshot`.
+
+use std::io::{Seek, Write};
+use std::path::{Path, PathBuf};
+
+use clap::Subcommand;
+use quorate_control::protocol::backup::{BackupAnswer, BackupAsk};
+use quorate_control::protocol::{Code, Failure, Reply};
+use quorate_core::apps::words::Name;
+use serde_json::json;
+
+use crate::cli::backup::{ask, report};
+use crate::cli::output::Output;
+use crate::cli::own_files;
+use crate::cli::text::size;
+
+#[derive(Clone, Debug, Subcommand)]
+pub(in crate::cli) enum SnapshotCommand {
+    /// Copy an application's definition, databases and files to its `snapshots.to` now
+    Create {
+        /// The application's name
+        name: Name,
+    },
+    /// List an application's snapshots; `quorate backup restore --app` restores one
+    List {
+        /// The application's name
+        name: Name,
+    },
+    /// Write a consistent copy of a database to a new SQLite file
+    Export {
+        /// The application's name
+        name: Name,
+        /// The file to create
+        file: PathBuf,
+        /// The database to export, if the application has several
+        #[arg(long, value_name = "NAME")]
+        database: Option<Name>,
+        /// The snapshot, by its id or number [default: the current state]
+        #[arg(long)]
+        id: Option<String>,
+    },
+}
+
+pub(in crate::cli) async fn run(
+    data: &Path,
+    command: SnapshotCommand,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let request = match command {
+        SnapshotCommand::Create { name } => BackupAsk::CreateSnapshot { app: name },
+        SnapshotCommand::List { name } => BackupAsk::ListSnapshots { app: name },
+        SnapshotCommand::Export { name, file, database, id } => {
+            return export(
+                data,
+                BackupAsk::ExportDatabase { app: name, database, id },
+                &file,
+                output,
+            )
+            .await;
+        }
+    };
+    match ask(data, request).await?.next().await? {
+        Some(Reply::Backup(BackupAnswer::Created(created))) => report(*created, output),
+        Some(reply) => output.reply(&reply).and_then(|_| output.end()),
+        None => Err(Failure::new(Code::Failed, "the node sent no reply")),
+    }
+}
+
+async fn export(
+    data: &Path,
+    request: BackupAsk,
+    path: &Path,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    own_files::refuse(path)?;
+    let shown = path.display().to_string();
+    // SQLite would apply a leftover WAL to the new file.
+    if let Some(taken) = ["", "-wal", "-journal"]
+        .iter()
+        .map(|end| format!("{shown}{end}"))
+        .find(|it| Path::new(it).exists())
+    {
+        return Err(Failure::new(
+            Code::Refused,
+            format!("{taken} already exists: choose another file name"),
+        ));
+    }
+    let failed = |error| Failure::new(Code::Storage, format!("cannot write {shown}: {error}"));
+    let mut file =
+        tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path)).map_err(failed)?;
+    let (mut session, mut defect) = (ask(data, request).await?, None);
+    while let Some(reply) = session.next().await? {
+        match reply {
+            Reply::Piece { piece, .. } => file.write_all(&piece).map_err(failed)?,
+            // The node starts over with another replica.
+            Reply::Backup(BackupAnswer::PartStart { .. }) => {
+                file.rewind().and_then(|()| file.as_file().set_len(0)).map_err(failed)?
+            }
+            Reply::Backup(BackupAnswer::Missing { what }) => defect = Some(what),
+            _ => {}
+        }
+    }
+    let bytes = file.as_file().sync_all().and_then(|()| file.stream_position()).map_err(failed)?;
+    file.persist_noclobber(path).map_err(|error| failed(error.error))?;
+    if let Some(what) = defect {
+        return Err(Failure::new(Code::Storage, format!("{shown} was written, but is not {what}")));
+    }
+    let line = match output.is_json() {
+        true => json!({ "file": shown, "bytes": bytes }).to_string(),
+        false => format!("wrote {shown} ({})", size(bytes)),
+    };
+    output.raw(format!("{line}\n").as_bytes())
+}

@@ -1,0 +1,118 @@
+//! Replicated directories and snapshots.
+
+use std::fs;
+
+use serde_json::Value as Json;
+
+use super::Shop;
+use super::commands::{alone, until_reported};
+use crate::cluster::three;
+use crate::databases::python;
+use crate::process::TestNode;
+
+/// Checks that each row has its file, and then stores uploads until the file `pause` exists.
+const UPLOADS: &str = r#"exec python3 -c '
+import os, pathlib, sqlite3, time
+notes, files = open(os.environ["NOTES"], "a", 1), pathlib.Path(os.environ["QUORATE_FILES_1"])
+db = sqlite3.connect(os.environ["QUORATE_DATABASE_MAIN"], isolation_level=None)
+db.executescript("PRAGMA synchronous=OFF; CREATE TABLE IF NOT EXISTS t(n)")
+path, text = lambda n: files / str(n // 5) / str(n), lambda n: f"{n} " * (n * 7919 % 60000)
+n = 0
+for n, in db.execute("SELECT n FROM t"):
+    if not path(n).exists() or path(n).read_text() != text(n): notes.write(f"missing {n}\n")
+notes.write(f"found {n}\n")
+while not time.sleep(0.03):
+    if os.path.exists(notes.name + ".pause"): continue
+    n += 1
+    (files / "draft").write_text(text(n))
+    path(n).parent.mkdir(exist_ok=True)
+    (files / "draft").rename(path(n))
+    db.execute("INSERT INTO t VALUES (?)", [n])
+    notes.write(f"stored {n}\n")
+'"#;
+
+impl Shop {
+    /// Returns the number of starts and of acknowledged uploads. Panics if one was lost.
+    fn uploads(&self) -> (usize, u64) {
+        let (mut starts, mut stored) = (0, 0);
+        for line in fs::read_to_string(self.notes()).unwrap_or_default().lines() {
+            match line.split_once(' ').map(|(what, n)| (what, n.parse().unwrap())) {
+                Some(("stored", n)) => stored = n,
+                Some(("found", n)) if n >= stored => starts += 1,
+                _ => panic!("{line}, after {stored} uploads"),
+            }
+        }
+        (starts, stored)
+    }
+
+    async fn until_more(&self, node: &TestNode) {
+        let before = self.uploads().1;
+        node.until_shop("it stores uploads", |_| self.uploads().1 > before + 12).await;
+    }
+}
+
+#[tokio::test]
+async fn no_row_refers_to_a_missing_file_after_a_failover() {
+    let (mut nodes, shop) = (three(), Shop::new());
+    let logo = |node: &TestNode| node.data.join("apps/shop/files/data/logo");
+    fs::create_dir_all(logo(&nodes[2]).parent().unwrap()).unwrap();
+    fs::write(logo(&nodes[2]), "from before").unwrap();
+    let more = "ttl = '3s'\nfiles = ['data']\ndatabase.main.path = 'data/main.db'";
+    nodes[0].run(&["app", "apply", &shop.file(UPLOADS, more)]).ok();
+    shop.until_more(&nodes[0]).await;
+    for _ in 0..3 {
+        let is_whole =
+            |it: &Json| it["state"] == "ready" && it.to_string().matches("in_sync").count() == 4;
+        let status = nodes[0].until_shop("all are in sync", is_whole).await;
+        let ready =
+            status["instances"].as_array().unwrap().iter().find(|it| it["state"] == "ready");
+        nodes.sort_by_key(|node| ready.unwrap()["node"] != node.id);
+        assert_eq!(fs::read_to_string(logo(&nodes[0])).unwrap(), "from before");
+        nodes[0].kill();
+        shop.until_more(&nodes[1]).await;
+        nodes[0].start();
+    }
+}
+
+#[tokio::test]
+async fn files_return_from_the_history_and_from_a_snapshot() {
+    let (mut node, shop) = (alone(), Shop::new());
+    let at = |name: &str| shop.home.path().join(name).to_str().unwrap().to_owned();
+    let more = format!(
+        "files = ['data']\ndatabase.main = {{ path = 'main.db', copies = 1 }}\nsnapshots = {{ to = '{}', every = '2s' }}",
+        at("shared")
+    );
+    node.run(&["app", "apply", &shop.file(UPLOADS, &more)]).ok();
+    until_reported(&node, "create or mount it").await;
+    shop.until_more(&node).await;
+    fs::write(at("notes.pause"), "").unwrap();
+    fs::create_dir(at("shared")).unwrap();
+    until_reported(&node, "snapshot_ms").await;
+    // Both histories then have the final state.
+    tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+    let id = node.run(&["app", "snapshot", "create", "shop", "--json"]).ok();
+    let id = serde_json::from_str::<Json>(&id).unwrap()["id"].as_str().unwrap().to_owned();
+    let listed = node.run(&["app", "snapshot", "list", "shop"]).ok();
+    assert!(
+        listed.contains(&id) && listed.lines().count() < 8,
+        "idle data is not saved again: {listed}"
+    );
+    for (file, options) in [(at("now.db"), &[][..]), (at("then.db"), &["--id", &id])] {
+        let export =
+            || node.run(&[&["app", "snapshot", "export", "shop", &file], options].concat());
+        export().ok();
+        assert!(export().refused(4).contains("already exists"));
+        let count = "import sqlite3, sys; print(*sqlite3.connect(sys.argv[1]).execute('SELECT max(n) FROM t').fetchone())";
+        assert_eq!(python(count, file.as_ref()).trim(), shop.uploads().1.to_string());
+    }
+
+    fs::remove_dir_all(node.data.join("apps/shop/files/data/1")).unwrap();
+    let starts = shop.uploads().0;
+    node.run(&["app", "restore", "shop", "--at", "5s", "--yes"]).ok();
+    node.until_shop("it has checked its files", |_| shop.uploads().0 > starts).await;
+    node.kill();
+    let new = alone();
+    fs::remove_file(at("notes.pause")).unwrap();
+    new.run(&["backup", "restore", &at("shared/shop"), "--app", "shop", "--id", &id]).ok();
+    shop.until_more(&new).await;
+}

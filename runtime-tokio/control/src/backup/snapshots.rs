@@ -1,0 +1,273 @@
+//! Snapshots: backups of one application, which its primary takes while its data changes.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_app_host::Database;
+use quorate_app_host::registry::Registry;
+use quorate_backup::{Contents, Location, Origin, Passphrase, Repository, Writer};
+use quorate_core::apps::record::{App, Key, State, View};
+use quorate_core::apps::snapshots::Snapshots;
+use quorate_core::apps::words::Name;
+use quorate_runtime_tokio::node::cluster::Read;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::warn;
+
+use super::databases::from_any_replica;
+use super::records::add_item;
+use super::save::{Saver, defect};
+use super::support::{at, cluster_failure, failure, refused, reply, send_bytes};
+use crate::app::{missing, restoring};
+use crate::date::now_ms;
+use crate::failures::node_failure;
+use crate::hosted::{Hosted, REPLY_QUEUE, Replies};
+use crate::protocol::backup::{BackupAnswer, BackupDoc, CreatedDoc};
+use crate::protocol::{Code, Failure};
+
+/// Interval at which the applications and their settings are looked up.
+const TICK: Duration = Duration::from_secs(1);
+/// Maximum delay before a failed snapshot is retried.
+const RETRY: Duration = Duration::from_secs(30);
+
+/// Takes the snapshots of the applications that are ready on this node.
+pub(super) async fn run(hosted: &Arc<Hosted>) {
+    let (Some(apps), mut tasks) = (&hosted.apps, BTreeMap::new()) else { return };
+    let registry = Registry::new(hosted.node.cluster());
+    loop {
+        sleep(TICK).await;
+        let mut earlier = std::mem::take(&mut tasks);
+        for (name, report) in apps.here() {
+            let databases =
+                if report.state == State::Ready { apps.databases(&name) } else { Vec::new() };
+            if databases.is_empty() {
+                continue;
+            }
+            let Ok(Some(App { definition, .. })) = registry.heard_app(&name).await else {
+                continue;
+            };
+            let Some(every) =
+                definition.snapshots.as_ref().map(|it| Duration::from_millis(it.every.0))
+            else {
+                databases.iter().for_each(|it| it.report_snapshot(None, ""));
+                continue;
+            };
+            let task = earlier
+                .remove(&name)
+                .filter(|(known, _)| *known == definition)
+                .unwrap_or_else(|| {
+                    let task = tokio::spawn(repeat(Arc::clone(hosted), name.clone(), every));
+                    (definition, AbortOnDropHandle::new(task))
+                });
+            tasks.insert(name, task);
+        }
+    }
+}
+
+async fn repeat(hosted: Arc<Hosted>, name: Name, every: Duration) {
+    // A handle that is held would keep its replica open.
+    let databases = || hosted.apps.as_ref().map(|apps| apps.databases(&name)).unwrap_or_default();
+    let (mut saved, mut current_ms) = (None, None);
+    loop {
+        let (began, began_ms) = (Instant::now(), now_ms());
+        let (positions, mut error) = (Database::positions(&databases()).await, None);
+        if positions.is_none() || positions != saved {
+            error = create(&hosted, &name, true)
+                .await
+                .map_or_else(|it| Some(it.message), |it| defect(&it));
+        }
+        match &error {
+            None => (saved, current_ms) = (positions, Some(began_ms)),
+            Some(error) => warn!(app = %name, error, "a snapshot has failed"),
+        }
+        let interval = if error.is_some() { every.min(RETRY) } else { every };
+        let mut warning = error.map(|error| format!("the last snapshot has failed: {error}"));
+        for database in databases() {
+            database.report_snapshot(current_ms, &warning.take().unwrap_or_default());
+        }
+        // Snapshots take at most half of the time.
+        sleep(interval.saturating_sub(began.elapsed()).max(began.elapsed())).await;
+    }
+}
+
+/// Where an application's snapshots are.
+struct Destination {
+    settings: Snapshots,
+    location: Location,
+    passphrase: Option<Passphrase>,
+}
+
+impl Destination {
+    fn of(view: &View, name: &Name) -> Result<Destination, Failure> {
+        let settings = view.app(name).ok_or_else(|| missing(name))?.definition.snapshots.clone();
+        let settings = settings.ok_or_else(|| refused(format!(
+            "`{name}` has no location for snapshots: add `snapshots.to = \"s3://BUCKET/PREFIX\"` or a \
+             shared directory to its definition"
+        )))?;
+        if settings.to.starts_with('/') && !Path::new(&settings.to).is_dir() {
+            return Err(refused(format!(
+                "{} is no directory on this node: create or mount it",
+                settings.to
+            )));
+        }
+        let location = format!("{}/{name}/", settings.to.trim_end_matches('/'));
+        let read =
+            |file: &Path| Passphrase::new(&std::fs::read(file).map_err(at(file))?).map_err(failure);
+        let passphrase =
+            settings.passphrase_file.as_ref().map(|it| read(it.as_ref())).transpose()?;
+        Ok(Destination {
+            settings,
+            location: Location::parse(location.as_ref()).map_err(failure)?,
+            passphrase,
+        })
+    }
+
+    async fn open(&self) -> Result<Repository, Failure> {
+        Repository::open(&self.location, self.passphrase.clone()).await.map_err(failure)
+    }
+
+    /// Deletes expired snapshots. Those of another mesh stay: an empty replacement of a lost cluster
+    /// must not displace them. Nor does a snapshot of a corrupt database displace an intact one.
+    async fn prune(&self, created: &mut CreatedDoc) -> Result<(), Failure> {
+        let (repository, latest) = (self.open().await?, &created.backup);
+        let mut all = repository.list().await.map_err(failure)?.backups;
+        all.retain(|it| {
+            let is_backup =
+                it.parts.iter().any(|part| matches!(part.contents, Contents::Store { .. }));
+            it.origin.mesh == latest.mesh && it.is_complete() == latest.complete && !is_backup
+        });
+        let times: Vec<_> =
+            all.iter().map(|it| (it.origin.created_ms, it.origin.scheduled)).collect();
+        let expired: Vec<_> =
+            self.settings.expired(&times).into_iter().map(|at| all[at].id.clone()).collect();
+        if !expired.is_empty() {
+            let collected = repository.delete(expired).await.map_err(failure)?;
+            created.retention_error = collected.postponed.filter(|_| collected.is_blocked);
+            created.deleted = collected.deleted;
+        }
+        Ok(())
+    }
+}
+
+async fn view(hosted: &Hosted) -> Result<View, Failure> {
+    Registry::new(hosted.node.cluster())
+        .view()
+        .await
+        .map_err(|error| cluster_failure(hosted, &error))
+}
+
+pub(super) async fn create(
+    hosted: &Hosted,
+    name: &Name,
+    scheduled: bool,
+) -> Result<CreatedDoc, Failure> {
+    let view = &view(hosted).await?;
+    let destination = Destination::of(view, name)?;
+    let writer = Writer::create(&destination.location, destination.passphrase.clone(), false).await;
+    let (mut saver, (sender, mut replies)) =
+        (Saver::new(writer.map_err(failure)?), mpsc::channel(REPLY_QUEUE));
+    let save = async {
+        while let Some(reply) = replies.recv().await {
+            saver.take(reply).await?;
+        }
+        Ok(())
+    };
+    tokio::try_join!(async move { contents(hosted, view, name, &sender).await }, save)?;
+    let mut created = saver.finish(scheduled, None).await?;
+    if let Err(failure) = destination.prune(&mut created).await {
+        created.retention_error = Some(failure.message);
+    }
+    Ok(created)
+}
+
+/// Streams a backup whose registry has only this application.
+async fn contents(
+    hosted: &Hosted,
+    view: &View,
+    name: &Name,
+    replies: &Replies,
+) -> Result<(), Failure> {
+    let (cluster, failed) = (hosted.node.cluster(), |error| cluster_failure(hosted, &error));
+    if restoring::is_marked(&cluster, name).await.map_err(failed)? {
+        return Err(refused(restoring::explanation(name.as_str())));
+    }
+    let founding = hosted.node.quick_status().await.map_err(node_failure)?.founding;
+    let mesh = founding.map(|it| it.store().to_string()).unwrap_or_default();
+    let origin =
+        Origin { mesh, node: hosted.node.id().to_string(), created_ms: now_ms(), scheduled: false };
+    reply(replies, BackupAnswer::Exporting(origin)).await?;
+    let (revision, item) =
+        cluster.get(Key::App(name.clone()).text(), Read::Linearizable).await.map_err(failed)?;
+    let (item, app) = item.zip(view.app(name)).ok_or_else(|| missing(name))?;
+    send_bytes(replies, add_item(Vec::new(), item).into()).await?;
+    reply(replies, BackupAnswer::PartEnd { contents: Contents::Registry { revision }, keys: 0 })
+        .await?;
+    for database in app.definition.copy_order().collect::<Vec<_>>() {
+        current(hosted, view, (name, database), replies).await?;
+    }
+    Ok(())
+}
+
+async fn current(
+    hosted: &Hosted,
+    view: &View,
+    (app, name): (&Name, &Name),
+    replies: &Replies,
+) -> Result<(), Failure> {
+    let copied = from_any_replica(hosted, view, (app, name), replies).await?;
+    copied.map_err(|why| {
+        Failure::new(
+            Code::Failed,
+            format!("no replica has delivered the database `{name}` of `{app}`: {why}"),
+        )
+    })
+}
+
+pub(super) async fn list(hosted: &Hosted, name: &Name, replies: &Replies) -> Result<(), Failure> {
+    let destination = Destination::of(&view(hosted).await?, name)?;
+    let listing = destination.open().await?.list().await.map_err(failure)?;
+    let (location, snapshots) =
+        (destination.location.to_string(), listing.backups.iter().map(BackupDoc::from).collect());
+    reply(replies, BackupAnswer::Snapshots { location, snapshots, damaged: listing.damaged }).await
+}
+
+pub(super) async fn export(
+    hosted: &Hosted,
+    (app, wanted): (&Name, Option<Name>),
+    id: Option<String>,
+    replies: &Replies,
+) -> Result<(), Failure> {
+    let view = view(hosted).await?;
+    let definition = &view.app(app).ok_or_else(|| missing(app))?.definition;
+    let is_wanted =
+        |it: &&Name| wanted.as_ref().map_or(!definition.is_archive(it), |wanted| wanted == *it);
+    let [database] = definition.database.keys().filter(is_wanted).collect::<Vec<_>>()[..] else {
+        let all: Vec<&str> = definition.database.keys().map(Name::as_str).collect();
+        return Err(match all.is_empty() {
+            true => refused(format!("`{app}` has no replicated `database`")),
+            false => Failure::new(
+                Code::Usage,
+                format!("choose a database of `{app}` with `--database`: {}", all.join(", ")),
+            ),
+        });
+    };
+    let Some(id) = id else { return current(hosted, &view, (app, database), replies).await };
+    let repository = Destination::of(&view, app)?.open().await?;
+    let manifest = repository
+        .manifest(&repository.resolve(&id).await.map_err(failure)?)
+        .await
+        .map_err(failure)?;
+    let is_it = |it: &Contents| matches!(it, Contents::Database { app: of, name, .. } if of == app.as_str() && name == database.as_str());
+    let part = manifest.parts.iter().find(|part| is_it(&part.contents));
+    let part = part.ok_or_else(|| {
+        Failure::new(Code::NotFound, format!("snapshot {id} has no database `{database}`"))
+    })?;
+    let mut reader = repository.read(part);
+    while let Some(chunk) = reader.next().await.map_err(failure)? {
+        send_bytes(replies, chunk).await?;
+    }
+    Ok(())
+}

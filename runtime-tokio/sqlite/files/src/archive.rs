@@ -1,0 +1,222 @@
+//! The file archive, format 1. See `docs/protocols/files.md`.
+//!
+//! Chunks are committed ahead of the entries that refer to them, and deleted afterwards, so that
+//! transactions stay small enough to be replicated as messages.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorate_replication::files::{self, Chunk, Entry, Tree};
+use rusqlite::{Connection, Params, Row, params};
+
+/// The size of every chunk but a file's last, in bytes.
+pub(crate) const CHUNK_BYTES: usize = 128 << 10;
+/// Size from which a transaction is committed if it need not be atomic, in bytes.
+const BATCH_BYTES: usize = 1_250 << 10;
+/// Estimated size of a row in addition to its data, in bytes.
+const ROW_BYTES: usize = 128;
+/// Maximum number of chunks that one transaction deletes.
+const SWEEP_CHUNKS: usize = 64;
+const APPLICATION_ID: i32 = i32::from_be_bytes(*b"QrFA");
+const FORMAT: i32 = 1;
+const SCHEMA: &str = "
+    CREATE TABLE state (generation INTEGER NOT NULL, importer TEXT);
+    INSERT INTO state VALUES (random(), NULL);
+    CREATE TABLE entries (path BLOB PRIMARY KEY, entry BLOB NOT NULL) WITHOUT ROWID;
+    CREATE TABLE hashes (id INTEGER PRIMARY KEY, hash BLOB NOT NULL);
+    CREATE TABLE chunks (id INTEGER PRIMARY KEY, data BLOB NOT NULL);";
+
+#[derive(Debug)]
+pub(crate) struct Archive {
+    path: PathBuf,
+    connection: Connection,
+    /// Each chunk's row and reference count. An index on disk would change a random page per chunk.
+    chunks: BTreeMap<Chunk, (i64, u64)>,
+    /// Chunks that may have no references.
+    garbage: Vec<Chunk>,
+    uncommitted_bytes: usize,
+}
+
+fn encode(entry: &Entry) -> Vec<u8> {
+    postcard::to_allocvec(entry).expect("an entry can be encoded")
+}
+
+impl Archive {
+    /// Opens the archive, and creates its tables if the database is empty.
+    pub(crate) fn open(path: &Path) -> Result<Archive, String> {
+        let connection = Connection::open(path)
+            .map_err(|error| format!("cannot open {}: {error}", path.display()))?;
+        let (path, chunks) = (path.to_owned(), BTreeMap::new());
+        let archive =
+            Archive { path, connection, chunks, garbage: Vec::new(), uncommitted_bytes: 0 };
+        archive.connection.busy_timeout(Duration::from_secs(30)).map_err(|it| archive.error(it))?;
+        // The commit gate fsyncs each commit. Spilling would write frames twice.
+        archive.batch("PRAGMA page_size = 8192; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA cache_spill = OFF")?;
+        let header = "SELECT *, (SELECT count(*) FROM sqlite_master) FROM pragma_application_id, pragma_user_version";
+        match archive.row(header, [], |row| <(i32, i32, i64)>::try_from(row))? {
+            (APPLICATION_ID, FORMAT, _) => {}
+            (APPLICATION_ID, ..) => return Err(archive.error("a newer version wrote it: upgrade this node")),
+            (_, _, 0) => archive.batch(&format!(
+                "BEGIN; PRAGMA application_id = {APPLICATION_ID}; PRAGMA user_version = {FORMAT}; {SCHEMA} COMMIT"
+            ))?,
+            _ => return Err(archive.damaged("it is another kind of database")),
+        }
+        Ok(archive)
+    }
+
+    fn error(&self, why: impl std::fmt::Display) -> String {
+        format!("cannot use the file archive {}: {why}", self.path.display())
+    }
+
+    fn damaged(&self, why: &str) -> String {
+        self.error(format!("{why}: go back to an earlier state with `quorate app restore`"))
+    }
+
+    fn batch(&self, sql: &str) -> Result<(), String> {
+        self.connection.execute_batch(sql).map_err(|it| self.error(it))
+    }
+
+    fn row<T>(
+        &self,
+        sql: &str,
+        params: impl Params,
+        read: impl FnOnce(&Row<'_>) -> rusqlite::Result<T>,
+    ) -> Result<T, String> {
+        let row = self.connection.prepare_cached(sql).and_then(|mut it| it.query_row(params, read));
+        row.map_err(|it| self.error(it))
+    }
+
+    fn rows<T>(
+        &self,
+        sql: &str,
+        read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
+    ) -> Result<Vec<T>, String> {
+        let rows =
+            self.connection.prepare(sql).and_then(|mut it| it.query_map([], read)?.collect());
+        rows.map_err(|it| self.error(it))
+    }
+
+    fn write(&mut self, sql: &str, params: impl Params, bytes: usize) -> Result<(), String> {
+        if self.uncommitted_bytes == 0 {
+            self.batch("BEGIN IMMEDIATE")?;
+        }
+        self.uncommitted_bytes += ROW_BYTES + bytes;
+        let written = self.connection.prepare_cached(sql).and_then(|mut it| it.execute(params));
+        written.map(drop).map_err(|it| self.error(it))
+    }
+
+    /// Commits the open transaction if it has at least this many bytes.
+    fn commit(&mut self, least_bytes: usize) -> Result<(), String> {
+        if self.uncommitted_bytes >= least_bytes.max(1) {
+            self.batch("UPDATE state SET generation = random(); COMMIT")?;
+            self.uncommitted_bytes = 0;
+        }
+        Ok(())
+    }
+
+    /// Returns a number that changes with each commit, and the node that has files to import.
+    pub(crate) fn state(&self) -> Result<(i64, Option<String>), String> {
+        self.row("SELECT * FROM state", [], |row| row.try_into())
+    }
+
+    pub(crate) fn set_importer(&mut self, node: Option<&str>) -> Result<(), String> {
+        if self.state()?.1.as_deref() != node {
+            self.write("UPDATE state SET importer = ?", [node], 0)?;
+        }
+        self.commit(0)
+    }
+
+    /// Reads all entries. Must be called before anything is stored.
+    pub(crate) fn load(&mut self) -> Result<Tree, String> {
+        let chunks =
+            self.rows("SELECT hash, id FROM hashes", |row| Ok((row.get(0)?, (row.get(1)?, 0))))?;
+        self.chunks = chunks.into_iter().collect();
+        let decode = |row: &Row<'_>| {
+            Ok(Some(row.get(0)?).zip(postcard::from_bytes(row.get_ref(1)?.as_blob()?).ok()))
+        };
+        let tree: Option<Tree> = self.rows("SELECT * FROM entries", decode)?.into_iter().collect();
+        let tree = tree.ok_or_else(|| self.damaged("an entry is damaged"))?;
+        for chunk in tree.values().flat_map(Entry::chunks) {
+            let Some((_, references)) = self.chunks.get_mut(chunk) else {
+                return Err(self.damaged("a part of a file is missing"));
+            };
+            *references += 1;
+        }
+        self.garbage.extend(self.chunks.iter().filter(|(_, it)| it.1 == 0).map(|(chunk, _)| chunk));
+        Ok(tree)
+    }
+
+    pub(crate) fn store(&mut self, chunk: Chunk, data: &[u8]) -> Result<(), String> {
+        if self.chunks.contains_key(&chunk) {
+            return Ok(());
+        }
+        self.write("INSERT INTO hashes (hash) VALUES (?)", [chunk], 0)?;
+        let id = self.connection.last_insert_rowid();
+        self.write("INSERT INTO chunks VALUES (?, ?)", params![id, data], data.len())?;
+        self.chunks.insert(chunk, (id, 0));
+        self.garbage.push(chunk);
+        self.commit(BATCH_BYTES)
+    }
+
+    pub(crate) fn read(&self, chunk: &Chunk) -> Result<Vec<u8>, String> {
+        let data: Vec<u8> =
+            self.row("SELECT data FROM chunks WHERE id = ?", [self.chunks[chunk].0], |row| {
+                row.get(0)
+            })?;
+        if blake3::hash(&data) == *chunk {
+            Ok(data)
+        } else {
+            Err(self.damaged("a part of a file is damaged"))
+        }
+    }
+
+    /// Applies changes to the archive and to `tree`. A directory is written after its contents, so
+    /// that an interrupted import is recognised.
+    pub(crate) fn publish(
+        &mut self,
+        tree: &mut Tree,
+        changes: BTreeMap<files::Path, Option<Entry>>,
+        is_atomic: bool,
+    ) -> Result<(), String> {
+        for (path, new) in changes.into_iter().rev() {
+            let old = tree.remove(&path);
+            match new.as_ref().map(encode) {
+                encoded if encoded == old.as_ref().map(encode) => {}
+                Some(entry) => self.write(
+                    "REPLACE INTO entries VALUES (?, ?)",
+                    [&path, &entry],
+                    2 * (path.len() + entry.len()),
+                )?,
+                None => self.write("DELETE FROM entries WHERE path = ?", [&path], path.len())?,
+            }
+            for (entry, difference) in [(&new, 1), (&old, -1)] {
+                for chunk in entry.iter().flat_map(Entry::chunks) {
+                    let (_, references) =
+                        self.chunks.get_mut(chunk).expect("an entry's chunks are stored");
+                    *references = references.strict_add_signed(difference);
+                    self.garbage.extend((*references == 0).then_some(chunk));
+                }
+            }
+            tree.extend(new.map(|entry| (path, entry)));
+            self.commit(if is_atomic { usize::MAX } else { BATCH_BYTES })?;
+        }
+        self.commit(0)
+    }
+
+    /// Deletes some of the chunks that no entry refers to. Returns whether more may be left.
+    pub(crate) fn sweep(&mut self) -> Result<bool, String> {
+        let mut deleted = 0;
+        while deleted < SWEEP_CHUNKS
+            && let Some(chunk) = self.garbage.pop()
+        {
+            if let Some(&(id, 0)) = self.chunks.get(&chunk) {
+                self.chunks.remove(&chunk);
+                self.write("DELETE FROM hashes WHERE id = ?", [id], 0)?;
+                self.write("DELETE FROM chunks WHERE id = ?", [id], 0)?;
+                deleted += 1;
+            }
+        }
+        self.commit(0).map(|()| !self.garbage.is_empty())
+    }
+}

@@ -1,0 +1,175 @@
+//! Keeps the archive equal to the directories of one run of a program.
+
+use std::fs::{self, File};
+use std::os::unix::fs::OpenOptionsExt;
+use std::time::{Duration, Instant};
+
+use quorate_replication::files::capture::{Scope, Tracker};
+use quorate_replication::files::startup::{Action, Situation};
+use quorate_replication::files::{Path, Tree};
+
+use crate::archive::Archive;
+use crate::config::{Config, Progress};
+use crate::extract::Extraction;
+use crate::memo::Memo;
+use crate::quarantine::Quarantine;
+use crate::root::Root;
+use crate::source::{Local, Source};
+use crate::watch::Watcher;
+
+/// How long a capture that did not settle is reported.
+const REPORT_FOR: Duration = Duration::from_secs(10);
+
+/// Creates an empty archive. If this node has files, no other starts the program without them.
+///
+/// # Errors
+///
+/// Fails if the archive cannot be written.
+pub fn create_archive(config: &Config) -> Result<(), String> {
+    let (path, draft) = (&config.archive, config.archive.with_added_extension("restoring"));
+    let failed = |error| format!("cannot create {}: {error}", path.display());
+    let file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&draft)
+        .map_err(failed)?;
+    Archive::open(&draft)?.set_importer(config.has_files().then_some(&config.node))?;
+    file.sync_all().and_then(|()| fs::rename(&draft, path)).map_err(failed)?;
+    path.parent().map_or(Ok(()), |it| File::open(it)?.sync_all()).map_err(failed)
+}
+
+/// The only writer of a file archive. After an error it must be dropped.
+#[derive(Debug)]
+pub struct Archiver {
+    archive: Archive,
+    tree: Tree,
+    local: Local,
+    tracker: Tracker,
+    unsettled: Option<(Path, Instant)>,
+}
+
+impl Archiver {
+    /// Makes the directories and the archive equal. The program must not be running.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the program must not start.
+    pub fn start(config: &Config, progress: Progress<'_>) -> Result<Archiver, String> {
+        let (mut local, mut archive) = (Local::open(config)?, Archive::open(&config.archive)?);
+        let (mut tree, memo) = (archive.load()?, Memo::read(&config.state).unwrap_or_default());
+        let actions = decide(&local, &archive, &tree, &memo)?;
+        let is_new =
+            |root: &Root| !tree.contains_key(&root.key) && local.config.has_files_in(&root.path);
+        let imports = local.roots.iter().any(is_new);
+        archive.set_importer(imports.then_some(&config.node))?;
+        if memo.generation.is_some() {
+            // An interrupted extraction must not pass for a manual change.
+            Memo::write(&config.state, None, &memo.tree)?;
+        }
+        for (path, entry) in &mut tree {
+            let same = memo.tree.get(path).filter(|it| it.contents == entry.contents);
+            entry.stamp = same.map(|it| it.stamp).unwrap_or_default();
+        }
+        let keys: Vec<Path> = local.roots.iter().map(|root| root.key.clone()).collect();
+        let (quarantine, remembered) = (&Quarantine::next(&config.state), &memo.tree);
+        for (key, _) in keys.iter().zip(actions).filter(|(_, action)| *action == Action::Extract) {
+            Extraction { local: &mut local, archive: &archive, remembered, quarantine, progress }
+                .run(key, &mut tree)?;
+        }
+        drop(memo);
+        let removed = tree.keys().filter(|path| !keys.iter().any(|key| path.starts_with(key)));
+        let removed = removed.map(|path| (path.clone(), None)).collect();
+        archive.publish(&mut tree, removed, true)?;
+        local.watcher =
+            Some(Watcher::new().map_err(|error| format!("cannot watch `files`: {error}"))?);
+        let mut archiver =
+            Archiver { archive, tree, local, tracker: Tracker::new(keys), unsettled: None };
+        archiver.update(Scope::All, !imports, progress)?;
+        archiver.archive.set_importer(None)?;
+        Memo::write(&config.state, None, &archiver.tree)?;
+        Ok(archiver)
+    }
+
+    /// Commits the changes since the last call to the archive.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be read, or the archive cannot be written.
+    pub fn capture(&mut self, scope: Scope, progress: Progress<'_>) -> Result<(), String> {
+        self.update(scope, true, progress)
+    }
+
+    fn update(
+        &mut self,
+        scope: Scope,
+        is_atomic: bool,
+        progress: Progress<'_>,
+    ) -> Result<(), String> {
+        let mut source =
+            Source { local: &mut self.local, archive: Some(&mut self.archive), progress };
+        let capture = self.tracker.capture(&mut source, &self.tree, scope)?;
+        if let Some(path) = capture.unsettled {
+            self.unsettled = Some((path, Instant::now()));
+        }
+        self.archive.publish(&mut self.tree, capture.entries, is_atomic)
+    }
+
+    /// Frees some of the space of deleted files. Returns whether more may be left.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the archive cannot be written.
+    pub fn sweep(&mut self) -> Result<bool, String> {
+        self.archive.sweep()
+    }
+
+    /// Describes what is not replicated as one might expect, or returns an empty string.
+    #[must_use]
+    pub fn warning(&self) -> String {
+        let restless =
+            "keeps changing, so a failover may mix older and newer files: move it out of `files`";
+        let unsettled = self.unsettled.iter().filter(|(_, at)| at.elapsed() < REPORT_FOR);
+        let mut all = unsettled.map(|(path, _)| (path, &restless)).chain(&self.local.warnings);
+        let Some((path, warning)) = all.next() else { return String::new() };
+        let more = Some(all.count()).filter(|it| *it > 0).map(|it| format!(" (and {it} more)"));
+        format!("{} {warning}{}", self.local.real(path).display(), more.unwrap_or_default())
+    }
+
+    /// Commits the last changes of a program that has exited.
+    ///
+    /// # Errors
+    ///
+    /// As for [`capture`](Self::capture).
+    pub fn stop(mut self, progress: Progress<'_>) -> Result<(), String> {
+        self.capture(Scope::All, progress)?;
+        Memo::write(&self.local.config.state, Some(self.archive.state()?.0), &self.tree)
+    }
+}
+
+/// Returns what to do with each directory.
+fn decide(
+    local: &Local,
+    archive: &Archive,
+    tree: &Tree,
+    memo: &Memo,
+) -> Result<Vec<Action>, String> {
+    let (generation, importer) = archive.state()?;
+    let importer = importer.filter(|node| *node != local.config.node);
+    let action = |root: &Root| {
+        let is_same = memo.tree.get(&root.key).is_some_and(|it| it.stamp.file == root.id);
+        let situation = Situation {
+            is_archived: tree.contains_key(&root.key),
+            awaits_other_node: importer.is_some(),
+            continues_archive: is_same && memo.generation == Some(generation),
+            is_empty: !local.config.has_files_in(&root.path),
+        };
+        Some(situation.decide()).filter(|it| *it != Action::Refuse).ok_or_else(|| format!(
+            "node {:.10} has not finished replicating {}: move the application there, or copy the files to this node",
+            importer.as_deref().unwrap_or_default(),
+            root.path.display(),
+        ))
+    };
+    local.roots.iter().map(action).collect()
+}

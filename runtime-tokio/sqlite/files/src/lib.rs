@@ -1,0 +1,34 @@
+//! Keeps an SQLite database, the *file archive*, equal to an application's directories, and extracts
+//! them from it on another node. [`quorate_replication::files`] makes the decisions.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `archiver` | the start, the captures and the shutdown |
+//! | `archive` | the database's format |
+//! | `source`, `watch` | reading the directories; their change notifications |
+//! | `extract`, `quarantine` | making a directory equal to the archive; the files that are in the way |
+//! | `root`, `owners` | paths that cannot leave a directory; users and groups |
+//! | `memo` | what this node's directories had when the program last ran here |
+#![deny(missing_docs)]
+
+mod archive;
+mod archiver;
+mod config;
+mod extract;
+mod memo;
+mod owners;
+mod quarantine;
+mod root;
+mod source;
+#[cfg(all(test, target_os = "linux"))]
+mod tests;
+#[cfg(target_os = "linux")]
+mod watch;
+#[cfg(not(target_os = "linux"))]
+#[path = "watch_unsupported.rs"]
+mod watch;
+
+pub use archiver::{Archiver, create_archive};
+pub use config::{Config, Progress};
+pub use quarantine::latest_quarantine;
+pub use root::create_directory;

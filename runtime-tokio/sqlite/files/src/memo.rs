@@ -1,0 +1,53 @@
+//! What this node's directories had when the program last started or stopped here. Without it, a
+//! start reads every file, and quarantines outdated ones instead of deleting them.
+
+use std::fs;
+use std::path::Path;
+
+use quorate_replication::files::{self, Contents, Entry, Stamp, Tree};
+
+const FILE: &str = "files.memo";
+
+/// The machine's boot, the archive's generation, and the entries.
+type Stored = (String, Option<i64>, Vec<(files::Path, Contents, Stamp)>);
+
+#[derive(Default)]
+pub(crate) struct Memo {
+    /// The archive's generation after a clean stop.
+    pub(crate) generation: Option<i64>,
+    pub(crate) tree: Tree,
+}
+
+fn boot() -> String {
+    fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
+}
+
+impl Memo {
+    pub(crate) fn read(state: &Path) -> Option<Memo> {
+        let bytes = fs::read(state.join(FILE)).ok()?;
+        let (body, _) =
+            bytes.split_last_chunk::<32>().filter(|(body, sum)| blake3::hash(body) == **sum)?;
+        let (written_in, generation, entries): Stored = postcard::from_bytes(body).ok()?;
+        // The files were not fsynced, so after a reboot their metadata says nothing about them.
+        let is_same_boot = written_in == boot() && !written_in.is_empty();
+        let entry = |(path, contents, stamp)| {
+            let stamp = if is_same_boot { stamp } else { Stamp::default() };
+            (path, Entry { contents, stamp, ..Entry::default() })
+        };
+        Some(Memo {
+            generation: generation.filter(|_| is_same_boot),
+            tree: entries.into_iter().map(entry).collect(),
+        })
+    }
+
+    pub(crate) fn write(state: &Path, generation: Option<i64>, tree: &Tree) -> Result<(), String> {
+        let entries: Vec<_> =
+            tree.iter().map(|(path, it)| (path, &it.contents, it.stamp)).collect();
+        let mut bytes =
+            postcard::to_allocvec(&(boot(), generation, entries)).expect("entries can be encoded");
+        bytes.extend(*blake3::hash(&bytes).as_bytes());
+        let (path, draft) = (state.join(FILE), state.join(FILE).with_extension("tmp"));
+        let written = fs::write(&draft, bytes).and_then(|()| fs::rename(&draft, &path));
+        written.map_err(|error| format!("cannot write {}: {error}", path.display()))
+    }
+}

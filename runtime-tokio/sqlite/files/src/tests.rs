@@ -1,0 +1,101 @@
+//! Two nodes take turns with one archive.
+
+use std::process::Command;
+
+use quorate_replication::files::capture::Scope;
+
+use crate::{Archiver, Config, create_archive, create_directory};
+
+struct Pair(tempfile::TempDir);
+
+impl Pair {
+    fn new() -> Pair {
+        Pair(tempfile::tempdir().unwrap())
+    }
+
+    fn config(&self, node: &str) -> Config {
+        let state = self.0.path().join(node);
+        create_directory(&state.join("data")).unwrap();
+        Config {
+            directories: vec![("data".into(), state.join("data"))],
+            archive: self.0.path().join("archive.db"),
+            excluded: vec![state.join("data/main.db")],
+            state,
+            node: node.into(),
+            numeric_owners: false,
+        }
+    }
+
+    fn start(&self, node: &str) -> Archiver {
+        Archiver::start(&self.config(node), &mut |_, _| Ok(())).unwrap()
+    }
+
+    fn sh(&self, node: &str, script: &str) -> String {
+        let directory = self.config(node).state.join("data");
+        let output =
+            Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    }
+
+    /// Runs a program, which commits and then loses its machine.
+    fn run(&self, node: &str, script: &str) -> String {
+        let mut archiver = self.start(node);
+        self.sh(node, script);
+        archiver.capture(Scope::Closed, &mut |_, _| Ok(())).unwrap();
+        while archiver.sweep().unwrap() {}
+        archiver.warning()
+    }
+
+    fn listing(&self, node: &str) -> String {
+        self.sh(node, "find . -printf '%p %y %m %l\\n' -type f -printf '%p %n %T@\\n' -exec cksum {} + | sort")
+    }
+}
+
+#[test]
+fn each_kind_of_change_survives_a_failover() {
+    let (pair, mut nodes) = (Pair::new(), ["a", "b"]);
+    for script in [
+        "mkdir -p d/e empty; seq 90000 > d/e/big; : > d.zero; echo > \"$(printf 'a\\377\\nb')\"",
+        "ln d/e/big hard; ln -s d/e soft; chmod 751 d; touch -d 1960-01-01 d.zero",
+        "echo more >> hard; mv d f; echo new > f/e/new; truncate -s 1M sparse",
+        "chmod 555 f/e; rm soft; mkdir soft; echo x > soft/big; rmdir empty; echo file > empty",
+        "cp hard copy; mv copy hard; chmod 755 f/e",
+        "cd ..; mv data old; mkdir data; mv old/soft data",
+    ] {
+        assert_eq!(pair.run(nodes[0], script), "");
+        pair.start(nodes[1]);
+        assert_eq!(pair.listing(nodes[1]), pair.listing(nodes[0]), "{script}");
+        nodes.reverse();
+    }
+}
+
+#[test]
+fn unreplicated_files_are_quarantined_and_databases_are_left_alone() {
+    let pair = Pair::new();
+    pair.sh("a", "echo 1 > old; echo 2 > kept; echo a > main.db-wal");
+    create_archive(&pair.config("a")).unwrap();
+    let refusal = Archiver::start(&pair.config("b"), &mut |_, _| Ok(())).unwrap_err();
+    assert!(refusal.contains("node a has not finished"), "{refusal}");
+    assert!(pair.run("a", "ln -s ../quarantine out").contains("leaves the directory"));
+    pair.sh("a", "echo 3 > late; : > kept");
+    pair.run("b", "rm old; test ! -e main.db-wal");
+    pair.start("a");
+    assert_eq!(pair.sh("a", "echo * $(cat kept)"), "kept main.db-wal out 2");
+    assert_eq!(
+        pair.sh("a", "echo $(find ../quarantine -type f -printf '%f\\n' | sort)"),
+        "kept late"
+    );
+}
+
+#[test]
+fn changes_after_a_clean_stop_are_adopted_unless_the_directory_is_empty() {
+    let pair = Pair::new();
+    pair.run("a", "touch one two");
+    for script in ["mv two three", "rm *"] {
+        pair.start("a").stop(&mut |_, _| Ok(())).unwrap();
+        pair.sh("a", script);
+        pair.start("a");
+        assert_eq!(pair.sh("a", "echo *"), "one three");
+    }
+}

@@ -1,0 +1,26 @@
+//! Replaces `watch` on systems without inotify.
+
+use std::fs::File;
+use std::io;
+
+use quorate_replication::files::Path;
+use quorate_replication::files::capture::Change;
+
+#[derive(Debug)]
+pub(crate) enum Watcher {}
+
+impl Watcher {
+    pub(crate) fn new() -> io::Result<Watcher> {
+        Err(io::Error::other("directories can be replicated only on Linux"))
+    }
+
+    pub(crate) fn add(&mut self, _: &File, _: &[u8]) -> io::Result<()> {
+        match *self {}
+    }
+
+    pub(crate) fn poll(&mut self) -> io::Result<Option<Vec<(Path, Change)>>> {
+        match *self {}
+    }
+}
+
+pub(crate) fn await_notifications(_: &File) {}
