@@ -321,19 +321,7 @@ impl Agent {
                     self.placing = token.map(placing);
                 }
             }
-            Command::Placed(done) => {
-                let Some(placing) = &mut self.placing else { return };
-                placing.needs_plan = true;
-                bug!(unwritten_tables_count_as_written => let done = true);
-                let tables = placing.pending_tables.take().filter(|_| done).unwrap_or_default();
-                for (name, table) in tables {
-                    match table {
-                        Some(table) => drop(self.view.tables.insert(name, table)),
-                        None => drop(self.view.tables.remove(&name)),
-                    }
-                }
-                self.view_changed = true;
-            }
+            Command::Placed(done) => self.on_placed(done),
             Command::Office { app, news } => {
                 if let Some(instance) = self.instances.get_mut(&app) {
                     instance.on_office(now, news);
@@ -359,16 +347,30 @@ impl Agent {
             }
             Command::Checked { app, run, check, result } => {
                 self.with_instance(cx, &app, out, |it, here| {
-                    it.on_named_check(run, &check, result, here)
+                    it.on_named_check(run, &check, result, here);
                 });
             }
             Command::HookEnded { app, invocation, result } => {
                 self.with_instance(cx, &app, out, |it, _| {
-                    it.hooks.on_result(now, &invocation, result)
+                    it.hooks.on_result(now, &invocation, result);
                 });
             }
             Command::Stop => self.stopping = true,
         }
+    }
+
+    fn on_placed(&mut self, done: bool) {
+        let Some(placing) = &mut self.placing else { return };
+        placing.needs_plan = true;
+        bug!(unwritten_tables_count_as_written => let done = true);
+        let tables = placing.pending_tables.take().filter(|_| done).unwrap_or_default();
+        for (name, table) in tables {
+            match table {
+                Some(table) => drop(self.view.tables.insert(name, table)),
+                None => drop(self.view.tables.remove(&name)),
+            }
+        }
+        self.view_changed = true;
     }
 
     fn with_instance(

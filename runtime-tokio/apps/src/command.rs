@@ -1,12 +1,13 @@
 //! Short commands that run with a program's user and environment: hooks, health checks, and those of
 //! a custom backend.
 
+use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, killpg};
+use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::words::Span;
@@ -36,12 +37,27 @@ pub(crate) fn prepare(binary: &Path, definition: &Definition, words: &[String]) 
     command
 }
 
-/// Kills a process group when it is dropped.
+/// Kills a command's process group when it is dropped, and its descendants unless it has exited.
 struct Group(Option<u32>);
 
 impl Drop for Group {
     fn drop(&mut self) {
-        let _ = self.0.map(|id| killpg(Pid::from_raw(id.cast_signed()), Signal::SIGKILL));
+        let Some(leader) = self.0.map(|id| Pid::from_raw(id.cast_signed())) else { return };
+        let (mut all, mut next) = (vec![leader], 0);
+        while let Some(process) = all.get(next) {
+            for thread in
+                fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten()
+            {
+                let children =
+                    fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+                all.extend(
+                    children.split_whitespace().filter_map(|it| it.parse().ok()).map(Pid::from_raw),
+                );
+            }
+            next += 1;
+        }
+        let _ = killpg(leader, Signal::SIGKILL);
+        all[1..].iter().for_each(|process| _ = kill(*process, Signal::SIGKILL));
     }
 }
 

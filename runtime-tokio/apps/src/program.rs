@@ -1,5 +1,6 @@
 //! The node's handle to a program and its watchdog.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as StdStream;
@@ -237,15 +238,20 @@ async fn supervise(
     let _ = child.wait().await;
     kill_group(&note);
     group::kill_all(folder).await;
-    while let Some(ending) = backend::kill_command(&binary, &env) {
+    kill_external(&binary, &env).await;
+    note.send_modify(|status| {
+        status.ended.get_or_insert_with(|| "it was killed because its watchdog died".to_owned());
+    });
+}
+
+/// Kills a unit or container that the watchdog has left behind.
+async fn kill_external(binary: &Path, env: &BTreeMap<String, String>) {
+    while let Some(ending) = backend::kill_command(binary, env) {
         if tokio::process::Command::from(ending).status().await.is_ok_and(|ended| ended.success()) {
             break;
         }
         sleep(KILL_TIMEOUT).await;
     }
-    note.send_modify(|status| {
-        status.ended.get_or_insert_with(|| "it was killed because its watchdog died".to_owned());
-    });
 }
 
 /// Kills the program's process group, unless the watchdog has reported that all processes are gone.

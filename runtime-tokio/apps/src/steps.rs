@@ -369,6 +369,8 @@ impl Steps {
     /// Undoes a step.
     pub(crate) fn undo(&mut self, app: &Name, run: u64, step: Step) {
         self.runs.remove(app);
+        // A late hook could undo the work of the next node's.
+        self.hooks.retain(|(of, hook), _| of != app || *hook == Hook::Misplaced);
         let program = self.programs.get(app).filter(|_| step == Step::Start).cloned();
         // Withdraw the program's services, whichever step is undone.
         let withdrawn = self.offers.withdraw(app);

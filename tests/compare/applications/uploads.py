@@ -65,7 +65,8 @@ class Filepond(Uploads):
             settings.write(
                 "import os\nALLOWED_HOSTS = ['*']\nINSTALLED_APPS += ['django_drf_filepond']\n"
                 "DATABASES['default']['NAME'] = os.environ['QUORATE_DATABASE_MAIN']\n"
-                "DJANGO_DRF_FILEPOND_UPLOAD_TMP = os.environ['QUORATE_FILES_1']\n"
+                "DJANGO_DRF_FILEPOND_UPLOAD_TMP = os.environ['QUORATE_FILES_1'] + '/new'\n"
+                "DJANGO_DRF_FILEPOND_FILE_STORE_PATH = os.environ['QUORATE_FILES_1'] + '/stored'\n"
                 "ROOT_URLCONF = 'django_drf_filepond.urls'\n"
             )
         manage: list[str | Path] = [self.commands / "python", home / "manage.py"]

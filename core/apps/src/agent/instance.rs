@@ -4,7 +4,7 @@
 //! Reconciliation is level-triggered. An instance remembers no intentions and recomputes the
 //! desired state at every step, so updates may arrive in any order or be missed.
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -14,7 +14,7 @@ use quorate_machine::{Cx, Events, Input, Machine, Time, earliest};
 use super::{Event, Office};
 use crate::activation::{self, Activation, Step};
 use crate::checks::Monitor;
-use crate::definition::Definition;
+use crate::definition::{Database, Definition};
 use crate::duty::{Duty, Now, duty, has_failed, is_proven, waits_for};
 use crate::health::Health;
 use crate::hooks::{HookRunner, Observation};
@@ -27,6 +27,9 @@ use crate::words::{Mode, Name};
 
 mod report;
 
+/// Time that a primary gets to take its lock again after its databases have changed, in milliseconds.
+const RETAKE_MS: u64 = 10_000;
+
 /// A node's state for one application.
 #[derive(Clone, Debug)]
 pub(crate) struct Instance {
@@ -35,6 +38,10 @@ pub(crate) struct Instance {
     lock: LockState,
     /// The application's mode when the node campaigned. Each mode uses a different lock, or none.
     campaign_mode: Mode,
+    /// The application's databases when the node campaigned.
+    campaign_databases: BTreeMap<Name, Database>,
+    /// Until when this standby leaves the lock to the primary, after the databases have changed.
+    defers_until: Option<Time>,
     /// The build number that the instance is starting or last started.
     build: u64,
     definition: Arc<Definition>,
@@ -107,6 +114,8 @@ impl Instance {
             health: Health::default(),
             lock: LockState::Aside,
             campaign_mode: definition.mode,
+            campaign_databases: BTreeMap::new(),
+            defers_until: None,
             build: 0,
             definition: Arc::new(definition.clone()),
             program_run: 0,
@@ -129,11 +138,12 @@ impl Instance {
     /// Returns whether the instance has no state left and can be dropped.
     pub(crate) fn is_finished(&self) -> bool {
         let is_aside = self.activation.is_down() && self.lock == LockState::Aside;
-        is_aside && self.report.is_none() && !self.gave_up_on_build
+        is_aside && self.report.is_none() && !self.gave_up_on_build && self.defers_until.is_none()
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let first = earliest(self.activation.deadline(), self.health.until());
+        let first =
+            earliest(self.activation.deadline(), earliest(self.health.until(), self.defers_until));
         earliest(
             earliest(first, self.probation),
             earliest(self.ring.deadline(), self.hooks.deadline()),
@@ -146,6 +156,13 @@ impl Instance {
         self.health.look(now);
         self.probation.take_if(|until| *until <= now);
         let latest = here.view.app(here.name).map(|app| app.build);
+        self.defers_until.take_if(|until| {
+            let is_retaken = here
+                .view
+                .reports(here.name)
+                .any(|(_, it)| it.token.is_some() && Some(it.build) == latest);
+            *until <= now || is_retaken || here.stopping
+        });
         if latest.is_some_and(|build| has_failed(here.view, here.name, build)) {
             self.suspect = latest;
         }
@@ -313,6 +330,9 @@ impl Instance {
         if self.campaign_mode != app.definition.mode && self.lock != LockState::Aside {
             return self.leave(here);
         }
+        if self.leaves_for_databases(&app.definition, here) {
+            return;
+        }
         let token = match self.lock {
             _ if app.definition.mode == Mode::Pool => 0,
             LockState::Holder { .. } if core::mem::take(&mut self.prerequisite_failed) => {
@@ -322,6 +342,7 @@ impl Instance {
             LockState::Aside => {
                 self.lock = LockState::Candidate { priority, queued: false };
                 self.campaign_mode = app.definition.mode;
+                self.campaign_databases.clone_from(&app.definition.database);
                 let name = match app.definition.mode {
                     Mode::Ring => Key::Ring(here.name.clone(), RingKey::Seat(here.cx.me)),
                     Mode::Singleton | Mode::Pool => Key::App(here.name.clone()),
@@ -346,6 +367,25 @@ impl Instance {
         self.definition = Arc::new(definition.clone());
         let way = self.definition.way();
         self.drive(Input::Command(activation::Command::Up { token, way }), here);
+    }
+
+    /// Returns whether the node stays out of the election because the databases have changed.
+    /// Reopened replicas need a new fencing token, and a new database must exist before the start.
+    fn leaves_for_databases(
+        &mut self,
+        definition: &Definition,
+        here: &mut InstanceContext<'_>,
+    ) -> bool {
+        if matches!(self.lock, LockState::Aside | LockState::Leaving)
+            || self.campaign_databases == definition.database
+        {
+            return self.defers_until.is_some();
+        }
+        if here.view.reports(here.name).any(|(node, it)| node != here.cx.me && it.token.is_some()) {
+            self.defers_until = Some(here.cx.now.after_ms(RETAKE_MS));
+        }
+        self.leave(here);
+        true
     }
 
     fn ttl_ms(&self, here: &InstanceContext<'_>) -> u64 {

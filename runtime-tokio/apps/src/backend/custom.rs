@@ -1,8 +1,9 @@
 //! A workload that the user's own commands start, stop and query.
 
-use std::io;
+use std::io::{self, Write};
 use std::time::Duration;
 
+use nix::unistd::{AccessFlags, access};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::process::Commands;
 use quorate_core::apps::words::Span;
@@ -18,6 +19,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) struct Custom<'a>(pub(super) &'a Definition, pub(super) &'a Commands);
+
+/// Adds a line to the application's log.
+fn log(line: &str) {
+    let _ = writeln!(io::stderr(), "{line}");
+}
 
 impl Custom<'_> {
     fn command(&self, words: &[String]) -> std::process::Command {
@@ -48,6 +54,16 @@ impl Custom<'_> {
 
 impl ExternalWorkload for Custom<'_> {
     async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), String> {
+        for (key, words) in
+            [("start", &self.1.start), ("stop", &self.1.stop), ("kill", &self.1.kill)]
+        {
+            let is_unusable = |it: &&String| {
+                it.starts_with('/') && access(it.as_str(), AccessFlags::X_OK).is_err()
+            };
+            if let Some(program) = words.first().filter(is_unusable) {
+                return Err(format!("`backend.{key}`: {program} is missing or not executable"));
+            }
+        }
         if self.is_running().await? {
             return Err(
                 "`backend.status` reports that it is already running, so it could run twice: \
@@ -78,15 +94,15 @@ impl ExternalWorkload for Custom<'_> {
         self.until_running_is(false, Duration::from_millis(self.0.check.every.0)).await;
         // It may have failed only in part.
         self.kill().await;
-        let _ = io::Write::write_all(
-            &mut io::stderr(),
-            b"`backend.status` reports that it is no longer running\n",
-        );
+        log("`backend.status` reports that it is no longer running");
         super::REFUSED as u8
     }
 
     async fn stop(&mut self) -> Result<(), String> {
-        self.run(&self.1.stop, self.0.stop_within).await.map_err(|failure| failure.message)?;
+        self.run(&self.1.stop, self.0.stop_within)
+            .await
+            .map_err(|failure| failure.message)
+            .inspect_err(|why| log(&format!("`backend.stop` has failed: {why}")))?;
         self.until_running_is(false, POLL_INTERVAL).await;
         Ok(())
     }

@@ -336,7 +336,7 @@ pub(crate) fn end() -> ExitCode {
         match task.definition.backend() {
             Backend::Unit(unit) => unit::Unit::new(unit, &task.definition).kill().await,
             _ if let Some(commands) = &task.definition.backend => {
-                custom::Custom(&task.definition, commands).kill().await
+                custom::Custom(&task.definition, commands).kill().await;
             }
             _ => container::Container::new(&task.definition)?.kill().await,
         }

@@ -242,11 +242,10 @@ impl ReplicaTask {
             return result.and(Err("the replica's host has stopped".to_owned()));
         }
         self.status.send_replace(None);
-        let stopped = self.context.borrow().stopped;
         // The query returns once every earlier record is queued for the file.
         let _ = handle.command(ReplicaCommand::Close).await;
         let _ = handle.query(|_, _| ()).await;
-        let _ = jobs.send(Job::Close { stopped });
+        let _ = jobs.send(Job::Close { stopped: self.context.borrow().stopped });
         ended.await.map_err(early).flatten()
     }
 

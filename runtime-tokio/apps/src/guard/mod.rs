@@ -169,6 +169,8 @@ fn exec_command(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let mut command = std::process::Command::new(&program);
     let switched = user::assume(name.into_string().ok().filter(|it| !it.is_empty()), &mut command);
     let _ = signal_on_parent_death(Signal::SIGKILL);
+    // Its orphans can then be found after a timeout.
+    let _ = quorate_platform::process::adopt_orphans();
     let exec = || format!("cannot run `{}`: {}", program.display(), command.args(args).exec());
     let _ = writeln!(io::stderr(), "{}", switched.err().unwrap_or_else(exec));
     ExitCode::from(127)

@@ -2,6 +2,7 @@
 
 mod print;
 mod progress;
+pub(super) mod snapshot;
 
 use std::ffi::OsString;
 use std::num::NonZeroUsize;
@@ -209,7 +210,7 @@ pub(super) async fn run(
     Err(Failure::new(Code::Failed, interrupted))
 }
 
-pub(super) async fn ask(data: &Path, request: BackupAsk) -> Result<Session, Failure> {
+async fn ask(data: &Path, request: BackupAsk) -> Result<Session, Failure> {
     let mut session = Session::open_soon(data, true).await?;
     session.ask(Request::Backup { ask: request }).await?;
     Ok(session)
@@ -265,7 +266,7 @@ async fn create_scheduled(data: &Path, output: &mut Output) -> Result<(), Failur
     }
 }
 
-pub(super) fn report(created: CreatedDoc, output: &mut Output) -> Result<(), Failure> {
+fn report(created: CreatedDoc, output: &mut Output) -> Result<(), Failure> {
     let defect = defect(&created);
     output.reply(&Reply::Backup(BackupAnswer::Created(Box::new(created))))?;
     output.end()?;
@@ -316,6 +317,17 @@ async fn verify(
     Err(Failure::new(Code::Storage, message))
 }
 
+/// Adds advice to the failure to open a location.
+fn with_hint(why: Failure, scope: &RestoreScope) -> Failure {
+    match scope {
+        RestoreScope::App { name } if why.code == Code::NotFound => Failure {
+            message: format!("{why}. For snapshots, append /{name} to `snapshots.to`"),
+            ..why
+        },
+        _ => why,
+    }
+}
+
 async fn restore(
     data: &Path,
     store: Option<String>,
@@ -335,7 +347,7 @@ async fn restore(
             ));
         }
     };
-    let (location, repository) = args.source.open().await?;
+    let (location, repository) = args.source.open().await.map_err(|why| with_hint(why, &scope))?;
     let listing = repository.list().await.map_err(failure)?;
     let manifest: Manifest = match args.id {
         Some(id) => repository

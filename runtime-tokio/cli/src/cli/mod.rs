@@ -216,7 +216,7 @@ async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Id => return id(&data, &mut output),
         Command::App(app::AppCommand::Init(init)) => return app::init::run(&init, &mut output),
         Command::App(app::AppCommand::Snapshot(command)) => {
-            return app::snapshot::run(&data, command, &mut output).await;
+            return backup::snapshot::run(&data, command, &mut output).await;
         }
         Command::Dev(dev) => return dev::run(&data, dev, &mut output).await,
         Command::Debug(command) => return debug::run(&data, command, &mut output).await,

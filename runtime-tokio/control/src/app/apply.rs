@@ -49,6 +49,13 @@ impl Apps<'_> {
             let unknown = unknown.join(" and ");
             format!("the application waits for dependencies that are not defined yet: {unknown}")
         });
+        let had_none = before.app(name).is_some_and(|app| app.definition.files.is_empty());
+        let leftover =
+            definition.archive().filter(|it| had_none && before.synced(name, it).is_some());
+        let note = note.or(leftover.map(|_| format!(
+            "`{name}` had `files` before. If it has moved or its machine has rebooted since, those files \
+             are restored and newer ones quarantined: check `quorate app status {name}`"
+        )));
         self.done(name, done, note).await
     }
 

@@ -20,7 +20,7 @@ use tracing::warn;
 use super::databases::from_any_replica;
 use super::records::add_item;
 use super::save::{Saver, defect};
-use super::support::{at, cluster_failure, failure, refused, reply, send_bytes};
+use super::support::{self, cluster_failure, refused, reply, send_bytes};
 use crate::app::{missing, restoring};
 use crate::date::now_ms;
 use crate::failures::node_failure;
@@ -75,21 +75,25 @@ async fn repeat(hosted: Arc<Hosted>, name: Name, every: Duration) {
         let (began, began_ms) = (Instant::now(), now_ms());
         let (positions, mut error) = (Database::positions(&databases()).await, None);
         if positions.is_none() || positions != saved {
-            error = create(&hosted, &name, true)
-                .await
-                .map_or_else(|it| Some(it.message), |it| defect(&it));
+            error = create(&hosted, &name, true).await.map_or_else(
+                |it| Some(format!("the last snapshot has failed: {it}")),
+                |it| defect(&it),
+            );
         }
         match &error {
             None => (saved, current_ms) = (positions, Some(began_ms)),
             Some(error) => warn!(app = %name, error, "a snapshot has failed"),
         }
-        let interval = if error.is_some() { every.min(RETRY) } else { every };
-        let mut warning = error.map(|error| format!("the last snapshot has failed: {error}"));
-        for database in databases() {
-            database.report_snapshot(current_ms, &warning.take().unwrap_or_default());
-        }
         // Snapshots take at most half of the time.
-        sleep(interval.saturating_sub(began.elapsed()).max(began.elapsed())).await;
+        let pause = if error.is_some() {
+            every.min(RETRY)
+        } else {
+            every.saturating_sub(began.elapsed()).max(began.elapsed())
+        };
+        for database in databases() {
+            database.report_snapshot(current_ms, &error.take().unwrap_or_default());
+        }
+        sleep(pause).await;
     }
 }
 
@@ -114,8 +118,17 @@ impl Destination {
             )));
         }
         let location = format!("{}/{name}/", settings.to.trim_end_matches('/'));
-        let read =
-            |file: &Path| Passphrase::new(&std::fs::read(file).map_err(at(file))?).map_err(failure);
+        let read = |file: &Path| {
+            let text = std::fs::read(file).map_err(|error| error.to_string());
+            let passphrase =
+                text.and_then(|text| Passphrase::new(&text).map_err(|error| error.to_string()));
+            passphrase.map_err(|why| {
+                refused(format!(
+                    "cannot use `snapshots.passphrase_file`, {}: {why}",
+                    file.display()
+                ))
+            })
+        };
         let passphrase =
             settings.passphrase_file.as_ref().map(|it| read(it.as_ref())).transpose()?;
         Ok(Destination {
@@ -149,6 +162,16 @@ impl Destination {
             created.deleted = collected.deleted;
         }
         Ok(())
+    }
+}
+
+/// Converts an error, whose advice is for `quorate backup`.
+fn failure(error: quorate_backup::Error) -> Failure {
+    let failure = support::failure(error);
+    let message = failure.message.replace("--passphrase-file", "`snapshots.passphrase_file`");
+    Failure {
+        message: message.replace("quorate backup list", "quorate app snapshot list"),
+        ..failure
     }
 }
 

@@ -149,7 +149,12 @@ fn instances(html: &mut Html, view: &View, app: &AppDoc) {
             State::Failed => ("<li class=\"wrong\">", "gave up"),
         };
         html.raw(mark).raw("<b>").text(view.node_name(&instance.node)).raw("</b> ");
-        html.raw(label).raw("</li>");
+        html.raw(label);
+        if !instance.checks.is_empty() {
+            let passing = instance.checks.values().filter(|it| it.why.is_empty()).count();
+            html.text(format_args!(", {passing} of {} checks pass", instance.checks.len()));
+        }
+        html.raw("</li>");
     }
     for node in &app.down {
         html.raw("<li class=\"wrong\"><b>").text(view.node_name(node)).raw("</b> down</li>");
@@ -158,7 +163,10 @@ fn instances(html: &mut Html, view: &View, app: &AppDoc) {
 }
 
 fn database(html: &mut Html, view: &View, doc: &DatabaseDoc) {
-    html.raw("<p class=\"quiet\">Database ").text(&doc.name).raw(": ");
+    match doc.files.is_empty() {
+        true => html.raw("<p class=\"quiet\">Database ").text(&doc.name).raw(": "),
+        false => html.raw("<p class=\"quiet\">Files in ").text(doc.files.join(", ")).raw(": "),
+    };
     html.text(format_args!("{} in sync, {} required", view.overview.in_sync(doc), doc.wanted));
     let mut copies: Vec<_> = doc.copies.iter().collect();
     copies.sort_by_key(|copy| copy.state != "writes");
@@ -169,6 +177,9 @@ fn database(html: &mut Html, view: &View, doc: &DatabaseDoc) {
             (_, Some(lag @ 1..)) => html.text(format_args!("; {node} lags by {}", grouped(lag))),
             _ => continue,
         };
+    }
+    if let Some(at_ms) = doc.snapshot_ms {
+        html.raw("; snapshot as of ").text(quorate_control::date::utc(at_ms));
     }
     html.raw("</p>");
 }

@@ -4,7 +4,6 @@
 mod file;
 pub(super) mod init;
 pub(super) mod print;
-pub(super) mod snapshot;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -149,7 +148,7 @@ pub(super) enum AppCommand {
     },
     /// Create, list and export snapshots of an application's data
     #[command(subcommand)]
-    Snapshot(snapshot::SnapshotCommand),
+    Snapshot(SnapshotCommand),
     /// Stop an application, wait for it to exit and delete its definition; its data remains
     #[command(aliases = ["rm", "delete"])]
     Remove {
@@ -204,6 +203,33 @@ pub(super) enum NodeCommand {
         /// Maximum total `size` of the instances on the node; 0 for no limit
         #[arg(long, value_name = "N")]
         capacity: Option<u32>,
+    },
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub(super) enum SnapshotCommand {
+    /// Copy an application's definition, databases and files to its `snapshots.to` now
+    Create {
+        /// The application's name
+        name: Name,
+    },
+    /// List an application's snapshots; `quorate backup restore --app` restores one
+    List {
+        /// The application's name
+        name: Name,
+    },
+    /// Write a consistent copy of a database to a new SQLite file
+    Export {
+        /// The application's name
+        name: Name,
+        /// The file to create
+        file: PathBuf,
+        /// The database to export, if the application has several
+        #[arg(long, value_name = "NAME")]
+        database: Option<Name>,
+        /// The snapshot, by its id or number [default: the current state]
+        #[arg(long)]
+        id: Option<String>,
     },
 }
 

@@ -184,7 +184,7 @@ fn print_database(app: &str, database: &DatabaseDoc, out: &mut Output) -> io::Re
             writeln!(
                 out,
                 "      quarantined database on that node: {quarantined}\n      it may lack \
-                         later commits; `quorate app restore {app} --from` with that path replaces \
+                         later commits; `quorate app restore {app} --database {name} --from` with that path replaces \
                          the current database"
             )?;
         }

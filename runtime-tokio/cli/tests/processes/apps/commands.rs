@@ -51,7 +51,9 @@ async fn a_hook_that_hangs_refuses_a_move_but_not_a_failover() {
     let (busy, log) = (shop.notes().with_extension("busy"), shop.notes().with_extension("log"));
     let hooks = format!(
         "hooks = {{ before_move = {}, after_move = {1}, misplaced = {1}, within = '3s' }}",
-        sh("test ! -e \"$NOTES.busy\" || sleep 1000"),
+        sh(
+            "test ! -e \"$NOTES.busy\" || timeout 99 sh -c 'echo $$ >> $NOTES.busy; exec sleep 99'; test ! -e $NOTES.busy"
+        ),
         sh("echo \"$QUORATE_FROM>$QUORATE_TO$QUORATE_REASON\" >> \"$NOTES.log\""),
     );
     let logged = |text: &str| fs::read_to_string(&log).unwrap_or_default().contains(text);
@@ -66,6 +68,10 @@ async fn a_hook_that_hangs_refuses_a_move_but_not_a_failover() {
     .await;
     until_reported(old, "did not finish within 3s").await;
     assert_eq!(shop.runs().len(), 1);
+    let child = fs::read_to_string(&busy).unwrap().lines().next().unwrap().to_owned();
+    let is_gone =
+        |_: &Json| fs::read(format!("/proc/{child}/cmdline")).unwrap_or_default().is_empty();
+    old.until_shop("its child in another process group is killed", is_gone).await;
     fs::remove_file(&busy).unwrap();
     old.until_shop("it has moved", |_| logged(&format!("{first}>{}", new.id))).await;
 

@@ -116,3 +116,20 @@ async fn files_return_from_the_history_and_from_a_snapshot() {
     new.run(&["backup", "restore", &at("shared/shop"), "--app", "shop", "--id", &id]).ok();
     shop.until_more(&new).await;
 }
+
+#[tokio::test]
+async fn a_program_stays_on_its_node_when_files_and_databases_are_added_or_removed() {
+    let (nodes, shop) = (three(), Shop::new());
+    let script = r#"d="$QUORATE_DATA/apps/shop/files/data"; mkdir -p "$d"; mktemp -p "$d"
+        ls "$d" | wc -l >> "$NOTES"; exec sleep 1000"#;
+    let counts = || fs::read_to_string(shop.notes()).unwrap_or_default();
+    let changes = ["", "files = ['data']", "", "files = ['data']", "database.a.path = 'a.db'"];
+    for (starts, more) in (1..).zip(changes) {
+        let more = format!("ttl = '20s'\ndatabase.main.path = 'main.db'\n{more}");
+        nodes[0].run(&["app", "apply", &shop.file(script, &more)]).ok();
+        let has_started =
+            |it: &Json| counts().lines().count() >= starts && it["warnings"].is_null();
+        nodes[0].until_shop(&more, has_started).await;
+    }
+    assert_eq!(counts(), "1\n2\n3\n4\n5\n");
+}

@@ -1,45 +1,17 @@
 //! `quorate app snapshot`.
 
 use std::io::{Seek, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use clap::Subcommand;
 use quorate_control::protocol::backup::{BackupAnswer, BackupAsk};
 use quorate_control::protocol::{Code, Failure, Reply};
-use quorate_core::apps::words::Name;
 use serde_json::json;
 
-use crate::cli::backup::{ask, report};
+use super::{ask, report};
+use crate::cli::app::SnapshotCommand;
 use crate::cli::output::Output;
 use crate::cli::own_files;
 use crate::cli::text::size;
-
-#[derive(Clone, Debug, Subcommand)]
-pub(in crate::cli) enum SnapshotCommand {
-    /// Copy an application's definition, databases and files to its `snapshots.to` now
-    Create {
-        /// The application's name
-        name: Name,
-    },
-    /// List an application's snapshots; `quorate backup restore --app` restores one
-    List {
-        /// The application's name
-        name: Name,
-    },
-    /// Write a consistent copy of a database to a new SQLite file
-    Export {
-        /// The application's name
-        name: Name,
-        /// The file to create
-        file: PathBuf,
-        /// The database to export, if the application has several
-        #[arg(long, value_name = "NAME")]
-        database: Option<Name>,
-        /// The snapshot, by its id or number [default: the current state]
-        #[arg(long)]
-        id: Option<String>,
-    },
-}
 
 pub(in crate::cli) async fn run(
     data: &Path,
@@ -94,7 +66,7 @@ async fn export(
             Reply::Piece { piece, .. } => file.write_all(&piece).map_err(failed)?,
             // The node starts over with another replica.
             Reply::Backup(BackupAnswer::PartStart { .. }) => {
-                file.rewind().and_then(|()| file.as_file().set_len(0)).map_err(failed)?
+                file.rewind().and_then(|()| file.as_file().set_len(0)).map_err(failed)?;
             }
             Reply::Backup(BackupAnswer::Missing { what }) => defect = Some(what),
             _ => {}
