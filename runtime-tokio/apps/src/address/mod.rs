@@ -158,7 +158,8 @@ async fn hold(
                     Event::Gone => return drop(fs::remove_file(&here.marker_file)),
                     Event::Announce => here.announce(),
                     asked => {
-                        let done = here.perform(asked).await;
+                        let lease_end = Time(until.borrow().unwrap_or(0) / 1_000);
+                        let done = here.perform(asked, lease_end).await;
                         inputs.push_back(Input::Command(Command::Done(done)));
                     }
                 }
@@ -206,7 +207,7 @@ struct LocalAddress {
 impl LocalAddress {
     /// Performs an action that the state machine requested, and returns the interface's resulting
     /// state.
-    async fn perform(&mut self, event: Event) -> Result<Seen, String> {
+    async fn perform(&mut self, event: Event, lease_end: Time) -> Result<Seen, String> {
         if let Event::Ask = event {
             self.probe().await?;
         }
@@ -223,6 +224,12 @@ impl LocalAddress {
                     }
                     if !interface.seen.there {
                         interface.protect_other_addresses(ip);
+                    }
+                    // The process may have been paused, or the disk slow, since the decision.
+                    if now().after_ms(u64::from(for_s) * 1_000) > lease_end {
+                        return Err(
+                            "the lease ran out before the address could be assigned".to_owned()
+                        );
                     }
                     interface.assign(ip, for_s).map_err(describe_error)?;
                 }
