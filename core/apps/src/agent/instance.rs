@@ -38,8 +38,8 @@ pub(crate) struct Instance {
     lock: LockState,
     /// The application's mode when the node campaigned. Each mode uses a different lock, or none.
     campaign_mode: Mode,
-    /// The application's databases when the node campaigned.
-    campaign_databases: BTreeMap<Name, Database>,
+    /// The databases for which the node campaigns.
+    known_databases: BTreeMap<Name, Database>,
     /// Until when this standby leaves the lock to the primary, after the databases have changed.
     defers_until: Option<Time>,
     /// The build number that the instance is starting or last started.
@@ -114,7 +114,7 @@ impl Instance {
             health: Health::default(),
             lock: LockState::Aside,
             campaign_mode: definition.mode,
-            campaign_databases: BTreeMap::new(),
+            known_databases: definition.database.clone(),
             defers_until: None,
             build: 0,
             definition: Arc::new(definition.clone()),
@@ -342,7 +342,7 @@ impl Instance {
             LockState::Aside => {
                 self.lock = LockState::Candidate { priority, queued: false };
                 self.campaign_mode = app.definition.mode;
-                self.campaign_databases.clone_from(&app.definition.database);
+
                 let name = match app.definition.mode {
                     Mode::Ring => Key::Ring(here.name.clone(), RingKey::Seat(here.cx.me)),
                     Mode::Singleton | Mode::Pool => Key::App(here.name.clone()),
@@ -376,16 +376,24 @@ impl Instance {
         definition: &Definition,
         here: &mut InstanceContext<'_>,
     ) -> bool {
-        if matches!(self.lock, LockState::Aside | LockState::Leaving)
-            || self.campaign_databases == definition.database
-        {
+        if self.known_databases == definition.database {
             return self.defers_until.is_some();
         }
-        if here.view.reports(here.name).any(|(node, it)| node != here.cx.me && it.token.is_some()) {
-            self.defers_until = Some(here.cx.now.after_ms(RETAKE_MS));
-        }
+        let (view, name) = (here.view, here.name);
+        let earlier = core::mem::replace(&mut self.known_databases, definition.database.clone());
+        // The primary may already have released the lock.
+        let primaries = earlier
+            .keys()
+            .filter_map(|it| view.synced(name, it))
+            .map(|it| (it.token, it.primary.0));
+        let holders = view.reports(name).filter_map(|(node, it)| Some((it.token?, node)));
+        let primary = primaries
+            .chain(holders)
+            .max()
+            .filter(|(_, node)| *node != here.cx.me && view.is_up(*node));
+        self.defers_until = primary.map(|_| here.cx.now.after_ms(RETAKE_MS));
         self.leave(here);
-        true
+        self.defers_until.is_some() || self.lock != LockState::Aside
     }
 
     fn ttl_ms(&self, here: &InstanceContext<'_>) -> u64 {

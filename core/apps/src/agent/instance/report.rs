@@ -98,6 +98,8 @@ impl Instance {
             return None;
         } else if self.health.until().is_some() {
             State::Pausing
+        } else if self.defers_until.is_some() {
+            State::StandingBy
         } else if let LockState::Behind { .. } = self.lock {
             why = "its database replica is not caught up, so it cannot take over".into();
             State::StandingBy
