@@ -271,7 +271,14 @@ impl Application {
             && !self.zones.is_standby()
             && are_wanted(shared.view, io.app, io.me());
         let is_outdated = |open: &mut Databases| {
-            !is_wanted || app.is_some_and(|app| app.definition.database != open.definition.database)
+            let Some(app) = app.filter(|app| app.definition.database != open.definition.database)
+            else {
+                return !is_wanted;
+            };
+            // The earlier program may commit to the earlier databases until it has exited.
+            let mut others = shared.view.reports(io.app).filter(|(node, _)| *node != io.me());
+            self.zones.is_standby()
+                || !others.any(|(_, it)| it.token.is_some() && it.build < app.build)
         };
         if let Some(open) = self.databases.take_if(is_outdated) {
             let stopped = !is_wanted && app.is_none_or(|app| app.stopped);

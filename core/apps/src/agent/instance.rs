@@ -391,7 +391,8 @@ impl Instance {
             .chain(holders)
             .max()
             .filter(|(_, node)| *node != here.cx.me && view.is_up(*node));
-        self.defers_until = primary.map(|_| here.cx.now.after_ms(RETAKE_MS));
+        self.defers_until =
+            primary.map(|_| here.cx.now.after_ms(definition.stop_within.0 + RETAKE_MS));
         self.leave(here);
         self.defers_until.is_some() || self.lock != LockState::Aside
     }
