@@ -10,7 +10,7 @@ use crate::words::{Span, Wrong};
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
-/// Number of the latest snapshots that never expire, whatever the clocks say.
+/// Number of the latest snapshots that never expire, regardless of their timestamps.
 const ALWAYS_KEPT: usize = 10;
 
 /// Where and how often an application's snapshots are taken.

@@ -19,7 +19,7 @@ const MAX_CHANGED: usize = 100_000;
 /// Size from which a file that is still open is not read for a commit, in bytes.
 const LARGE_BYTES: u64 = 4 << 20;
 
-/// What has happened at a path. Each variant includes the earlier ones.
+/// The kind of change at a path. Each variant includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Change {
     /// A file was written to, and may still be open.
@@ -139,7 +139,7 @@ impl Tracker {
     }
 }
 
-/// Returns one of the `news` that invalidates what was read in `round`.
+/// Returns the path of a concurrent change that invalidates the reads of `round`.
 fn conflict(round: &BTreeMap<Path, Change>, news: Vec<(Path, Change)>) -> Option<Path> {
     // An open file may be captured at any length, as after a crash.
     if news.iter().all(|(_, change)| *change == Change::Written) {

@@ -254,8 +254,8 @@ impl Apps<'_> {
     }
 }
 
-/// Returns a time up to `at_ms` by which the file archive had no change that its restore point for
-/// `at_ms` lacks. A database from that time refers to no later file.
+/// Returns the time up to which the archive's restore point for `at_ms` is known to be complete.
+/// A database that is restored to that time refers to no newer file.
 async fn unchanged_until(archive: &Database, at_ms: u64) -> u64 {
     let resolution_ms = resolution_ms(now_ms().saturating_sub(at_ms));
     let later_ms = now_ms().min(at_ms + resolution_ms);

@@ -125,7 +125,7 @@ impl Archiver {
         self.archive.sweep()
     }
 
-    /// Describes what is not replicated as one might expect, or returns an empty string.
+    /// Returns a warning about unreadable or changing files and outside links, or an empty string.
     #[must_use]
     pub fn warning(&self) -> String {
         let restless =

@@ -28,7 +28,7 @@ impl Memo {
         let (body, _) =
             bytes.split_last_chunk::<32>().filter(|(body, sum)| blake3::hash(body) == **sum)?;
         let (written_in, generation, entries): Stored = postcard::from_bytes(body).ok()?;
-        // The files were not fsynced, so after a reboot their metadata says nothing about them.
+        // The files were not fsynced, so after a reboot their stamps cannot be trusted.
         let is_same_boot = written_in == boot() && !written_in.is_empty();
         let entry = |(path, contents, stamp)| {
             let stamp = if is_same_boot { stamp } else { Stamp::default() };
