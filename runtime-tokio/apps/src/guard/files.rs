@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::SigSet;
@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 /// Captures of open files take at most one part in this many of the time, because they delay commits.
 const DUTY_CYCLE: u32 = 5;
-/// Capacity of the queues. Each gate has at most one request in progress.
+/// Capacity of the event queue.
 const QUEUE: usize = 64;
 
 /// A message from the thread.
@@ -40,7 +40,8 @@ enum Request {
 
 /// The watchdog's handle to the thread.
 pub(super) struct FileThread {
-    requests: SyncSender<Request>,
+    /// Holds at most one request per gate, and the requests to stop.
+    requests: Sender<Request>,
     events: mpsc::Receiver<FileEvent>,
     is_cancelled: Arc<AtomicBool>,
 }
@@ -53,7 +54,7 @@ impl FileThread {
         prepare: impl FnOnce() -> Result<(), String> + Send + 'static,
     ) -> io::Result<(FileThread, CommitGate)> {
         let archive = Databases::open(std::slice::from_ref(&config.archive))?;
-        let ((requests, inbox), (sender, events)) = (sync_channel(QUEUE), mpsc::channel(QUEUE));
+        let ((requests, inbox), (sender, events)) = (channel(), mpsc::channel(QUEUE));
         let ((report, gate), is_cancelled) = (sync_channel(1), Arc::default());
         let mut reporter = Reporter {
             events: sender,
@@ -87,9 +88,7 @@ impl FileThread {
     /// Ends the thread, after a last capture if it `may_finish`.
     pub(super) fn stop(&self, may_finish: bool) {
         self.is_cancelled.fetch_or(!may_finish, Ordering::Relaxed);
-        let requests = self.requests.clone();
-        // The watchdog's main thread must not block.
-        std::thread::spawn(move || drop(requests.send(Request::Stop)));
+        drop(self.requests.send(Request::Stop));
     }
 
     /// Cancel-safe.
