@@ -73,6 +73,7 @@ mkdir "$root/dev/pts" "$root/dev/shm" "$root/dev/mqueue"
 mount -t devpts -o newinstance,ptmxmode=0666 devpts "$root/dev/pts"
 ln -s pts/ptmx "$root/dev/ptmx"
 cp "$root/test/quorate-test.service" "$root/etc/systemd/system/"
+[ ! -e "$root/test/fstab" ] || mount --all --fstab "$root/test/fstab" --target-prefix "$root"
 # Build images contain this file, which prevents services from starting.
 rm -f "$root/usr/sbin/policy-rc.d"
 # Skip rebuilding the man page index after each installation.

@@ -56,10 +56,14 @@ class Cluster:
         folder.mkdir(parents=True, exist_ok=True)
         return folder / "main.db"
 
-    def start(self, machine: int) -> None:
+    def command(self, machine: int) -> list[str | Path]:
+        """Returns the command that starts a machine's node."""
         options = [option.format(data=self.data(machine)) for option in self._options]
         up = ["up", "--apps", "--listen", f"{ip_of(machine)}:4470", *options]
-        self._nodes[machine] = self.lan.start(machine, "node", [self._binary, "--data", self.data(machine), *up])
+        return [self._binary, "--data", self.data(machine), *up]
+
+    def start(self, machine: int) -> None:
+        self._nodes[machine] = self.lan.start(machine, "node", self.command(machine))
 
         def answers() -> bool:
             # Probe the socket: without a running node, a command would open the data directory itself.
@@ -97,10 +101,14 @@ class Cluster:
             until("a leader", lambda: json.loads(self.ask(1, "--json", "cluster", "status"))["leader"])
         )
 
+    def workload(self, words: str) -> str:
+        """Returns the part of a definition that runs a command, given as a TOML array."""
+        return f"run = {words}"
+
     def apply(self, program: Sequence[str | Path], lines: Sequence[str]) -> None:
         file = self.lan.home / f"{NAME}.toml"
         words = json.dumps(list(map(str, program)), ensure_ascii=False)
-        file.write_text("\n".join([f'name = "{NAME}"', f"run = {words}", *lines, ""]))
+        file.write_text("\n".join([f'name = "{NAME}"', self.workload(words), *lines, ""]))
         self.ask(1, "app", "apply", file)
 
     def settled(self, asked: int = 1, standbys: int = 2, within: float = 60) -> int:
@@ -122,6 +130,9 @@ class Cluster:
         """Ends the program and then all nodes, in order, so that their files can be opened."""
         self.ask(1, "app", "stop", NAME)
         until("the program has stopped", lambda: self.status(1).get("state") == "stopped")
+        self.stop_nodes()
+
+    def stop_nodes(self) -> None:
         for node in self._nodes.values():
             node.terminate()
         until("the nodes have ended", lambda: all(node.poll() is not None for node in self._nodes.values()))

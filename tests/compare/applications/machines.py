@@ -109,6 +109,7 @@ class Lan:
         self._networks: dict[int, int] = {}
         self._children: list[subprocess.Popen[bytes]] = []
         self._monitors: set[int] = set()
+        self._cgroups: list[str] = []
 
     def build(self) -> None:
         for machine in (SWITCH, CLIENT, *self.machines):
@@ -145,6 +146,13 @@ class Lan:
             child = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
             self._children.append(child)
         return child
+
+    def new_cgroup(self) -> str:
+        """Returns the path of an empty cgroup, which `close` removes."""
+        root = run("findmnt", "--types", "cgroup2", "--first-only", "--noheadings", "--output", "TARGET").strip()
+        self._cgroups.append(tempfile.mkdtemp(prefix="quorate-machine-", dir=root))
+        os.chmod(self._cgroups[-1], 0o755)
+        return self._cgroups[-1]
 
     def processes(self, machine: int) -> set[int]:
         """Returns the pids of all processes on a machine, except this process and the address monitor."""
@@ -242,6 +250,10 @@ class Lan:
             child.wait(10)
         for network in self._networks.values():
             os.close(network)
+        events = [Path(cgroup, "cgroup.events") for cgroup in self._cgroups]
+        until("the cgroups are empty", lambda: all("populated 0" in file.read_text() for file in events))
+        for cgroup in self._cgroups:
+            run("find", cgroup, "-type", "d", "-delete")
 
 
 @contextmanager

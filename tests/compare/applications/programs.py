@@ -21,6 +21,9 @@ once, or if a file is damaged. The last column counts faults that followed a war
 Needs root, `ip`, `npm`, `micromamba`, and `apt-get` with its lists. The programs are installed into
 `target/compare-applications`, where the logs of the last run stay, too. A killed machine keeps what its system has not
 yet written, so this is no test of lost power.
+
+For `fossil-podman` and `django-systemd` each machine boots systemd, also after a kill. They need systemd, podman
+and cgroup v2, and a checkout on the root file system, outside `/home`, `/root` and `/tmp`, which the unit hides.
 """
 
 import argparse
@@ -38,8 +41,8 @@ from pathlib import Path
 from client import Writer, median_and_longest, writing
 from cluster import NAME, WITH_ADDRESS, Cluster, singleton, wait_at_random
 from machines import Failure, lan, prepare, say, until
-from real_programs import Datasette, Fossil, Isso, PowerDns, Program, Soul
-from uploads import Filepond, Gitea
+from real_programs import Datasette, Fossil, FossilInContainer, Isso, PowerDns, Program, Soul
+from uploads import Filepond, FilepondInService, Gitea
 
 PROGRAMS: dict[str, type[Program]] = {
     "powerdns": PowerDns,
@@ -49,6 +52,8 @@ PROGRAMS: dict[str, type[Program]] = {
     "soul": Soul,
     "django": Filepond,
     "gitea": Gitea,
+    "fossil-podman": FossilInContainer,
+    "django-systemd": FilepondInService,
 }
 TTL = 3
 FAULTS = ("killed", "cut off", "split off", "paused")
@@ -124,7 +129,7 @@ def integrity(database: Path) -> str:
 def try_out(name: str, program: Program, binary: Path, rounds: int, pause: float) -> Outcome:
     outcome = Outcome()
     with lan(name) as machines:
-        cluster = Cluster(machines, binary)
+        cluster = program.cluster(machines, binary)
         command = program.prepare(cluster.database(1), machines.home)
         cluster.apply(command, [*singleton(TTL), WITH_ADDRESS, *program.settings])
         try:

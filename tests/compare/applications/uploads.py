@@ -8,8 +8,9 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlencode
 
+from booted import DATA, Packaged
 from client import request
-from cluster import PORT
+from cluster import NAME, PORT
 from machines import ADDRESS, Failure, run
 from packages import from_conda_forge, from_pypi
 from real_programs import JSON, PASSWORD, READING, Program
@@ -77,6 +78,21 @@ class Filepond(Uploads):
     def write(self, mark: str) -> str:
         self.urls[mark] = f"/restore/?id={self.upload('/process/', 'filepond', mark)}"
         return mark
+
+
+class FilepondInService(Filepond):
+    """The project is in the replicated directory, where the sandbox of the packaged unit lets it write."""
+
+    cluster = Packaged
+    title = f"{Filepond.title}, under the packaged systemd unit"
+
+    def prepare(self, database: Path, home: Path) -> list[str | Path]:
+        database.with_name("data").mkdir()
+        _, _, *arguments = super().prepare(database, database.with_name("data"))
+        # The virtual environment's interpreter may be in a home directory, which the unit hides.
+        modules = next(self.commands.parent.glob("lib/*/site-packages"))
+        manage = DATA / "apps" / NAME / "files/data/manage.py"
+        return ["env", f"PYTHONPATH={modules}", "/usr/bin/python3", manage, *arguments]
 
 
 class Gitea(Uploads):
