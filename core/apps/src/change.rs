@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use crate::definition::Definition;
+use crate::federation::ZoneSettings;
 use crate::record::View;
 use crate::words::{Mode, Name, Wrong};
 
@@ -16,6 +17,10 @@ use crate::words::{Mode, Name, Wrong};
 /// Fails if a lock or a ring's key could get two owners, or if dependencies would form a cycle.
 pub fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
     check_partitions(view, definition)?;
+    check_partition_data(view, definition)?;
+    if view.app(&definition.name).and_then(|app| app.zone.as_ref()?.third_site()).is_some() {
+        definition.zones.iter().try_for_each(ZoneSettings::check_witness)?;
+    }
     if let Some(cycle) = find_cycle(view, definition) {
         let cycle: Vec<String> = cycle.iter().map(|name| format!("`{name}`")).collect();
         return Err(Wrong(format!(
@@ -48,11 +53,35 @@ fn check_partitions(view: &View, definition: &Definition) -> Result<(), Wrong> {
             "this definition would change how the keys of `{name}` are partitioned, or whether it \
              is a ring: run `quorate app remove {name}` first, or choose another name"
         ))),
-        None if view.ring(name).is_some() => Err(Wrong(format!(
-            "the ring `{name}` was removed and its instances are still stopping: try again in a moment"
-        ))),
+        None if view.ring(name).is_some_and(|it| it.seated().count() + it.owners().count() > 0) => {
+            Err(Wrong(format!(
+                "the ring `{name}` was removed and its instances are still stopping: try again in a moment"
+            )))
+        }
         _ => Ok(()),
     }
+}
+
+/// Old and new instances must agree on where a ring's data is, and two rings must not share it.
+fn check_partition_data(view: &View, definition: &Definition) -> Result<(), Wrong> {
+    let path = |of: &Definition| of.partition_data.as_ref().map(|it| it.path.clone());
+    let new = path(definition);
+    for (name, app) in view.apps() {
+        let is_same = path(&app.definition) == new;
+        if *name == definition.name && !is_same {
+            return Err(Wrong(format!(
+                "the `partition_data.path` of an existing ring cannot be added, changed or removed: \
+                 run `quorate app remove {name}` first, or choose another name"
+            )));
+        }
+        if *name != definition.name && is_same && new.as_ref().is_some_and(|it| it.starts_with('/'))
+        {
+            return Err(Wrong(format!(
+                "`{name}` has the same `partition_data.path`: choose another"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the dependency cycle that applying `definition` would create, in order, if there is one.

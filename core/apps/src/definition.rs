@@ -20,7 +20,10 @@ use serde::{Deserialize, Serialize};
 use crate::activation::{Planned, Step};
 use crate::address::{self, Address};
 use crate::checks::{self, Checks};
+use crate::confinement::Confinement;
+use crate::federation::ZoneSettings;
 use crate::hooks::Hooks;
+use crate::partition_data::PartitionData;
 use crate::process::{Commands, Limits, StopSignal};
 use crate::service::Service;
 use crate::snapshots::Snapshots;
@@ -88,6 +91,9 @@ pub struct Definition {
     /// The number of partitions into which a ring's keys are divided.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions: Option<u32>,
+    /// Gives each partition of a ring a directory that moves with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition_data: Option<PartitionData>,
     /// The program and its arguments.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub run: Vec<String>,
@@ -121,6 +127,9 @@ pub struct Definition {
     /// The user that runs the program, by name or ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
+    /// Restricts the program to its own keys, locks and events.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confine: Option<Confinement>,
     /// The program's resource limits.
     #[serde(default, skip_serializing_if = "Limits::is_empty")]
     pub limits: Limits,
@@ -175,6 +184,9 @@ pub struct Definition {
     /// The services to register for service discovery, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub service: BTreeMap<Name, Service>,
+    /// What the application's zones share, and what a partition between them does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zones: Option<ZoneSettings>,
     /// The virtual IPs that move with the application.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(serialize_with = "address::write", deserialize_with = "address::read")]
@@ -309,6 +321,9 @@ impl Definition {
             mode: Mode::Singleton,
             count: None,
             partitions: None,
+            partition_data: None,
+            confine: None,
+            zones: None,
             run,
             unit: None,
             image: None,
@@ -362,13 +377,18 @@ impl Definition {
     }
 
     /// Returns whether a program started from `other` also satisfies this definition without a
-    /// restart: the two differ only in placement, dependencies, services, hooks, snapshots or update
-    /// policy.
+    /// restart: the two differ only in placement, dependencies, services, hooks, snapshots, zone
+    /// settings, `discard_after` or update policy.
     #[must_use]
     pub fn runs_like(&self, other: &Definition) -> bool {
         let what = |of: &Definition| Definition {
             hooks: None,
             snapshots: None,
+            zones: None,
+            partition_data: of
+                .partition_data
+                .clone()
+                .map(|it| PartitionData { discard_after: None, ..it }),
             update: None,
             place: Constraints::default(),
             count: None,

@@ -33,7 +33,8 @@ use core::str::FromStr;
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::words::{Wrong, as_text};
+use crate::words::{Name, Wrong, as_text};
+use crate::zone::ZoneId;
 
 pub use following::{FeedMessage, FeedSender, Following, MAX_SUBJECTS, Question};
 pub use interest::Interest;
@@ -184,6 +185,42 @@ pub struct Event {
     pub value: Vec<u8>,
     /// The node on which the event was published.
     pub node: NodeId,
+    /// The application that published the event. It follows the event on the wire, where earlier
+    /// versions ignore it.
+    #[serde(skip)]
+    pub app: Option<Name>,
+    /// The zone in which the event was published, if that is another one.
+    #[serde(skip)]
+    pub zone: Option<ZoneId>,
+}
+
+/// The events that a subscriber receives.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selector {
+    /// The patterns of their subjects.
+    pub subjects: Vec<Pattern>,
+    /// If not empty, the only applications whose events are wanted.
+    pub apps: Vec<Name>,
+    /// Whether the subscriber is another zone, which gets only this zone's own events and gaps.
+    pub is_export: bool,
+}
+
+impl Selector {
+    /// Returns whether the subscriber receives `item`.
+    #[must_use]
+    pub fn selects(&self, item: &FeedItem) -> bool {
+        match item {
+            FeedItem::Event(event) => {
+                self.subjects.iter().any(|it| it.matches(&event.subject))
+                    && (self.apps.is_empty()
+                        || event.app.as_ref().is_some_and(|it| self.apps.contains(it)))
+                    && (!self.is_export || event.zone.is_none())
+            }
+            FeedItem::Gap => true,
+            FeedItem::ZoneGap => !self.is_export,
+            FeedItem::More => false,
+        }
+    }
 }
 
 /// An item that a node has received and delivers to its local subscribers.
@@ -193,6 +230,8 @@ pub enum FeedItem {
     Event(Arc<Event>),
     /// A gap: the node may have missed events at this point.
     Gap,
+    /// A gap in the events of another zone.
+    ZoneGap,
     /// A marker with no content: from this point on the node subscribes to additional subjects.
     More,
 }
@@ -282,7 +321,7 @@ impl Recent {
 fn size(item: &FeedItem) -> usize {
     match item {
         FeedItem::Event(event) => event.value.len() + event.subject.0.len() + EVENT_BYTES,
-        FeedItem::Gap | FeedItem::More => EVENT_BYTES,
+        FeedItem::Gap | FeedItem::ZoneGap | FeedItem::More => EVENT_BYTES,
     }
 }
 

@@ -286,6 +286,9 @@ pub struct Details {
     pub checks: BTreeMap<Name, CheckStatus>,
     /// A warning about a hook, or empty.
     pub hook: String,
+    /// The progress or failure of a ring's incoming directories, or empty.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub transfer: String,
 }
 
 /// The state of an application's instance on a node.

@@ -52,14 +52,17 @@ use alloc::vec::Vec;
 use quorate_machine::{NodeId, Time, earliest};
 
 pub use crate::definition::{MAX_PARTITIONS, PARTITIONS, Partition};
+use crate::partition_data::{DirectoryId, MAX_TRANSFERS, Progress, Source};
 use crate::record::{View, encode};
 use crate::words::{Id, Name};
 use registry::{Owner, Write, Written};
+use transfer::Transfer;
 use words::{FromProgram, ToProgram};
 
 pub mod registry;
 mod requests;
 pub mod table;
+mod transfer;
 pub mod words;
 
 /// How long a partition waits for an intended owner that has not joined the ring yet, in
@@ -109,6 +112,15 @@ pub enum RingInput {
         /// The program's message.
         said: FromProgram,
     },
+    /// The progress or result of an [`Order::Prepare`].
+    Prepared {
+        /// The ID of the request.
+        run: u64,
+        /// The directory.
+        directory: DirectoryId,
+        /// How far the host has got.
+        progress: Progress,
+    },
 }
 
 /// A request from a node's ring state machine to the host.
@@ -126,6 +138,16 @@ pub enum Order {
     },
     /// Asks the host to send a message to the program.
     Tell(ToProgram),
+    /// Asks the host to give a partition this directory. It cancels an earlier request for the same
+    /// partition, and so does stopping the program.
+    Prepare {
+        /// The ID of this request.
+        run: u64,
+        /// The directory.
+        directory: DirectoryId,
+        /// Where its contents come from.
+        source: Source,
+    },
 }
 
 /// The state machine of one node in a ring. See the [module](self).
@@ -153,6 +175,8 @@ pub(crate) struct Ring {
     waits: bool,
     /// When to reconcile a mismatch between the registry and this node's state.
     mismatch_deadline: Option<Time>,
+    /// Whether other members are about to copy directories from this node.
+    is_sending: bool,
 }
 
 /// The state of the ring's program on this node.
@@ -183,6 +207,8 @@ struct OwnedPartition {
     /// failed.
     release_separately: bool,
     stage: PartitionStage,
+    /// Set until the partition's directory is ready for the program.
+    transfer: Option<Transfer>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,6 +232,8 @@ enum RegistryRequest {
     Free(Vec<Partition>),
     /// Writes a partition's note.
     Keep(Partition, String),
+    /// Records that these directories of this node are current.
+    Locate(Vec<DirectoryId>),
 }
 
 /// The context that a ring's state machine runs in.
@@ -216,6 +244,8 @@ pub(crate) struct RingContext<'a> {
     pub(crate) name: &'a Name,
     /// The time that a program has to release a partition, in milliseconds.
     pub(crate) release_ms: u64,
+    /// Whether each partition has a directory.
+    pub(crate) has_data: bool,
 }
 
 impl Ring {
@@ -242,6 +272,7 @@ impl Ring {
             || self.owned.is_empty()
                 && self.registered_address.is_none()
                 && self.in_flight.is_none()
+                && !self.is_sending
     }
 
     /// Records that the program has exited.
@@ -250,6 +281,7 @@ impl Ring {
         self.address.clear();
         for owned in self.owned.values_mut() {
             owned.program_notified = false;
+            owned.transfer.iter_mut().for_each(Transfer::on_program_exit);
             if matches!(owned.stage, PartitionStage::Releasing { .. }) {
                 owned.stage = PartitionStage::Free;
             }
@@ -269,7 +301,7 @@ impl Ring {
     pub(crate) fn deadline(&self) -> Option<Time> {
         let until = |owned: &OwnedPartition| match owned.stage {
             PartitionStage::Releasing { until } if self.program == ProgramState::Serves => until,
-            _ => None,
+            _ => owned.transfer.as_ref()?.deadline(),
         };
         let first = self.owned.values().filter_map(until).min();
         match self.retry_at {
@@ -345,41 +377,54 @@ impl Ring {
                     bug!(word_said_meanwhile_is_lost => owned.note_saved = true);
                 }
             }
-            RegistryRequest::Claim(all) => {
-                let mut got = written.got.into_iter();
-                let before = self.owned.len();
-                for partition in all {
-                    let token = match written.held {
-                        true => Some(written.revision),
-                        // An unanswered earlier claim by this node may have created the key.
-                        false => {
-                            let key = got.next().flatten();
-                            let is_own = key.as_ref().is_some_and(|it| self.is_own(&it.1, here));
-                            bug!(lost_claims_count_as_won => let is_own = true);
-                            key.filter(|_| is_own).map(|own| own.0)
-                        }
-                    };
-                    let note = got
-                        .next()
-                        .flatten()
-                        .map(|(_, note)| String::from_utf8_lossy(&note).into_owned());
-                    if let Some(token) = token {
-                        let note = note.unwrap_or_default();
-                        let owned = OwnedPartition {
-                            token,
-                            note,
-                            note_saved: true,
-                            program_notified: false,
-                            release_separately: false,
-                            stage: PartitionStage::Owned,
-                        };
-                        self.owned.insert(partition, owned);
-                    }
-                }
-                if self.owned.len() == before {
-                    self.retry_at = Some(here.now.after_ms(CLAIM_RETRY_MS));
+            RegistryRequest::Claim(all) => self.on_claimed(all, written, here),
+            RegistryRequest::Locate(_) if !written.held => {
+                self.retry_at = Some(here.now.after_ms(RETRY_MS));
+            }
+            RegistryRequest::Locate(all) => {
+                for directory in all {
+                    self.owned.entry(directory.partition).and_modify(|owned| owned.transfer = None);
                 }
             }
+        }
+    }
+
+    fn on_claimed(&mut self, all: Vec<Partition>, written: Written, here: &RingContext<'_>) {
+        let mut got = written.got.into_iter();
+        let before = self.owned.len();
+        for partition in all {
+            let token = match written.held {
+                true => Some(written.revision),
+                // An unanswered earlier claim by this node may have created the key.
+                false => {
+                    let key = got.next().flatten();
+                    let is_own = key.as_ref().is_some_and(|it| self.is_own(&it.1, here));
+                    bug!(lost_claims_count_as_won => let is_own = true);
+                    key.filter(|_| is_own).map(|own| own.0)
+                }
+            };
+            let note =
+                got.next().flatten().map(|(_, note)| String::from_utf8_lossy(&note).into_owned());
+            let transfer = here.has_data.then(|| {
+                let location = got.next().flatten();
+                Transfer::new(location.and_then(|(_, it)| serde_json::from_slice(&it).ok()))
+            });
+            if let Some(token) = token {
+                let note = note.unwrap_or_default();
+                let owned = OwnedPartition {
+                    token,
+                    note,
+                    note_saved: true,
+                    program_notified: false,
+                    release_separately: false,
+                    stage: PartitionStage::Owned,
+                    transfer,
+                };
+                self.owned.insert(partition, owned);
+            }
+        }
+        if self.owned.len() == before {
+            self.retry_at = Some(here.now.after_ms(CLAIM_RETRY_MS));
         }
     }
 
@@ -401,6 +446,11 @@ impl Ring {
         let ring = here.view.ring(here.name);
         self.seen.extend(ring.into_iter().flat_map(|ring| ring.seated()));
         let late = self.notify_program(here, out);
+        if here.has_data {
+            self.start_transfers(here, out);
+            let has_others = ring.is_some_and(|ring| ring.seated().any(|node| node != here.me));
+            self.is_sending = has_others && self.count_outgoing(here) > 0;
+        }
         self.retry_at.take_if(|again| *again <= here.now);
         if self.retry_at.is_none()
             && self.in_flight.is_none()
@@ -435,12 +485,18 @@ impl Ring {
             next.is_some_and(|id| ring.is_some_and(|ring| ring.seat(id.0).is_some()))
         };
         let (program, mut late) = (self.program, None);
+        let mut outgoing = if here.has_data { self.count_outgoing(here) } else { 0 };
         for (partition, owned) in &mut self.owned {
             let partition = *partition;
             let is_moving = program == ProgramState::Parts || is_moving(partition);
             match &mut owned.stage {
                 PartitionStage::Owned if program == ProgramState::Ends => {}
                 PartitionStage::Owned if is_moving && owned.program_notified => {
+                    // A partition is unavailable from its release until its directory is copied.
+                    if program == ProgramState::Serves && outgoing >= MAX_TRANSFERS {
+                        continue;
+                    }
+                    outgoing += usize::from(here.has_data);
                     out.push_back(Order::Tell(ToProgram::Release(partition)));
                     let until = Some(here.now.after_ms(here.release_ms.max(1)));
                     owned.stage = PartitionStage::Releasing { until };
@@ -448,7 +504,9 @@ impl Ring {
                 }
                 PartitionStage::Owned if is_moving => owned.stage = PartitionStage::Free,
                 PartitionStage::Owned
-                    if program == ProgramState::Serves && !owned.program_notified =>
+                    if program == ProgramState::Serves
+                        && !owned.program_notified
+                        && owned.transfer.is_none() =>
                 {
                     owned.program_notified = true;
                     let (token, note) = (owned.token, owned.note.clone());

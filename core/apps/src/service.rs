@@ -27,6 +27,7 @@ use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::words::{Id, Name, Ready, Span, Wrong};
+use crate::zone::ZoneId;
 
 /// The prefix of all service instance keys in the registry.
 pub const SERVICES: &str = ".quorate/service/";
@@ -132,6 +133,20 @@ pub struct Instance {
     /// The TTL, if the instance renews its own registration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<Span>,
+    /// Set if the instance runs in another zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
+}
+
+/// Where an imported instance runs.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Origin {
+    /// Its zone.
+    pub zone: ZoneId,
+    /// The application that links the two zones.
+    pub link: Name,
+    /// The instance's ID in its zone.
+    pub id: String,
 }
 
 /// A counter of consecutive failed health checks, from which an instance's [`State`] is derived.

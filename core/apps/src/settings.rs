@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use quorate_machine::NodeId;
 
 use crate::backend::Backend;
-use crate::definition::Definition;
+use crate::definition::{Definition, is_path};
 use crate::record::{SETTINGS, View};
 use crate::words::{Mode, Span, Wrong};
 
@@ -43,6 +43,20 @@ impl Definition {
                 );
             }
         }
+        if let Some(data) = &self.partition_data {
+            if self.mode != Mode::Ring {
+                return wrong("`partition_data` applies only to a ring: a singleton has `files`");
+            }
+            if !is_path(&data.path) {
+                return wrong(
+                    "`partition_data.path` is not a valid directory, such as \"/var/lib/carts\"",
+                );
+            }
+        }
+        self.confine
+            .iter()
+            .try_for_each(|it| it.check(&self.name, self.user.as_deref(), is_container))?;
+        self.zones.iter().try_for_each(|it| it.check(self.mode))?;
         self.hooks.iter().try_for_each(|hooks| hooks.check(self.mode))?;
         self.snapshots.iter().try_for_each(|it| it.check(!self.database.is_empty()))?;
         match self.max_lag {
@@ -61,6 +75,9 @@ impl Definition {
     fn new_setting(&self) -> Option<&'static str> {
         let used = [
             ("files", !self.files.is_empty()),
+            ("confine", self.confine.is_some()),
+            ("zones", self.zones.is_some()),
+            ("partition_data", self.partition_data.is_some()),
             ("health", !self.health.is_empty()),
             ("hooks", self.hooks.is_some()),
             ("backend", self.backend.is_some()),

@@ -76,6 +76,14 @@ as_text! { ZoneId }
 #[serde(try_from = "String", into = "String")]
 pub struct ZoneId(pub [u8; 16]);
 
+impl ZoneId {
+    /// Returns the tag of the service instances that are imported from this zone.
+    #[must_use]
+    pub fn tag(self) -> String {
+        format!("zone-{:.10}", self.to_string())
+    }
+}
+
 impl fmt::Display for ZoneId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
@@ -215,6 +223,23 @@ impl Zone {
         self.owns() && self.gives.is_none()
     }
 
+    /// Returns the zones with which this one shares services and events, and their endpoints.
+    pub fn peers(&self) -> impl Iterator<Item = (&ZoneId, &Vec<Gate>)> {
+        let is_witness =
+            |zone: ZoneId| self.witness.is_some_and(|it| [zone, self.own].contains(&it.zone));
+        self.gates.iter().filter(move |(zone, gates)| {
+            **zone != self.own && !is_witness(**zone) && !gates.is_empty()
+        })
+    }
+
+    /// Compares secrets in a time that does not depend on where they differ.
+    #[must_use]
+    pub fn has_secret(&self, secret: &str) -> bool {
+        let differences =
+            self.secret.bytes().zip(secret.bytes()).fold(0, |all, (a, b)| all | (a ^ b));
+        core::hint::black_box(differences) == 0 && self.secret.len() == secret.len()
+    }
+
     /// Returns the claim that this zone would make if it were promoted now.
     #[must_use]
     pub fn next_claim(&self) -> Claim {
@@ -334,7 +359,11 @@ impl Zone {
             began.push(sum);
             began.drain(..began.len().saturating_sub(MAX_HANDOVER_CHECKSUMS));
         }
+        let had_leases = self.witnessed().is_some();
         self.take_back();
+        if had_leases {
+            self.require_leases(self.claim);
+        }
     }
 
     /// Promotes this zone without a handover, so the old primary may have had more commits.

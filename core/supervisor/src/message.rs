@@ -77,7 +77,7 @@ pub enum Command {
 pub enum Event {
     /// A call to the cluster.
     Call(Call),
-    /// A request about a program: `Do`, `Undo`, `Cancel`, `Halt`, `Report`, or a ring's `Tell`.
+    /// A request about a program: `Do`, `Undo`, `Cancel`, `Halt`, `Report`, or a ring's `Tell` or `Prepare`.
     Agent(agent::Event),
     /// The time until which an application's program may run, and its virtual IPs stay assigned,
     /// without another such event. `None` once the node no longer holds the lock.
@@ -192,6 +192,8 @@ pub enum ZoneReply {
     Send(Box<ZoneResponse>, Option<Trailer>),
     /// Sends [`ZoneResponse::Pages`], and then the pages of this application's open database.
     Pages(Name, Name),
+    /// Connects to this host and port, sends [`ZoneResponse::Connected`], and relays the stream.
+    Tunnel(String, u16),
 }
 
 /// Something that happened to an application.
@@ -258,8 +260,7 @@ impl fmt::Display for Notice {
             ),
             Notice::FailedOver(epoch) => write!(
                 f,
-                "failover complete: the zone witness has elected this zone as the application's \
-                 primary, in epoch {epoch}"
+                "failover complete: this zone was elected as the application's primary, in epoch {epoch}"
             ),
             Notice::Elected(zone) => write!(
                 f,

@@ -49,6 +49,10 @@ pub enum RequestKind {
     /// Sends this zone's announcement and requests a vote. The `ZoneId` is the zone that the
     /// request is meant for.
     Vote(Box<ZoneAnnouncement>, WitnessRequest, ZoneId),
+    /// Requests the instances of the shared services.
+    Services,
+    /// Requests a connection to the instance of a shared service that has this ID.
+    Connect(Name, String),
 }
 
 /// A response to another zone.
@@ -81,6 +85,10 @@ pub enum ZoneResponse {
     },
     /// The zone whose vote was requested no longer shares the application.
     Unknown,
+    /// Answers [`RequestKind::Services`] with each instance's registry key and record.
+    Services(Vec<(Vec<u8>, Vec<u8>)>),
+    /// Answers [`RequestKind::Connect`]. The instance's bytes follow.
+    Connected,
 }
 
 /// For each database, the owner and mode of its file on the primary, followed by those of its

@@ -18,7 +18,7 @@ use crate::io::{Finished, Io, Shared};
 use crate::message::{Command, Event, ZoneReply};
 use crate::mirror::Mirror;
 use crate::placer::Placer;
-use crate::protocol::ZoneResponse;
+use crate::protocol::{RequestKind, ZoneResponse};
 
 /// TTL of the lease under which a node reports, in milliseconds. A node that does not renew it in
 /// time is considered down.
@@ -31,7 +31,7 @@ const HANDOVER_TIMEOUT_MS: u64 = 2_000;
 /// Maximum wait at shutdown for leases to be revoked, in milliseconds.
 const REVOKE_TIMEOUT_MS: u64 = 1_000;
 /// Maximum number of requests from other zones that are served concurrently.
-const MAX_ZONE_REQUESTS: usize = 64;
+const MAX_ZONE_REQUESTS: usize = 512;
 /// The bits of a ticket above this many identify its application.
 const TICKET_BITS: u32 = 40;
 
@@ -227,7 +227,9 @@ impl Supervisor {
             }
             Command::Request { id, from, request } => {
                 let served = self.applications.values().map(|(_, it)| it.zones.server.requests());
-                if served.sum::<usize>() >= MAX_ZONE_REQUESTS {
+                // Calls leave room for lease renewals.
+                let is_call = matches!(request.what, RequestKind::Connect(..));
+                if served.sum::<usize>() >= MAX_ZONE_REQUESTS / if is_call { 2 } else { 1 } {
                     let busy =
                         ZoneResponse::Refused("the node is serving too many requests".into());
                     return step.events.push(Event::Reply(id, ZoneReply::Send(busy.into(), None)));

@@ -4,6 +4,7 @@
 //! - `follower`: replicates the primary zone's databases, and completes a switchover; `source` finds
 //!   a node to replicate from.
 //! - `server`: answers other zones' requests.
+//! - `services`: exchanges the instances of shared services.
 //! - `witness`: leases and elections, if a zone witness arbitrates.
 //! - [`promotion`]: an operator's promotion of this zone; `expiry` ends one that was abandoned.
 //! - `exchange`: sends the [messages between zones](crate::protocol).
@@ -17,6 +18,7 @@ mod expiry;
 mod follower;
 pub mod promotion;
 mod server;
+mod services;
 mod source;
 mod witness;
 
@@ -37,6 +39,7 @@ use claims::{Announcer, Confirmation};
 use expiry::Expiry;
 use follower::Follower;
 use server::Server;
+use services::Importer;
 use witness::Rounds;
 
 /// Number of nodes in a standby zone that replicate the primary zone's databases.
@@ -102,6 +105,7 @@ pub(crate) struct Zones {
     follower: Follower,
     expiry: Expiry,
     rounds: Rounds,
+    importer: Importer,
     pub(crate) server: Server,
 }
 
@@ -117,6 +121,7 @@ impl Zones {
             follower: Follower::new(is_standby),
             expiry: Expiry::default(),
             rounds: Rounds::default(),
+            importer: Importer::default(),
             server: Server::default(),
         }
     }
@@ -172,8 +177,11 @@ impl Zones {
             let is_endpoint = known.up.iter().take(MAX_GATES).any(|node| *node == io.me());
             runs || is_endpoint || shared.view.table(io.app).contains(&Id(io.me()))
         });
-        let witness = zone.and_then(|zone| zone.witness).filter(|_| takes_part);
-        self.rounds.poll(io, shared, witness, &mut self.vigil);
+        let terms = known.filter(|_| takes_part).and_then(|known| witness::terms(&known.app));
+        self.rounds.poll(io, shared, terms, &mut self.vigil);
+        let imports =
+            known.filter(|known| known.up.first() == Some(&io.me()) && !shared.is_stopping);
+        self.importer.poll(io, shared, imports.map(|known| &known.app));
         if core::mem::replace(&mut self.lease, self.vigil.lease()) != self.lease {
             io.events.push(Event::ZoneLease(io.app.clone(), self.lease));
         }

@@ -50,7 +50,13 @@ impl Pair {
     }
 
     fn buffer_event(&mut self, node: NodeId, subject: &str) {
-        let event = Event { subject: subject.parse().expect("a subject"), value: Vec::new(), node };
+        let event = Event {
+            subject: subject.parse().expect("a subject"),
+            value: Vec::new(),
+            node,
+            app: None,
+            zone: None,
+        };
         self.recent.hear(FeedItem::Event(Arc::new(event)));
     }
 

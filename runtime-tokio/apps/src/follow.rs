@@ -1,40 +1,66 @@
-//! Helpers for a task that follows the registry with a watch, and starts over when the watch fails.
+//! Follows the keys with a prefix in this node's replica of the registry.
 
 use std::time::Duration;
 
 use quorate_core::apps::agent::Entry;
 use quorate_runtime_tokio::node::cluster::{
-    Cluster, ClusterError, ClusterView, ClusterWatch, Error, Happened, WatchEnd, WatchUpdate,
+    Cluster, ClusterError, ClusterView, ClusterWatch, Error, Happened, Read, Target, WatchEnd,
+    WatchUpdate,
 };
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::debug;
 
 use crate::RETRY;
+use crate::registry::Registry;
 
 /// Interval at which a node without cluster data retries, unless its membership changes first.
 const NO_CLUSTER_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Returns whether `error` means that this node is not in a cluster.
-pub(crate) fn is_no_cluster(error: &ClusterError) -> bool {
-    matches!(error, ClusterError::Refused(Error::NoCluster))
+/// A new state of the followed keys.
+pub(crate) enum Update {
+    /// All keys at this revision. They replace what was known.
+    Loaded(u64, Vec<Entry>),
+    /// The keys that changed at this revision.
+    Changed(u64, Vec<Entry>),
+    /// This node is not in a cluster.
+    NoCluster,
 }
 
-/// After a watch of the registry has failed with `error`, waits until it is worth retrying.
-pub(crate) async fn wait_before_retry(
-    error: &ClusterError,
-    life: &mut watch::Receiver<ClusterView>,
-) -> Result<(), ClusterError> {
-    debug!(%error, "cannot watch the registry");
-    let wait = if is_no_cluster(error) { NO_CLUSTER_RETRY_DELAY } else { RETRY };
-    match timeout(wait, life.changed()).await {
-        Ok(Err(_)) => Err(ClusterError::Stopped),
-        _ => Ok(()),
+/// Passes each update to `apply`, until the node stops.
+pub(crate) async fn follow(cluster: Cluster, prefix: &'static str, mut apply: impl FnMut(Update)) {
+    let Ok(mut life) = cluster.life().await else { return };
+    loop {
+        let load_and_watch = async {
+            let (from, all) =
+                Registry::new(cluster.clone()).load_from(&[prefix], Read::Local).await?;
+            apply(Update::Loaded(from.saturating_sub(1), all));
+            let mut watch = cluster.watch(Target::Prefix(prefix.into()), Some(from)).await?;
+            while let Some((revision, changes)) = next(&cluster, &mut watch, &mut life).await? {
+                apply(Update::Changed(revision, changes.into_iter().filter_map(entry).collect()));
+            }
+            Ok(())
+        };
+        let delay = match load_and_watch.await {
+            Ok(()) => continue,
+            Err(ClusterError::Stopped) => return,
+            Err(ClusterError::Refused(Error::NoCluster)) => {
+                apply(Update::NoCluster);
+                NO_CLUSTER_RETRY_DELAY
+            }
+            Err(error) => {
+                debug!(%error, "cannot watch the registry");
+                RETRY
+            }
+        };
+        if let Ok(Err(_)) = timeout(delay, life.changed()).await {
+            return;
+        }
     }
 }
 
 /// Returns a watch's next changes and their revision, or `None` if they have been compacted.
-pub(crate) async fn next(
+async fn next(
     cluster: &Cluster,
     watch: &mut ClusterWatch,
     life: &mut watch::Receiver<ClusterView>,
@@ -63,7 +89,7 @@ pub(crate) async fn next(
 }
 
 /// Converts a change to a key and its new value. Returns `None` for a change to a lock.
-pub(crate) fn entry(change: Happened) -> Option<Entry> {
+fn entry(change: Happened) -> Option<Entry> {
     match change {
         Happened::Put(item) => Some((item.key.to_vec(), Some(item.value.to_vec()))),
         Happened::Deleted { key } => Some((key.to_vec(), None)),

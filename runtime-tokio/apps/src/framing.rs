@@ -27,6 +27,14 @@ pub(crate) async fn read_message<T: DeserializeOwned>(
     stream: &mut Stream,
     most: usize,
 ) -> io::Result<T> {
+    read_with_trailer::<T, ()>(stream, most).await.map(|(message, _)| message)
+}
+
+/// Reads a message, and the value that later versions append to it.
+pub(crate) async fn read_with_trailer<T: DeserializeOwned, U: DeserializeOwned>(
+    stream: &mut Stream,
+    most: usize,
+) -> io::Result<(T, Option<U>)> {
     let length = stream.read_u32_le().await? as usize;
     if length > most {
         return Err(io::Error::other(format!(
@@ -35,5 +43,12 @@ pub(crate) async fn read_message<T: DeserializeOwned>(
     }
     let mut payload = vec![0; length];
     stream.read_exact(&mut payload).await?;
-    postcard::from_bytes(&payload).map_err(io::Error::other)
+    decode(&payload).map_err(io::Error::other)
+}
+
+pub(crate) fn decode<T: DeserializeOwned, U: DeserializeOwned>(
+    frame: &[u8],
+) -> postcard::Result<(T, Option<U>)> {
+    let (message, rest) = postcard::take_from_bytes(frame)?;
+    Ok((message, (!rest.is_empty()).then(|| postcard::from_bytes(rest)).transpose()?))
 }

@@ -2,8 +2,10 @@
 //! regardless of what the registry contains.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::apps::confinement::Grant;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{Report, View};
 use quorate_core::apps::words::Name;
@@ -33,6 +35,12 @@ impl Apps {
     #[must_use]
     pub fn here(&self) -> BTreeMap<Name, Report> {
         self.local.reports.borrow().clone()
+    }
+
+    /// Returns the permissions of the confined program that has this access token, while it runs.
+    #[must_use]
+    pub fn grant(&self, token: &str) -> Option<Arc<Grant>> {
+        self.local.tokens.check(token)
     }
 
     /// Returns this node's open replicas of an application's databases.

@@ -55,6 +55,7 @@ pub mod guard;
 mod handle;
 pub mod logs;
 pub mod output;
+mod partitions;
 mod presence;
 mod probe;
 mod program;
@@ -65,6 +66,7 @@ pub mod services;
 mod steps;
 mod support;
 pub mod timeline;
+mod tokens;
 pub mod zones;
 
 pub use databases::Database;
@@ -73,6 +75,7 @@ pub use databases::restore::{RestoreError, Source};
 pub use handle::{Apps, promote_zone};
 pub use quorate_database::find_corruption;
 pub use support::check_platform;
+pub use tokens::APP_TOKEN_PREFIX;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -127,6 +130,19 @@ impl Host<'_> {
     ///
     /// Fails if no TLS identity can be derived from the node's key.
     pub fn start(self) -> Result<RunningApps, TlsError> {
+        self.start_with_url(async { None })
+    }
+
+    /// Like [`start`](Self::start), but first waits for the URL of the node's HTTP API, which
+    /// programs receive in `QUORATE_URL`.
+    ///
+    /// # Errors
+    ///
+    /// As for `start`.
+    pub fn start_with_url(
+        self,
+        url: impl Future<Output = Option<String>> + Send + 'static,
+    ) -> Result<RunningApps, TlsError> {
         let Host { node, data, seed, rooms, guard } = self;
         let stop = CancellationToken::new();
         let is_own = guard == Path::new(guard::OWN);
@@ -140,7 +156,7 @@ impl Host<'_> {
             NodeContext { node: node.clone(), identity, rooms, folder, paused: Default::default() };
         let runner = Runner::new(node_context.clone(), streams.clone(), guard);
         let apps = Apps { node, streams, local: runner.local.clone(), node_context };
-        let task = tokio::spawn(runner.serve(stop.clone()));
+        let task = tokio::spawn(runner.serve(url, stop.clone()));
         Ok(RunningApps { stop, task, apps })
     }
 }

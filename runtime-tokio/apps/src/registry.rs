@@ -1,6 +1,7 @@
 //! Registry operations for the commands that manage applications.
 
 use quorate_core::apps::agent::Entry;
+use quorate_core::apps::partition_data::Location;
 use quorate_core::apps::record::update::Update;
 use quorate_core::apps::record::{APPS, App, Card, Key, NODES, View, encode};
 use quorate_core::apps::ring::Partition;
@@ -181,7 +182,8 @@ impl Registry {
         let key = Key::App(name.clone()).text();
         let existed = self.cluster.delete(key, WriteOptions::default()).await?.existed;
         self.cluster.delete(Key::Update(name.clone()).text(), WriteOptions::default()).await?;
-        self.delete_partition_notes(name).await?;
+        self.delete_partition_keys(name, RingKey::Word(0)).await?;
+        self.delete_partition_keys(name, RingKey::Data(0)).await?;
         Ok(existed)
     }
 
@@ -205,14 +207,21 @@ impl Registry {
             |item: Item| Some((serde_json::from_slice(&item.value).ok()?, item.mod_revision));
         let Some((owner, token)) = item.and_then(read) else { return Ok((None, Seat::default())) };
         let owner: Owner = owner;
-        let seat = get(RingKey::Seat(owner.node.0)).await?;
+        let (seat, location) =
+            tokio::try_join!(get(RingKey::Seat(owner.node.0)), get(RingKey::Data(partition)))?;
+        let location =
+            location.and_then(|item| serde_json::from_slice::<Location>(&item.value).ok());
+        // The program does not have the partition until its directory has arrived.
+        if location.is_some_and(|it| it.node != owner.node) {
+            return Ok((None, Seat::default()));
+        }
         let seat = seat.and_then(|item| serde_json::from_slice(&item.value).ok());
         Ok((Some((owner, token)), seat.unwrap_or_default()))
     }
 
-    /// Deletes the notes that owners have saved for a ring's partitions.
-    async fn delete_partition_notes(&self, name: &Name) -> Result<(), ClusterError> {
-        let prefix = Key::Ring(name.clone(), RingKey::Word(0)).text();
+    /// Deletes the key `first` of a ring's partition 0, and that of every other partition.
+    async fn delete_partition_keys(&self, name: &Name, first: RingKey) -> Result<(), ClusterError> {
+        let prefix = Key::Ring(name.clone(), first).text();
         let prefix = prefix.trim_end_matches('0').to_owned();
         let list = List { prefix: prefix.into(), keys_only: true, ..List::default() };
         let page = self.cluster.list(list, Read::Linearizable).await?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_core::apps::activation::Step;
 use quorate_core::apps::agent;
 use quorate_core::apps::record::{Report, State};
 use quorate_core::apps::ring::Order;
@@ -23,9 +24,12 @@ use tracing::{info, warn};
 
 use crate::databases::{Database, Databases, NodeContext};
 use crate::guard::boot_ns;
+use crate::partitions::Partitions;
 use crate::presence::{EphemeralKeys, KeyRequest};
 use crate::services::offers::Offers;
+use crate::services::prometheus::host_and_port;
 use crate::steps::Steps;
+use crate::tokens::Tokens;
 use crate::zones::{self, IncomingRequest, Standbys};
 
 /// Capacity of each of the runner's queues.
@@ -47,6 +51,7 @@ pub(crate) struct LocalState {
     /// The end of each lease from a zone witness, by `clock`.
     pub(crate) zone_leases: watch::Sender<BTreeMap<Name, Time>>,
     pub(crate) databases: watch::Receiver<BTreeMap<Name, Vec<Database>>>,
+    pub(crate) tokens: Tokens,
 }
 
 struct Receivers {
@@ -68,6 +73,7 @@ pub(crate) struct Runner {
     steps: Steps,
     databases: Databases,
     standbys: Standbys,
+    partitions: Partitions,
     /// For each lock that is held, its program's deadline on the [`boot_ns`] clock.
     deadlines: BTreeMap<Name, watch::Sender<Option<u64>>>,
     tasks: BTreeMap<u64, AbortOnDropHandle<()>>,
@@ -90,6 +96,9 @@ impl Runner {
         let standbys = Standbys::new(folder.clone(), streams.clone());
         let config =
             Config { replicates: !quorate_platform::is_portable(), standby: standbys.marked() };
+        let partitions =
+            Partitions::start(node.clone(), streams.clone(), folder.clone(), program_tx.clone());
+        let steps = Steps::new(node.clone(), folder.clone(), guard, program_tx, offers);
         Runner {
             me: node.id(),
             streams,
@@ -99,10 +108,12 @@ impl Runner {
                 reports: watch::Sender::default(),
                 zone_leases: watch::Sender::default(),
                 databases: databases.subscribe(),
+                tokens: steps.tokens.clone(),
             },
             receivers: Receivers { programs, keys, replicas, finished },
             calls: Calls::new(node.cluster()),
-            steps: Steps::new(node.clone(), folder.clone(), guard, program_tx, offers),
+            steps,
+            partitions,
             databases,
             standbys,
             deadlines: BTreeMap::new(),
@@ -117,8 +128,13 @@ impl Runner {
     }
 
     /// Runs until `stop` is cancelled and all applications have then stopped gracefully.
-    pub(crate) async fn serve(mut self, stop: CancellationToken) {
+    pub(crate) async fn serve(
+        mut self,
+        url: impl Future<Output = Option<String>>,
+        stop: CancellationToken,
+    ) {
         self.steps.kill_leftovers().await;
+        self.steps.url = url.await;
         let node = self.node_context.node.clone();
         let Ok(mut membership) = node.cluster().life().await else { return };
         membership.mark_changed();
@@ -201,9 +217,13 @@ impl Runner {
             input,
             Input::Command(Command::Agent(_) | Command::Response(Response::Watched(..)))
         );
+        let is_response = matches!(input, Input::Command(Command::Response(_)));
         let cx = Cx { me: self.me, now: self.local.clock.now(), wall: wall(), entropy: 0 };
         let mut events = Events::<Supervisor>::default();
         self.supervisor.handle(cx, input, &mut events);
+        if is_response {
+            self.partitions.observe(self.supervisor.view());
+        }
         events.0.into_iter().for_each(|event| self.perform(event));
         if may_change_services {
             self.steps.offers.reconcile(self.supervisor.view());
@@ -247,6 +267,7 @@ impl Runner {
                 let Some(incoming) = self.requests.remove(&id) else { return };
                 match reply {
                     ZoneReply::Send(response, trailer) => incoming.respond(*response, trailer),
+                    ZoneReply::Tunnel(host, port) => incoming.tunnel(host_and_port(&host, port)),
                     ZoneReply::Pages(app, database) => {
                         self.databases
                             .get(&app, &database)
@@ -309,7 +330,12 @@ impl Runner {
                 let databases = self.databases.of(&app);
                 self.steps.begin(&app, (run, step, token), &definition, until, databases);
             }
-            agent::Event::Undo { app, run, step } => self.steps.undo(&app, run, step),
+            agent::Event::Undo { app, run, step } => {
+                if step == Step::Start {
+                    self.partitions.cancel(&app);
+                }
+                self.steps.undo(&app, run, step);
+            }
             agent::Event::Hook { app, invocation } => {
                 let token = self.local.reports.borrow().get(&app).and_then(|it| it.token);
                 if let Some(app) = self.supervisor.view().app(&app) {
@@ -322,6 +348,9 @@ impl Runner {
                 self.steps.halt(&app);
             }
             agent::Event::Ring { app, order: Order::Tell(line) } => self.steps.tell(&app, &line),
+            agent::Event::Ring { app, order: Order::Prepare { run, directory, source } } => {
+                self.partitions.prepare(app, run, directory, source);
+            }
             other => unreachable!("the supervisor handles {other:?} itself"),
         }
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use quorate_core::apps::activation::Step;
 use quorate_core::apps::agent::Command;
+use quorate_core::apps::confinement::Grant;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::hooks::{Hook, Invocation};
 use quorate_core::apps::process::Limits;
@@ -26,13 +27,14 @@ use tracing::{info, warn};
 
 use crate::address::VirtualIps;
 use crate::checks::Checker;
-use crate::databases::{Database, directories, variables};
+use crate::databases::{Database, directories, path_of, variables};
 use crate::guard::{Spec, group};
 use crate::probe::Probe;
 use crate::program::Program;
 use crate::ring::{RingSocket, address};
 use crate::services::offers::Offers;
 use crate::support::check_platform;
+use crate::tokens::Tokens;
 use crate::{backend, command};
 
 /// Interval between readiness checks while a program is starting.
@@ -67,6 +69,9 @@ pub(crate) struct Steps {
     /// The programs' entries in the service catalogue.
     pub(crate) offers: Offers,
     addresses: BTreeMap<Name, VirtualIps>,
+    pub(crate) tokens: Tokens,
+    /// The URL of the node's HTTP API.
+    pub(crate) url: Option<String>,
     hooks: BTreeMap<(Name, Hook), AbortOnDropHandle<()>>,
 }
 
@@ -93,6 +98,8 @@ impl Steps {
             waits,
             offers,
             addresses,
+            tokens: Tokens::default(),
+            url: None,
             hooks: BTreeMap::new(),
         }
     }
@@ -129,6 +136,10 @@ impl Steps {
         match step {
             Step::Start => {
                 self.offers.begin(app, definition);
+                match definition.confine.clone() {
+                    Some(confinement) => self.tokens.issue(Grant { app: app.clone(), confinement }),
+                    None => self.tokens.revoke(app),
+                }
                 self.start(app, (run, token), definition, until, databases);
             }
             Step::Ready => self.wait_until_ready(app, (run, token), Arc::clone(definition)),
@@ -230,6 +241,14 @@ impl Steps {
         if let Some(data) = self.data.to_str() {
             set("QUORATE_DATA", data.to_owned());
         }
+        self.url.iter().for_each(|url| set("QUORATE_URL", url.clone()));
+        self.tokens.of(app).into_iter().for_each(|token| set("QUORATE_ACCESS_TOKEN", token));
+        if let Some(data) = &definition.partition_data {
+            set(
+                "QUORATE_PARTITIONS",
+                path_of(&self.folder, app, &data.path).to_string_lossy().into_owned(),
+            );
+        }
         if token > 0 {
             let name = match definition.mode {
                 Mode::Ring => Key::Ring(app.clone(), RingKey::Seat(self.node.id())),
@@ -273,6 +292,7 @@ impl Steps {
             notify: outside || definition.ready == Ready::Notify,
             stop_ms: definition.stop_within.0,
             max_lag_ms: definition.max_lag.map_or(0, |lag| lag.0),
+            confined_user: definition.user.clone().filter(|_| definition.confine.is_some()),
             // A proxy process passes these to its unit or container.
             user: definition.user.clone().filter(|_| !outside),
             limits: if outside { Limits::default() } else { definition.limits },
@@ -377,6 +397,7 @@ impl Steps {
         let addresses = if step == Step::Address { self.addresses.remove(app) } else { None };
         // Keep the socket open until the program has exited, because it may still send lines.
         let line = if step == Step::Start { self.ring_sockets.remove(app) } else { None };
+        let (tokens, name) = (self.tokens.clone(), app.clone());
         self.spawn(app, run, async move {
             withdrawn.await;
             if let Some(addresses) = addresses {
@@ -385,6 +406,7 @@ impl Steps {
             if let Some((_, program)) = program {
                 program.stop();
                 program.ended().await;
+                tokens.revoke(&name);
             }
             drop(line);
             Ok(())

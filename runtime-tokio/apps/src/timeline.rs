@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::apps::agent::Entry;
 use quorate_core::apps::record::{APPS, Key, View, encode};
 use quorate_core::apps::timeline::{MAX_MOVES, Move, Timeline, Totals};
 use quorate_core::apps::words::Name;
@@ -16,7 +17,6 @@ use quorate_core::supervisor::PRESENCE_TTL_MS;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
-use quorate_runtime_tokio::node::cluster::{ClusterError, ClusterView, Read, Target};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -24,9 +24,8 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
-use crate::follow::{entry, is_no_cluster, next, wait_before_retry};
+use crate::follow::{Update, follow};
 use crate::framing::{read_message, write_messages};
-use crate::registry::Registry;
 
 /// The endpoint for timeline requests between nodes.
 const ROOM: &str = "app-timeline";
@@ -93,21 +92,17 @@ struct Observer {
 
 impl Observer {
     async fn follow(&self) {
-        let Ok(mut life) = self.node.cluster().life().await else { return };
-        loop {
-            match self.load_and_watch(&mut life).await {
-                Ok(()) => {}
-                Err(ClusterError::Stopped) => return,
-                Err(error) => {
-                    if is_no_cluster(&error) {
-                        self.resume(&View::default());
-                    }
-                    if wait_before_retry(&error, &mut life).await.is_err() {
-                        return;
-                    }
-                }
+        let mut view = View::default();
+        let apply = |update| match update {
+            Update::NoCluster => self.resume(&View::default()),
+            Update::Loaded(_, all) => {
+                view = View::default();
+                all.into_iter().for_each(|(key, value)| view.take(&key, value.as_deref()));
+                self.resume(&view);
             }
-        }
+            Update::Changed(_, changes) => self.observe(&mut view, changes),
+        };
+        follow(self.node.cluster(), APPS, apply).await;
     }
 
     async fn follow_leader(&self) {
@@ -126,36 +121,22 @@ impl Observer {
         self.to_fetch.send_replace(view.apps().map(|(name, _)| name.clone()).collect());
     }
 
-    /// Observes each revision, until the watch falls behind a compaction.
-    async fn load_and_watch(
-        &self,
-        life: &mut watch::Receiver<ClusterView>,
-    ) -> Result<(), ClusterError> {
-        let cluster = self.node.cluster();
-        let (from, all) = Registry::new(cluster.clone()).load_from(&[APPS], Read::Local).await?;
-        let mut view = View::default();
-        all.into_iter().for_each(|(key, value)| view.take(&key, value.as_deref()));
-        self.resume(&view);
-        let mut watch = cluster.watch(Target::Prefix(APPS.into()), Some(from)).await?;
-        while let Some((_, changes)) = next(&cluster, &mut watch, life).await? {
-            let mut changed = BTreeSet::new();
-            for (key, value) in changes.into_iter().filter_map(entry) {
-                if let Some(Key::App(name) | Key::Table(name) | Key::Report(name, _)) =
-                    Key::read(&key)
-                {
-                    view.take(&key, value.as_deref());
-                    changed.insert(name);
-                }
-            }
-            for name in changed {
-                if self.timeline.send_if_modified(|it| it.observe(&view, &name, wall())) {
-                    self.to_fetch.send_if_modified(|names| names.insert(name));
-                } else if view.app(&name).is_none() {
-                    self.to_fetch.send_if_modified(|names| names.remove(&name));
-                }
+    fn observe(&self, view: &mut View, changes: Vec<Entry>) {
+        let mut changed = BTreeSet::new();
+        for (key, value) in changes {
+            if let Some(Key::App(name) | Key::Table(name) | Key::Report(name, _)) = Key::read(&key)
+            {
+                view.take(&key, value.as_deref());
+                changed.insert(name);
             }
         }
-        Ok(())
+        for name in changed {
+            if self.timeline.send_if_modified(|it| it.observe(view, &name, wall())) {
+                self.to_fetch.send_if_modified(|names| names.insert(name));
+            } else if view.app(&name).is_none() {
+                self.to_fetch.send_if_modified(|names| names.remove(&name));
+            }
+        }
     }
 
     /// Asks other members for the moves of the applications in `to_fetch`.

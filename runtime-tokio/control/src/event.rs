@@ -1,6 +1,7 @@
 //! Pub/sub requests: publishing an event to a subject, and subscribing to subjects.
 
 use quorate_app_host::events::{EventError, Events, SubscriptionUpdate};
+use quorate_core::apps::event::Selector;
 
 use super::hosted::{Hosted, Replies, send};
 use super::protocol::event::{EventAnswer, EventAsk, EventNews};
@@ -13,16 +14,18 @@ pub(super) async fn answer(
 ) -> Result<(), Failure> {
     let events = events(hosted)?;
     match request {
-        EventAsk::Publish { subject, value } => {
-            let delivery = events.publish(subject.clone(), value.0).map_err(event_failure)?;
+        EventAsk::Publish { subject, value, app } => {
+            let delivery =
+                events.publish_as(app, subject.clone(), value.0).map_err(event_failure)?;
             let (listeners, nodes) = (delivery.listeners as u64, delivery.nodes as u64);
             let subject = subject.to_string();
             let announced = hosted.node.is_large().await.unwrap_or(false);
             let published = EventAnswer::Published { subject, listeners, nodes, announced };
             send(replies, Reply::Event(published)).await
         }
-        EventAsk::Listen { subjects } => {
-            let mut listener = events.listen(subjects, None).await.map_err(event_failure)?;
+        EventAsk::Listen { subjects, apps } => {
+            let selector = Selector { subjects, apps, ..Selector::default() };
+            let mut listener = events.subscribe(selector, None).await.map_err(event_failure)?;
             loop {
                 tokio::select! {
                     () = replies.closed() => return Ok(()),
@@ -57,6 +60,8 @@ pub fn told(news: SubscriptionUpdate) -> Reply {
             subject: event.subject.to_string(),
             value: Blob(event.value.clone()),
             node: event.node.to_string(),
+            app: event.app.as_ref().map(ToString::to_string),
+            zone: event.zone.as_ref().map(ToString::to_string),
         },
     }))
 }

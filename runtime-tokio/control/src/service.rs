@@ -224,6 +224,9 @@ impl ServiceHandler<'_> {
                 );
                 Err(Failure::new(Code::NotFound, message))
             }
+            Some((_, Instance { origin: Some(_), .. })) => {
+                refused(format!("`{id}` is imported from another zone: deregister it there"))
+            }
             Some((_, Instance { app: Some(app), .. })) => refused(format!(
                 "`{id}` belongs to the application `{app}` and is deregistered when that stops: \
                  `quorate app stop {app}`"

@@ -141,12 +141,6 @@ impl Zones<'_> {
         })
     }
 
-    /// Returns the time remaining on the lease under which an application with a zone witness runs
-    /// on this node.
-    fn lease(&self, name: &Name) -> Option<Duration> {
-        self.hosted.apps.as_ref()?.lease(name)
-    }
-
     async fn follow(
         &self,
         ticket: &str,
@@ -211,6 +205,9 @@ impl Zones<'_> {
         })?;
         definition.check().map_err(|wrong| Failure::new(Code::Usage, wrong.to_string()))?;
         is_followable(&definition)?;
+        if let (Some(settings), Some(_)) = (&definition.zones, witnesses) {
+            settings.check_witness().map_err(|wrong| refused(wrong.to_string()))?;
+        }
         if definition.name != name {
             let message = format!(
                 "the definition is for `{}`, but the ticket is for `{name}`",
@@ -282,7 +279,7 @@ impl Zones<'_> {
         for (app_name, app) in wanted {
             match &app.zone {
                 Some(zone) => {
-                    let doc = document(&view, app_name, zone, self.lease(app_name));
+                    let doc = document(self.hosted, &view, app_name, zone);
                     self.send(ZoneAnswer::Zone(Box::new(doc))).await?;
                 }
                 None if name.is_some() => return Err(no_other_zones(app_name)),

@@ -120,8 +120,10 @@ fn instances<'a>(
     let Ok(name) = name.parse::<Name>() else { return Lookup::Nowhere };
     let filter = Filter::of(name);
     let instances = || catalog.find(&filter).map(|found| found.instance);
-    let found: Vec<&Instance> =
-        instances().filter(|instance| tag.is_none_or(|tag| has_tag(instance, tag))).collect();
+    let found: Vec<&Instance> = catalog
+        .find_where(&filter, |it| tag.is_none_or(|tag| has_tag(it, tag)))
+        .map(|found| found.instance)
+        .collect();
     if found.is_empty() {
         // `2.web` is an ancestor of `v1.2.web`, so it must exist.
         let mut tags = instances().flat_map(|instance| &instance.service.tags);

@@ -17,6 +17,9 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use quorate_app_host::APP_TOKEN_PREFIX;
+use quorate_core::apps::confinement::Grant;
+use quorate_core::apps::words::Wrong;
 use tokio::sync::OnceCell;
 use tokio::task::spawn_blocking;
 use tracing::{Instrument, Span, info_span};
@@ -98,6 +101,8 @@ pub(super) enum Caller {
     Owner,
     /// The bearer of this access token.
     Token(Arc<TokenDoc>),
+    /// A confined application, with its access token.
+    App(Arc<Grant>, Arc<str>),
     /// An unauthenticated caller.
     Nobody,
 }
@@ -120,6 +125,14 @@ impl Caller {
     pub(super) fn check_key(&self, key: &[u8]) -> Result<(), Problem> {
         let message = match self {
             Caller::Owner => return Ok(()),
+            Caller::App(grant, _) if key.starts_with(grant.prefix().as_bytes()) => return Ok(()),
+            Caller::App(grant, _) => {
+                format!(
+                    "`{}` is confined to keys and locks that begin with `{}`",
+                    grant.app,
+                    grant.prefix()
+                )
+            }
             Caller::Token(token) if !key.starts_with(&token.prefix.0) => {
                 let prefix = String::from_utf8_lossy(&token.prefix.0);
                 format!("the token is restricted to keys and names that begin with `{prefix}`")
@@ -139,6 +152,9 @@ impl Caller {
             Caller::Token(token) if token.prefix.0.starts_with(&prefix) => {
                 Ok(token.prefix.0.clone())
             }
+            Caller::App(grant, _) if grant.prefix().as_bytes().starts_with(&prefix) => {
+                Ok(grant.prefix().into())
+            }
             _ => self.check_key(&prefix).map(|()| prefix),
         }
     }
@@ -146,6 +162,9 @@ impl Caller {
     /// Checks that the caller's token has not been revoked or expired. Long-running responses call
     /// this periodically.
     pub(super) async fn revalidate(&self, state: &Front) -> Result<(), Problem> {
+        if let Caller::App(_, token) = self {
+            return application(state, token).map(drop);
+        }
         let Caller::Token(token) = self else { return Ok(()) };
         check_again(&state.hosted.node, &state.tokens, &token.id)
             .await
@@ -153,15 +172,29 @@ impl Caller {
             .map_err(invalid_token)
     }
 
-    /// Returns the token's id if the caller's token is restricted to a key prefix.
-    pub(super) fn partial(&self) -> Option<&str> {
+    /// Returns the owner of the caller's leases, if it is restricted to a key prefix.
+    pub(super) fn partial(&self) -> Option<String> {
         match self {
-            Caller::Token(token) if !token.prefix.0.is_empty() => Some(&token.id),
+            Caller::Token(token) if !token.prefix.0.is_empty() => Some(token.id.clone()),
+            Caller::App(grant, _) => Some(grant.prefix()),
             _ => None,
         }
     }
 
     pub(super) fn authorize(&self, needs: Permission, method: &Method) -> Result<(), Problem> {
+        if let Caller::App(grant, _) = self {
+            return match needs {
+                Permission::Owner | Permission::ReadAll | Permission::WriteAll => Err(forbidden(
+                    format!("`{}` is confined to its own keys, locks and events", grant.app),
+                )),
+                Permission::Nothing
+                | Permission::Host
+                | Permission::Whoever
+                | Permission::Read
+                | Permission::Write
+                | Permission::Call => Ok(()),
+            };
+        }
         let Caller::Token(token) = self else {
             let open =
                 matches!(needs, Permission::Nothing | Permission::Host | Permission::Whoever);
@@ -213,6 +246,9 @@ pub(super) async fn check(
                 Some(Caller::Token(token)) if !parts.method.is_safe() => {
                     info_span!("http", by = "token", token = token.id, name = token.name)
                 }
+                Some(Caller::App(grant, _)) if !parts.method.is_safe() => {
+                    info_span!("http", by = "app", name = %grant.app)
+                }
                 _ => Span::none(),
             };
             let written = written_by_token(operation, &parts);
@@ -233,7 +269,7 @@ fn written_by_token(
     parts: &Parts,
 ) -> Option<(Method, String)> {
     let writes = operation.is_some_and(|operation| operation.needs == Permission::Write);
-    if !writes || !matches!(parts.extensions.get(), Some(Caller::Token(_))) {
+    if !writes || !matches!(parts.extensions.get(), Some(Caller::Token(_) | Caller::App(..))) {
         return None;
     }
     let path = parts.uri.path();
@@ -311,6 +347,9 @@ async fn bearer(state: &Front, authorization: &HeaderValue) -> Result<Caller, Pr
         let message = "the `Authorization` header must be `Bearer`, a space, and a token";
         return Err(invalid_token(Failure::new(Code::Refused, message)));
     };
+    if token.trim().starts_with(APP_TOKEN_PREFIX) {
+        return application(state, token.trim());
+    }
     let token = token::check(&state.hosted.node, &state.tokens, token.trim())
         .await
         .map_err(invalid_token)?;
@@ -324,6 +363,19 @@ async fn bearer(state: &Front, authorization: &HeaderValue) -> Result<Caller, Pr
         })?;
     }
     Ok(Caller::Token(Arc::new(token)))
+}
+
+fn application(state: &Front, token: &str) -> Result<Caller, Problem> {
+    let message = "an application's token is valid only on its node, until its program stops";
+    let grant = state.apps.as_ref().and_then(|apps| apps.grant(token));
+    grant
+        .map(|grant| Caller::App(grant, token.into()))
+        .ok_or_else(|| invalid_token(Failure::new(Code::Refused, message)))
+}
+
+/// Returns the response to a confined application that exceeds its permissions.
+pub(super) fn confined(why: &Wrong) -> Problem {
+    forbidden(why.to_string())
 }
 
 /// Checks that the request is addressed to this node and does not come from another site's page.
@@ -396,6 +448,6 @@ fn leaked_token(id: &str) -> Problem {
     ))
 }
 
-fn forbidden(message: impl Into<String>) -> Problem {
+pub(super) fn forbidden(message: impl Into<String>) -> Problem {
     Problem::new(StatusCode::FORBIDDEN, Code::Refused, message)
 }

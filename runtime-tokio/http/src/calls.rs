@@ -6,6 +6,7 @@
 //! unchanged. Requests with idempotent methods (RFC 9110, 9.2.2) may be executed twice. Each call
 //! uses its own connection.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,18 +20,20 @@ use futures_util::stream;
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use quorate_app_host::registry::Registry;
-use quorate_app_host::services::Known;
 use quorate_app_host::services::prometheus::host_and_port;
+use quorate_app_host::services::{Known, Services};
 use quorate_core::apps::record::APPS;
 use quorate_core::apps::ring::{Partition, partition};
+use quorate_core::apps::service::Instance;
 use quorate_core::apps::service::call::{
-    AGAIN_MS, AttemptOutcome, Call as Open, Caller, Next, Then, Whom,
+    AGAIN_MS, AttemptOutcome, Call as Open, Caller, Next, Target, Then, Whom,
 };
 use quorate_core::apps::service::catalog::{Catalog, Filter};
 use quorate_core::apps::words::{Mode, Name};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::clock::Clock;
 use quorate_runtime_tokio::node::cluster::Read;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::debug;
@@ -106,13 +109,39 @@ pub struct Calls {
     known: Known,
     clock: Clock,
     caller: Mutex<Caller>,
+    zones: Option<Services>,
 }
 
 impl Calls {
     /// Creates a proxy that finds instances in this node's service catalogue.
     #[must_use]
     pub fn new(node: Node, catalog: Known) -> Calls {
-        Calls { node, known: catalog, clock: Clock::start(), caller: Mutex::default() }
+        Calls { node, known: catalog, clock: Clock::start(), caller: Mutex::default(), zones: None }
+    }
+
+    /// Lets the proxy call the instances that are imported from other zones.
+    #[must_use]
+    pub fn with_zones(self, services: Services) -> Calls {
+        Calls { zones: Some(services), ..self }
+    }
+
+    /// Selects the instances in the zone whose ID begins with `name`, or in this one for `local`.
+    pub(crate) async fn zone(&self, name: Option<&str>) -> Result<Whom, String> {
+        let name = match name {
+            None => return Ok(Whom::Anybody),
+            Some("local") => return Ok(Whom::InZone(None)),
+            Some(name) => name.trim_start_matches("zone-"),
+        };
+        let view = Registry::new(self.node.cluster()).heard().await.unwrap_or_default();
+        let records = view.apps().filter_map(|(_, app)| app.zone.as_ref());
+        let zones = records
+            .flat_map(|it| it.peers().map(|(id, _)| (*id, Some(*id))).chain([(it.own, None)]));
+        let mut found: BTreeMap<_, _> =
+            zones.filter(|(id, _)| id.to_string().starts_with(name)).collect();
+        let only = found.pop_first().filter(|_| found.is_empty());
+        only.map(|(_, zone)| Whom::InZone(zone)).ok_or_else(|| {
+            format!("`{name}` does not identify a zone: use `local`, or an ID from `quorate zone status`")
+        })
     }
 
     /// Calls a service, and returns the response as soon as its headers arrive.
@@ -121,7 +150,7 @@ impl Calls {
     ///
     /// Fails if no instance responds.
     pub async fn call(&self, call: Call) -> Result<Response<Body>, CallError> {
-        self.forward(None, call, &mut false).await
+        self.forward(None, Whom::Anybody, call, &mut false).await
     }
 
     /// Calls the instance that owns `key` in the ring that offers the service. [`Call::leader`] is
@@ -131,7 +160,7 @@ impl Calls {
     ///
     /// Fails if no ring offers the service, or if no instance responds.
     pub async fn call_owner(&self, key: &[u8], call: Call) -> Result<Response<Body>, CallError> {
-        self.forward(Some(key), call, &mut false).await
+        self.forward(Some(key), Whom::Anybody, call, &mut false).await
     }
 
     /// Returns the ring that offers `service`, and the partition that contains `key`.
@@ -154,6 +183,7 @@ impl Calls {
     pub(crate) async fn forward(
         &self,
         key: Option<&[u8]>,
+        among: Whom,
         call: Call,
         delivered: &mut bool,
     ) -> Result<Response<Body>, CallError> {
@@ -176,7 +206,7 @@ impl Calls {
                     timeout_at(until, self.owner(ring, *partition)).await
                 }
                 (None, Some(name)) => timeout_at(until, self.holder(name)).await,
-                (None, None) => Ok(Whom::Anybody),
+                (None, None) => Ok(among),
             };
             let recipient = recipient.unwrap_or(Whom::Nobody);
             let target = match self.next(&mut open, recipient) {
@@ -195,29 +225,17 @@ impl Calls {
                 }
             };
             attempted = true;
-            let address = host_and_port(&target.address, target.port);
-            let (answer, came) = match timeout_at(until, send(&address, &request)).await {
-                Ok(Ok(answer)) => (Some(answer), AttemptOutcome::Answer),
-                Ok(Err(came)) => (None, came),
-                Err(_) => {
-                    // Pass `ends` as the current time: the caller's clock may be slightly behind
-                    // the timer that fired.
-                    let why = format!("{address} did not respond");
-                    *delivered = true;
-                    self.caller().heard(
-                        ends,
-                        &mut open,
-                        &target.id,
-                        AttemptOutcome::Broken(why.clone()),
-                    );
-                    return Err(CallError::Late(service, why));
-                }
+            let (answer, came) = match self.attempt(&service, &target, &request, until).await {
+                Ok(answer) => (Some(answer), AttemptOutcome::Answer),
+                Err(came) => (None, came),
             };
             *delivered |= matches!(came, AttemptOutcome::Broken(_));
             if let AttemptOutcome::Unreached(why) | AttemptOutcome::Broken(why) = &came {
                 debug!(%service, instance = target.id, why, "a call failed");
             }
-            let then = self.caller().heard(self.clock.now(), &mut open, &target.id, came);
+            // The caller's clock may be slightly behind the timer.
+            let now = if Instant::now() < until { self.clock.now() } else { ends };
+            let then = self.caller().heard(now, &mut open, &target.id, came);
             match (answer, then) {
                 (Some(answer), _) => return Ok(answer),
                 (None, Then::Late(why)) => return Err(CallError::Late(service, why)),
@@ -225,6 +243,38 @@ impl Calls {
                 (None, Then::GoOn | Then::Answered) => {}
             }
         }
+    }
+
+    /// Sends a request on a new connection.
+    async fn attempt(
+        &self,
+        service: &Name,
+        target: &Target,
+        request: &Request<Bytes>,
+        until: Instant,
+    ) -> Result<Response<Body>, AttemptOutcome> {
+        let address = host_and_port(&target.address, target.port);
+        let instance =
+            self.known.borrow().as_ref().and_then(|it| it.get(service, &target.id).cloned());
+        let connect = async {
+            let instance = instance.ok_or("the instance has stopped")?;
+            if let Some(origin) = &instance.origin {
+                let zones = self.zones.as_ref().ok_or("the instance is in another zone")?;
+                return Ok(Box::new(zones.connect(service, instance.node, origin).await?)
+                    as Box<dyn Connection>);
+            }
+            let stream = TcpStream::connect(&address).await.map_err(|error| error.to_string())?;
+            let _ = stream.set_nodelay(true);
+            Ok::<_, String>(Box::new(stream))
+        };
+        let silent = || format!("{address} did not respond");
+        let stream =
+            timeout_at(until, connect).await.map_err(|_| AttemptOutcome::Unreached(silent()))?;
+        let stream =
+            stream.map_err(|why| AttemptOutcome::Unreached(format!("{address}: {why}")))?;
+        timeout_at(until, send(stream, &address, request))
+            .await
+            .map_err(|_| AttemptOutcome::Broken(silent()))?
     }
 
     fn caller(&self) -> MutexGuard<'_, Caller> {
@@ -250,8 +300,11 @@ impl Calls {
         }
         let view = Registry::new(self.node.cluster()).heard().await;
         view.is_ok_and(|view| {
-            let mut apps = view.apps().filter(|(_, app)| !app.stopped);
-            apps.any(|(_, app)| app.definition.service.contains_key(service))
+            view.apps().any(|(_, app)| {
+                let is_shared = app.zone.is_some()
+                    && app.definition.zones.iter().any(|it| it.services.contains(service));
+                is_shared || !app.stopped && app.definition.service.contains_key(service)
+            })
         })
     }
 
@@ -265,7 +318,7 @@ impl Calls {
     }
 
     /// Returns the node that holds the lock `name`, or else the node that runs the singleton of
-    /// that name.
+    /// that name, in this zone or another.
     async fn holder(&self, name: &str) -> Whom {
         for name in [name.to_owned(), format!("{APPS}{name}")] {
             if let Ok(Some(view)) = self.node.cluster().name(name, Read::Local).await
@@ -274,15 +327,28 @@ impl Calls {
                 return Whom::On(holder.node);
             }
         }
-        Whom::Nobody
+        let Ok(name) = name.parse() else { return Whom::Nobody };
+        let filter = Filter::default();
+        let is_imported = |it: &Instance| it.origin.is_some() && it.app.as_ref() == Some(&name);
+        let node = self
+            .known
+            .borrow()
+            .as_ref()
+            .and_then(|it| Some(it.find_where(&filter, is_imported).next()?.instance.node));
+        node.map_or(Whom::Nobody, |node| Whom::On(node.0))
     }
 }
 
-/// Sends a request on a new connection.
-async fn send(address: &str, request: &Request<Bytes>) -> Result<Response<Body>, AttemptOutcome> {
+trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
+
+async fn send(
+    stream: Box<dyn Connection>,
+    address: &str,
+    request: &Request<Bytes>,
+) -> Result<Response<Body>, AttemptOutcome> {
     let unreached = |why: &dyn fmt::Display| AttemptOutcome::Unreached(format!("{address}: {why}"));
-    let stream = TcpStream::connect(address).await.map_err(|error| unreached(&error))?;
-    let _ = stream.set_nodelay(true);
     let (mut connection, driven) =
         handshake(TokioIo::new(stream)).await.map_err(|error| unreached(&error))?;
     // The task ends when the response body has been read or dropped.
@@ -308,6 +374,7 @@ async fn send(address: &str, request: &Request<Bytes>) -> Result<Response<Body>,
 fn no_target(recipient: Whom, name: Option<&str>) -> Option<String> {
     Some(match (recipient, name) {
         (Whom::Anybody, _) => return None,
+        (Whom::InZone(_), _) => "no healthy instance is known in that zone".to_owned(),
         (Whom::Nobody, Some(name)) => {
             format!("`{name}` is neither a held lock nor a running singleton")
         }

@@ -11,6 +11,7 @@ use axum::response::Response;
 use quorate_core::apps::words::{Name, Span};
 
 use super::Front;
+use super::access::{Caller, confined};
 use super::calls::{Call, CallError};
 use super::keys::read_body;
 use super::problem::Problem;
@@ -22,6 +23,8 @@ const PATH: &str = "/v1/call/";
 const LEADER: HeaderName = HeaderName::from_static("quorate-leader");
 /// The header that names the key whose owner in a ring should receive the call.
 const KEY: HeaderName = HeaderName::from_static("quorate-key");
+/// The header that names the zone that should receive the call.
+const ZONE: HeaderName = HeaderName::from_static("quorate-zone");
 /// The header that sets the call's timeout, such as `5s`.
 const TIMEOUT_HEADER: HeaderName = HeaderName::from_static("quorate-timeout");
 /// The default and maximum timeout of a call, in seconds.
@@ -37,21 +40,28 @@ const MAX_BODY_BYTES: usize = 8 << 20;
 /// Proxies a request to a service.
 pub(super) async fn call(
     State(state): State<Front>,
+    caller: Caller,
     OriginalUri(uri): OriginalUri,
     method: Method,
     mut headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
     let (service, path) = target(&uri)?;
+    if let Caller::App(grant, _) = &caller {
+        grant.check_call(&service).map_err(|why| confined(&why))?;
+    }
     let text = |value: Option<HeaderValue>| {
         value.map(|value| value.to_str().map(str::to_owned)).transpose()
     };
-    let no_text = |_| Problem::usage("`quorate-leader` and `quorate-timeout` must be ASCII text");
+    let no_text = |_| {
+        Problem::usage("`quorate-leader`, `quorate-zone` and `quorate-timeout` must be ASCII text")
+    };
     let leader = text(headers.remove(LEADER)).map_err(no_text)?;
     let key = headers.remove(KEY);
-    if key.is_some() && leader.is_some() {
+    let zone = text(headers.remove(ZONE)).map_err(no_text)?;
+    if [key.is_some(), leader.is_some(), zone.is_some()].into_iter().filter(|it| *it).count() > 1 {
         return Err(Problem::usage(
-            "a call may have `quorate-leader` or `quorate-key`, but not both",
+            "a call may have only one of `quorate-leader`, `quorate-key` and `quorate-zone`",
         ));
     }
     let within = match text(headers.remove(TIMEOUT_HEADER)).map_err(no_text)? {
@@ -69,9 +79,11 @@ pub(super) async fn call(
     let Some(calls) = &state.calls else {
         return Err(Problem::usage("this node does not proxy calls"));
     };
+    let among = calls.zone(zone.as_deref()).await.map_err(Problem::usage)?;
     let (is_change, mut delivered) = (!request.method().is_safe(), false);
     let call = Call { service, leader, within, request };
-    let answer = calls.forward(key.as_ref().map(HeaderValue::as_bytes), call, &mut delivered).await;
+    let answer =
+        calls.forward(key.as_ref().map(HeaderValue::as_bytes), among, call, &mut delivered).await;
     let answer = answer.map(|mut answer| {
         answer.headers_mut().insert(header::CONTENT_SECURITY_POLICY, SANDBOX_POLICY);
         answer

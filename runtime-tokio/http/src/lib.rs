@@ -80,6 +80,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
+use quorate_app_host::Apps;
 use quorate_control::date::now_ms;
 use quorate_control::execute::execute;
 use quorate_control::hosted::{Hosted, REPLY_QUEUE};
@@ -105,6 +106,8 @@ pub struct Shared {
     /// The store's name.
     store: String,
     tokens: Seen,
+    /// The node's applications, whose tokens are valid for every store.
+    apps: Option<Apps>,
     rates: std::sync::Mutex<Rates>,
     measured: RequestStats,
     /// The reverse proxy that forwards requests to service instances.
@@ -122,17 +125,21 @@ impl Deref for Front {
 
 impl Front {
     fn new(hosted: Hosted) -> Front {
-        Front::of(hosted, FIRST)
+        let apps = hosted.apps.clone();
+        Front::of(hosted, FIRST, apps)
     }
 
     /// Creates the handler state for the store named `store`.
-    fn of(hosted: Hosted, store: &str) -> Front {
+    fn of(hosted: Hosted, store: &str, apps: Option<Apps>) -> Front {
         let services = hosted.services.as_ref();
-        let calls = services.map(|services| Calls::new(hosted.node.clone(), services.known()));
+        let calls = services.map(|services| {
+            Calls::new(hosted.node.clone(), services.known()).with_zones(services.clone())
+        });
         Front(Arc::new(Shared {
             hosted: Arc::new(hosted),
             store: store.to_owned(),
             tokens: Seen::default(),
+            apps,
             rates: std::sync::Mutex::default(),
             measured: RequestStats::default(),
             calls,

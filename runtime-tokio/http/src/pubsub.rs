@@ -1,16 +1,19 @@
 //! HTTP handlers for pub/sub: publishing events and subscribing to subjects.
 
+use std::str::FromStr;
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use quorate_app_host::events::Listener;
-use quorate_core::apps::event::{MAX_VALUE_BYTES, Pattern, Subject};
+use quorate_core::apps::event::{MAX_VALUE_BYTES, Pattern, Selector, Subject};
+use quorate_core::apps::words::{Name, Wrong};
 use serde_json::Value as Document;
 use tokio::time::sleep;
 
-use super::access::Caller;
+use super::access::{Caller, confined, forbidden};
 use super::events::{Disconnected, Events, KEEP_ALIVE_INTERVAL, last_id, unknown_id};
 use super::extract::{LastSegment, QueryParams};
 use super::keys::read_body;
@@ -26,12 +29,24 @@ pub(super) async fn publish(
     State(state): State<Front>,
     caller: Caller,
     LastSegment(subject): LastSegment,
+    QueryParams(query): QueryParams<Pairs>,
     body: Body,
 ) -> Result<Json<Document>, Problem> {
     let subject: Subject = subject.parse().map_err(|wrong| Problem::usage(format!("{wrong}")))?;
-    caller.check_key(subject.as_str().as_bytes())?;
+    let mut app: Option<Name> = values(&query, "app")?.pop();
+    match &caller {
+        Caller::App(grant, _) if *app.get_or_insert_with(|| grant.app.clone()) == grant.app => {
+            grant.check_publish(&subject).map_err(|why| confined(&why))?;
+        }
+        _ if app.is_some() && caller.partial().is_some() => {
+            return Err(forbidden(
+                "a restricted token cannot publish as that application: remove `app`",
+            ));
+        }
+        _ => caller.check_key(subject.as_str().as_bytes())?,
+    }
     let value = Blob(read_body(body, MAX_VALUE_BYTES).await?.to_vec());
-    let request = EventAsk::Publish { subject, value };
+    let request = EventAsk::Publish { subject, value, app };
     let published = state.run_request(Request::Event { ask: request }).await?;
     Ok(Json(documents(&published).into_iter().next().unwrap_or_default()))
 }
@@ -44,20 +59,30 @@ pub(super) async fn listen(
     QueryParams(query): QueryParams<Pairs>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let read = |(_, pattern): (String, String)| pattern.parse::<Pattern>();
-    let subjects: Result<Vec<Pattern>, _> = query.into_iter().map(read).collect();
-    let mut subjects = subjects.map_err(|wrong| Problem::usage(format!("{wrong}")))?;
-    if subjects.is_empty() {
-        subjects.push(Pattern::all());
+    let mut subjects: Vec<Pattern> = values(&query, "subject")?;
+    match &caller {
+        Caller::App(grant, _) if subjects.is_empty() => subjects.extend(grant.subjects()),
+        Caller::App(grant, _) => subjects
+            .iter()
+            .try_for_each(|it| grant.check_subscribe(it))
+            .map_err(|why| confined(&why))?,
+        _ => {
+            subjects.extend(subjects.is_empty().then(Pattern::all));
+            subjects.iter().try_for_each(|it| caller.check_key(it.prefix().as_bytes()))?;
+        }
     }
-    for pattern in &subjects {
-        caller.check_key(pattern.prefix().as_bytes())?;
-    }
+    let selector = Selector { subjects, apps: values(&query, "app")?, ..Selector::default() };
     let from = last_id(&headers)?.map(str::parse).transpose().map_err(|_| unknown_id())?;
-    let listener = events(&state.hosted)?.listen(subjects, from).await.map_err(event_failure)?;
+    let listener = events(&state.hosted)?.subscribe(selector, from).await.map_err(event_failure)?;
     let (events, response) = Events::open(state, caller);
     drop(tokio::spawn(stream_events(listener, events)));
     Ok(response)
+}
+
+/// Parses the values of a repeated query parameter.
+fn values<T: FromStr<Err = Wrong>>(query: &Pairs, name: &str) -> Result<Vec<T>, Problem> {
+    let values = query.iter().filter(|(key, _)| key == name).map(|(_, value)| value.parse());
+    values.collect::<Result<_, _>>().map_err(|wrong| Problem::usage(format!("{wrong}")))
 }
 
 async fn stream_events(mut listener: Listener, mut events: Events) -> Result<(), Disconnected> {

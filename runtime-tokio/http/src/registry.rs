@@ -13,6 +13,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use quorate_core::apps::record::APPS;
 use quorate_core::registry::MAX_VALUE_BYTES;
 use quorate_runtime_tokio::node::cluster::List;
 use serde::{Deserialize, Serialize};
@@ -213,7 +214,7 @@ pub(super) async fn authorized_request(
 }
 
 async fn authorize(state: &Front, caller: &Caller, request: &Ask) -> Result<(), Problem> {
-    let (keys, leases) = referenced_keys_and_leases(request);
+    let (keys, leases) = referenced_keys_and_leases(request, caller);
     keys.into_iter().try_for_each(|key| caller.check_key(&key.0))?;
     for lease in leases {
         owns(state, caller, lease).await?;
@@ -267,7 +268,12 @@ async fn cluster_request(state: &Front, request: Ask) -> Result<Answer, Failure>
 }
 
 /// Returns the keys and lock names, and the leases, that a request refers to.
-fn referenced_keys_and_leases(request: &Ask) -> (Vec<&Blob>, BTreeSet<u64>) {
+fn referenced_keys_and_leases<'a>(
+    request: &'a Ask,
+    caller: &Caller,
+) -> (Vec<&'a Blob>, BTreeSet<u64>) {
+    // A confined singleton may fence its writes with its own lock.
+    let is_foreign = |name: &&Blob| !matches!(caller, Caller::App(grant, _) if name.0 == format!("{APPS}{}", grant.app).as_bytes());
     let (mut keys, mut leases) = (Vec::new(), BTreeSet::new());
     match request {
         Ask::Grant { .. } => {}
@@ -281,16 +287,16 @@ fn referenced_keys_and_leases(request: &Ask) -> (Vec<&Blob>, BTreeSet<u64>) {
         }
         Ask::Put { key, lease, given, .. } => {
             keys.push(key);
-            keys.extend(given.fence.iter().map(|fence| &fence.name));
+            keys.extend(given.fence.iter().map(|fence| &fence.name).filter(is_foreign));
             leases.extend(lease);
         }
         Ask::Delete { key, given } => {
             keys.push(key);
-            keys.extend(given.fence.iter().map(|fence| &fence.name));
+            keys.extend(given.fence.iter().map(|fence| &fence.name).filter(is_foreign));
         }
         Ask::Txn(TxnDoc { compare, then, otherwise, fence }) => {
             keys.extend(compare.iter().map(|compare| &compare.key));
-            keys.extend(fence.iter().map(|fence| &fence.name));
+            keys.extend(fence.iter().map(|fence| &fence.name).filter(is_foreign));
             for step in then.iter().chain(otherwise) {
                 match step {
                     OpDoc::Delete { key } | OpDoc::Get { key } => keys.push(key),
@@ -376,7 +382,7 @@ mod tests {
             "otherwise": [{"delete": {"key": "d"}}, {"put": {"key": "e", "value": ""}}],
             "fence": {"name": "f", "token": 1}}"#;
         let request = Ask::Txn(serde_json::from_str(txn).unwrap());
-        let (mut keys, leases) = referenced_keys_and_leases(&request);
+        let (mut keys, leases) = referenced_keys_and_leases(&request, &Caller::Owner);
         keys.sort();
         let keys: Vec<u8> = keys.iter().flat_map(|key| key.0.clone()).collect();
         assert_eq!((&keys[..], leases), (&b"abcdef"[..], BTreeSet::from([7])));

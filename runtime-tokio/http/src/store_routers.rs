@@ -10,6 +10,7 @@ use axum::Router;
 use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use percent_encoding::percent_decode_str;
+use quorate_app_host::Apps;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::stores::declared::Declared;
 use quorate_runtime_tokio::node::stores::{FIRST, Opened, Stores};
@@ -29,12 +30,17 @@ const PAGES: &str = "/stores/";
 #[derive(Debug, Default)]
 pub(super) struct StoreRouters {
     stores: Option<Stores>,
+    apps: Option<Apps>,
     routers: Mutex<BTreeMap<PathBuf, (Node, Router)>>,
 }
 
 impl StoreRouters {
     pub(super) fn new(hosted: &Hosted) -> StoreRouters {
-        StoreRouters { stores: hosted.stores.clone(), routers: Mutex::default() }
+        StoreRouters {
+            stores: hosted.stores.clone(),
+            apps: hosted.apps.clone(),
+            routers: Mutex::default(),
+        }
     }
 
     /// Returns the router of the secondary store that `uri` addresses, with the URI rewritten for
@@ -83,7 +89,7 @@ impl StoreRouters {
         let Opened { node, data } = opened;
         let (_, router) = routers.entry(data.clone()).or_insert_with(|| {
             let hosted = Hosted::further(node.clone(), data, first);
-            (node, router(Front::of(hosted, name)))
+            (node, router(Front::of(hosted, name, self.apps.clone())))
         });
         Some((router.clone(), Uri::from_parts(parts).ok()?))
     }

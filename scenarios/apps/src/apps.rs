@@ -31,6 +31,7 @@ mod marks;
 mod member;
 mod operations;
 pub(crate) mod pairs;
+mod partition_data;
 pub(crate) mod placement;
 mod plans;
 mod quiescence;
@@ -256,6 +257,7 @@ impl Apps {
         }
         if ring.is_some() {
             (definition.mode, definition.partitions) = (Mode::Ring, ring);
+            definition.partition_data.clone_from(&self.rings.directories.settings);
         }
         definition
     }

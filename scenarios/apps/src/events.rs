@@ -238,7 +238,13 @@ impl System for Events {
                     let mut value = (self.published.len() as u64).to_le_bytes().to_vec();
                     value.resize(value.len().max(bytes as usize), 0);
                     let about: Subject = SUBJECTS[usize::from(subject)].parse().expect("a subject");
-                    let event = Event { subject: about, value, node: cx.view().id(node) };
+                    let event = Event {
+                        subject: about,
+                        value,
+                        node: cx.view().id(node),
+                        app: None,
+                        zone: None,
+                    };
                     if cx.command(ClientCommand::Say(event)) {
                         self.published.push(PublishedEvent { node, subject, at: cx.now() });
                     }

@@ -288,7 +288,14 @@ impl Instance {
 
     fn ring_context<'a>(&self, here: &InstanceContext<'a>) -> ring::RingContext<'a> {
         let (me, now, release_ms) = (here.cx.me, here.cx.now, self.definition.stop_within.0);
-        ring::RingContext { me, now, view: here.view, name: here.name, release_ms }
+        ring::RingContext {
+            me,
+            now,
+            view: here.view,
+            name: here.name,
+            release_ms,
+            has_data: self.definition.partition_data.is_some(),
+        }
     }
 
     /// Passes an input to the ring state machine.
@@ -299,6 +306,9 @@ impl Instance {
             }
             ring::RingInput::Said { run, said } if run == self.program_run => {
                 self.ring.on_program_message(said);
+            }
+            ring::RingInput::Prepared { run, directory, progress } => {
+                self.ring.on_progress((run, directory), progress, &self.ring_context(here));
             }
             // Ignore messages from an earlier run of the program.
             ring::RingInput::Said { .. } => {}

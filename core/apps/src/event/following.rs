@@ -104,6 +104,7 @@ impl FeedSender {
             self.cursor.next += 1;
             if let FeedItem::Event(event) = items
                 && event.node == me
+                && event.zone.is_none()
                 && self.is_wanted(event)
             {
                 bytes += event.value.len();

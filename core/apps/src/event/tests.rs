@@ -6,6 +6,8 @@ use super::*;
 
 fn event(number: u64) -> Event {
     Event {
+        app: None,
+        zone: None,
         subject: format!("a.{number}").parse().unwrap(),
         value: vec![0; 10],
         node: NodeId([7; 32]),
@@ -132,7 +134,7 @@ fn nothing_is_missed_unnoticed_and_nothing_comes_twice() {
         for one in received {
             match one {
                 FeedItem::More => {}
-                FeedItem::Gap => gap = true,
+                FeedItem::Gap | FeedItem::ZoneGap => gap = true,
                 FeedItem::Event(event) => {
                     let number: u64 = event.subject.as_str()[2..].parse().unwrap();
                     let follows =

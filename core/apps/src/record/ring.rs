@@ -4,6 +4,7 @@
 //! .quorate/app/NAME/on/NODE    membership: a Seat, while the node's program accepts partitions
 //! .quorate/app/NAME/own/P      a partition's owner: an Owner. Its revision is the fencing token
 //! .quorate/app/NAME/word/P     the note that a partition's last owner left for the next, as text
+//! .quorate/app/NAME/data/P     the Location of a partition's directory
 //! ```
 //!
 //! The first two keys are attached to the lease under which the node holds the lock
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::put;
 use crate::definition::{MAX_PARTITIONS, Partition};
+use crate::partition_data::Location;
 use crate::words::Id;
 
 /// A parsed registry key of a ring, relative to the application's key.
@@ -29,6 +31,8 @@ pub enum RingKey {
     Owner(Partition),
     /// A partition's note, which one owner leaves for the next.
     Word(Partition),
+    /// The location of a partition's directory.
+    Data(Partition),
 }
 
 impl fmt::Display for RingKey {
@@ -36,6 +40,7 @@ impl fmt::Display for RingKey {
         match self {
             RingKey::Seat(node) => write!(f, "on/{node}"),
             RingKey::Owner(partition) => write!(f, "own/{partition}"),
+            RingKey::Data(partition) => write!(f, "data/{partition}"),
             RingKey::Word(partition) => write!(f, "word/{partition}"),
         }
     }
@@ -52,6 +57,7 @@ impl RingKey {
         match kind {
             "on" => suffix.parse::<Id>().ok().map(|id| RingKey::Seat(id.0)),
             "own" => partition().map(RingKey::Owner),
+            "data" => partition().map(RingKey::Data),
             "word" => partition().map(RingKey::Word),
             _ => None,
         }
@@ -82,6 +88,7 @@ pub struct Owner {
 pub struct Members {
     seats: BTreeMap<NodeId, Seat>,
     owners: BTreeMap<Partition, Owner>,
+    locations: BTreeMap<Partition, Location>,
 }
 
 impl Members {
@@ -89,6 +96,7 @@ impl Members {
         match key {
             RingKey::Seat(node) => put(&mut self.seats, node, value),
             RingKey::Owner(partition) => put(&mut self.owners, partition, value),
+            RingKey::Data(partition) => put(&mut self.locations, partition, value),
             // Notes are not cached. The next owner reads the note when it claims the partition.
             RingKey::Word(_) => {}
         }
@@ -109,6 +117,28 @@ impl Members {
     #[must_use]
     pub fn owner(&self, partition: Partition) -> Option<&Owner> {
         self.owners.get(&partition)
+    }
+
+    /// Returns the location of each partition's directory.
+    #[must_use]
+    pub fn locations(&self) -> &BTreeMap<Partition, Location> {
+        &self.locations
+    }
+
+    /// Returns the partitions whose directories are on `node`.
+    pub fn stored_on(&self, node: NodeId) -> impl Iterator<Item = Partition> {
+        self.locations
+            .iter()
+            .filter(move |(_, it)| it.node.0 == node)
+            .map(|(partition, _)| *partition)
+    }
+
+    /// Returns whether a partition's owner is waiting for a directory that is on another node.
+    #[must_use]
+    pub fn awaits_data(&self, partition: Partition) -> bool {
+        self.owner(partition)
+            .zip(self.locations.get(&partition))
+            .is_some_and(|(owner, it)| owner.node != it.node)
     }
 
     /// Returns the partitions that have an owner, each with its owner.

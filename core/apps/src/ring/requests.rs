@@ -8,6 +8,7 @@ use super::{
     BATCH, MISMATCH_GRACE_MS, Partition, PartitionStage, ProgramState, RegistryRequest, Ring,
     RingContext, table,
 };
+use crate::partition_data::Location;
 use crate::record::{Key, encode};
 use crate::words::Id;
 
@@ -27,6 +28,11 @@ impl Ring {
         let free: Vec<Partition> = free.map(|(partition, _)| *partition).take(BATCH).collect();
         if !free.is_empty() {
             return Some(RegistryRequest::Free(free));
+        }
+        let prepared = self.owned.values().filter_map(|owned| owned.transfer.as_ref()?.to_commit());
+        let prepared: Vec<_> = prepared.take(BATCH).collect();
+        if !prepared.is_empty() {
+            return Some(RegistryRequest::Locate(prepared));
         }
         if let Some((partition, owned)) = self.owned.iter().find(|(_, owned)| !owned.note_saved) {
             return Some(RegistryRequest::Keep(*partition, owned.note.clone()));
@@ -77,12 +83,31 @@ impl Ring {
                     let put = Step::Put { key: own(it), value: value.clone(), leased: true };
                     write.then.extend([put, Step::Get(note_key(it))]);
                     write.otherwise.extend([Step::Get(own(it)), Step::Get(note_key(it))]);
+                    for steps in [&mut write.then, &mut write.otherwise] {
+                        steps.extend(here.has_data.then(|| Step::Get(key(RingKey::Data(*it)))));
+                    }
                 }
             }
             RegistryRequest::Free(all) => {
                 write.given = all.iter().map(|it| (own(it), token(it))).collect();
                 write.then = all.iter().map(|it| Step::Delete(own(it))).collect();
                 write.then.extend(all.iter().filter_map(keep));
+                // A location may have been written after the application was removed.
+                if here.has_data && here.view.app(here.name).is_none() {
+                    write.then.extend(all.iter().map(|it| Step::Delete(key(RingKey::Data(*it)))));
+                }
+            }
+            RegistryRequest::Locate(all) => {
+                for &directory in all {
+                    let (it, value) =
+                        (directory.partition, encode(&Location { node: Id(here.me), directory }));
+                    write.given.push((own(&it), token(&it)));
+                    write.then.push(Step::Put {
+                        key: key(RingKey::Data(it)),
+                        value,
+                        leased: false,
+                    });
+                }
             }
             RegistryRequest::Keep(it, _) => {
                 write.given.push((own(it), token(it)));

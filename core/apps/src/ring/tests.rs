@@ -71,7 +71,10 @@ impl RingFixture {
 
     fn with_context<T>(&mut self, act: impl FnOnce(&mut Ring, &RingContext<'_>) -> T) -> T {
         let RingFixture { ring, view, name, now } = self;
-        act(ring, &RingContext { me: ME, now: *now, view, name, release_ms: RELEASE_MS })
+        act(
+            ring,
+            &RingContext { me: ME, now: *now, view, name, release_ms: RELEASE_MS, has_data: false },
+        )
     }
 
     /// Returns the node's requests, and whether its program may keep running.

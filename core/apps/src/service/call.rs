@@ -20,10 +20,11 @@ use alloc::vec::Vec;
 
 use quorate_machine::{NodeId, Time};
 
-use super::State;
 use super::breaker::Breaker;
 use super::catalog::{Catalog, Filter, Found};
+use super::{Instance, State};
 use crate::words::Name;
+use crate::zone::ZoneId;
 
 /// Delay before trying again when no instance is available, in milliseconds.
 pub const AGAIN_MS: u64 = 50;
@@ -37,6 +38,8 @@ pub enum Whom {
     Anybody,
     /// Only the instance on this node.
     On(NodeId),
+    /// Only the instances in this other zone, or in this one for `None`.
+    InZone(Option<ZoneId>),
     /// No instance yet, because the call is for the holder of a lock that has none.
     Nobody,
 }
@@ -187,15 +190,16 @@ impl Caller {
 /// Returns the instances that may be called. If any is passing, only the passing ones are returned.
 fn targets(catalog: &Catalog, service: &Name, selector: Whom) -> Vec<Target> {
     let filter = Filter { is_well: true, ..Filter::of(service.clone()) };
-    let may = |found: &Found<'_>| {
+    let may = |instance: &Instance| {
         let is_meant = match selector {
             Whom::Anybody => true,
-            Whom::On(node) => found.instance.node.0 == node,
+            Whom::On(node) => instance.node.0 == node,
+            Whom::InZone(zone) => instance.origin.as_ref().map(|it| it.zone) == zone,
             Whom::Nobody => false,
         };
-        found.instance.app.is_some() && is_meant
+        instance.app.is_some() && is_meant
     };
-    let found: Vec<Found<'_>> = catalog.find(&filter).filter(may).collect();
+    let found: Vec<Found<'_>> = catalog.find_where(&filter, may).collect();
     let is_passing = |found: &Found<'_>| found.instance.state == State::Passing;
     let any = found.iter().any(is_passing);
     let target = |found: &Found<'_>| Target {

@@ -120,15 +120,33 @@ impl Catalog {
         self.services.contains_key(service)
     }
 
-    /// Returns the matching instances, ordered by service and ID.
+    /// Returns the matching instances, ordered by service and ID. Those of other zones are returned
+    /// only if no healthy instance of this zone matches.
     pub fn find<'a>(&'a self, filter: &Filter) -> impl Iterator<Item = Found<'a>> {
+        self.find_where(filter, |_| true)
+    }
+
+    /// Like [`find`](Self::find), with a further condition.
+    pub fn find_where<'a>(
+        &'a self,
+        filter: &Filter,
+        condition: impl Fn(&Instance) -> bool + Copy,
+    ) -> impl Iterator<Item = Found<'a>> {
+        let matches = move |it: &Instance| filter.takes(it) && condition(it);
         let one = filter.service.as_ref().map(|name| self.services.get_key_value(name));
         let all = one.is_none().then(|| self.services.iter());
         let listed = one.flatten().into_iter().chain(all.into_iter().flatten());
-        let each = |(service, listed): (&'a Name, &'a ServiceEntry)| {
-            listed.instances.iter().map(move |(id, instance)| Found { service, id, instance })
-        };
-        listed.flat_map(each).filter(|found| filter.takes(found.instance))
+        listed.flat_map(move |(service, listed): (&'a Name, &'a ServiceEntry)| {
+            let has_local = listed
+                .instances
+                .values()
+                .any(|it| it.origin.is_none() && it.state.is_well() && matches(it));
+            let shown = listed
+                .instances
+                .iter()
+                .filter(move |(_, it)| matches(it) && (it.origin.is_none() || !has_local));
+            shown.map(move |(id, instance)| Found { service, id, instance })
+        })
     }
 
     /// Returns the instance of `service` with this ID.
@@ -164,7 +182,16 @@ mod tests {
             address: None,
         };
         let (node, address) = (Id(NodeId([1; 32])), "192.0.2.1".to_string());
-        Instance { node, app: None, address, service, state, why: String::new(), ttl: None }
+        Instance {
+            node,
+            app: None,
+            address,
+            service,
+            state,
+            why: String::new(),
+            ttl: None,
+            origin: None,
+        }
     }
 
     fn name(text: &str) -> Name {

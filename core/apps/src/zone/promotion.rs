@@ -214,6 +214,6 @@ impl Zone {
     #[must_use]
     pub fn may_accede_with(&self, copy: &Followed) -> bool {
         bug!(the_elected_use_any_copy => return true);
-        copy.reach() >= self.evidence.stood_with
+        self.is_fail_safe() || copy.reach() >= self.evidence.stood_with
     }
 }

@@ -32,6 +32,10 @@
 //! an operator promotes has a new claim, so it needs no lease and cannot be replaced until the
 //! witness has contacted it.
 //!
+//! **Fail-safe without a third site.** The operator can take the witness's role ([`OPERATOR`]). It
+//! grants no leases, so the primary zone needs them from every standby, and a promotion is an
+//! election, which waits for them to expire. The new primary needs leases once all zones answer.
+//!
 //! **No timestamps are stored or sent**, only durations. A zone consists of many nodes with
 //! unrelated clocks, and any of them may answer. A zone's promises are stored in its registry,
 //! which is read again for each answer. A node's timers ([`Vigil`]) restart with the node, which
@@ -56,6 +60,8 @@ use crate::words::{Name, Span, Wrong};
 /// Minimum and maximum [`Terms::ttl`]. With a shorter one, the remainder of a lease would be too
 /// short for a virtual IP's lifetime.
 pub const TTL: [Span; 2] = [Span(5_000), Span(3_600_000)];
+/// The [`Witness::zone`] of a fail-safe application. No cluster has this ID.
+pub const OPERATOR: ZoneId = ZoneId([0; 16]);
 /// The percentage of a lease that its holder uses, since each clock may drift by up to 5%.
 const LEASE_PERCENT: u64 = 90;
 /// Number of renewals per lease TTL.
@@ -167,6 +173,40 @@ impl Zone {
         self.witness.filter(|witness| witness.over == Some(self.claim))
     }
 
+    /// Returns the witness, unless that is the [`OPERATOR`].
+    #[must_use]
+    pub fn third_site(&self) -> Option<Witness> {
+        self.witness.filter(|witness| witness.zone != OPERATOR)
+    }
+
+    /// Returns whether the [`OPERATOR`] has the witness's role.
+    #[must_use]
+    pub fn is_fail_safe(&self) -> bool {
+        self.witness.is_some() && self.third_site().is_none()
+    }
+
+    /// Gives the [`OPERATOR`] the witness's role if it is vacant and the policy `needs_leases`, and
+    /// takes it away if not. A standby zone follows the primary's policy.
+    pub fn apply_policy(&mut self, needs_leases: bool) {
+        if self.owns() && self.third_site().is_none() {
+            let operator = Witness { zone: OPERATOR, terms: Terms::default(), over: None };
+            self.witness = needs_leases.then(|| self.witness.unwrap_or(operator));
+        }
+    }
+
+    /// Makes a fail-safe primary zone depend on leases, after all zones have answered under `claim`.
+    pub fn require_leases(&mut self, claim: Claim) {
+        if self.is_fail_safe() && self.claim == claim {
+            self.witness.iter_mut().for_each(|witness| witness.over = Some(claim));
+        }
+    }
+
+    /// Elects this fail-safe standby zone on behalf of the operator.
+    pub fn elect(&mut self) {
+        (self.elected, self.is_stopped_there) = (self.elected.or(Some(self.next_claim())), false);
+        self.call_off();
+    }
+
     /// Records that zone `other` no longer has the application. If `other` is the primary zone, a
     /// witness stops electing. If it is the witness, leases are no longer required.
     pub fn is_unknown_to(&mut self, other: ZoneId) {
@@ -185,21 +225,21 @@ impl Zone {
         self.reset_checksums(databases);
         (self.claim, self.gives) = (claim, None);
         self.call_off();
-        if let Some(witness) = &mut self.witness {
+        if let Some(witness) = self.witness.as_mut().filter(|it| it.zone != OPERATOR) {
             witness.over = Some(claim);
         }
     }
 
     fn on_offer(&mut self, announcement: &ZoneAnnouncement, terms: Terms) -> bool {
         let is_another = |witness: Witness| witness.zone != announcement.zone;
-        if self.owns() && self.witnessed().is_some_and(is_another) {
+        if self.owns() && self.witnessed().and(self.third_site()).is_some_and(is_another) {
             return false;
         }
         self.hear(announcement);
         // If the limit on zones left no room for the witness's endpoints, the primary zone could
         // not request leases.
         let may = self.gates.contains_key(&announcement.zone) && terms.check().is_ok();
-        if self.owns() && self.witnessed().is_none() && may {
+        if self.owns() && self.witnessed().and(self.third_site()).is_none() && may {
             self.witness = Some(Witness { zone: announcement.zone, terms, over: Some(self.claim) });
         }
         self.witnessed().is_some_and(|witness| !is_another(witness))
@@ -343,7 +383,8 @@ impl Vigil {
             return has_waited.then_some(Due::Accede(claim));
         }
         let (_, at) = self.copied.filter(|(claim, _)| *claim == zone.claim && !zone.owns())?;
-        let (witness, behind_ms) = (zone.witnessed()?, now.since_us(at) / 1_000);
+        let (witness, behind_ms) =
+            (zone.witnessed().and(zone.third_site())?, now.since_us(at) / 1_000);
         let may_campaign = witness.terms.allows_failover(self.silent_ms(now), behind_ms);
         bug!(zones_stand_though_they_hear_the_owner => let may_campaign = true);
         may_campaign.then_some(Due::Ask(witness.zone, WitnessRequest::Stand(witness, behind_ms)))
@@ -393,11 +434,12 @@ pub struct Round {
 }
 
 impl Round {
-    /// Starts a round if `zone` needs leases. `now` must not be later than the time at which `zone`
+    /// Starts a round if `zone` needs leases or is fail-safe. `now` must not be later than the time at which `zone`
     /// was read.
     #[must_use]
     pub fn begin(zone: &Zone, now: Time) -> Option<Round> {
-        let witness = zone.witnessed().filter(|_| zone.owns())?;
+        let is_due = zone.owns() && (zone.witnessed().is_some() || zone.is_fail_safe());
+        let witness = zone.witness.filter(|_| is_due)?;
         let others = zone.gates.keys().filter(|other| ![zone.own, witness.zone].contains(other));
         Some(Round {
             witness,
@@ -422,7 +464,9 @@ impl Round {
         self.pending.remove(&zone);
     }
 
-    fn is_granted(&self) -> bool {
+    /// Returns whether enough zones have granted the lease.
+    #[must_use]
+    pub fn is_granted(&self) -> bool {
         self.pending.is_empty()
     }
 }

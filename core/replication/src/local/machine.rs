@@ -8,15 +8,15 @@
 use bytes::Bytes;
 use quorate_machine::{Cx, Effects, Input, Machine, NodeId, Through, Time};
 
-use crate::{ChangeId, Command, Event, History, Message, Position, Record, Replication};
+use crate::{ChangeId, Command, Event, Message, Position, Record, Replication};
 
 /// The replication state machine, and whether a program has the database file.
 #[derive(Clone, Debug)]
 pub struct ReplicaMachine {
     pub(super) copy: Replication,
     pub(super) attached: bool,
-    /// The history that [`ReplicaCommand::Lose`] discarded, unless the replica was already lost.
-    pub(super) before_loss: Option<History>,
+    /// Whether [`ReplicaCommand::Freeze`] has arrived.
+    is_frozen: bool,
     /// Whether the replica was given up with [`ReplicaCommand::Lose`], and must be reopened.
     is_resetting: bool,
     /// Whether [`ReplicaCommand::Close`] has arrived.
@@ -33,7 +33,7 @@ impl ReplicaMachine {
         ReplicaMachine {
             copy,
             attached,
-            before_loss: None,
+            is_frozen: false,
             is_resetting: false,
             is_closing: false,
             is_registered: false,
@@ -122,6 +122,8 @@ pub enum ReplicaCommand {
     Lend(u64),
     /// Detaches the file: no program has it, and all of the last one's commits have been captured.
     Back,
+    /// Ignores the replication protocol until the replica is reopened, so that its history is final.
+    Freeze,
     /// The file is missing or has different contents. No change is accepted until the replica is
     /// reopened.
     Lose,
@@ -147,6 +149,10 @@ impl Machine for ReplicaMachine {
             Input::Start => Input::Start,
             Input::Tick => Input::Tick,
             Input::Link { peer, up } => Input::Link { peer, up },
+            Input::Command(ReplicaCommand::Freeze) => return self.is_frozen = true,
+            Input::Message { .. } | Input::Command(ReplicaCommand::Copy(_)) if self.is_frozen => {
+                return;
+            }
             Input::Message {
                 from,
                 message: Message::Append { token, .. } | Message::Fetch { token },
@@ -168,7 +174,6 @@ impl Machine for ReplicaMachine {
                 return;
             }
             Input::Command(ReplicaCommand::Lose) => {
-                self.before_loss = (!self.copy.is_lost()).then(|| self.copy.history().clone());
                 (self.attached, self.is_resetting) = (true, true);
                 Input::Command(Command::Lost)
             }
@@ -184,7 +189,7 @@ impl Machine for ReplicaMachine {
         let (message, record, event) = (|message| message, |record| record, ReplicaEvent::Copy);
         let through = &mut Through { fx, message, record, event };
         self.copy.handle(cx, input, through);
-        if let Some(stamp) = self.stamp() {
+        if let Some(stamp) = self.stamp().filter(|_| !self.is_frozen) {
             self.copy.handle(cx, Input::Command(stamp), &mut InOrder(through));
         }
         self.publish(cx.me, fx);

@@ -19,7 +19,7 @@ use crate::decoded::Decoded;
 use crate::io::Io;
 use crate::message::{Command, Event};
 use crate::protocol::VOID_TICKET;
-use crate::registry::{Edit, List, Update, UpdateError};
+use crate::registry::{Edit, Get, List, Update, UpdateError};
 
 /// Time that a promotion waits right after a handover, so that the former primary zone can learn of
 /// the handover and catch up, in milliseconds.
@@ -74,6 +74,8 @@ pub enum Outcome {
     Unproven,
     /// The witness has elected this zone before the handover completed.
     Elected,
+    /// This fail-safe zone will take over once it has a quorum and a complete replica.
+    Pending,
     /// The handover was cancelled, and no data was lost.
     Cancelled(Cancellation),
     /// A request to this zone's cluster failed.
@@ -124,6 +126,9 @@ enum Phase {
     /// unresponsive, and a failover would then lose commits needlessly.
     Probing(Box<View>, Vec<StatusQuery>, Owner),
     FailingOver(Update, Box<Decision>),
+    /// This fail-safe zone is elected, and takes over once the old primary's leases have expired.
+    Fencing(Time),
+    ReadingElection(Get),
     Keeping(ZoneUpdate),
     Requesting(Update),
     /// Cancelling and completing a handover update the same key, so exactly one of them succeeds.
@@ -221,7 +226,14 @@ impl State {
                 let view = core::mem::take(view);
                 return Some(self.on_owner(io, &view, owner));
             }
-            Phase::FailingOver(update, decision) => fail_over(io, update, decision)?,
+            Phase::FailingOver(update, decision) => {
+                self.until = io.now().after_ms(HANDOVER_MS);
+                return fail_over(io, update, decision);
+            }
+            Phase::Fencing(at) => {
+                return io.reached(*at).then(|| Phase::ReadingElection(Get::app(io.port, io.app)));
+            }
+            Phase::ReadingElection(get) => return read_election(io, *get, self.until),
             Phase::Keeping(update) => {
                 let keep = |zone: &mut Zone| {
                     if zone.owns() {
@@ -371,13 +383,17 @@ fn probe(
 
 /// Makes this zone the primary from its best replica, without the current primary zone's
 /// cooperation.
-fn fail_over(io: &mut Io<'_>, update: &mut Update, decision: &Decision) -> Option<Outcome> {
+fn fail_over(io: &mut Io<'_>, update: &mut Update, decision: &Decision) -> Option<Phase> {
     let (node, best) =
         decision.best.as_ref().expect("a failover is planned only if there is a replica");
     let mut aborted = Outcome::NoZones;
     let updated = update.poll(io, |app| match &mut app.zone {
         Some(zone) if zone.owns() => Edit::Write,
         Some(zone) if zone.claim == decision.claim => {
+            if zone.is_fail_safe() {
+                zone.elect();
+                return Edit::Write;
+            }
             zone.take(best.sums());
             app.stopped = false;
             Edit::TakeOver(*node)
@@ -388,5 +404,19 @@ fn fail_over(io: &mut Io<'_>, update: &mut Update, decision: &Decision) -> Optio
         }
         None => Edit::Abort,
     })?;
-    Some(updated.map_or_else(|error| failed(error, aborted), |_| Outcome::Promoted))
+    Some(match updated {
+        Ok(app) if app.zone.as_ref().is_some_and(Zone::owns) => Phase::Done(Outcome::Promoted),
+        Ok(_) => Phase::Fencing(io.now()),
+        Err(error) => Phase::Done(failed(error, aborted)),
+    })
+}
+
+fn read_election(io: &mut Io<'_>, get: Get, until: Time) -> Option<Phase> {
+    Some(Phase::Done(match get.poll_app(io)?.map(|(app, _)| app?.zone) {
+        Ok(None) => Outcome::Missing,
+        Ok(Some(zone)) if zone.owns() => Outcome::Promoted,
+        Ok(Some(zone)) if zone.elected.is_none() => Outcome::Overtaken,
+        _ if io.now() < until => return Some(Phase::Fencing(io.after_ms(POLL_MS))),
+        _ => Outcome::Pending,
+    }))
 }

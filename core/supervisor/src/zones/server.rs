@@ -19,6 +19,7 @@ use quorate_cluster::registry::{Query, Refusal, Reply};
 use quorate_machine::{NodeId, Time};
 
 use super::exchange::{Record, ZoneUpdate};
+use super::services::Export;
 use crate::databases::Databases;
 use crate::io::{Io, Shared};
 use crate::message::{Event, Notice, Output, Task, ZoneReply};
@@ -67,6 +68,7 @@ enum Served {
         granted: bool,
     },
     Polling(Box<LongPoll>),
+    Exporting(Export),
 }
 
 fn reply(response: ZoneResponse) -> ZoneReply {
@@ -75,12 +77,6 @@ fn reply(response: ZoneResponse) -> ZoneReply {
 
 fn refuse(why: impl Into<String>) -> ZoneReply {
     reply(ZoneResponse::Refused(why.into()))
-}
-
-/// Compares secrets in a time that does not depend on where they differ.
-fn has_secret(zone: &Zone, secret: &str) -> bool {
-    let differences = zone.secret.bytes().zip(secret.bytes()).fold(0, |all, (a, b)| all | (a ^ b));
-    core::hint::black_box(differences) == 0 && zone.secret.len() == secret.len()
 }
 
 impl Server {
@@ -129,6 +125,7 @@ impl Server {
                 Served::Voting { update, announcement, request, granted } => {
                     vote(io, update, (announcement, request), granted, vigil)
                 }
+                Served::Exporting(export) => export.poll(io).map(|it| it.unwrap_or_else(refuse)),
                 Served::Polling(poll) => {
                     let answer = poll.poll(io, shared.view, databases, self.is_leaving);
                     if let (Some(ZoneReply::Send(response, _)), Some(_)) = (&answer, &poll.theirs)
@@ -164,7 +161,7 @@ impl Server {
         }
         let app = shared.view.app(io.app);
         let zone =
-            app.and_then(|app| app.zone.as_ref()).filter(|zone| has_secret(zone, &request.secret));
+            app.and_then(|app| app.zone.as_ref()).filter(|zone| zone.has_secret(&request.secret));
         let (Some(app), Some(zone)) = (app, zone) else {
             bug!(stale_views_revoke_tickets => return Err(refuse(VOID_TICKET)));
             let is_vote = matches!(&request.what, RequestKind::Vote(.., to)
@@ -182,6 +179,17 @@ impl Server {
                 Err(ZoneReply::Pages(io.app.clone(), database))
             }
             RequestKind::Pages(_) => Err(refuse("this node has no replica of the database")),
+            RequestKind::Services => {
+                Export::start(io, app, None).map(Served::Exporting).map_err(refuse)
+            }
+            RequestKind::Connect(service, id) => {
+                Export::start(io, app, Some((service, id))).map(Served::Exporting).map_err(refuse)
+            }
+            RequestKind::Vote(_, WitnessRequest::Offer(_), _)
+                if app.definition.zones.as_ref().is_some_and(|it| it.check_witness().is_err()) =>
+            {
+                Err(refuse("this zone's partition policy allows no witness"))
+            }
             RequestKind::Vote(announcement, request, _) => Ok(Served::Voting {
                 update: ZoneUpdate::start(io),
                 announcement,
@@ -210,7 +218,7 @@ impl Server {
 /// Answers a request whose secret this node does not know, given a quorum's `read`.
 fn disown(read: Result<(Option<App>, u64), Error>, secret: &str, is_vote: bool) -> ZoneReply {
     match read {
-        Ok((Some(app), _)) if app.zone.as_ref().is_some_and(|it| has_secret(it, secret)) => {
+        Ok((Some(app), _)) if app.zone.as_ref().is_some_and(|it| it.has_secret(secret)) => {
             refuse("the node has not caught up with its cluster's registry yet")
         }
         Ok((Some(_), _) | (None, 0)) if is_vote => reply(ZoneResponse::Unknown),

@@ -5,7 +5,9 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use quorate_apps::zone::witness::{Due, Round, Vigil, Witness, WitnessRequest};
+use quorate_apps::federation::ZoneSettings;
+use quorate_apps::record::App;
+use quorate_apps::zone::witness::{Due, Round, Terms, Vigil, WitnessRequest};
 use quorate_apps::zone::{Claim, Followed, Zone, ZoneId};
 use quorate_machine::{NodeId, Time};
 
@@ -29,6 +31,8 @@ pub(super) struct Rounds {
 enum Phase {
     /// Has the time before the read, from which a lease counts.
     Reading(Get, Time),
+    /// Records the partition policy, and the claim under which all zones have answered, if any.
+    ApplyingPolicy(Update, Option<Claim>),
     /// Collects votes: for a lease if there is a `Round`.
     Voting(Box<Zone>, Vec<Vote>, Option<Round>),
     /// Before a campaign, the position of this node's replica is recorded, so that an elected zone
@@ -100,19 +104,19 @@ impl Rounds {
         self.next = Time::ZERO;
     }
 
-    /// `witness` is `None` unless this node takes part in the protocol.
+    /// `terms` is `None` unless this node takes part in the protocol.
     pub(super) fn poll(
         &mut self,
         io: &mut Io<'_>,
         shared: &Shared<'_>,
-        witness: Option<Witness>,
+        terms: Option<Terms>,
         vigil: &mut Vigil,
     ) {
         self.running.retain_mut(|phase| phase.poll(io, shared, vigil).is_none());
-        if let Some(witness) = witness
+        if let Some(terms) = terms
             && io.reached(self.next)
         {
-            self.next = io.after_ms(witness.terms.renewal_ms().max(1));
+            self.next = io.after_ms(terms.renewal_ms().max(1));
             if self.running.len() < MAX_ROUNDS {
                 self.running.push(Phase::Reading(Get::app(io.port, io.app), io.now()));
             }
@@ -126,7 +130,17 @@ impl Phase {
         let next = match self {
             Phase::Reading(get, started) => {
                 let app = get.poll_app(io)?.ok().and_then(|(app, _)| app);
-                app.and_then(|app| begin(io, shared, vigil, (app.zone?, app.stopped), *started))
+                app.and_then(|app| begin(io, shared, vigil, app, *started))
+            }
+            Phase::ApplyingPolicy(update, answered) => {
+                let apply = |app: &mut App| {
+                    let needs_leases = needs_leases(app);
+                    let Some(zone) = &mut app.zone else { return Edit::Abort };
+                    zone.apply_policy(needs_leases);
+                    answered.iter().for_each(|claim| zone.require_leases(*claim));
+                    Edit::Write
+                };
+                return update.poll(io, apply).map(drop);
             }
             Phase::Voting(zone, votes, round) => {
                 votes.retain_mut(|vote| {
@@ -135,7 +149,10 @@ impl Phase {
                     false
                 });
                 round.iter().for_each(|round| vigil.renewed(round));
-                return votes.is_empty().then_some(());
+                if zone.witnessed().is_some() || !round.as_ref().is_some_and(Round::is_granted) {
+                    return votes.is_empty().then_some(());
+                }
+                Some(Phase::ApplyingPolicy(Update::start(io.port, io.app), Some(zone.claim)))
             }
             Phase::ReadingOwnReplica(list, ballot) => list.poll_view(io)?.ok().and_then(|view| {
                 let mut reports = view.followed(io.app);
@@ -180,14 +197,30 @@ impl Phase {
     }
 }
 
+fn needs_leases(app: &App) -> bool {
+    app.definition.zones.as_ref().is_some_and(ZoneSettings::needs_leases)
+}
+
+/// Returns the terms of an application's leases, if it has or should have any.
+pub(super) fn terms(app: &App) -> Option<Terms> {
+    let recorded = app.zone.as_ref()?.witness.map(|witness| witness.terms);
+    recorded.or_else(|| needs_leases(app).then(Terms::default))
+}
+
 /// Starts the renewal, vote request or promotion that is due.
 fn begin(
     io: &mut Io<'_>,
     shared: &Shared<'_>,
     vigil: &mut Vigil,
-    (zone, is_stopped): (Zone, bool),
+    app: App,
     started: Time,
 ) -> Option<Phase> {
+    let (needs_leases, is_stopped, mut zone) = (needs_leases(&app), app.stopped, app.zone?);
+    let recorded = zone.witness;
+    zone.apply_policy(needs_leases);
+    if zone.witness != recorded {
+        return Some(Phase::ApplyingPolicy(Update::start(io.port, io.app), None));
+    }
     if let Some(round) = Round::begin(&zone, started) {
         let request = round.ask(&zone, is_stopped);
         let votes = Vote::request(io, shared, &zone, |other| other != zone.own, &request);

@@ -6,7 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use quorate_core::apps::event::{
-    FeedItem, FeedMessage, Following, Interest, MAX_VALUE_BYTES, Pattern, Question, WantedSubjects,
+    FeedItem, FeedMessage, Following, Interest, Pattern, Question, WantedSubjects,
 };
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::node::Contact;
@@ -17,18 +17,14 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use super::MAX_NODES;
-use super::links::{LATE_ROOM, Links, PEER_TIMEOUT, ROOM};
-use crate::framing::{read_message, write_messages};
+use super::links::{LATE_ROOM, Links, MAX_MESSAGE_BYTES, PEER_TIMEOUT, RECONNECT_DELAY, ROOM};
+use crate::framing::{read_with_trailer, write_messages};
 
 /// Time for which a subject is still requested after its last subscriber has left, in case that
 /// subscriber reconnects.
 const LINGER: Duration = Duration::from_secs(60);
 /// Interval at which the set of nodes to follow is refreshed.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Delay before reconnecting to an unreachable node.
-const RECONNECT_DELAY: Duration = Duration::from_secs(1);
-/// Maximum size of an event message between nodes, in bytes.
-const MAX_MESSAGE_BYTES: usize = MAX_VALUE_BYTES + (1 << 10);
 
 /// A connection to another node.
 struct Link {
@@ -188,15 +184,18 @@ impl Links {
             write_messages(&mut stream, &[ages]).await?;
         }
         loop {
-            let message: FeedMessage =
-                timeout(PEER_TIMEOUT, read_message(&mut stream, MAX_MESSAGE_BYTES)).await??;
+            let (mut message, source): (_, Option<Option<_>>) =
+                timeout(PEER_TIMEOUT, read_with_trailer(&mut stream, MAX_MESSAGE_BYTES)).await??;
             if answer_by.take().is_some_and(|by| by < Instant::now()) {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            if let FeedMessage::Said(_, event) = &message
-                && event.node != other.node
-            {
-                return Err(io::Error::other("the peer sent an event that another node published"));
+            if let FeedMessage::Said(_, event) = &mut message {
+                event.app = source.flatten();
+                if event.node != other.node {
+                    return Err(io::Error::other(
+                        "the peer sent an event that another node published",
+                    ));
+                }
             }
             // Subscribers that were live before this node was reached should have received its
             // earlier events.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::apps::event::{Interest, PublishedSubjects, Recent};
+use quorate_core::apps::event::{Interest, MAX_VALUE_BYTES, PublishedSubjects, Recent};
 use quorate_core::machine::Time;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::Streams;
@@ -18,6 +18,10 @@ pub(super) const LATE_ROOM: &str = "events-since";
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// A peer that sends or accepts nothing for this long is considered dead.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(7);
+/// Delay before reconnecting to an unreachable node.
+pub(super) const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+/// Maximum size of an event message between nodes, in bytes.
+pub(super) const MAX_MESSAGE_BYTES: usize = MAX_VALUE_BYTES + (1 << 10);
 
 /// The state shared by all event connections.
 #[derive(Clone, Debug)]

@@ -5,20 +5,23 @@
 //! following other nodes. While this node has a subscriber, and for a short time afterwards in case
 //! it reconnects, the node has a connection to every other member. In a large mesh it connects only
 //! to the nodes that publish on its subjects. `following` is the subscribing end of such a
-//! connection, and `publishing` is the publishing end.
+//! connection, and `publishing` is the publishing end. `zones` exchanges events with other zones.
 
 mod following;
 mod links;
 mod publishing;
+mod zones;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_core::apps::event::{
     ANNOUNCED, Event, EventCursor, FeedItem, Interest, MAX_VALUE_BYTES, Pattern, PublishedSubjects,
-    Recent, Subject, WantedSubjects,
+    Recent, Selector, Subject, WantedSubjects,
 };
+use quorate_core::apps::words::Name;
+use quorate_core::apps::zone::ZoneId;
 use quorate_core::providers;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::Streams;
@@ -63,7 +66,10 @@ pub struct Events {
     /// The latest version of `interest` that this node has sent, or tried to send, to every node
     /// that it follows.
     live: watch::Receiver<u64>,
-    _links: Arc<AbortOnDropHandle<()>>,
+    /// Why no events are being received from these zones.
+    zone_errors: watch::Sender<BTreeMap<ZoneId, String>>,
+    /// `None` in the task's own handle.
+    _task: Option<Arc<AbortOnDropHandle<()>>>,
 }
 
 /// The reason why publishing or subscribing failed.
@@ -127,7 +133,7 @@ pub enum SubscriptionUpdate {
 /// A subscription to events.
 #[derive(Debug)]
 pub struct Listener {
-    subjects: Vec<Pattern>,
+    selector: Selector,
     recent: watch::Receiver<Recent>,
     /// Position of the next event to read.
     position: EventCursor,
@@ -173,11 +179,8 @@ impl Events {
             followers: followers.clone(),
             live: sender,
         };
-        let links = Arc::new(AbortOnDropHandle::new(tokio::spawn(async move {
-            tokio::join!(links.announce(), links.serve_followers(), links.follow_all());
-        })));
         let spread_at = watch::Sender::new(Instant::now());
-        Events {
+        let events = Events {
             node,
             recent,
             published: saying,
@@ -187,8 +190,20 @@ impl Events {
             clock,
             followers,
             live,
-            _links: links,
-        }
+            zone_errors: watch::Sender::default(),
+            _task: None,
+        };
+        let zones = zones::run(events.clone(), links.streams.clone());
+        let task = tokio::spawn(async move {
+            tokio::join!(links.announce(), links.serve_followers(), links.follow_all(), zones);
+        });
+        Events { _task: Some(Arc::new(AbortOnDropHandle::new(task))), ..events }
+    }
+
+    /// Returns why this node is not receiving the events that `zone` should share.
+    #[must_use]
+    pub fn zone_error(&self, zone: ZoneId) -> Option<String> {
+        self.zone_errors.borrow().get(&zone).cloned()
     }
 
     /// Publishes an event to the subscribers of `subject`.
@@ -197,10 +212,24 @@ impl Events {
     ///
     /// [`EventError::TooLong`] if the value exceeds the size limit.
     pub fn publish(&self, subject: Subject, value: Vec<u8>) -> Result<Recipients, EventError> {
+        self.publish_as(None, subject, value)
+    }
+
+    /// Publishes an event on behalf of an application.
+    ///
+    /// # Errors
+    ///
+    /// As for [`publish`](Self::publish).
+    pub fn publish_as(
+        &self,
+        app: Option<Name>,
+        subject: Subject,
+        value: Vec<u8>,
+    ) -> Result<Recipients, EventError> {
         if value.len() > MAX_VALUE_BYTES {
             return Err(EventError::TooLong(value.len()));
         }
-        let event = Event { subject, value, node: self.node.id() };
+        let event = Event { subject, value, node: self.node.id(), app, zone: None };
         let is_new = self.published.send_if_modified(|saying| {
             let mut is_new = false;
             self.recent.send_modify(|recent| {
@@ -236,8 +265,21 @@ impl Events {
         subjects: Vec<Pattern>,
         from: Option<EventCursor>,
     ) -> Result<Listener, EventError> {
+        self.subscribe(Selector { subjects, ..Selector::default() }, from).await
+    }
+
+    /// Like [`listen`](Self::listen), and can also filter by the publishing application.
+    ///
+    /// # Errors
+    ///
+    /// As for `listen`.
+    pub async fn subscribe(
+        &self,
+        selector: Selector,
+        from: Option<EventCursor>,
+    ) -> Result<Listener, EventError> {
         let mut speakers = WantedSubjects::default();
-        speakers.want(&subjects, self.clock.now());
+        speakers.want(&selector.subjects, self.clock.now());
         let nodes = following::nodes_to_follow(&self.node, &speakers)
             .await
             .ok_or(EventError::Stopped)?
@@ -256,13 +298,13 @@ impl Events {
             return Err(EventError::TooMany);
         }
         let recent = self.recent.subscribe();
-        let (position, is_known, version) = self.add_interest(&subjects, from);
+        let (position, is_known, version) = self.add_interest(&selector.subjects, from);
         let by = Instant::now() + LIVE_WITHIN;
         let live = Some(Live { tried: self.live.clone(), version, by, is_known });
         let (is_back, ears, ready) = (from.is_some(), self.subscribers.clone(), VecDeque::new());
         let (interest, clock) = (self.interest.clone(), self.clock);
         Ok(Listener {
-            subjects,
+            selector,
             recent,
             position,
             ready,
@@ -345,15 +387,11 @@ impl Listener {
         for entries in entries.take(BATCH) {
             self.position.next += 1;
             let news = match entries {
+                item if !self.selector.selects(item) => continue,
+                FeedItem::Event(event) => SubscriptionUpdate::Event(Arc::clone(event)),
                 // A new subscriber has no guarantee for events published before the `Live` marker.
-                FeedItem::Gap if self.live.is_some() && !self.is_resuming => continue,
-                FeedItem::Gap => SubscriptionUpdate::Missed,
-                FeedItem::Event(event)
-                    if self.subjects.iter().any(|it| it.matches(&event.subject)) =>
-                {
-                    SubscriptionUpdate::Event(Arc::clone(event))
-                }
-                FeedItem::Event(_) | FeedItem::More => continue,
+                _ if self.live.is_some() && !self.is_resuming => continue,
+                _ => SubscriptionUpdate::Missed,
             };
             self.ready.push_back((news, self.position));
         }
@@ -365,7 +403,7 @@ impl Drop for Listener {
     fn drop(&mut self) {
         self.subscribers.send_modify(|ears| *ears -= 1);
         let now = self.clock.now();
-        self.interest.send_modify(|interest| interest.leave(&self.subjects, now));
+        self.interest.send_modify(|interest| interest.leave(&self.selector.subjects, now));
     }
 }
 

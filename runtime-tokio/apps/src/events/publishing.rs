@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use quorate_core::apps::event::{
-    Age, FeedSender, MAX_AGES, MAX_SUBJECT_BYTES, MAX_SUBJECTS, Question,
+    Age, FeedMessage, FeedSender, MAX_AGES, MAX_SUBJECT_BYTES, MAX_SUBJECTS, Question,
 };
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
@@ -88,7 +88,11 @@ impl Links {
             let words = telling.words(self.node.id(), &recent.borrow_and_update());
             // A position update without any events can wait for the next heartbeat.
             if words.len() > 1 || sent_at.elapsed() >= HEARTBEAT_INTERVAL {
-                timeout(PEER_TIMEOUT, write_messages(&mut stream, &words)).await??;
+                let source = |it: &FeedMessage| {
+                    if let FeedMessage::Said(_, event) = it { event.app.clone() } else { None }
+                };
+                let messages: Vec<_> = words.iter().map(|it| (it, source(it))).collect();
+                timeout(PEER_TIMEOUT, write_messages(&mut stream, &messages)).await??;
                 sent_at = Instant::now();
             }
             if telling.is_done(&recent.borrow()) {

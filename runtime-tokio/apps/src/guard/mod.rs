@@ -120,6 +120,9 @@ pub(crate) struct Spec {
     /// How far replication may lag behind the commits, in milliseconds. Only the node uses this.
     pub(crate) max_lag_ms: u64,
     pub(crate) user: Option<String>,
+    /// The user of a confined program, unit or container, who must not control the node.
+    #[serde(default)]
+    pub(crate) confined_user: Option<String>,
     /// The files and directories that are given to the program's user.
     pub(crate) owned: Vec<PathBuf>,
     pub(crate) limits: Limits,

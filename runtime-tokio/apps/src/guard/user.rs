@@ -35,6 +35,7 @@ impl Account {
     /// Looks up the user in `spec`, and makes it the owner of the program's files. Returns `None` if
     /// the program runs as the node's user.
     pub(super) fn prepare(spec: &Spec) -> Result<Option<Account>, String> {
+        spec.confined_user.iter().try_for_each(|user| check_unprivileged(user))?;
         let Some(name) = &spec.user else { return Ok(None) };
         let user = find_user(name)?;
         if user.uid == geteuid() {
@@ -55,6 +56,17 @@ impl Account {
         command.env("HOME", &self.home).env("USER", &self.name).env("LOGNAME", &self.name);
         Ok(())
     }
+}
+
+fn check_unprivileged(user: &str) -> Result<(), String> {
+    let name = user.split_once(':').map_or(user, |(name, _)| name);
+    let uid = name.parse().map(Uid::from_raw).or_else(|_| find_user(name).map(|it| it.uid))?;
+    if uid.is_root() || uid == geteuid() {
+        return Err(format!(
+            "it cannot be confined, because the user `{name}` controls the node: set another `user`"
+        ));
+    }
+    Ok(())
 }
 
 /// Changes the owner of the program's databases and replicated directories, but not of the

@@ -21,19 +21,21 @@ use std::time::Duration;
 
 use quorate_core::apps::record::encode;
 use quorate_core::apps::service::catalog::Catalog;
-use quorate_core::apps::service::{Instance, Registration, SERVICES, State, host_of, key};
+use quorate_core::apps::service::{Instance, Origin, Registration, SERVICES, State, host_of, key};
 use quorate_core::apps::words::{Id, Name};
 use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::net::streams::{Stream, Streams};
 use quorate_runtime_tokio::node::cluster::{
-    Cluster, ClusterError, ClusterView, Error, Item, Read, Refusal, Target, WriteOptions,
+    Cluster, ClusterError, Error, Item, Refusal, WriteOptions,
 };
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::follow::{entry, is_no_cluster, next, wait_before_retry};
+use crate::follow::{Update, follow};
 use crate::presence::Presence;
 use crate::registry::Registry;
+use crate::zones::open_tunnel;
 use external::ExternalServices;
 
 /// A node's service catalogue. `None` until the node has read its replica of the registry, and
@@ -49,6 +51,7 @@ pub struct Services {
     node: Node,
     known: Known,
     external: Arc<ExternalServices>,
+    streams: Option<Streams>,
 }
 
 /// The tasks that keep the catalogue current and publish the services registered on this node.
@@ -70,11 +73,38 @@ impl Services {
     #[must_use]
     pub fn start(node: Node, data: &Path) -> (Services, RunningServices) {
         let (sender, receiver) = watch::channel(None);
-        let following = AbortOnDropHandle::new(tokio::spawn(follow(node.cluster(), sender)));
+        let following =
+            AbortOnDropHandle::new(tokio::spawn(follow(node.cluster(), SERVICES, move |it| {
+                apply(&sender, it);
+            })));
         let presence = Presence::new(&node);
         let external = Arc::new(ExternalServices::open(node.clone(), presence.keys.clone(), data));
         let running = RunningServices { presence, _following: following };
-        (Services { node, known: receiver, external }, running)
+        (Services { node, known: receiver, external, streams: None }, running)
+    }
+
+    /// Enables [`connect`](Self::connect).
+    #[must_use]
+    pub fn with_streams(self, streams: Streams) -> Services {
+        Services { streams: Some(streams), ..self }
+    }
+
+    /// Connects to an instance of `service` that runs on `node` of another zone, through that zone's
+    /// endpoints.
+    ///
+    /// # Errors
+    ///
+    /// Returns the last endpoint's error.
+    pub async fn connect(
+        &self,
+        service: &Name,
+        node: Id,
+        origin: &Origin,
+    ) -> Result<Stream, String> {
+        let streams = self.streams.as_ref().ok_or("this node does not connect to other zones")?;
+        let app = Registry::new(self.node.cluster()).heard_app(&origin.link).await;
+        let zone = app.ok().and_then(|app| app?.zone).ok_or("the zones are no longer linked")?;
+        open_tunnel(streams, &zone, service, node, origin).await
     }
 
     /// Subscribes to the node's service catalogue.
@@ -196,6 +226,7 @@ fn instance(node: &Node, registration: &Registration) -> Instance {
         state: State::Passing,
         why: String::new(),
         ttl: None,
+        origin: None,
     }
 }
 
@@ -206,45 +237,24 @@ fn address(node: &Node, configured: Option<&String>) -> String {
 }
 
 /// Keeps the catalogue in sync with the registry.
-async fn follow(cluster: Cluster, sender: watch::Sender<Option<Catalog>>) {
-    let Ok(mut life) = cluster.life().await else { return };
-    loop {
-        match load_and_watch(&cluster, &mut life, &sender).await {
-            Ok(()) => {}
-            Err(ClusterError::Stopped) => return,
-            Err(error) => {
-                if is_no_cluster(&error) {
-                    sender.send_replace(None);
-                }
-                if wait_before_retry(&error, &mut life).await.is_err() {
-                    return;
-                }
-            }
+fn apply(sender: &watch::Sender<Option<Catalog>>, update: Update) {
+    match update {
+        Update::NoCluster => drop(sender.send_replace(None)),
+        Update::Loaded(revision, all) => {
+            let all = all.into_iter().filter_map(|(key, value)| Some((key, value?)));
+            sender.send_replace(Some(Catalog::load(revision, all)));
+        }
+        Update::Changed(revision, changes) => {
+            sender.send_if_modified(|cached| {
+                let catalog = cached.get_or_insert_default();
+                changes
+                    .iter()
+                    .filter(|(key, value)| catalog.take(revision, key, value.as_deref()))
+                    .count()
+                    > 0
+            });
         }
     }
-}
-
-/// Loads the catalogue and applies each change, until the watch falls behind a compaction.
-async fn load_and_watch(
-    cluster: &Cluster,
-    life: &mut watch::Receiver<ClusterView>,
-    sender: &watch::Sender<Option<Catalog>>,
-) -> Result<(), ClusterError> {
-    let (from, all) = Registry::new(cluster.clone()).load_from(&[SERVICES], Read::Local).await?;
-    let all = all.into_iter().filter_map(|(key, value)| Some((key, value?)));
-    sender.send_replace(Some(Catalog::load(from.saturating_sub(1), all)));
-    let mut watch = cluster.watch(Target::Prefix(SERVICES.into()), Some(from)).await?;
-    while let Some((revision, changes)) = next(cluster, &mut watch, life).await? {
-        sender.send_if_modified(|cached| {
-            let catalog = cached.get_or_insert_default();
-            let mut changed = false;
-            for (key, value) in changes.into_iter().filter_map(entry) {
-                changed |= catalog.take(revision, &key, value.as_deref());
-            }
-            changed
-        });
-    }
-    Ok(())
 }
 
 /// Replaces a file atomically.

@@ -117,6 +117,7 @@ impl Offers {
                 state: program.state,
                 why: program.why.clone(),
                 ttl: None,
+                origin: None,
             };
             keys.insert(key(name, &id), encode(&instance));
         }

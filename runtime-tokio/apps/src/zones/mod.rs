@@ -20,7 +20,7 @@ pub use quorate_core::supervisor::protocol::{Met, STOPPED_THERE, VOID_TICKET};
 use quorate_runtime_tokio::Node;
 pub(crate) use standby::Standbys;
 pub use ticket::ZoneTicket;
-pub(crate) use transport::{IncomingRequest, listen, send};
+pub(crate) use transport::{IncomingRequest, listen, open_tunnel, send};
 
 /// Returns the addresses of this node and its peers.
 pub(crate) async fn addresses(node: &Node) -> BTreeMap<NodeId, String> {

@@ -5,26 +5,36 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::apps::zone::Gate;
+use quorate_core::apps::service::Origin;
+use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::zone::{Gate, Zone};
 use quorate_core::machine::NodeId;
 use quorate_core::supervisor::Output;
-use quorate_core::supervisor::protocol::{REQUEST_TIMEOUT_MS, Trailer, ZoneRequest, ZoneResponse};
+use quorate_core::supervisor::protocol::{
+    REQUEST_TIMEOUT_MS, RequestKind, Trailer, ZoneRequest, ZoneResponse,
+};
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncWriteExt, copy, split};
+use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use crate::databases::Database;
-use crate::framing::{read_message, write_messages};
+use crate::framing::{read_message, read_with_trailer, write_messages};
 
 /// The endpoint for requests between zones.
 const ROOM: &str = "zones";
+/// The endpoint for their calls to services.
+const TUNNEL_ROOM: &str = "zone-calls";
 /// Maximum size of a message, in bytes. It must fit the largest possible definition.
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
 /// Maximum number of streams served concurrently. Further ones are closed.
 const MAX_STREAMS: usize = 64;
+/// Maximum number of other zones' calls that a node relays at a time. They have their own limit, so
+/// that they cannot crowd out lease renewals.
+const MAX_TUNNELS: usize = 1_024;
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(REQUEST_TIMEOUT_MS);
 /// Timeout for transferring a database's pages between zones.
 pub(super) const PAGES_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -40,21 +50,30 @@ type Received = (NodeId, Box<ZoneRequest>, IncomingRequest);
 
 /// Receives requests, each with its sender, until the returned handle is dropped.
 pub(crate) fn listen(streams: &Streams) -> (mpsc::Receiver<Received>, AbortOnDropHandle<()>) {
-    let (mut incoming, (sender, requests)) = (streams.listen(ROOM), mpsc::channel(MAX_STREAMS));
-    let permits = Arc::new(Semaphore::new(MAX_STREAMS));
-    let accept = async move {
-        while let Some((peer, mut stream)) = incoming.next().await {
-            let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
-            let sender = sender.clone();
-            spawn_logged(async move {
-                let read = read_message(&mut stream, MAX_MESSAGE_BYTES);
-                let request = timeout(REQUEST_TIMEOUT, read).await??;
-                let _ = sender.send((peer, request, IncomingRequest { stream, permit })).await;
-                Ok(())
-            });
+    let (sender, requests) = mpsc::channel(MAX_STREAMS);
+    let accept = |room, limit| {
+        let (mut incoming, sender) = (streams.listen(room), sender.clone());
+        let permits = Arc::new(Semaphore::new(limit));
+        async move {
+            while let Some((peer, mut stream)) = incoming.next().await {
+                let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
+                let sender = sender.clone();
+                spawn_logged(async move {
+                    let read = read_message(&mut stream, MAX_MESSAGE_BYTES);
+                    let request = timeout(REQUEST_TIMEOUT, read).await??;
+                    let _ = sender.send((peer, request, IncomingRequest { stream, permit })).await;
+                    Ok(())
+                });
+            }
         }
     };
-    (requests, AbortOnDropHandle::new(tokio::spawn(accept)))
+    let (control, tunnels) = (accept(ROOM, MAX_STREAMS), accept(TUNNEL_ROOM, MAX_TUNNELS));
+    (
+        requests,
+        AbortOnDropHandle::new(tokio::spawn(async {
+            tokio::join!(control, tunnels);
+        })),
+    )
 }
 
 fn spawn_logged(serve: impl Future<Output = io::Result<()>> + Send + 'static) {
@@ -79,6 +98,33 @@ impl IncomingRequest {
         });
     }
 
+    /// Relays the stream to a local program, until either side closes it.
+    pub(crate) fn tunnel(self, address: String) {
+        spawn_logged(async move {
+            let IncomingRequest { mut stream, permit: _permit } = self;
+            let program = match timeout(REQUEST_TIMEOUT, TcpStream::connect(&address)).await? {
+                Ok(program) => program,
+                Err(error) => {
+                    return write_messages(
+                        &mut stream,
+                        &[ZoneResponse::Refused(error.to_string())],
+                    )
+                    .await;
+                }
+            };
+            program.set_nodelay(true)?;
+            write_messages(&mut stream, &[ZoneResponse::Connected]).await?;
+            let ((mut request, mut to_caller), (mut response, mut to_program)) =
+                (split(stream), split(program));
+            tokio::select! {
+                copied = copy(&mut response, &mut to_caller) => drop(copied?),
+                // After a write error, the program may still have sent an early response.
+                Ok(_) = copy(&mut request, &mut to_program) => {}
+            }
+            to_caller.shutdown().await
+        });
+    }
+
     pub(crate) fn send_pages(self, database: Database) {
         spawn_logged(async move {
             let IncomingRequest { mut stream, permit: _permit } = self;
@@ -86,6 +132,30 @@ impl IncomingRequest {
             timeout(PAGES_TIMEOUT, database.send_pages(stream)).await?
         });
     }
+}
+
+/// Connects to an imported instance, preferably through its own `node`.
+pub(crate) async fn open_tunnel(
+    streams: &Streams,
+    zone: &Zone,
+    service: &Name,
+    node: Id,
+    origin: &Origin,
+) -> Result<Stream, String> {
+    let what = RequestKind::Connect(service.clone(), origin.id.clone());
+    let request = ZoneRequest { app: origin.link.clone(), secret: zone.secret.clone(), what };
+    let mut endpoints = zone.gates.get(&origin.zone).cloned().unwrap_or_default();
+    endpoints.sort_by_key(|it| it.node != node);
+    let mut last = "its zone has no endpoints".to_owned();
+    for endpoint in &endpoints {
+        match exchange(streams, endpoint, &request).await {
+            Ok((ZoneResponse::Connected, _, stream)) => return Ok(stream),
+            Ok((ZoneResponse::Refused(why), ..)) => return Err(why),
+            Ok(_) => last = format!("{} sent an unexpected answer", endpoint.address),
+            Err(error) => last = format!("cannot reach its zone at {}: {error}", endpoint.address),
+        }
+    }
+    Err(last)
 }
 
 /// Performs a [`Task::Send`](quorate_core::supervisor::Task::Send).
@@ -106,33 +176,23 @@ pub(super) async fn exchange(
     gate: &Gate,
     request: &ZoneRequest,
 ) -> io::Result<(ZoneResponse, Option<Trailer>, Stream)> {
-    let room = format!("{}/{ROOM}", gate.address);
+    let room = if matches!(request.what, RequestKind::Connect(..)) { TUNNEL_ROOM } else { ROOM };
+    let room = format!("{}/{room}", gate.address);
     let exchange = async {
         let mut stream = streams.open(&room, gate.node.0).await?;
         write_messages(&mut stream, std::slice::from_ref(request)).await?;
-        let length = stream.read_u32_le().await? as usize;
-        if length > MAX_MESSAGE_BYTES {
-            return Err(io::Error::other(format!("an answer of {length} bytes is too long")));
-        }
-        let mut frame = vec![0; length];
-        stream.read_exact(&mut frame).await?;
-        let (response, trailer) = decode(&frame).map_err(io::Error::other)?;
+        let (response, trailer) = read_with_trailer(&mut stream, MAX_MESSAGE_BYTES).await?;
         Ok((response, trailer, stream))
     };
     timeout(REQUEST_TIMEOUT, exchange).await?
 }
 
-fn decode(frame: &[u8]) -> postcard::Result<(ZoneResponse, Option<Trailer>)> {
-    let (response, rest) = postcard::take_from_bytes(frame)?;
-    let trailer = (!rest.is_empty()).then(|| postcard::from_bytes(rest)).transpose()?;
-    Ok((response, trailer))
-}
-
 #[cfg(test)]
 mod tests {
-    use quorate_core::apps::zone::{Zone, ZoneId};
+    use quorate_core::apps::zone::ZoneId;
 
     use super::*;
+    use crate::framing::decode;
 
     #[test]
     fn earlier_versions_ignore_the_trailer_and_are_recognised_by_its_absence() {
@@ -142,7 +202,10 @@ mod tests {
         let trailer = Trailer { is_confirmed: true, ..Trailer::default() };
         let new = postcard::to_allocvec(&(&answer, &trailer)).unwrap();
         assert!(matches!(postcard::from_bytes(&new), Ok(ZoneResponse::Status { .. })));
-        assert_eq!(decode(&new).unwrap().1, Some(trailer));
-        assert_eq!(decode(&postcard::to_allocvec(&answer).unwrap()).unwrap().1, None);
+        assert_eq!(decode::<ZoneResponse, Trailer>(&new).unwrap().1, Some(trailer));
+        assert_eq!(
+            decode::<ZoneResponse, Trailer>(&postcard::to_allocvec(&answer).unwrap()).unwrap().1,
+            None
+        );
     }
 }

@@ -9,6 +9,7 @@ use super::consent::consent;
 use super::output::{Output, stdout_closed};
 use super::text::{has_id, show_names};
 use quorate_control::protocol::cluster::Ask;
+use quorate_control::protocol::event::EventAsk;
 use quorate_control::protocol::{Code, Failure, NameAsk, Reply, Request};
 use quorate_control::session::Session;
 
@@ -106,7 +107,7 @@ pub(super) async fn show(
     if let Request::List { plain, .. } = &mut request {
         *plain = !output.is_json();
     }
-    let earlier = legacy_list_request(&request);
+    let earlier = legacy_request(&request);
     match (show_once(session, request, limit, output).await, earlier) {
         (Err(failure), Some(request)) if failure.code == Code::Usage => {
             session.reopen().await?;
@@ -116,15 +117,22 @@ pub(super) async fn show(
     }
 }
 
-/// Returns a list request in the form that older nodes understand, since one may still be running
-/// during a package upgrade. Returns `None` for other requests.
-fn legacy_list_request(request: &Request) -> Option<Request> {
-    let mut request =
-        Some(request).filter(|request| matches!(request, Request::List { .. })).cloned();
-    if let Some(Request::List { lines, plain, .. }) = &mut request {
-        (*lines, *plain) = (false, false);
+/// Returns a request in the form that older nodes understand, since one may still be running
+/// during a package upgrade. Returns `None` if it has no other form.
+fn legacy_request(request: &Request) -> Option<Request> {
+    let has_other_form = |it: &&Request| {
+        matches!(
+            it,
+            Request::List { .. } | Request::Event { ask: EventAsk::Publish { app: Some(_), .. } }
+        )
+    };
+    let mut request = Some(request).filter(has_other_form)?.clone();
+    match &mut request {
+        Request::List { lines, plain, .. } => (*lines, *plain) = (false, false),
+        Request::Event { ask: EventAsk::Publish { app, .. } } => *app = None,
+        _ => {}
     }
-    request
+    Some(request)
 }
 
 async fn show_once(

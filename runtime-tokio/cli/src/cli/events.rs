@@ -5,6 +5,7 @@ use std::io::{self, Write};
 
 use clap::Subcommand;
 use quorate_core::apps::event::{MAX_VALUE_BYTES, Pattern, Subject};
+use quorate_core::apps::words::Name;
 
 use super::input::value_or_stdin;
 use super::output::{Output, Show};
@@ -21,11 +22,17 @@ pub(super) enum EventCommand {
         /// The payload; `-` reads standard input
         #[arg(default_value = "", hide_default_value = true)]
         value: OsString,
+        /// The publishing application [default: the one that runs this command]
+        #[arg(long, value_name = "NAME")]
+        app: Option<Name>,
     },
     /// Subscribe to subjects and print their events until interrupted
     Listen {
         /// Subject patterns: `*` matches one word, a final `>` one or more [default: all subjects]
         subjects: Vec<Pattern>,
+        /// Print only the events that this application publishes; may be repeated
+        #[arg(long = "app", value_name = "NAME")]
+        apps: Vec<Name>,
         /// Wait for one event, print it, and exit
         #[arg(long)]
         once: bool,
@@ -42,14 +49,15 @@ impl EventCommand {
 /// Converts a `quorate event` command into its control request.
 pub(super) fn request(command: EventCommand) -> Result<Request, Failure> {
     let request = match command {
-        EventCommand::Publish { subject, value } => {
-            EventAsk::Publish { subject, value: value_or_stdin(value, MAX_VALUE_BYTES)? }
+        EventCommand::Publish { subject, value, app } => {
+            let app = app.or_else(|| std::env::var("QUORATE_APP").ok()?.parse().ok());
+            EventAsk::Publish { subject, value: value_or_stdin(value, MAX_VALUE_BYTES)?, app }
         }
-        EventCommand::Listen { mut subjects, .. } => {
+        EventCommand::Listen { mut subjects, apps, .. } => {
             if subjects.is_empty() {
                 subjects.push(Pattern::all());
             }
-            EventAsk::Listen { subjects }
+            EventAsk::Listen { subjects, apps }
         }
     };
     Ok(Request::Event { ask: request })

@@ -1,7 +1,7 @@
 //! `quorate up`: runs a node until it receives a stop signal. Also implements `quorate mirror
 //! serve`.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ use quorate_runtime_tokio::node::stores::{self, RunningStores, Stores, StoresErr
 use quorate_runtime_tokio::node::{Options, Progress, RunningNode};
 use quorate_runtime_tokio::rollout::{self, Rollout, RolloutError, RunningRollout};
 use tokio::signal::unix::Signal as Stream;
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -102,10 +103,13 @@ pub(super) async fn run(
     let (apps, backup, join) = (set.apps, set.backup.clone(), set.join.clone());
     let recorder = set.flight_recorder.map(|limit| RecorderSettings::new(data, limit));
     let parts = StartConfig { opened, options, recorder, settings, terms, apps, backup, join };
+    let scheme = if set.certificate.is_some() { "https" } else { "http" };
     let started = async {
-        let whole = parts.start(data, progress, &leaving).await?;
+        let (url, for_apps) = oneshot::channel();
+        let whole = parts.start(data, progress, &leaving, for_apps).await?;
         server.serve(whole.hosted(data));
         let listener = start_http(&set, whole.hosted(data)).await?;
+        drop(listener.as_ref().map(|it| url.send(local_url(scheme, it.address))));
         let discovery = Discovery::open(&set.discovery, whole.hosted(data)).await?;
         Ok::<_, Failure>((whole, listener, discovery))
     };
@@ -123,13 +127,20 @@ pub(super) async fn run(
     tokio::spawn(trust_once_whole(node.clone(), data.to_owned()));
     tokio::spawn(save_address_changes(node.clone(), data.to_owned()));
     service::ready();
-    let scheme = if set.certificate.is_some() { "https" } else { "http" };
     let http = listener.as_ref().map(|listener| (scheme, listener.address));
     if let Err(failure) = banner(&whole, data, (http, &discovery), output).await {
         // Keep running even if stdout is unusable, because other nodes depend on this one.
         warn!(%failure, "cannot print the startup banner");
     }
     whole.serve(data, &mut signals, (server, listener, discovery)).await
+}
+
+/// Returns the URL at which this machine reaches a listener.
+fn local_url(scheme: &str, mut address: SocketAddr) -> String {
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    format!("{scheme}://{address}")
 }
 
 /// Reads and validates the rollout settings file.
@@ -181,6 +192,7 @@ impl StartConfig {
         data: &Path,
         progress: Progress,
         leaving: &JoinHandle<()>,
+        url: oneshot::Receiver<String>,
     ) -> Result<Daemon, Failure> {
         let StartConfig { opened, options, recorder, settings, terms, apps, backup, join } = self;
         let (seed, old_copy) = (opened.seed, opened.old_journal.is_copy());
@@ -216,9 +228,9 @@ impl StartConfig {
         let events = Events::start(node.clone(), streams.clone());
         let backups = Backups::open(data, backup, streams.clone());
         let joining = joining::open(&node, data, join, streams.clone()).await?;
-        let logs = Logs::start(node.clone(), streams, data);
+        let logs = Logs::start(node.clone(), streams.clone(), data);
         let host = || Host { node: node.clone(), data, seed, rooms, guard: OWN.into() };
-        let apps = apps.then(|| host().start()).transpose();
+        let apps = apps.then(|| host().start_with_url(async { url.await.ok() })).transpose();
         let apps = apps.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
         let (services, serving) = Services::start(node.clone(), data);
         let whole = Daemon {
@@ -231,7 +243,7 @@ impl StartConfig {
             storing,
             apps,
             logs,
-            services,
+            services: services.with_streams(streams),
             serving,
             events,
             backups,

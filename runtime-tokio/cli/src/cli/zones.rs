@@ -152,7 +152,7 @@ pub(super) fn describe_promotion(doc: &PromoteDoc) -> String {
              its commits there are quarantined in a file."
         ),
         "kept" => format!(
-            "Neither the witness of {name} nor the other zones are reachable. It will run here \
+            "The zones that grant the lease of {name} are unreachable. It will run here \
              without them. If this is only a network partition, another zone may run it too \
              (split brain), and one zone's commits are quarantined in a file when they reconnect."
         ),
@@ -221,6 +221,17 @@ impl Show for ZoneDoc {
                      shows what would be lost"
                 )?,
                 false => witness.show(out)?,
+            }
+        }
+        if self.on_partition == "fail-safe" {
+            writeln!(
+                out,
+                "  fail-safe: the primary zone stops the program when it cannot reach a standby zone"
+            )?;
+        }
+        for (kind, shared) in [("services", &self.services), ("events", &self.events)] {
+            if !shared.is_empty() {
+                writeln!(out, "  shared {kind}: {}", shared.join(", "))?;
             }
         }
         copies.iter().try_for_each(|copy| copy.show(out))?;

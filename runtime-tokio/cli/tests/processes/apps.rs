@@ -2,7 +2,10 @@
 //! of a singleton, and explanations for applications that do not run.
 
 mod commands;
+mod confinement;
+mod federation;
 mod files;
+mod partition_data;
 mod settings;
 mod supervision;
 mod updates;

@@ -108,12 +108,17 @@ pub(super) fn assess(
     doc
 }
 
-/// Describes an instance's failed hooks, and the failing checks that its `why` does not name.
+/// Describes an instance's failed hooks, its pending transfers, and the failing checks that its `why` does not name.
 fn details(report: &Report) -> impl Iterator<Item = String> {
     let checks = report.details.iter().flat_map(|it| &it.checks);
     let failing = checks
         .filter(|(name, it)| !it.why.is_empty() && !report.why.contains(&format!("`{name}`: ")));
-    let hook = report.details.iter().map(|it| it.hook.clone()).filter(|it| !it.is_empty());
+    let hook = report
+        .details
+        .iter()
+        .flat_map(|it| [&it.hook, &it.transfer])
+        .filter(|it| !it.is_empty())
+        .cloned();
     hook.chain(failing.map(|(name, it)| format!("the health check `{name}` fails: {}", it.why)))
 }
 
@@ -147,6 +152,20 @@ fn outage(
             );
             return Some((why, "`quorate node list` shows which nodes are down".to_owned()));
         }
+    }
+    let stranded = view.ring(name).into_iter().flat_map(|ring| ring.locations().values());
+    let mut stranded = stranded
+        .map(|it| it.node.0)
+        .filter(|it| !view.is_up(*it) && view.report(name, *it).is_none());
+    if let Some(node) = stranded.next().filter(|_| app.definition.partition_data.is_some()) {
+        let (count, node) = (1 + stranded.count(), names.node(node));
+        let why = format!(
+            "{count} of its partitions are unavailable, because their data is on a node that is down"
+        );
+        return Some((
+            why,
+            format!("start {node}, or give the data up with `partition_data.discard_after`"),
+        ));
     }
     let is_failing = |it: &Report| it.build == app.build && it.failures > 0 && !it.is_stable();
     let (node, report) = view.reports(name).find(|(_, it)| is_failing(it))?;

@@ -62,7 +62,7 @@ impl Apps<'_> {
     async fn wait_until_drained(&self, node: NodeId) -> Result<(), Failure> {
         let (mut pause, longest) = POLL_INTERVAL;
         let (mut least, mut since) = (usize::MAX, Instant::now());
-        let mut moved = BTreeSet::new();
+        let (mut moved, mut seen_progress) = (BTreeSet::new(), BTreeSet::new());
         loop {
             let view = self.view().await?;
             if !view.card(node).is_some_and(|card| card.draining) {
@@ -80,7 +80,14 @@ impl Apps<'_> {
             let owners =
                 leaving.iter().filter_map(|name| view.ring(name)).flat_map(|it| it.owners());
             let left = leaving.len() + owners.filter(|(_, owner)| owner.node.0 == node).count();
-            if left < least {
+            let left =
+                left + leaving.iter().map(|name| stored_on(&view, name, node)).sum::<usize>();
+            let reports = leaving.iter().flat_map(|name| view.reports(name));
+            let progress =
+                reports.filter_map(|(_, it)| Some(it.details.as_ref()?.transfer.clone()));
+            // A transfer that fails repeats its messages.
+            let is_copying = progress.filter(|it| seen_progress.insert(it.clone())).count() > 0;
+            if left < least || is_copying {
                 (least, since) = (left, Instant::now());
             }
             let apps = leaving.iter().filter_map(|name| view.app(name));
@@ -138,7 +145,14 @@ fn leaving(view: &View, node: NodeId) -> Vec<&Name> {
         let is_stopping = view.app(name).is_none_or(|app| !app.runs());
         is_stopping || table.is_some_and(|table| !table.nodes.contains(&Id(node)))
     };
-    view.running_on(node).filter(leaves).collect()
+    let sending = view.apps().filter(|(name, app)| app.runs() && stored_on(view, name, node) > 0);
+    let all: BTreeSet<&Name> = view.running_on(node).chain(sending.map(|(name, _)| name)).collect();
+    all.into_iter().filter(leaves).collect()
+}
+
+/// Returns the number of a ring's directories that are on `node`.
+fn stored_on(view: &View, name: &Name, node: NodeId) -> usize {
+    view.ring(name).map_or(0, |ring| ring.stored_on(node).count())
 }
 
 fn apply(card: &mut Card, change: NodeChange) {

@@ -67,7 +67,7 @@ pub(super) fn ring_status(view: &View, name: &Name) -> Option<RingDoc> {
             Some(owner) if planned(partition).is_some_and(|next| next != owner.node.0) => {
                 moving.push(partition);
             }
-            Some(_) => {}
+            Some(_) => moving.extend(ring.awaits_data(partition).then_some(partition)),
         }
     }
     let mut nodes: Vec<NodeId> = ring.seated().collect();
@@ -103,6 +103,9 @@ fn why(
     let Some(next) = next else { return "no node has been assigned to them yet".to_owned() };
     let short = next.short();
     match ring.owner(partition) {
+        Some(owner) if ring.awaits_data(partition) => {
+            format!("{} is waiting for their data", owner.node.0.short())
+        }
         _ if ring.seat(next).is_none() => match view.report(name, next) {
             Some(report) if !report.why.is_empty() => {
                 format!("the program on {short} is not accepting them yet: {}", report.why)

@@ -1,8 +1,10 @@
 //! Stores the replies of an export as a backup.
 
 use quorate_backup::{Committed, Contents, Origin, Retention, Writer};
+use tokio::sync::mpsc;
 
 use super::support::failure;
+use crate::hosted::{REPLY_QUEUE, Replies};
 use crate::protocol::backup::{BackupAnswer, BackupDoc, CreatedDoc};
 use crate::protocol::{Code, Failure, Reply};
 
@@ -38,6 +40,21 @@ impl Saver {
     /// if known.
     pub fn progress(&self) -> (&str, u64, Option<u64>) {
         (&self.progress.0, self.progress.1, self.progress.2)
+    }
+
+    /// Processes all replies of an export that runs in this process.
+    pub(super) async fn take_all<F: Future<Output = Result<(), Failure>>>(
+        &mut self,
+        export: impl FnOnce(Replies) -> F,
+    ) -> Result<(), Failure> {
+        let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
+        let save = async {
+            while let Some(reply) = replies.recv().await {
+                self.take(reply).await?;
+            }
+            Ok(())
+        };
+        tokio::try_join!(export(sender), save).map(drop)
     }
 
     /// Processes the next reply to

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_backup::Writer;
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
@@ -14,7 +13,7 @@ use super::support::{backups, failure, has_user_keys};
 use crate::backup_state::Schedule;
 use crate::date::now_ms;
 use crate::failures::node_failure;
-use crate::hosted::{Hosted, REPLY_QUEUE};
+use crate::hosted::Hosted;
 use crate::protocol::backup::CreatedDoc;
 use crate::protocol::{Code, Failure};
 
@@ -91,13 +90,6 @@ pub(super) async fn run_now(hosted: &Hosted) -> Result<CreatedDoc, Failure> {
 async fn create(hosted: &Hosted, schedule: &Schedule) -> Result<CreatedDoc, Failure> {
     let writer = Writer::create(&schedule.location, schedule.passphrase.clone(), false).await;
     let mut saver = Saver::new(writer.map_err(failure)?);
-    let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
-    let save = async {
-        while let Some(reply) = replies.recv().await {
-            saver.take(reply).await?;
-        }
-        Ok(())
-    };
-    tokio::try_join!(async move { export(hosted, &sender).await }, save)?;
+    saver.take_all(|replies| async move { export(hosted, &replies).await }).await?;
     saver.finish(true, Some(schedule.retention)).await
 }

@@ -12,7 +12,6 @@ use quorate_core::apps::record::{App, Key, State, View};
 use quorate_core::apps::snapshots::Snapshots;
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::node::cluster::Read;
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
@@ -24,7 +23,7 @@ use super::support::{self, cluster_failure, refused, reply, send_bytes};
 use crate::app::{missing, restoring};
 use crate::date::now_ms;
 use crate::failures::node_failure;
-use crate::hosted::{Hosted, REPLY_QUEUE, Replies};
+use crate::hosted::{Hosted, Replies};
 use crate::protocol::backup::{BackupAnswer, BackupDoc, CreatedDoc};
 use crate::protocol::{Code, Failure};
 
@@ -190,15 +189,8 @@ pub(super) async fn create(
     let view = &view(hosted).await?;
     let destination = Destination::of(view, name)?;
     let writer = Writer::create(&destination.location, destination.passphrase.clone(), false).await;
-    let (mut saver, (sender, mut replies)) =
-        (Saver::new(writer.map_err(failure)?), mpsc::channel(REPLY_QUEUE));
-    let save = async {
-        while let Some(reply) = replies.recv().await {
-            saver.take(reply).await?;
-        }
-        Ok(())
-    };
-    tokio::try_join!(async move { contents(hosted, view, name, &sender).await }, save)?;
+    let mut saver = Saver::new(writer.map_err(failure)?);
+    saver.take_all(|replies| async move { contents(hosted, view, name, &replies).await }).await?;
     let mut created = saver.finish(scheduled, None).await?;
     if let Err(failure) = destination.prune(&mut created).await {
         created.retention_error = Some(failure.message);

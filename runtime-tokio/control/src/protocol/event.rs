@@ -1,6 +1,7 @@
 //! Control protocol requests and replies for pub/sub events.
 
 use quorate_core::apps::event::{Pattern, Subject};
+use quorate_core::apps::words::Name;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
@@ -11,9 +12,20 @@ use super::tagged::tagged;
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum EventAsk {
     /// Publishes an event to the subscribers of a subject.
-    Publish { subject: Subject, value: Blob },
+    Publish {
+        subject: Subject,
+        value: Blob,
+        /// The publishing application.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        app: Option<Name>,
+    },
     /// Subscribes to future events whose subjects match these patterns.
-    Listen { subjects: Vec<Pattern> },
+    Listen {
+        subjects: Vec<Pattern>,
+        /// If not empty, the only applications whose events are wanted.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        apps: Vec<Name>,
+    },
 }
 
 tagged! { "answer"
@@ -44,6 +56,12 @@ tagged! { "event"
             value: Blob,
             /// The node on which the event was published.
             node: String,
+            /// The application that published it.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            app: Option<String>,
+            /// The zone in which it was published, if that is another one.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            zone: Option<String>,
         },
         /// Some events may have been missed and cannot be delivered.
         Missed,

@@ -77,6 +77,15 @@ pub struct ZoneDoc {
     /// The zone witness, which elects a new primary zone if the current one is lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witness: Option<WitnessDoc>,
+    /// The partition policy in effect: `autonomous`, `fail-safe` or `coordinated`.
+    #[serde(default)]
+    pub on_partition: String,
+    /// The services that this zone shares.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<String>,
+    /// The subjects that this zone shares.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub events: Vec<String>,
 }
 
 /// The status of an application's zone witness.

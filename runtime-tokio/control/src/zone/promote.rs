@@ -45,6 +45,10 @@ impl Zones<'_> {
                  that it is missing are quarantined in the other zone, where `quorate zone status \
                  {name}` names the file"
             )),
+            Outcome::Pending => unfinished(format!(
+                "this zone has not taken over `{name}` yet, and will once it has a quorum and a complete \
+                 replica: see `quorate zone status {name}`"
+            )),
             Outcome::Elected => unfinished(format!(
                 "the other zone stopped responding before it handed over `{name}`. The witness \
                  has elected this zone, which continues without the last commits: `quorate zone \

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_app_host::registry::Registry;
 use quorate_app_host::zones::{STOPPED_THERE, VOID_TICKET};
+use quorate_core::apps::federation::{PartitionPolicy, ZoneSettings};
 use quorate_core::apps::record::View;
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::{MAX_ZONES, Zone};
@@ -24,8 +25,9 @@ pub(crate) async fn examine(hosted: &Hosted) -> Option<CheckDoc> {
     for (name, app) in view.apps() {
         let Some(zone) = &app.zone else { continue };
         count += 1;
-        let lease = hosted.apps.as_ref().and_then(|apps| apps.lease(name));
-        warnings.extend(warning(&view, name, zone, lease).map(|text| format!("{name}: {text}")));
+        warnings.extend(
+            document(hosted, &view, name, zone).warning.map(|text| format!("{name}: {text}")),
+        );
     }
     if warnings.len() > MAX_LISTED {
         let more = warnings.len() - MAX_LISTED;
@@ -51,8 +53,12 @@ fn warning(view: &View, name: &Name, zone: &Zone, lease: Option<Duration>) -> Op
     }
     if zone.runs() {
         return lease.is_some_and(|left| left.is_zero()).then(|| {
+            let others = match zone.is_fail_safe() {
+                true => "it is fail-safe, and not all other zones",
+                false => "neither the witness nor the other zones",
+            };
             format!(
-                "neither the witness nor the other zones are renewing its lease. If they are \
+                "{others} are renewing its lease. If they are \
                  permanently lost, {promote} continues without them"
             )
         });
@@ -111,9 +117,36 @@ fn warning(view: &View, name: &Name, zone: &Zone, lease: Option<Duration>) -> Op
     })
 }
 
-/// Builds an application's zone status. `lease` is the time remaining on the primary zone's lease
-/// on this node.
-pub(super) fn document(view: &View, name: &Name, zone: &Zone, lease: Option<Duration>) -> ZoneDoc {
+/// Describes a setting in `zones` that is not in effect.
+fn settings_warning(hosted: &Hosted, settings: &ZoneSettings, zone: &Zone) -> Option<String> {
+    if zone.owns() && settings.needs_leases() && zone.witnessed().is_none() {
+        return Some(
+            "the partition policy is suspended until the other zones answer, so promoting one of them \
+             would cause split brain. If one is lost for good, run `quorate zone part` and invite the rest again".to_owned(),
+        );
+    }
+    if settings.on_partition == Some(PartitionPolicy::Coordinated) && zone.third_site().is_none() {
+        return Some("the policy `coordinated` acts as `fail-safe` until a third site runs `quorate zone witness`".to_owned());
+    }
+    let events = hosted.events.as_ref().filter(|_| !settings.events.is_empty())?;
+    zone.peers().find_map(|(other, _)| {
+        Some(format!(
+            "no events arrive from zone {:.10}: {}",
+            other.to_string(),
+            events.zone_error(*other)?
+        ))
+    })
+}
+
+/// Builds an application's zone status.
+pub(super) fn document(hosted: &Hosted, view: &View, name: &Name, zone: &Zone) -> ZoneDoc {
+    let lease = hosted.apps.as_ref().and_then(|apps| apps.lease(name));
+    let settings = view.app(name).and_then(|app| app.definition.zones.clone()).unwrap_or_default();
+    let on_partition = match zone.witnessed() {
+        None => "autonomous",
+        Some(_) if zone.is_fail_safe() => "fail-safe",
+        Some(_) => "coordinated",
+    };
     let state = match () {
         () if zone.runs() => "owns",
         () if zone.owns() => "gives",
@@ -130,7 +163,11 @@ pub(super) fn document(view: &View, name: &Name, zone: &Zone, lease: Option<Dura
         zone: zone.own.to_string(),
         owner: zone.claim.zone.to_string(),
         epoch: zone.claim.epoch,
-        warning: warning(view, name, zone, lease),
+        warning: warning(view, name, zone, lease)
+            .or_else(|| settings_warning(hosted, &settings, zone)),
+        on_partition: on_partition.to_owned(),
+        services: settings.services.iter().map(ToString::to_string).collect(),
+        events: settings.events.iter().map(ToString::to_string).collect(),
         others: others
             .map(|(other, gates)| OtherDoc {
                 zone: other.to_string(),
@@ -153,7 +190,7 @@ pub(super) fn document(view: &View, name: &Name, zone: &Zone, lease: Option<Dura
                 aside: followed.aside.clone(),
             })
             .collect(),
-        witness: zone.witness.map(|witness| WitnessDoc {
+        witness: zone.third_site().map(|witness| WitnessDoc {
             zone: witness.zone.to_string(),
             watches: zone.witnessed().is_some(),
             ttl_ms: witness.terms.ttl.0,

@@ -124,7 +124,13 @@ fn application(html: &mut Html, view: &View, app: &AppDoc, totals: &Totals) {
         html.raw("</p>");
     }
     if let Some(zone) = zone {
-        html.raw("<p class=\"quiet\">").text(zone_summary(zone)).raw("</p>");
+        html.raw("<p class=\"quiet\">").text(zone_summary(zone));
+        html.raw(". Partition policy: ").text(&zone.on_partition);
+        let shared = [&zone.services[..], &zone.events].concat();
+        if !shared.is_empty() {
+            html.raw(". Shared: ").text(shared.join(", "));
+        }
+        html.raw("</p>");
     }
     html.raw("</li>");
 }

@@ -170,7 +170,7 @@ impl View {
 fn secondary_front(state: &Front, name: &str) -> Option<Front> {
     let stores = state.hosted.stores.as_ref()?;
     let Opened { node, data } = stores.opened().borrow().get(name)?.clone();
-    Some(Front::of(Hosted::further(node, data, stores.get(FIRST)), name))
+    Some(Front::of(Hosted::further(node, data, stores.get(FIRST)), name, None))
 }
 
 async fn count_conflicts(state: &Front) -> usize {

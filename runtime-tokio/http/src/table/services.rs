@@ -100,6 +100,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/events/{subject}",
         handlers: || post(pubsub::publish),
         operations: &[Operation {
+            query: &[("app", "The application that publishes the event")],
             takes: Some("application/octet-stream"),
             ..on(
                 "POST",
@@ -113,10 +114,10 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/events",
         handlers: || get(pubsub::listen),
         operations: &[Operation {
-            query: &[(
-                "subject",
-                "A subject pattern such as `orders.*` or `orders.>`; may be repeated",
-            )],
+            query: &[
+                ("subject", "A subject pattern such as `orders.*` or `orders.>`; may be repeated"),
+                ("app", "Only the events that this application publishes; may be repeated"),
+            ],
             gives: EVENTS,
             ..on(
                 "GET",

@@ -404,6 +404,7 @@ impl Apps {
                 state: Health::Passing,
                 why: String::new(),
                 ttl: None,
+                origin: None,
             };
             self.hosts[node].wanted.insert(key(name, &id_of(&app, id)), encode(&instance));
         }

@@ -75,6 +75,8 @@ quorate_sim::marks! {
         Command::Checked { .. } => "named check result received",
         // `node_updates` covers this.
         Command::HookEnded { .. } => "hook ended",
+        // `ring_data` covers this.
+        Command::Ring { news: RingInput::Prepared { .. }, .. } => "directory prepared",
     }
 
     /// Coverage marks for the agent's events.
@@ -106,6 +108,8 @@ quorate_sim::marks! {
         ;
         // `node_updates` covers this.
         Event::Hook { .. } => "hook started",
+        // `ring_data` covers this.
+        Event::Ring { order: Order::Prepare { .. }, .. } => "directory requested",
     }
 
     /// Coverage marks for the events of the virtual IP state machine.

@@ -11,11 +11,12 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::apps::partition_data::PartitionData;
 use quorate_core::apps::record::{Key, Table, encode};
 use quorate_core::apps::ring::registry::{Owner, RingKey, Seat, Write};
 use quorate_core::apps::ring::words::{FromProgram, ToProgram};
 use quorate_core::apps::ring::{Order, Partition, RingInput};
-use quorate_core::apps::words::Id;
+use quorate_core::apps::words::{Id, Span as Duration};
 use quorate_core::registry::Fence;
 use quorate_sim::trial::Named;
 use quorate_sim::{
@@ -23,12 +24,14 @@ use quorate_sim::{
 };
 
 use super::kind::{Kind, SINGLE};
+use super::partition_data::Directories;
 use super::plans::begun;
 use super::{Act, Apps, Command, Name, TTL_MS};
 
-pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "apps", Apps;
+pub(crate) static SCENARIOS: [Named; 4] = scenarios! { "apps", Apps;
     ring "ring nodes crash, pause, are partitioned and drained, responses are lost, and programs \
          fail to release partitions" ["partition release ignored", "answer lost", "written late", "claim lost", "crashed during a partition release", "partition released unrequested"];
+    ring_data "as `ring`, and each partition has a directory that moves with it" ["partition data kept", "partition data discarded"];
     ring_heirs "ring nodes that own partitions crash one after another, the placer among them" [];
     ring_moves "nodes leave and rejoin a ring, and no more partitions move than necessary" [];
 };
@@ -46,6 +49,7 @@ type WriteOrigin = (Name, u64, u64);
 /// Settings and checker state for rings.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rings {
+    pub(super) directories: Directories,
     /// Whether responses are lost and programs fail to release partitions.
     unreliable: bool,
     /// Maximum time for which a previously owned partition may be unowned.
@@ -142,9 +146,13 @@ impl Apps {
                     cx.command(program_output(&app, program.run, &format!("released {partition}")));
                 }
             }
+            Order::Prepare { run, directory, source } => {
+                self.prepare_directory((app, run), directory, source, cx);
+            }
             Order::Ask { run, seat, write } => self.write(node, (app, run, seat), write, cx),
             Order::Tell(ToProgram::Own { partition, token, word: note }) => {
                 self.rings.assignments += 1;
+                self.use_directory(&app, partition, cx);
                 if self.rings.unowned_us.is_some()
                     && let Err(wrong) = self.rings.check_note(partition, &note)
                 {
@@ -459,6 +467,13 @@ fn ring(seed: u64) -> (Apps, Plan<Act>) {
     }
     let mut apps = Apps::new(nodes, &kinds);
     apps.rings.unreliable = true;
+    (apps, plan)
+}
+
+fn ring_data(seed: u64) -> (Apps, Plan<Act>) {
+    let (mut apps, plan) = ring(seed);
+    let discard_after = seed.is_multiple_of(3).then_some(Duration(1_000));
+    apps.rings.directories.settings = Some(PartitionData { path: "data".into(), discard_after });
     (apps, plan)
 }
 

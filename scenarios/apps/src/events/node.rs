@@ -206,7 +206,7 @@ impl PubSubNode {
                 listener.place.next += 1;
                 let news = match items {
                     FeedItem::Gap if !listener.is_live && !listener.is_back => continue,
-                    FeedItem::Gap => Delivery::Missed,
+                    FeedItem::Gap | FeedItem::ZoneGap => Delivery::Missed,
                     FeedItem::Event(event)
                         if listener.subjects.iter().any(|it| it.matches(&event.subject)) =>
                     {

@@ -112,6 +112,7 @@ impl CatalogFuzzer {
             state: any(rng, &[State::Passing, State::Passing, State::Warning, State::Critical]),
             why: String::new(),
             ttl: None,
+            origin: None,
         };
         let old = self.all.remove(&instance_key);
         let new = any(rng, &[None, old.clone(), Some(new.clone()), Some(new)]);

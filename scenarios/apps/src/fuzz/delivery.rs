@@ -46,7 +46,7 @@ fn patterns(rng: &mut Rng) -> Vec<Pattern> {
 
 fn event(rng: &mut Rng, to: u64, bytes: usize) -> Arc<Event> {
     let subject = any(rng, &["a.a", "a.b", "b.a"]).parse().expect("a subject");
-    Arc::new(Event { subject, value: vec![0; bytes], node: node(to) })
+    Arc::new(Event { subject, value: vec![0; bytes], node: node(to), app: None, zone: None })
 }
 
 pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
@@ -123,7 +123,7 @@ fn followed(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
             FeedItem::Event(it) => {
                 Some(following.place.map(|cursor| (cursor.next, it.subject.clone())))
             }
-            FeedItem::Gap | FeedItem::More => Some(None),
+            FeedItem::Gap | FeedItem::ZoneGap | FeedItem::More => Some(None),
         };
         check_equal(
             "a follower must receive exactly the matching events and gaps, in order",

@@ -98,8 +98,16 @@ pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
 fn remembered(rng: &mut Rng) -> Result<(), String> {
     let (bytes, most) = any(rng, &[(8, 8_192), (256 << 10, 63), (100 << 10, 163)]);
     let (subject, mut recent) = ("a".parse().expect("a subject"), Recent::new(1));
-    let (event, first) =
-        (Arc::new(Event { subject, value: vec![0; bytes], node: NodeId([0; 32]) }), recent.end());
+    let (event, first) = (
+        Arc::new(Event {
+            subject,
+            value: vec![0; bytes],
+            node: NodeId([0; 32]),
+            app: None,
+            zone: None,
+        }),
+        recent.end(),
+    );
     (0..most + 100).for_each(|_| recent.hear(FeedItem::Event(Arc::clone(&event))));
     let (begin, items) = recent.from(first);
     check_equal(

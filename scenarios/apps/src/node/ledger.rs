@@ -25,6 +25,8 @@ pub(super) enum Origin {
     Election,
     /// An operator has accepted the loss of commits.
     Forced,
+    /// As `Forced`, while `zone status` showed that the primary zone was fail-safe.
+    FailSafe,
     /// As `Forced`, in the zone that was the primary already.
     Kept,
 }
@@ -71,6 +73,9 @@ impl Ledger {
         let claim = after.claim;
         let origin = match before.wish().map(|request| after.progress(request)) {
             Some(Progress::Proven) => Origin::Handover,
+            _ if is_forced && before.is_fail_safe() && !before.owns() => {
+                if before.witnessed().is_some() { Origin::FailSafe } else { Origin::Forced }
+            }
             _ if before.elected == Some(claim) => Origin::Election,
             _ if is_forced && before.owns() => Origin::Kept,
             _ if is_forced => Origin::Forced,
@@ -113,8 +118,11 @@ impl Ledger {
     /// Returns whether `later` follows `earlier` without an operator having forced it, so that their
     /// programs must not overlap.
     pub(super) fn excludes(&self, earlier: Claim, mut later: Claim) -> bool {
-        while let Some(Epoch { origin: Origin::Handover | Origin::Election, parent, .. }) =
-            self.epochs.get(&later)
+        while let Some(Epoch {
+            origin: Origin::Handover | Origin::Election | Origin::FailSafe,
+            parent,
+            ..
+        }) = self.epochs.get(&later)
         {
             if *parent == earlier {
                 return true;

@@ -16,10 +16,11 @@ mod updates;
 
 use updates::node_updates;
 
-pub(crate) static SCENARIOS: [Named; 5] = scenarios! { "whole nodes", Deployment;
+pub(crate) static SCENARIOS: [Named; 6] = scenarios! { "whole nodes", Deployment;
     node_cluster "a singleton with databases and a pool on three whole nodes, with an operator, damaged files and all faults" ["started on another node", "damaged", "replica failed", "shut down", "program killed on stop", "power failed during a write", "remedy: backup restored"];
     node_zones "two zones of whole nodes, with promotions, site outages and all faults" ["handed over", "forced promotion", "lossless promotion refused", "standby report checked", "lost rows are quarantined", "standby damaged"];
     node_witness "two zones of whole nodes and a zone witness, with promotions, site outages and all faults" ["elected", "zone lease ended", "handed over"];
+    node_federation "fail-safe or coordinated zones of whole nodes that share a service, with promotions, site outages and all faults" ["fail-safe promotion", "zone lease ended", "handed over"];
     node_stores "whole nodes whose cluster runs over the mesh, beside a main and a secondary store, with all faults" ["started on another node", "wrote to the main store", "wrote to the secondary store", "handed over"];
     node_updates "rolling, canary and blue-green updates on four whole nodes, some to versions that crash" ["update passed", "update rolled back"];
 };
@@ -39,6 +40,11 @@ fn node_zones(seed: u64) -> (Deployment, Plan<Op>) {
 
 fn node_witness(seed: u64) -> (Deployment, Plan<Op>) {
     draw(seed, &[&[3, 3, 1], &[3, 1, 1], &[1, 3, 1], &[1, 1, 1], &[1, 1, 1]], SimTime::secs(50))
+}
+
+fn node_federation(seed: u64) -> (Deployment, Plan<Op>) {
+    let layouts: &[&[usize]] = &[&[3, 1], &[1, 3], &[1, 1], &[1, 1], &[1, 1, 1]];
+    draw_with(seed, layouts, SimTime::secs(40), Sites::add_federation)
 }
 
 fn node_stores(seed: u64) -> (Deployment, Plan<Op>) {
@@ -160,6 +166,7 @@ fn draw_with(
         copies: if rng.below(4) == 0 { 1 } else { 2 },
         ttl: Duration([2_000, 3_000, 5_000, 20_000][rng.below(4) as usize]),
         hooks: None,
+        zones: None,
         stop_within: Duration(500 << rng.below(4)),
         legacy: (rng.below(5) == 0).then_some(0),
         keys: Vec::new(),

@@ -152,11 +152,6 @@ impl SimulatedDatabase {
         self.disk.has_hidden_change()
     }
 
-    /// Returns whether a lost replica would recognise its file, if that came back.
-    pub(crate) fn remembers_its_file(&self) -> bool {
-        self.disk.has(StateFile::BeforeLoss) || self.disk.has(StateFile::Recovered)
-    }
-
     pub(crate) fn is_closed_cleanly(&self) -> bool {
         self.open.is_none() && self.disk.has_sentinel() && self.disk.has(StateFile::Closed)
     }

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use quorate_core::apps::definition::{Database, Definition};
+use quorate_core::apps::federation::{PartitionPolicy, ZoneSettings};
 use quorate_core::apps::hooks::Hooks;
 use quorate_core::apps::words::{Mode, Name, Span};
 use quorate_core::apps::zone::witness::Terms;
@@ -28,6 +29,7 @@ pub(super) struct Sites {
     pub(super) copies: usize,
     pub(super) ttl: Span,
     pub(super) hooks: Option<Hooks>,
+    pub(super) zones: Option<ZoneSettings>,
     pub(super) stop_within: Span,
     /// A node that answers other zones without a trailer, as earlier versions do.
     pub(super) legacy: Option<usize>,
@@ -50,6 +52,18 @@ impl Sites {
     /// Gives each node a key, so that it can run stores.
     pub(super) fn add_stores(&mut self) {
         self.keys = (0..self.nodes()).map(|it| Identity::from_seed([it as u8 + 1; 32])).collect();
+    }
+
+    /// Makes the singleton run under leases from other zones, and shares a service of its name.
+    pub(super) fn add_federation(&mut self) {
+        let zones = self.zones.insert(ZoneSettings::default());
+        let has_witness = self.sizes.len() > WITNESS;
+        zones.on_partition = Some(if has_witness {
+            PartitionPolicy::Coordinated
+        } else {
+            PartitionPolicy::FailSafe
+        });
+        zones.services.push(self.singleton.clone());
     }
 
     pub(super) fn id(&self, node: usize) -> NodeId {
@@ -85,6 +99,7 @@ impl Sites {
         Definition {
             database: self.databases.iter().map(database).collect(),
             hooks: self.hooks.clone(),
+            zones: self.zones.clone(),
             ..self.definition(&self.singleton)
         }
     }

@@ -216,6 +216,7 @@ impl Deployment {
                 return Err("the loss of one link must not cause an election".to_owned());
             }
             Origin::Election => view.mark("elected"),
+            Origin::FailSafe => view.mark("fail-safe promotion"),
             Origin::Handover => view.mark("handed over"),
             Origin::Forced if is_damaged => {
                 self.void = Some("void: a damaged standby zone was promoted by force");

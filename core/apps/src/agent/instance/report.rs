@@ -116,7 +116,11 @@ impl Instance {
             return None;
         };
         let (build, failures, since_ms) = (self.build, self.health.failures(), here.cx.wall.0);
-        let details = Details { checks: self.monitor.statuses.clone(), hook: self.hooks.warning() };
+        let details = Details {
+            checks: self.monitor.statuses.clone(),
+            hook: self.hooks.warning(),
+            transfer: self.ring.transfer_status(),
+        };
         let details = (details != Details::default()).then(|| details.into());
         Some(Report { state, build, token, priority, failures, since_ms, why, details })
     }

@@ -32,6 +32,7 @@ fn catalog(all: &[(u8, bool, State)]) -> Catalog {
             state: *state,
             why: String::new(),
             ttl: None,
+            origin: None,
         };
         let key = key(&name("web"), &node.to_string());
         catalog.take(1, key.as_bytes(), Some(&encode(&instance)));

@@ -55,14 +55,19 @@ pub(super) fn finish_interrupted_reset(host: &mut impl Host) -> FileResult {
 /// Takes the replica out of service and arranges for its log to be discarded when it is next
 /// opened. `make_reset` receives the history that the replica had when it was last intact.
 fn reset(host: &mut impl Host, make_reset: impl FnOnce(Option<History>) -> Reset) -> FileResult {
-    // Do this first: after a crash, the history from an earlier loss must not be mistaken for this
-    // one's.
-    let earlier = state::history_before_loss(host.disk())?;
-    host.disk().remove(StateFile::BeforeLoss)?;
-    host.disk().sync_directory()?;
+    host.command(ReplicaCommand::Freeze)?;
+    let (promised, intact) = host.query(|it, _| {
+        (it.copy.promised(), (!it.copy.is_lost()).then(|| it.copy.history().clone()))
+    })?;
+    // The history is saved before the log discards it, so that no crash loses it.
+    if let Some(history) = intact {
+        host.disk().write(State::BeforeLoss(history))?;
+    }
     host.command(ReplicaCommand::Lose)?;
-    let (promised, before) = host.query(|it, _| (it.copy.promised(), it.before_loss.clone()))?;
-    state::reset(host.disk(), promised, make_reset(before.or(earlier)))
+    // Waits until the loss is durable.
+    host.query(|_, _| ())?;
+    let history = state::history_before_loss(host.disk())?;
+    state::reset(host.disk(), promised, make_reset(history))
 }
 
 /// Returns the closed file's checksum, if it has passed through one of these states.

@@ -4,9 +4,10 @@
 use std::sync::Arc;
 
 use quorate_core::apps::activation::Step;
-use quorate_core::apps::agent;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::record::State;
 use quorate_core::apps::words::Name;
+use quorate_core::apps::{agent, service};
 use quorate_core::machine::{Time, earliest};
 use quorate_core::supervisor::Command;
 
@@ -86,9 +87,23 @@ impl Node {
                 let result = if self.rng.below(3) == 0 { Err("busy".to_owned()) } else { Ok(()) };
                 self.tell(Command::Agent(agent::Command::HookEnded { app, invocation, result }));
             }
+            agent::Event::Report { app, report } if self.sites.zones.is_some() => {
+                self.publish_service(&app, report.is_some_and(|it| it.state == State::Ready));
+            }
             agent::Event::Halt { app, .. } => self.exit(&app, "program killed on stop", fx),
             _ => {}
         }
+    }
+
+    fn publish_service(&mut self, app: &Name, is_ready: bool) {
+        let node = self.cx.me;
+        let record = format!(
+            r#"{{"node":"{node}","address":"host","service":{{"port":80}},"state":"passing"}}"#
+        );
+        self.tell(Command::Publish(
+            service::key(app, &service::id_of(app, node)),
+            is_ready.then(|| record.into()),
+        ));
     }
 
     fn spawn(&mut self, definition: Arc<Definition>, run: u64, at: Time, fx: Fx<'_>) {

@@ -74,6 +74,7 @@ impl Node {
                 ZoneResponse::Refused(why) if is_fetch => Err(why),
                 _ => Ok(Output::Response(response, trailer)),
             },
+            Some(ZoneReply::Tunnel(..)) => unreachable!("whole nodes make no calls"),
             None => Err("the connection has failed".to_owned()),
         };
         self.finish_task(ticket, result, fx);

@@ -24,6 +24,7 @@ pub(super) fn node_updates(seed: u64) -> (Deployment, Plan<Op>) {
     let mut hooks = Hooks::default();
     (hooks.before_move, hooks.after_move) = (vec!["is-idle".into()], vec!["notify".into()]);
     let sites = Sites {
+        zones: None,
         hooks: Some(hooks),
         sizes: vec![4],
         singleton: name("shop"),

@@ -1,7 +1,10 @@
 //! What must hold once the faults have ended.
 
 use quorate_core::apps::definition::STANDBYS;
+use quorate_core::apps::service::SERVICES;
+use quorate_core::apps::service::catalog::{Catalog, Filter};
 use quorate_core::apps::zone::Zone;
+use quorate_core::registry::{Query, Reply};
 use quorate_sim::View;
 
 use super::{Deployment, FINAL_COMMITS, rows};
@@ -28,6 +31,7 @@ impl Deployment {
         for zone in 0..self.zones.len() {
             self.check_zone(zone, primary, view)?;
             self.check_stores(zone, view)?;
+            self.check_discovery(zone, primary, view)?;
         }
         self.check_versions(view)?;
         let Some(pool) = &self.sites.pool else { return Ok(()) };
@@ -36,6 +40,33 @@ impl Deployment {
             return Err("a pool must have its number of instances".to_owned());
         }
         Ok(())
+    }
+
+    fn check_discovery(
+        &self,
+        zone: usize,
+        primary: usize,
+        view: &View<'_, Self>,
+    ) -> Result<(), String> {
+        let node =
+            view.machine(self.sites.members(zone).start).filter(|_| self.sites.zones.is_some());
+        let list =
+            Query::List { prefix: SERVICES.into(), after: None, limit: u32::MAX, keys_only: false };
+        let Some(Ok(Reply::Items { items, .. })) =
+            node.map(|it| it.cluster().registry().query(&list))
+        else {
+            return Ok(());
+        };
+        let catalog = Catalog::load(0, items.iter().map(|it| (it.key.to_vec(), it.value.to_vec())));
+        let found: Vec<_> = catalog.find(&Filter::default()).map(|it| it.instance.node.0).collect();
+        if found.len() == items.len()
+            && found == Vec::from_iter((zone != WITNESS).then(|| self.sites.id(primary)))
+        {
+            return Ok(());
+        }
+        Err(format!(
+            "each zone but the witness must list the shared service's one instance: {items:?}"
+        ))
     }
 
     fn check_zone(&self, zone: usize, primary: usize, view: &View<'_, Self>) -> Result<(), String> {
@@ -50,8 +81,12 @@ impl Deployment {
             if record.wants.is_some() || record.gives.is_some() || record.elected.is_some() {
                 return Err("no handover or election must be pending".to_owned());
             }
-            if self.zones.len() > WITNESS && record.witnessed().is_none() {
-                return Err("the witness must supervise the primary zone".to_owned());
+            let has_witness = self.zones.len() > WITNESS;
+            let needs_leases = has_witness || self.sites.zones.is_some();
+            if needs_leases
+                && (record.witnessed().is_none() || record.is_fail_safe() == has_witness)
+            {
+                return Err("the partition policy must be in effect".to_owned());
             }
         }
         let replicas = match zone {

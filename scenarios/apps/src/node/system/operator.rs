@@ -17,7 +17,6 @@ use super::Deployment;
 use super::damage::Damage;
 use super::updates::Release;
 use crate::node::disk::FileFault;
-use crate::node::disk::pages::Pages;
 use crate::node::host::{Node, NodeCommand};
 use crate::node::ledger::Origin;
 use crate::node::sites::{TERMS, WITNESS};
@@ -166,7 +165,7 @@ impl Deployment {
         let PendingPromotion { zone, is_confirmed, lossless, after } = self.promotions[&id];
         cx.mark(match outcome {
             // Its write may still be applied.
-            Outcome::Failed(_) => return Ok(()),
+            Outcome::Failed(_) | Outcome::Pending => return Ok(()),
             Outcome::Promoted => "promotion succeeded",
             Outcome::Preview(_) => "promotion previewed",
             Outcome::NotLossless(_) => "lossless promotion refused",
@@ -250,20 +249,6 @@ impl Deployment {
         (rotated.find(is_eligible) == Some(node)).then_some(index)
     }
 
-    /// Returns a file that is back on `node`, but has to be restored from its own path: the node
-    /// crashed before it had recorded which file it was missing, and no other has the database.
-    fn unrecognised_file(&self, node: usize, machine: &Node) -> Option<(usize, Pages)> {
-        let (site, app) = (&self.zones[0], &self.sites.singleton);
-        let all = || self.sites.databases.iter().map(|it| Replicas::of(&site.records, app, it));
-        let index = all().position(|it| it.are_all_lost())?;
-        let is_due = self.has_unmounted
-            && !self.has_lost_all
-            && site.victim != Some(node)
-            && all().all(|it| it.is_in_sync(self.sites.id(node)))
-            && !machine.databases[index].remembers_its_file();
-        Some((index, machine.databases[index].contents().filter(|_| is_due)?))
-    }
-
     fn apply_remedies(&mut self, node: usize, is_first: bool, cx: &mut HostCx<'_, Self>) {
         let (zone, healed_at) = (self.sites.zone_of(node), *self.healed_at.get_or_insert(cx.now()));
         let Some(machine) = cx.view().machine(node) else { return };
@@ -278,16 +263,12 @@ impl Deployment {
                 .is_some_and(|it| it.edited && (it.lost || it.failed && site.victim == Some(node)))
         };
         let is_promoting = machine.is_promoting();
-        let unrecognised = self.unrecognised_file(node, machine);
         for index in (0..self.sites.databases.len()).filter(is_replaced) {
             cx.mark("remedy: replaced file deleted");
             cx.command(NodeCommand::Damage(index, FileFault::Delete));
         }
         if self.has_unmounted {
             self.operate(node, Op::Mount, cx);
-        }
-        if let Some((index, file)) = unrecognised {
-            cx.command(NodeCommand::Restore(index, file));
         }
         // Concurrent restores on different nodes would split the databases between them.
         let is_restoring = |node| cx.view().machine(node).is_some_and(Node::is_restoring);

@@ -1,0 +1,67 @@
+//! Which events a zone requests from the others, and which it grants them. Two zones have one stream,
+//! however many applications link them, so no event is delivered twice.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::event::{Pattern, Subject};
+use crate::record::View;
+use crate::words::Name;
+use crate::zone::{Gate, ZoneId};
+
+/// One zone's subscription to another's events.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventRequest {
+    /// The secret of each application that links the zones.
+    secrets: BTreeMap<Name, String>,
+    subjects: BTreeSet<Pattern>,
+}
+
+impl EventRequest {
+    /// Returns whether the subscribing zone imports this subject.
+    #[must_use]
+    pub fn wants(&self, subject: &Subject) -> bool {
+        self.subjects.iter().any(|it| it.matches(subject))
+    }
+
+    /// Returns the subjects that the zone with this `view` exports to the holder of these secrets.
+    #[must_use]
+    pub fn granted(&self, view: &View) -> Vec<Pattern> {
+        let shared = self.secrets.iter().filter_map(|(name, secret)| {
+            let app = view.app(name)?;
+            app.zone.as_ref().filter(|zone| zone.has_secret(secret) && !zone.is_witness())?;
+            app.definition.zones.as_ref()
+        });
+        shared.flat_map(|it| it.events.iter().cloned()).collect()
+    }
+}
+
+/// What to request from another zone, and where.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EventImport {
+    /// The subscription.
+    pub request: EventRequest,
+    /// The zone's endpoints; at least one.
+    pub endpoints: Vec<Gate>,
+}
+
+impl EventImport {
+    /// Returns this zone's subscriptions.
+    #[must_use]
+    pub fn all(view: &View) -> BTreeMap<ZoneId, EventImport> {
+        let mut all = BTreeMap::<_, EventImport>::new();
+        for (name, app) in view.apps() {
+            let (Some(zone), Some(settings)) = (&app.zone, &app.definition.zones) else { continue };
+            for (other, endpoints) in zone.peers().filter(|_| !settings.events.is_empty()) {
+                let import = all.entry(*other).or_default();
+                import.request.secrets.insert(name.clone(), zone.secret.clone());
+                import.request.subjects.extend(settings.events.iter().cloned());
+                import.endpoints.extend(endpoints.iter().cloned());
+            }
+        }
+        all
+    }
+}
