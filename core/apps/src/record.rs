@@ -289,6 +289,9 @@ pub struct Details {
     /// The progress or failure of a ring's incoming directories, or empty.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub transfer: String,
+    /// Whether that transfer has failed repeatedly.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub is_transfer_failing: bool,
 }
 
 /// The state of an application's instance on a node.

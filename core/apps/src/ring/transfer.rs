@@ -157,19 +157,30 @@ impl Ring {
             .count()
     }
 
+    /// Returns whether some transfer has failed repeatedly.
+    pub(crate) fn is_transfer_failing(&self) -> bool {
+        self.owned
+            .values()
+            .any(|it| it.transfer.as_ref().is_some_and(|it| it.backoff_ms > RETRY_MS.0))
+    }
+
     /// Describes the transfers that are slow or failing, or returns an empty string.
     pub(crate) fn transfer_status(&self) -> String {
         let all = || {
             self.owned.iter().filter_map(|(partition, it)| Some((partition, it.transfer.as_ref()?)))
         };
-        all().find(|(_, it)| !it.status.is_empty()).map_or_else(String::new, |(partition, it)| {
-            let others =
-                Some(all().count() - 1).filter(|it| *it > 0).map(|it| format!(" (and {it} more)"));
-            format!(
-                "partition {partition}{} waits for its data: {}",
-                others.unwrap_or_default(),
-                it.status
-            )
-        })
+        all()
+            .filter(|(_, it)| !it.status.is_empty())
+            .max_by_key(|(_, it)| it.backoff_ms)
+            .map_or_else(String::new, |(partition, it)| {
+                let others = Some(all().count() - 1)
+                    .filter(|it| *it > 0)
+                    .map(|it| format!(" (and {it} more)"));
+                format!(
+                    "partition {partition}{} waits for its data: {}",
+                    others.unwrap_or_default(),
+                    it.status
+                )
+            })
     }
 }

@@ -24,6 +24,8 @@ use crate::registry::{Edit, Get, List, Update, UpdateError};
 /// Time that a promotion waits right after a handover, so that the former primary zone can learn of
 /// the handover and catch up, in milliseconds.
 const CATCH_UP_MS: u64 = 6_000;
+/// Further time that a promotion waits for the replicas to confirm a failed probe, in milliseconds.
+const CONFIRM_LOSS_MS: u64 = 15_000;
 /// Interval between reads of the registry while waiting, in milliseconds.
 const POLL_MS: u64 = 100;
 
@@ -224,7 +226,7 @@ impl State {
             Phase::Probing(view, queries, best) => {
                 let owner = probe(io, zone_of(view, io.app)?, queries, best)?;
                 let view = core::mem::take(view);
-                return Some(self.on_owner(io, &view, owner));
+                return Some(self.on_probed(io, &view, owner));
             }
             Phase::FailingOver(update, decision) => {
                 self.until = io.now().after_ms(HANDOVER_MS);
@@ -304,7 +306,11 @@ impl State {
             }
             (Some(zone), None) => zone,
         };
-        let owner = match best.and_then(|report| Owner::reported(report, io.wall_ms)) {
+        // The primary zone may have been lost since the report. A handover would then only fail.
+        let may_fail_over =
+            self.handover.is_none() && !self.options.lossless && self.options.can_probe;
+        let reported = best.and_then(|report| Owner::reported(report, io.wall_ms));
+        let owner = match reported.filter(|_| !may_fail_over) {
             Some(owner) => owner,
             None if self.options.can_probe && best.is_some() && !zone.owns() => {
                 let start =
@@ -317,6 +323,18 @@ impl State {
             None => Owner::Silent,
         };
         self.on_owner(io, &view, owner)
+    }
+
+    fn on_probed(&self, io: &mut Io<'_>, view: &View, owner: Owner) -> Phase {
+        let reported = view.furthest(io.app).and_then(|(_, it)| Owner::reported(it, io.wall_ms));
+        // Perhaps only this node is cut off.
+        if reported.is_some()
+            && owner == Owner::Silent
+            && io.now() < self.until.after_ms(CONFIRM_LOSS_MS)
+        {
+            return Phase::Sleeping(io.after_ms(POLL_MS));
+        }
+        self.on_owner(io, view, reported.unwrap_or(owner))
     }
 
     fn on_owner(&self, io: &mut Io<'_>, view: &View, owner: Owner) -> Phase {

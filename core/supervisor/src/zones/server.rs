@@ -19,7 +19,7 @@ use quorate_cluster::registry::{Query, Refusal, Reply};
 use quorate_machine::{NodeId, Time};
 
 use super::exchange::{Record, ZoneUpdate};
-use super::services::Export;
+use super::services::{Export, shared_services};
 use crate::databases::Databases;
 use crate::io::{Io, Shared};
 use crate::message::{Event, Notice, Output, Task, ZoneReply};
@@ -179,6 +179,9 @@ impl Server {
                 Err(ZoneReply::Pages(io.app.clone(), database))
             }
             RequestKind::Pages(_) => Err(refuse("this node has no replica of the database")),
+            RequestKind::Services if shared_services(app).is_empty() => {
+                Err(reply(ZoneResponse::Services(Vec::new())))
+            }
             RequestKind::Services => {
                 Export::start(io, app, None).map(Served::Exporting).map_err(refuse)
             }

@@ -26,7 +26,7 @@ const EXPIRY_MS: u64 = 2 * REQUEST_TIMEOUT_MS;
 /// Maximum size of the instances that a zone exports, in bytes: about two thousand.
 const MAX_EXPORT_BYTES: usize = 768 << 10;
 
-fn shared_services(app: &App) -> &[Name] {
+pub(super) fn shared_services(app: &App) -> &[Name] {
     app.definition.zones.as_ref().map_or(&[], |it| &it.services)
 }
 

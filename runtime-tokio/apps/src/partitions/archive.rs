@@ -10,6 +10,9 @@ use nix::unistd::geteuid;
 
 pub(super) type Digest = [u8; 32];
 
+/// The directory's name in the archive, where it has its own mode and owner.
+const TOP: &str = "data";
+
 /// Visits the files, directories and symbolic links below `root` in a fixed order, by relative path.
 fn walk(root: &Path, mut visit: impl FnMut(&Path, &Metadata) -> io::Result<()>) -> io::Result<()> {
     let mut pending = vec![PathBuf::new()];
@@ -43,13 +46,17 @@ pub(super) fn size(root: &Path) -> io::Result<u64> {
 pub(super) fn pack(root: &Path, out: impl Write) -> io::Result<()> {
     let mut archive = tar::Builder::new(out);
     archive.follow_symlinks(false);
-    walk(root, |path, _| archive.append_path_with_name(root.join(path), path))?;
+    archive.append_dir(TOP, root)?;
+    walk(root, |path, _| {
+        archive.append_path_with_name(root.join(path), Path::new(TOP).join(path))
+    })?;
     archive.into_inner()?.flush()
 }
 
-/// Unpacks a stream, and makes the result durable.
-pub(super) fn unpack(input: impl Read, root: &Path) -> io::Result<()> {
+/// Unpacks a stream below `root`, makes the directory durable, and returns its path.
+pub(super) fn unpack(input: impl Read, root: &Path) -> io::Result<PathBuf> {
     let mut archive = tar::Archive::new(input);
+    archive.set_preserve_permissions(true);
     archive.set_preserve_ownerships(geteuid().is_root());
     // The library's message names the temporary path, and omits the cause.
     archive.unpack(root).map_err(|it| io::Error::other(it.kind().to_string()))?;
@@ -58,7 +65,7 @@ pub(super) fn unpack(input: impl Read, root: &Path) -> io::Result<()> {
         root,
         |path, it| if it.is_symlink() { Ok(()) } else { File::open(root.join(path))?.sync_all() },
     )?;
-    File::open(root)?.sync_all()
+    Ok(root.join(TOP))
 }
 
 /// Hashes the names, types and contents below `root`.
@@ -87,7 +94,7 @@ pub(super) fn digest(root: &Path) -> io::Result<Digest> {
 #[cfg(test)]
 mod tests {
     use std::ffi::OsStr;
-    use std::os::unix::fs::symlink;
+    use std::os::unix::fs::{PermissionsExt, symlink};
 
     use super::*;
 
@@ -99,11 +106,13 @@ mod tests {
         fs::write(from.path().join(&file), "data").unwrap();
         File::create(from.path().join("sparse")).unwrap().set_len(1 << 20).unwrap();
         symlink("/outside/.//missing", from.path().join("link")).unwrap();
+        fs::set_permissions(from.path(), fs::Permissions::from_mode(0o1750)).unwrap();
         let mut stream = Vec::new();
         pack(from.path(), &mut stream).unwrap();
-        unpack(&stream[..], to.path()).unwrap();
-        assert_eq!(digest(from.path()).unwrap(), digest(to.path()).unwrap());
-        fs::write(to.path().join(&file), "date").unwrap();
-        assert_ne!(digest(from.path()).unwrap(), digest(to.path()).unwrap());
+        let copy = unpack(&stream[..], to.path()).unwrap();
+        assert_eq!(copy.metadata().unwrap().mode() & 0o7777, 0o1750);
+        assert_eq!(digest(from.path()).unwrap(), digest(&copy).unwrap());
+        fs::write(copy.join(&file), "date").unwrap();
+        assert_ne!(digest(from.path()).unwrap(), digest(&copy).unwrap());
     }
 }

@@ -69,11 +69,11 @@ impl Root {
         directory.lock().map(|()| directory)
     }
 
-    /// Creates `directory` with the contents that `fill` writes, completely or not at all.
+    /// Creates `directory` atomically, from the one that `fill` writes below a temporary path.
     pub(super) fn store(
         &self,
         directory: DirectoryId,
-        fill: impl FnOnce(&Path) -> io::Result<()>,
+        fill: impl FnOnce(&Path) -> io::Result<PathBuf>,
     ) -> io::Result<()> {
         for (earlier, path) in self.list(INCOMING) {
             if earlier.partition == directory.partition && earlier.token < directory.token {
@@ -82,10 +82,10 @@ impl Root {
         }
         let draft =
             self.create(INCOMING)?.join(format!("{directory}-{:.16}", Hash(secret()).to_string()));
-        let stored = fs::create_dir(&draft).and_then(|()| fill(&draft)).and_then(|()| {
+        let stored = fs::create_dir(&draft).and_then(|()| fill(&draft)).and_then(|copy| {
             let (_lock, path) = (self.lock()?, self.path(directory));
             // Another attempt has finished, and the program may already use its result.
-            if path.exists() { Ok(()) } else { fs::rename(&draft, path) }
+            if path.exists() { Ok(()) } else { fs::rename(copy, path) }
         });
         stored.and(remove(&draft))
     }

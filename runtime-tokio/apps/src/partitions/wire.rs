@@ -142,9 +142,9 @@ pub(super) async fn receive(
     let ((sender, frames), path) = (mpsc::channel(QUEUE), root.0.clone());
     let fill = |draft: &Path| {
         let mut reader = FrameReader { frames, data: Bytes::new(), digest: None };
-        archive::unpack(&mut reader, draft)?;
-        match Some(archive::digest(draft)?) == reader.digest {
-            true => Ok(()),
+        let copy = archive::unpack(&mut reader, draft)?;
+        match Some(archive::digest(&copy)?) == reader.digest {
+            true => Ok(copy),
             false => Err(io::Error::other(
                 "the copy differs from the original: is the previous owner still writing?",
             )),

@@ -27,6 +27,8 @@ pub(super) struct Members {
     /// Empty if the members are unknown.
     all: BTreeSet<NodeId>,
     pub(super) unreachable: BTreeSet<NodeId>,
+    /// This node's applications, which know their leases from other zones.
+    apps: Option<quorate_app_host::Apps>,
 }
 
 impl Members {
@@ -35,6 +37,7 @@ impl Members {
         let members = status.map(|status| status.members).unwrap_or_default();
         let unreachable = members.iter().filter(|member| !member.reachable);
         Members {
+            apps: hosted.apps.clone(),
             all: members.iter().map(|member| member.node).collect(),
             unreachable: unreachable.map(|member| member.node).collect(),
         }
@@ -76,6 +79,14 @@ pub(super) fn assess(
         && let Some((why, help)) = outage(view, names, (name, app), &doc)
     {
         (doc.state, doc.why, doc.help) = ("partly".to_owned(), Some(why), Some(help));
+    }
+    let lease = members.apps.as_ref().and_then(|apps| apps.lease(name));
+    if doc.state == "starting"
+        && lease.is_some_and(|left| left.is_zero())
+        && !view.reports(name).any(|(_, it)| it.is_at_work())
+    {
+        let why = "its partition policy keeps it stopped until other zones renew its lease";
+        (doc.state, doc.why) = ("waiting".to_owned(), Some(why.to_owned()));
     }
     let mut warnings = Vec::new();
     for (node, report) in view.reports(name) {
@@ -159,12 +170,22 @@ fn outage(
         .filter(|it| !view.is_up(*it) && view.report(name, *it).is_none());
     if let Some(node) = stranded.next().filter(|_| app.definition.partition_data.is_some()) {
         let (count, node) = (1 + stranded.count(), names.node(node));
-        let why = format!(
-            "{count} of its partitions are unavailable, because their data is on a node that is down"
-        );
+        let why = format!("the data of {count} of its partitions is on a node that is down");
         return Some((
             why,
             format!("start {node}, or give the data up with `partition_data.discard_after`"),
+        ));
+    }
+    let mut details =
+        view.reports(name).filter_map(|(node, it)| Some((node, it.details.as_ref()?)));
+    if let Some((node, _)) = details.find(|(_, it)| it.is_transfer_failing) {
+        let node = names.node(node);
+        let why = format!("a partition is unavailable, because {node} cannot get its data");
+        return Some((
+            why,
+            format!(
+                "remove the cause in the warning, or reassign it with `quorate node drain {node}`"
+            ),
         ));
     }
     let is_failing = |it: &Report| it.build == app.build && it.failures > 0 && !it.is_stable();

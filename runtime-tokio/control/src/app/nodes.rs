@@ -76,7 +76,10 @@ impl Apps<'_> {
             let leaving = leaving(&view, node);
             let was_ready = |name: &&&Name| view.report(name, node).is_some_and(Report::is_stable);
             moved.extend(leaving.iter().filter(was_ready).map(|name| (*name).clone()));
-            let Some(first) = leaving.first() else { return self.wait_until_ready(&moved).await };
+            let Some(first) = leaving.first() else {
+                check_no_stopped_data(&view, node)?;
+                return self.wait_until_ready(&moved).await;
+            };
             let owners =
                 leaving.iter().filter_map(|name| view.ring(name)).flat_map(|it| it.owners());
             let left = leaving.len() + owners.filter(|(_, owner)| owner.node.0 == node).count();
@@ -143,11 +146,30 @@ fn leaving(view: &View, node: NodeId) -> Vec<&Name> {
     let leaves = |name: &&Name| {
         let table = planned.get(*name).map_or(view.placed(name), Option::as_ref);
         let is_stopping = view.app(name).is_none_or(|app| !app.runs());
-        is_stopping || table.is_some_and(|table| !table.nodes.contains(&Id(node)))
+        match is_stopping {
+            true => view.report(name, node).is_some_and(Report::is_at_work),
+            false => table.is_some_and(|table| !table.nodes.contains(&Id(node))),
+        }
     };
-    let sending = view.apps().filter(|(name, app)| app.runs() && stored_on(view, name, node) > 0);
-    let all: BTreeSet<&Name> = view.running_on(node).chain(sending.map(|(name, _)| name)).collect();
-    all.into_iter().filter(leaves).collect()
+    present_on(view, node).into_iter().filter(leaves).collect()
+}
+
+/// Returns the applications that run on `node`, or whose data has yet to be drained from it.
+fn present_on(view: &View, node: NodeId) -> BTreeSet<&Name> {
+    let is_draining = view.card(node).is_some_and(|card| card.draining);
+    let storing = view.apps().filter(|(name, _)| is_draining && stored_on(view, name, node) > 0);
+    view.running_on(node).chain(storing.map(|(name, _)| name)).collect()
+}
+
+fn check_no_stopped_data(view: &View, node: NodeId) -> Result<(), Failure> {
+    let stopped = view.apps().find(|(name, app)| !app.runs() && stored_on(view, name, node) > 0);
+    stopped.map_or(Ok(()), |(name, _)| {
+        let message = format!(
+            "{} still has the only copy of partitions of the stopped ring `{name}`: they move after `quorate app start {name}`",
+            node.short()
+        );
+        Err(Failure::new(Code::Refused, message))
+    })
 }
 
 /// Returns the number of a ring's directories that are on `node`.
@@ -195,6 +217,6 @@ fn document(view: &View, node: NodeId, is_unreachable: bool) -> NodeDoc {
         capacity,
         window,
         labels: labels.into_iter().collect(),
-        apps: view.running_on(node).map(Name::to_string).collect(),
+        apps: present_on(view, node).into_iter().map(Name::to_string).collect(),
     }
 }

@@ -257,7 +257,7 @@ impl StatusContext<'_> {
             }
             None if self.app.zone.as_ref().and_then(Zone::witnessed).is_some() => {
                 let why = "its nodes have not started it yet: they are waiting for a lease from the \
-                     zone witness or the other zones, or for the previous instance's lease to \
+                     other zones, or for the previous instance's lease to \
                      expire";
                 verdict("starting", why.to_owned(), format!("quorate zone status {name}"))
             }

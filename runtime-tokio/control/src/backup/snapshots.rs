@@ -69,15 +69,15 @@ pub(super) async fn run(hosted: &Arc<Hosted>) {
 async fn repeat(hosted: Arc<Hosted>, name: Name, every: Duration) {
     // A handle that is held would keep its replica open.
     let databases = || hosted.apps.as_ref().map(|apps| apps.databases(&name)).unwrap_or_default();
-    let (mut saved, mut current_ms) = (None, None);
+    let (mut saved, mut id, mut current_ms) = (None, String::new(), None);
     loop {
         let (began, began_ms) = (Instant::now(), now_ms());
         let (positions, mut error) = (Database::positions(&databases()).await, None);
-        if positions.is_none() || positions != saved {
-            error = create(&hosted, &name, true).await.map_or_else(
-                |it| Some(format!("the last snapshot has failed: {it}")),
-                |it| defect(&it),
-            );
+        if positions.is_none() || positions != saved || !exists(&hosted, &name, &id).await {
+            match create(&hosted, &name, true).await {
+                Ok(created) => (error, id) = (defect(&created), created.backup.id),
+                Err(why) => error = Some(format!("the last snapshot has failed: {why}")),
+            }
         }
         match &error {
             None => (saved, current_ms) = (positions, Some(began_ms)),
@@ -94,6 +94,15 @@ async fn repeat(hosted: Arc<Hosted>, name: Name, every: Duration) {
         }
         sleep(pause).await;
     }
+}
+
+/// Returns whether a snapshot is still at its location, which someone may have emptied.
+async fn exists(hosted: &Hosted, name: &Name, id: &str) -> bool {
+    let read = async {
+        let repository = Destination::of(&view(hosted).await?, name)?.open().await?;
+        repository.manifest(&repository.resolve(id).await.map_err(failure)?).await.map_err(failure)
+    };
+    read.await.is_ok()
 }
 
 /// Where an application's snapshots are.

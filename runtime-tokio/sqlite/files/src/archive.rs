@@ -127,6 +127,11 @@ impl Archive {
         self.commit(0)
     }
 
+    /// Changes the generation, so that no other node takes its directories for current.
+    pub(crate) fn claim(&self) -> Result<(), String> {
+        self.batch("UPDATE state SET generation = random()")
+    }
+
     /// Reads all entries. Must be called before anything is stored.
     pub(crate) fn load(&mut self) -> Result<Tree, String> {
         let chunks =

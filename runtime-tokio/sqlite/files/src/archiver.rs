@@ -82,12 +82,15 @@ impl Archiver {
         let removed = tree.keys().filter(|path| !keys.iter().any(|key| path.starts_with(key)));
         let removed = removed.map(|path| (path.clone(), None)).collect();
         archive.publish(&mut tree, removed, true)?;
-        local.watcher =
-            Some(Watcher::new().map_err(|error| format!("cannot watch `files`: {error}"))?);
+        local.watcher = Some(
+            Watcher::new(local.roots.iter().map(|root| root.path.clone()).collect())
+                .map_err(|error| format!("cannot watch `files`: {error}"))?,
+        );
         let mut archiver =
             Archiver { archive, tree, local, tracker: Tracker::new(keys), unsettled: None };
         archiver.update(Scope::All, !imports, progress)?;
         archiver.archive.set_importer(None)?;
+        archiver.archive.claim()?;
         Memo::write(&config.state, None, &archiver.tree)?;
         Ok(archiver)
     }

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `archiver` | the start, the captures and the shutdown |
 //! | `archive` | the database's format |
-//! | `source`, `watch` | reading the directories; their change notifications |
+//! | `source`, `watch`, `mounts` | reading the directories; their change notifications |
 //! | `extract`, `quarantine` | making a directory equal to the archive; the files that are in the way |
 //! | `root`, `owners` | paths that cannot leave a directory; users and groups |
 //! | `memo` | what this node's directories had when the program last ran here |
@@ -16,6 +16,8 @@ mod archiver;
 mod config;
 mod extract;
 mod memo;
+#[cfg(target_os = "linux")]
+mod mounts;
 mod owners;
 mod quarantine;
 mod root;

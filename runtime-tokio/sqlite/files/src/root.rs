@@ -79,6 +79,8 @@ pub(crate) struct Root {
     /// The first component of its paths in the archive.
     pub(crate) key: Vec<u8>,
     pub(crate) path: PathBuf,
+    /// The path from the definition, which may lead to `path` through symbolic links.
+    declared: PathBuf,
     directory: File,
     /// The device and inode numbers of `directory`.
     pub(crate) id: (u64, u64),
@@ -109,7 +111,13 @@ impl Root {
         let directory = create_directory(path)?;
         let failed = |error| format!("cannot inspect {}: {error}", path.display());
         let id = stamp(&directory.metadata().map_err(failed)?).file;
-        Ok(Root { key, path: path_of(&directory).read_link().map_err(failed)?, directory, id })
+        Ok(Root {
+            key,
+            path: path_of(&directory).read_link().map_err(failed)?,
+            declared: path.to_owned(),
+            directory,
+            id,
+        })
     }
 
     /// Opens the directory again if another one has replaced it. Returns whether it did.
@@ -120,9 +128,13 @@ impl Root {
                 self.path.display()
             )),
             Ok(id) if id != self.id => {
-                *self = Root::with_key(self.key.clone(), &self.path)?;
+                *self = Root::with_key(self.key.clone(), &self.declared)?;
                 Ok(true)
             }
+            _ if self.declared.canonicalize().is_ok_and(|it| it != self.path) => Err(format!(
+                "{} was linked to another directory while the program ran",
+                self.declared.display()
+            )),
             _ => Ok(false),
         }
     }

@@ -99,3 +99,27 @@ fn changes_after_a_clean_stop_are_adopted_unless_the_directory_is_empty() {
         assert_eq!(pair.sh("a", "echo *"), "one three");
     }
 }
+
+#[test]
+fn changes_on_a_former_primary_are_not_adopted() {
+    let pair = Pair::new();
+    pair.run("a", "touch one two");
+    pair.start("a").stop(&mut |_, _| Ok(())).unwrap();
+    pair.start("b");
+    pair.sh("a", "rm one");
+    pair.start("a");
+    assert_eq!(pair.sh("a", "echo *"), "one two");
+}
+
+#[test]
+fn no_commit_succeeds_after_the_directory_is_linked_elsewhere() {
+    let pair = Pair::new();
+    pair.sh("a", "touch one; cd ..; mv data old; ln -s old data");
+    let mut archiver = pair.start("a");
+    pair.sh("a", "cd ..; mkdir new; ln -sfn new data");
+    let error = archiver.capture(Scope::Closed, &mut |_, _| Ok(())).unwrap_err();
+    assert!(error.contains("linked to another directory"), "{error}");
+    drop(archiver);
+    pair.start("a");
+    assert_eq!(pair.sh("a", "echo *"), "one");
+}

@@ -6,12 +6,14 @@ use std::fs::File;
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 
 use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags as Mask, InitFlags, Inotify, WatchDescriptor};
 use quorate_replication::files::capture::Change;
 use quorate_replication::files::{Path, join};
 
+use crate::mounts::Mounts;
 use crate::root::path_of;
 
 /// The events that add or remove a name.
@@ -22,6 +24,7 @@ const EVENT_BYTES: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Watcher {
     inotify: Inotify,
+    mounts: Mounts,
     directories: BTreeMap<WatchDescriptor, Path>,
 }
 
@@ -35,10 +38,10 @@ fn explain(error: Errno) -> io::Error {
 }
 
 impl Watcher {
-    pub(crate) fn new() -> io::Result<Watcher> {
+    pub(crate) fn new(roots: Vec<PathBuf>) -> io::Result<Watcher> {
         let inotify =
             Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC).map_err(explain)?;
-        Ok(Watcher { inotify, directories: BTreeMap::new() })
+        Ok(Watcher { inotify, mounts: Mounts::watch(roots)?, directories: BTreeMap::new() })
     }
 
     /// Watches a directory, or records the new path of one that is watched.
@@ -50,11 +53,11 @@ impl Watcher {
         Ok(())
     }
 
-    /// Returns the queued changes, or `None` if the queue has overflowed.
+    /// Returns the queued changes, or `None` if some may be missing.
     pub(crate) fn poll(&mut self) -> io::Result<Option<Vec<(Path, Change)>>> {
         // A busy program could keep the queue from ever being empty.
         let mut left = rustix::io::ioctl_fionread(&self.inotify)? as usize;
-        let (mut changes, mut is_complete) = (Vec::new(), true);
+        let (mut changes, mut is_complete) = (Vec::new(), !self.mounts.has_new()?);
         while left > 0 {
             for event in self.inotify.read_events()? {
                 let name_bytes = event

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::path::PathBuf;
 
 use quorate_replication::files::Path;
 use quorate_replication::files::capture::Change;
@@ -10,7 +11,7 @@ use quorate_replication::files::capture::Change;
 pub(crate) enum Watcher {}
 
 impl Watcher {
-    pub(crate) fn new() -> io::Result<Watcher> {
+    pub(crate) fn new(_: Vec<PathBuf>) -> io::Result<Watcher> {
         Err(io::Error::other("directories can be replicated only on Linux"))
     }
 

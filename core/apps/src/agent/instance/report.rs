@@ -120,6 +120,7 @@ impl Instance {
             checks: self.monitor.statuses.clone(),
             hook: self.hooks.warning(),
             transfer: self.ring.transfer_status(),
+            is_transfer_failing: self.ring.is_transfer_failing(),
         };
         let details = (details != Details::default()).then(|| details.into());
         Some(Report { state, build, token, priority, failures, since_ms, why, details })

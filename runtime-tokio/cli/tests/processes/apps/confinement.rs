@@ -4,14 +4,17 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use super::Shop;
-use super::commands::{alone, until_reported};
+use super::commands::until_reported;
 use crate::http::request;
+use crate::process::TestNode;
 
 const PROGRAM: &str = r#"echo "$QUORATE_URL $QUORATE_ACCESS_TOKEN $QUORATE_NAME:$QUORATE_TOKEN" > "$NOTES"; exec sleep 999"#;
 
 #[tokio::test]
 async fn a_confined_application_uses_only_its_own_keys_locks_and_events() {
-    let (node, shop) = (alone(), Shop::new());
+    let (mut node, shop) = (TestNode::new(), Shop::new());
+    node.start_with(&["--http", "127.0.0.1:0"]);
+    node.run(&["cluster", "init"]).ok();
     assert!(
         node.run(&["app", "apply", &shop.file(PROGRAM, "confine = {}")])
             .refused(2)

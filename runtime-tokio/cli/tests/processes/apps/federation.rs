@@ -41,7 +41,7 @@ async fn shared_events_cross_zones_once_with_their_source() {
 #[tokio::test]
 async fn a_fail_safe_primary_stops_without_its_standby_until_the_operator_overrides() {
     let shop = Shop::new();
-    let [east, mut west] = linked(&shop, "zones.on_partition = 'fail-safe'");
+    let [mut east, mut west] = linked(&shop, "zones.on_partition = 'fail-safe'");
     let says = |node: &TestNode, text| node.run(&["zone", "status"]).out.contains(text);
     east.until_shop("the policy is in effect", |_| {
         says(&west, "fail-safe:") && !shop.runs().is_empty()
@@ -50,8 +50,14 @@ async fn a_fail_safe_primary_stops_without_its_standby_until_the_operator_overri
     west.kill();
     let runs = || shop.runs().iter().any(|run| is_running(run.2));
     east.until_shop("it stops", |_| !runs() && says(&east, "renewing its lease")).await;
+    east.until_shop("it needs attention", |shop| shop["state"] == "waiting").await;
     east.run(&["zone", "promote", "shop", "--yes"]).ok();
     east.until_shop("it runs alone", |_| runs() && says(&east, "suspended")).await;
     west.start();
     east.until_shop("the policy is in effect again", |_| says(&east, "fail-safe:")).await;
+    west.until_shop("the standby is current", |_| says(&west, "behind") && says(&west, "epoch 2"))
+        .await;
+    east.kill();
+    west.run(&["zone", "promote", "shop", "--yes"]).ok();
+    west.until_shop("it has failed over", |_| shop.runs().iter().any(|run| run.0 == west.id)).await;
 }
