@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_core::apps::definition::Definition;
 use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::{ExternalWorkload, find_user, unit_gate, wrapper};
 
@@ -27,8 +27,6 @@ const PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SYSTEMD_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Time allowed for the journal to deliver the remaining output of a unit that has stopped.
 const OUTPUT_DRAIN_TIME: Duration = Duration::from_millis(300);
-/// Timeout for journald to store that output.
-const JOURNAL_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// The unit properties that are queried.
 const PROPERTIES: &str = "--property=LoadState,UnitFileState,TriggeredBy,WantedBy,RequiredBy,UpheldBy,BoundBy,ActiveState,MainPID,ExecMainCode,ExecMainStatus";
 
@@ -114,10 +112,6 @@ impl<'a> Unit<'a> {
     /// Waits for the remaining output, then stops `journalctl` and removes the environment file.
     async fn finish(&mut self) {
         if let Some(mut output) = self.output.take() {
-            // journald may not have read the last lines yet, and delays its notifications.
-            let mut sync = Command::new("journalctl");
-            sync.arg("--sync").stdin(Stdio::null()).process_group(0).kill_on_drop(true);
-            let _ = timeout(JOURNAL_SYNC_TIMEOUT, sync.output()).await;
             sleep(OUTPUT_DRAIN_TIME).await;
             let _ = output.kill().await;
         }
