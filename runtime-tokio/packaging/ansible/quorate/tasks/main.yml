@@ -1,0 +1,86 @@
+---
+- name: Check the variables
+  ansible.builtin.assert:
+    that:
+      - quorate_repository is defined and quorate_key_file is defined and quorate_version is defined
+      - inventory_hostname in groups[quorate_group] | default([])
+      - groups[quorate_group] | length <= 7
+      - not quorate_secret or quorate_secret | length >= 16
+      - ansible_facts.pkg_mgr in ['apt', 'dnf', 'dnf5']
+    quiet: true
+
+- name: Add the repository
+  ansible.builtin.include_tasks: "{{ 'apt' if ansible_facts.pkg_mgr == 'apt' else 'dnf' }}.yml"
+
+- name: Read the installed version
+  ansible.builtin.command: >-
+    {{ "dpkg-query --show --showformat=${Version} quorate" if ansible_facts.pkg_mgr == 'apt'
+       else "rpm --query --queryformat=%{VERSION} quorate" }}
+  args:
+    expand_argument_vars: false
+  register: quorate_installed
+  changed_when: false
+  failed_when: false
+  check_mode: false
+
+- name: Ask the node for its cluster
+  ansible.builtin.command: "{{ quorate_command }} --json cluster status"
+  register: quorate_status
+  changed_when: false
+  failed_when: false
+  check_mode: false
+
+- name: Note whether the node is a running member
+  ansible.builtin.set_fact:
+    quorate_is_member: "{{ quorate_status.rc == 0 and (quorate_status.stdout | from_json).cluster is not none }}"
+
+- name: Find changed settings
+  ansible.builtin.import_tasks: files.yml
+  check_mode: true
+  when: quorate_is_member
+
+- name: Note whether the member needs a restart
+  ansible.builtin.set_fact:
+    quorate_is_due: >-
+      {{ quorate_is_member and (quorate_files is changed or quorate_installed.stdout != quorate_package_version) }}
+
+# No quorum depends on these hosts, and a new cluster forms only when all have started.
+- name: Set up new and stopped nodes together
+  ansible.builtin.include_tasks: install.yml
+  when: not quorate_is_member and not ansible_check_mode
+
+- name: Update running members one at a time
+  ansible.builtin.include_tasks: roll.yml
+  loop: "{{ ansible_play_batch }}"
+  loop_control:
+    loop_var: quorate_turn
+  when: hostvars[quorate_turn].quorate_is_due and not ansible_check_mode
+
+- name: Report what check mode skips
+  ansible.builtin.debug:
+    msg: Would install or restart Quorate {{ quorate_version }}
+  changed_when: true
+  when: ansible_check_mode and (quorate_is_due or not quorate_is_member)
+
+- name: Enable the service
+  ansible.builtin.systemd_service:
+    name: quorate
+    enabled: true
+  when: quorate_is_member or not ansible_check_mode
+
+# With `serial`, a new cluster can form only in the last batch.
+- name: Finish
+  when: not ansible_check_mode and inventory_hostname == ansible_play_hosts | last
+  block:
+    - name: Wait for the cluster
+      ansible.builtin.include_tasks: serving.yml
+      when: quorate_secret | length > 0 or quorate_is_member
+
+    - name: Raise the feature level
+      ansible.builtin.command: "{{ quorate_command }} cluster upgrade"
+      register: quorate_raised
+      changed_when: "'raised' in quorate_raised.stdout"
+      until: quorate_raised.rc == 0
+      retries: 5
+      delay: 2
+      when: quorate_raise_feature_level | bool

@@ -1,0 +1,69 @@
+image:
+  # Required, unless the chart was packaged with `make.py --image`.
+  repository: ""
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The number of voters: 1, 3, 5 or 7. An upgrade can raise it. Lowering it needs `quorate remove` first.
+replicas: 3
+
+# A Secret with the cluster's shared secret under the key `secret`. By default the chart generates one.
+# Set this if you use `helm template` or Argo CD, which would generate a new one each time.
+existingSecret: ""
+
+# The contents of quorate.toml, such as `prune: 30d`. The chart sets the addresses and the settings for joining.
+settings:
+  log: json
+
+persistence:
+  size: 10Gi
+  # Defaults to the cluster's default class.
+  storageClass: ""
+
+resources:
+  requests:
+    cpu: 100m
+    memory: 256Mi
+  # The indexes of the stores may use a quarter of the limit.
+  limits:
+    memory: 1Gi
+
+# The Service for HTTP clients.
+service:
+  type: ClusterIP
+  port: 4480
+  annotations: {}
+
+clusterDomain: cluster.local
+
+# `required` never puts two pods on one machine. `preferred` does if there are too few. `affinity` replaces both.
+antiAffinity: preferred
+affinity: {}
+topologySpreadConstraints: []
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}
+
+# For example, S3 credentials, or a certificate for `http_certificate`.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  # Otherwise every mount would make the node's key readable by the group.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]

@@ -1,0 +1,59 @@
+# make.py fills in this file, and provides the finished tree as the source directory.
+%global debug_package %{nil}
+%global __os_install_post %{nil}
+%global _build_id_links none
+%global _buildhost localhost
+%global use_source_date_epoch_as_buildtime 1
+%global clamp_mtime_to_source_date_epoch 1
+
+Name: quorate
+Version: @VERSION@
+Release: 1
+Summary: @SUMMARY@
+License: MIT OR Apache-2.0
+Packager: @MAINTAINER@
+Requires(pre): /usr/sbin/useradd
+
+%description
+@DESCRIPTION@
+
+%install
+cp -a %{_sourcedir}/. %{buildroot}
+
+# The scriptlets do not use systemd's macros, which differ between distributions and are missing on Debian.
+%pre
+getent passwd quorate >/dev/null ||
+    useradd --system --user-group --home-dir /var/lib/quorate --shell /sbin/nologin quorate
+
+%post
+if [ "$1" = 1 ]; then
+    systemctl --no-reload preset quorate.service >/dev/null 2>&1 || :
+fi
+if [ -d /run/systemd/system ]; then
+    systemctl daemon-reload || :
+    [ "$1" = 1 ] || systemctl try-restart quorate.service 'quorate@*.service' || :
+fi
+
+%preun
+if [ "$1" = 0 ]; then
+    systemctl --no-reload disable quorate.service quorate@.service >/dev/null 2>&1 || :
+    [ ! -d /run/systemd/system ] || systemctl stop quorate.service 'quorate@*.service' || :
+fi
+
+%postun
+[ ! -d /run/systemd/system ] || systemctl daemon-reload || :
+
+%files
+%dir /etc/quorate
+%config(noreplace) /etc/quorate/quorate.toml
+%config(noreplace) /etc/quorate/quorate.env
+/usr/bin/quorate
+/usr/lib/systemd/system/quorate.service
+/usr/lib/systemd/system/quorate@.service
+/usr/lib/sysusers.d/quorate.conf
+/usr/share/bash-completion/completions/quorate
+/usr/share/fish/vendor_completions.d/quorate.fish
+/usr/share/zsh/site-functions/_quorate
+%dir /usr/share/doc/quorate
+%license /usr/share/doc/quorate/copyright
+%doc /usr/share/man/man1/quorate.1.gz
