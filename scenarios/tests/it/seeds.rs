@@ -168,6 +168,7 @@ const REGRESSION_SEEDS: &[(&str, u64)] = &[
     ("node_cluster", 104_481),
     ("node_cluster", 122_987),
     ("node_cluster", 164_301),
+    ("node_cluster", 501_279),
     ("node_stores", 101_420),
     ("node_stores", 101_446),
     ("node_stores", 101_605),

@@ -189,7 +189,8 @@ pub trait Disk {
     /// Returns whether the replica has a log.
     fn has_log(&self) -> bool;
     /// Removes the log, the fetched pages, and the state files other than `keep`. Then durably
-    /// renames [`StateFile::Reset`] to [`StateFile::Promised`].
+    /// creates an empty log, and only after that renames [`StateFile::Reset`] to
+    /// [`StateFile::Promised`]: a directory with neither a log nor that request counts as wiped.
     fn discard_log(&mut self, keep: &[StateFile]) -> Result<(), String>;
 
     /// Returns the database's path, for messages.

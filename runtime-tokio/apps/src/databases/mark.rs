@@ -19,6 +19,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use quorate_core::replication::local::{AppliedMark, State, StateFile};
+use quorate_runtime_tokio::disk::storage::Storage;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -139,6 +140,7 @@ pub(super) fn discard_log(folder: &Path, keep: &[StateFile]) -> io::Result<()> {
             fs::remove_file(file.path())?;
         }
     }
+    drop(Storage::open(folder).map_err(io::Error::other)?);
     fs::rename(path(folder, StateFile::Reset), path(folder, StateFile::Promised))?;
     File::open(folder)?.sync_all()
 }

@@ -96,6 +96,7 @@ impl Disk for SimulatedDisk {
         let fetched = directory.fetched.keys().map(|sum| DiskRecord::Fetched(owner, *sum, None));
         let removals: Vec<_> = states.chain(fetched).chain([DiskRecord::RemoveLog]).collect();
         removals.into_iter().for_each(|removal| self.remove_lazily(removal));
+        self.sync(DiskRecord::CreateLog);
         self.sync(DiskRecord::FinishReset(token));
         Ok(())
     }
