@@ -63,7 +63,10 @@ fn loads(owners: &[Option<usize>], may: &[bool]) -> BTreeSet<(usize, usize)> {
 ///
 /// `levels` decides whether owned partitions may move to balance the loads, and is called only if
 /// such moves are needed. While the ring has no members, balancing moves nothing and is always
-/// done. The first node of a new cluster to come up therefore does not start with all partitions.
+/// done, unless partitions have directories. The first node of a new cluster to come up therefore
+/// does not start with all partitions.
+///
+/// A node that returns gets back the partitions whose directories it still has.
 pub(crate) fn assign_partitions(
     (previous, ring): (Option<&Table>, Option<&Members>),
     nodes: &[Id],
@@ -77,16 +80,21 @@ pub(crate) fn assign_partitions(
             previous.and_then(|table| table.owner(partition)).and_then(|id| index_of(&id));
         // A node that has taken over a partition from a departed node retains it.
         let owns = || index_of(&ring?.owner(partition)?.node);
+        let has_returned = |id: &Id| previous.is_none_or(|table| !table.nodes.contains(id));
+        let storing = ring.and_then(|ring| ring.locations().get(&partition)).map(|it| it.node);
         bug!(dealt_anew => return None);
-        planned.or_else(owns)
+        storing.filter(has_returned).and_then(|id| index_of(&id)).or(planned).or_else(owns)
     };
     let mut owners: Vec<Option<usize>> =
         (0..partitions).filter_map(|partition| u16::try_from(partition).ok()).map(owner).collect();
     let may = vec![true; nodes.len()];
     fill(&mut owners, &may);
     let mut levelled = owners.clone();
-    let has_started =
-        ring.is_some_and(|ring| ring.seated().next().is_some() || ring.owners().next().is_some());
+    let has_started = ring.is_some_and(|ring| {
+        ring.seated().next().is_some()
+            || ring.owners().next().is_some()
+            || !ring.locations().is_empty()
+    });
     if balance(&mut levelled, &may) > 0 && (!has_started || levels()) {
         owners = levelled;
     }
@@ -99,6 +107,8 @@ mod tests {
 
     use super::super::registry::RingKey;
     use super::*;
+    use crate::partition_data::{DirectoryId, Location};
+    use crate::record::encode;
 
     fn ids(nodes: impl IntoIterator<Item = u8>) -> Vec<Id> {
         nodes.into_iter().map(|node| Id(NodeId([node; 32]))).collect()
@@ -172,6 +182,22 @@ mod tests {
             unreachable!("the loads are already balanced")
         });
         assert_eq!(replaced, table.owners, "the new node gets the departed node's partitions");
+    }
+
+    #[test]
+    fn partitions_return_to_their_directories_after_all_nodes_restart() {
+        let (stored, mut ring) = ([2, 3, 1, 1, 3, 2, 3, 2, 1], Members::default());
+        for (partition, node) in (0..).zip(ids(stored)) {
+            let directory = DirectoryId { partition, lineage: 1, token: 1 };
+            ring.take(RingKey::Data(partition), Some(&encode(&Location { node, directory })));
+        }
+        let mut table = None;
+        for nodes in [ids([2]), ids([2, 3]), ids(1..=3)] {
+            let owners = assign_partitions((table.as_ref(), Some(&ring)), &nodes, 9, || false);
+            table = Some(Table { nodes, owners, ..Table::default() });
+        }
+        let owners = (0..9).map(|partition| table.as_ref().unwrap().owner(partition).unwrap());
+        assert!(owners.eq(ids(stored)));
     }
 
     #[test]
