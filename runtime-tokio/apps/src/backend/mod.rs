@@ -30,6 +30,7 @@ mod container;
 mod container_gate;
 mod custom;
 mod engine;
+mod journal;
 pub(crate) mod limits;
 mod process;
 mod unit;

@@ -1,4 +1,4 @@
-//! Runs a systemd unit through `systemctl`, and reads its output with `journalctl`.
+//! Runs a systemd unit through `systemctl`.
 //!
 //! The unit's environment is in a file that a drop-in refers to. Both are under `/run`, so a reboot
 //! removes them, and the unit file itself is never modified.
@@ -9,12 +9,13 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use quorate_core::apps::definition::Definition;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
+use super::journal::Journal;
 use super::{ExternalWorkload, find_user, unit_gate, wrapper};
 
 /// Directory of the environment files.
@@ -25,15 +26,13 @@ const UNITS: &str = "/run/systemd/system";
 const PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between queries to systemd. Each query spawns a process.
 const SYSTEMD_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Time allowed for the journal to deliver the remaining output of a unit that has stopped.
-const OUTPUT_DRAIN_TIME: Duration = Duration::from_millis(300);
 /// The unit properties that are queried.
 const PROPERTIES: &str = "--property=LoadState,UnitFileState,TriggeredBy,WantedBy,RequiredBy,UpheldBy,BoundBy,ActiveState,MainPID,ExecMainCode,ExecMainStatus";
 
 pub(super) struct Unit<'a> {
     name: &'a str,
     definition: &'a Definition,
-    output: Option<Child>,
+    output: Option<Journal>,
 }
 
 impl<'a> Unit<'a> {
@@ -93,27 +92,10 @@ impl<'a> Unit<'a> {
         unit_gate::check(&systemctl(&["show", &directives, "--", self.name]).await?, binary)
     }
 
-    /// Starts forwarding the unit's new journal entries to stdout.
-    fn follow(&mut self) {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let mut command = Command::new("journalctl");
-        command
-            .args(["--quiet", "--follow", "--no-tail", "--output=cat"])
-            .arg(format!("--since=@{}.{:06}", since.as_secs(), since.subsec_micros()))
-            .arg(format!("_SYSTEMD_UNIT={}", self.name))
-            .stdin(Stdio::null())
-            // The watchdog's signals to the process group must not reach `journalctl`.
-            .process_group(0)
-            .kill_on_drop(true);
-        // The unit can run even if `journalctl` is unavailable.
-        self.output = command.spawn().ok();
-    }
-
-    /// Waits for the remaining output, then stops `journalctl` and removes the environment file.
+    /// Forwards the remaining output, and removes the environment file.
     async fn finish(&mut self) {
-        if let Some(mut output) = self.output.take() {
-            sleep(OUTPUT_DRAIN_TIME).await;
-            let _ = output.kill().await;
+        if let Some(output) = self.output.take() {
+            output.finish().await;
         }
         let _ = fs::remove_file(self.variables());
     }
@@ -134,7 +116,7 @@ impl ExternalWorkload for Unit<'_> {
         self.definition.user.iter().try_for_each(|user| find_user(user).map(drop))?;
         begins().map_err(|error| error.to_string())?;
         self.prepare().await?;
-        self.follow();
+        self.output = Some(Journal::follow(name));
         // Quorate limits restarts itself, so reset systemd's start limit. This may fail before the
         // first start.
         let _ = systemctl(&["reset-failed", "--", name]).await;
