@@ -98,10 +98,13 @@ impl Apps<'_> {
             let limit = WAIT_MAX + Duration::from_millis(stop_ms);
             if since.elapsed() >= limit {
                 let names: Vec<&str> = leaving.iter().map(|name| name.as_str()).collect();
+                let details = view.report(first, node).and_then(|it| it.details.as_ref());
+                let why = details.map(|it| &it.hook).filter(|it| !it.is_empty());
+                let why = why.map(|it| format!(" ({it})")).unwrap_or_default();
                 let message = format!(
-                    "{} still runs {}, and the drain has made no progress for {} s: `quorate app \
-                     status {first}` shows why. The node is still draining; run the command again \
-                     to keep waiting",
+                    "{} still runs {}, and the drain has made no progress for {} s{why}: `quorate \
+                     app status {first}` has the details. The node is still draining; run the \
+                     command again to keep waiting",
                     node.short(),
                     names.join(", "),
                     limit.as_secs()
