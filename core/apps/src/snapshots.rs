@@ -1,4 +1,7 @@
-//! The setting `snapshots`: periodic copies of an application's data outside the cluster.
+//! The setting `snapshots`: copies of an application's data outside the cluster.
+//!
+//! A *snapshot* has all of the data. An *increment* has the pages that changed since the snapshot or
+//! the previous increment.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -12,6 +15,12 @@ const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 /// Number of the latest snapshots that never expire, regardless of their timestamps.
 const ALWAYS_KEPT: usize = 10;
+/// Number of the latest scheduled snapshots that keep their increments.
+const KEEP_INCREMENTS: usize = 2;
+/// Number of increments after which a snapshot is due, which bounds a restore's requests.
+const MAX_INCREMENTS: u64 = 10_000;
+/// Maximum size of an increment, in bytes. A larger change takes a snapshot.
+pub const MAX_INCREMENT_BYTES: u64 = 64 << 20;
 
 /// Where and how often an application's snapshots are taken.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -22,6 +31,8 @@ pub struct Snapshots {
     pub to: String,
     /// The interval between snapshots while the data changes.
     pub every: Span,
+    /// The interval between increments while the data changes. Zero disables them.
+    pub ship: Span,
     /// The retention period.
     pub keep: Span,
     /// The file on each node with the passphrase that encrypts the snapshots.
@@ -33,7 +44,8 @@ impl Default for Snapshots {
     fn default() -> Snapshots {
         Snapshots {
             to: String::new(),
-            every: Span(60_000),
+            every: Span(HOUR_MS),
+            ship: Span(1_000),
             keep: Span(7 * DAY_MS),
             passphrase_file: None,
         }
@@ -57,7 +69,17 @@ impl Snapshots {
             return wrong("`snapshots.passphrase_file` must be an absolute path");
         }
         self.every.check("snapshots.every", 1_000..=30 * DAY_MS)?;
+        if self.ship.0 != 0 {
+            self.ship.check("snapshots.ship", 100..=HOUR_MS)?;
+        }
         self.keep.check("snapshots.keep", self.every.0..=3_650 * DAY_MS)
+    }
+
+    /// Returns the indexes of the snapshots whose increments can be deleted. `all` is as for
+    /// [`expired`](Self::expired).
+    #[must_use]
+    pub fn superseded(all: &[(u64, bool)]) -> Vec<usize> {
+        (0..all.len()).rev().filter(|index| all[*index].1).skip(KEEP_INCREMENTS).collect()
     }
 
     /// Returns the indexes of the snapshots to delete. `all` has each one's time and whether it was
@@ -79,9 +101,52 @@ impl Snapshots {
     }
 }
 
+/// The size of a snapshot, and of the increments that follow it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ChainSize {
+    /// The snapshot's size in bytes.
+    pub snapshot_bytes: u64,
+    /// The number of increments.
+    pub increments: u64,
+    /// Their total size in bytes.
+    pub increment_bytes: u64,
+}
+
+impl ChainSize {
+    /// Returns whether a new snapshot would make a restore much cheaper.
+    #[must_use]
+    pub fn needs_snapshot(&self) -> bool {
+        self.increments >= MAX_INCREMENTS
+            || self.increment_bytes > self.snapshot_bytes.max(MAX_INCREMENT_BYTES)
+    }
+}
+
+/// Returns the index of the snapshot that leads to the newest data. `all` has each one's time and
+/// that of its last increment, in the order in which they were stored.
+///
+/// The last one wins if it has increments, whatever the clocks say. Otherwise it may be a manual
+/// snapshot or a deposed primary's, while the primary goes on adding to an earlier one.
+#[must_use]
+pub fn newest(all: &[(u64, Option<u64>)]) -> Option<usize> {
+    let (last, (created_ms, shipped_ms)) = all.iter().enumerate().next_back()?;
+    let shipped = all.iter().enumerate().rfind(|(_, (_, shipped_ms))| shipped_ms.is_some());
+    let is_later = |(_, it): &(usize, &(u64, Option<u64>))| it.1 > Some(*created_ms);
+    Some(shipped.filter(|it| shipped_ms.is_none() && is_later(it)).map_or(last, |it| it.0))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn increments_after_a_manual_snapshot_are_restored() {
+        assert_eq!(newest(&[(10, Some(30)), (20, None)]), Some(0));
+        assert_eq!(newest(&[(10, Some(15)), (20, None)]), Some(1));
+        // The former primary's clock was ahead.
+        assert_eq!(newest(&[(900, Some(950)), (20, Some(21))]), Some(1));
+        let all = [(1, true), (2, true), (3, true), (4, false), (5, false)];
+        assert_eq!(Snapshots::superseded(&all), [0]);
+    }
 
     #[test]
     fn a_month_of_snapshots_leaves_few_that_cover_the_last_week() {

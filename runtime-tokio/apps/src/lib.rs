@@ -72,8 +72,9 @@ pub mod zones;
 pub use databases::Database;
 pub use databases::ownership::apply_ownership;
 pub use databases::restore::{RestoreError, Source};
+pub use databases::snapshot::SnapshotFile;
 pub use handle::{Apps, promote_zone};
-pub use quorate_database::find_corruption;
+pub use quorate_database::{Pages, find_corruption};
 pub use support::check_platform;
 pub use tokens::APP_TOKEN_PREFIX;
 

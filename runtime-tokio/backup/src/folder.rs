@@ -47,6 +47,11 @@ impl Folder {
         prepare().map_err(Error::at(&self.root))
     }
 
+    pub(crate) fn create(&self, directory: &str) -> Result<(), Error> {
+        let path = self.root.join(directory);
+        create_directories(&path).map_err(Error::at(&path))
+    }
+
     pub(crate) fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
         let path = self.root.join(name);
         match fs::read(&path) {

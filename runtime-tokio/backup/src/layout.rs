@@ -2,6 +2,7 @@
 
 pub(crate) const CHUNKS: &str = "chunks";
 pub(crate) const BACKUPS: &str = "backups";
+pub(crate) const INCREMENTS: &str = "increments";
 pub(crate) const LOCKS: &str = "locks";
 
 /// An object in a listing.

@@ -6,6 +6,7 @@
 //! ```text
 //! chunks/HASH      a piece of a part, shared by all backups that contain it
 //! backups/ID       a manifest: the parts of one backup, and their chunks
+//! increments/ID.N  the Nth change to the databases of backup ID
 //! locks/KIND-NONCE a backup or a garbage collection that is in progress
 //! ```
 //!
@@ -27,6 +28,7 @@ mod bucket;
 mod envelope;
 mod error;
 mod folder;
+mod increments;
 mod layout;
 mod location;
 mod lock;
@@ -38,6 +40,7 @@ mod writer;
 
 pub use envelope::Passphrase;
 pub use error::Error;
+pub use increments::{Increment, IncrementWriter};
 pub use location::Location;
 pub use manifest::{Contents, FileOwner, Manifest, Origin, Part};
 pub use repository::{Listing, PartReader, Repository};

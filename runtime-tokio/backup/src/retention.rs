@@ -101,6 +101,7 @@ impl Repository {
     ///
     /// The storage fails. No remaining backup is affected.
     pub async fn delete(&self, ids: Vec<String>) -> Result<Collected, Error> {
+        self.delete_increments(&ids).await?;
         for id in &ids {
             self.backend.delete(&format!("{BACKUPS}/{id}")).await?;
         }

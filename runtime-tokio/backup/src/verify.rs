@@ -1,7 +1,9 @@
 //! Checks that backups can be read completely.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::future::ready;
 
+use futures_util::TryStreamExt;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::IN_FLIGHT;
@@ -63,6 +65,8 @@ impl Verifier {
             done += length;
             progress(done, total);
         }
+        let last = self.repository.last_increments().await?.remove(id).unwrap_or(0);
+        self.repository.increments(id, last).try_for_each(|_| ready(Ok(()))).await?;
         match done == total {
             true => Ok(manifest),
             false => Err(Error::Damaged("its parts do not have the recorded length".into())),

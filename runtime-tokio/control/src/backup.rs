@@ -11,6 +11,7 @@ mod app;
 mod databases;
 mod export;
 mod health;
+pub mod increments;
 mod marker;
 mod records;
 mod registry;
@@ -18,6 +19,7 @@ mod replacement;
 mod restore;
 pub mod save;
 mod schedule;
+mod shipping;
 mod snapshots;
 pub mod stage;
 mod store;
@@ -83,6 +85,6 @@ pub async fn serve(hosted: Hosted) {
     tokio::join!(
         databases::serve(Arc::clone(&hosted)),
         schedule::run(&hosted),
-        snapshots::run(&hosted)
+        shipping::run(&hosted)
     );
 }

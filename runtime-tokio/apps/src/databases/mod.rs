@@ -39,7 +39,7 @@ mod quarantine;
 mod report;
 pub(crate) mod restore;
 mod serve;
-mod snapshot;
+pub(crate) mod snapshot;
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! A consistent copy of a database as one SQLite file, for backups.
+//! A consistent copy of a database as one SQLite file, and the changes to such a copy, for backups.
 //!
 //! The pages are read while the program keeps running. The file thread then rereads the few that
 //! changed in the meantime, and only that step delays commits.
@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::apps::record::FileOwner;
@@ -29,13 +30,13 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 impl Database {
     /// Writes a standalone SQLite file to `to`, which must not exist. The file contains every
     /// commit that was acknowledged before the call. The application may be running, on this node
-    /// or another, or stopped.
+    /// or another, or stopped. Returns the file's page checksums.
     ///
     /// # Errors
     ///
     /// Fails if this node's replica is missing or may be missing commits, the cluster has no
     /// quorum, or the file cannot be written.
-    pub async fn snapshot(&self, to: &Path) -> Result<(), String> {
+    pub async fn snapshot(&self, to: &Path) -> Result<Pages, String> {
         let (app, name) = (&self.spec.app, &self.spec.name);
         let view =
             Registry::new(self.node_context.node.cluster()).view().await.map_err(error_text)?;
@@ -67,6 +68,45 @@ impl Database {
         written
     }
 
+    /// Returns the change from the state with the checksums `since` to the current one, and the
+    /// current checksums. It reads only the pages that differ. Returns `None` if they take more than
+    /// `max_bytes`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the replica is closed or cannot be read.
+    pub async fn change_since(
+        &self,
+        since: Pages,
+        max_bytes: u64,
+    ) -> Result<Option<(Vec<u8>, Pages)>, String> {
+        let OpenReplica { jobs, .. } = self.now()?;
+        let (now, spec) = (run_job(&jobs, Job::Sums).await?, Arc::clone(&self.spec));
+        let differs = |(at, sum): &(usize, &u64)| since.sums.get(*at) != Some(sum);
+        if now.sums.iter().enumerate().filter(differs).count() as u64 * u64::from(now.size)
+            > max_bytes
+        {
+            return Ok(None);
+        }
+        let gather = move || {
+            let scratch_path = spec.folder.join("increment.tmp");
+            let _ = fs::remove_file(&scratch_path);
+            let scratch = create(&scratch_path)?;
+            fs::remove_file(&scratch_path).map_err(error_text)?;
+            Gathered::among(&spec.path, since, Some(&now), scratch).map_err(error_text)
+        };
+        let gathered = blocking(gather).await?;
+        let gathered =
+            run_job(&jobs, |reply| Job::Snapshot { gathered, alone: false, reply }).await?;
+        if gathered.bytes() > max_bytes {
+            return Ok(None);
+        }
+        blocking(move || {
+            Ok(Some((gathered.write(Vec::new()).map_err(error_text)?, gathered.pages().clone())))
+        })
+        .await
+    }
+
     /// Returns the owner and mode of the database file, followed by those of its parent
     /// directories. Empty if the file does not exist.
     #[must_use]
@@ -74,7 +114,7 @@ impl Database {
         ownership::describe(&self.node_context.folder, self.path())
     }
 
-    async fn write_snapshot(&self, to: &Path, alone: bool) -> Result<(), String> {
+    async fn write_snapshot(&self, to: &Path, alone: bool) -> Result<Pages, String> {
         let OpenReplica { jobs, .. } = self.opened().await?;
         // The thread replies once it has opened the file.
         run_job(&jobs, Job::Sums).await?;
@@ -89,9 +129,39 @@ impl Database {
         let to = to.to_owned();
         blocking(move || {
             drop(create(&to)?);
-            write(&gathered, &to).inspect_err(|_| drop(fs::remove_file(&to)))
+            write(&gathered, &to).inspect_err(|_| drop(fs::remove_file(&to)))?;
+            Ok(gathered.pages().clone())
         })
         .await
+    }
+}
+
+/// A file from [`Database::snapshot`], to which changes are applied.
+#[derive(Debug)]
+pub struct SnapshotFile(Replica);
+
+impl SnapshotFile {
+    /// Opens and reads the file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it is not a database.
+    pub fn open(path: &Path) -> Result<SnapshotFile, String> {
+        let replica = Replica::take(path).map_err(error_text)?;
+        replica.map_or_else(|| Replica::open(path, 0).map_err(error_text), Ok).map(SnapshotFile)
+    }
+
+    /// Applies a change from [`Database::change_since`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be written, or the change was not made for its contents.
+    pub fn apply(&mut self, change: &[u8]) -> Result<(), String> {
+        let header = self.0.apply(change).map_err(error_text)?;
+        match header.checksum == self.0.checksum() {
+            true => Ok(()),
+            false => Err("an increment does not lead to its recorded checksum".to_owned()),
+        }
     }
 }
 

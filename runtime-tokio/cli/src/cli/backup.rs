@@ -2,6 +2,7 @@
 
 mod print;
 mod progress;
+mod restore;
 pub(super) mod snapshot;
 
 use std::ffi::OsString;
@@ -11,19 +12,16 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use nix::sys::signal::Signal;
-use quorate_backup::{Error, Location, Manifest, Passphrase, Repository, Retention, Writer};
+use quorate_backup::{Error, Location, Passphrase, Repository, Retention, Writer};
 use quorate_control::backup::save::{Saver, defect};
-use quorate_control::backup::{failure, stage};
-use quorate_control::protocol::backup::{
-    BackupAnswer, BackupAsk, CreatedDoc, RestoreOptions, RestoreScope,
-};
+use quorate_control::backup::{failure, increments};
+use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, CreatedDoc};
 use quorate_control::protocol::{Code, Failure, Reply, Request};
 use quorate_control::session::Session;
 use quorate_runtime_tokio::rollout::settings::parse_duration;
 
-use super::consent::require_confirmation;
 use super::input;
-use super::output::{Output, note};
+use super::output::Output;
 use super::signals::{listen_unless_ignored, next};
 use progress::Progress;
 
@@ -70,7 +68,7 @@ pub(super) enum BackupCommand {
     },
     /// Restore everything on a new, empty node; or one store (--store) or application (--app) on any node
     #[command(after_help = LOCATIONS)]
-    Restore(Restore),
+    Restore(restore::Restore),
     /// Delete one backup from a folder or bucket
     Delete {
         #[command(flatten)]
@@ -88,30 +86,6 @@ pub(super) struct Source {
     /// The file with the passphrase of an encrypted backup [default: the passphrase in QUORATE_BACKUP_PASSPHRASE]
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
-}
-
-#[derive(Args, Clone, Debug)]
-pub(super) struct Restore {
-    #[command(flatten)]
-    source: Source,
-    /// The backup, by its id or number [default: the latest]
-    #[arg(long)]
-    id: Option<String>,
-    /// Restore only this application, with its databases
-    #[arg(long, value_name = "NAME")]
-    app: Option<String>,
-    /// With --store: restore into a store of this name instead
-    #[arg(long, value_name = "NAME")]
-    into: Option<String>,
-    /// Do not start the restored applications
-    #[arg(long)]
-    stopped: bool,
-    /// Accept a backup that is marked as incomplete
-    #[arg(long)]
-    allow_incomplete: bool,
-    /// Replace an existing store or application without asking
-    #[arg(long)]
-    yes: bool,
 }
 
 /// Parses a number of backups, or an age.
@@ -187,12 +161,18 @@ pub(super) async fn run(
                 .await
             }
             BackupCommand::List(source) => {
-                print::listing(&source.open().await?.1.list().await.map_err(failure)?, output)
+                let (_, repository) = source.open().await?;
+                let listing = repository.list().await.map_err(failure)?;
+                print::listing(
+                    &increments::describe(&repository, &listing).await?,
+                    &listing,
+                    output,
+                )
             }
             BackupCommand::Verify { source, id } => {
                 verify(&source.open().await?.1, id, output).await
             }
-            BackupCommand::Restore(args) => restore(data, store, args, output).await,
+            BackupCommand::Restore(args) => restore::run(data, store, args, output).await,
             BackupCommand::Delete { source, id } => {
                 let (_, repository) = source.open().await?;
                 let id = repository.resolve(&id).await.map_err(failure)?;
@@ -315,90 +295,4 @@ async fn verify(
         ids.len()
     );
     Err(Failure::new(Code::Storage, message))
-}
-
-/// Adds advice to the failure to open a location.
-fn with_hint(why: Failure, scope: &RestoreScope) -> Failure {
-    match scope {
-        RestoreScope::App { name } if why.code == Code::NotFound => Failure {
-            message: format!("{why}. For snapshots, append /{name} to `snapshots.to`"),
-            ..why
-        },
-        _ => why,
-    }
-}
-
-async fn restore(
-    data: &Path,
-    store: Option<String>,
-    args: Restore,
-    output: &mut Output,
-) -> Result<(), Failure> {
-    let scope = match (store, args.app, args.into) {
-        (None, None, None) => RestoreScope::All,
-        (Some(name), None, into) => {
-            RestoreScope::Store { into: into.unwrap_or_else(|| name.clone()), name }
-        }
-        (None, Some(name), None) => RestoreScope::App { name },
-        _ => {
-            return Err(Failure::new(
-                Code::Usage,
-                "give either --app, or --store with an optional --into",
-            ));
-        }
-    };
-    let (location, repository) = args.source.open().await.map_err(|why| with_hint(why, &scope))?;
-    let listing = repository.list().await.map_err(failure)?;
-    let manifest: Manifest = match args.id {
-        Some(id) => repository
-            .manifest(&repository.resolve(&id).await.map_err(failure)?)
-            .await
-            .map_err(failure)?,
-        None => stage::latest(&listing)?.clone(),
-    };
-    let mut options = RestoreOptions {
-        scope,
-        overwrite: args.yes,
-        stopped: args.stopped,
-        allow_incomplete: args.allow_incomplete,
-        min_revision: stage::min_revision(&listing),
-    };
-    stage::check_complete(&manifest, &options)?;
-    let check =
-        BackupAsk::CheckRestore { scope: options.scope.clone(), origin: manifest.origin.clone() };
-    let mut session = ask(data, check).await?;
-    while let Some(reply) = session.next().await? {
-        if let (Reply::Backup(BackupAnswer::Overwrites { what }), false) =
-            (reply, options.overwrite)
-        {
-            tokio::task::spawn_blocking(move || require_confirmation(&what))
-                .await
-                .map_err(|error| Failure::new(Code::Failed, error.to_string()))??;
-            options.overwrite = true;
-        }
-    }
-    let mut progress = Progress::new(output.is_json());
-    let reading = |done, total| progress.show("reading the backup", done, Some(total));
-    let staged = stage::stage((&repository, &manifest), &options.scope, data, reading).await;
-    let staged =
-        staged.map_err(|why| Failure { message: format!("{why}; nothing was changed"), ..why })?;
-    let scope = options.scope.clone();
-    session
-        .ask(Request::Backup { ask: BackupAsk::Restore { file: stage::name_of(&staged), options } })
-        .await?;
-    let mut left = Vec::new();
-    while let Some(reply) = session.next().await? {
-        match reply {
-            Reply::Backup(BackupAnswer::Progress { label, done, total }) => {
-                progress.show(&label, done, Some(total));
-            }
-            Reply::Backup(BackupAnswer::Restored { todo }) => left = todo,
-            _ => {}
-        }
-    }
-    drop(progress);
-    if !output.is_json() {
-        manifest.missing.iter().for_each(|what| note(&format!("not restored: {what}")));
-    }
-    print::restored((&manifest, &location), &scope, &left, output)
 }

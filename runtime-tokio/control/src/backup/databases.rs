@@ -7,8 +7,8 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_app_host::find_corruption;
 use quorate_app_host::registry::Registry;
+use quorate_app_host::{Pages, find_corruption};
 use quorate_backup::{Contents, FileOwner};
 use quorate_core::apps::record::View;
 use quorate_core::apps::words::Name;
@@ -45,6 +45,8 @@ struct Header {
     /// What SQLite's integrity check found, if the database is corrupt.
     #[serde(default)]
     corruption: Option<String>,
+    #[serde(skip)]
+    pages: Option<Pages>,
 }
 
 /// Exports the databases of all applications in `view`.
@@ -81,13 +83,13 @@ pub(super) async fn export(hosted: &Hosted, view: &View, replies: &Replies) -> R
 }
 
 /// Exports a database from the first replica that delivers it. The outer error aborts the export;
-/// the inner error explains why every replica failed.
+/// the inner error explains why every replica failed. Returns the page checksums of a local copy.
 pub(super) async fn from_any_replica(
     hosted: &Hosted,
     view: &View,
     (app, name): (&Name, &Name),
     replies: &Replies,
-) -> Result<Result<(), String>, Failure> {
+) -> Result<Result<Option<Pages>, String>, Failure> {
     let me = hosted.node.id();
     let synced = view.synced(app, name);
     let mut nodes: Vec<NodeId> = match synced {
@@ -103,7 +105,7 @@ pub(super) async fn from_any_replica(
         reasons.clear();
         for node in nodes.clone() {
             match from_replica(hosted, node, (app, name), replies).await {
-                Ok(Header { owners, corruption, .. }) => {
+                Ok(Header { owners, corruption, pages, .. }) => {
                     let contents =
                         Contents::Database { app: app.to_string(), name: name.to_string(), owners };
                     reply(replies, BackupAnswer::PartEnd { contents, keys: 0 }).await?;
@@ -115,7 +117,7 @@ pub(super) async fn from_any_replica(
                         );
                         reply(replies, BackupAnswer::Missing { what }).await?;
                     }
-                    return Ok(Ok(()));
+                    return Ok(Ok(pages));
                 }
                 Err(error) => reasons.push(format!("node {}: {error}", node.short())),
             }
@@ -177,17 +179,19 @@ async fn snapshot(hosted: &Hosted, app: &Name, name: &Name) -> io::Result<(Heade
     let database = database.ok_or_else(|| io::Error::other("it has no replica"))?;
     let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(&hosted.data)?;
     let path = directory.path().join("snapshot.db");
-    timeout(SNAPSHOT_TIMEOUT, database.snapshot(&path)).await?.map_err(io::Error::other)?;
+    let pages = timeout(SNAPSHOT_TIMEOUT, database.snapshot(&path)).await?;
+    let pages = Some(pages.map_err(io::Error::other)?);
     let file = File::open(&path)?;
     let corruption = blocking(move || Ok(find_corruption(&path))).await?;
     let owners = database.ownership().into_iter();
     let owners =
         owners.map(|owner| FileOwner { user: owner.user, group: owner.group, mode: owner.mode });
-    let header = Header { bytes: file.metadata()?.len(), owners: owners.collect(), corruption };
+    let header =
+        Header { bytes: file.metadata()?.len(), owners: owners.collect(), corruption, pages };
     Ok((header, Arc::new(file)))
 }
 
-async fn next_piece(file: &Arc<File>) -> io::Result<Option<Vec<u8>>> {
+pub(super) async fn next_piece(file: &Arc<File>) -> io::Result<Option<Vec<u8>>> {
     let file = Arc::clone(file);
     blocking(move || {
         let mut piece = Vec::with_capacity(PIECE_BYTES);

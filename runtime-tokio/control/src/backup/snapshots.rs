@@ -1,112 +1,32 @@
-//! Snapshots: backups of one application, which its primary takes while its data changes.
+//! Snapshots: backups of one application.
 
-use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
-use quorate_app_host::Database;
+use quorate_app_host::Pages;
 use quorate_app_host::registry::Registry;
-use quorate_backup::{Contents, Location, Origin, Passphrase, Repository, Writer};
-use quorate_core::apps::record::{App, Key, State, View};
+use quorate_backup::{Contents, Listing, Location, Origin, Passphrase, Repository, Writer};
+use quorate_core::apps::record::{Key, View};
 use quorate_core::apps::snapshots::Snapshots;
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::node::cluster::Read;
-use tokio::time::{Instant, sleep};
-use tokio_util::task::AbortOnDropHandle;
-use tracing::warn;
 
 use super::databases::from_any_replica;
+use super::increments;
 use super::records::add_item;
-use super::save::{Saver, defect};
+use super::save::Saver;
 use super::support::{self, cluster_failure, refused, reply, send_bytes};
 use crate::app::{missing, restoring};
 use crate::date::now_ms;
 use crate::failures::node_failure;
 use crate::hosted::{Hosted, Replies};
-use crate::protocol::backup::{BackupAnswer, BackupDoc, CreatedDoc};
+use crate::protocol::backup::{BackupAnswer, CreatedDoc};
 use crate::protocol::{Code, Failure};
 
-/// Interval at which the applications and their settings are looked up.
-const TICK: Duration = Duration::from_secs(1);
-/// Maximum delay before a failed snapshot is retried.
-const RETRY: Duration = Duration::from_secs(30);
-
-/// Takes the snapshots of the applications that are ready on this node.
-pub(super) async fn run(hosted: &Arc<Hosted>) {
-    let (Some(apps), mut tasks) = (&hosted.apps, BTreeMap::new()) else { return };
-    let registry = Registry::new(hosted.node.cluster());
-    loop {
-        sleep(TICK).await;
-        let mut earlier = std::mem::take(&mut tasks);
-        for (name, report) in apps.here() {
-            let databases =
-                if report.state == State::Ready { apps.databases(&name) } else { Vec::new() };
-            if databases.is_empty() {
-                continue;
-            }
-            let Ok(Some(App { definition, .. })) = registry.heard_app(&name).await else {
-                continue;
-            };
-            let Some(every) =
-                definition.snapshots.as_ref().map(|it| Duration::from_millis(it.every.0))
-            else {
-                databases.iter().for_each(|it| it.report_snapshot(None, ""));
-                continue;
-            };
-            let task = earlier
-                .remove(&name)
-                .filter(|(known, _)| *known == definition)
-                .unwrap_or_else(|| {
-                    let task = tokio::spawn(repeat(Arc::clone(hosted), name.clone(), every));
-                    (definition, AbortOnDropHandle::new(task))
-                });
-            tasks.insert(name, task);
-        }
-    }
-}
-
-async fn repeat(hosted: Arc<Hosted>, name: Name, every: Duration) {
-    // A handle that is held would keep its replica open.
-    let databases = || hosted.apps.as_ref().map(|apps| apps.databases(&name)).unwrap_or_default();
-    let (mut saved, mut id, mut current_ms) = (None, String::new(), None);
-    loop {
-        let (began, began_ms) = (Instant::now(), now_ms());
-        let (positions, mut error) = (Database::positions(&databases()).await, None);
-        if positions.is_none() || positions != saved || !exists(&hosted, &name, &id).await {
-            match create(&hosted, &name, true).await {
-                Ok(created) => (error, id) = (defect(&created), created.backup.id),
-                Err(why) => error = Some(format!("the last snapshot has failed: {why}")),
-            }
-        }
-        match &error {
-            None => (saved, current_ms) = (positions, Some(began_ms)),
-            Some(error) => warn!(app = %name, error, "a snapshot has failed"),
-        }
-        // Snapshots take at most half of the time.
-        let pause = if error.is_some() {
-            every.min(RETRY)
-        } else {
-            every.saturating_sub(began.elapsed()).max(began.elapsed())
-        };
-        for database in databases() {
-            database.report_snapshot(current_ms, &error.take().unwrap_or_default());
-        }
-        sleep(pause).await;
-    }
-}
-
-/// Returns whether a snapshot is still at its location, which someone may have emptied.
-async fn exists(hosted: &Hosted, name: &Name, id: &str) -> bool {
-    let read = async {
-        let repository = Destination::of(&view(hosted).await?, name)?.open().await?;
-        repository.manifest(&repository.resolve(id).await.map_err(failure)?).await.map_err(failure)
-    };
-    read.await.is_ok()
-}
+/// The page checksums of each database, in the order in which they are copied.
+pub(super) type Checksums = Vec<(Name, Pages)>;
 
 /// Where an application's snapshots are.
-struct Destination {
+pub(super) struct Destination {
     settings: Snapshots,
     location: Location,
     passphrase: Option<Passphrase>,
@@ -146,15 +66,25 @@ impl Destination {
         })
     }
 
-    async fn open(&self) -> Result<Repository, Failure> {
+    pub(super) async fn open(&self) -> Result<Repository, Failure> {
         Repository::open(&self.location, self.passphrase.clone()).await.map_err(failure)
     }
 
     /// Deletes expired snapshots. Those of another mesh stay: an empty replacement of a lost cluster
     /// must not displace them. Nor does a snapshot of a corrupt database displace an intact one.
-    async fn prune(&self, created: &mut CreatedDoc) -> Result<(), Failure> {
+    pub(super) async fn prune(&self, created: &mut CreatedDoc) {
+        if let Err(failure) = self.try_prune(created).await {
+            created.retention_error = Some(failure.message);
+        }
+    }
+
+    async fn try_prune(&self, created: &mut CreatedDoc) -> Result<(), Failure> {
         let (repository, latest) = (self.open().await?, &created.backup);
-        let mut all = repository.list().await.map_err(failure)?.backups;
+        // In this order, so that the increments of a new snapshot never seem to have lost it.
+        let shipped = repository.last_increments().await.map_err(failure)?;
+        let Listing { backups: mut all, damaged } = repository.list().await.map_err(failure)?;
+        let is_orphan = |id: &String| !damaged.contains(id) && all.iter().all(|it| it.id != *id);
+        let mut unneeded: Vec<String> = shipped.into_keys().filter(is_orphan).collect();
         all.retain(|it| {
             let is_backup =
                 it.parts.iter().any(|part| matches!(part.contents, Contents::Store { .. }));
@@ -162,6 +92,8 @@ impl Destination {
         });
         let times: Vec<_> =
             all.iter().map(|it| (it.origin.created_ms, it.origin.scheduled)).collect();
+        unneeded.extend(Snapshots::superseded(&times).into_iter().map(|at| all[at].id.clone()));
+        repository.delete_increments(&unneeded).await.map_err(failure)?;
         let expired: Vec<_> =
             self.settings.expired(&times).into_iter().map(|at| all[at].id.clone()).collect();
         if !expired.is_empty() {
@@ -174,7 +106,7 @@ impl Destination {
 }
 
 /// Converts an error, whose advice is for `quorate backup`.
-fn failure(error: quorate_backup::Error) -> Failure {
+pub(super) fn failure(error: quorate_backup::Error) -> Failure {
     let failure = support::failure(error);
     let message = failure.message.replace("--passphrase-file", "`snapshots.passphrase_file`");
     Failure {
@@ -195,16 +127,27 @@ pub(super) async fn create(
     name: &Name,
     scheduled: bool,
 ) -> Result<CreatedDoc, Failure> {
-    let view = &view(hosted).await?;
+    let (destination, mut created, _) = store(hosted, name, scheduled).await?;
+    destination.prune(&mut created).await;
+    Ok(created)
+}
+
+/// Takes a snapshot without pruning. It has checksums if all of its databases came from this node.
+pub(super) async fn store(
+    hosted: &Hosted,
+    name: &Name,
+    scheduled: bool,
+) -> Result<(Destination, CreatedDoc, Option<Checksums>), Failure> {
+    let (view, mut checksums) = (&view(hosted).await?, None);
     let destination = Destination::of(view, name)?;
     let writer = Writer::create(&destination.location, destination.passphrase.clone(), false).await;
-    let mut saver = Saver::new(writer.map_err(failure)?);
-    saver.take_all(|replies| async move { contents(hosted, view, name, &replies).await }).await?;
-    let mut created = saver.finish(scheduled, None).await?;
-    if let Err(failure) = destination.prune(&mut created).await {
-        created.retention_error = Some(failure.message);
-    }
-    Ok(created)
+    let (mut saver, found) = (Saver::new(writer.map_err(failure)?), &mut checksums);
+    let export = |replies| async move {
+        *found = contents(hosted, view, name, &replies).await?;
+        Ok(())
+    };
+    saver.take_all(export).await?;
+    Ok((destination, saver.finish(scheduled, None).await?, checksums))
 }
 
 /// Streams a backup whose registry has only this application.
@@ -213,7 +156,7 @@ async fn contents(
     view: &View,
     name: &Name,
     replies: &Replies,
-) -> Result<(), Failure> {
+) -> Result<Option<Checksums>, Failure> {
     let (cluster, failed) = (hosted.node.cluster(), |error| cluster_failure(hosted, &error));
     if restoring::is_marked(&cluster, name).await.map_err(failed)? {
         return Err(refused(restoring::explanation(name.as_str())));
@@ -229,10 +172,12 @@ async fn contents(
     send_bytes(replies, add_item(Vec::new(), item).into()).await?;
     reply(replies, BackupAnswer::PartEnd { contents: Contents::Registry { revision }, keys: 0 })
         .await?;
+    let mut checksums = Vec::new();
     for database in app.definition.copy_order().collect::<Vec<_>>() {
-        current(hosted, view, (name, database), replies).await?;
+        let pages = current(hosted, view, (name, database), replies).await?;
+        checksums.push(pages.map(|pages| (database.clone(), pages)));
     }
-    Ok(())
+    Ok(checksums.into_iter().collect())
 }
 
 async fn current(
@@ -240,7 +185,7 @@ async fn current(
     view: &View,
     (app, name): (&Name, &Name),
     replies: &Replies,
-) -> Result<(), Failure> {
+) -> Result<Option<Pages>, Failure> {
     let copied = from_any_replica(hosted, view, (app, name), replies).await?;
     copied.map_err(|why| {
         Failure::new(
@@ -252,9 +197,9 @@ async fn current(
 
 pub(super) async fn list(hosted: &Hosted, name: &Name, replies: &Replies) -> Result<(), Failure> {
     let destination = Destination::of(&view(hosted).await?, name)?;
-    let listing = destination.open().await?.list().await.map_err(failure)?;
-    let (location, snapshots) =
-        (destination.location.to_string(), listing.backups.iter().map(BackupDoc::from).collect());
+    let (location, repository) = (destination.location.to_string(), destination.open().await?);
+    let listing = repository.list().await.map_err(failure)?;
+    let snapshots = increments::describe(&repository, &listing).await?;
     reply(replies, BackupAnswer::Snapshots { location, snapshots, damaged: listing.damaged }).await
 }
 
@@ -278,7 +223,9 @@ pub(super) async fn export(
             ),
         });
     };
-    let Some(id) = id else { return current(hosted, &view, (app, database), replies).await };
+    let Some(id) = id else {
+        return current(hosted, &view, (app, database), replies).await.map(drop);
+    };
     let repository = Destination::of(&view, app)?.open().await?;
     let manifest = repository
         .manifest(&repository.resolve(&id).await.map_err(failure)?)

@@ -2,12 +2,15 @@
 
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
+use std::sync::Arc;
 
 use quorate_backup::{Contents, Listing, Manifest, Part, Repository, Writer};
 use quorate_core::machine::WallTime;
 use quorate_runtime_tokio::node::cluster::first_revision_after_restore;
 use tempfile::NamedTempFile;
 
+use super::databases::next_piece;
+use super::increments::RolledForward;
 use super::support::{at, failure, refused};
 use crate::backup_state::TEMPORARY;
 use crate::date::{now_ms, utc};
@@ -32,7 +35,7 @@ pub fn latest(listing: &Listing) -> Result<&Manifest, Failure> {
         Some(other) => Err(Failure::new(
             Code::Usage,
             format!(
-                "this location has backups of several meshes, such as {} from {} and {} from {}: choose one with --id",
+                "this location has backups of several meshes, such as {} from {} and {} from {}: choose one with --id, and for a snapshot add --increments",
                 newest.id,
                 utc(newest.origin.created_ms),
                 other.id,
@@ -100,9 +103,10 @@ pub fn name_of(file: &NamedTempFile) -> String {
 }
 
 /// Verifies and decrypts the parts that `scope` needs into a staging file. `progress` is called
-/// with the bytes done and the total.
+/// with the bytes done and the total. The databases come from `rolled`, if it is given.
 pub async fn stage(
     (repository, manifest): (&Repository, &Manifest),
+    rolled: Option<&RolledForward>,
     scope: &RestoreScope,
     data: &Path,
     mut progress: impl FnMut(u64, u64),
@@ -113,11 +117,15 @@ pub async fn stage(
     let parts: Vec<&Part> = manifest.parts.iter().filter(|part| is_needed(part, scope)).collect();
     let (mut done, total) = (0, parts.iter().map(|part| part.bytes).sum());
     for part in parts {
-        let mut reader = repository.read(part);
-        while let Some(chunk) = reader.next().await.map_err(failure)? {
+        let file = rolled.and_then(|rolled| rolled.open(&part.contents)).transpose();
+        let (file, mut reader) = (file.map_err(at(data))?.map(Arc::new), repository.read(part));
+        while let Some(chunk) = match &file {
+            Some(file) => next_piece(file).await.map_err(at(data))?.map(Into::into),
+            None => reader.next().await.map_err(failure)?,
+        } {
             writer.write(&chunk).await.map_err(failure)?;
             done += chunk.len() as u64;
-            progress(done, total);
+            progress(done.min(total), total);
         }
         writer.finish_part(part.contents.clone(), part.keys).await.map_err(failure)?;
     }

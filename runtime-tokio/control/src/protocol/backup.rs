@@ -106,6 +106,17 @@ pub struct BackupDoc {
     pub databases: Vec<String>,
     pub missing: Vec<String>,
     pub notes: Vec<String>,
+    /// The changes that were shipped after this snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub increments: Option<IncrementsDoc>,
+}
+
+/// The increments of a snapshot.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct IncrementsDoc {
+    pub count: u64,
+    /// The time up to which they have every commit.
+    pub until_ms: u64,
 }
 
 impl From<&Manifest> for BackupDoc {
@@ -126,6 +137,7 @@ impl From<&Manifest> for BackupDoc {
             databases: Vec::new(),
             missing: manifest.missing.clone(),
             notes: manifest.notes.clone(),
+            increments: None,
         };
         for part in &manifest.parts {
             match &part.contents {

@@ -43,7 +43,7 @@ const OF_APPS: &[Metric<AppDoc, Option<f64>>] = &[
     }),
     (
         "quorate_app_snapshot_time_seconds",
-        "Unix timestamp up to which the latest snapshot has every commit",
+        "Unix timestamp up to which the latest snapshot and its increments have every commit",
         |app| app.databases.iter().filter_map(|it| it.snapshot_ms).min().map(|ms| ms as f64 / 1e3),
     ),
     ("quorate_app_update_on_trial", "Whether a new version is on trial", |app| {

@@ -139,6 +139,18 @@ impl Gathered {
         Ok(())
     }
 
+    /// Returns the page checksums of the completed state.
+    #[must_use]
+    pub fn pages(&self) -> &Pages {
+        &self.now
+    }
+
+    /// Returns the compressed size of the pages, in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.slots.values().map(|slot| u64::from(slot.size)).sum()
+    }
+
     /// Renumbers the change to follow `last`, for a caller with its own numbering. Returns its
     /// header and the resulting checksums.
     pub(crate) fn renumber(&mut self, last: u64) -> io::Result<(ltx::Header, Pages)> {

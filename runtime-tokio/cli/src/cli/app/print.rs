@@ -190,7 +190,11 @@ fn print_database(app: &str, database: &DatabaseDoc, out: &mut Output) -> io::Re
         }
     }
     snapshot_ms.iter().try_for_each(|at_ms| {
-        writeln!(out, "    the latest snapshot has every commit up to {}", utc(*at_ms))
+        writeln!(
+            out,
+            "    the latest snapshot and its increments have every commit up to {}",
+            utc(*at_ms)
+        )
     })
 }
 

@@ -69,8 +69,11 @@ fn print_json_or_text(output: &mut Output, document: &Value, text: &str) -> Resu
 }
 
 fn summary(backup: &BackupDoc) -> String {
+    let shipped = backup.increments.map_or_else(String::new, |it| {
+        format!("; {} up to {}", count(it.count, "increment"), utc(it.until_ms))
+    });
     format!(
-        "{}  {}  node {:.10}  {:<9}  {:>9}  {}{}",
+        "{}  {}  node {:.10}  {:<9}  {:>9}  {}{}{shipped}",
         backup.id,
         utc(backup.created_ms),
         backup.node,
@@ -81,9 +84,13 @@ fn summary(backup: &BackupDoc) -> String {
     )
 }
 
-pub(super) fn listing(listing: &Listing, output: &mut Output) -> Result<(), Failure> {
-    for backup in listing.backups.iter().map(BackupDoc::from) {
-        print_json_or_text(output, &json!(backup), &summary(&backup))?;
+pub(super) fn listing(
+    backups: &[BackupDoc],
+    listing: &Listing,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    for backup in backups {
+        print_json_or_text(output, &json!(backup), &summary(backup))?;
     }
     for id in &listing.damaged {
         print_json_or_text(

@@ -1,6 +1,7 @@
 //! Replicated directories and snapshots.
 
 use std::fs;
+use std::time::UNIX_EPOCH;
 
 use serde_json::Value as Json;
 
@@ -114,6 +115,47 @@ async fn files_return_from_the_history_and_from_a_snapshot() {
     let new = alone();
     fs::remove_file(at("notes.pause")).unwrap();
     new.run(&["backup", "restore", &at("shared/shop"), "--app", "shop", "--id", &id]).ok();
+    shop.until_more(&new).await;
+}
+
+#[tokio::test]
+async fn shipped_increments_restore_the_last_upload_when_every_machine_is_gone() {
+    let (mut node, shop) = (alone(), Shop::new());
+    let at = |name: &str| shop.home.path().join(name).to_str().unwrap().to_owned();
+    fs::create_dir(at("shared")).unwrap();
+    let more = format!(
+        "files = ['data']\ndatabase.main = {{ path = 'main.db', copies = 1 }}\nsnapshots = {{ to = '{}', ship = '100ms' }}",
+        at("shared")
+    );
+    node.run(&["app", "apply", &shop.file(UPLOADS, &more)]).ok();
+    until_reported(&node, "snapshot_ms").await;
+    shop.until_more(&node).await;
+    // A later snapshot does not hide the increments of the scheduled one.
+    node.run(&["app", "snapshot", "create", "shop"]).ok();
+    shop.until_more(&node).await;
+    shop.until_more(&node).await;
+    fs::write(at("notes.pause"), "").unwrap();
+    // The program may be in the middle of an upload.
+    let mut stored = 0;
+    while std::mem::replace(&mut stored, shop.uploads().1) != stored {
+        let shipped = |status: &Json| status["databases"][0]["snapshot_ms"].as_u64().unwrap_or(0);
+        let since_ms = UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+        node.until_shop("it has shipped everything", |it| shipped(it) > since_ms).await;
+    }
+    node.kill();
+
+    let (new, location) = (alone(), at("shared/shop"));
+    let listed = new.run(&["backup", "list", &location]).ok();
+    assert!(listed.lines().count() == 2 && listed.contains("increments up to"), "{listed}");
+    new.run(&["backup", "verify", &location]).ok();
+    let first = fs::read_dir(at("shared/shop/increments")).unwrap().map(|it| it.unwrap().path());
+    let first = first.min().unwrap();
+    fs::rename(&first, at("increment")).unwrap();
+    let restore = || new.run(&["backup", "restore", &location, "--app", "shop"]);
+    assert!(restore().refused(4).contains("is missing"));
+    fs::rename(at("increment"), &first).unwrap();
+    fs::remove_file(at("notes.pause")).unwrap();
+    restore().ok();
     shop.until_more(&new).await;
 }
 

@@ -1,0 +1,166 @@
+//! `quorate backup restore`.
+
+use std::path::Path;
+
+use clap::Args;
+use quorate_backup::{Listing, Manifest, Repository};
+use quorate_control::backup::increments::{self, RolledForward};
+use quorate_control::backup::{failure, stage};
+use quorate_control::protocol::backup::{
+    BackupAnswer, BackupAsk, IncrementsDoc, RestoreOptions, RestoreScope,
+};
+use quorate_control::protocol::{Code, Failure, Reply, Request};
+
+use super::progress::Progress;
+use super::{Source, ask, print};
+use crate::cli::consent::require_confirmation;
+use crate::cli::output::{Output, note};
+use crate::cli::text::utc;
+
+#[derive(Args, Clone, Debug)]
+pub(in crate::cli) struct Restore {
+    #[command(flatten)]
+    source: Source,
+    /// The backup, by its id or number [default: the latest]
+    #[arg(long)]
+    id: Option<String>,
+    /// With --id: also apply the changes that were shipped after that snapshot, as is done without --id
+    #[arg(long, requires = "id")]
+    increments: bool,
+    /// Restore only this application, with its databases
+    #[arg(long, value_name = "NAME")]
+    app: Option<String>,
+    /// With --store: restore into a store of this name instead
+    #[arg(long, value_name = "NAME")]
+    into: Option<String>,
+    /// Do not start the restored applications
+    #[arg(long)]
+    stopped: bool,
+    /// Accept a backup that is marked as incomplete, or stop at a snapshot's first damaged increment
+    #[arg(long)]
+    allow_incomplete: bool,
+    /// Replace an existing store or application without asking
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Adds advice to the failure to open a location.
+fn with_hint(why: Failure, scope: &RestoreScope) -> Failure {
+    match scope {
+        RestoreScope::App { name } if why.code == Code::NotFound => Failure {
+            message: format!("{why}. For snapshots, append /{name} to `snapshots.to`"),
+            ..why
+        },
+        _ => why,
+    }
+}
+
+/// Returns the backup `id`, or else the one with the newest data, and its increments.
+async fn choose(
+    repository: &Repository,
+    listing: &Listing,
+    id: Option<&str>,
+) -> Result<(Manifest, Option<IncrementsDoc>), Failure> {
+    let all = increments::describe(repository, listing).await?;
+    let id = match id {
+        Some(id) => repository.resolve(id).await.map_err(failure)?,
+        None => {
+            let latest = &stage::latest(listing)?.id;
+            increments::most_recent(&all).map_or(latest, |it| &it.id).clone()
+        }
+    };
+    let shipped = all.iter().find(|it| it.id == id).and_then(|it| it.increments);
+    Ok((repository.manifest(&id).await.map_err(failure)?, shipped))
+}
+
+pub(super) async fn run(
+    data: &Path,
+    store: Option<String>,
+    args: Restore,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let scope = match (store, args.app.clone(), args.into.clone()) {
+        (None, None, None) => RestoreScope::All,
+        (Some(name), None, into) => {
+            RestoreScope::Store { into: into.unwrap_or_else(|| name.clone()), name }
+        }
+        (None, Some(name), None) => RestoreScope::App { name },
+        _ => {
+            return Err(Failure::new(
+                Code::Usage,
+                "give either --app, or --store with an optional --into",
+            ));
+        }
+    };
+    let (location, repository) = args.source.open().await.map_err(|why| with_hint(why, &scope))?;
+    let listing = repository.list().await.map_err(failure)?;
+    let (mut manifest, mut shipped) = choose(&repository, &listing, args.id.as_deref()).await?;
+    let mut left = Vec::new();
+    if let Some(later) = shipped.take_if(|_| args.id.is_some() && !args.increments) {
+        left.push(format!(
+            "the changes up to {} were left out: to restore them too, add --increments",
+            utc(later.until_ms)
+        ));
+    }
+    let mut progress = Progress::new(output.is_json());
+    let rolled = match shipped {
+        Some(IncrementsDoc { count, .. }) => {
+            let applying = |done| progress.show("applying increments", done, None);
+            Some(increments::roll_forward((&repository, &manifest), count, data, applying).await?)
+        }
+        None => None,
+    };
+    drop(progress);
+    if let Some(RolledForward { until_ms, defect, .. }) = &rolled {
+        manifest.origin.created_ms = *until_ms;
+        let lost = |why| format!("the changes after {}, because {why}", utc(*until_ms));
+        manifest.missing.extend(defect.iter().map(lost));
+    }
+    let mut options = RestoreOptions {
+        scope,
+        overwrite: args.yes,
+        stopped: args.stopped,
+        allow_incomplete: args.allow_incomplete,
+        min_revision: stage::min_revision(&listing),
+    };
+    stage::check_complete(&manifest, &options)?;
+    let check =
+        BackupAsk::CheckRestore { scope: options.scope.clone(), origin: manifest.origin.clone() };
+    let mut session = ask(data, check).await?;
+    while let Some(reply) = session.next().await? {
+        if let (Reply::Backup(BackupAnswer::Overwrites { what }), false) =
+            (reply, options.overwrite)
+        {
+            tokio::task::spawn_blocking(move || require_confirmation(&what))
+                .await
+                .map_err(|error| Failure::new(Code::Failed, error.to_string()))??;
+            options.overwrite = true;
+        }
+    }
+    let mut progress = Progress::new(output.is_json());
+    let reading = |done, total| progress.show("reading the backup", done, Some(total));
+    let staged =
+        stage::stage((&repository, &manifest), rolled.as_ref(), &options.scope, data, reading)
+            .await;
+    drop(rolled);
+    let staged =
+        staged.map_err(|why| Failure { message: format!("{why}; nothing was changed"), ..why })?;
+    let scope = options.scope.clone();
+    session
+        .ask(Request::Backup { ask: BackupAsk::Restore { file: stage::name_of(&staged), options } })
+        .await?;
+    while let Some(reply) = session.next().await? {
+        match reply {
+            Reply::Backup(BackupAnswer::Progress { label, done, total }) => {
+                progress.show(&label, done, Some(total));
+            }
+            Reply::Backup(BackupAnswer::Restored { todo }) => left.extend(todo),
+            _ => {}
+        }
+    }
+    drop(progress);
+    if !output.is_json() {
+        manifest.missing.iter().for_each(|what| note(&format!("not restored: {what}")));
+    }
+    print::restored((&manifest, &location), &scope, &left, output)
+}

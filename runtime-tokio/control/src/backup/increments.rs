@@ -1,0 +1,117 @@
+//! Finds the increments of snapshots, and applies them for a restore.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::Path;
+use std::pin::pin;
+
+use futures_util::TryStreamExt;
+use quorate_app_host::SnapshotFile;
+use quorate_backup::{Contents, Error, Listing, Manifest, Repository};
+use quorate_core::apps::snapshots::newest;
+use tempfile::TempDir;
+
+use super::support::{at, blocking, failure};
+use crate::backup_state::TEMPORARY;
+use crate::protocol::backup::{BackupDoc, IncrementsDoc};
+use crate::protocol::{Code, Failure};
+
+/// Returns the summary of each readable backup, with its increments.
+pub async fn describe(repository: &Repository, all: &Listing) -> Result<Vec<BackupDoc>, Failure> {
+    let (last, mut described) = (repository.last_increments().await.map_err(failure)?, Vec::new());
+    for manifest in &all.backups {
+        let mut doc = BackupDoc::from(manifest);
+        if let Some(&count) = last.get(&manifest.id) {
+            let until_ms = match repository.increment(&manifest.id, count).await {
+                Ok(increment) => increment.at_ms,
+                // A restore reports it, and must not prefer an older backup instead.
+                Err(Error::Damaged(_)) => manifest.origin.created_ms,
+                Err(error) => return Err(failure(error)),
+            };
+            doc.increments = Some(IncrementsDoc { count, until_ms });
+        }
+        described.push(doc);
+    }
+    Ok(described)
+}
+
+/// Returns the backup that leads to the newest data, with its increments.
+#[must_use]
+pub fn most_recent(all: &[BackupDoc]) -> Option<&BackupDoc> {
+    let times = all.iter().map(|it| (it.created_ms, it.increments.map(|it| it.until_ms)));
+    newest(&times.collect::<Vec<_>>()).map(|index| &all[index])
+}
+
+/// The databases of a snapshot after its increments, in a temporary directory.
+#[derive(Debug)]
+pub struct RolledForward {
+    directory: TempDir,
+    /// The index of each database's part, which is also its file name.
+    parts: BTreeMap<String, usize>,
+    /// The time up to which they have every commit, in Unix milliseconds.
+    pub until_ms: u64,
+    /// Why later increments were left out.
+    pub defect: Option<String>,
+}
+
+impl RolledForward {
+    /// Opens the file that replaces a part.
+    pub(super) fn open(&self, contents: &Contents) -> Option<io::Result<File>> {
+        let Contents::Database { name, .. } = contents else { return None };
+        Some(File::open(self.directory.path().join(self.parts.get(name)?.to_string())))
+    }
+}
+
+/// Applies a snapshot's first `count` increments in the data directory `data`, or those before the
+/// first damaged one. `progress` is called with the bytes applied.
+pub async fn roll_forward(
+    (repository, manifest): (&Repository, &Manifest),
+    count: u64,
+    data: &Path,
+    mut progress: impl FnMut(u64),
+) -> Result<RolledForward, Failure> {
+    let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(data);
+    let directory = directory.map_err(at(data))?;
+    let (mut parts, mut files) = (BTreeMap::new(), BTreeMap::new());
+    for (index, part) in manifest.parts.iter().enumerate() {
+        let Contents::Database { name, .. } = &part.contents else { continue };
+        let (path, mut reader) = (directory.path().join(index.to_string()), repository.read(part));
+        let mut file = File::create(&path).map_err(at(data))?;
+        while let Some(chunk) = reader.next().await.map_err(failure)? {
+            file =
+                blocking(move || file.write_all(&chunk).map(|()| file)).await.map_err(at(data))?;
+        }
+        drop(file);
+        let file = blocking(move || SnapshotFile::open(&path).map_err(io::Error::other)).await;
+        files.insert(name.clone(), file.map_err(at(data))?);
+        parts.insert(name.clone(), index);
+    }
+    let mut done =
+        RolledForward { directory, parts, until_ms: manifest.origin.created_ms, defect: None };
+    let (mut increments, mut bytes) = (pin!(repository.increments(&manifest.id, count)), 0);
+    for number in 1.. {
+        let increment = match increments.try_next().await {
+            Ok(Some(increment)) => increment,
+            Ok(None) => break,
+            Err(Error::Damaged(why)) => {
+                done.defect = Some(why);
+                break;
+            }
+            Err(error) => return Err(failure(error)),
+        };
+        (done.until_ms, bytes) = (increment.at_ms, bytes + increment.bytes());
+        let apply = move || {
+            for (name, change) in increment.changes {
+                let file = files.get_mut(&name).ok_or(io::ErrorKind::InvalidData)?;
+                file.apply(&change).map_err(io::Error::other)?;
+            }
+            Ok(files)
+        };
+        files = blocking(apply).await.map_err(|error| {
+            Failure::new(Code::Storage, format!("cannot apply increment {number}: {error}"))
+        })?;
+        progress(bytes);
+    }
+    Ok(done)
+}
