@@ -6,9 +6,10 @@ cd "$(dirname "$0")/../.."
 
 tools=target/lint
 export RUFF_CACHE_DIR=$tools/cache/ruff MYPY_CACHE_DIR=$tools/cache/mypy
-[ -x "$tools/bin/mypy" ] || {
+# The Python client and its tests import h11 and pytest.
+[ -x "$tools/bin/mypy" ] && [ -x "$tools/bin/pytest" ] || {
     python3 -m venv "$tools"
-    "$tools/bin/pip" install --quiet --disable-pip-version-check ruff==0.17.8 mypy
+    "$tools/bin/pip" install --quiet --disable-pip-version-check ruff==0.17.8 mypy h11 pytest
 }
 mapfile -t sources < <(git ls-files '*.py')
 "$tools/bin/ruff" check --line-length 120 "${sources[@]}"
@@ -23,4 +24,5 @@ fi
 [ -x "$tools/node_modules/.bin/tsc" ] || npm install --silent --prefix "$tools" typescript@5.9
 "$tools/node_modules/.bin/tsc" --noEmit --allowJs --checkJs --strict --target es2022 --module nodenext \
     --lib es2022,dom,dom.iterable,dom.asynciterable --moduleDetection force \
-    runtime-tokio/clients/javascript/quorate.js runtime-tokio/http/src/page/page.js
+    runtime-tokio/http/src/page/page.js
+"$tools/node_modules/.bin/tsc" --project runtime-tokio/clients/javascript --outDir "$tools/cache/types"

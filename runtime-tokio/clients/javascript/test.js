@@ -11,7 +11,11 @@ const keys = ['', 'a', 'user-1', 'Zoë'];
 assert.deepEqual(keys.map((key) => partition(key)), [0, 67, 20, 42]);
 const nodes = process.argv.slice(2);
 // An unreachable node is skipped.
-await new Store(['http://127.0.0.1:2', ...nodes]).delete('a/b c').catch((error) => assert.equal(error.status, 404));
+const stopped = createServer().listen(0, '127.0.0.1');
+await once(stopped, 'listening');
+const unreachable = `http://127.0.0.1:${/** @type {import('node:net').AddressInfo} */ (stopped.address()).port}`;
+await once(stopped.close(), 'close');
+await assert.rejects(new Store([unreachable, ...nodes]).delete('a/b c'), { status: 404 });
 const store = new Store(nodes);
 assert.equal(await store.get('a/b c'), undefined);
 await assert.rejects(new Store(nodes, { name: 'nosuch' }).get('a/b c'), { missing: 'store' });

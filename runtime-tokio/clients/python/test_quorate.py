@@ -1,6 +1,7 @@
 """Tests the client against real nodes. Run by `tests/processes/clients.rs`, which passes two nodes of a mesh."""
 
 import http.server
+import socket
 import sys
 import threading
 from collections.abc import Callable
@@ -60,7 +61,9 @@ def main() -> None:
     long_values(nodes[0])
     broken_proxies()
     # An unreachable node is skipped.
-    store = Store("http://127.0.0.1:1", *nodes)
+    unreachable = socket.socket()
+    unreachable.bind(("127.0.0.1", 0))
+    store = Store(f"http://127.0.0.1:{unreachable.getsockname()[1]}", *nodes)
     assert store.get("a/b c") is None
     tag = store.put("a/b c", "<1>", new=True)
     item = store.get("a/b c")
