@@ -92,7 +92,8 @@ def packages(binary: Path, out: Path) -> tuple[Path, Path]:
     make = ROOT / "runtime-tokio/packaging/make.py"
     made, stripped = out / "made", out / "quorate"
     subprocess.run(["strip", "-o", stripped, binary], check=True)
-    subprocess.run([make, "--quick", "--binary", stripped, "--out", made], check=True, stdout=subprocess.DEVNULL)
+    command: list[str | Path] = [make, "--quick", "--only", "deb", "--binary", stripped, "--out", made]
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
     stripped.unlink()
     one = out / "one.deb"
     shutil.move(next(made.glob("*.deb")), one)

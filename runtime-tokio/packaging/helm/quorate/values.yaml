@@ -6,7 +6,7 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# The number of voters: 1, 3, 5 or 7. An upgrade can raise it. Lowering it needs `quorate remove` first.
+# The number of voters: 1, 3, 5 or 7. An upgrade can raise it. To lower it, see the manual.
 replicas: 3
 
 # A Secret with the cluster's shared secret under the key `secret`. By default the chart generates one.

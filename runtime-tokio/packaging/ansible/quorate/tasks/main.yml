@@ -10,13 +10,14 @@
     quiet: true
 
 - name: Add the repository
-  ansible.builtin.include_tasks: "{{ 'apt' if ansible_facts.pkg_mgr == 'apt' else 'dnf' }}.yml"
+  ansible.builtin.include_tasks:
+    file: "{{ 'apt' if ansible_facts.pkg_mgr == 'apt' else 'dnf' }}.yml"
 
 - name: Read the installed version
-  ansible.builtin.command: >-
-    {{ "dpkg-query --show --showformat=${Version} quorate" if ansible_facts.pkg_mgr == 'apt'
-       else "rpm --query --queryformat=%{VERSION} quorate" }}
-  args:
+  ansible.builtin.command:
+    cmd: >-
+      {{ "dpkg-query --show --showformat=${Version} quorate" if ansible_facts.pkg_mgr == 'apt'
+         else "rpm --query --queryformat=%{VERSION} quorate" }}
     expand_argument_vars: false
   register: quorate_installed
   changed_when: false
