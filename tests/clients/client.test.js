@@ -116,6 +116,8 @@ test('registry', async ({ client: { registry } }) => {
   assert.deepEqual([done.succeeded, done.results], [true, [1, true, false, undefined]]);
   const changes = registry.watch({ prefix: 'r/', fromRevision: revision });
   assert.deepEqual(await field(changes, 'event', 4), ['live', 'put', 'put', 'deleted']);
+  const unknown = registry.watch({ prefix: 'r/', fromRevision: revision + 1e9 });
+  assert.deepEqual(await field(unknown, 'event', 3), ['reset', 'now', 'live']);
   assert.deepEqual([await registry.delete(binary), await registry.delete(binary)], [true, false]);
 });
 

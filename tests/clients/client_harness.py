@@ -68,7 +68,9 @@ class Cluster:
         self.token = ""
 
     def dev(self, *arguments: str) -> str:
-        done = subprocess.run([*self._command, *arguments], capture_output=True, text=True, check=True, timeout=PATIENCE_S)
+        done = subprocess.run(
+            [*self._command, *arguments], capture_output=True, text=True, check=True, timeout=PATIENCE_S
+        )
         return done.stdout.strip()
 
     def wait_until_ready(self) -> None:

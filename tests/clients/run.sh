@@ -20,12 +20,12 @@ export TMPDIR=$work
 tools=$target/clients/$("$python" -c 'import sys; print(sys.implementation.cache_tag)')
 if [ ! -e "$tools/installed" ]; then
     "$python" -m venv --clear "$tools"
-    "$tools/bin/pip" install --quiet --no-compile 'flit_core>=3.11,<4' 'h11>=0.16,<1' mypy 'pytest>=9'
+    "$tools/bin/pip" install --quiet 'flit_core>=3.11,<4' 'h11>=0.16,<1' mypy 'pytest>=9'
     npm install --silent --no-audit --prefix "$tools" typescript@5.9 @types/node@20
     touch "$tools/installed"
 fi
 
-"$tools/bin/pip" wheel --quiet --no-deps --no-build-isolation --wheel-dir "$work" runtime-tokio/clients/python
+"$tools/bin/python" -m flit_core.wheel --outdir "$work" runtime-tokio/clients/python >/dev/null
 "$tools/bin/pip" install --quiet --no-deps --no-index --target "$work/site" "$work"/quorate-*.whl
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=test \
     -addext subjectAltName=IP:127.0.0.1 -keyout "$work/key.pem" -out "$work/certificate.pem" 2>/dev/null

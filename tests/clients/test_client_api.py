@@ -81,6 +81,8 @@ def test_registry(client: Client) -> None:
     assert (failed.succeeded, failed.results) == (False, [Entry(b"r/\xff", b"\xfe", done.revision, done.revision, 1)])
     changes = islice(registry.watch(prefix="r/", from_revision=revision), 4)
     assert [change.event for change in changes] == ["live", "put", "put", "deleted"]
+    unknown = islice(registry.watch(prefix="r/", from_revision=revision + 10**9), 3)
+    assert [change.event for change in unknown] == ["reset", "now", "live"]
     assert [registry.delete(b"r/\xff") for _ in range(2)] == [True, False]
     with fails("usage"):
         registry.put("r/large", bytes(600_000))

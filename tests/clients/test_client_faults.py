@@ -14,7 +14,7 @@ from itertools import islice
 
 import pytest
 from client_harness import PATIENCE_S, Cluster, Proxy, eventually, fails
-from quorate import Client, Event, Put, _streams, _wire
+from quorate import Client, Event, Put, _locks, _streams, _wire
 
 Connect = Callable[..., Client]
 TTL_S = 4.0
@@ -59,6 +59,14 @@ def test_unreachable_nodes_are_skipped(cluster: Cluster, connect: Connect, dead_
     assert [item.value for item in connect().store().list("skipped")] == [1, b"whole"]
     with fails("unreachable", match=f"put registry key 'a'.*{dead_url}"):
         connect(dead_url).registry.put("a", "1")
+
+
+def test_a_wait_for_a_lock_ends_without_any_node(
+    connect: Connect, dead_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_locks, "GRACE_S", 0.2)
+    with fails("unreachable", match="lock 'job' was not acquired in time"):
+        connect(dead_url).lock("job", wait=0.1)
 
 
 def test_a_write_with_an_unknown_outcome_is_not_repeated(

@@ -1,3 +1,5 @@
+export const IN_DOUBT = '; the change may have been applied, so read before you retry';
+
 /** A node rejected the request, no node was reachable, or a lock was lost. */
 export class QuorateError extends Error {
   /**

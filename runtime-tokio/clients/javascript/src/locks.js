@@ -1,6 +1,6 @@
 // Leases, locks and leader election.
 
-import { QuorateError, isAbsent, isTransient, ours, unlessAbsent } from './errors.js';
+import { IN_DOUBT, QuorateError, isAbsent, isTransient, ours, unlessAbsent } from './errors.js';
 import { Backoff, after, now, sleep } from './timing.js';
 import { duration, hexQuery, pack, shown, unpack } from './wire.js';
 
@@ -298,7 +298,8 @@ export async function acquire(
         else if (error.code !== 'lost' && !isTransient(error)) throw error;
         const pauseMs = transport.retrying(error, backoff);
         if (now() + pauseMs >= deadline) {
-          const message = `lock ${shown(name)} was not acquired in time: ${error.message}`;
+          const reason = error.message.replace(IN_DOUBT, '');
+          const message = `lock ${shown(name)} was not acquired in time: ${reason}; check \`quorate cluster status\``;
           throw new QuorateError(isTransient(error) ? 'unreachable' : error.code, message, error.status);
         }
         await sleep(pauseMs, signal, transport.closed);

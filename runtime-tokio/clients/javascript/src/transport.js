@@ -1,6 +1,6 @@
 // Sends requests: failover between nodes, and the rule for repeating a request.
 
-import { NotConnectedError, QuorateError, isRefusal, isTransient, ours } from './errors.js';
+import { IN_DOUBT, NotConnectedError, QuorateError, isRefusal, isTransient, ours } from './errors.js';
 import { MIN_PAUSE_MS, after, now, onAbort } from './timing.js';
 import { MAX_DOCUMENT_BYTES, duration, several, tooLarge } from './wire.js';
 
@@ -238,7 +238,7 @@ export class Exchange {
   #inDoubt(error) {
     if (this.#request.method === 'GET') return error;
     error.outcome = 'unknown';
-    error.message += '; the change may have been applied, so read before you retry';
+    error.message += IN_DOUBT;
     return error;
   }
 }

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from ._errors import LostError, QuorateError, is_absent, is_transient
 from ._registry import Fence
 from ._runtime import now
-from ._transport import Backoff, Request, Transport, log
+from ._transport import IN_DOUBT, Backoff, Request, Transport, log
 from ._wire import hex_query, json_body, milliseconds, pack, shown, unpack
 
 if TYPE_CHECKING:
@@ -291,7 +291,9 @@ async def _pause(transport: Transport, backoff: Backoff, error: QuorateError, na
     pause = backoff.after(error)
     if now() + pause >= until + GRACE_S:
         code = "unreachable" if is_transient(error) else error.code
-        raise QuorateError(code, f"lock {shown(name)} was not acquired in time: {error}", error.status) from error
+        reason = str(error).removesuffix(IN_DOUBT)
+        message = f"lock {shown(name)} was not acquired in time: {reason}; check `quorate cluster status`"
+        raise QuorateError(code, message, error.status) from error
     await transport.closed.wait(pause)
 
 

@@ -38,6 +38,7 @@ MAX_PAUSE_S = 5.0
 """Maximum delay between attempts to reconnect a watch or to acquire a lock."""
 STOP_TIMEOUT_S = 1.0
 """Time for which `close` waits for background work to end."""
+IN_DOUBT = "; the change may have been applied, so read before you retry"
 
 log = logging.getLogger("quorate")
 log.addHandler(logging.NullHandler())
@@ -155,7 +156,7 @@ def _in_doubt(request: Request, error: QuorateError) -> QuorateError:
     """Marks the error of a write that was sent but got no answer from a node."""
     if request.method != "GET":
         error.outcome = "unknown"
-        error.args = (f"{error}; the change may have been applied, so read before you retry",)
+        error.args = (f"{error}{IN_DOUBT}",)
     return error
 
 
