@@ -386,7 +386,7 @@ def installer(release: Release, scratch: Path) -> list[Path]:
     return [release.write("install.sh", script.encode())]
 
 
-def sbom(release: Release, _: Path) -> list[Path]:
+def sbom(release: Release, _scratch: Path) -> list[Path]:
     """Lists the dependencies as a software bill of materials, in CycloneDX format."""
     listed = run(
         "cargo", "tree", "--locked", "-p", "quorate", "-e", "normal", "--prefix", "none", "--format", "{p}|{l}"

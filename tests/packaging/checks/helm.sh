@@ -108,13 +108,13 @@ for n in 0 1 2; do delete_pod $n; done
 for n in 0 1 2; do start_pod $n; done
 for n in 0 1 2; do eventually same green pod $n reg get colour; done
 
-step "a pod that has lost its volume joins as a new voter"
-quietly pod 1 remove db-quorate-2
-delete_pod 2
-rm -r volumes/2
-start_pod 2
-eventually voters 3 pod 2
-eventually same green pod 2 reg get colour
+step "the founder loses its volume, and joins as a new voter"
+delete_pod 0
+rm -r volumes/0
+eventually pod 1 cluster remove db-quorate-0
+start_pod 0
+eventually voters 3 pod 0
+eventually same green pod 0 reg get colour
 
 step "an upgrade to five replicas keeps the secret, and adds two voters"
 secret=$(kubectl get secret db-quorate --output 'jsonpath={.data.secret}')
@@ -133,7 +133,7 @@ eventually same green pod 4 reg get colour
 step "replicas can be lowered only after the last voters have been removed"
 refused "cannot be lowered" helm upgrade db test/quorate --reuse-values --set replicas=3
 for n in 4 3; do
-    quietly pod 1 remove db-quorate-$n
+    eventually pod 1 cluster remove db-quorate-$n
     quietly kubectl scale statefulset db-quorate --replicas $n
     delete_pod $n
 done

@@ -50,4 +50,5 @@
 - name: Start the node, or restart it if the package did not
   ansible.builtin.systemd_service:
     name: quorate
-    state: "{{ 'restarted' if quorate_installed.stdout == quorate_package_version else 'started' }}"
+    state: >-
+      {{ 'restarted' if quorate_files is changed and quorate_installed.stdout == quorate_package_version else 'started' }}

@@ -24,16 +24,23 @@
   failed_when: false
   check_mode: false
 
-- name: Ask the node for its cluster
-  ansible.builtin.command: "{{ quorate_command }} --json cluster status"
-  register: quorate_status
+- name: Find out whether the node is running # noqa: command-instead-of-module
+  ansible.builtin.command: systemctl is-active quorate
+  register: quorate_active
   changed_when: false
   failed_when: false
   check_mode: false
 
+- name: Ask the node for its cluster
+  ansible.builtin.command: "{{ quorate_command }} --json cluster status"
+  register: quorate_status
+  changed_when: false
+  check_mode: false
+  when: quorate_active.rc == 0
+
 - name: Note whether the node is a running member
   ansible.builtin.set_fact:
-    quorate_is_member: "{{ quorate_status.rc == 0 and (quorate_status.stdout | from_json).cluster is not none }}"
+    quorate_is_member: "{{ quorate_active.rc == 0 and (quorate_status.stdout | from_json).cluster is not none }}"
 
 - name: Find changed settings
   ansible.builtin.import_tasks: files.yml

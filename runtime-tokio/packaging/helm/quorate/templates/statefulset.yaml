@@ -1,6 +1,6 @@
 {{- $name := include "quorate.name" . }}
 {{- if gt (lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int) (int .Values.replicas) }}
-{{- fail "replicas cannot be lowered until you have run `quorate remove` for the last pods, and `kubectl scale`" }}
+{{- fail "replicas cannot be lowered until you have run `quorate cluster remove` for the last pods, and `kubectl scale`" }}
 {{- end }}
 {{- $domain := printf "%s-peers.%s.svc.%s" $name .Release.Namespace .Values.clusterDomain }}
 {{- $hosts := list }}
