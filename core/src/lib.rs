@@ -10,8 +10,8 @@ pub use quorate_content as content;
 pub use quorate_machine as machine;
 pub use quorate_machine::cow;
 pub use quorate_mesh::{
-    bootstrap, contact, detector, gap, handshake, hunt, iblt, lan, mux, overlay, providers, spread,
-    sync, ticket, transfer,
+    audit, bootstrap, contact, detector, gap, handshake, hunt, iblt, lan, mux, overlay, providers,
+    spread, sync, ticket, transfer,
 };
 pub use quorate_mirror as mirror;
 pub use quorate_node as node;

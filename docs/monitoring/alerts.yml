@@ -172,3 +172,44 @@ groups:
         annotations:
           summary: "Applications are not monitored, because Prometheus has no valid token"
           description: "Create one with `quorate token create prometheus --read-only`, and set it as `authorization.credentials` of the job."
+
+  - name: quorate-subsystems
+    rules:
+      - alert: QuorateFrequentElections
+        expr: max by (job) (changes(quorate_cluster_epoch[15m])) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster has had {{ $value }} leader elections in 15 minutes"
+          description: "Look for a slow disk or a lossy link. `quorate audit --action elect` lists the elections."
+
+      - alert: QuorateServiceCritical
+        expr: max by (job) (quorate_service_instances{state="critical"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} service instances are critical"
+          description: "`quorate service list` shows which."
+
+      - alert: QuorateRolloutHalted
+        expr: max by (job) (quorate_rollout_proposals_halted) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A release was halted, because too many nodes failed to run it"
+          description: "`quorate rollout status` shows the release and the nodes' reports."
+
+      - alert: QuorateRolloutConflict
+        expr: max by (job) (quorate_rollout_conflicts) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Maintainers have signed different releases with the same version"
+          description: "`quorate rollout status` shows who signed which."
+
+      - alert: QuorateMirrorNearlyFull
+        expr: quorate_mirrored_bytes > 0.9 * quorate_mirrored_quota_bytes
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The mirror {{ $labels.instance }} has used over 90% of its quota"
+          description: "Raise `mirror_quota`, or delete stores with `quorate mirror delete`."

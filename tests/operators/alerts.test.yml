@@ -52,3 +52,24 @@ tests:
           - { labels: '{alertname="QuorateStandbyZoneEmpty",app="mail"}', value: 1 }
           - { labels: '{alertname="QuorateAppMetricsWithheld"}', value: 1 }
           - { labels: '{alertname="QuorateAppWarning",app="mail"}', value: 1 }
+
+  - name: elections, services, rollouts and mirrors
+    interval: 1m
+    input_series:
+      - { series: 'quorate_cluster_epoch{instance="a"}', values: 1x20 2+1x20 }
+      - { series: 'quorate_service_instances{instance="a",state="passing"}', values: 3x40 }
+      - { series: 'quorate_service_instances{instance="a",state="critical"}', values: 0x20 1x20 }
+      - { series: 'quorate_rollout_proposals_halted{instance="a"}', values: 0x20 1x20 }
+      - { series: 'quorate_rollout_conflicts{instance="a"}', values: 0x20 1x20 }
+      - { series: 'quorate_mirrored_bytes{instance="m"}', values: 80x20 95x20 }
+      - { series: 'quorate_mirrored_quota_bytes{instance="m"}', values: 100x40 }
+    promql_expr_test:
+      - { expr: 'ALERTS', eval_time: 20m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{alertname="QuorateFrequentElections"}', value: 1 }
+          - { labels: '{alertname="QuorateServiceCritical"}', value: 1 }
+          - { labels: '{alertname="QuorateRolloutHalted"}', value: 1 }
+          - { labels: '{alertname="QuorateRolloutConflict"}', value: 1 }
+          - { labels: '{alertname="QuorateMirrorNearlyFull"}', value: 1 }

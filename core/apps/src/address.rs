@@ -30,6 +30,7 @@ const MAX_INTERFACE_BYTES: usize = 15;
 
 /// A virtual IP: an address that moves to the node that runs the program.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Address {
     /// The IP address and its prefix length.
@@ -151,6 +152,12 @@ pub(crate) fn write<S: Serializer>(addresses: &[Address], to: S) -> Result<S::Ok
         [one] => one.serialize(to),
         all => all.serialize(to),
     }
+}
+
+#[cfg(feature = "schema")]
+pub(crate) fn schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    let one = generator.subschema_for::<Address>();
+    schemars::json_schema!({ "anyOf": [one, { "type": "array", "items": one }] })
 }
 
 /// Deserializes either a single address or a list of addresses.

@@ -21,6 +21,7 @@ pub const HISTORY: usize = 10;
 
 /// A named health check.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields, expecting = "a table, as in { probe = \"tcp:8080\" }")]
 #[non_exhaustive]
 pub struct HealthCheck {
@@ -101,6 +102,7 @@ pub fn dependencies<'a>(checks: &'a Checks, name: &'a Name) -> BTreeSet<&'a Name
 
 /// The latest results of a check on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct CheckStatus {

@@ -14,6 +14,7 @@ use crate::words::{Name, Wrong};
 
 /// What a confined application may do beyond its own keys, locks and events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields, expecting = "a table, as in {} or { call = [\"billing\"] }")]
 #[non_exhaustive]
 pub struct Confinement {

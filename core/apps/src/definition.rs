@@ -77,6 +77,8 @@ const RETENTION_MS: (u64, u64) = (24 * 3_600_000, 365 * 24 * 3_600_000);
 
 /// The definition of an application.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(rename = "Definition"))]
 #[serde(deny_unknown_fields, remote = "Self")]
 pub struct Definition {
     /// The application's name.
@@ -189,6 +191,7 @@ pub struct Definition {
     pub zones: Option<ZoneSettings>,
     /// The virtual IPs that move with the application.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "schema", schemars(schema_with = "address::schema"))]
     #[serde(serialize_with = "address::write", deserialize_with = "address::read")]
     pub address: Vec<Address>,
 }
@@ -209,6 +212,7 @@ impl<'de> Deserialize<'de> for Definition {
 
 /// A replicated SQLite database.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "a table, as in { path = \"/var/lib/shop/main.db\" }")]
 pub struct Database {
     /// The database file: an absolute path, or a path relative to the application's directory on
@@ -231,6 +235,7 @@ impl Database {
 
 /// An application's placement constraints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields, expecting = "a table, as in { need = [\"disk=ssd\"] }")]
 pub struct Constraints {
     /// Labels that a node must all have to be eligible.
@@ -268,6 +273,7 @@ impl Constraints {
 
 /// The timing of the health checks of a program with a TCP or HTTP probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields, expecting = "a table, as in { every = \"5s\" }")]
 pub struct Check {
     /// The interval between health checks.

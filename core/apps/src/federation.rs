@@ -14,6 +14,7 @@ use crate::words::{Mode, Name, Wrong};
 
 /// What a primary zone does when it cannot reach the other zones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum PartitionPolicy {
@@ -27,6 +28,7 @@ pub enum PartitionPolicy {
 
 /// An application's settings for its zones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields, expecting = "a table, as in { services = [\"web\"] }")]
 #[non_exhaustive]
 pub struct ZoneSettings {

@@ -17,6 +17,7 @@ const REPORT_MS: u64 = 600_000;
 
 /// An application's hooks. Each is a command with its arguments, or empty.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(
     default,
     deny_unknown_fields,

@@ -56,6 +56,8 @@ pub mod record;
 pub mod replicas;
 pub mod restore;
 pub mod ring;
+#[cfg(feature = "schema")]
+mod schema;
 pub mod service;
 pub mod settings;
 pub mod sharing;

@@ -18,6 +18,7 @@ pub const MAX_TRANSFERS: usize = 4;
 
 /// Where a ring keeps its partitions' directories.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "a table, as in { path = \"/var/lib/carts\" }")]
 pub struct PartitionData {
     /// The parent directory: absolute, or relative to the application's directory on each node.

@@ -101,6 +101,7 @@ pub struct Plan {
 
 /// One factor in a node's score for an application.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Reason {
     /// Whether this factor makes the node ineligible.
     pub bars: bool,

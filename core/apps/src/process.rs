@@ -12,6 +12,7 @@ use crate::words::{Wrong, as_text};
 
 /// The commands of a custom backend, each with its arguments.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "a table with the commands `start`, `stop` and `status`")]
 #[non_exhaustive]
 pub struct Commands {
@@ -137,6 +138,7 @@ impl FromStr for Cpu {
 
 /// The resources that all processes of one instance may use together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields, expecting = "a table, as in { memory = \"512M\" }")]
 pub struct Limits {
     /// Above this amount, the kernel kills the program.

@@ -296,6 +296,8 @@ pub struct Details {
 
 /// The state of an application's instance on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(rename = "InstanceState"))]
 #[serde(rename_all = "snake_case")]
 pub enum State {
     /// The node is a standby, and starts the program if it gets the lock.

@@ -42,6 +42,7 @@ pub const TTL_MS: (u64, u64) = (1_000, 86_400_000);
 
 /// A service that a program offers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, expecting = "a table, as in { port = 8080 }")]
 pub struct Service {
     /// The port on which the program listens.
@@ -59,6 +60,7 @@ pub struct Service {
 
 /// The registration of an external program, one that is not an application, for service discovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Registration {
     /// The port on which the program listens.
@@ -84,6 +86,8 @@ pub struct Registration {
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(rename = "ServiceState"))]
 #[serde(rename_all = "snake_case")]
 pub enum State {
     /// The last health check passed.

@@ -24,6 +24,7 @@ pub const MAX_INCREMENT_BYTES: u64 = 64 << 20;
 
 /// Where and how often an application's snapshots are taken.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields, expecting = "a table, as in { to = \"s3://backups/apps\" }")]
 #[non_exhaustive]
 pub struct Snapshots {

@@ -13,6 +13,8 @@ pub const MAX_TRIAL_MS: u64 = 24 * 3_600_000;
 
 /// How a new version is tried: see [`update`](crate::update).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(rename = "UpdatePolicy"))]
 #[serde(default, deny_unknown_fields, expecting = "a table, as in { strategy = \"canary\" }")]
 pub struct Policy {
     /// Which instances run the new version first.
@@ -28,6 +30,7 @@ pub struct Policy {
 
 /// Which instances run a new version during its trial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Strategy {

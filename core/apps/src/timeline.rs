@@ -27,6 +27,7 @@ pub const MAX_MOVES: usize = 32;
 
 /// An instance became ready on a node that did not serve the application just before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Move {
     /// The cause of the move.
@@ -44,6 +45,7 @@ pub struct Move {
 
 /// The cause of a [`Move`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum MoveKind {

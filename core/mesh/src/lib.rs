@@ -17,6 +17,7 @@ extern crate alloc;
 #[macro_use]
 extern crate quorate_machine;
 
+pub mod audit;
 pub mod bootstrap;
 pub mod contact;
 pub mod detector;

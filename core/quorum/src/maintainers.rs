@@ -26,10 +26,13 @@ pub const MAX_MAINTAINERS: usize = 64;
 
 /// A set of maintainers, with the number of them that forms a quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Maintainers {
+    #[cfg_attr(feature = "schema", schemars(with = "Vec<String>"))]
     keys: BTreeSet<PublicKey>,
     threshold: u32,
     sequence: u64,
+    #[cfg_attr(feature = "schema", schemars(with = "[u8; 32]"))]
     previous: Hash,
 }
 
@@ -148,6 +151,7 @@ impl Maintainers {
 
 /// A change of maintainers: the next set, with signatures from both the old and the new set.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Succession {
     /// The new set of maintainers.
     pub next: Maintainers,

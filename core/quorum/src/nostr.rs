@@ -45,10 +45,14 @@ pub struct Draft {
 
 /// A Nostr event. Its fields are unverified until [`check`](Event::check) has passed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(rename = "NostrEvent"))]
 pub struct Event {
     /// The hash of all other fields except the signature.
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub id: EventId,
     /// The author's public key.
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub pubkey: PublicKey,
     /// The creation time according to the author, in seconds since 1970.
     pub created_at: u64,
@@ -59,6 +63,7 @@ pub struct Event {
     /// The human-readable content.
     pub content: String,
     /// The author's signature of the ID.
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub sig: Signature,
 }
 

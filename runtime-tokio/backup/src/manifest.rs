@@ -1,5 +1,6 @@
 //! The manifest, which describes one backup. It is stored as JSON.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The description of one backup.
@@ -21,7 +22,8 @@ pub struct Manifest {
 }
 
 /// The node that made a backup, and the time.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupOrigin")]
 pub struct Origin {
     /// The id of the mesh's main store.
     pub mesh: String,
@@ -47,7 +49,7 @@ pub struct Part {
 }
 
 /// The kind of data in a part of a backup.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum Contents {
@@ -80,6 +82,8 @@ pub enum Contents {
         /// The revision at which the keys were read.
         revision: u64,
     },
+    /// The audit log, as lines of JSON.
+    Audit,
     /// An application's SQLite file.
     Database {
         /// The application.
@@ -92,7 +96,7 @@ pub enum Contents {
 }
 
 /// The owner and mode of a file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FileOwner {
     /// The user's name or id; `None` for the node's own user.
     pub user: Option<String>,

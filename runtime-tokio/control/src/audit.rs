@@ -1,40 +1,239 @@
-//! The audit log: one log line for each request to this node that changes membership, permissions,
-//! locks, rollouts or mirrors. Writes to keys are audited only when made with an access token,
-//! because an entry records only the node as its author.
-//!
-//! The caller's identity is in the tracing span around the request, set by the code that
-//! authenticated it.
+//! The audit log. Each administrative change is a line in the node's log, and a record that all
+//! members keep. Lock and key changes are too frequent for that, and only get the line.
 
-use std::sync::{Mutex, PoisonError};
+mod events;
+pub(crate) mod files;
+mod replication;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use tracing::info;
+use quorate_core::hash::Hash;
+use quorate_runtime_tokio::host::secret;
+use tokio::task::spawn_blocking;
+use tracing::{info, warn};
 
-use super::protocol::Failure;
+use super::date::now_ms;
+use super::hosted::{Hosted, Replies, blocking, send};
+use super::nodes::resolve;
+use super::protocol::audit::{AuditQuery, AuditRecord};
 use super::protocol::properties::Audit;
+use super::protocol::{CheckDoc, Code, Failure, Reply};
+use files::Files;
+pub use replication::serve;
 
 /// Maximum number of lock and key changes that are audited individually per second. Programs can
 /// make thousands, so the rest are only counted.
 const MAX_FREQUENT_PER_SECOND: u32 = 20;
+/// Maximum length of a word from a caller. An id has this length, and every token and ticket is
+/// longer.
+const MAX_WORD_BYTES: usize = 64;
+/// Maximum length of a field, in characters.
+const MAX_FIELD_CHARS: usize = 512;
+
+tokio::task_local! {
+    static INITIATOR: Option<Arc<Initiator>>;
+}
+
+/// Who has sent a request, and from where.
+#[derive(Clone, Debug)]
+pub struct Initiator {
+    actor: String,
+    source: String,
+    request_id: String,
+}
+
+impl Initiator {
+    /// A command of the system user `uid`.
+    #[must_use]
+    pub fn command(uid: Option<u32>) -> Initiator {
+        let actor = uid.map_or_else(|| "owner".to_owned(), |uid| format!("uid {uid}"));
+        Initiator { actor, source: "command".into(), request_id: random_id() }
+    }
+
+    /// An HTTP request of the node's owner, with the id that its client has given it.
+    #[must_use]
+    pub fn http(peer: SocketAddr, request_id: Option<&str>) -> Initiator {
+        let request_id = request_id.map_or_else(random_id, redact);
+        Initiator { actor: "owner".into(), source: format!("http {peer}"), request_id }
+    }
+
+    fn cluster() -> Initiator {
+        Initiator { actor: "cluster".into(), source: "node".into(), request_id: random_id() }
+    }
+
+    /// Returns the id that correlates the request with its records.
+    #[must_use]
+    pub fn request_id(&self) -> &str {
+        &self.request_id
+    }
+
+    /// Attributes the requests that `work` makes to this initiator.
+    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        INITIATOR.scope(Some(Arc::new(self)), work)
+    }
+
+    fn current() -> Option<Arc<Initiator>> {
+        INITIATOR.try_with(Clone::clone).ok().flatten()
+    }
+}
+
+/// Attributes `work` to the current initiator, in whichever task it runs.
+pub(super) fn inherit<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    INITIATOR.scope(Initiator::current(), work)
+}
+
+fn random_id() -> String {
+    Hash(secret()).to_string()[..16].to_owned()
+}
+
+/// Removes whatever could be a token or a ticket that was typed in the wrong place.
+fn redact(text: &str) -> String {
+    let is_secret =
+        |word: &str| word.trim_matches(|it: char| it.is_ascii_punctuation()).len() > MAX_WORD_BYTES;
+    let words = text.split(' ').map(|word| if is_secret(word) { "[redacted]" } else { word });
+    words.collect::<Vec<_>>().join(" ").chars().take(MAX_FIELD_CHARS).collect()
+}
+
+/// A record whose outcome is not known yet. Dropping it records that it stays unknown.
+struct Pending {
+    data: PathBuf,
+    record: Option<AuditRecord>,
+}
+
+impl Pending {
+    fn new(hosted: &Hosted, audit: &Audit) -> Pending {
+        let Initiator { actor, source, request_id } = match Initiator::current() {
+            Some(initiator) => Initiator::clone(&initiator),
+            None if hosted.running => Initiator::cluster(),
+            None => Initiator::command(None),
+        };
+        let record = AuditRecord {
+            id: random_id(),
+            at_ms: now_ms(),
+            node: hosted.node.id().to_string(),
+            actor,
+            source,
+            request_id,
+            action: audit.action.to_owned(),
+            subject: redact(&audit.subject),
+            outcome: "unknown".into(),
+            error: None,
+            other: serde_json::Map::new(),
+        };
+        Pending { data: hosted.data.clone(), record: Some(record) }
+    }
+
+    async fn finish(mut self, failure: Option<&Failure>) {
+        if let Some(record) = &mut self.record {
+            record.error = failure.map(|it| it.code);
+            match failure {
+                None => record.outcome = "succeeded".into(),
+                Some(it) if it.unanswered || it.detail.contains_key("outcome") => {}
+                Some(_) => record.outcome = "failed".into(),
+            }
+        }
+        let _ = spawn_blocking(move || drop(self)).await;
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        if let Err(error) = Files::of(&self.data).append(self.record.take().as_slice()) {
+            warn!(%error, "cannot write to the audit log");
+        }
+    }
+}
+
+/// Runs a request, and audits it if it has a description. A request that is cancelled, because its
+/// client has gone, is recorded too.
+pub(super) async fn around<T>(
+    hosted: &Hosted,
+    audit: Option<Audit>,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let kept = audit.as_ref().filter(|audit| !audit.frequent);
+    let pending = kept.map(|audit| Box::new(Pending::new(hosted, audit)));
+    let done = work.await;
+    audit.into_iter().for_each(|audit| line(audit, done.as_ref().err()));
+    if let Some(pending) = pending {
+        Box::pin(pending.finish(done.as_ref().err())).await;
+    }
+    done
+}
+
+/// Audits something that has already happened.
+pub(super) async fn log(hosted: &Hosted, audit: Audit) {
+    let _ = around(hosted, Some(audit), async { Ok(()) }).await;
+}
 
 /// Audits a write made with an access token, recording the HTTP method and the key's path.
 pub fn written(method: &str, path: &str) {
-    log(Audit { action: "write", subject: format!("{method} {path}"), frequent: true }, None);
+    line(Audit { action: "write", subject: format!("{method} {path}"), frequent: true }, None);
 }
 
-/// Writes the audit line of a request once its outcome is known.
-pub(super) fn log(Audit { action, subject, frequent }: Audit, failure: Option<&Failure>) {
+fn line(Audit { action, subject, frequent }: Audit, failure: Option<&Failure>) {
     if frequent && !within_rate_limit() {
         return;
     }
     // Fields are quoted, so that a caller's text cannot forge a line.
+    let subject = if frequent { subject } else { redact(&subject) };
     let target = (!subject.is_empty()).then_some(subject.as_str());
+    let initiator = Initiator::current();
+    let request_id = initiator.as_ref().map(|it| it.request_id());
     match failure {
-        None => info!(change = action, whom = target, "audit: done"),
-        Some(why) => {
-            info!(change = action, whom = target, why = why.message.as_str(), "audit: failed");
+        None => info!(change = action, whom = target, request_id, "audit: done"),
+        Some(why) => info!(
+            change = action,
+            whom = target,
+            request_id,
+            why = redact(&why.message),
+            "audit: failed"
+        ),
+    }
+}
+
+/// Sends the records that match, oldest first.
+pub(super) async fn answer(
+    hosted: &Hosted,
+    mut query: AuditQuery,
+    replies: &Replies,
+) -> Result<(), Failure> {
+    if let Some(node) = &mut query.node {
+        match resolve(&hosted.node, node).await {
+            Ok(id) => *node = id.to_string(),
+            // A node of a restored backup is not a member.
+            Err(_) if node.bytes().all(|byte| byte.is_ascii_hexdigit()) => {}
+            Err(failure) => return Err(failure),
         }
     }
+    let (files, query) = (Files::of(&hosted.data), Arc::new(query));
+    let failed = |error: std::io::Error| {
+        Failure::new(Code::Storage, format!("cannot read the audit log: {error}"))
+    };
+    let (of, selected) = (files.clone(), Arc::clone(&query));
+    for (day, skip) in blocking(move || of.plan(&selected)).await.map_err(failed)? {
+        let (of, selected) = (files.clone(), Arc::clone(&query));
+        let records = blocking(move || of.select(day, &selected)).await.map_err(failed)?;
+        for record in records.into_iter().skip(skip) {
+            send(replies, Reply::Audit(Box::new(record))).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the size of this node's copy of the audit log, in bytes.
+#[must_use]
+pub fn bytes(hosted: &Hosted) -> u64 {
+    Files::of(&hosted.data).sizes().unwrap_or_default().values().sum()
+}
+
+/// Warns if records cannot be stored.
+pub(super) fn examine(hosted: &Hosted) -> Option<CheckDoc> {
+    let why = Files::of(&hosted.data).check(now_ms()).err()?;
+    Some(CheckDoc::warn("audit", format!("changes are missing from the audit log: {why}")))
 }
 
 /// Start of the current one-second rate limit window for lock and key changes, and the number of
@@ -55,4 +254,15 @@ fn within_rate_limit() -> bool {
     }
     *count += 1;
     *count <= MAX_FREQUENT_PER_SECOND
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_are_kept_and_tokens_are_not() {
+        let (id, token) = ("a".repeat(64), format!("qrt_0123abcd_{}", "5".repeat(64)));
+        assert_eq!(redact(&format!("{id}, {id} {token}")), format!("{id}, {id} [redacted]"));
+    }
 }

@@ -8,6 +8,7 @@
 //! caller's files or credentials.
 
 mod app;
+mod audit;
 mod databases;
 mod export;
 mod health;

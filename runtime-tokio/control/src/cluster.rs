@@ -50,11 +50,8 @@ pub async fn has_leader(hosted: &Hosted, timeout: Duration) -> bool {
 /// Executes and audits a cluster request that has exactly one reply.
 pub async fn answer(hosted: &Hosted, timeout_ms: u64, request: Ask) -> Reply {
     let audited = request.properties().audit;
-    let done = execute_checked(hosted, Duration::from_millis(timeout_ms), request).await;
-    if let Some(audited) = audited {
-        audit::log(audited, done.as_ref().err());
-    }
-    match done {
+    let work = execute_checked(hosted, Duration::from_millis(timeout_ms), request);
+    match audit::around(hosted, audited, work).await {
         Ok(answer) => Reply::Cluster(answer),
         Err(failure) => Reply::Failure(failure),
     }

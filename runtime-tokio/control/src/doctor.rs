@@ -75,6 +75,7 @@ pub(super) async fn examine(
     checks.extend(super::backup::examine(hosted));
     checks.extend(super::backup::examine_names(hosted).await?);
     checks.extend(super::recorder::examine(hosted));
+    checks.extend(super::audit::examine(hosted));
     let well = checks.iter().all(|check| check.ok);
     for check in checks {
         send(replies, Reply::Check(check)).await?;

@@ -37,15 +37,13 @@ pub type Executing = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Executes `request`. The last reply is always [`Reply::End`] or [`Reply::Failure`].
 pub fn execute(hosted: Arc<Hosted>, request: Request, replies: Replies) -> Executing {
-    Box::pin(execute_and_audit(hosted, request, replies))
+    // The future may be moved to another task.
+    Box::pin(audit::inherit(execute_and_audit(hosted, request, replies)))
 }
 
 async fn execute_and_audit(hosted: Arc<Hosted>, request: Request, replies: Replies) {
     let audited = request.properties().audit;
-    let done = perform(&hosted, request, &replies).await;
-    if let Some(audited) = audited {
-        audit::log(audited, done.as_ref().err());
-    }
+    let done = audit::around(&hosted, audited, perform(&hosted, request, &replies)).await;
     let last = match done {
         Ok(()) => Reply::End,
         Err(failure) => Reply::Failure(failure),
@@ -74,7 +72,8 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         | Request::CounterSet { .. }
         | Request::SetAdd { .. }
         | Request::SetRemove { .. }
-        | Request::SetChange { .. } => unreachable!("write requests are handled above"),
+        | Request::SetChange { .. }
+        | Request::Batch { .. } => unreachable!("write requests are handled above"),
         Request::PutLong { .. } => {
             unreachable!("blob uploads are handled by the transport that receives them")
         }
@@ -131,6 +130,7 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         Request::Zone { ask } => zone::answer(hosted, ask, replies).await,
         Request::Backup { ask } => Box::pin(backup::answer(hosted, ask, replies)).await,
         Request::JoinToken { ask } => joining::tokens::answer(hosted, ask, replies).await,
+        Request::Audit { query } => audit::answer(hosted, *query, replies).await,
         Request::Capture => recorder::capture(hosted, replies).await,
         Request::Isolate { isolated } => isolate(hosted, isolated).await,
         Request::Event { ask } => event::answer(hosted, ask, replies).await,

@@ -1,5 +1,6 @@
 //! The node that executes requests, and the channel that carries its replies.
 
+use std::io;
 use std::path::PathBuf;
 
 use quorate_app_host::Apps;
@@ -81,4 +82,11 @@ pub type Replies = mpsc::Sender<Reply>;
 pub(super) async fn send(replies: &Replies, reply: Reply) -> Result<(), Failure> {
     let disconnected = |_| Failure::new(Code::Failed, "the client has disconnected");
     replies.send(reply).await.map_err(disconnected)
+}
+
+/// Runs file system work off the async threads.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }

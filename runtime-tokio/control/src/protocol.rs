@@ -7,7 +7,9 @@
 //! otherwise.
 
 pub mod app;
+pub mod audit;
 pub mod backup;
+mod batch;
 mod blob;
 pub mod cluster;
 pub mod event;
@@ -28,10 +30,13 @@ pub mod zone;
 use std::ops::Not;
 
 use bytes::Bytes;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use app::{AppAnswer, AppAsk};
+use audit::{AuditQuery, AuditRecord};
 use backup::{BackupAnswer, BackupAsk};
+pub use batch::BatchChange;
 pub use blob::{Blob, unhex};
 use cluster::{Answer, Ask};
 use event::{EventAnswer, EventAsk};
@@ -122,6 +127,10 @@ tagged! { "request"
             key: Blob,
             add: Vec<Blob>,
             remove: Vec<Blob>,
+        },
+        /// Makes all of the changes in one entry, or none. Older nodes do not support this request.
+        Batch {
+            changes: Vec<BatchChange>,
         },
         /// Sets a counter to an absolute value.
         CounterSet {
@@ -229,6 +238,10 @@ tagged! { "request"
         JoinToken {
             ask: JoinTokenAsk,
         },
+        /// Reads the audit log. Older nodes do not support this request.
+        Audit {
+            query: Box<AuditQuery>,
+        },
         /// Requests a capsule from the flight recorder, as [`Reply::Piece`]s. Requires a running
         /// node.
         Capture,
@@ -258,7 +271,7 @@ pub enum Pattern {
     Glob(Blob),
 }
 
-tagged! { "reply"
+tagged! { "reply", JsonSchema
     /// A node's reply to a request.
     pub enum Reply {
         Item(ItemDoc),
@@ -321,6 +334,7 @@ tagged! { "reply"
         Zone(ZoneAnswer),
         Backup(BackupAnswer),
         JoinToken(JoinTokenAnswer),
+        Audit(Box<AuditRecord>),
         /// The node is still starting and has read `percent` of its record log. The request is
         /// answered once startup completes.
         Starting {
@@ -363,7 +377,7 @@ fn is_none(count: &u64) -> bool {
 }
 
 /// The result of an import, or of one batch of it.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ImportedDoc {
     pub entries: u64,
     /// The number of items that already had the imported value.
@@ -380,7 +394,7 @@ pub struct ImportedDoc {
 }
 
 /// An item that cannot be written.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RefusedDoc {
     /// The item's zero-based index in the request.
     pub item: u64,
@@ -388,7 +402,7 @@ pub struct RefusedDoc {
 }
 
 /// An entry that was written.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WrittenDoc {
     pub author: String,
     pub seq: u64,

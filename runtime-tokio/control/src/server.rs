@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span, debug, info_span, warn};
 
+use super::audit::Initiator;
 use super::cluster::answer;
 use super::execute::execute;
 use super::hosted::{Hosted, REPLY_QUEUE};
@@ -100,6 +101,7 @@ impl Server {
                         let user = stream.peer_cred().ok().map(|peer| peer.uid());
                         let span = info_span!(parent: &self.span, "command", by = "command", user);
                         let serve = self.clone().serve_one(stream).instrument(span);
+                        let serve = Initiator::command(user).scope(serve);
                         self.tasks.spawn(async {
                             serve.await;
                             drop(permit);

@@ -51,15 +51,15 @@ pub(super) async fn answer(
     replies: &Replies,
 ) -> Result<(), Failure> {
     match request {
-        TokenAsk::Create { name, prefix, read_only, lifetime_ms, rate } => {
+        TokenAsk::Create { name, prefix, read_only, write_only, lifetime_ms, rate } => {
             let created_ms = now_ms();
             let expires_ms = lifetime_ms.map(|lifetime_ms| created_ms.saturating_add(lifetime_ms));
             let id = free_id(hosted).await?;
             let subject = format!("{id} {name}");
             let audited = Audit { action: "create token", subject, frequent: false };
-            let token = TokenDoc { id, name, prefix, read_only, created_ms, expires_ms, rate };
-            let created = create(hosted, token).await;
-            audit::log(audited, created.as_ref().err());
+            let token =
+                TokenDoc { id, name, prefix, read_only, write_only, created_ms, expires_ms, rate };
+            let created = audit::around(hosted, Some(audited), create(hosted, token)).await;
             send(replies, Reply::Token(created?)).await
         }
         TokenAsk::List => {
@@ -179,6 +179,10 @@ async fn create(hosted: &Hosted, token: TokenDoc) -> Result<TokenAnswer, Failure
     let TokenDoc { id, name, expires_ms, .. } = token.clone();
     if name.is_empty() || name.len() > MAX_NAME_BYTES {
         let message = format!("a token's name must be 1 to {MAX_NAME_BYTES} bytes long");
+        return Err(Failure::new(Code::Usage, message));
+    }
+    if token.read_only && token.write_only {
+        let message = "a token cannot be both read-only and write-only";
         return Err(Failure::new(Code::Usage, message));
     }
     if is_reserved(&token.prefix.0) {

@@ -11,7 +11,7 @@ use quorate_runtime_tokio::node::read::Value;
 
 use super::failures::write_failure;
 use super::hosted::Hosted;
-use super::protocol::{Blob, Code, Failure, Request, WrittenDoc};
+use super::protocol::{BatchChange, Blob, Code, Failure, Request, WrittenDoc};
 use super::token::{is_reserved, reserved};
 
 /// Executes a write request. If `expected` is given, the write succeeds only if that key still has
@@ -78,8 +78,20 @@ pub(super) fn changes(request: Request) -> Result<Vec<Change>, Request> {
             };
             return Ok(all.map(change).collect());
         }
+        Request::Batch { changes } => return Ok(changes.into_iter().map(of_batch).collect()),
         other => return Err(other),
     }])
+}
+
+fn of_batch(change: BatchChange) -> Change {
+    let key = Bytes::from(change.key().0.clone());
+    match change {
+        BatchChange::Put { value, .. } => Change::Put { key, value: value.0.into() },
+        BatchChange::Delete { .. } => Change::Delete { key },
+        BatchChange::CounterAdd { delta, .. } => Change::Add { key, delta },
+        BatchChange::SetAdd { member, .. } => Change::SetAdd { key, member: member.0.into() },
+        BatchChange::SetRemove { member, .. } => Change::SetRemove { key, member: member.0.into() },
+    }
 }
 
 pub(super) async fn write(hosted: &Hosted, changes: Vec<Change>) -> Result<WrittenDoc, Failure> {
@@ -89,6 +101,12 @@ pub(super) async fn write(hosted: &Hosted, changes: Vec<Change>) -> Result<Writt
         }
         _ => None,
     };
+    if changes.is_empty() {
+        return Err(Failure::new(
+            Code::Usage,
+            "there is nothing to write: give at least one change",
+        ));
+    }
     // Deletions are exempt, so that stray reserved keys can be cleaned up.
     if let Some(key) = changes.iter().filter_map(key).find(|key| is_reserved(key)) {
         return Err(reserved(&key));

@@ -14,7 +14,7 @@ use std::time::Instant;
 use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use quorate_app_host::APP_TOKEN_PREFIX;
@@ -30,10 +30,12 @@ use super::operation::{MatchedOperation, Permission};
 use super::owner::owners_process;
 use super::problem::Problem;
 use super::proxies::{Process, is_relayed};
-use quorate_control::audit;
+use quorate_control::audit::{self, Initiator};
 use quorate_control::protocol::token::TokenDoc;
 use quorate_control::protocol::{Code, Failure};
 use quorate_control::token::{self, check_again, is_reserved, token_in};
+
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// Which callers may use a listener without a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -181,6 +183,11 @@ impl Caller {
         }
     }
 
+    /// Checks that the caller may see values, for a write whose response would reveal one.
+    pub(super) fn check_reads(&self) -> Result<(), Problem> {
+        self.authorize(Permission::Read, &Method::GET)
+    }
+
     pub(super) fn authorize(&self, needs: Permission, method: &Method) -> Result<(), Problem> {
         if let Caller::App(grant, _) = self {
             return match needs {
@@ -207,6 +214,9 @@ impl Caller {
             }
             Permission::Write | Permission::WriteAll | Permission::Call if token.read_only => {
                 "the token is read-only"
+            }
+            Permission::Read | Permission::ReadAll | Permission::Call if token.write_only => {
+                "the token is write-only"
             }
             Permission::ReadAll | Permission::WriteAll | Permission::Call
                 if !token.prefix.0.is_empty() =>
@@ -252,8 +262,17 @@ pub(super) async fn check(
                 _ => Span::none(),
             };
             let written = written_by_token(operation, &parts);
-            let response =
-                next.run(Request::from_parts(parts, body)).instrument(span.clone()).await;
+            let initiator = initiator(operation, &parts);
+            let response = next.run(Request::from_parts(parts, body)).instrument(span.clone());
+            let response = match initiator {
+                Some(initiator) => {
+                    let id = HeaderValue::from_str(initiator.request_id()).ok();
+                    let mut response = Box::pin(initiator.scope(response)).await;
+                    response.headers_mut().extend(id.map(|id| (REQUEST_ID, id)));
+                    response
+                }
+                None => response.await,
+            };
             if let Some((method, path)) = written.filter(|_| response.status().is_success()) {
                 span.in_scope(|| audit::written(method.as_str(), &path));
             }
@@ -261,6 +280,14 @@ pub(super) async fn check(
         }
         Err(problem) => problem.into_response(),
     }
+}
+
+/// Returns the sender of an administrative request, for the audit log.
+fn initiator(operation: Option<MatchedOperation>, parts: &Parts) -> Option<Initiator> {
+    // Only the owner can make the changes that get a record.
+    operation.filter(|operation| operation.needs == Permission::Owner)?;
+    let id = parts.headers.get(REQUEST_ID).and_then(|id| id.to_str().ok());
+    Some(Initiator::http(parts.extensions.get::<ConnectionInfo>()?.peer, id))
 }
 
 /// Returns the method and path of a write to keys made with a token, for the audit log.
@@ -335,6 +362,9 @@ async fn admit(
         }
     }
     parts.extensions.insert(caller);
+    if operation.operation.command.is_some() {
+        parts.extensions.insert(operation);
+    }
     Ok(())
 }
 
@@ -405,7 +435,8 @@ fn hosts(ends: &ConnectionInfo, headers: &HeaderMap) -> Result<(), Problem> {
     if page.and_then(|(_, page)| page.parse::<Authority>().ok()) == Some(host) {
         return Ok(());
     }
-    let message = "cross-origin requests are not allowed";
+    let message =
+        "a cross-origin request needs a token, and an origin in the node's `http_origins`";
     Err(Problem::new(StatusCode::FORBIDDEN, Code::Refused, message))
 }
 

@@ -12,6 +12,7 @@ use futures_util::future::join;
 use quorate_core::hash::Hash;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::read::{Item, KeyState, Keys, Value};
+use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +31,7 @@ use quorate_control::writing;
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of a JSON request body, in bytes: enough for the largest transaction with every
 /// byte escaped.
-const MAX_DOCUMENT_BYTES: usize = 8 << 20;
+pub(super) const MAX_DOCUMENT_BYTES: usize = 8 << 20;
 /// Default and maximum number of keys per page.
 pub(super) const PAGE: usize = 1_000;
 /// Total size of values, in bytes, after which a page ends early.
@@ -196,10 +197,19 @@ pub(super) async fn write(
 
 /// Reads the request body as a JSON document.
 pub(super) async fn document<T: DeserializeOwned>(body: Body) -> Result<T, Problem> {
-    let bytes = read_body(body, MAX_DOCUMENT_BYTES).await?;
-    serde_json::from_slice(&bytes).map_err(|error| {
+    parse(&read_body(body, MAX_DOCUMENT_BYTES).await?)
+}
+
+/// Parses a request body as a JSON document.
+pub(super) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
+    // Serde would also fill a struct from an array, and Windows editors add a byte order mark.
+    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+    if bytes.trim_ascii_start().starts_with(b"[") {
+        return Err(Problem::usage("the request body must be a JSON object, not an array"));
+    }
+    serde_json::from_slice(bytes).map_err(|error| {
         let message =
-            format!("the request body does not match the example in /v1/openapi.json: {error}");
+            format!("the request body does not match its schema in /v1/openapi.json: {error}");
         Problem::usage(message)
     })
 }
@@ -236,8 +246,8 @@ pub(super) struct PageQuery {
 }
 
 /// A page of keys.
-#[derive(Debug, Serialize)]
-struct KeyPage {
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct KeyPage {
     items: Vec<ItemDoc>,
     /// The key after which the next page starts. Absent on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -13,13 +13,14 @@
 //! - `hangup`: clients that stop sending.
 //! - `events`: streaming responses.
 //! - The handlers, one file per subject.
-//! - `openapi`: the OpenAPI document.
+//! - `command` and `bodies`: the one handler of the routes that only send a control request.
+//! - `schemas` and `openapi`: the OpenAPI document.
 //! - `table`: all routes.
 //! - `router`: the middleware that every request passes through.
 //! - `store_routers`: routing to secondary stores.
 //! - `consul`: the Consul-compatible API, on its own listener.
 //! - [`calls`] and `gateway`: requests that are proxied to applications.
-//! - `listener`: the listeners and their limits.
+//! - `cors` and `listener`: the listeners and their limits.
 #![forbid(unsafe_code)]
 // The print macros panic if their output stream is closed.
 #![warn(clippy::print_stderr, clippy::print_stdout)]
@@ -36,10 +37,13 @@ mod access;
 mod apps;
 mod backups;
 mod blobs;
+mod bodies;
 pub mod calls;
 mod changes;
+mod command;
 mod consul;
 mod content;
+mod cors;
 mod events;
 mod exposition;
 mod extract;
@@ -65,6 +69,7 @@ mod registry;
 mod revisions;
 mod rollouts;
 mod router;
+mod schemas;
 mod services;
 mod store_routers;
 mod stores;
@@ -90,9 +95,11 @@ use quorate_runtime_tokio::node::stores::FIRST;
 
 pub use access::Auth;
 use calls::Calls;
+pub use cors::Origins;
 pub use listener::{Door, Listen};
 use measure::RequestStats;
 use rate::Rates;
+pub use table::openapi_document;
 pub use tls::Certificate;
 
 /// A handle to the state shared by all HTTP handlers of one store. Clones share the state.
@@ -149,6 +156,12 @@ impl Front {
 
     /// Executes `request` and returns all of its replies except the final `End`.
     async fn run_request(&self, request: Request) -> Result<Vec<Reply>, Failure> {
+        let (replies, ended) = self.collect(request).await;
+        ended.map(|()| replies)
+    }
+
+    /// Like `run_request`, but also returns the replies that precede a failure.
+    async fn collect(&self, request: Request) -> (Vec<Reply>, Result<(), Failure>) {
         let (sender, mut receiver) = mpsc::channel(REPLY_QUEUE);
         let mut replies = Vec::new();
         let gather = async {
@@ -163,7 +176,7 @@ impl Front {
         };
         let ((), gathered) =
             tokio::join!(execute(Arc::clone(&self.hosted), request, sender), gather);
-        gathered.map(|()| replies)
+        (replies, gathered)
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use hyper::server::conn::http1::{self, Parts};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -18,10 +18,12 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tower_service::Service;
+use tower::{Layer, Service, ServiceExt, service_fn};
+use tower_http::cors::CorsLayer;
 use tracing::{Instrument, Span, debug, info, warn};
 
 use super::access::{Auth, ConnectionInfo};
+use super::cors::Origins;
 use super::hangup::{HangupStream, Waiting};
 use super::page::Root;
 use super::problem::Problem;
@@ -77,8 +79,19 @@ impl Door {
         auth: Auth,
         hosted: Hosted,
     ) -> Result<Option<Door>, Failure> {
-        let branches = Arc::new(StoreRouters::new(&hosted));
-        Door::open_for(listen, auth, router::router(Front::new(hosted)), branches).await
+        Door::open_with_cors(listen, auth, &Origins::default(), hosted).await
+    }
+
+    /// Like [`Door::open_with`], but pages of these origins may send requests that have a token.
+    pub async fn open_with_cors(
+        listen: Listen,
+        auth: Auth,
+        origins: &Origins,
+        hosted: Hosted,
+    ) -> Result<Option<Door>, Failure> {
+        let (branches, cors) = (Arc::new(StoreRouters::new(&hosted)), origins.layer());
+        let first = router::router(Front::new(hosted));
+        Door::open_for(listen, Routers { first, branches, tls: None, auth, cors }).await
     }
 
     /// Starts serving the Consul-compatible API for the service catalogue of `hosted`.
@@ -93,15 +106,11 @@ impl Door {
         hosted: Hosted,
     ) -> Result<Option<Door>, Failure> {
         let listen = Listen { address, asked_for: true, certificate: None };
-        Door::open_for(listen, auth, consul::router(Front::new(hosted)), Arc::default()).await
+        let (first, branches) = (consul::router(Front::new(hosted)), Arc::default());
+        Door::open_for(listen, Routers { first, branches, tls: None, auth, cors: None }).await
     }
 
-    async fn open_for(
-        listen: Listen,
-        auth: Auth,
-        first: Router,
-        branches: Arc<StoreRouters>,
-    ) -> Result<Option<Door>, Failure> {
+    async fn open_for(listen: Listen, routers: Routers) -> Result<Option<Door>, Failure> {
         let Listen { address, asked_for, certificate } = listen;
         let tls = certificate.map(Tls::new).transpose()?.map(Arc::new);
         let listener = match TcpListener::bind(&address).await {
@@ -118,7 +127,7 @@ impl Door {
         let address =
             listener.local_addr().map_err(|error| Failure::new(Code::Listen, error.to_string()))?;
         let server = Door { address, stop: CancellationToken::new(), tasks: TaskTracker::new() };
-        let routers = Routers { first, branches, tls, auth };
+        let routers = Routers { tls, ..routers };
         server.tasks.spawn(accept_all(
             listener,
             routers,
@@ -144,6 +153,7 @@ struct Routers {
     branches: Arc<StoreRouters>,
     tls: Option<Arc<Tls>>,
     auth: Auth,
+    cors: Option<Arc<CorsLayer>>,
 }
 
 async fn accept_all(
@@ -193,7 +203,7 @@ async fn serve(stream: TcpStream, peer: SocketAddr, routers: Routers) {
 async fn serve_requests(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ends: ConnectionInfo,
-    Routers { first: router, branches, .. }: Routers,
+    Routers { first: router, branches, cors, .. }: Routers,
 ) {
     let (stream, waiting) = (HangupStream::new(stream), Waiting::default());
     let is_waiting = waiting.clone();
@@ -205,28 +215,21 @@ async fn serve_requests(
             let waiting = is_waiting.clone();
             waiting.set(false);
             request.extensions_mut().insert(waiting.clone());
-            let fits = check_size_limits(&request);
+            let cors = cors.clone().filter(|_| request.headers().contains_key(header::ORIGIN));
             async move {
-                if let Err(problem) = fits {
-                    return Ok(problem.into_response());
-                }
-                let (mut router, span) = match branches.route(request.uri()).await {
-                    Ok(Some((router, uri, span))) => {
-                        let root = Root::of(request.uri().path());
-                        request.extensions_mut().insert(root);
-                        *request.uri_mut() = uri;
-                        (router, span)
+                let respond =
+                    move |request| respond(router.clone(), Arc::clone(&branches), request);
+                let answer = match cors {
+                    Some(cors) => {
+                        Box::pin(cors.layer(service_fn(respond)).oneshot(request)).await?
                     }
-                    Ok(None) => (router, Span::none()),
-                    Err(problem) => return Ok::<_, Infallible>(problem.into_response()),
+                    None => respond(request).await?,
                 };
-                let answer = router.call(request).instrument(span).await;
-                let answer = answer.unwrap_or_else(|never| match never {});
                 let kind = answer.headers().get(header::CONTENT_TYPE);
                 waiting.set(
                     kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream")),
                 );
-                Ok(answer)
+                Ok::<_, Infallible>(answer)
             }
         });
     let mut connection = http1::Builder::new()
@@ -252,6 +255,28 @@ async fn serve_requests(
         }
     }
     stream.close().await;
+}
+
+/// Passes a request to the router of the store that it addresses.
+async fn respond(
+    main: Router,
+    branches: Arc<StoreRouters>,
+    mut request: hyper::Request<Body>,
+) -> Result<Response, Infallible> {
+    if let Err(problem) = check_size_limits(&request) {
+        return Ok(problem.into_response());
+    }
+    let (mut router, span) = match branches.route(request.uri()).await {
+        Ok(Some((router, uri, span))) => {
+            let root = Root::of(request.uri().path());
+            request.extensions_mut().insert(root);
+            *request.uri_mut() = uri;
+            (router, span)
+        }
+        Ok(None) => (main, Span::none()),
+        Err(problem) => return Ok(problem.into_response()),
+    };
+    router.call(request).instrument(span).await
 }
 
 /// Checks a request's URI and headers against the size limits.
@@ -309,7 +334,8 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(if waits { 60 } else { 1 })).await;
             "here"
         });
-        let routers = Routers { first, branches: Arc::default(), tls: None, auth: Auth::Owner };
+        let routers =
+            Routers { first, branches: Arc::default(), tls: None, auth: Auth::Owner, cors: None };
         tokio::spawn(serve_requests(
             server,
             ConnectionInfo::new(here, here, false, Auth::Owner),

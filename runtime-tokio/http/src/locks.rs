@@ -14,6 +14,7 @@ use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
 use quorate_runtime_tokio::node::cluster::{Happened, Target, WatchUpdate};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::time::sleep;
 
@@ -35,13 +36,13 @@ const DEFAULT_WAIT_MS: u64 = 30_000;
 /// Interval between polls of a lock when it cannot be watched.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Grant {
     ttl_ms: u64,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Campaign {
     lease: u64,
@@ -50,6 +51,7 @@ pub(super) struct Campaign {
     /// A value that is shown to clients that query the lock's holder.
     #[serde(default)]
     value: Blob,
+    #[schemars(range(max = MAX_WAIT_MS))]
     wait_ms: Option<u64>,
 }
 

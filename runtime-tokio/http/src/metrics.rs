@@ -3,6 +3,8 @@
 //! applications, databases, reasons, and traffic classes and directions, never keys or tokens.
 
 mod apps;
+mod mirrors;
+mod rollouts;
 
 use std::fs;
 
@@ -13,9 +15,10 @@ use nix::sys::statvfs::statvfs;
 use quorate_control::backup_state::Backups;
 use quorate_control::report::{UNKEPT, panic_capsule};
 use quorate_control::stores::{Store, Writability, visit_all, writability};
+use quorate_core::apps::service::State as ServiceState;
+use quorate_core::apps::service::catalog::Filter;
 use quorate_core::cluster;
 use quorate_core::cluster::{Role, Seat};
-use quorate_core::mirror::Mirror as Machine;
 use quorate_core::node::PeerStatus;
 use quorate_runtime_tokio::disk::storage::FILE_NAME;
 use quorate_runtime_tokio::host::handle::{Metrics, Offence};
@@ -26,7 +29,6 @@ use super::access::Caller;
 use super::exposition::{Exposition, Format};
 use super::problem::Problem;
 use quorate_control::failures::node_failure;
-use quorate_control::protocol::mirror::{MirrorAnswer, MirrorAsk};
 use quorate_control::protocol::{Reply, Request};
 
 /// The traffic classes, highest priority first: control messages, new entries, and bulk transfers.
@@ -59,9 +61,13 @@ pub(super) async fn metrics(
         of_cluster(&mut out, &cluster);
         feature_level(&mut out, &state, cluster.cluster.is_some()).await;
     }
-    mirrors(&mut out, &state).await;
+    mirrors::export(&mut out, &state).await;
+    rollouts::export(&mut out, &state).await;
+    services(&mut out, &state);
     backups(&mut out, &state);
     recorder(&mut out, &state);
+    out.gauge("quorate_audit_bytes", "Size of this node's copy of the audit log")
+        .sample(&[], quorate_control::audit::bytes(&state.hosted));
     apps::export(&mut out, &state, &caller).await;
     out.gauge("quorate_joining", "1 while a node started with --join has not finished joining");
     let joining = state.hosted.joining.as_ref().and_then(|joining| joining.progress());
@@ -102,6 +108,18 @@ fn backups(out: &mut Exposition, state: &Front) {
         "Scheduled backups that failed or were incomplete",
     );
     out.sample(&[], status.failures);
+}
+
+/// Exports the size of the service catalogue. Its names are not labels, because they need a token.
+fn services(out: &mut Exposition, state: &Front) {
+    out.gauge("quorate_service_instances", "Registered service instances, by health");
+    let Some(known) = state.hosted.services.as_ref().map(|it| it.known()) else { return };
+    let Some(catalog) = &*known.borrow() else { return };
+    let all = Filter::default();
+    for health in [ServiceState::Passing, ServiceState::Warning, ServiceState::Critical] {
+        let count = catalog.find(&all).filter(|found| found.instance.state == health).count();
+        out.sample(&[("state", health.as_str())], count);
+    }
 }
 
 fn recorder(out: &mut Exposition, state: &Front) {
@@ -433,6 +451,7 @@ fn of_cluster(out: &mut Exposition, status: &cluster::Status) {
             "Latest registry revision applied on this node",
             status.applied,
         ),
+        ("quorate_cluster_epoch", "The epoch of the latest leader election", status.ballot.number),
         ("quorate_cluster_keys", "Keys in the registry", status.keys as u64),
         (
             "quorate_cluster_registry_bytes",
@@ -506,43 +525,6 @@ async fn feature_level(out: &mut Exposition, state: &Front, is_member: bool) {
         out.gauge(name, help);
         if is_member {
             out.sample(&[], value);
-        }
-    }
-}
-
-async fn mirrors(out: &mut Exposition, state: &Front) {
-    let used =
-        state.run_request(Request::Mirror { ask: MirrorAsk::List }).await.unwrap_or_default();
-    let sides = used.iter().filter_map(|reply| match reply {
-        Reply::Mirror(MirrorAnswer::Side(side)) => Some(side),
-        _ => None,
-    });
-    out.gauge("quorate_mirror_connected", "Whether a mirror of this store is connected");
-    for side in sides.clone() {
-        out.sample(&[("peer", &side.mirror)], u8::from(side.linked));
-    }
-    out.gauge("quorate_mirror_entries", "Entries of this store that the mirror has acknowledged");
-    for side in sides {
-        out.sample(&[("peer", &side.mirror)], side.entries.unwrap_or(0));
-    }
-    let Some(mirror) = &state.hosted.mirror else { return };
-    let read_totals = |machine: &Machine| {
-        let books = machine.books()?;
-        let stores = books.stores().count() as u64;
-        Some([stores, books.held_bytes(), books.terms().quota_bytes])
-    };
-    let totals = mirror.look(read_totals).await.ok().flatten();
-    for (n, (name, help)) in [
-        ("quorate_mirrored_stores", "Stores that this node mirrors for other owners"),
-        ("quorate_mirrored_bytes", "Total size of the mirrored stores"),
-        ("quorate_mirrored_quota_bytes", "Total quota for mirrored stores"),
-    ]
-    .into_iter()
-    .enumerate()
-    {
-        out.gauge(name, help);
-        if let Some(totals) = totals {
-            out.sample(&[], totals[n]);
         }
     }
 }

@@ -1,80 +1,228 @@
 //! Generates the OpenAPI document from the route table that serves requests.
 
-use serde_json::{Value as Document, json};
+use std::collections::BTreeSet;
 
-use super::operation::{Operation, Permission, Route};
+use schemars::generate::Contract;
+use serde_json::{Map, Value as Document, json};
+
+use super::operation::{Operation, Permission, Replies, Route};
+use super::schemas::{COMPONENTS, Schemas};
 
 /// A request header of an operation: the operation's id, the header's name, and its description.
 pub(super) type Header = (&'static str, &'static str, &'static str);
+
+const JSON: &str = "application/json";
+/// The temporary prefix of references to the schemas of requests.
+const INPUTS: &str = "#/inputs/";
+
+struct Generator<'a> {
+    headers: &'a [Header],
+    requests: Schemas,
+    responses: Schemas,
+}
 
 /// Builds the complete OpenAPI document.
 pub(super) fn document(
     routes: impl Iterator<Item = &'static Route>,
     headers: &[Header],
 ) -> Document {
-    let mut paths = serde_json::Map::new();
+    let mut generator = Generator {
+        headers,
+        requests: Schemas::new(Contract::Deserialize, &INPUTS[1..]),
+        responses: Schemas::new(Contract::Serialize, &COMPONENTS[1..]),
+    };
+    let mut paths = Map::new();
     for route in routes {
-        let operations = route.operations.iter().map(|operation| {
-            (operation.method.to_lowercase(), described(route, operation, headers))
-        });
-        paths.insert(route.path.replace("{*", "{"), operations.collect());
+        let path = route.path.replace("{*", "{").replace("/stores/main/", "/stores/{store}/");
+        let described =
+            |it: &Operation| (it.method.to_lowercase(), generator.operation(&path, route, it));
+        let operations = route.operations.iter().map(described).collect();
+        paths.insert(path, operations);
     }
+    let mut paths = Document::Object(paths);
+    let schemas = generator.components(&mut paths);
     json!({
         "openapi": "3.1.0",
         "info": { "title": "Quorate", "version": env!("CARGO_PKG_VERSION") },
         "paths": paths,
-        "components": { "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } } },
+        "components": {
+            "schemas": schemas,
+            "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
+        },
     })
 }
 
-fn described(route: &Route, operation: &Operation, headers: &[Header]) -> Document {
-    let Operation { id, needs, summary, takes, example, gives, .. } = operation;
-    let in_path = route.path.split('{').skip(1).filter_map(|rest| rest.split_once('}'));
-    let in_path = in_path.map(|(name, _)| {
-        let name = name.trim_start_matches('*');
-        json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } })
+/// Calls `visit` with every reference to a schema.
+fn references(value: &mut Document, visit: &mut impl FnMut(&mut String)) {
+    match value {
+        Document::Array(items) => items.iter_mut().for_each(|item| references(item, visit)),
+        Document::Object(fields) => {
+            for (name, field) in fields {
+                match field {
+                    Document::String(target) if name == "$ref" => visit(target),
+                    _ => references(field, visit),
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Moves each variant of the form `{"put": …}` out of the enum `name`, into a schema of its own.
+/// Code generators then produce a type such as `OpDocPut`, instead of a numbered one.
+fn name_variants(name: &str, schema: &mut Document) -> Vec<(String, Document)> {
+    let capitalise = |word: &str| word[..1].to_uppercase() + &word[1..];
+    let variants = schema.get_mut("oneOf").and_then(Document::as_array_mut).into_iter().flatten();
+    let named = variants.filter_map(|variant| {
+        let fields = variant.get("properties")?.as_object().filter(|fields| fields.len() == 1)?;
+        let tag: String = fields.keys().next()?.split('_').map(capitalise).collect();
+        let reference = json!({ "$ref": format!("{COMPONENTS}{name}{tag}") });
+        Some((format!("{name}{tag}"), std::mem::replace(variant, reference)))
     });
-    let in_query = route.parameters(operation).map(|(name, text)| {
-        json!({ "name": name, "in": "query", "description": text, "schema": { "type": "string" } })
-    });
-    let in_header = headers.iter().filter(|(of, ..)| of == id).map(|(_, name, text)| {
-        json!({ "name": name, "in": "header", "description": text, "schema": { "type": "string" } })
-    });
-    // Operation ids must be unique, so the variants for a named store and for a key in the query
-    // get suffixes.
-    let of_any = if route.path.contains("{store}") { "In" } else { "" };
-    let by_query = !operation.about.is_empty() && !route.path.contains("{*");
-    let by_query = if by_query { "ByQuery" } else { "" };
-    let mut described = json!({
-        "operationId": format!("{id}{of_any}{by_query}"),
-        "summary": summary,
-        "parameters": in_path.chain(in_query).chain(in_header).collect::<Vec<_>>(),
-        "responses": {
-            "200": { "description": "Success", "content": { *gives: {} } },
-            "default": { "description": "An error, as a problem document", "content": { "application/problem+json": {} } },
-        },
-    });
-    if let Some(takes) = takes {
-        let example = example.map(|text| {
-            let example: Document = serde_json::from_str(text).expect("examples are JSON");
-            json!({ "example": example })
+    named.collect()
+}
+
+impl Generator<'_> {
+    /// Returns the named schemas that `paths` needs. A type that is both sent and received has two,
+    /// because fields with a default are optional only in requests.
+    fn components(mut self, paths: &mut Document) -> Map<String, Document> {
+        let problem = self.responses.problem();
+        let (mut all, inputs) = (self.responses.into_components(), self.requests.into_components());
+        all.insert("Problem".into(), problem);
+        let taken: BTreeSet<String> = all.keys().cloned().collect();
+        let renamed =
+            |name: &str| format!("{name}{}", if taken.contains(name) { "Input" } else { "" });
+        all.extend(inputs.into_iter().map(|(name, schema)| (renamed(&name), schema)));
+        let (mut used, mut pending) = (Map::new(), Vec::new());
+        let resolve = |schema: &mut Document, pending: &mut Vec<String>| {
+            references(schema, &mut |target| {
+                if let Some(name) = target.strip_prefix(INPUTS) {
+                    *target = format!("{COMPONENTS}{}", renamed(name));
+                }
+                pending.push(target[COMPONENTS.len()..].to_owned());
+            });
+        };
+        resolve(paths, &mut pending);
+        while let Some(name) = pending.pop() {
+            if let Some(mut schema) = all.remove(&name) {
+                resolve(&mut schema, &mut pending);
+                used.extend(name_variants(&name, &mut schema));
+                used.insert(name, schema);
+            }
+        }
+        used
+    }
+
+    fn operation(&mut self, path: &str, route: &Route, operation: &Operation) -> Document {
+        let Operation { id, needs, summary, takes, example, .. } = *operation;
+        // Operation ids must be unique, so the variant with the key in the query gets a suffix.
+        let by_query = !operation.about.is_empty() && !route.path.contains("{*");
+        let problem = json!({ "schema": { "$ref": format!("{COMPONENTS}Problem") } });
+        let mut described = json!({
+            "operationId": format!("{id}{}", if by_query { "ByQuery" } else { "" }),
+            "summary": summary,
+            "parameters": self.parameters(path, route, operation),
+            "responses": {
+                "200": { "description": "Success", "content": self.content(operation) },
+                "default": { "description": "An error", "content": { "application/problem+json": problem } },
+            },
         });
-        let body = example.unwrap_or_else(|| json!({}));
-        described["requestBody"] = json!({ "required": true, "content": { *takes: body } });
-    }
-    match needs {
-        Permission::Nothing | Permission::Host | Permission::Whoever => {}
-        Permission::Owner => {
-            let note = "Available only to the user who owns the node, on the node's machine.";
-            described["description"] = json!(note);
+        for (status, description) in other_successes(id) {
+            described["responses"][status] = json!({ "description": description });
         }
-        Permission::Read
-        | Permission::Write
-        | Permission::ReadAll
-        | Permission::WriteAll
-        | Permission::Call => {
-            described["security"] = json!([{ "token": [] }]);
+        let body = match (self.requests.request(id), takes) {
+            (Some(schema), _) => Some((JSON, schema)),
+            (None, Some(JSON)) => panic!("`{id}` has no schema for its body"),
+            (None, takes) => {
+                takes.map(|kind| (kind, json!({ "type": "string", "format": "binary" })))
+            }
+        };
+        if let Some((kind, schema)) = body {
+            // An empty body is an empty value, or for a command an empty object.
+            let required = kind == JSON
+                && (operation.command.is_none() || self.requests.needs_fields(&schema));
+            described["requestBody"] =
+                json!({ "required": required, "content": { kind: { "schema": schema } } });
         }
+        if let Some(text) = example {
+            let example: Document = serde_json::from_str(text).expect("examples are JSON");
+            described["requestBody"]["content"][JSON]["example"] = example;
+        }
+        match needs {
+            Permission::Nothing | Permission::Host | Permission::Whoever => {}
+            Permission::Owner => {
+                let note = "Available only to the user who owns the node, on the node's machine.";
+                described["description"] = json!(note);
+            }
+            Permission::Read
+            | Permission::Write
+            | Permission::ReadAll
+            | Permission::WriteAll
+            | Permission::Call => {
+                // The owner needs no token.
+                described["security"] = json!([{ "token": [] }, {}]);
+            }
+        }
+        described
     }
-    described
+
+    fn parameters(&mut self, path: &str, route: &Route, operation: &Operation) -> Vec<Document> {
+        let in_path = path.split('{').skip(1).filter_map(|rest| rest.split_once('}'));
+        let in_path = in_path.map(|(name, _)| {
+            let mut schema = json!({ "type": "string", "minLength": 1 });
+            if name == "store" {
+                schema["examples"] = json!(["main"]);
+            }
+            json!({ "name": name, "in": "path", "required": true, "schema": schema })
+        });
+        let in_query = route.parameters(operation).map(|(name, text)| {
+            let (schema, required) = (self.requests.parameter(operation.id, name), text.contains("(required)"));
+            json!({ "name": name, "in": "query", "description": text, "required": required, "schema": schema })
+        });
+        let in_header = self.headers.iter().filter(|(of, ..)| *of == operation.id).map(|(_, name, text)| {
+            json!({ "name": name, "in": "header", "description": text, "schema": { "type": "string" } })
+        });
+        in_path.chain(in_query).chain(in_header).collect()
+    }
+
+    /// Returns the media types of a successful response, with their schemas.
+    fn content(&mut self, operation: &Operation) -> Document {
+        let Operation { id, gives, command, .. } = *operation;
+        let mut content = match gives {
+            JSON => json!({}),
+            "application/octet-stream" => {
+                json!({ gives: { "schema": { "type": "string", "format": "binary" } } })
+            }
+            _ => json!({ gives: {} }),
+        };
+        match (self.responses.response(id), command) {
+            (Some(item), Some((_, Replies::List))) => {
+                content[JSON]["schema"] = json!({ "type": "array", "items": item })
+            }
+            (Some(schema), _) => content[JSON]["schema"] = schema,
+            (None, _) => assert_ne!(gives, JSON, "`{id}` has no schema for its response"),
+        }
+        if matches!(id, "getKey" | "getRegistryKey") {
+            content["text/plain"] = json!({});
+        }
+        if id == "getKey" {
+            // Without `Accept`, a set is the bare array of its members.
+            let document = content[JSON]["schema"].take();
+            content[JSON]["schema"] =
+                json!({ "anyOf": [document, { "type": "array", "items": {} }] });
+        }
+        content
+    }
+}
+
+/// Returns the statuses other than 200 with which an operation does not fail.
+fn other_successes(id: &str) -> &'static [(&'static str, &'static str)] {
+    const UNCHANGED: (&str, &str) = ("304", "The value still has the ETag in `If-None-Match`");
+    match id {
+        "getKey" => &[("206", "The bytes in `Range`"), UNCHANGED],
+        "getRegistryKey" => &[UNCHANGED],
+        "count" => &[("204", "Success, for a write-only token")],
+        "readyz" | "livez" => &[("503", "The probe has failed")],
+        _ => &[],
+    }
 }

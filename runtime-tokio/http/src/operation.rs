@@ -1,8 +1,11 @@
 //! Types that describe the API's operations: their routes, required permissions and OpenAPI
 //! documentation.
 
+use axum::body::Bytes;
+use axum::http::Uri;
 use axum::routing::MethodRouter;
 use percent_encoding::percent_decode_str;
+use quorate_control::protocol::Request;
 
 use super::Front;
 use super::problem::Problem;
@@ -68,6 +71,35 @@ pub(super) struct Operation {
     pub(super) example: Option<&'static str>,
     /// The media type of the response.
     pub(super) gives: &'static str,
+    /// The control request that it sends, if its handler is `command::run`.
+    pub(super) command: Option<(Build, Replies)>,
+}
+
+/// Converts an HTTP request into a control request.
+pub(super) type Build = fn(Input) -> Result<Request, Problem>;
+
+/// The parts of an HTTP request from which a control request is built.
+#[derive(Debug)]
+pub(super) struct Input {
+    /// The path's only parameter, or empty.
+    pub(super) segment: String,
+    pub(super) uri: Uri,
+    pub(super) body: Bytes,
+    /// Whether the caller has confirmed a destructive request.
+    pub(super) yes: bool,
+}
+
+/// How the replies to a control request become a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Replies {
+    /// The last reply, or an empty object.
+    One,
+    /// An array of all replies.
+    List,
+    /// Server-sent events.
+    Stream,
+    /// The bytes of all pieces.
+    Bytes,
 }
 
 /// The route and operation that a request matched in the table.

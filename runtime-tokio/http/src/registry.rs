@@ -16,6 +16,7 @@ use bytes::Bytes;
 use quorate_core::apps::record::APPS;
 use quorate_core::registry::MAX_VALUE_BYTES;
 use quorate_runtime_tokio::node::cluster::List;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Front;
@@ -27,7 +28,7 @@ use super::problem::Problem;
 use super::tags::{check_preconditions, is_unmodified, negotiated, tagged};
 use quorate_control::cluster::{self, page};
 use quorate_control::protocol::cluster::{
-    Answer, Ask, FenceDoc, GivenDoc, KeyDoc, OpDoc, ReadDoc, TxnDoc,
+    Answer, Ask, FenceDoc, GivenDoc, KeyDoc, OpDoc, ReadDoc, SubjectDoc, TxnDoc,
 };
 use quorate_control::protocol::{Blob, Code, Failure, Reply};
 
@@ -59,8 +60,9 @@ pub(super) struct RegistryListQuery {
     read: Option<ReadDoc>,
 }
 
-#[derive(Debug, Serialize)]
-struct Page {
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "RegistryPage")]
+pub(super) struct Page {
     /// The registry's revision when the page was read. A watch from the next revision misses no
     /// change.
     revision: u64,
@@ -199,6 +201,11 @@ pub(super) async fn txn(
     body: Body,
 ) -> Result<Response, Problem> {
     let txn: TxnDoc = document(body).await?;
+    if txn.then.iter().chain(&txn.otherwise).any(|step| matches!(step, OpDoc::Get { .. }))
+        || txn.compare.iter().any(|compare| matches!(compare.subject, SubjectDoc::Value(_)))
+    {
+        caller.check_reads()?;
+    }
     authorized_request(&state, &caller, Ask::Txn(txn)).await.map(json_response)
 }
 

@@ -10,7 +10,7 @@ use axum::{Router, middleware};
 
 use super::operation::MatchedOperation;
 use super::problem::Problem;
-use super::table::routes;
+use super::table::{handlers, routes};
 use super::{Front, access};
 use quorate_control::protocol::{Code, Failure};
 
@@ -18,7 +18,7 @@ use quorate_control::protocol::{Code, Failure};
 pub(super) fn router(state: Front) -> Router {
     let mut router = Router::new();
     for route in routes() {
-        router = router.route(route.path, (route.handlers)());
+        router = router.route(route.path, handlers(route));
     }
     router
         .fallback(not_found)

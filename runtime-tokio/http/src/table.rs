@@ -3,17 +3,25 @@
 
 mod administration;
 mod apps;
+mod cluster;
 mod common;
+mod mesh;
+mod mirrors;
 mod monitoring;
 mod registry;
+mod rollouts;
 mod services;
 mod stores;
+mod zones;
+
+use std::sync::LazyLock;
 
 use axum::Json;
 use axum::routing::get;
 
 use super::openapi::{Header, document};
 use super::operation::{Permission, Route};
+pub(super) use common::handlers;
 use common::on;
 
 /// The request headers documented in OpenAPI: operation id, header name and description.
@@ -41,9 +49,16 @@ const HEADERS: &[Header] = &[
 
 const OPENAPI: &[Route] = &[Route {
     path: "/v1/openapi.json",
-    handlers: || get(async || Json(document(routes(), HEADERS))),
+    handlers: || get(async || Json(openapi_document())),
     operations: &[on("GET", "openapi", Permission::Nothing, "Get this OpenAPI document")],
 }];
+
+/// Returns the OpenAPI document of all routes.
+#[must_use]
+pub fn openapi_document() -> &'static serde_json::Value {
+    static DOCUMENT: LazyLock<serde_json::Value> = LazyLock::new(|| document(routes(), HEADERS));
+    &DOCUMENT
+}
 
 /// Returns all routes.
 pub(super) fn routes() -> impl Iterator<Item = &'static Route> {
@@ -52,6 +67,11 @@ pub(super) fn routes() -> impl Iterator<Item = &'static Route> {
         registry::ROUTES,
         services::ROUTES,
         apps::ROUTES,
+        zones::ROUTES,
+        mesh::ROUTES,
+        cluster::ROUTES,
+        mirrors::ROUTES,
+        rollouts::ROUTES,
         administration::ROUTES,
         monitoring::ROUTES,
         OPENAPI,

@@ -1,20 +1,24 @@
-//! HTTP handlers for counters and sets. Their changes merge with concurrent changes on other nodes,
-//! so they need no preconditions, but `If-Match` is still honoured.
+//! HTTP handlers for counters, sets and batches. Counters and sets merge with concurrent changes on
+//! other nodes, so they need no preconditions, but `If-Match` is still honoured.
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::{HeaderMap, header};
-use axum::response::Response;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::Front;
+use super::access::Caller;
 use super::extract::Key;
 use super::keys::{change, document, get, write};
 use super::problem::Problem;
-use quorate_control::protocol::{Blob, Request};
+use quorate_control::protocol::{BatchChange, Blob, Request, WrittenDoc};
+use quorate_control::writing;
 
 /// A change to a counter.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Count {
     Add(i64),
@@ -22,7 +26,7 @@ pub(super) enum Count {
 }
 
 /// An atomic change to a set.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Members {
     #[serde(default)]
@@ -34,6 +38,7 @@ pub(super) struct Members {
 /// Adds to a counter or sets it, and responds with its new value.
 pub(super) async fn count(
     State(state): State<Front>,
+    caller: Caller,
     key: Key,
     mut headers: HeaderMap,
     body: Body,
@@ -43,6 +48,9 @@ pub(super) async fn count(
         Count::Set(value) => Request::CounterSet { key: key.blob(), value },
     };
     write(&state, &key, &headers, request).await?;
+    if caller.check_reads().is_err() {
+        return Ok(StatusCode::NO_CONTENT.into_response());
+    }
     // These headers applied to the write, and must not affect the read of the new value.
     for name in [header::IF_MATCH, header::IF_NONE_MATCH, header::RANGE] {
         headers.remove(name);
@@ -66,4 +74,26 @@ pub(super) async fn members(
         return Err(Problem::usage(format!("`{member}` cannot be both added and removed")));
     }
     change(&state, &key, &headers, Request::SetChange { key: key.blob(), add, remove }).await
+}
+
+/// Changes to several keys, which every node applies together or not at all.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Batch {
+    #[schemars(length(min = 1))]
+    changes: Vec<BatchChange>,
+}
+
+pub(super) async fn batch(
+    State(state): State<Front>,
+    caller: Caller,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<WrittenDoc>, Problem> {
+    if headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH) {
+        return Err(Problem::usage("a batch has no preconditions: use a registry transaction"));
+    }
+    let Batch { changes } = document(body).await?;
+    changes.iter().try_for_each(|change| caller.check_key(&change.key().0))?;
+    Ok(Json(writing::change(&state.hosted, Request::Batch { changes }, None).await?))
 }

@@ -71,6 +71,8 @@ const SHARED_RENEWALS: u64 = 3;
 
 /// A zone witness's failover settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(rename = "WitnessTerms"))]
 pub struct Terms {
     /// The lease TTL, which is also how long the primary zone may be unreachable before an
     /// election.

@@ -9,6 +9,7 @@ use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 
 use super::app::{AppCommand, NodeCommand};
+use super::audit::Audit;
 use super::backup::BackupCommand;
 use super::blobs::{ByteRange, part};
 use super::cluster::args::{ClusterCommand, Leader, Lock, RegCommand, StepDown, WaitLeader};
@@ -126,6 +127,8 @@ pub(super) enum Command {
         #[arg(long)]
         strict: bool,
     },
+    /// Show who changed what on any member, and elections and failovers
+    Audit(Audit),
     /// Set a key to a value of up to 256 GiB
     Put {
         /// The key to set
@@ -199,6 +202,13 @@ pub(super) enum Command {
     Set {
         #[command(subcommand)]
         command: SetCommand,
+    },
+    /// Change several keys atomically: every node sees all of the changes or none
+    Batch {
+        /// A `put`, `delete`, `counter add`, `set add` or `set remove` command; `-` reads one per
+        /// line from standard input, where JSON objects are accepted too
+        #[arg(value_name = "CHANGE", required = true)]
+        changes: Vec<String>,
     },
     /// Import rows from JSON, CSV or `quorate export`
     Import(Import),
@@ -328,6 +338,7 @@ impl Command {
             | Command::Watch { .. }
             | Command::Counter { .. }
             | Command::Set { .. }
+            | Command::Batch { .. }
             | Command::Sync { .. }
             | Command::Import(_)
             | Command::Export { .. }

@@ -14,11 +14,11 @@ use super::args::Cli;
 /// The top-level commands, by heading. A name without a command is skipped.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Getting started", &["dev", "demo", "up", "init", "config"]),
-    ("Node status", &["status", "doctor", "peers", "id"]),
+    ("Node status", &["status", "doctor", "peers", "id", "audit"]),
     ("Mesh membership and access", &["invite", "join", "join-token", "remove", "name", "token"]),
     (
         "Keys and values (eventually consistent)",
-        &["put", "get", "delete", "list", "watch", "counter", "set", "history", "heads"],
+        &["put", "get", "delete", "list", "watch", "counter", "set", "batch", "history", "heads"],
     ),
     ("Stores and backups", &["store", "sync", "import", "export", "backup", "mirror", "gc"]),
     (

@@ -12,7 +12,9 @@
 mod app;
 mod args;
 mod ask;
+mod audit;
 mod backup;
+mod batch;
 mod blobs;
 mod cluster;
 mod consent;
@@ -37,6 +39,8 @@ mod progress;
 mod quoting;
 mod reload;
 mod rollout;
+#[cfg(test)]
+mod routes;
 mod secondary;
 mod service;
 mod services;
@@ -158,11 +162,11 @@ fn is_missing_put_value(error: &clap::Error) -> bool {
 /// Returns the logging configuration for this command.
 fn log_config(cli: &Cli) -> Result<log::LogConfig, Failure> {
     let up = match &cli.command {
-        Command::Up(up) => Some(up),
-        Command::Mirror(MirrorCommand::Serve(serve)) => Some(&serve.up),
+        Command::Up(up) => Some(up.clone()),
+        Command::Mirror(MirrorCommand::Serve(serve)) => Some(serve.up()),
         _ => None,
     };
-    let format = match up {
+    let format = match &up {
         Some(up) => settings::Settings::of(&data_dir(&cli.global)?, up)?.log,
         None => log::Format::Text,
     };
@@ -206,7 +210,7 @@ async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
         _ => {}
     }
     let request = match command {
-        Command::Up(up) => return up::run(&data, up, None, &mut output).await,
+        Command::Up(up) => return up::run(&data, up, &mut output).await,
         Command::Init(file) => {
             return settings::init(&data, file.config.as_deref(), &mut output);
         }
@@ -255,6 +259,7 @@ fn request(command: Command) -> Result<Request, Failure> {
     Ok(match command {
         Command::Name { who, name, .. } => Request::Names { ask: alias_request(who, name) },
         Command::Status => Request::Status { quick: false },
+        Command::Audit(args) => audit::request(args),
         Command::Peers => Request::Peers,
         Command::Doctor { trust_disk, .. } => Request::Doctor { trust_disk },
         Command::Put { key, value } => Request::Put { key: blob(key), value: blob(value) },
@@ -288,6 +293,7 @@ fn request(command: Command) -> Result<Request, Failure> {
         Command::Set { command: SetCommand::Remove { key, member } } => {
             Request::SetRemove { key: blob(key), member: blob(member) }
         }
+        Command::Batch { changes } => batch::request(changes)?,
         Command::Invite { node, mirror } => Request::Invite { node, mirror },
         Command::Join { ticket } => Request::Join { ticket: ticket.concat() },
         Command::Remove { node, leave } => Request::Remove { node, leave },

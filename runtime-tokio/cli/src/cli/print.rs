@@ -69,6 +69,7 @@ impl Show for Reply {
             Reply::Name { who, name } => writeln!(output, "{who}  {name}"),
             Reply::Store(answer) => answer.show(output),
             Reply::Snapshot(answer) => answer.show(output),
+            Reply::Audit(record) => record.show(output),
             Reply::Token(answer) => answer.show(output),
             Reply::Status(status) => status.show(output),
             Reply::Peer(peer) => peer.show(output),

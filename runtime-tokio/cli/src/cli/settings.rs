@@ -20,8 +20,10 @@ use super::output::Output;
 use quorate_control::backup_state::Schedule;
 use quorate_control::joining::JoinConfig;
 use quorate_control::protocol::{Code, Failure};
+use quorate_core::audit::MAX_RETENTION_DAYS;
+use quorate_core::mirror::books::Terms;
 use quorate_core::mux::upload::LEAST_BYTES_PER_S;
-use quorate_http::{Auth, Certificate};
+use quorate_http::{Auth, Certificate, Origins};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
 
 use flags::{Up, age, host_and_optional_port, host_and_port, host_and_port_or_off};
@@ -29,6 +31,7 @@ use flags::{Up, age, host_and_optional_port, host_and_port, host_and_port_or_off
 mod backup;
 pub(super) mod flags;
 mod joining;
+pub(super) mod mirror;
 
 /// The name of the settings file in the data directory.
 const FILE: &str = "quorate.toml";
@@ -99,6 +102,13 @@ const HTTP_AUTH: Setting = Setting {
     default: Some("owner"),
     check: flags::owner_or_token,
 };
+const HTTP_ORIGINS: Setting = Setting {
+    name: "http_origins",
+    variable: "QUORATE_HTTP_ORIGINS",
+    flag: "--http-origin",
+    default: None,
+    check: |origin| Origins::parse(&[origin.to_owned()]).map(|_| origin.to_owned()),
+};
 const HTTP_KEY: Setting = Setting {
     name: "http_key",
     variable: "QUORATE_HTTP_KEY",
@@ -112,6 +122,16 @@ const PRUNE: Setting = Setting {
     flag: "--prune",
     default: None,
     check: age,
+};
+const AUDIT_KEEP: Setting = Setting {
+    name: "audit_keep",
+    variable: "QUORATE_AUDIT_KEEP",
+    flag: "--audit-keep",
+    default: Some("90d"),
+    check: |text| match parse_duration(text)?.as_secs() / 86_400 {
+        1..=MAX_RETENTION_DAYS => Ok(text.to_owned()),
+        _ => Err(format!("expected 1d to {MAX_RETENTION_DAYS}d")),
+    },
 };
 const LONG_VALUES: Setting = Setting {
     name: "long_values",
@@ -214,9 +234,11 @@ pub(super) struct Settings {
     /// Whether `http` was set explicitly rather than defaulted.
     pub(super) http_is_explicit: bool,
     pub(super) http_auth: Auth,
+    pub(super) http_origins: Origins,
     pub(super) certificate: Option<Certificate>,
     /// How long history is retained before it is pruned automatically.
     pub(super) prune: Option<Duration>,
+    pub(super) audit_keep: Duration,
     /// Maximum bytes of blobs per store that are fetched in advance.
     pub(super) long_values: u64,
     /// The upload limit, in bytes per second.
@@ -230,6 +252,8 @@ pub(super) struct Settings {
     pub(super) log: log::Format,
     pub(super) backup: Option<Schedule>,
     pub(super) join: JoinConfig,
+    /// The quotas and lease terms, if this node is a mirror.
+    pub(super) mirror: Option<Terms>,
     origins: Vec<(&'static str, String, Origin)>,
 }
 
@@ -244,7 +268,9 @@ struct File {
     http_certificate: Option<Spanned<String>>,
     http_key: Option<Spanned<String>>,
     http_auth: Option<Spanned<String>>,
+    http_origins: Option<Spanned<Vec<String>>>,
     prune: Option<Spanned<String>>,
+    audit_keep: Option<Spanned<String>>,
     long_values: Option<Spanned<String>>,
     upload: Option<Spanned<String>>,
     flight_recorder: Option<Spanned<String>>,
@@ -263,6 +289,11 @@ struct File {
     bootstrap: Option<Spanned<toml::Value>>,
     secret_file: Option<Spanned<toml::Value>>,
     node_name: Option<Spanned<toml::Value>>,
+    mirror: Option<Spanned<toml::Value>>,
+    mirror_quota: Option<Spanned<toml::Value>>,
+    mirror_owner_quota: Option<Spanned<toml::Value>>,
+    mirror_lease: Option<Spanned<toml::Value>>,
+    mirror_grace: Option<Spanned<toml::Value>>,
 }
 
 impl Settings {
@@ -300,7 +331,10 @@ impl Settings {
         let http_auth = found.one(&HTTP_AUTH, up.http_auth.clone(), one(file.http_auth))?;
         let http_auth =
             if http_auth.is_some_and(|mode| mode == "token") { Auth::Token } else { Auth::Owner };
+        let origins = file.http_origins.map(|all| (all.span().start, all.into_inner()));
+        let origins = found.all(&HTTP_ORIGINS, up.http_origins.clone(), origins)?;
         let prune = found.one(&PRUNE, up.prune.clone(), one(prune))?;
+        let audit_keep = found.one(&AUDIT_KEEP, up.audit_keep.clone(), one(file.audit_keep))?;
         let long_values = found.one(&LONG_VALUES, up.long_values.clone(), one(long_values))?;
         let upload = found.one(&UPLOAD, up.upload.clone(), one(upload))?;
         let limit = found.one(&RECORDER, up.flight_recorder.clone(), one(file.flight_recorder))?;
@@ -321,14 +355,17 @@ impl Settings {
         let listen = listen.expect("`listen` has a default");
         Ok(Settings {
             join: joining::config(&mut found, up, &whole, &listen)?,
+            mirror: mirror::terms(&mut found, up.mirror.as_ref(), &whole)?,
             listen,
             advertise,
             peers,
             http: http.expect("the setting has a default"),
             http_is_explicit: http_asked_for,
             http_auth,
+            http_origins: Origins::parse(&origins).unwrap_or_default(),
             certificate,
             prune: prune.and_then(|text| parse_duration(&text).ok()),
+            audit_keep: audit_keep.and_then(|text| parse_duration(&text).ok()).unwrap_or_default(),
             long_values: long_values.and_then(|size| parse_size(&size).ok()).unwrap_or_default(),
             upload: upload.and_then(|size| rate(&size).ok()),
             flight_recorder: limit.and_then(|size| recorder_limit(&size).ok()?),
@@ -429,7 +466,7 @@ fn parse<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, Failure> {
 fn quoted(line: &str) -> Option<String> {
     let (name, value) = line.split_once('=')?;
     let (name, value) = (name.trim(), value.split('#').next()?.trim());
-    if [APPS.name, LAN.name].contains(&name) {
+    if [APPS.name, LAN.name, "mirror"].contains(&name) {
         return Some("; expected `true` or `false`".to_owned());
     }
     let is_bare = !value.is_empty() && !value.contains(['"', '\'', '[', '{']);
@@ -464,6 +501,12 @@ fn recorder_limit(text: &str) -> Result<Option<u64>, String> {
 fn yes_or_no(text: &str) -> Result<String, String> {
     let wrong = |_| "expected `true` or `false`".to_owned();
     text.parse::<bool>().map(|_| text.to_owned()).map_err(wrong)
+}
+
+/// Returns the offset and the text of a value in the settings file, whatever its type.
+fn in_file(value: &Option<Spanned<toml::Value>>) -> Option<(usize, Vec<String>)> {
+    let (start, value) = value.as_ref().map(|it| (it.span().start, it.get_ref()))?;
+    Some((start, vec![value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned)]))
 }
 
 fn line_of(text: &str, start: usize) -> usize {
@@ -501,7 +544,9 @@ impl Resolver<'_> {
             (typed, Origin::Flag(setting.flag))
         } else if let Some(value) = set {
             let values = match setting.name {
-                "peers" => value.split(',').map(|one| one.trim().to_owned()).collect(),
+                "peers" | "http_origins" => {
+                    value.split(',').map(|one| one.trim().to_owned()).collect()
+                }
                 _ => vec![value],
             };
             (values, Origin::Environment(setting.variable))

@@ -48,6 +48,7 @@ use super::settings::Settings;
 use super::settings::flags::{OFF, Up};
 use super::signals::{listen, listen_unless_ignored, next};
 use quorate_control::address;
+use quorate_control::audit;
 use quorate_control::backup;
 use quorate_control::backup_state::{Backups, Schedule};
 use quorate_control::failures::{data_dir_failure, host_code, node_failure};
@@ -66,13 +67,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which to poll whether reading the record log has begun.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Runs the node. With `terms`, the node also acts as a mirror.
-pub(super) async fn run(
-    data: &Path,
-    up: Up,
-    terms: Option<Terms>,
-    output: &mut Output,
-) -> Result<(), Failure> {
+/// Runs the node.
+pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), Failure> {
     // Every peer connection and command needs a file descriptor, and the usual soft limit of 1,024
     // exists only for programs that use `select`.
     if let Err(error) = open_files::raise() {
@@ -102,6 +98,7 @@ pub(super) async fn run(
     set.upload.into_iter().for_each(|bytes_per_s| options.rooms.limit_upload(bytes_per_s));
     let (apps, backup, join) = (set.apps, set.backup.clone(), set.join.clone());
     let recorder = set.flight_recorder.map(|limit| RecorderSettings::new(data, limit));
+    let terms = set.mirror;
     let parts = StartConfig { opened, options, recorder, settings, terms, apps, backup, join };
     let scheme = if set.certificate.is_some() { "https" } else { "http" };
     let started = async {
@@ -132,7 +129,7 @@ pub(super) async fn run(
         // Keep running even if stdout is unusable, because other nodes depend on this one.
         warn!(%failure, "cannot print the startup banner");
     }
-    whole.serve(data, &mut signals, (server, listener, discovery)).await
+    whole.serve(data, set.audit_keep, &mut signals, (server, listener, discovery)).await
 }
 
 /// Returns the URL at which this machine reaches a listener.
@@ -258,10 +255,13 @@ impl Daemon {
     async fn serve(
         self,
         data: &Path,
+        audit_keep: Duration,
         signals: &mut StopSignals,
         (server, listener, discovery): (Server, Option<Door>, Discovery),
     ) -> Result<(), Failure> {
         let backing_up = AbortOnDropHandle::new(tokio::spawn(backup::serve(self.hosted(data))));
+        let auditing = audit::serve(self.hosted(data), audit_keep);
+        let auditing = AbortOnDropHandle::new(tokio::spawn(auditing));
         let joining = joining::run(self.hosted(data), self.joining.clone());
         let Daemon {
             running,
@@ -305,6 +305,7 @@ impl Daemon {
         }
         discovery.close().await;
         server.stop(result.as_ref().err().cloned()).await;
+        drop(auditing);
         storing.stop().await;
         // All secondary stores are closed, so this task closes their sockets and exits.
         let _ = secondaries.await;
@@ -558,5 +559,6 @@ async fn start_http(settings: &Settings, hosted: Hosted) -> Result<Option<Door>,
     }
     let (address, asked_for) = (settings.http.clone(), settings.http_is_explicit);
     let certificate = settings.certificate.clone();
-    Door::open_with(Listen { address, asked_for, certificate }, settings.http_auth, hosted).await
+    let listen = Listen { address, asked_for, certificate };
+    Door::open_with_cors(listen, settings.http_auth, &settings.http_origins, hosted).await
 }

@@ -113,7 +113,15 @@ async fn a_token_reads_only_the_status_and_a_stranger_nothing() {
         }
     }
     readable.sort();
-    let status = ["apps", "apps/shop", "apps/shop/owner", "nodes", "zones", "zones/shop"];
+    let status = [
+        "apps",
+        "apps/shop",
+        "apps/shop/owner",
+        "apps/shop/placement",
+        "nodes",
+        "zones",
+        "zones/shop",
+    ];
     assert_eq!(readable, status.map(|path| format!("GET /v1/{path}")));
     for path in ["/", "/metrics", "/v1/apps"] {
         let body = |header| request(&node.http(), "GET", path, &[header], "").body;

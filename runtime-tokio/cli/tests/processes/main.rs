@@ -3,6 +3,7 @@
 mod addresses;
 mod apps;
 mod apps_http;
+mod audit;
 mod backups;
 mod bootstrap;
 mod clients;
@@ -32,6 +33,7 @@ mod networks;
 mod openapi;
 mod operators_http;
 mod output_files;
+mod permissions;
 mod portable;
 mod process;
 mod pruning;

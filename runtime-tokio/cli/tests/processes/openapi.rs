@@ -17,8 +17,8 @@ fn the_openapi_document_matches_the_router() {
     let document = request(&http, "GET", "/v1/openapi.json", &[], "").json();
     let mut ids = BTreeSet::new();
     for (path, operations) in document["paths"].as_object().unwrap() {
-        let with_key = !path.contains('{');
-        let mut at = path.clone();
+        let mut at = path.replace("{store}", "main");
+        let with_key = !at.contains('{');
         while let Some((before, after)) = at.split_once('{') {
             at = format!("{before}x{}", after.split_once('}').unwrap().1);
         }
@@ -32,12 +32,13 @@ fn the_openapi_document_matches_the_router() {
             let endless = &operation["responses"]["200"]["content"]["text/event-stream"];
             let method = if endless.is_null() { method } else { "HEAD" };
             // Avoid side effects with an ETag that never matches and an empty body.
-            let status = request(&http, method, &at, &["If-Match: \"none\""], "").status;
+            let response = request(&http, method, &at, &["If-Match: \"none\""], "");
+            let status = response.status;
             if operation.is_null() {
                 assert_eq!(status, 405, "{method} {at} is not in the document");
             } else {
                 assert!(
-                    ![404, 405].contains(&status),
+                    status != 405 && !response.body.contains("no such endpoint"),
                     "{method} {at} is in the document: {status}"
                 );
                 let id = operation["operationId"].as_str().unwrap().to_owned();

@@ -17,7 +17,7 @@ pub(crate) async fn until(node: &TestNode, args: &[&str], wanted: &str) {
     until_done(node, args, |done| done.code == 0 && done.out.contains(wanted)).await;
 }
 
-async fn until_done(node: &TestNode, args: &[&str], wanted: impl Fn(&Done) -> bool) {
+pub(crate) async fn until_done(node: &TestNode, args: &[&str], wanted: impl Fn(&Done) -> bool) {
     let started_at = Instant::now();
     loop {
         let done = node.run(args);

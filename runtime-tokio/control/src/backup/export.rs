@@ -21,10 +21,10 @@ use quorate_runtime_tokio::node::read::{Item, Keys, Snapshot, Value, VersionChan
 use quorate_runtime_tokio::node::stores::{declared, directory};
 use quorate_runtime_tokio::node::values::RowValue;
 
-use super::databases;
 use super::marker::Marker;
 use super::records::{add_item, add_row};
 use super::support::{PIECE_BYTES, cluster_failure, refused, reply, send_bytes};
+use super::{audit, databases};
 use crate::date::now_ms;
 use crate::failures::node_failure;
 use crate::hosted::{Hosted, Replies};
@@ -69,6 +69,7 @@ pub(super) async fn export(hosted: &Hosted, replies: &Replies) -> Result<(), Fai
         missing(replies, "later writes: this node was removed from the mesh".into()).await?;
     }
     stores(hosted, replies).await?;
+    audit::export(hosted, replies).await?;
     if !status.in_cluster {
         let text =
             "this node is not in a cluster, so the backup contains no registry and no applications";

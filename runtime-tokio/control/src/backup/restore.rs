@@ -9,7 +9,7 @@ use quorate_core::machine::NodeId;
 
 use super::marker::Marker;
 use super::support::{Source, backups, failure, has_user_keys, refused, reply};
-use super::{app, store};
+use super::{app, audit, store};
 use crate::backup_state::TEMPORARY;
 use crate::date::utc;
 use crate::failures::node_failure;
@@ -117,7 +117,10 @@ pub(super) async fn restore(
         return Err(refused(format!("{what} Confirm to continue")));
     }
     let mut todo = match &options.scope {
-        RestoreScope::All => everything::restore(hosted, &source, options).await?,
+        RestoreScope::All => {
+            audit::restore(hosted, &source).await?;
+            everything::restore(hosted, &source, options).await?
+        }
         RestoreScope::Store { name, into } => {
             one_store(hosted, &source, (name, into), options.overwrite).await?
         }

@@ -11,6 +11,7 @@ use quorate_runtime_tokio::node::read::Keys;
 
 use crate::backup_state::Backups;
 use crate::failures::node_failure;
+pub(super) use crate::hosted::blocking;
 use crate::hosted::{Hosted, Replies, send};
 use crate::protocol::backup::BackupAnswer;
 use crate::protocol::{Code, Failure, Reply};
@@ -63,13 +64,6 @@ pub(super) async fn send_bytes(replies: &Replies, mut bytes: Bytes) -> Result<()
         send(replies, Reply::piece(bytes.split_to(bytes.len().min(PIECE_BYTES)))).await?;
     }
     Ok(())
-}
-
-/// Runs file system work off the async threads.
-pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 /// Returns whether a store has any key other than Quorate's reserved keys.

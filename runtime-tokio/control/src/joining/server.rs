@@ -134,7 +134,7 @@ impl Admission {
             changes.extend(naming(node, peer, signed.name.as_deref()).await?);
             node.write(changes).await.map_err(|error| write_failure(hosted, error))?;
             let subject = format!("{peer} with credential {:08x}", signed.credential);
-            audit::log(Audit { action: "admit", subject, frequent: false }, None);
+            audit::log(hosted, Audit { action: "admit", subject, frequent: false }).await;
         }
         Ok(Response::Ticket(node.ticket(peer).await.map_err(node_failure)?.to_string()))
     }

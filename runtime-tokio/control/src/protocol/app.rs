@@ -9,6 +9,7 @@ use quorate_core::apps::record::State;
 use quorate_core::apps::timeline::Move;
 use quorate_core::apps::window::Window;
 use quorate_core::apps::words::{Label, Name};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
@@ -124,7 +125,7 @@ pub enum NodeChange {
     },
 }
 
-tagged! { "answer"
+tagged! { "answer", JsonSchema
     /// A reply about applications.
     pub enum AppAnswer {
         App(Box<AppDoc>),
@@ -174,7 +175,7 @@ tagged! { "answer"
 }
 
 /// One move of a rebalancing.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TransferDoc {
     pub name: String,
     pub from: String,
@@ -182,7 +183,7 @@ pub struct TransferDoc {
 }
 
 /// The status of an application.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct AppDoc {
     pub name: String,
     pub mode: String,
@@ -219,7 +220,8 @@ pub struct AppDoc {
 }
 
 /// The owner of a key in a ring.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "PartitionOwner")]
 pub struct OwnerDoc {
     pub partition: u64,
     pub node: String,
@@ -230,7 +232,7 @@ pub struct OwnerDoc {
 }
 
 /// A description of the state that a database would be restored to.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RestoreDoc {
     pub name: String,
     pub database: String,
@@ -246,7 +248,7 @@ pub struct RestoreDoc {
 }
 
 /// The status of a ring's partitions.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RingDoc {
     pub partitions: u64,
     pub shares: Vec<ShareDoc>,
@@ -263,7 +265,7 @@ pub struct RingDoc {
 }
 
 /// One node's share of a ring's partitions.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ShareDoc {
     pub node: String,
     pub owns: u64,
@@ -282,7 +284,7 @@ impl AppDoc {
 }
 
 /// The status of a replicated database.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct DatabaseDoc {
     pub name: String,
     pub path: String,
@@ -300,7 +302,7 @@ pub struct DatabaseDoc {
 }
 
 /// The status of one replica of a database.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct CopyDoc {
     pub node: String,
     /// The replica's state: `writes` (the primary), `in_sync` (it has every acknowledged commit),
@@ -319,7 +321,7 @@ pub struct CopyDoc {
 }
 
 /// The status of an application's instance on one node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceDoc {
     pub node: String,
     pub state: State,
@@ -347,7 +349,7 @@ impl InstanceDoc {
 }
 
 /// A node that runs applications.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct NodeDoc {
     pub node: String,
     pub up: bool,

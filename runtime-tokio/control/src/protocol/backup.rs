@@ -2,6 +2,7 @@
 
 use quorate_backup::{Contents, Manifest, Origin};
 use quorate_core::apps::words::Name;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::tagged::tagged;
@@ -60,7 +61,7 @@ pub struct RestoreOptions {
     pub min_revision: u64,
 }
 
-tagged! { "answer"
+tagged! { "answer", JsonSchema
     /// A reply about backups.
     #[non_exhaustive]
     pub enum BackupAnswer {
@@ -86,7 +87,7 @@ tagged! { "answer"
 }
 
 /// A summary of one backup.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct BackupDoc {
     pub id: String,
     pub created_ms: u64,
@@ -112,7 +113,7 @@ pub struct BackupDoc {
 }
 
 /// The increments of a snapshot.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct IncrementsDoc {
     pub count: u64,
     /// The time up to which they have every commit.
@@ -156,7 +157,7 @@ impl From<&Manifest> for BackupDoc {
 }
 
 /// A backup that was just made.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct CreatedDoc {
     #[serde(flatten)]
     pub backup: BackupDoc,
@@ -171,7 +172,7 @@ pub struct CreatedDoc {
 }
 
 /// The latest complete backup of a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LastBackupDoc {
     pub id: String,
     pub location: String,
@@ -187,7 +188,7 @@ impl From<&CreatedDoc> for LastBackupDoc {
 }
 
 /// A node's backup schedule and its results.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct BackupStatusDoc {
     /// Where scheduled backups go; `None` without a schedule.

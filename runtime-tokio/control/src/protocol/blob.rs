@@ -1,7 +1,9 @@
 //! Encodes bytes in JSON: as a string if they are valid UTF-8, and in hexadecimal otherwise.
 
+use std::borrow::Cow;
 use std::fmt;
 
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -34,6 +36,28 @@ impl Serialize for Blob {
 impl<'de> Deserialize<'de> for Blob {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Blob, D::Error> {
         deserializer.deserialize_any(BlobVisitor)
+    }
+}
+
+impl JsonSchema for Blob {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "Bytes".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        /// Bytes that are not valid UTF-8.
+        #[derive(JsonSchema)]
+        #[schemars(deny_unknown_fields)]
+        #[expect(dead_code, reason = "it only describes a schema")]
+        struct Hex {
+            #[schemars(regex(pattern = "^([0-9a-fA-F]{2})*$"))]
+            hex: String,
+        }
+        json_schema!({ "anyOf": [{ "type": "string" }, generator.subschema_for::<Hex>()] })
     }
 }
 

@@ -12,6 +12,7 @@ use quorate_core::machine::NodeId;
 use quorate_core::registry::{
     Change, Compare, Fence, Holder, Item, Op, Outcome, Relation, Subject, Target,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
@@ -121,7 +122,7 @@ impl Ask {
 }
 
 /// A cluster member's role.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SeatDoc {
     Voter,
@@ -150,7 +151,7 @@ impl From<SeatDoc> for Seat {
 }
 
 /// The consistency level of a registry read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ReadDoc {
     Linearizable,
@@ -181,7 +182,7 @@ pub struct GivenDoc {
 
 /// A fencing condition: the write succeeds only if `token` is the current fencing token of the lock
 /// `name`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FenceDoc {
     pub name: Blob,
@@ -195,7 +196,7 @@ impl From<FenceDoc> for Fence {
 }
 
 /// A registry transaction.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TxnDoc {
     pub compare: Vec<CompareDoc>,
@@ -205,7 +206,7 @@ pub struct TxnDoc {
 }
 
 /// One condition that a transaction checks on a key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CompareDoc {
     pub key: Blob,
@@ -213,7 +214,7 @@ pub struct CompareDoc {
     pub relation: RelationDoc,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SubjectDoc {
     CreateRevision(u64),
@@ -222,7 +223,7 @@ pub enum SubjectDoc {
     Value(Blob),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum RelationDoc {
     #[serde(rename = "=")]
     Equal,
@@ -253,7 +254,7 @@ impl From<CompareDoc> for Compare {
 }
 
 /// One operation of a transaction.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum OpDoc {
     Put { key: Blob, value: Blob, lease: Option<u64> },
@@ -294,7 +295,7 @@ impl From<TargetDoc> for Target {
     }
 }
 
-tagged! { "answer"
+tagged! { "answer", JsonSchema
     /// A reply about the cluster or its registry.
     pub enum Answer {
         /// A cluster was created.
@@ -383,7 +384,7 @@ tagged! { "answer"
 }
 
 /// A registry key with its value and metadata.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KeyDoc {
     pub key: Blob,
     pub value: Blob,
@@ -403,7 +404,7 @@ impl From<Item> for KeyDoc {
 }
 
 /// The result of one operation of a transaction.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OutcomeDoc {
     Put { version: u64 },
@@ -421,7 +422,7 @@ impl From<Outcome> for OutcomeDoc {
     }
 }
 
-tagged! { "event"
+tagged! { "event", JsonSchema
     /// An update delivered by a registry watch.
     #[derive(PartialEq, Eq)]
     pub enum ChangeDoc {
@@ -461,7 +462,7 @@ impl ChangeDoc {
 }
 
 /// The holder of a lock.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HolderDoc {
     pub node: String,
     pub lease: u64,
@@ -487,7 +488,7 @@ impl From<Holder> for HolderDoc {
 }
 
 /// The cluster's status, as seen by one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterDoc {
     pub cluster: Option<String>,
     pub node: String,
@@ -533,7 +534,7 @@ pub struct ClusterDoc {
 }
 
 /// A node's registry with its whole log applied, committed or not.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LocalStateDoc {
     pub revision: u64,
     /// The epoch of the last log entry.
@@ -549,7 +550,7 @@ impl From<LocalState> for LocalStateDoc {
 }
 
 /// A member of a cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SeatedDoc {
     pub node: String,
     pub seat: SeatDoc,

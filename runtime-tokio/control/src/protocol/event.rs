@@ -28,7 +28,7 @@ pub enum EventAsk {
     },
 }
 
-tagged! { "answer"
+tagged! { "answer", JsonSchema
     /// A pub/sub reply.
     pub enum EventAnswer {
         Published {
@@ -46,7 +46,7 @@ tagged! { "answer"
     }
 }
 
-tagged! { "event"
+tagged! { "event", JsonSchema
     /// An update delivered to a subscriber.
     pub enum EventNews {
         /// The subscription is active: every event published from now on is delivered.

@@ -4,6 +4,7 @@ use std::fmt;
 
 use quorate_runtime_tokio::node::read::{Item, Value, Version, VersionChange};
 use quorate_runtime_tokio::node::watch::Update;
+use schemars::JsonSchema;
 use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -11,7 +12,7 @@ use super::blob::{Blob, BlobVisitor};
 use super::tagged::tagged;
 
 /// A value in JSON: a string, a number, or an array.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(untagged)]
 pub enum ValueDoc {
     Counter(i64),
@@ -70,7 +71,7 @@ impl From<ValueDoc> for Value {
 }
 
 /// A store key and its current value.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ItemDoc {
     pub key: Blob,
@@ -93,7 +94,7 @@ impl From<Item> for ItemDoc {
 }
 
 /// One write to a key.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct VersionDoc {
     pub author: String,
     pub seq: u64,
@@ -131,7 +132,7 @@ impl From<Version> for VersionDoc {
     }
 }
 
-tagged! { "event"
+tagged! { "event", JsonSchema
     /// An update delivered by a store watch.
     pub enum UpdateDoc {
         Now(ItemDoc),

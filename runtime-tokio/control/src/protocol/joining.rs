@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::tagged::tagged;
@@ -21,7 +22,7 @@ pub enum JoinTokenAsk {
     },
 }
 
-tagged! { "answer"
+tagged! { "answer", JsonSchema
     #[non_exhaustive]
     pub enum JoinTokenAnswer {
         /// The token itself is shown only here.
@@ -39,7 +40,7 @@ tagged! { "answer"
 }
 
 /// A join token, without its secret.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinTokenDoc {
     pub id: String,
@@ -49,7 +50,7 @@ pub struct JoinTokenDoc {
 }
 
 /// The cluster role of the nodes that join with a token.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum JoinRole {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::tagged::tagged;
@@ -64,7 +65,7 @@ pub enum MirrorAsk {
     History,
 }
 
-tagged! { "answer"
+tagged! { "answer", JsonSchema
     /// A reply about mirrors.
     pub enum MirrorAnswer {
         Status(Box<MirrorDoc>),
@@ -96,7 +97,7 @@ tagged! { "answer"
 }
 
 /// A mirror token that is still valid.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct GivenDoc {
     pub node: String,
     pub quota_bytes: Option<u64>,
@@ -105,14 +106,14 @@ pub struct GivenDoc {
 
 /// An owner that is still entitled to store a deleted store on this mirror, and will request it
 /// again. `by` gives the entitlement: `member` of this mesh, `trusted`, or `token`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ReturnDoc {
     pub owner: String,
     pub by: String,
 }
 
 /// The overall status of a mirror.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct MirrorDoc {
     pub stores: u64,
     pub owners: u64,
@@ -125,14 +126,15 @@ pub struct MirrorDoc {
     pub gone: BTreeMap<String, GoneDoc>,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct GoneDoc {
     pub stores: u64,
     pub bytes: u64,
 }
 
 /// One owner's usage of a mirror.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "MirrorOwner")]
 pub struct OwnerDoc {
     pub owner: String,
     pub charged_bytes: u64,
@@ -141,7 +143,7 @@ pub struct OwnerDoc {
 }
 
 /// A store kept by a mirror.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct HeldDoc {
     pub store: String,
     pub bytes: u64,
@@ -151,7 +153,7 @@ pub struct HeldDoc {
     pub leaving: Option<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LeaseDoc {
     pub owner: String,
     pub priority: u8,
@@ -160,7 +162,7 @@ pub struct LeaseDoc {
 }
 
 /// The status of a mirror that this node uses.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SideDoc {
     pub mirror: String,
     pub address: String,
@@ -186,7 +188,7 @@ pub struct SideDoc {
 }
 
 /// A planned eviction.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct GoingDoc {
     pub store: String,
     pub owner: Option<String>,
@@ -195,7 +197,7 @@ pub struct GoingDoc {
 }
 
 /// A past eviction.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct EvictionDoc {
     pub at_ms: u64,
     pub store: String,

@@ -4,7 +4,7 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use super::app::{AppAsk, NodeChange};
-use super::backup::BackupAsk;
+use super::backup::{BackupAsk, RestoreScope};
 use super::cluster::{Ask, OpDoc, TxnDoc};
 use super::event::EventAsk;
 use super::joining::JoinTokenAsk;
@@ -130,6 +130,7 @@ impl Request {
             | Request::History { .. }
             | Request::Heads { .. }
             | Request::Ping
+            | Request::Audit { .. }
             | Request::Status { .. }
             | Request::Peers
             | Request::Doctor { trust_disk: false }
@@ -148,6 +149,7 @@ impl Request {
             | Request::SetAdd { .. }
             | Request::SetRemove { .. }
             | Request::SetChange { .. }
+            | Request::Batch { .. }
             | Request::Import { dry_run: false, .. }
             | Request::ImportPage { dry_run: false, .. } => store_write(),
             Request::Snapshot { ask: SnapshotAsk::Load { .. } | SnapshotAsk::End } => change(),
@@ -430,9 +432,14 @@ fn of_backup(request: &BackupAsk) -> Properties<'_> {
         BackupAsk::Export => read().audited("export backup", ""),
         BackupAsk::Record(_) => change(),
         BackupAsk::Run => change().audited("run scheduled backup", ""),
-        BackupAsk::Restore { options, .. } => {
-            change().audited("restore backup", &format!("{:?}", options.scope))
-        }
+        BackupAsk::Restore { options, .. } => change().audited(
+            "restore backup",
+            &match &options.scope {
+                RestoreScope::All => String::new(),
+                RestoreScope::Store { into, .. } => format!("store {into}"),
+                RestoreScope::App { name } => format!("application {name}"),
+            },
+        ),
     }
 }
 

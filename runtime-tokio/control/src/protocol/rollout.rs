@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_core::quorum::nostr::Event;
 use quorate_core::quorum::{Maintainers, Succession};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::tagged::tagged;
@@ -44,7 +45,7 @@ pub enum RolloutAsk {
     },
 }
 
-tagged! { "answer"
+tagged! { "answer", JsonSchema
     /// A reply about rollouts.
     pub enum RolloutAnswer {
         Standing(Box<RolloutDoc>),
@@ -74,7 +75,7 @@ tagged! { "answer"
 }
 
 /// The rollout status of a node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutDoc {
     pub network: String,
     pub node: String,
@@ -111,14 +112,14 @@ pub struct RolloutDoc {
 }
 
 /// A release that ran on this node earlier and has not been rolled back.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct FallbackDoc {
     pub version: String,
     pub hash: String,
 }
 
 /// A maintainer and their current vote.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct MaintainerDoc {
     pub key: String,
     pub vote: Option<VoteDoc>,
@@ -126,7 +127,7 @@ pub struct MaintainerDoc {
     pub contradicts_itself: bool,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct VoteDoc {
     pub proposal: String,
     pub action: String,
@@ -137,7 +138,7 @@ pub struct VoteDoc {
 }
 
 /// A release that maintainers are voting for, or have voted for.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ProposalDoc {
     pub proposal: String,
     pub action: String,
@@ -174,7 +175,7 @@ pub struct ProposalDoc {
 }
 
 /// The outcome of a release on this node, or its state while it runs or is being reverted.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct OutcomeDoc {
     /// The outcome: `running`, `success`, `not_fetched`, `wrong_hash`, `not_started`, `failed`,
     /// `timed_out`, `unknown`, `quarantined`, `too_late` or `interrupted`.
@@ -189,13 +190,13 @@ pub struct OutcomeDoc {
 }
 
 /// This node's wave, and the number of successes that this node has verified in each wave.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WaveDoc {
     pub mine: u64,
     pub successes: Vec<u32>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ConflictDoc {
     pub action: String,
     pub version: String,
@@ -203,7 +204,7 @@ pub struct ConflictDoc {
 }
 
 /// A node's report on a rollout.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ReportDoc {
     pub node: String,
     pub proposal: String,
@@ -216,7 +217,7 @@ pub struct ReportDoc {
 }
 
 /// A rollout event.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct HappenedDoc {
     /// The kind of event: `signal`, `quorum`, `conflict`, `fetching`, `running`, `putting_back`,
     /// `is_back`, `ended`, `halted`, `stands_still`, `frozen`, `thawed`, `maintainers`, `held`,

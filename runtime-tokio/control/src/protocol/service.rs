@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::apps::service::catalog::{Filter, Found};
 use quorate_core::apps::service::{Registration, State};
 use quorate_core::apps::words::{Name, Span};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::tagged::tagged;
@@ -31,7 +32,7 @@ pub enum ServiceAsk {
     Deregister { service: Name, id: String },
 }
 
-tagged! { "answer"
+tagged! { "answer", JsonSchema
     /// A service discovery reply.
     pub enum ServiceAnswer {
         Listed {
@@ -55,7 +56,7 @@ tagged! { "answer"
     }
 }
 
-tagged! { "event"
+tagged! { "event", JsonSchema
     /// An update delivered by a service watch.
     pub enum ServiceChange {
         Now(Box<InstanceDoc>),
@@ -69,7 +70,8 @@ tagged! { "event"
 }
 
 /// An instance of a service.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ServiceInstance")]
 pub struct InstanceDoc {
     pub service: String,
     pub id: String,

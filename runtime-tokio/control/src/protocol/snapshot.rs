@@ -16,7 +16,7 @@ tagged! { "snapshot"
     }
 }
 
-tagged! { "answer"
+tagged! { "answer", JsonSchema
     pub enum SnapshotAnswer {
         /// One part of a snapshot, in the peer-to-peer wire encoding.
         Part { part: Blob, of: u64 },

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::store::SealingDoc;
 
 /// A node's state.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct StatusDoc {
     pub node: String,
     pub version: String,
@@ -88,7 +89,7 @@ pub struct StatusDoc {
 }
 
 /// The state of a secondary store, in the status of its node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct StoreStatusDoc {
     pub name: String,
     /// The number of entries, or `None` if the store cannot be opened.
@@ -98,7 +99,7 @@ pub struct StoreStatusDoc {
 }
 
 /// The amount of data that pruning would free once every member confirmed the checkpoint.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ReplacedDoc {
     pub entries: u64,
     pub bytes: u64,
@@ -108,7 +109,7 @@ pub struct ReplacedDoc {
 
 /// Statistics on blobs: values too large for an entry, stored outside the record log on this node
 /// or on peers.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LongValuesDoc {
     /// The number of blobs on this node's disk.
     pub here: u64,
@@ -121,7 +122,7 @@ pub struct LongValuesDoc {
     pub nowhere: u64,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct MemberDoc {
     pub node: String,
     pub state: String,
@@ -129,7 +130,7 @@ pub struct MemberDoc {
     pub entries: u64,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ForkDoc {
     pub author: String,
     pub seq: u64,
@@ -137,7 +138,7 @@ pub struct ForkDoc {
     pub proof: String,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct OrphansDoc {
     pub waiting: u64,
     pub bytes: u64,
@@ -148,7 +149,7 @@ pub struct OrphansDoc {
 
 /// The status of a peer, or of a configured address that does not respond, in which case `node` is
 /// empty.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct PeerDoc {
     pub node: String,
     pub state: String,
@@ -205,7 +206,7 @@ impl PeerDoc {
 }
 
 /// Connection traffic by priority class, highest priority first.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct CarriedDoc {
     pub control: ClassDoc,
     pub updates: ClassDoc,
@@ -216,7 +217,7 @@ pub struct CarriedDoc {
     pub reused: u64,
 }
 
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ClassDoc {
     pub bytes_in: u64,
     pub bytes_out: u64,
@@ -239,7 +240,7 @@ impl CarriedDoc {
 }
 
 /// The result of one check of `quorate doctor`: passed, passed with a warning, or failed.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct CheckDoc {
     pub check: String,
     /// Whether the check passed. A check with a warning counts as passed.

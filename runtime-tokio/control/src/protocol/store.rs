@@ -3,6 +3,7 @@
 use quorate_core::entry::Newcomers;
 use quorate_core::node::Plan;
 use quorate_core::store::Sealing;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::tagged::tagged;
@@ -36,14 +37,14 @@ tagged! { "store"
 }
 
 /// How much of an encrypted store a new member can read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NewcomersDoc {
     All,
     FromNow,
 }
 
-tagged! { "answer"
+tagged! { "answer", JsonSchema
     pub enum StoreAnswer {
         Pruned(PlanDoc),
         /// The store is now encrypted. `entries` counts the earlier entries, which remain readable
@@ -69,7 +70,7 @@ tagged! { "answer"
 }
 
 /// A store of the mesh.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct StoreDoc {
     pub name: String,
     pub store: String,
@@ -84,7 +85,7 @@ pub struct StoreDoc {
 }
 
 /// The encryption status of a store.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SealingDoc {
     pub newcomers_read: NewcomersDoc,
     pub epochs: u64,
@@ -122,7 +123,7 @@ impl From<Sealing> for SealingDoc {
 }
 
 /// The effect of a pruning checkpoint, actual or planned.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PlanDoc {
     pub dry_run: bool,
     /// Whether every member has confirmed the checkpoint and the history below it has been pruned.

@@ -20,10 +20,11 @@ use serde_json::{Map, Value};
 /// All tag names, outermost first. One JSON object may have several tags.
 const TAGS: [&str; 7] = ["request", "reply", "answer", "event", "store", "snapshot", "names"];
 
-/// Defines an internally tagged enum whose deserializer expects the tag first.
+/// Defines an internally tagged enum whose deserializer expects the tag first. `, JsonSchema` after
+/// the tag derives that too.
 macro_rules! tagged {
-    ($tag:literal $(#[$meta:meta])* pub enum $name:ident { $($variants:tt)* }) => {
-        #[derive(Clone, Debug, serde::Serialize)]
+    ($tag:literal $(, $derive:ident)? $(#[$meta:meta])* pub enum $name:ident { $($variants:tt)* }) => {
+        #[derive(Clone, Debug, serde::Serialize $(, schemars::$derive)?)]
         #[serde(tag = $tag, rename_all = "snake_case")]
         $(#[$meta])*
         pub enum $name { $($variants)* }

@@ -1,9 +1,12 @@
 //! Control protocol requests and replies for access tokens.
 
+use std::borrow::Cow;
 use std::fmt;
+use std::ops::Not;
 use std::str::FromStr;
 use std::time::Duration;
 
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
@@ -17,6 +20,8 @@ pub enum TokenAsk {
         /// The key prefix that the token is restricted to.
         prefix: Blob,
         read_only: bool,
+        #[serde(default, skip_serializing_if = "Not::not")]
+        write_only: bool,
         lifetime_ms: Option<u64>,
         rate: Option<Rate>,
     },
@@ -27,7 +32,7 @@ pub enum TokenAsk {
     },
 }
 
-tagged! { "answer"
+tagged! { "answer", JsonSchema
     pub enum TokenAnswer {
         /// A token was created. This is the only time that the token itself is revealed.
         Created {
@@ -47,7 +52,7 @@ tagged! { "answer"
 /// The permissions of an access token, in the form in which they are stored. Unknown fields are
 /// rejected: a newer field may restrict the token, so an older node must refuse the token rather
 /// than ignore the field.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenDoc {
     pub id: String,
@@ -55,9 +60,22 @@ pub struct TokenDoc {
     /// The prefix of the keys and lock names that the token is restricted to.
     pub prefix: Blob,
     pub read_only: bool,
+    /// Whether the token may write values but not read them.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub write_only: bool,
     pub created_ms: u64,
     pub expires_ms: Option<u64>,
     pub rate: Option<Rate>,
+}
+
+impl JsonSchema for Rate {
+    fn schema_name() -> Cow<'static, str> {
+        "Rate".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({ "type": "string", "pattern": "^[1-9][0-9]{0,8}/[smh]$" })
+    }
 }
 
 /// A rate limit in requests per second, minute or hour, written `100/s`, `100/m` or `100/h`.

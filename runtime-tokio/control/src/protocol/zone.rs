@@ -3,6 +3,7 @@
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::witness::Terms;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::tagged::tagged;
@@ -39,7 +40,7 @@ pub enum ZoneAsk {
     },
 }
 
-tagged! { "answer"
+tagged! { "answer", JsonSchema
     /// A reply about zones.
     pub enum ZoneAnswer {
         Ticket { ticket: String },
@@ -55,7 +56,7 @@ tagged! { "answer"
 }
 
 /// The status of an application that is replicated across zones.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ZoneDoc {
     pub name: String,
     /// This zone's state: `owns` (primary), `gives` (waiting for another zone to take over),
@@ -89,7 +90,7 @@ pub struct ZoneDoc {
 }
 
 /// The status of an application's zone witness.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WitnessDoc {
     pub zone: String,
     /// Whether the primary zone runs under the witness's leases. No automatic failover happens
@@ -103,14 +104,14 @@ pub struct WitnessDoc {
 }
 
 /// Another zone and its addresses.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct OtherDoc {
     pub zone: String,
     pub addresses: Vec<String>,
 }
 
 /// One node's standby replicas of the primary zone's databases.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct FollowedDoc {
     pub node: String,
     /// Whether the node has a complete replica of every database.
@@ -148,7 +149,7 @@ pub struct FollowedDoc {
 }
 
 /// A description of what a promotion would do.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PromoteDoc {
     pub name: String,
     /// The kind of promotion: `moved` (the primary zone hands over), `taken` (the primary zone is

@@ -12,7 +12,7 @@ use quorate_control::protocol::app::{AppDoc, DatabaseDoc, InstanceDoc};
 use quorate_control::protocol::zone::ZoneDoc;
 
 /// Maximum number of applications shown on the page. `quorate app list` lists all of them.
-const MAX_APPS: usize = 50;
+const MAX_APPS: usize = 1_000;
 /// Maximum number of moves shown on the page.
 const MAX_MOVES: usize = 12;
 

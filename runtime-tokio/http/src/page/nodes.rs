@@ -24,6 +24,18 @@ struct NodeRow<'a> {
     seated: Option<&'a SeatedDoc>,
 }
 
+impl NodeRow<'_> {
+    fn is_unreachable(&self, view: &View) -> bool {
+        let is_silent = match self.peer {
+            Some(peer) => peer.state != "open",
+            // In a large mesh this node cannot know whether a non-neighbour is up.
+            None => !view.status.large,
+        };
+        is_silent && self.member.is_none_or(|member| member.state == "active")
+    }
+}
+
+/// Writes the table of nodes: this node first, then those that it cannot reach.
 pub(super) fn nodes(html: &mut Html, view: &View) {
     let me = &view.status.node;
     let mut all: BTreeMap<&str, NodeRow<'_>> = BTreeMap::new();
@@ -50,7 +62,7 @@ pub(super) fn nodes(html: &mut Html, view: &View) {
     // In a large mesh, list the neighbours first. Among thousands of nodes they would otherwise be
     // cut off.
     let mut rows: Vec<_> = all.iter().collect();
-    rows.sort_by_key(|(_, info)| view.status.large && info.peer.is_none());
+    rows.sort_by_key(|(_, info)| (!info.is_unreachable(view), info.peer.is_none()));
     for (node, info) in rows.into_iter().take(MAX_NODES) {
         row(html, view, node, info);
     }

@@ -3,6 +3,8 @@
 
 /** Interval between refreshes of the page, in milliseconds. */
 const REFRESH_INTERVAL_MS = 3000;
+/** The number of matching items that each searchable list shows. */
+const MAX_SHOWN = 20;
 /** The path under which the node is served, without the final slash: empty unless a proxy adds one. */
 const ROOT = new URL('..', import.meta.url).pathname.replace(/\/$/, '');
 /** The session storage key of the token. It includes the root path, because one proxy may serve several nodes. */
@@ -11,6 +13,7 @@ const TOKEN = `quorate-token${ROOT}`;
 const now = /** @type {HTMLElement} */ (document.getElementById('now'));
 const live = /** @type {HTMLElement} */ (document.getElementById('live'));
 const lost = /** @type {HTMLElement} */ (document.getElementById('lost'));
+const search = /** @type {HTMLInputElement} */ (document.getElementById('search'));
 const forget = /** @type {HTMLButtonElement} */ (document.getElementById('forget'));
 
 /** The page's path: the root for the node and its main store, or `/stores/NAME` for a secondary store. */
@@ -55,10 +58,29 @@ async function refresh() {
     if (old) replace(old, section);
     else now.append(section);
   }
+  filter();
   document.title = `${document.getElementById('well')?.dataset.title} · Quorate`;
   live.textContent = `Live, ${new Date().toLocaleTimeString()}`;
   lost.textContent = '';
   forget.hidden = !sessionStorage.getItem(TOKEN);
+}
+
+/** Shows the first items of each list that contain every word of the search. Lists have their problems first. */
+function filter() {
+  const words = search.value.toLowerCase().split(/\s+/);
+  const lists = [...now.querySelectorAll('.apps, .moves, #nodes .scroll:first-of-type tbody')];
+  search.hidden = lists.length === 0;
+  for (const list of lists) {
+    let matches = 0;
+    for (const item of /** @type {HTMLCollectionOf<HTMLElement>} */ (list.children)) {
+      const text = (item.textContent ?? '').toLowerCase();
+      item.hidden = !words.every((word) => text.includes(word)) || ++matches > MAX_SHOWN;
+    }
+    const holder = list.closest('.scroll') ?? list;
+    if (matches === 0) holder.setAttribute('data-note', 'Nothing matches the search.');
+    else if (matches > MAX_SHOWN) holder.setAttribute('data-note', `${matches - MAX_SHOWN} more: search to find them.`);
+    else holder.removeAttribute('data-note');
+  }
 }
 
 /**
@@ -167,4 +189,6 @@ forget.addEventListener('click', () => {
   sessionStorage.removeItem(TOKEN);
   location.reload();
 });
+search.addEventListener('input', filter);
+filter();
 follow();

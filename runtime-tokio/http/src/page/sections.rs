@@ -39,6 +39,7 @@ pub(super) fn all(view: &View) -> (String, String) {
     rollouts(&mut html, view);
     mirrors(&mut html, view);
     backups(&mut html, view);
+    audit(&mut html, view);
     recorder(&mut html, view);
     (title, html.into_string())
 }
@@ -372,6 +373,27 @@ fn release(html: &mut Html, view: &View, status: &RolloutDoc, proposal: &Proposa
         html.raw(" <small>").text(clipped(why)).raw("</small>");
     }
     html.raw("</td></tr>");
+}
+
+fn audit(html: &mut Html, view: &View) {
+    html.raw("<section id=\"audit\">");
+    if view.audit.is_empty() {
+        html.raw("</section>");
+        return;
+    }
+    html.raw("<h2>Audit log</h2><ol class=\"moves\">");
+    for record in view.audit.iter().rev() {
+        let time = utc(record.at_ms);
+        html.raw("<li><time datetime=\"").text(&time).raw("\">");
+        html.text(time.split('.').next().unwrap_or_default()).raw(" UTC</time><span><b>");
+        let words = record.subject.split(' ');
+        let subject =
+            words.map(|it| if it.len() == 64 { view.node_name(it) } else { it.to_owned() });
+        html.text(&record.action).raw("</b> ").text(Vec::from_iter(subject).join(" "));
+        html.raw(" <small>by ").text(&record.actor).raw(" on ").text(view.node_name(&record.node));
+        html.raw(": ").text(&record.outcome).raw("</small></span></li>");
+    }
+    html.raw("</ol><p>Earlier records: <code>quorate audit</code></p></section>");
 }
 
 fn backups(html: &mut Html, view: &View) {

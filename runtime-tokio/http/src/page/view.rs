@@ -18,6 +18,7 @@ use super::html::short;
 use quorate_control::failures::node_failure;
 use quorate_control::hosted::Hosted;
 use quorate_control::names as called;
+use quorate_control::protocol::audit::{AuditQuery, AuditRecord};
 use quorate_control::protocol::cluster::{Answer, Ask, ClusterDoc};
 use quorate_control::protocol::mirror::{MirrorAnswer, MirrorAsk, MirrorDoc, SideDoc};
 use quorate_control::protocol::rollout::{RolloutAnswer, RolloutAsk, RolloutDoc};
@@ -34,6 +35,8 @@ const MAX_CONFLICTS: usize = 10;
 const MAX_STORES: usize = 50;
 /// Maximum number of locks shown on the page.
 const MAX_NAMES: u32 = 50;
+/// Maximum number of audit records shown on the page.
+const MAX_AUDIT_RECORDS: u64 = 10;
 /// Timeout of cluster requests. Short, because an incomplete page is better than a slow one.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -58,6 +61,8 @@ pub(super) struct View {
     pub(super) names: Vec<NameView>,
     pub(super) overview: Overview,
     pub(super) zones: Vec<ZoneDoc>,
+    /// The latest audit records, oldest first.
+    pub(super) audit: Vec<AuditRecord>,
     pub(super) rollout: Option<RolloutDoc>,
     pub(super) mirrors: Vec<SideDoc>,
     /// The node's status as a mirror, if it is one.
@@ -138,6 +143,7 @@ impl View {
             names,
             zones: zones::for_monitoring(state, &overview).await,
             overview,
+            audit: audit(state).await,
             rollout: rollout(state).await,
             mirrors,
             mirror_status: keeps,
@@ -289,4 +295,18 @@ async fn mirrors(state: &Front) -> (Option<MirrorDoc>, Vec<SideDoc>) {
         _ => None,
     };
     (keeps.next(), used.into_iter().filter_map(side).collect())
+}
+
+/// Returns nothing for a secondary store, whose tokens must not read the node's audit log.
+async fn audit(state: &Front) -> Vec<AuditRecord> {
+    if state.hosted.first.is_some() {
+        return Vec::new();
+    }
+    let query = Box::new(AuditQuery { limit: Some(MAX_AUDIT_RECORDS), ..AuditQuery::default() });
+    let record = |reply| match reply {
+        Reply::Audit(record) => Some(*record),
+        _ => None,
+    };
+    let replies = state.run_request(Request::Audit { query }).await.unwrap_or_default();
+    replies.into_iter().filter_map(record).collect()
 }

@@ -1,13 +1,10 @@
-//! The routes of backups, join tokens, rollouts and mirrors.
+//! The routes of backups and join tokens.
 
 use axum::routing::{delete, get, post};
 
 use super::common::on;
 use crate::operation::{Operation, Permission, Route};
-use crate::{backups, join_tokens, mirrors, rollouts};
-
-const UNTIL: &[(&str, &str)] =
-    &[("until_bytes", "Evict stores until at most this many bytes remain in use")];
+use crate::{backups, join_tokens};
 
 pub(super) const ROUTES: &[Route] = &[
     Route {
@@ -75,70 +72,5 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/join-tokens/{id}",
         handlers: || delete(join_tokens::revoke),
         operations: &[on("DELETE", "revokeJoinToken", Permission::Owner, "Revoke a join token")],
-    },
-    Route {
-        path: "/v1/rollouts",
-        handlers: || get(rollouts::status),
-        operations: &[on("GET", "rollouts", Permission::ReadAll, "Get this node's rollout status")],
-    },
-    Route {
-        path: "/v1/rollouts/{version}",
-        handlers: || get(rollouts::version),
-        operations: &[on(
-            "GET",
-            "rollout",
-            Permission::ReadAll,
-            "Get the rollout status of one version, with all nodes' reports",
-        )],
-    },
-    Route {
-        path: "/v1/mirror",
-        handlers: || get(mirrors::status),
-        operations: &[Operation {
-            query: &[
-                ("owner", "Show only this owner, given by node id or id prefix"),
-                ("store", "Show only this store, given by id or id prefix"),
-            ],
-            ..on(
-                "GET",
-                "mirror",
-                Permission::ReadAll,
-                "Get this mirror's stores, with their owners and leases",
-            )
-        }],
-    },
-    Route {
-        path: "/v1/mirror/collection",
-        handlers: || get(mirrors::plan).post(mirrors::collect),
-        operations: &[
-            Operation {
-                query: UNTIL,
-                ..on(
-                    "GET",
-                    "planCollection",
-                    Permission::ReadAll,
-                    "List the stores that garbage collection would evict",
-                )
-            },
-            Operation {
-                query: UNTIL,
-                ..on(
-                    "POST",
-                    "collect",
-                    Permission::Owner,
-                    "Run garbage collection now, and list the evicted stores",
-                )
-            },
-        ],
-    },
-    Route {
-        path: "/v1/mirror/stores/{id}",
-        handlers: || delete(mirrors::delete),
-        operations: &[on(
-            "DELETE",
-            "deleteMirrored",
-            Permission::Owner,
-            "Delete a store from this mirror",
-        )],
     },
 ];

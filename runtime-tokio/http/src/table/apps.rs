@@ -1,22 +1,28 @@
-//! The routes of applications, the nodes that run them, and zones.
+//! The routes of applications and of the nodes that run them.
 //!
 //! No token may change anything here, or read a definition or a log: a definition runs commands on
 //! the nodes, and both may contain secrets. Tokens are handed out for data, and must not grant that.
 
 use axum::routing::{get, post};
+use quorate_control::protocol::Request;
+use quorate_control::protocol::app::{AppAsk, NodeChange};
 
-use super::common::{EVENTS, KEY, on, with};
+use super::common::{
+    EVENTS, KEY, TIMEOUT_MS, change, commands, confirmed, listing, on, read, with,
+};
+use crate::bodies::{Labels, Maintenance, Restore};
 use crate::operation::{Operation, Permission, Route};
-use crate::{apps, backups, zones};
+use crate::problem::Problem;
+use crate::{apps, backups};
 
 const LOGS: &[(&str, &str)] = &[
     ("lines", "Number of most recent lines; 200 by default"),
     ("node", "Read the output on this node: an id, id prefix or name"),
 ];
-const CONFIRMATION: &[(&str, &str)] = &[
-    ("yes", "`true`: promote even if commits would be lost"),
-    ("lossless", "`true`: promote only if the primary zone proves that no commit is lost"),
-];
+
+fn app(ask: AppAsk) -> Request {
+    Request::App { timeout_ms: TIMEOUT_MS, ask: Box::new(ask) }
+}
 
 pub(super) const ROUTES: &[Route] = &[
     Route {
@@ -248,37 +254,45 @@ pub(super) const ROUTES: &[Route] = &[
             "Make a voter the cluster's leader",
         )],
     },
-    Route {
-        path: "/v1/zones",
-        handlers: || get(zones::list),
-        operations: &[on(
-            "GET",
-            "listZones",
+    commands(
+        "/v1/apps/{name}/placement",
+        &[listing(read(
+            "explainApp",
             Permission::ReadAll,
-            "List the applications that are replicated across zones",
-        )],
-    },
-    Route {
-        path: "/v1/zones/{name}",
-        handlers: || get(zones::status),
-        operations: &[on(
-            "GET",
-            "zoneStatus",
-            Permission::ReadAll,
-            "Get an application's primary zone and replication lag",
-        )],
-    },
-    Route {
-        path: "/v1/zones/{name}/promote",
-        handlers: || post(zones::promote),
-        operations: &[Operation {
-            query: CONFIRMATION,
-            ..on(
-                "POST",
-                "promoteZone",
-                Permission::Owner,
-                "Make this cluster an application's primary zone; unless confirmed, fail with a preview",
-            )
-        }],
-    },
+            "Get each node's score for an application",
+            |it| Ok(app(AppAsk::Explain { name: it.segment()? })),
+        ))],
+    ),
+    commands(
+        "/v1/apps/{name}/restore",
+        &[confirmed(change(
+            "POST",
+            "restoreApp",
+            "Restore a database; unless confirmed, fail with a preview",
+            |it| {
+                let Restore { database, at_ms, from } = it.body()?;
+                if at_ms.is_some() == from.is_some() {
+                    return Err(Problem::usage("give either `at_ms` or `from`"));
+                }
+                Ok(app(AppAsk::Restore { name: it.segment()?, database, at_ms, from, yes: it.yes }))
+            },
+        ))],
+    ),
+    commands(
+        "/v1/nodes/{node}/labels",
+        &[change("POST", "labelNode", "Change a node's labels and capacity", |it| {
+            let Labels { add, remove, capacity } = it.body()?;
+            Ok(app(AppAsk::Node {
+                node: it.segment,
+                change: NodeChange::Label { add, remove, capacity },
+            }))
+        })],
+    ),
+    commands(
+        "/v1/nodes/{node}/window",
+        &[change("PUT", "setNodeWindow", "Set or remove a node's maintenance window", |it| {
+            let Maintenance { window } = it.body()?;
+            Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Window { window } }))
+        })],
+    ),
 ];

@@ -2,7 +2,11 @@
 
 use axum::routing::{get, post, put};
 
-use super::common::{EVENTS, KEY, LIST_QUERY, WATCH_QUERY, on, with};
+use quorate_control::protocol::Request;
+use quorate_control::protocol::store::StoreAsk;
+
+use super::common::{EVENTS, KEY, LIST_QUERY, WATCH_QUERY, change, on, with};
+use crate::bodies::NewStore;
 use crate::operation::{Operation, Permission, Route};
 use crate::{changes, keys, stores, typed, versions};
 
@@ -103,14 +107,23 @@ pub(super) const ROUTES: &[Route] = &[
         operations: HISTORY,
     },
     Route {
+        path: "/v1/stores/main/batch",
+        handlers: || post(typed::batch),
+        operations: &[with(
+            r#"{ "changes": [{ "put": { "key": "a", "value": "1" } }, { "delete": { "key": "b" } }] }"#,
+            on("POST", "batch", Permission::Write, "Change several keys atomically"),
+        )],
+    },
+    Route {
         path: "/v1/stores",
         handlers: || get(stores::list),
-        operations: &[on(
-            "GET",
-            "listStores",
-            Permission::ReadAll,
-            "List the mesh's stores; any of their names can replace `main` in the other paths",
-        )],
+        operations: &[
+            on("GET", "listStores", Permission::ReadAll, "List the mesh's stores"),
+            change("POST", "createStore", "Create a secondary store", |it| {
+                let NewStore { name, only_for } = it.body()?;
+                Ok(Request::Store { ask: StoreAsk::Create { name, only_for } })
+            }),
+        ],
     },
     Route {
         path: "/v1/stores/main/watch",

@@ -266,7 +266,7 @@ pub(super) fn app_request(command: AppCommand) -> Result<Request, Failure> {
     }))
 }
 
-fn parse_point_in_time(text: &str) -> Result<u64, String> {
+pub(super) fn parse_point_in_time(text: &str) -> Result<u64, String> {
     let wrong =
         "invalid time: expected \"2026-12-21 14:30\" or \"14:30:05\" (UTC), or an age such as 10m";
     date::read(text, date::now_ms()).ok_or_else(|| wrong.to_owned())

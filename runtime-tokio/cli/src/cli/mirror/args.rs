@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_core::mirror::books::{GRACE_MS, LEASE_MS, NEW_STORE_BYTES, QUOTA_BYTES, Terms};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
 
 use crate::cli::input::parse_size;
-use crate::cli::settings::flags::Up;
+use crate::cli::settings::flags::{MirrorFlags, Up};
+use crate::cli::settings::mirror::parse_quota;
 
 #[derive(Clone, Debug, Subcommand)]
 #[allow(clippy::large_enum_variant, reason = "only one value exists per process")]
@@ -108,46 +108,22 @@ pub(in crate::cli) struct Until {
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct Serve {
     #[command(flatten)]
-    pub(in crate::cli) up: Up,
-    /// Maximum total size of the hosted stores [default: 25GB]
-    #[arg(long, value_name = "SIZE", value_parser = parse_quota)]
-    quota: Option<u64>,
-    /// Default quota per owner [default: a tenth of --quota]
-    #[arg(long, value_name = "SIZE", value_parser = parse_quota)]
-    owner_quota: Option<u64>,
-    /// Lease duration: how long a store is retained after its owner's last renewal
-    #[arg(long, value_name = "TIME", default_value = "31d", value_parser = parse_duration)]
-    lease: Duration,
-    /// Grace period before eviction, during which a store's lease can still be renewed
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
-    grace: Duration,
+    up: Up,
+    #[command(flatten)]
+    flags: MirrorFlags,
 }
 
 impl Serve {
-    /// Returns the mirror's quotas and lease terms.
-    pub(in crate::cli) fn terms(&self) -> Terms {
-        let usual = Terms::of(self.quota.unwrap_or(QUOTA_BYTES));
-        let millis = |time: Duration, usual| u64::try_from(time.as_millis()).unwrap_or(usual);
-        Terms {
-            owner_quota_bytes: self.owner_quota.unwrap_or(usual.owner_quota_bytes),
-            lease_ms: millis(self.lease, LEASE_MS),
-            grace_ms: millis(self.grace, GRACE_MS),
-            ..usual
-        }
+    /// Returns the flags as those of a node that is a mirror.
+    pub(in crate::cli) fn up(&self) -> Up {
+        Up { mirror: Some(self.flags.clone()), ..self.up.clone() }
     }
-}
-
-/// Parses a quota, which must be large enough for one new store.
-fn parse_quota(text: &str) -> Result<u64, String> {
-    let bytes = parse_size(text)?;
-    if bytes >= NEW_STORE_BYTES {
-        return Ok(bytes);
-    }
-    Err(format!("`{text}` is too small for any store: the minimum is {NEW_STORE_BYTES} bytes"))
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::mirror::books::{NEW_STORE_BYTES, Terms};
+
     use super::*;
 
     #[test]

@@ -11,7 +11,7 @@ use super::output::Output;
 use super::up;
 use args::{GcCommand, MirrorCommand, Until};
 use quorate_control::protocol::mirror::MirrorAsk;
-use quorate_control::protocol::{Code, Failure, Request};
+use quorate_control::protocol::{Failure, Request};
 
 pub(super) async fn run(
     data: &Path,
@@ -19,14 +19,7 @@ pub(super) async fn run(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let request = match command {
-        MirrorCommand::Serve(serve) => {
-            let terms = serve.terms();
-            if terms.owner_quota_bytes > terms.quota_bytes {
-                let message = "the per-owner quota exceeds the mirror's quota: lower --owner-quota or raise --quota";
-                return Err(Failure::new(Code::Usage, message));
-            }
-            return up::run(data, serve.up, Some(terms), output).await;
-        }
+        MirrorCommand::Serve(serve) => return up::run(data, serve.up(), output).await,
         MirrorCommand::Status { owner, store } => MirrorAsk::Status { owner, store },
         MirrorCommand::Trust { node, quota, remove } => {
             MirrorAsk::Trust { node, quota_bytes: quota, trusted: !remove }

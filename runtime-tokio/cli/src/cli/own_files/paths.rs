@@ -10,9 +10,10 @@ const MAX_LINKS: usize = 40;
 /// A directory that contains one of these files is a data directory.
 const MARKERS: [&str; 2] = ["identity.key", "log.redb"];
 /// The files and folders that Quorate keeps in a data directory. Users may keep others there.
-const NAMES: [&str; 22] = [
+const NAMES: [&str; 23] = [
     "address",
     "apps",
+    "audit",
     "backup.json",
     "closed",
     "content",

@@ -7,10 +7,9 @@ use quorate_backup::Location;
 use quorate_control::backup_state::Schedule;
 use quorate_control::protocol::{Code, Failure};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
-use toml::{Spanned, Value};
 
 use super::flags::Up;
-use super::{File, Origin, Resolver, Setting};
+use super::{File, Origin, Resolver, Setting, in_file};
 use crate::cli::backup::{check_location, passphrase, retention};
 
 const BACKUP: Setting = Setting {
@@ -53,12 +52,6 @@ pub(super) fn schedule(
     up: &Up,
     file: &File,
 ) -> Result<Option<Schedule>, Failure> {
-    let in_file = |value: &Option<Spanned<Value>>| {
-        let value = value.as_ref()?;
-        let text =
-            value.get_ref().as_str().map_or_else(|| value.get_ref().to_string(), ToOwned::to_owned);
-        Some((value.span().start, vec![text]))
-    };
     let location = found.one(&BACKUP, up.backup.clone(), in_file(&file.backup))?;
     let origin = found.origins.last().map_or(Origin::Default, |(_, _, origin)| origin.clone());
     let every = found.one(&EVERY, up.backup_every.clone(), in_file(&file.backup_every))?;

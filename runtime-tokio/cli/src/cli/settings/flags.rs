@@ -42,6 +42,10 @@ pub(in crate::cli) struct Up {
     /// token; with `token`, every client needs one [default: owner]
     #[arg(long, value_name = "MODE", value_parser = owner_or_token)]
     pub(in crate::cli) http_auth: Option<String>,
+    /// Let pages of this origin use the API with a token (CORS), such as `https://app.example.org`
+    /// (repeatable)
+    #[arg(long = "http-origin", value_name = "ORIGIN")]
+    pub(in crate::cli) http_origins: Vec<String>,
     /// Serve HTTPS with this TLS certificate chain (PEM)
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) http_certificate: Option<PathBuf>,
@@ -51,6 +55,9 @@ pub(in crate::cli) struct Up {
     /// Automatically prune history older than this, such as 30d, once every member has confirmed it
     #[arg(long, value_name = "TIME", value_parser = age)]
     pub(in crate::cli) prune: Option<String>,
+    /// The retention of the audit log [default: 90d]
+    #[arg(long, value_name = "TIME")]
+    pub(in crate::cli) audit_keep: Option<String>,
     /// Prefetch blobs (large values) from other nodes up to this total size per store, such as
     /// 500MB [default: 10GiB]
     #[arg(long, value_name = "SIZE")]
@@ -97,8 +104,29 @@ pub(in crate::cli) struct Up {
     /// Encrypt scheduled backups with the passphrase in this file
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) backup_passphrase_file: Option<PathBuf>,
+    /// The flags of `quorate mirror serve`, if that is the command.
+    #[arg(skip)]
+    pub(in crate::cli) mirror: Option<MirrorFlags>,
     #[command(flatten)]
     pub(in crate::cli) config: ConfigFile,
+}
+
+/// The flags that `quorate mirror serve` has in addition.
+#[derive(Args, Clone, Debug, Default)]
+pub(in crate::cli) struct MirrorFlags {
+    /// Maximum total size of the hosted stores [default: 25GB]
+    #[arg(long, value_name = "SIZE")]
+    pub(super) quota: Option<String>,
+    /// Default quota per owner [default: a tenth of --quota]
+    #[arg(long, value_name = "SIZE")]
+    pub(super) owner_quota: Option<String>,
+    /// Lease duration: how long a store is retained after its owner's last renewal [default: 31d]
+    #[arg(long, value_name = "TIME")]
+    pub(super) lease: Option<String>,
+    /// Grace period before eviction, during which a store's lease can still be renewed [default:
+    /// 10m]
+    #[arg(long, value_name = "TIME")]
+    pub(super) grace: Option<String>,
 }
 
 /// The address value that disables a listener.

@@ -1,0 +1,52 @@
+//! The audit log in a backup.
+
+use quorate_backup::Contents;
+
+use super::support::{Source, at, blocking, failure, reply, send_bytes};
+use crate::audit::files::{Files, parse};
+use crate::hosted::{Hosted, Replies};
+use crate::lines;
+use crate::protocol::Failure;
+use crate::protocol::audit::AuditQuery;
+use crate::protocol::backup::BackupAnswer;
+
+pub(super) async fn export(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
+    let files = Files::of(&hosted.data);
+    reply(replies, BackupAnswer::PartStart { label: "the audit log".into(), bytes: None }).await?;
+    for day in files.sizes().unwrap_or_default().into_keys() {
+        let files = files.clone();
+        let read = blocking(move || {
+            let (records, mut text) = (files.select(day, &AuditQuery::default())?, Vec::new());
+            records.iter().try_for_each(|record| lines::append(&mut text, record)).map(|()| text)
+        });
+        match read.await {
+            Ok(text) => send_bytes(replies, text.into()).await?,
+            Err(error) => {
+                reply(
+                    replies,
+                    BackupAnswer::Note {
+                        text: format!("a day of the audit log is left out: {error}"),
+                    },
+                )
+                .await?
+            }
+        }
+    }
+    reply(replies, BackupAnswer::PartEnd { contents: Contents::Audit, keys: 0 }).await
+}
+
+/// Adds the backup's records to this node's. Repeating that only stores duplicates, which no query
+/// returns.
+pub(super) async fn restore(hosted: &Hosted, source: &Source<'_>) -> Result<(), Failure> {
+    for part in source.manifest.parts.iter().filter(|part| part.contents == Contents::Audit) {
+        let (mut reader, mut text) = (source.repository.read(part), Vec::new());
+        while let Some(chunk) = reader.next().await.map_err(failure)? {
+            text.extend_from_slice(&chunk);
+            let whole = text.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+            let (files, records) = (Files::of(&hosted.data), Vec::from_iter(parse(&text[..whole])));
+            text.drain(..whole);
+            blocking(move || files.append(&records)).await.map_err(at(&hosted.data))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,225 @@
+//! The routes that inspect a node, and administer its mesh and its stores.
+
+use quorate_control::protocol::audit::AuditQuery;
+use quorate_control::protocol::store::StoreAsk;
+use quorate_control::protocol::token::TokenAsk;
+use quorate_control::protocol::{NameAsk, Request};
+
+use super::common::{change, commands, confirmed, giving, listing, read};
+use crate::bodies::{Alias, Import, Invitation, NewToken, Prune, Seal, Sync, Ticket};
+use crate::operation::Permission::{Owner, ReadAll};
+use crate::operation::{Operation, Replies, Route};
+
+const SYNC_TIMEOUT_MS: u64 = 30_000;
+
+/// Default and maximum number of audit records in a response.
+const AUDIT_PAGE: u64 = 10_000;
+const AUDIT_QUERY: &[(&str, &str)] = &[
+    ("since_ms", "Only from this time on, in Unix milliseconds"),
+    ("until_ms", "Only up to this time, for earlier pages"),
+    ("action", "Only actions that contain this text"),
+    ("subject", "Only subjects that contain this text"),
+    ("actor", "Only actors that contain this text"),
+    ("node", "Only what happened on this node: a name, id or id prefix"),
+    ("request_id", "Only the records of this request"),
+    ("failed", "`true`: only what did not succeed"),
+    ("limit", "The number of latest records, at most 10,000"),
+];
+
+pub(super) const ROUTES: &[Route] = &[
+    commands(
+        "/v1/audit",
+        &[Operation {
+            query: AUDIT_QUERY,
+            ..listing(read("audit", ReadAll, "List audit records, oldest first", |it| {
+                let mut query: Box<AuditQuery> = it.query()?;
+                query.limit = Some(query.limit.unwrap_or(AUDIT_PAGE).min(AUDIT_PAGE));
+                Ok(Request::Audit { query })
+            }))
+        }],
+    ),
+    commands(
+        "/v1/stores/main/status",
+        &[read("status", ReadAll, "Get the status of the node and a store", |_| {
+            Ok(Request::Status { quick: false })
+        })],
+    ),
+    commands(
+        "/v1/peers",
+        &[listing(read("listPeers", ReadAll, "List the peers and their connections", |_| {
+            Ok(Request::Peers)
+        }))],
+    ),
+    commands(
+        "/v1/doctor",
+        &[listing(read("doctor", ReadAll, "Run the health checks", |_| {
+            Ok(Request::Doctor { trust_disk: false })
+        }))],
+    ),
+    commands(
+        "/v1/doctor/trust-disk",
+        &[confirmed(listing(change(
+            "POST",
+            "trustDisk",
+            "Lift the write fence of a restored data directory",
+            |_| Ok(Request::Doctor { trust_disk: true }),
+        )))],
+    ),
+    commands(
+        "/v1/debug/capsule",
+        &[giving(
+            Replies::Bytes,
+            read("capture", Owner, "Download the flight recorder's capsule", |_| {
+                Ok(Request::Capture)
+            }),
+        )],
+    ),
+    commands(
+        "/v1/invitations",
+        &[change("POST", "invite", "Admit a node, and return its ticket", |it| {
+            let Invitation { node, mirror } = it.body()?;
+            Ok(Request::Invite { node, mirror })
+        })],
+    ),
+    commands(
+        "/v1/join",
+        &[change("POST", "join", "Join a mesh with a ticket", |it| {
+            Ok(Request::Join { ticket: it.body::<Ticket>()?.ticket })
+        })],
+    ),
+    commands(
+        "/v1/members/{node}",
+        &[confirmed(change(
+            "DELETE",
+            "removeNode",
+            "Remove another node from the mesh for good",
+            |it| Ok(Request::Remove { node: it.segment, leave: false }),
+        ))],
+    ),
+    commands(
+        "/v1/members/{node}/leave",
+        &[confirmed(change("POST", "leave", "Remove this node from the mesh for good", |it| {
+            Ok(Request::Remove { node: it.segment, leave: true })
+        }))],
+    ),
+    commands(
+        "/v1/aliases",
+        &[listing(read(
+            "listAliases",
+            ReadAll,
+            "List the aliases of nodes and maintainers",
+            |_| Ok(Request::Names { ask: NameAsk::List }),
+        ))],
+    ),
+    commands(
+        "/v1/aliases/{who}",
+        &[
+            change("PUT", "setAlias", "Set the alias of a node or a maintainer", |it| {
+                let name = it.body::<Alias>()?.name;
+                Ok(Request::Names { ask: NameAsk::Give { who: it.segment, name } })
+            }),
+            change("DELETE", "removeAlias", "Remove an alias", |it| {
+                Ok(Request::Names { ask: NameAsk::Take { who: it.segment } })
+            }),
+        ],
+    ),
+    commands(
+        "/v1/stores/main/sync",
+        &[listing(change(
+            "POST",
+            "sync",
+            "Sync with one or all peers, and wait until done",
+            |it| {
+                let Sync { node, wait } = it.body()?;
+                Ok(Request::Sync { node, limit_ms: wait.map_or(SYNC_TIMEOUT_MS, |wait| wait.0) })
+            },
+        ))],
+    ),
+    commands(
+        "/v1/stores/main/import",
+        &[change(
+            "POST",
+            "importKeys",
+            "Import keys, skipping those that already have their value",
+            |it| {
+                let Import { items, dry_run, keep_going } = it.body()?;
+                let items = items.into_iter().map(|item| (item.key, item.value)).collect();
+                Ok(Request::Import { items, dry_run, keep_going })
+            },
+        )],
+    ),
+    commands(
+        "/v1/stores/main/prune",
+        &[change(
+            "POST",
+            "pruneStore",
+            "Delete the history that every member has confirmed",
+            |it| {
+                let Prune { dry_run, absent_after, older_than } = it.body()?;
+                let (absent_after_ms, older_than_ms) =
+                    (absent_after.map(|it| it.0), older_than.map(|it| it.0));
+                Ok(Request::Store {
+                    ask: StoreAsk::Prune { dry_run, absent_after_ms, older_than_ms },
+                })
+            },
+        )],
+    ),
+    commands(
+        "/v1/stores/main/encryption",
+        &[
+            read("encryptionStatus", ReadAll, "Get the encryption status of a store", |_| {
+                Ok(Request::Store { ask: StoreAsk::Status })
+            }),
+            change("POST", "sealStore", "Encrypt a store from now on", |it| {
+                let Seal { newcomers_read } = it.body()?;
+                Ok(Request::Store { ask: StoreAsk::Seal { newcomers_read } })
+            }),
+        ],
+    ),
+    commands(
+        "/v1/stores/main/encryption/rotate",
+        &[change("POST", "rotateStoreKey", "Replace the key of an encrypted store", |_| {
+            Ok(Request::Store { ask: StoreAsk::RotateKey })
+        })],
+    ),
+    commands(
+        "/v1/archived-stores/{name}",
+        &[change("PUT", "archiveStore", "Archive a secondary store", |it| {
+            Ok(Request::Store { ask: StoreAsk::Archive { name: it.segment } })
+        })],
+    ),
+    commands(
+        "/v1/stores/main/tokens",
+        &[
+            listing(read("listTokens", Owner, "List the access tokens of a store", |_| {
+                Ok(Request::Token { ask: TokenAsk::List })
+            })),
+            change(
+                "POST",
+                "createToken",
+                "Create an access token, which is returned only once",
+                |it| {
+                    let NewToken { name, prefix, read_only, write_only, expires, rate } =
+                        it.body()?;
+                    let lifetime_ms = expires.map(|it| it.0);
+                    Ok(Request::Token {
+                        ask: TokenAsk::Create {
+                            name,
+                            prefix,
+                            read_only,
+                            write_only,
+                            lifetime_ms,
+                            rate,
+                        },
+                    })
+                },
+            ),
+        ],
+    ),
+    commands(
+        "/v1/stores/main/tokens/{id}",
+        &[change("DELETE", "revokeToken", "Revoke an access token", |it| {
+            Ok(Request::Token { ask: TokenAsk::Revoke { id: it.segment } })
+        })],
+    ),
+];

@@ -1,0 +1,100 @@
+//! The routes of rollouts.
+
+use axum::routing::get;
+use quorate_control::protocol::Request;
+use quorate_control::protocol::rollout::RolloutAsk;
+
+use super::common::{change, commands, giving, on, read};
+use crate::bodies::WhichVersion;
+use crate::operation::{Operation, Permission, Replies, Route};
+use crate::rollouts;
+
+fn rollout(ask: RolloutAsk) -> Request {
+    Request::Rollout { ask }
+}
+
+pub(super) const ROUTES: &[Route] = &[
+    Route {
+        path: "/v1/rollouts",
+        handlers: || get(rollouts::status),
+        operations: &[on("GET", "rollouts", Permission::ReadAll, "Get this node's rollout status")],
+    },
+    Route {
+        path: "/v1/rollouts/{version}",
+        handlers: || get(rollouts::version),
+        operations: &[on(
+            "GET",
+            "rollout",
+            Permission::ReadAll,
+            "Get the rollout status of one version, with all nodes' reports",
+        )],
+    },
+    commands(
+        "/v1/rollout/watch",
+        &[giving(
+            Replies::Stream,
+            read("watchRollouts", Permission::ReadAll, "Stream votes, quorums and actions", |_| {
+                Ok(rollout(RolloutAsk::Watch))
+            }),
+        )],
+    ),
+    commands(
+        "/v1/rollout/certificate",
+        &[Operation {
+            query: &[("version", "The release; the latest by default")],
+            ..read(
+                "rolloutCertificate",
+                Permission::ReadAll,
+                "Get the signatures that certify a release",
+                |it| {
+                    Ok(rollout(RolloutAsk::Certificate {
+                        version: it.query::<WhichVersion>()?.version,
+                    }))
+                },
+            )
+        }],
+    ),
+    commands(
+        "/v1/rollout/maintainers",
+        &[
+            read("maintainers", Permission::ReadAll, "Get the current maintainers", |_| {
+                Ok(rollout(RolloutAsk::Maintainers))
+            }),
+            change(
+                "PUT",
+                "adoptMaintainers",
+                "Adopt new maintainers, whom a quorum has signed",
+                |it| Ok(rollout(RolloutAsk::Adopt { succession: it.body()? })),
+            ),
+        ],
+    ),
+    commands(
+        "/v1/rollout/hold",
+        &[change("POST", "holdRollouts", "Pause rollouts on this node", |_| {
+            Ok(rollout(RolloutAsk::Hold))
+        })],
+    ),
+    commands(
+        "/v1/rollout/resume",
+        &[change("POST", "resumeRollouts", "Resume rollouts on this node", |_| {
+            Ok(rollout(RolloutAsk::Resume))
+        })],
+    ),
+    commands(
+        "/v1/rollout/retry",
+        &[change("POST", "retryRollout", "Run a failed release again", |it| {
+            Ok(rollout(RolloutAsk::Retry { version: it.body::<WhichVersion>()?.version }))
+        })],
+    ),
+    commands(
+        "/v1/rollout/away/{node}",
+        &[
+            change("PUT", "markAway", "Stop waiting for a node's reports", |it| {
+                Ok(rollout(RolloutAsk::Away { node: it.segment, away: true }))
+            }),
+            change("DELETE", "markBack", "Wait for a node's reports again", |it| {
+                Ok(rollout(RolloutAsk::Away { node: it.segment, away: false }))
+            }),
+        ],
+    ),
+];

@@ -1,0 +1,82 @@
+//! The routes of zones.
+
+use axum::routing::{get, post};
+use quorate_control::protocol::Request;
+use quorate_control::protocol::zone::ZoneAsk;
+use quorate_core::apps::zone::witness::Terms;
+
+use super::common::{change, commands, on};
+use crate::bodies::{Follow, Witness};
+use crate::operation::{Operation, Permission, Route};
+use crate::zones;
+
+const CONFIRMATION: &[(&str, &str)] = &[
+    ("yes", "`true`: promote even if commits would be lost"),
+    ("lossless", "`true`: promote only if the primary zone proves that no commit is lost"),
+];
+
+pub(super) const ROUTES: &[Route] = &[
+    Route {
+        path: "/v1/zones",
+        handlers: || get(zones::list),
+        operations: &[on(
+            "GET",
+            "listZones",
+            Permission::ReadAll,
+            "List the applications that are replicated across zones",
+        )],
+    },
+    Route {
+        path: "/v1/zones/{name}",
+        handlers: || get(zones::status),
+        operations: &[on(
+            "GET",
+            "zoneStatus",
+            Permission::ReadAll,
+            "Get an application's primary zone and replication lag",
+        )],
+    },
+    Route {
+        path: "/v1/zones/{name}/promote",
+        handlers: || post(zones::promote),
+        operations: &[Operation {
+            query: CONFIRMATION,
+            ..on(
+                "POST",
+                "promoteZone",
+                Permission::Owner,
+                "Make this cluster an application's primary zone; unless confirmed, fail with a preview",
+            )
+        }],
+    },
+    commands(
+        "/v1/zones/{name}/invite",
+        &[change(
+            "POST",
+            "inviteZone",
+            "Create the ticket with which another zone follows an application",
+            |it| Ok(Request::Zone { ask: ZoneAsk::Invite { name: it.segment()? } }),
+        )],
+    ),
+    commands(
+        "/v1/zones/{name}/part",
+        &[change("POST", "partZone", "Stop replicating an application between zones", |it| {
+            Ok(Request::Zone { ask: ZoneAsk::Part { name: it.segment()? } })
+        })],
+    ),
+    commands(
+        "/v1/zone/follow",
+        &[change("POST", "followZone", "Make this cluster a standby zone", |it| {
+            let Follow { ticket, definition } = it.body()?;
+            Ok(Request::Zone { ask: ZoneAsk::Follow { ticket, definition } })
+        })],
+    ),
+    commands(
+        "/v1/zone/witness",
+        &[change("POST", "witnessZone", "Make this cluster the witness of other zones", |it| {
+            let (Witness { ticket, ttl, lag }, usual) = (it.body()?, Terms::default());
+            let terms = Terms { ttl: ttl.unwrap_or(usual.ttl), lag: lag.unwrap_or(usual.lag) };
+            Ok(Request::Zone { ask: ZoneAsk::Witness { ticket, terms } })
+        })],
+    ),
+];
