@@ -290,8 +290,8 @@ async fn verify(
         return Ok(());
     }
     let message = format!(
-        "{damaged} of {} backups are damaged. Make a new one with `quorate backup create --full`, then \
-         remove each damaged one with `quorate backup delete --id ID`",
+        "{damaged} of {} backups are damaged. Make a new one with `quorate backup create --full` or \
+         `quorate app snapshot create`, then remove each damaged one with `quorate backup delete --id ID`",
         ids.len()
     );
     Err(Failure::new(Code::Storage, message))

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::Args;
-use quorate_backup::{Listing, Manifest, Repository};
+use quorate_backup::{Listing, Repository};
 use quorate_control::backup::increments::{self, RolledForward};
 use quorate_control::backup::{failure, stage};
 use quorate_control::protocol::backup::{
@@ -55,22 +55,23 @@ fn with_hint(why: Failure, scope: &RestoreScope) -> Failure {
     }
 }
 
-/// Returns the backup `id`, or else the one with the newest data, and its increments.
-async fn choose(
+/// Returns the backup with the newest data, counting its increments. If `id` is given, that is the
+/// backup itself, or the scheduled snapshot whose increments continue past it.
+async fn most_recent(
     repository: &Repository,
     listing: &Listing,
     id: Option<&str>,
-) -> Result<(Manifest, Option<IncrementsDoc>), Failure> {
-    let all = increments::describe(repository, listing).await?;
-    let id = match id {
-        Some(id) => repository.resolve(id).await.map_err(failure)?,
-        None => {
-            let latest = &stage::latest(listing)?.id;
-            increments::most_recent(&all).map_or(latest, |it| &it.id).clone()
-        }
+) -> Result<(String, Option<IncrementsDoc>), Failure> {
+    let mut all = increments::describe(repository, listing).await?;
+    let last = match id {
+        Some(id) => id,
+        None => &stage::latest(listing)?.id,
     };
-    let shipped = all.iter().find(|it| it.id == id).and_then(|it| it.increments);
-    Ok((repository.manifest(&id).await.map_err(failure)?, shipped))
+    let mesh =
+        all.iter().find(|it| it.id == last && it.stores.is_empty()).map(|it| it.mesh.clone());
+    all.retain(|it| it.id == last || (*it.id < *last && Some(&it.mesh) == mesh.as_ref()));
+    let found = increments::most_recent(&all);
+    Ok(found.map_or((last.to_owned(), None), |it| (it.id.clone(), it.increments)))
 }
 
 pub(super) async fn run(
@@ -94,9 +95,16 @@ pub(super) async fn run(
     };
     let (location, repository) = args.source.open().await.map_err(|why| with_hint(why, &scope))?;
     let listing = repository.list().await.map_err(failure)?;
-    let (mut manifest, mut shipped) = choose(&repository, &listing, args.id.as_deref()).await?;
+    let id = match &args.id {
+        Some(id) => Some(repository.resolve(id).await.map_err(failure)?),
+        None => None,
+    };
+    let (base, mut shipped) = most_recent(&repository, &listing, id.as_deref()).await?;
+    let exact = id.filter(|_| !args.increments);
+    let mut manifest =
+        repository.manifest(exact.as_ref().unwrap_or(&base)).await.map_err(failure)?;
     let mut left = Vec::new();
-    if let Some(later) = shipped.take_if(|_| args.id.is_some() && !args.increments) {
+    if let Some(later) = shipped.take_if(|_| exact.is_some()) {
         left.push(format!(
             "the changes up to {} were left out: to restore them too, add --increments",
             utc(later.until_ms)

@@ -153,6 +153,9 @@ async fn shipped_increments_restore_the_last_upload_when_every_machine_is_gone()
     fs::rename(&first, at("increment")).unwrap();
     let restore = || new.run(&["backup", "restore", &location, "--app", "shop"]);
     assert!(restore().refused(4).contains("is missing"));
+    let from_manual =
+        ["backup", "restore", &location, "--app", "shop", "--id", "2", "--increments"];
+    assert!(new.run(&from_manual).refused(4).contains("is missing"));
     fs::rename(at("increment"), &first).unwrap();
     fs::remove_file(at("notes.pause")).unwrap();
     restore().ok();
