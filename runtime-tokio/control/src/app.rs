@@ -38,6 +38,8 @@ const MAX_ATTEMPTS: usize = 5;
 /// Maximum time a command waits for a requested change to finish. The change continues in the
 /// background afterwards.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long such a command waits for the cluster to have a leader again.
+const ELECTION_WAIT: Duration = Duration::from_secs(15);
 /// Initial and maximum interval between polls for the completion of a change.
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
@@ -138,6 +140,21 @@ impl Apps<'_> {
         view.map_err(|error| self.failed("the applications", &error))
     }
 
+    /// Reads the view while waiting for a change to take effect. An election does not end the wait.
+    async fn view_after_change(&self) -> Result<View, Failure> {
+        let until = Instant::now() + ELECTION_WAIT;
+        loop {
+            match self.view().await {
+                Ok(view) => return Ok(view),
+                Err(_) if Instant::now() < until => sleep(POLL_INTERVAL.1).await,
+                Err(why) => {
+                    let message = format!("the change was made, but its effect is unknown: {why}");
+                    return Err(Failure { message, ..why });
+                }
+            }
+        }
+    }
+
     async fn done(&self, name: &Name, done: &str, note: Option<String>) -> Result<(), Failure> {
         self.send(AppAnswer::Done { name: name.to_string(), done: done.to_owned(), note }).await
     }
@@ -201,7 +218,7 @@ impl Apps<'_> {
     /// true.
     async fn wait_while(&self, so: impl Fn(&View) -> bool) -> Result<bool, Failure> {
         let (until, (mut pause, longest)) = (Instant::now() + WAIT_MAX, POLL_INTERVAL);
-        while so(&self.view().await?) {
+        while so(&self.view_after_change().await?) {
             if until <= Instant::now() {
                 return Ok(true);
             }

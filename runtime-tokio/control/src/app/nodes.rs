@@ -64,7 +64,7 @@ impl Apps<'_> {
         let (mut least, mut since) = (usize::MAX, Instant::now());
         let (mut moved, mut seen_progress) = (BTreeSet::new(), BTreeSet::new());
         loop {
-            let view = self.view().await?;
+            let view = self.view_after_change().await?;
             if !view.card(node).is_some_and(|card| card.draining) {
                 let message = format!(
                     "the drain of {} was cancelled by `quorate node uncordon`, and applications may \
@@ -121,7 +121,7 @@ impl Apps<'_> {
     async fn wait_until_ready(&self, moved: &BTreeSet<Name>) -> Result<(), Failure> {
         let (until, mut ready_since) = (Instant::now() + WAIT_MAX, Instant::now());
         while !moved.is_empty() && ready_since.elapsed() < READY_FOR {
-            let view = self.view().await?;
+            let view = self.view_after_change().await?;
             let is_down = |name: &&Name| {
                 view.app(name).is_some_and(App::runs)
                     && !view.reports(name).any(|(_, report)| report.is_stable())
