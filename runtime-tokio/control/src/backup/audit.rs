@@ -22,13 +22,8 @@ pub(super) async fn export(hosted: &Hosted, replies: &Replies) -> Result<(), Fai
         match read.await {
             Ok(text) => send_bytes(replies, text.into()).await?,
             Err(error) => {
-                reply(
-                    replies,
-                    BackupAnswer::Note {
-                        text: format!("a day of the audit log is left out: {error}"),
-                    },
-                )
-                .await?
+                let text = format!("a day of the audit log is left out: {error}");
+                reply(replies, BackupAnswer::Note { text }).await?;
             }
         }
     }
