@@ -42,14 +42,13 @@ play() { ansible-playbook --inventory hosts play.yml --extra-vars "{quorate_sett
 pids() { for n in "${hosts[@]}"; do main_pid "$n"; done; }
 current=(--extra-vars "quorate_version=1.0.1 quorate_secret=$(head -c 24 /dev/urandom | base64)")
 
-# Writes new keys through each host in turn, and records the acknowledged ones and the number of running nodes.
+# Writes new keys through each host in turn, and records those that were acknowledged.
 write() {
     for ((key = 0; key < 100000; key++)); do
         [ ! -e stop ] || return 0
         if node "${hosts[key % 3]}" reg put "written/$key" "$key" --timeout 5s >/dev/null 2>&1; then
             echo "written/$key" >>acknowledged
         fi
-        for n in "${hosts[@]}"; do on "$n" systemctl is-active quorate || :; done | grep -cx active >>running
         sleep 0.1
     done
 }
@@ -79,8 +78,11 @@ for n in 1 2 3; do
     same "" comm -23 <(sort acknowledged) <(node $n --json reg list written/ | jq -r .key | sort)
     eventually node $n doctor --strict
 done
-same 2 head -n 1 <(sort running)
-echo "  $(wc -l <acknowledged) of $(wc -l <running) writes were acknowledged, and all of those are on every node"
+echo "  all $(wc -l <acknowledged) acknowledged writes are on every node"
+# The hosts share a monotonic clock.
+for n in 1 2 3; do
+    on $n systemctl show --property ActiveExitTimestampMonotonic,ActiveEnterTimestampMonotonic quorate
+done | sort -t = -k 2n | grep -oE 'Exit|Enter' | same "Exit Enter Exit Enter Exit Enter" xargs
 same 3 grep -c '^changed' <(grep -A 1 'Move applications away' log)
 same "false false false" xargs < <(node 1 --json node list | jq .cordoned)
 eventually node 1 app status sleeper
