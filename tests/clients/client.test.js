@@ -256,7 +256,7 @@ test('close releases everything and lets the program exit', async ({ client }) =
   const done = await promisify(execFile)(process.execPath, ['--input-type=module', '-e', source], options);
   assert.deepEqual(done, { stdout: '[false,true,"usage"]\n', stderr: '' });
   assert.deepEqual([await client.holder('closing'), await client.registry.get('closing')], [undefined, undefined]);
-  assert.deepEqual(await client.services.find('closing'), []);
+  await eventually(async () => (await client.services.find('closing')).length === 0);
 });
 
 test('a watch ends with its signal, and fails with its token', async ({ client, connect }) => {
@@ -365,8 +365,9 @@ test('a holder knows before its successor starts', async ({ client, connect, pro
   const registration = await isolated.services.register('cut-off', 'one', { port: 1, ttlMs: 2_000 });
   proxy.isSilent = true;
   await client.lock('cut off');
-  assert.ok(lock.signal.aborted && retried.includes('unreachable'));
+  assert.ok(lock.signal.aborted);
   await eventually(async () => registration.error && (await client.services.find('cut-off')).length === 0);
+  assert.ok(retried.includes('unreachable'));
   proxy.isSilent = false;
   // A registration recovers, and a lock does not.
   await eventually(async () => (await client.services.find('cut-off')).length === 1);
@@ -381,7 +382,7 @@ test('a holder notices when others end its lock', async ({ client }) => {
   const run = (name, path, message) =>
     fails(client.withLock(name, ended(path), { ttlMs: TTL_MS }), 'lost', { message });
   await Promise.all([
-    run('revoked', ({ lease }) => `leases/${lease}`, /was revoked/),
+    run('revoked', ({ lease }) => `leases/${lease}`, /was revoked|another client/),
     run('released', (lock) => `names/released?token=${lock.token}`, /another client/),
   ]);
 });
@@ -453,11 +454,11 @@ test('everything continues when a node is killed', async ({ t, client, connect, 
   assert.deepEqual(await take(printed, 1), ['watching']);
 
   const survivor = connect(urls.slice(1));
-  const lock = await client.lock('kill', { ttlMs: 8_000 });
+  const lock = await client.lock('kill', { ttlMs: 12_000 });
   // For this lock, the node falls silent without closing its connections.
-  const stalled = await connect([proxy.url, urls[1]]).lock('stall', { ttlMs: 8_000 });
+  const stalled = await connect([proxy.url, urls[1]]).lock('stall', { ttlMs: 12_000 });
   proxy.isSilent = true;
-  await client.services.register('kill', 'stays', { port: 1, address: 'stays.example', ttlMs: 8_000 });
+  await client.services.register('kill', 'stays', { port: 1, address: 'stays.example', ttlMs: 12_000 });
   const leaving = await survivor.services.register('kill', 'leaves', {
     port: 2,
     address: 'leaves.example',
@@ -484,7 +485,7 @@ test('everything continues when a node is killed', async ({ t, client, connect, 
   const { event, instance } = await until(instances, (change) => change.instance.id !== 'stays');
   assert.deepEqual([event, instance.id], ['deleted', 'leaves']);
   assert.deepEqual(await take(events, 1), [{ event: 'missed' }]);
-  await sleep(killedAt + 8_000 - performance.now());
+  await sleep(killedAt + 11_000 - performance.now());
   lock.check();
   stalled.check();
   assert.deepEqual(

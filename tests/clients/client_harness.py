@@ -95,6 +95,8 @@ class Proxy:
         """A request that contains this reaches the node, and then its connection is closed."""
         self.cuts_after: int | None = None
         """A connection is closed after this many bytes of responses."""
+        self.delay_s = 0.0
+        """Responses are held back for this long."""
         self.is_silent = False
         """Requests and responses are discarded."""
         threading.Thread(target=self._accept, daemon=True).start()
@@ -142,6 +144,7 @@ class Proxy:
                 continue
             if drops:
                 return
+            time.sleep(self.delay_s)
             limit = self.cuts_after
             client.sendall(data if limit is None else data[: max(limit - relayed, 0)])
             relayed += len(data)

@@ -38,7 +38,8 @@ python_tests() {
 }
 
 python_types() {
-    PYTHONPATH=$work/site "$tools/bin/mypy" --strict --cache-dir "$tools/cache" tests/clients/typed_program.py
+    PYTHONPATH=$work/site "$tools/bin/mypy" --strict --python-version 3.11 --cache-dir "$tools/cache" \
+        tests/clients/typed_program.py
 }
 
 javascript_tests() {

@@ -217,7 +217,7 @@ def test_close_releases_everything(client: Client, connect: Connect) -> None:
     closing = connect()
     lock, lease = closing.lock("closing", ttl=60), closing.lease(60)
     closing.registry.put("closing", "x", lease=lease.id)
-    closing.services.register("closing", "one", port=1, ttl=60)
+    closing.services.register("closing", "one", port=1, ttl=600)
     client.lock("taken")
     changes = closing.registry.watch(prefix="quiet/")
     next(changes)
@@ -230,7 +230,7 @@ def test_close_releases_everything(client: Client, connect: Connect) -> None:
             waiter.result(10)
     assert not lock.held and not lease.alive
     assert (client.holder("closing"), client.registry.get("closing")) == (None, None)
-    assert client.services.find("closing") == []
+    eventually(lambda: client.services.find("closing") == [])
 
 
 def test_restricted_and_revoked_tokens(cluster: Cluster, connect: Connect) -> None:

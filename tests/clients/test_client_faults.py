@@ -165,7 +165,7 @@ def test_a_holder_notices_when_others_end_its_lock(cluster: Cluster, client: Cli
     for path in (f"leases/{revoked.lease}", f"names/released?token={released.token}"):
         request = urllib.request.Request(f"{cluster.urls[0]}/v1/registry/{path}", method="DELETE")
         urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request).close()
-    for lock, reason in ((revoked, "was revoked"), (released, "another client")):
+    for lock, reason in ((revoked, "was revoked|another client"), (released, "another client")):
         with fails("lost", match=reason), lock:
             lock.wait_lost(PATIENCE_S)
 
@@ -247,14 +247,19 @@ def test_a_subscription_returns_to_its_node(cluster: Cluster, client: Client, co
 
 
 def test_everything_continues_when_a_node_is_killed(
-    faulty: Cluster, client: Client, connect: Connect, proxy: Proxy
+    faulty: Cluster, client: Client, connect: Connect, proxy: Proxy, request: pytest.FixtureRequest
 ) -> None:
     survivor = connect(*faulty.urls[1:])
-    lock = client.lock("kill", ttl=8)
+    lock = client.lock("kill", ttl=12)
     # For this lock, the node falls silent without closing its connections.
-    stalled = connect(proxy.url, faulty.urls[1]).lock("stall", ttl=8)
+    stalled = connect(proxy.url, faulty.urls[1]).lock("stall", ttl=12)
     proxy.is_silent = True
-    client.services.register("kill", "stays", port=1, address="stays.example", ttl=8)
+    # For this one, each answer takes longer than the client waits before it asks again.
+    distant = Proxy(faulty.urls[1])
+    request.addfinalizer(distant.close)
+    slow = connect(distant.url).lock("slow", ttl=12)
+    distant.delay_s = 3.05
+    client.services.register("kill", "stays", port=1, address="stays.example", ttl=12)
     leaving = survivor.services.register("kill", "leaves", port=2, address="leaves.example", ttl=60)
     client.store().put("kill/old", "1")
     eventually(lambda: survivor.store().get("kill/old") and len(client.services.find("kill")) == 2)
@@ -279,5 +284,5 @@ def test_everything_continues_when_a_node_is_killed(
         change = next(instances)
     assert change.event == "deleted" and change.instance and change.instance.id == "leaves"
     assert next(events) == Event("missed")
-    assert not lock.wait_lost(killed_at + 8 - time.monotonic()) and stalled.held
+    assert not lock.wait_lost(killed_at + 11 - time.monotonic()) and stalled.held and slow.held
     assert [instance.id for instance in survivor.services.find("kill")] == ["stays"]

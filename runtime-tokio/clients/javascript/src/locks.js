@@ -21,7 +21,7 @@ import { duration, hexQuery, pack, shown, unpack } from './wire.js';
 
 export const DEFAULT_TTL_MS = 10_000;
 export const RENEWALS_PER_TTL = 3;
-/** A renewal waits for this fraction of the TTL, so that a silent node leaves time to try another. */
+/** If a renewal is not answered within this fraction of the TTL, the next node is asked. */
 export const ATTEMPTS_PER_TTL = 4;
 /** Time allowed for the requests that release a lock, and for those that acquire it beyond `waitMs`. */
 export const GRACE_MS = 5_000;
@@ -131,38 +131,44 @@ export class Keeper {
   }
 
   async #keepAlive() {
-    const intervalMs = this.#ttlMs / RENEWALS_PER_TTL;
-    const backoff = new Backoff(intervalMs / RENEWALS_PER_TTL);
+    const [transport, intervalMs] = [this.#transport, this.#ttlMs / RENEWALS_PER_TTL];
+    const [nodes, backoff] = [[...transport.nodes], new Backoff(intervalMs / RENEWALS_PER_TTL)];
     for (let due = this.#renewedAt + intervalMs; ;) {
       await sleep(due - now(), this.signal);
       if (!this.isAlive()) return;
-      try {
-        await this.#renew();
+      const [before, attempt] = [this.#renewedAt, new AbortController()];
+      // A slow attempt is not abandoned when the next one starts, since its answer still counts.
+      this.#renew(nodes[0]).then(
+        () => attempt.abort(null),
+        (error) => attempt.abort(error),
+      );
+      await sleep(Math.min(this.#ttlMs / ATTEMPTS_PER_TTL, transport.timeoutMs), attempt.signal, this.signal);
+      if (!this.isAlive()) return;
+      if (this.#renewedAt > before) {
         due = this.#renewedAt + intervalMs;
         backoff.reset();
-      } catch (thrown) {
-        if (!this.isAlive()) return;
-        const error = ours(thrown);
-        if (isAbsent(error)) this.lose(GONE);
-        else due = now() + this.#transport.retrying(error, backoff);
+      } else {
+        const failure = attempt.signal.reason;
+        nodes.push(...nodes.splice(0, 1));
+        due = now() + (failure ? transport.retrying(ours(failure), backoff) : 0);
       }
     }
   }
 
-  async #renew() {
+  /** @param {string} node */
+  async #renew(node) {
     const { signal, fence } = this;
-    const timeoutMs = Math.min(this.#transport.timeoutMs, this.#ttlMs / ATTEMPTS_PER_TTL);
     const request = this.#request('POST', 'renew', 'ttl_ms', this.#deadline);
-    const { document, sentAt } = await this.#transport.call({ ...request, timeoutMs, signal });
+    const answer = await unlessAbsent(this.#transport.call({ ...request, node, signal }));
+    if (!answer) return this.lose(GONE);
     // The cluster takes the lock one TTL after that request, whatever the renewals.
-    if (document.stepping_down?.length > 0) this.lose('its holder was asked to step down');
+    if (answer.document.stepping_down?.length > 0) this.lose('its holder was asked to step down');
     if (!this.isAlive()) return;
-    this.#renewedAt = sentAt;
+    this.#renewedAt = Math.max(this.#renewedAt, answer.sentAt);
     if (!fence) return;
     // A lock can be released by its token while the lease lives on, and renewals do not report that.
-    const deadline = sentAt + this.#ttlMs / RENEWALS_PER_TTL;
-    const current = await getHolder(this.#transport, fence.name, { deadline, signal }).catch(() => fence);
-    if (current?.token !== fence.token) this.lose('another client released it');
+    const current = await getHolder(this.#transport, fence.name, { node, signal }).catch(() => fence);
+    if (current?.token !== fence.token && this.isAlive()) this.lose('another client released it');
   }
 }
 
@@ -315,7 +321,7 @@ export async function acquire(
  * Returns the holder of a lock, by a linearizable read.
  * @param {Transport} transport
  * @param {string} name
- * @param {Pick<Request, 'signal' | 'deadline'>} limits
+ * @param {Pick<Request, 'signal' | 'node'>} limits
  * @returns {Promise<Holder | undefined>}
  */
 export async function getHolder(transport, name, limits) {

@@ -8,16 +8,17 @@ import os
 from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 from ._errors import LostError, QuorateError, is_absent, is_transient
 from ._registry import Fence
-from ._runtime import now
+from ._runtime import Node, now
 from ._transport import IN_DOUBT, Backoff, Request, Transport, log
 from ._wire import hex_query, json_body, milliseconds, pack, shown, unpack
 
 if TYPE_CHECKING:
-    from typing import Self
+    from typing_extensions import Self
 
 DEFAULT_TTL_S = 10.0
 SAFE_FRACTION = 0.9
@@ -25,7 +26,7 @@ SAFE_FRACTION = 0.9
 clock rates that differ by 5 %."""
 RENEWALS_PER_TTL = 3
 ATTEMPTS_PER_TTL = 4
-"""A renewal waits for this fraction of the TTL, so that a silent node leaves time to try another."""
+"""If a renewal is not answered within this fraction of the TTL, the next node is asked."""
 CLOCK_CHECK_S = 0.25
 """Longest wait between checks of a lease's deadline. Timers stop while the machine is suspended."""
 CAMPAIGN_ROUND_S = 5.0
@@ -137,42 +138,50 @@ class Lease:
             self._transport.spawn(wait)
 
     def _request(self, method: str, verb: str, expects: str, deadline: float) -> Request:
-        timeout = min(self._transport.timeout, self._ttl / ATTEMPTS_PER_TTL)
-        request = Request(method, self._path, f"{verb} {self._subject}", expects=expects, cluster=True, idempotent=True)
-        return replace(request, timeout=timeout, deadline=deadline)
+        action = f"{verb} {self._subject}"
+        return Request(method, self._path, action, expects=expects, cluster=True, idempotent=True, deadline=deadline)
 
     async def _keep_alive(self) -> None:
-        interval = self._ttl / RENEWALS_PER_TTL
-        backoff, due = Backoff(interval / RENEWALS_PER_TTL), self._renewed_at + interval
+        transport, interval = self._transport, self._ttl / RENEWALS_PER_TTL
+        nodes, backoff = list(transport.nodes), Backoff(interval / RENEWALS_PER_TTL)
+        due = self._renewed_at + interval
         try:
-            while not await self._ended.wait(due - now()) and self.alive and not self._transport.closed.is_set():
-                try:
-                    await self._renew()
+            while not await self._ended.wait(due - now()) and self.alive and not transport.closed.is_set():
+                before, failures = self._renewed_at, list[QuorateError]()
+                # A slow attempt is not abandoned when the next one starts, since its answer still counts.
+                attempt = transport.spawn(partial(self._renew, nodes[0], failures))
+                await attempt.wait(min(self._ttl / ATTEMPTS_PER_TTL, transport.timeout))
+                if self._renewed_at > before:
                     due = self._renewed_at + interval
                     backoff.reset()
-                except QuorateError as error:
-                    if is_absent(error):
-                        self._lose("the lease has expired or was revoked")
-                    elif self.alive:
-                        due = now() + backoff.after(error)
+                else:
+                    nodes.append(nodes.pop(0))
+                    due = now() + (backoff.after(failures[0]) if failures and self.alive else 0)
         finally:
             # `close` revokes the lease.
-            if not self._transport.closed.is_set():
+            if not transport.closed.is_set():
                 self._lose("its renewals were stopped")
-                self._transport.cleanups.discard(self.revoke)
+                transport.cleanups.discard(self.revoke)
 
-    async def _renew(self) -> None:
-        answer = await self._transport.call(self._request("POST", "renew", "ttl_ms", self._deadline()))
+    async def _renew(self, node: Node, failures: list[QuorateError]) -> None:
+        try:
+            request = replace(self._request("POST", "renew", "ttl_ms", self._deadline()), node=node)
+            answer = await self._transport.call(request)
+        except QuorateError as error:
+            if is_absent(error):
+                self._lose("the lease has expired or was revoked")
+            failures.append(error)
+            return
         if answer.document.get("stepping_down"):
             # The cluster takes the lock one TTL after that request, whatever the renewals.
             self._lose("its holder was asked to step down")
         elif self.alive:
-            self._renewed_at = answer.sent_at
+            self._renewed_at = max(self._renewed_at, answer.sent_at)
         # A lock can be released by its token while the lease lives on, and renewals do not report that.
         if (holder := self._holder) and self.alive:
             with suppress(QuorateError):
-                current = await get_holder(self._transport, holder.name, answer.sent_at + self._ttl / RENEWALS_PER_TTL)
-                if current is None or current.token != holder.token:
+                current = await get_holder(self._transport, holder.name, node)
+                if (current is None or current.token != holder.token) and self.alive:
                     self._lose("another client released it")
 
 
@@ -297,9 +306,9 @@ async def _pause(transport: Transport, backoff: Backoff, error: QuorateError, na
     await transport.closed.wait(pause)
 
 
-async def get_holder(transport: Transport, name: str, deadline: float = math.inf) -> Holder | None:
+async def get_holder(transport: Transport, name: str, node: Node | None = None) -> Holder | None:
     """Returns the holder of a lock, by a linearizable read."""
-    request = replace(_lock_request("GET", "find the holder of", name, "waiting"), deadline=deadline)
+    request = replace(_lock_request("GET", "find the holder of", name, "waiting"), node=node)
     try:
         found = (await transport.call(request)).document.get("holder")
     except QuorateError as error:

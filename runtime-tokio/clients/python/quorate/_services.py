@@ -16,7 +16,7 @@ from ._transport import Backoff, Request, Transport, log
 from ._wire import json_body, milliseconds, segment, several
 
 if TYPE_CHECKING:
-    from typing import Self
+    from typing_extensions import Self
 
 MAX_WATCHED_INSTANCES = 1 << 20
 """Maximum number of instances that a watch remembers, which is the registry's limit on keys."""

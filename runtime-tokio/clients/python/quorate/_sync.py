@@ -15,7 +15,7 @@ from ._errors import QuorateError
 from ._transport import DEFAULT_TIMEOUT_S, Transport
 
 if TYPE_CHECKING:
-    from typing import Self
+    from typing_extensions import Self
 
 P = ParamSpec("P")
 T = TypeVar("T")

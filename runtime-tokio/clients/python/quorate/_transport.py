@@ -24,7 +24,7 @@ from ._errors import ConnectionLostError, NotConnectedError, QuorateError, is_re
 from ._runtime import Body, Connection, Flag, Head, Node, Runtime, now
 
 if TYPE_CHECKING:
-    from typing import Self
+    from typing_extensions import Self
 
 DEFAULT_NODE = "http://127.0.0.1:4480"
 DEFAULT_TIMEOUT_S = 15.0

@@ -20,7 +20,7 @@ from ._store import Store
 from ._transport import DEFAULT_TIMEOUT_S
 
 if TYPE_CHECKING:
-    from typing import Self
+    from typing_extensions import Self
 
 __all__ = ["Client", "Events", "Lease", "Lock", "Registration", "Registry", "Services", "Store"]
 
