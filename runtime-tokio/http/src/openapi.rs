@@ -197,7 +197,7 @@ impl Generator<'_> {
         };
         match (self.responses.response(id), command) {
             (Some(item), Some((_, Replies::List))) => {
-                content[JSON]["schema"] = json!({ "type": "array", "items": item })
+                content[JSON]["schema"] = json!({ "type": "array", "items": item });
             }
             (Some(schema), _) => content[JSON]["schema"] = schema,
             (None, _) => assert_ne!(gives, JSON, "`{id}` has no schema for its response"),

@@ -296,15 +296,34 @@ struct File {
     mirror_grace: Option<Spanned<toml::Value>>,
 }
 
+fn certificate(
+    found: &mut Resolver<'_>,
+    up: &Up,
+    file: &File,
+) -> Result<Option<Certificate>, Failure> {
+    let one = |value: &Option<Spanned<String>>| {
+        value.as_ref().map(|value| (value.span().start, vec![value.get_ref().clone()]))
+    };
+    let chain =
+        found.path(&HTTP_CERTIFICATE, up.http_certificate.as_ref(), one(&file.http_certificate))?;
+    let key = found.path(&HTTP_KEY, up.http_key.as_ref(), one(&file.http_key))?;
+    if let (None, Some(_), Some((_, _, origin))) = (&chain, &key, found.origins.last()) {
+        let message = format!(
+            "{origin}: http_key: http_certificate is missing, so nothing would be encrypted"
+        );
+        return Err(Failure::new(Code::Usage, message));
+    }
+    // The key defaults to the certificate's file, since both are often stored together.
+    Ok(chain.map(|chain| Certificate { key: key.unwrap_or_else(|| chain.clone()), chain }))
+}
+
 impl Settings {
     /// Resolves the settings of a node with the data directory `data` and the flags `up`.
     pub(super) fn of(data: &Path, up: &Up) -> Result<Settings, Failure> {
         let (path, text) = read(data, up.config.config.as_deref())?;
         let whole: File = parse(&path, &text)?;
         let file = whole.clone();
-        let File {
-            listen, advertise, peers, http, http_certificate, http_key, rollout, apps, ..
-        } = file;
+        let File { listen, advertise, peers, http, rollout, apps, .. } = file;
         let File { lan, dns, consul, file_sd, prune, long_values, upload, log, .. } = file;
         let mut found = Resolver { path: &path, text: &text, origins: Vec::new() };
         let one = |value: Option<Spanned<String>>| {
@@ -316,18 +335,7 @@ impl Settings {
         let peers = found.all(&PEERS, up.peers.clone(), peers)?;
         let http = found.one(&HTTP, up.http.clone(), one(http))?;
         let http_asked_for = found.last_is_set();
-        let chain =
-            found.path(&HTTP_CERTIFICATE, up.http_certificate.as_ref(), one(http_certificate))?;
-        let key = found.path(&HTTP_KEY, up.http_key.as_ref(), one(http_key))?;
-        if let (None, Some(_), Some((_, _, origin))) = (&chain, &key, found.origins.last()) {
-            let message = format!(
-                "{origin}: http_key: http_certificate is missing, so nothing would be encrypted"
-            );
-            return Err(Failure::new(Code::Usage, message));
-        }
-        // The key defaults to the certificate's file, since both are often stored together.
-        let certificate =
-            chain.map(|chain| Certificate { key: key.unwrap_or_else(|| chain.clone()), chain });
+        let certificate = certificate(&mut found, up, &whole)?;
         let http_auth = found.one(&HTTP_AUTH, up.http_auth.clone(), one(file.http_auth))?;
         let http_auth =
             if http_auth.is_some_and(|mode| mode == "token") { Auth::Token } else { Auth::Owner };

@@ -3,13 +3,14 @@
 use std::path::Path;
 
 use clap::Args;
-use quorate_backup::{Listing, Repository};
+use quorate_backup::{Listing, Manifest, Repository};
 use quorate_control::backup::increments::{self, RolledForward};
 use quorate_control::backup::{failure, stage};
 use quorate_control::protocol::backup::{
     BackupAnswer, BackupAsk, IncrementsDoc, RestoreOptions, RestoreScope,
 };
 use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::session::Session;
 
 use super::progress::Progress;
 use super::{Source, ask, print};
@@ -74,13 +75,8 @@ async fn most_recent(
     Ok(found.map_or((last.to_owned(), None), |it| (it.id.clone(), it.increments)))
 }
 
-pub(super) async fn run(
-    data: &Path,
-    store: Option<String>,
-    args: Restore,
-    output: &mut Output,
-) -> Result<(), Failure> {
-    let scope = match (store, args.app.clone(), args.into.clone()) {
+fn scope(store: Option<String>, args: &Restore) -> Result<RestoreScope, Failure> {
+    Ok(match (store, args.app.clone(), args.into.clone()) {
         (None, None, None) => RestoreScope::All,
         (Some(name), None, into) => {
             RestoreScope::Store { into: into.unwrap_or_else(|| name.clone()), name }
@@ -92,7 +88,38 @@ pub(super) async fn run(
                 "give either --app, or --store with an optional --into",
             ));
         }
-    };
+    })
+}
+
+/// Asks the node what the restore would overwrite, and the user whether it may.
+async fn confirm(
+    data: &Path,
+    manifest: &Manifest,
+    options: &mut RestoreOptions,
+) -> Result<Session, Failure> {
+    let check =
+        BackupAsk::CheckRestore { scope: options.scope.clone(), origin: manifest.origin.clone() };
+    let mut session = ask(data, check).await?;
+    while let Some(reply) = session.next().await? {
+        if let (Reply::Backup(BackupAnswer::Overwrites { what }), false) =
+            (reply, options.overwrite)
+        {
+            tokio::task::spawn_blocking(move || require_confirmation(&what))
+                .await
+                .map_err(|error| Failure::new(Code::Failed, error.to_string()))??;
+            options.overwrite = true;
+        }
+    }
+    Ok(session)
+}
+
+pub(super) async fn run(
+    data: &Path,
+    store: Option<String>,
+    args: Restore,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let scope = scope(store, &args)?;
     let (location, repository) = args.source.open().await.map_err(|why| with_hint(why, &scope))?;
     let listing = repository.list().await.map_err(failure)?;
     let id = match &args.id {
@@ -132,19 +159,7 @@ pub(super) async fn run(
         min_revision: stage::min_revision(&listing),
     };
     stage::check_complete(&manifest, &options)?;
-    let check =
-        BackupAsk::CheckRestore { scope: options.scope.clone(), origin: manifest.origin.clone() };
-    let mut session = ask(data, check).await?;
-    while let Some(reply) = session.next().await? {
-        if let (Reply::Backup(BackupAnswer::Overwrites { what }), false) =
-            (reply, options.overwrite)
-        {
-            tokio::task::spawn_blocking(move || require_confirmation(&what))
-                .await
-                .map_err(|error| Failure::new(Code::Failed, error.to_string()))??;
-            options.overwrite = true;
-        }
-    }
+    let mut session = confirm(data, &manifest, &mut options).await?;
     let mut progress = Progress::new(output.is_json());
     let reading = |done, total| progress.show("reading the backup", done, Some(total));
     let staged =
