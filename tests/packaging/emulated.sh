@@ -35,6 +35,7 @@ dev() { "$binary" dev "$@"; }
 
 step "a cluster forms under qemu-$machine, and serves a store, the registry and a lock"
 "$binary" dev >"$work/log" 2>&1 &
+trap '[ $? = 0 ] || tail "$work/log" "$work"/dev/*.log >&2' EXIT
 eventually dev n1 put colour green
 same "qemu-$machine" basename "$(readlink /proc/$!/exe)"
 eventually same green dev n3 get colour
