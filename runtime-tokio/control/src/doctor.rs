@@ -456,8 +456,25 @@ fn log_checks(
     if hosted.running {
         let (ok, finding) = connected(hosted.node.id(), status, peers, names);
         check("peers", ok, finding);
+        for mirror in awaited_mirrors(status, peers) {
+            let id = mirror.short();
+            let finding = format!(
+                "writes wait for the mirror {id}, which is admitted to the store but not connected. \
+                 If it is gone or does not have the store, run on another member: quorate remove {id}"
+            );
+            check("write fence", false, finding);
+        }
     }
     checks
+}
+
+/// Returns the disconnected mirrors whose confirmation a write fence needs. No other check names a
+/// mirror that this node does not use, or has forgotten with its disk.
+fn awaited_mirrors(status: &Status, peers: &[PeerStatus]) -> Vec<NodeId> {
+    let is_fenced = status.suspect && !status.node.writable;
+    let is_open = |node: &NodeId| peers.iter().any(|peer| peer.open && peer.node == *node);
+    let mirrors = status.members.iter().filter(|member| is_fenced && member.state == State::Mirror);
+    mirrors.map(|member| member.node).filter(|node| !is_open(node)).take(MAX_LISTED).collect()
 }
 
 fn connected(
