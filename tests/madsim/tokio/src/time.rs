@@ -1,8 +1,9 @@
-//! Timers. madsim's own register a new timer whenever they are polled, which makes a busy `select!`
-//! loop slow.
+//! Timers. madsim's own register a new timer whenever they are polled, and wake their task even
+//! after they are dropped. That makes a busy `select!` loop slow, and could hide a lost wakeup.
 
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll, Waker};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll, Wake, Waker};
 
 pub use madsim::time::{Duration, Instant, Interval, MissedTickBehavior, interval, interval_at};
 
@@ -25,10 +26,27 @@ pub mod error {
     }
 }
 
+/// The task that a timer wakes, unless the timer was dropped.
+#[derive(Debug)]
+struct Alarm(Mutex<Option<Waker>>);
+
+impl Alarm {
+    fn task(&self) -> MutexGuard<'_, Option<Waker>> {
+        self.0.lock().expect("nothing panics under this lock")
+    }
+}
+
+impl Wake for Alarm {
+    fn wake(self: Arc<Self>) {
+        let task = self.task().take();
+        task.into_iter().for_each(Waker::wake);
+    }
+}
+
 #[derive(Debug)]
 pub struct Sleep {
     timer: madsim::time::Sleep,
-    registered: Option<Waker>,
+    alarm: Option<Arc<Alarm>>,
 }
 
 pub fn sleep(duration: Duration) -> Sleep {
@@ -37,7 +55,7 @@ pub fn sleep(duration: Duration) -> Sleep {
 }
 
 pub fn sleep_until(deadline: Instant) -> Sleep {
-    Sleep { timer: madsim::time::sleep_until(deadline), registered: None }
+    Sleep { timer: madsim::time::sleep_until(deadline), alarm: None }
 }
 
 impl Sleep {
@@ -49,9 +67,13 @@ impl Sleep {
         self.timer.is_elapsed()
     }
 
+    fn take_task(&self) -> Option<Waker> {
+        self.alarm.as_ref()?.task().take()
+    }
+
     pub fn reset(mut self: Pin<&mut Self>, deadline: Instant) {
         if deadline != self.deadline() {
-            let waker = self.registered.take();
+            let waker = self.take_task();
             *self = sleep_until(deadline);
             if let Some(waker) = waker {
                 let _ = self.poll(&mut Context::from_waker(&waker));
@@ -64,11 +86,24 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        if self.registered.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
-            return if self.is_elapsed() { Poll::Ready(()) } else { Poll::Pending };
+        if self.is_elapsed() {
+            return Poll::Ready(());
         }
-        self.registered = Some(cx.waker().clone());
-        Pin::new(&mut self.timer).poll(cx)
+        if let Some(alarm) = &self.alarm
+            && let Some(task) = &mut *alarm.task()
+        {
+            task.clone_from(cx.waker());
+            return Poll::Pending;
+        }
+        let alarm = Arc::new(Alarm(Mutex::new(Some(cx.waker().clone()))));
+        self.alarm = Some(Arc::clone(&alarm));
+        Pin::new(&mut self.timer).poll(&mut Context::from_waker(&alarm.into()))
+    }
+}
+
+impl Drop for Sleep {
+    fn drop(&mut self) {
+        self.take_task();
     }
 }
 
