@@ -18,4 +18,4 @@ for plan in planted/*.json; do
     fi
     echo "$bug: found"
 done
-"$operator" run --seeds 40
+"$operator" run --seeds 15

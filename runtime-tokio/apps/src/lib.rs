@@ -56,6 +56,8 @@ mod handle;
 pub mod logs;
 pub mod output;
 mod partitions;
+#[doc(hidden)]
+pub mod planted;
 mod presence;
 mod probe;
 mod program;

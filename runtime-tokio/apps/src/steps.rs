@@ -19,6 +19,7 @@ use quorate_core::apps::record::Key;
 use quorate_core::apps::ring::registry::RingKey;
 use quorate_core::apps::ring::words::ToProgram;
 use quorate_core::apps::words::{Mode, Name, Ready};
+use quorate_core::machine::bug;
 use quorate_runtime_tokio::Node;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -406,6 +407,7 @@ impl Steps {
             if let Some((_, program)) = program {
                 program.stop();
                 program.ended().await;
+                bug!(token_outlives_its_program => return Ok(()));
                 tokens.revoke(&name);
             }
             drop(line);

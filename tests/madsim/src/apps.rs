@@ -1,31 +1,41 @@
 //! Commands on the application `shop` and its zones, and their effects.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::cluster::Change;
-use crate::plan::{AppAction, CLUSTER, Definition, HOSTS, Host, REMOTE};
+use crate::plan::{AppAction, CLUSTER, Definition, Features, HOSTS, Host, REMOTE};
 use crate::program::Shop;
 use crate::report::require;
 use crate::world::{Output, World, eventually};
+use crate::{confinement, services};
 
 /// Time within which an undisturbed command must have had its effect.
 const EFFECT_TIME: Duration = Duration::from_secs(60);
+/// How far a point-in-time restore goes back.
+const RESTORE_AGE: Duration = Duration::from_secs(5);
 
 pub fn is_same_zone(a: Host, b: Host) -> bool {
     (a == REMOTE) == (b == REMOTE)
 }
 
 /// Writes a definition for the zone of `host`, and returns the file's name.
-pub fn write_definition(host: Host, version: Definition) -> String {
+pub fn write_definition(world: &World, host: Host, version: Definition) -> String {
     let update = if version == Definition::WrongOnTrial { "update = {}\n" } else { "" };
     let program =
         if version == Definition::WrongProgram || !update.is_empty() { "shpo" } else { "shop" };
     let path = if version == Definition::WrongPath { "mian.db" } else { "main.db" };
     let copies = if host == REMOTE { 1 } else { 2 };
     let name = format!("shop-{}-{version:?}.toml", &HOSTS[host][..1]).to_lowercase();
+    let Features { uploads, confined, sharing } = world.features;
+    let features = [
+        (uploads, "files = [\"uploads\"]\n"),
+        (confined, confinement::SETTINGS),
+        (sharing, &services::settings(host)),
+    ];
+    let features: String = features.iter().filter(|(is_on, _)| *is_on).map(|(_, it)| *it).collect();
     let definition = format!(
         "name = \"shop\"\nrun = [\"{program}\"]\nenv.CHANGED = \"{}\"\n\
-         database.main = {{ path = \"{path}\", copies = {copies} }}\n{update}",
+         database.main = {{ path = \"{path}\", copies = {copies} }}\n{update}{features}",
         version == Definition::Changed
     );
     std::fs::write(&name, definition).expect("the run's directory is writable");
@@ -33,10 +43,19 @@ pub fn write_definition(host: Host, version: Definition) -> String {
 }
 
 /// Creates a database without orders, and returns the command that loads it, and its origin.
-pub fn new_database(world: &World) -> (String, i64) {
+pub fn new_database(world: &World) -> (String, Option<i64>) {
     let origin = world.unique() as i64;
     crate::sqlite::create(&format!("seed{origin}.db"), origin);
-    (format!("app restore shop --from seed{origin}.db --yes"), origin)
+    let database = if world.features.uploads { " --database main" } else { "" };
+    (format!("app restore shop{database} --from seed{origin}.db --yes"), Some(origin))
+}
+
+/// Creates an empty file archive, and returns the command that loads it.
+pub fn new_archive() -> String {
+    let config =
+        quorate_files::Config { archive: "./empty-archive.db".into(), ..Default::default() };
+    quorate_files::create_archive(&config).expect("the run's directory is writable");
+    "app restore shop --database file-archive --from empty-archive.db --yes".to_owned()
 }
 
 /// Makes the zone of `host` a standby of the zone of `primary`.
@@ -45,7 +64,10 @@ pub async fn follow(world: &World, primary: Host, host: Host) -> Output {
     let document = invited.document();
     let Some(ticket) = document["ticket"].as_str() else { return invited };
     world
-        .run(host, &format!("zone follow {ticket} {}", write_definition(host, Definition::Correct)))
+        .run(
+            host,
+            &format!("zone follow {ticket} {}", write_definition(world, host, Definition::Correct)),
+        )
         .await
 }
 
@@ -74,15 +96,28 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
         world.shop.borrow_mut().is_excused = true;
         world.notes.borrow_mut().origin = None;
     }
+    let were_uploads_at_risk = world.shop.borrow().uploads.may_be_lost;
+    world.shop.borrow_mut().uploads.may_be_lost |=
+        matches!(action, A::RestoreTime | A::RestoreBackup | A::Failover);
     let change = Change::begin(world);
     let definition = async || match action {
         A::Rollback => Some(world.look(host, "app show shop").await.stdout),
         _ => None,
     };
     let before = definition().await.filter(|shown| !shown.is_empty());
+    let backup_time = world.backup.borrow().as_ref().and_then(|backup| backup.finished);
     let output = change.run(host, &line.0).await;
+    world.shop.borrow_mut().uploads.restore(match action {
+        A::RestoreTime => Instant::now().checked_sub(RESTORE_AGE),
+        A::RestoreBackup => backup_time,
+        _ => None,
+    });
     if output.is_refused() && change.is_alone() {
         world.shop.borrow_mut().is_excused = was_excused;
+    }
+    // A complete restore leaves no row without its file.
+    if (output.is_refused() || (output.is_ok() && is_restore)) && change.is_alone() {
+        world.shop.borrow_mut().uploads.may_be_lost = were_uploads_at_risk;
     }
     if !output.is_ok() {
         return;
@@ -139,13 +174,12 @@ async fn command(world: &World, host: Host, action: AppAction) -> Option<(String
         {
             return None;
         }
-        AppAction::Apply(version) => format!("app apply {}", write_definition(host, version)),
-        AppAction::Remove => "app remove shop".to_owned(),
-        AppAction::RestoreFile => {
-            let (line, origin) = new_database(world);
-            return Some((line, Some(origin)));
+        AppAction::Apply(version) => {
+            format!("app apply {}", write_definition(world, host, version))
         }
-        AppAction::RestoreTime => "app restore shop --at 5s --yes".to_owned(),
+        AppAction::Remove => "app remove shop".to_owned(),
+        AppAction::RestoreFile => return Some(new_database(world)),
+        AppAction::RestoreTime => format!("app restore shop --at {RESTORE_AGE:?} --yes"),
         AppAction::RestoreBackup => {
             let line = format!(
                 "backup restore backups/ --id {} --app shop --yes",

@@ -113,9 +113,13 @@ impl Runner {
             }
         }
         try_edit(&mut plan, &|plan| plan.steps.iter_mut().for_each(|step| step.hasty = false));
-        try_edit(&mut plan, &|plan| plan.shop = false);
+        try_edit(&mut plan, &|plan| plan.features.uploads = false);
+        try_edit(&mut plan, &|plan| plan.features.confined = false);
+        try_edit(&mut plan, &|plan| plan.features.sharing = false);
+        try_edit(&mut plan, &|plan| (plan.shop, plan.features) = Default::default());
         try_edit(&mut plan, &|plan| {
-            plan.remote &= plan.steps.iter().any(|step| step.host == crate::plan::REMOTE)
+            plan.remote &= plan.features.sharing
+                || plan.steps.iter().any(|step| step.host == crate::plan::REMOTE)
         });
         plan
     }

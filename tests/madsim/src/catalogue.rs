@@ -60,6 +60,9 @@ const CHECKED: &[&str] = &[
     "zone part",
     "zone status",
     "zone promote",
+    "service find",
+    "event publish",
+    "event listen",
     "mirror serve",
 ];
 

@@ -133,6 +133,7 @@ async fn recover_quorum(world: &World, survivor: Host) {
         world.id(others[1])
     );
     world.shop.borrow_mut().is_excused = true;
+    world.shop.borrow_mut().uploads.may_be_lost = true;
     world.notes.borrow_mut().origin = None;
     lose(world, &others).await;
     world.start(survivor);
@@ -182,6 +183,9 @@ async fn restore_cluster(world: &World) {
         ..Default::default()
     });
     world.shop.borrow_mut().is_excused = backup.orders.is_none();
+    world.shop.borrow_mut().uploads.may_be_lost |= backup.orders.is_none();
+    world.shop.borrow_mut().uploads.removed.clear();
+    world.shop.borrow_mut().uploads.restore(backup.finished);
     world.shop.borrow_mut().acknowledged = backup.orders.unwrap_or_default();
     world.start_with(FOUNDER, "up");
     eventually(PROCEDURE_TIME, async || world.has_started(FOUNDER)).await;

@@ -2,16 +2,13 @@
 
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::os::Process;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::apps::is_same_zone;
 use crate::plan::{HOSTS, Host};
 use crate::report::{Property, fail, say};
-use crate::stores;
-use crate::world::{PATIENCE, World, address};
+use crate::world::World;
+use crate::{http, stores};
 
 /// Time that a node has to notice a fault. Its idle timeout is 20 seconds.
 const DETECTION_TIME: Duration = Duration::from_secs(25);
@@ -19,18 +16,7 @@ const TRANSIENT: Duration = Duration::from_secs(5);
 
 /// Returns whether `/readyz` answers with 200.
 pub async fn is_ready(host: Host) -> bool {
-    let curl = Process::start("curl", address(host), async {
-        let mut answer = Vec::new();
-        let Ok(mut stream) = TcpStream::connect("127.0.0.1:4480").await else { return 7 };
-        let _ = stream
-            .write_all(b"GET /readyz HTTP/1.1\r\nhost: 127.0.0.1:4480\r\nconnection: close\r\n\r\n")
-            .await;
-        let _ = stream.read_to_end(&mut answer).await;
-        u8::from(!answer.starts_with(b"HTTP/1.1 200"))
-    });
-    let code = timeout(PATIENCE, curl.wait()).await;
-    curl.kill();
-    code.is_ok_and(|code| code == 0)
+    http::request(host, "GET /readyz", &[]).await.status == 200
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -5,14 +5,19 @@ extern crate quorate_madsim_tokio as tokio;
 extern crate quorate_madsim_tokio as tokio_util;
 
 mod apps;
+mod archiver;
 mod campaign;
 mod catalogue;
 #[path = "../../../runtime-tokio/cli/src/cli/mod.rs"]
 #[expect(dead_code, unused_imports, reason = "the simulation has its own `main` and `std`")]
 mod cli;
 mod cluster;
+mod confinement;
 mod disks;
+mod events;
 mod files;
+mod helper;
+mod http;
 mod inspect;
 mod ledger;
 mod plan;
@@ -20,8 +25,11 @@ mod program;
 mod recovery;
 mod report;
 mod run;
+mod services;
 mod sqlite;
 mod stores;
+mod uploads;
+mod watchdog;
 mod world;
 
 use std::env;
@@ -70,6 +78,7 @@ enum Command {
 fn main() -> ExitCode {
     match &Vec::from_iter(env::args().skip(1))[..] {
         [first, path] if first == sqlite::ARGUMENT => sqlite::serve(path),
+        [first, seed] if first == archiver::ARGUMENT => archiver::serve(seed),
         [first] if first == campaign::ARGUMENT => simulate(),
         _ => {
             return execute(Arguments::parse()).unwrap_or_else(|why| {
@@ -128,7 +137,7 @@ fn regressions(runner: &Runner, directory: &Path) -> Result<ExitCode, String> {
 }
 
 fn bugs() -> impl Iterator<Item = &'static planted::Bug> {
-    planted::all().chain(quorate_control::planted::ALL)
+    planted::all().chain(quorate_control::planted::ALL).chain(quorate_app_host::planted::ALL)
 }
 
 /// The process of one run.

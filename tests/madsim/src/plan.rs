@@ -22,7 +22,20 @@ pub struct Plan {
     pub shop: bool,
     /// Whether `b1` exists. If `shop` runs, `b1` is its standby zone.
     pub remote: bool,
+    #[serde(default)]
+    pub features: Features,
     pub steps: Vec<Step>,
+}
+
+/// The optional settings of `shop`.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Features {
+    /// Whether it writes an upload for each order, to a replicated directory.
+    pub uploads: bool,
+    pub confined: bool,
+    /// Whether its zones share services and events.
+    pub sharing: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -221,7 +234,12 @@ impl Plan {
                 action: Action::Inspect,
             }));
         }
-        Plan { seed, shop, remote, steps }
+        let features = Features {
+            uploads: shop && dice.percent(50),
+            confined: shop && dice.percent(30),
+            sharing: shop && remote && dice.percent(60),
+        };
+        Plan { seed, shop, remote, features, steps }
     }
 }
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::apps::{follow, is_same_zone, new_database, write_definition};
+use crate::apps::{follow, is_same_zone, new_archive, new_database, write_definition};
 use crate::cluster::role;
 use crate::disks::FOUNDER;
 use crate::plan::{CLUSTER, Definition, Fault, HOSTS, Host, REMOTE};
 use crate::report::{Property, fail, require, say};
 use crate::world::{Notes, World, eventually};
-use crate::{cluster, inspect, stores};
+use crate::{cluster, confinement, events, inspect, services, stores};
 
 const RECOVERY_TIME: Duration = Duration::from_secs(300);
 /// Time within which healthy nodes must agree on their stores.
@@ -117,6 +117,15 @@ async fn follow_advice(world: &World, host: Host, finding: &str, is_last_resort:
         && world.run(host, "sync").await.is_ok()
     {
         world.run(host, "doctor --trust-disk").await;
+    }
+    // `mirror use` admits a mirror even if that then refuses the store.
+    if finding.contains("writes wait for the mirror")
+        && is_last_resort
+        && world.look(REMOTE, "mirror list --json").await.documents().is_empty()
+        && world.run(FOUNDER, "sync").await.is_ok()
+    {
+        let remedy = if host == FOUNDER { "doctor --trust-disk" } else { "remove @b1" };
+        world.run(FOUNDER, remedy).await;
     }
     for store in arguments_of(finding, "--store").into_iter().filter(|_| is_last_resort) {
         if is_lost(world, host, store).await {
@@ -242,7 +251,10 @@ async fn restore_shop(world: &World, is_last_resort: bool) -> Vec<String> {
     let is_wrong = has_wrong_definition(world, primary).await;
     if output.code == 3 || is_wrong {
         world
-            .run(primary, &format!("app apply {}", write_definition(primary, Definition::Correct)))
+            .run(
+                primary,
+                &format!("app apply {}", write_definition(world, primary, Definition::Correct)),
+            )
             .await;
     } else if status["state"] == "stopped" || status["state"] == "failed" {
         world.run(primary, "app start shop").await;
@@ -255,18 +267,32 @@ async fn restore_shop(world: &World, is_last_resort: bool) -> Vec<String> {
             .filter(|host| is_same_zone(**host, primary))
             .for_each(|host| put_file_back(*host));
     } else if advice.contains("app restore") && is_excused && is_last_resort {
-        let (line, origin) = new_database(world);
-        let is_restored = world.run(primary, &line).await.is_ok();
-        world.notes.borrow_mut().origin = is_restored.then_some(origin);
+        start_over(world, primary, &advice).await;
     }
-    let replicas = status["databases"][0]["copies"].as_array().cloned().unwrap_or_default();
+    let databases = status["databases"].as_array().into_iter().flatten();
+    let mut replicas = databases.filter_map(|it| it["copies"].as_array()).flatten();
     let is_healthy = !is_wrong
         && status["state"] == "ready"
-        && replicas.iter().all(|replica| replica["state"] != "behind");
+        && replicas.all(|replica| replica["state"] != "behind");
     problem
         .into_iter()
         .chain((!is_healthy).then(|| format!("shop is {}: {advice}", status["state"])))
         .collect()
+}
+
+/// Replaces a lost database with an empty one, on a host of the zone that has the other.
+async fn start_over(world: &World, zone: Host, advice: &str) {
+    let is_archive =
+        advice.contains("--database file-archive") && world.shop.borrow().uploads.may_be_lost;
+    let others = world.hosts.iter().filter(|host| **host != zone && is_same_zone(**host, zone));
+    for host in [&zone].into_iter().chain(others.filter(|_| world.features.uploads)) {
+        let (line, origin) = if is_archive { (new_archive(), None) } else { new_database(world) };
+        let is_restored = world.run(*host, &line).await.is_ok();
+        world.notes.borrow_mut().origin = origin.filter(|_| is_restored);
+        if is_restored {
+            return;
+        }
+    }
 }
 
 /// Renames the database that the program has used under the mistyped path.
@@ -321,7 +347,10 @@ async fn restore_zones(
             world
                 .run(
                     *primary,
-                    &format!("app apply {}", write_definition(*primary, Definition::Correct)),
+                    &format!(
+                        "app apply {}",
+                        write_definition(world, *primary, Definition::Correct)
+                    ),
                 )
                 .await;
         }
@@ -336,7 +365,7 @@ async fn restore_zones(
         world
             .run(
                 *standby,
-                &format!("app apply {}", write_definition(*standby, Definition::Correct)),
+                &format!("app apply {}", write_definition(world, *standby, Definition::Correct)),
             )
             .await;
     } else if status["state"] == "follows" && is_current && status["warning"].is_null() {
@@ -378,13 +407,20 @@ async fn verify(world: &World) {
             "shop is ready, but does not commit"
         );
         let (mut shop, origin) = (world.shop.borrow_mut(), world.notes.borrow().origin);
-        let found = shop.databases.values().next().map(|(_, origin)| *origin);
+        let found = shop.running.values().next().map(|it| it.origin);
         require!(
             Effect,
             origin.is_none() || origin == found,
             "shop has database {found:?}, but {origin:?} was restored"
         );
         shop.reset();
+    }
+    if world.features.confined {
+        confinement::verify(world).await;
+    }
+    if world.features.sharing {
+        services::verify(world).await;
+        events::verify(world).await;
     }
 }
 

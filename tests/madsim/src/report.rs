@@ -18,6 +18,10 @@ pub enum Property {
     Recovery,
     /// A singleton runs once in its zone.
     Exclusion,
+    /// A confined program has its own keys, locks and events, and no others. Zones see only what they share.
+    Isolation,
+    /// A subscriber receives each node's events once and in order, or is told that it has missed some.
+    Delivery,
 }
 
 /// Prints a line of the transcript, with the simulated time.

@@ -13,7 +13,7 @@ use crate::disks::FOUNDER;
 use crate::plan::{Action, Definition, Host, Plan, REMOTE};
 use crate::report::{require, say};
 use crate::world::{World, eventually};
-use crate::{apps, cluster, disks, inspect, program, recovery, stores};
+use crate::{apps, cluster, disks, events, inspect, recovery, stores, watchdog};
 
 const SETUP_TIME: Duration = Duration::from_secs(60);
 /// The operator interrupts a casual command, such as a watch, after this time.
@@ -27,8 +27,11 @@ pub fn simulate(plan: Plan) {
     runtime.set_allow_system_thread(true);
     runtime.block_on(async move {
         let world = Rc::new(World::new(&plan));
-        program::install(Rc::clone(&world));
+        watchdog::install(Rc::clone(&world));
         set_up(&world).await;
+        for host in world.hosts.iter().filter(|_| plan.features.sharing) {
+            spawn_local(events::run(Rc::clone(&world), *host));
+        }
         let mut pending: Vec<JoinHandle<()>> = Vec::new();
         for step in plan.steps {
             sleep(Duration::from_millis(step.after_ms)).await;
@@ -100,7 +103,10 @@ async fn set_up(world: &World) {
     }
     if world.has_shop {
         world
-            .run(FOUNDER, &format!("app apply {}", write_definition(FOUNDER, Definition::Correct)))
+            .run(
+                FOUNDER,
+                &format!("app apply {}", write_definition(world, FOUNDER, Definition::Correct)),
+            )
             .await;
         let (load, _) = new_database(world);
         eventually(SETUP_TIME, async || world.run(FOUNDER, &load).await.is_ok()).await;

@@ -1,6 +1,6 @@
 //! Commands on stores, and their effects.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -232,8 +232,10 @@ async fn back_up(world: &World, host: Host) {
     backup.registry.retain(|key, _| after.registry.contains_key(key));
     let document = output.document();
     let created = if document["backup"].is_object() { &document["backup"] } else { &document };
-    backup.orders =
-        backup.orders.filter(|_| after.orders.is_some() && created["databases"][0].is_string());
+    let is_complete = created["databases"][usize::from(world.features.uploads)].is_string();
+    let orders = backup.orders.zip(after.orders).filter(|_| is_complete);
+    backup.orders = orders.map(|(before, after)| &before & &after);
+    backup.finished = Some(Instant::now());
     backup.id = created["id"].as_str().expect("a backup has an id").to_owned();
     let verified = world.look(host, &format!("backup verify backups/ --id {}", backup.id)).await;
     require!(Effect, verified.code != 6, "the new backup is damaged: {}", verified.stderr);

@@ -11,13 +11,17 @@ use tokio::os::{KILLED, Process};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::catalogue::arguments;
+use crate::events::Events;
+use crate::http;
 use crate::ledger::{Contents, Ledger};
-use crate::plan::{CLUSTER, Fault, HOSTS, Host, Plan, REMOTE};
+use crate::plan::{CLUSTER, Fault, Features, HOSTS, Host, Plan, REMOTE};
 use crate::program::Shop;
-use crate::report::{require, say};
+use crate::report::{Property, fail, require, say};
 
 /// The operator interrupts a command after this time.
 pub const PATIENCE: Duration = Duration::from_secs(20);
+/// Time within which a system that reports no problem must work.
+const SETTLE_TIME: Duration = Duration::from_secs(60);
 
 pub fn address(host: Host) -> IpAddr {
     [10, 0, 0, host as u8 + 1].into()
@@ -70,6 +74,7 @@ pub struct Machine {
 #[derive(Clone, Default)]
 pub struct Backup {
     pub id: String,
+    pub finished: Option<Instant>,
     pub stores: BTreeMap<String, Contents>,
     pub registry: Contents,
     /// The orders of `shop`, if they are known.
@@ -99,6 +104,7 @@ pub struct Notes {
 #[derive(Default)]
 pub struct World {
     pub has_shop: bool,
+    pub features: Features,
     pub hosts: Vec<Host>,
     pub machines: RefCell<[Machine; HOSTS.len()]>,
     cut_links: RefCell<BTreeSet<(Host, Host)>>,
@@ -108,6 +114,9 @@ pub struct World {
     pub stores: RefCell<BTreeMap<String, Ledger>>,
     pub registry: RefCell<Ledger>,
     pub shop: RefCell<Shop>,
+    /// Held by the watchdog of `shop` on each host.
+    pub watchdog_locks: [tokio::sync::Mutex<()>; HOSTS.len()],
+    pub events: RefCell<Events>,
     pub backup: RefCell<Option<Backup>>,
     pub notes: RefCell<Notes>,
 }
@@ -118,6 +127,7 @@ impl World {
         let stores = RefCell::new([("main".to_owned(), Ledger::default())].into());
         World {
             has_shop: plan.shop,
+            features: plan.features,
             hosts,
             stores,
             parser: RefCell::new(crate::cli::commands()),
@@ -137,7 +147,8 @@ impl World {
         self.machines.borrow()[host].id.clone()
     }
 
-    fn spawn(&self, host: Host, line: &str) -> Process {
+    /// Starts a command in the background.
+    pub fn spawn(&self, host: Host, line: &str) -> Process {
         let mut line = format!("quorate --data {} {line}", HOSTS[host]);
         for host in &self.hosts {
             line = line.replace(&format!("@{}", HOSTS[*host]), &self.id(*host));
@@ -246,7 +257,7 @@ impl World {
         let address = address(host);
         let node = self.spawn(
             host,
-            &format!("{command} --apps --listen {address}:4470 --http 127.0.0.1:4480"),
+            &format!("{command} --apps --listen {address}:4470 --http {}", http::ADDRESS),
         );
         let mut machines = self.machines.borrow_mut();
         (machines[host].node, machines[host].is_off) = (Some(node), false);
@@ -296,7 +307,7 @@ impl World {
                 Process::on(address(host)).iter().for_each(Process::kill);
             }
             (Fault::CrashProgram, _) => {
-                self.shop.borrow().running.values().for_each(|crash| crash.notify_one())
+                self.shop.borrow().running.values().for_each(|it| it.crash.notify_one())
             }
             (Fault::Isolate, _) => {
                 say(format_args!("# {name} is cut off"));
@@ -366,4 +377,15 @@ pub async fn eventually(limit: Duration, mut condition: impl AsyncFnMut() -> boo
         pause = (pause * 2).min(Duration::from_secs(3));
     }
     true
+}
+
+/// Repeats a check of a healthy system until it passes. Ends the run if that takes too long.
+pub async fn insist(mut check: impl AsyncFnMut() -> Result<(), String>) {
+    let mut result = Ok(());
+    eventually(SETTLE_TIME, async || {
+        result = check().await;
+        result.is_ok()
+    })
+    .await;
+    result.unwrap_or_else(|why| fail(Property::Recovery, why));
 }

@@ -10,6 +10,7 @@ use quorate_core::apps::record::{APPS, Key, View};
 use quorate_core::apps::sharing::{EventImport, EventRequest};
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::{Gate, ZoneId};
+use quorate_core::machine::bug;
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
@@ -130,6 +131,9 @@ impl Bridge {
                 deliver(FeedItem::ZoneGap);
             }
             *cursor = next.or(*cursor);
+            bug!(zone_gap_is_not_reported => if matches!(message, Message::Gap) {
+                continue;
+            });
             match message {
                 Message::Refused(why) => return Err(io::Error::other(why)),
                 Message::Gap => deliver(FeedItem::ZoneGap),

@@ -12,6 +12,7 @@ use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::{App, Moved, State, View};
 use quorate_core::apps::replicas::{Replicas, better_node_for_restore};
 use quorate_core::apps::words::{Id, Name};
+use quorate_core::machine::bug;
 use quorate_core::replication::timeline::resolution_ms;
 use tokio::time::timeout;
 
@@ -61,6 +62,9 @@ impl Apps<'_> {
         let is_running = self.runs_here(&view, &names, name, app)?;
         let (me, mut plan, mut docs) = (self.hosted.node.id(), Vec::new(), Vec::new());
         for database in databases {
+            bug!(restore_leaves_the_files => if app.definition.is_archive(database) {
+                continue;
+            });
             let copy =
                 self.hosted.apps.as_ref().and_then(|it| it.database(&app.definition, database));
             let copy = copy.ok_or_else(|| {

@@ -1,0 +1,156 @@
+//! A simulated watchdog. It speaks the real one's protocol with the node, and runs its program as a future.
+
+use std::future::pending;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use quorate_platform::clock::boot_ns;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, WriteHalf};
+use tokio::net::TcpStream as Socket;
+use tokio::os::Process;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use crate::archiver::{Archiver, Request};
+use crate::plan::Host;
+use crate::program::Program;
+use crate::world::{World, host_of};
+
+/// Time that a program takes to stop.
+const STOP_TIME: Duration = Duration::from_millis(150);
+pub const EXITED: &str = "it exited with code 0";
+
+/// What the node has told the watchdog.
+#[derive(Default)]
+struct Commands {
+    /// The number of the last commit that was answered, and whether it is replicated.
+    synced: (u64, bool),
+    stop_at: Option<Instant>,
+    is_disconnected: bool,
+}
+
+/// The program's side of the watchdog.
+pub struct Gate {
+    events: WriteHalf<Socket>,
+    commands: watch::Receiver<Commands>,
+    commits: u64,
+}
+
+impl Gate {
+    async fn send(&mut self, event: Value) {
+        let _ = self.events.write_all(format!("{event}\n").as_bytes()).await;
+    }
+
+    /// Waits for the replicas of the database with this index. Returns whether the commit succeeds.
+    pub async fn commit(&mut self, database: usize) -> bool {
+        self.commits += 1;
+        let number = self.commits;
+        self.send(json!({ "syncs": [number, database] })).await;
+        let answer = self.commands.wait_for(|it| it.synced.0 == number || it.is_disconnected).await;
+        answer.is_ok_and(|it| it.synced == (number, true))
+    }
+
+    pub fn has_node(&self) -> bool {
+        !self.commands.borrow().is_disconnected
+    }
+
+    /// Waits until the program has been asked to stop, and has had the time for it.
+    pub async fn stopped(&mut self) {
+        let commands = self.commands.wait_for(|it| it.stop_at.is_some()).await;
+        let stop_at = commands.ok().and_then(|it| it.stop_at);
+        sleep_until(stop_at.expect("the watchdog outlives its program")).await;
+    }
+
+    async fn started(&mut self) {
+        // No real process has this id, so the node's signals reach nothing.
+        self.send(json!({ "started": i32::MAX })).await;
+    }
+}
+
+/// Lets nodes start watchdogs. No other program exists.
+pub fn install(world: Rc<World>) {
+    tokio::os::set_exec(Rc::new(move |command, socket| {
+        let node = Process::current();
+        let (machine, watchdog) = (node.machine, watchdog(Rc::clone(&world), node, socket));
+        let is_watchdog = command.get_args().next()? == "--guard";
+        is_watchdog.then(|| Process::start("watchdog", machine, watchdog))
+    }));
+}
+
+async fn watchdog(world: Rc<World>, node: Process, socket: Socket) -> u8 {
+    let (lines, events) = socket.into_split();
+    let mut lines = BufReader::new(lines).lines();
+    let parse = |line: String| serde_json::from_str::<Value>(&line).expect("a command is JSON");
+    let Ok(Some(start)) = lines.next_line().await else { return 1 };
+    let (spec, host) = (parse(start)["start"].take(), host_of(node.machine));
+    let instant = |ns: u64| Instant::now() + Duration::from_nanos(ns.saturating_sub(boot_ns()));
+    let mut deadline = spec["until"].as_u64().map(instant);
+    let (commands, receiver) = watch::channel(Commands::default());
+    let mut gate = Gate { events, commands: receiver, commits: 0 };
+    let how = {
+        let mut program = pin!(run(&world, (host, node), &spec, &mut gate));
+        loop {
+            let has_node = !commands.borrow().is_disconnected;
+            let expiry = async {
+                match deadline {
+                    Some(deadline) if deadline <= Instant::now() => {}
+                    Some(deadline) => sleep_until(deadline).await,
+                    None => pending().await,
+                }
+            };
+            let command = tokio::select! {
+                biased;
+                () = expiry => break "its lease has expired".to_owned(),
+                line = lines.next_line(), if has_node => line.ok().flatten().map(parse).unwrap_or_default(),
+                how = &mut program => break how.map_or_else(|why| why, str::to_owned),
+            };
+            if command == "kill" {
+                break "it was killed".to_owned();
+            }
+            deadline = command["until"].as_u64().map(instant).or(deadline);
+            commands.send_modify(|it| {
+                it.is_disconnected = command.is_null();
+                if let Some(number) = command["synced"][0].as_u64() {
+                    it.synced = it.synced.max((number, command["synced"][1] == true));
+                }
+                if command == "stop" || it.is_disconnected {
+                    it.stop_at.get_or_insert(Instant::now() + STOP_TIME);
+                }
+            });
+        }
+    };
+    gate.send(json!({ "ended": how })).await;
+    0
+}
+
+/// Runs the program in `spec`, and returns how it ended.
+async fn run(
+    world: &Rc<World>,
+    (host, node): (Host, Process),
+    spec: &Value,
+    gate: &mut Gate,
+) -> Result<&'static str, String> {
+    if spec["run"][0] == "web" {
+        gate.started().await;
+        gate.stopped().await;
+        return Ok(EXITED);
+    }
+    // The real watchdog waits for its predecessor's file lock.
+    let _lock = world.watchdog_locks[host].lock().await;
+    let mut archiver = match serde_json::from_value(spec["files"].clone()).expect("a valid spec") {
+        Some(config) => Some(Archiver::start(config, gate).await?),
+        None => None,
+    };
+    if spec["run"][0] != "shop" {
+        return Err("cannot run the program: no such file".to_owned());
+    }
+    let program = Program::start(world, (host, node), &spec["env"])?;
+    gate.started().await;
+    let how = program.run(gate, &mut archiver).await?;
+    if let Some(archiver) = archiver.as_mut().filter(|_| gate.has_node()) {
+        archiver.perform(Request::Stop, gate).await?;
+    }
+    Ok(how)
+}
