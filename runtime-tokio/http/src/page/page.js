@@ -68,7 +68,7 @@ async function refresh() {
 /** Shows the first items of each list that contain every word of the search. Lists have their problems first. */
 function filter() {
   const words = search.value.toLowerCase().split(/\s+/);
-  const lists = [...now.querySelectorAll('.apps, .moves, #nodes .scroll:first-of-type tbody')];
+  const lists = [...now.querySelectorAll('.apps, .moves, #nodes .scroll:first-of-type tbody, #names tbody')];
   search.hidden = lists.length === 0;
   for (const list of lists) {
     let matches = 0;
