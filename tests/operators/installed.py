@@ -64,11 +64,10 @@ mount -t overlay overlay -o "lowerdir=/,upperdir=$1/upper,workdir=$1/work" "$roo
 mount -t proc proc "$root/proc"
 mount -t sysfs -o ro sysfs "$root/sys"
 mount -t cgroup2 none "$root/sys/fs/cgroup"
-for place in run tmp dev; do mount -t tmpfs none "$root/$place"; done
-for device in null zero full random urandom tty; do
-    touch "$root/dev/$device"
-    mount --bind "/dev/$device" "$root/dev/$device"
-done
+for place in run tmp; do mount -t tmpfs none "$root/$place"; done
+mount -t tmpfs -o mode=755 none "$root/dev"
+# Copies, not bind mounts: a container runtime changes the owner of /dev/null.
+for device in null zero full random urandom tty; do cp -a "/dev/$device" "$root/dev/"; done
 mkdir "$root/dev/pts" "$root/dev/shm" "$root/dev/mqueue"
 mount -t devpts -o newinstance,ptmxmode=0666 devpts "$root/dev/pts"
 ln -s pts/ptmx "$root/dev/ptmx"
