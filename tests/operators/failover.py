@@ -18,8 +18,8 @@ from check import HERE, Node, Prometheus, until
 
 SCREENS = [("desktop", 1280, False), ("desktop-dark", 1280, True), ("phone", 390, False), ("phone-dark", 390, True)]
 DEFINITIONS = {
-    "shop": 'run = ["sleep", "1000"]\ndatabase.main = { path = "main.db" }',
-    "gateway": 'run = ["sleep", "1000"]\nmode = "pool"\ncount = 2',
+    "shop": 'run = ["sleep", "1000"]\ndatabase.main = { path = "main.db" }\nsnapshots.to = "SNAPSHOTS"',
+    "gateway": 'run = ["sleep", "1000"]\nmode = "pool"\ncount = 2\nhealth.alive.run = ["true"]',
     "worker": 'run = ["sh", "-c", "exit 7"]',
 }
 
@@ -37,7 +37,9 @@ def deploy(nodes: dict[str, Node], home: Path) -> None:
     files.mkdir(parents=True)
     with closing(sqlite3.connect(files / "main.db")) as database:
         database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE t (n)")
-    for name, text in DEFINITIONS.items():
+    (home / "snapshots").mkdir()
+    for name, template in DEFINITIONS.items():
+        text = template.replace("SNAPSHOTS", str(home / "snapshots"))
         (home / "app.toml").write_text(f'name = "{name}"\n{text}\n')
         first.command("app", "apply", str(home / "app.toml"))
     until("shop is replicated", lambda: 'in_sync{app="shop",database="main"} 3' in metrics(first))
