@@ -241,6 +241,8 @@ pub struct Cluster {
     reported_health: Health,
     last_request_id: u64,
     counters: Counters,
+    /// See [`Cluster::duplicate_requests`].
+    duplicate_requests: u64,
 }
 
 /// Context and buffers for handling one input.
@@ -308,6 +310,7 @@ impl Cluster {
             reported_health: Health::Outside,
             last_request_id: 0,
             counters: Counters::default(),
+            duplicate_requests: 0,
         }
     }
 

@@ -279,6 +279,12 @@ impl Content {
         self.fetches.len()
     }
 
+    /// Returns the maximum number of part requests in flight to `peer`, if it is connected.
+    #[must_use]
+    pub fn window(&self, peer: &NodeId) -> Option<usize> {
+        self.peers.get(peer).map(|peer| peer.window)
+    }
+
     /// Returns whether a reader is waiting for this blob while unconnected providers are being
     /// searched for.
     #[must_use]

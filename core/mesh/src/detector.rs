@@ -142,6 +142,18 @@ pub enum Status {
     Dead,
 }
 
+/// The failure detector's counters since the start, over all peers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Counters {
+    /// Pings sent.
+    pub sent: u64,
+    /// Pings after which nothing arrived from the peer until the next one was due.
+    pub missed: u64,
+    /// Times that a peer became suspect.
+    pub suspected: u64,
+}
+
 /// The failure detector of one node. See the [module documentation](self).
 ///
 /// A peer is monitored from `Link { up: true }` to `Link { up: false }`. When its link goes down,
@@ -158,6 +170,7 @@ pub struct Detector {
     last_step: Time,
     /// End of the grace period after a local pause. No peer's status worsens before it.
     grace_until: Time,
+    counters: Counters,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -191,6 +204,7 @@ impl Detector {
             next: None,
             last_step: Time::ZERO,
             grace_until: Time::ZERO,
+            counters: Counters { sent: 0, missed: 0, suspected: 0 },
         }
     }
 
@@ -236,6 +250,12 @@ impl Detector {
         self.peers.iter().map(|(id, peer)| (*id, peer.status))
     }
 
+    /// Returns the counters.
+    #[must_use]
+    pub fn counters(&self) -> Counters {
+        self.counters
+    }
+
     fn link_up(&mut self, cx: Cx, id: NodeId, fx: &mut dyn Effects<Self>) {
         if self.peers.contains_key(&id) {
             // This is a new connection, so pings sent on the old one will not be answered.
@@ -249,6 +269,7 @@ impl Detector {
         }
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.probes.clear();
+            self.counters.sent += 1;
             peer.ping(cx, id, &mut cx.random("detector"), fx);
             self.next = earliest(self.next, Some(peer.due(self.grace_until)));
         }
@@ -292,6 +313,7 @@ impl Detector {
             if peer.worsens_at(self.grace_until).is_some_and(|at| at <= cx.now) {
                 if peer.status == Status::Alive {
                     peer.become_status(cx.now, Status::Suspect);
+                    self.counters.suspected += 1;
                     fx.emit(Event::Suspect { peer: *id });
                 } else {
                     peer.become_status(cx.now, Status::Dead);
@@ -299,6 +321,8 @@ impl Detector {
                 }
             }
             if peer.ping_at <= cx.now {
+                self.counters.missed += u64::from(peer.is_silent_since_ping());
+                self.counters.sent += 1;
                 peer.ping(cx, *id, &mut random, fx);
             }
             self.next = earliest(self.next, Some(peer.due(self.grace_until)));
@@ -397,6 +421,12 @@ impl MonitoredPeer {
     fn become_status(&mut self, now: Time, status: Status) {
         self.status = status;
         self.since = now;
+    }
+
+    /// Returns whether nothing has arrived since the last ping. On a link that is merely slow, the
+    /// replies to earlier pings do.
+    fn is_silent_since_ping(&self) -> bool {
+        self.probes.back().is_some_and(|(_, sent)| *sent >= self.last_received)
     }
 
     fn timeout_us(&self) -> u64 {

@@ -159,6 +159,8 @@ pub struct Mux {
     incoming_data: Option<(StreamId, usize)>,
     changes: Vec<Change>,
     carried: Carried,
+    /// Times that a stream ran out of credit since the last call of [`Mux::stalls`].
+    stalls: u64,
 }
 
 /// Traffic counters of a connection, with bytes indexed by [class](Class::ALL).
@@ -198,6 +200,7 @@ impl Mux {
             incoming_data: None,
             changes: Vec::new(),
             carried: Carried::default(),
+            stalls: 0,
         }
     }
 
@@ -311,6 +314,16 @@ impl Mux {
     #[must_use]
     pub fn streams(&self) -> usize {
         self.streams.len()
+    }
+
+    /// Iterates over the sizes of the streams' receive windows, in bytes.
+    pub fn windows(&self) -> impl Iterator<Item = u64> {
+        self.streams.values().map(|stream| stream.window)
+    }
+
+    /// Returns how often a stream has had data but no credit since the previous call.
+    pub fn stalls(&mut self) -> u64 {
+        core::mem::take(&mut self.stalls)
     }
 
     /// Asserts that the totals match the per-stream state.
@@ -576,6 +589,7 @@ impl Mux {
             lane.ready.remove(&id);
             if !stream.to_send.is_empty() && stream.blocked_at < stream.credit {
                 stream.blocked_at = stream.credit;
+                self.stalls += 1;
                 self.queue_frame(BLOCKED, id);
             }
             return;

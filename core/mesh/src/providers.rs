@@ -119,6 +119,20 @@ pub enum Event {
     Sought(Hash),
 }
 
+/// Provider discovery's counters since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[non_exhaustive]
+pub struct Counters {
+    /// Announcements that this node made because its topics, searches or address had changed.
+    pub published: u64,
+    /// Announcements that this node made only to renew the TTL.
+    pub refreshed: u64,
+    /// New announcements of other nodes that were stored.
+    pub received: u64,
+    /// Announcements dropped because their TTL had ended.
+    pub expired: u64,
+}
+
 /// One node's provider discovery state. See the [module documentation](self).
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Providers {
@@ -133,6 +147,7 @@ pub struct Providers {
     compare_at: Option<Time>,
     /// The number of invalid announcements received.
     refused: u64,
+    counters: Counters,
 }
 
 /// A neighbour.
@@ -159,6 +174,7 @@ impl Providers {
             waiting: BTreeMap::new(),
             compare_at: None,
             refused: 0,
+            counters: Counters::default(),
         }
     }
 
@@ -182,6 +198,12 @@ impl Providers {
     #[must_use]
     pub fn refused(&self) -> u64 {
         self.refused
+    }
+
+    /// Returns the counters.
+    #[must_use]
+    pub fn counters(&self) -> Counters {
+        self.counters
     }
 
     fn command(&mut self, cx: Cx, command: Command) {
@@ -259,6 +281,7 @@ impl Providers {
                 }
             }
         }
+        self.counters.received += 1;
         self.store_and_schedule(cx, from, announcement, left_ms);
     }
 
@@ -306,7 +329,7 @@ impl Providers {
     /// Drops expired announcements, and compares tables with the new neighbours and one random
     /// neighbour.
     fn expire_and_compare(&mut self, cx: Cx, fx: &mut dyn Effects<Providers>) {
-        self.table.expire(cx.now);
+        self.counters.expired += self.table.expire(cx.now);
         self.compare_at = (!self.table.is_empty()).then(|| cx.now.after_ms(COMPARE_MS));
         let drawn = cx.entropy.checked_rem(self.peers.len() as u64);
         let due = self.peers.iter_mut().enumerate().filter_map(|(at, (id, peer))| {
@@ -334,7 +357,9 @@ impl Machine for Providers {
             Input::Link { peer, up: true } => self.link(cx.now, peer, fx),
             Input::Link { peer, up: false } => drop(self.peers.remove(&peer)),
         }
-        if let Some(announcement) = self.own.announce(cx) {
+        if let Some((announcement, is_changed)) = self.own.announce(cx) {
+            self.counters.published += u64::from(is_changed);
+            self.counters.refreshed += u64::from(!is_changed);
             self.store_and_schedule(cx, cx.me, Arc::new(announcement), LIFE_MS);
         }
         self.relay_due(cx.now, fx);

@@ -175,6 +175,12 @@ impl Mirror {
         self.server.as_ref().map(|server| server.gone().clone()).unwrap_or_default()
     }
 
+    /// Returns the number of garbage collections since startup that evicted something.
+    #[must_use]
+    pub fn collections(&self) -> u64 {
+        self.server.as_ref().map_or(0, |server| server.collections)
+    }
+
     /// Returns the time on the mirror's clock at the last input, in milliseconds. Leases expire by
     /// this clock.
     #[must_use]

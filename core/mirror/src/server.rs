@@ -74,6 +74,8 @@ pub(super) struct Server {
     evictions: BTreeMap<u64, Eviction>,
     /// The number and total bytes of the stores removed since startup, by reason.
     gone: BTreeMap<Reason, (u64, u64)>,
+    /// The number of collections since startup that evicted something.
+    pub(super) collections: u64,
     next_eviction: u64,
     next_ticket: u64,
     /// Receipts that are waiting for the host to describe the store, by request ID.
@@ -96,6 +98,7 @@ impl Server {
             surveyed: false,
             evictions: BTreeMap::new(),
             gone: BTreeMap::new(),
+            collections: 0,
             next_eviction: 0,
             next_ticket: 0,
             receipts: BTreeMap::new(),
@@ -522,7 +525,9 @@ impl Server {
         if !self.surveyed {
             return;
         }
-        for going in self.books.plan(low_bytes) {
+        let plan = self.books.plan(low_bytes);
+        self.collections += u64::from(!plan.is_empty());
+        for going in plan {
             match going.owner {
                 Some(owner) => {
                     self.record_eviction(step, going);

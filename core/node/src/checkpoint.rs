@@ -487,6 +487,7 @@ impl Node {
                 let retained = store.lasting(&checkpoint.marks);
                 if root(&retained) != checkpoint.root {
                     pending.contradicted = true;
+                    self.counters.invalid_checkpoints += 1;
                     step.fx.emit(Event::Notice(Notice::CheckpointDiffers(pending.digest)));
                     return false;
                 }

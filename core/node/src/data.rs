@@ -471,7 +471,7 @@ impl Node {
                         // Return the orphan to its author, which has lost it and would otherwise
                         // fork its chain by reusing the sequence number.
                         let lost = News(vec![orphan.entry.bytes().clone()]);
-                        return step.fx.send(peer, Message::News(lost));
+                        return self.send_gossip(step, peer, Message::News(lost));
                     }
                     let command = gap::Command::NotHeld { peer, author, from };
                     return self.feed_gap(step, Input::Command(command));

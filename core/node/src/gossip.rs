@@ -72,13 +72,12 @@ impl Node {
             Plan::Nothing => {}
             Plan::Sync => self.sync_soon(step),
             Plan::Push(to, news) => {
-                let fx = &mut *step.fx;
                 for peer in to {
                     bug!(shown_before_durable => {
-                        fx.send_now(peer, Message::News(news.clone()));
+                        step.fx.send_now(peer, Message::News(news.clone()));
                         continue;
                     });
-                    fx.send(peer, Message::News(news.clone()));
+                    self.send_gossip(step, peer, Message::News(news.clone()));
                 }
             }
         }
@@ -98,7 +97,9 @@ impl Node {
                 pushed.entry(child).or_default().push(entry.clone());
             }
         }
-        pushed.into_iter().for_each(|(child, news)| step.fx.send(child, Message::News(News(news))));
+        for (child, news) in pushed {
+            self.send_gossip(step, child, Message::News(News(news)));
+        }
     }
 
     /// Sends the announcements that are due, and requests announced entries that were not pushed in
@@ -106,8 +107,8 @@ impl Node {
     pub(super) fn send_due_gossip(&mut self, step: &mut Step<'_>) {
         for due in self.exchange.spread.due(step.cx.now) {
             match due {
-                Due::Word(peer, ihave) => step.fx.send(peer, Message::Word(ihave)),
-                Due::Tree(peer, message) => step.fx.send(peer, Message::Tree(message)),
+                Due::Word(peer, ihave) => self.send_gossip(step, peer, Message::Word(ihave)),
+                Due::Tree(peer, message) => self.send_gossip(step, peer, Message::Tree(message)),
                 Due::Ask { author, to, by } => self.request_announced(step, author, to, by),
             }
         }

@@ -26,6 +26,7 @@
 //! - `log`: persisting records and deleting obsolete ones. `reads`: reading entry bodies, which the
 //!   host stores. `restore`: replaying the record log at startup. `image`: the index snapshot,
 //!   which avoids most of that replay.
+//! - `counters`: counters for monitoring.
 //! - `children`: feeding inputs to the child machines and dispatching their events.
 //!
 //! A node may also take part in a [`Cluster`], which is independent of the store and has its own
@@ -49,6 +50,7 @@ pub mod blob_collector;
 mod catch_up;
 mod checkpoint;
 mod children;
+mod counters;
 mod data;
 mod forks;
 mod gossip;
@@ -79,6 +81,7 @@ use alloc::vec::Vec;
 use catch_up::CatchUp;
 use checkpoint::Checkpoints;
 use children::{ChildEvent, Children};
+use counters::OwnCounters;
 use data::Exchange;
 use history::{History, ago};
 use links::Peers;
@@ -96,6 +99,7 @@ use sampling::SamplingConfig;
 use sealing::LateKeys;
 
 pub use checkpoint::Proposal;
+pub use counters::{Counters, GossipCounters};
 pub use image::Image;
 pub use message::{
     Body, Command, Contact, Disconnect, Event, Holds, JoinError, Message, Notice, Plan, Record,
@@ -179,6 +183,7 @@ pub struct Node {
     late_keys: LateKeys,
     catch_up: CatchUp,
     sampling: SamplingConfig,
+    counters: OwnCounters,
     /// Whether this node is a mirror, which only holds the store for its owners.
     mirror_mode: bool,
     /// Set while there is no space for more entries. Holds the maximum size in bytes of a snapshot
@@ -219,6 +224,7 @@ impl Node {
             late_keys: LateKeys::default(),
             catch_up: CatchUp::default(),
             sampling: SamplingConfig::default(),
+            counters: OwnCounters::default(),
             mirror_mode: false,
             full: None,
         }
@@ -408,6 +414,7 @@ impl Node {
         if !matches!(message, Message::Detector(_)) {
             self.feed_detector(step, Input::Command(detector::Command::Heard(from)));
         }
+        self.counters.gossip_received.count(&message);
         // Drop entries while full. An unacknowledged page is sent again later, and may fit then.
         let is_dropped = self.full.is_some() && message.brings_entries();
         bug!(full_nodes_take_pushes =>

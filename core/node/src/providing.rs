@@ -99,6 +99,13 @@ impl Node {
     }
 
     pub(super) fn on_content_event(&mut self, step: &mut Step<'_>, event: content::Event) {
+        match &event {
+            content::Event::Got { readers, .. } => {
+                self.counters.shared_blob_parts += readers.len().saturating_sub(1) as u64;
+            }
+            content::Event::Wrong { .. } => self.counters.invalid_blob_parts += 1,
+            _ => {}
+        }
         match event {
             content::Event::Seek { content, again } => self.seek(step, content, again),
             // Blob events do not depend on the log, so they need not wait for it to be durable.

@@ -73,7 +73,7 @@ impl Node {
             ReadPurpose::News { peer } if !self.peers.open.contains_key(&peer) => {}
             ReadPurpose::News { peer } => {
                 let news = entries.iter().map(|entry| entry.bytes().clone()).collect();
-                step.fx.send(peer, Message::News(News(news)));
+                self.send_gossip(step, peer, Message::News(News(news)));
             }
             ReadPurpose::Story { peer, author, seq } => {
                 self.send_branch(step, peer, author, seq, &entries);

@@ -359,6 +359,9 @@ impl Node {
         };
         self.drop_snapshot();
         step.notice(Notice::SnapshotRefused { from, error });
+        let is_incomplete = matches!(error, SnapshotError::CutShort | SnapshotError::Silent);
+        self.counters.invalid_snapshots +=
+            u64::from(!is_incomplete && !self.checkpoints.replies_ambiguous);
         // A late reply to an earlier request may have caused a gap, which is not the peer's fault.
         if self.checkpoints.replies_ambiguous {
             return self.broadcast_base(step, None);

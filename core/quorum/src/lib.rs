@@ -135,6 +135,8 @@ pub struct Quorum {
     rollouts: Vec<(ProposalId, Reports)>,
     burst: Burst,
     refusals: Refusals,
+    /// See [`Quorum::quorum_checks`].
+    quorum_checks: u64,
     frozen: bool,
     /// The rollout whose earlier waves are healthy, and since when.
     healthy_since: Option<(ProposalId, Time)>,
@@ -182,6 +184,7 @@ impl Quorum {
             rollouts: Vec::new(),
             burst: Burst::default(),
             refusals: Refusals::default(),
+            quorum_checks: 0,
             frozen: false,
             healthy_since: None,
             quorate_since: None,
@@ -217,6 +220,12 @@ impl Quorum {
     #[must_use]
     pub fn refusals(&self) -> &Refusals {
         &self.refusals
+    }
+
+    /// Returns how often the votes have been counted since startup.
+    #[must_use]
+    pub fn quorum_checks(&self) -> u64 {
+        self.quorum_checks
     }
 
     /// Returns whether the network is frozen: no maintainer has voted for too long.
@@ -442,6 +451,7 @@ impl Quorum {
         let counts = self.kept.tally.counts(now, self.config.lifetime_s);
         let may_run = |proposal: &Proposal| self.kept.admits(proposal).is_ok();
         let result = TallyResult::of(&counts, &self.kept.maintainers, may_run);
+        self.quorum_checks += 1;
         let previous = core::mem::replace(&mut self.standing, result);
         let proposal = match &self.standing {
             TallyResult::Quorum(proposal) => proposal.clone(),

@@ -4,6 +4,7 @@
 
 mod apps;
 mod mirrors;
+mod protocols;
 mod rollouts;
 
 use std::fs;
@@ -24,6 +25,7 @@ use quorate_runtime_tokio::disk::storage::FILE_NAME;
 use quorate_runtime_tokio::host::handle::{Metrics, Offence};
 use quorate_runtime_tokio::node::status::Status;
 
+use self::protocols::StoreState;
 use super::Front;
 use super::access::Caller;
 use super::exposition::{Exposition, Format};
@@ -50,7 +52,9 @@ pub(super) async fn metrics(
     let mut out = Exposition::new(format);
     checks(&mut out, &state).await?;
     process(&mut out, &state);
-    stores(&mut out, &all_stores(&state).await?);
+    let open_stores = all_stores(&state).await?;
+    stores(&mut out, &open_stores);
+    protocols::export(&mut out, &state, &open_stores).await;
     writes(&mut out, &state).await?;
     links(&mut out, &status);
     each_peer(&mut out, &status, &peers);
@@ -101,6 +105,13 @@ fn backups(out: &mut Exposition, state: &Front) {
         "Start time of the latest complete backup, as a Unix timestamp; 0 if there is none",
     );
     out.sample(&[], status.last.as_ref().map_or(0, |last| last.created_ms) as f64 / 1e3);
+    out.gauge(
+        "quorate_backup_interval_seconds",
+        "Time between scheduled backups, if there are any",
+    );
+    if let Some(every_ms) = status.every_ms {
+        out.sample(&[], every_ms as f64 / 1e3);
+    }
     out.gauge("quorate_backup_bytes", "Size of the latest complete backup, before compression");
     out.sample(&[], status.last.as_ref().map_or(0, |last| last.bytes));
     out.counter(
@@ -159,12 +170,16 @@ fn process(out: &mut Exposition, state: &Front) {
     }
 }
 
-/// Returns the status of each store that is open on this node, by name.
-async fn all_stores(state: &Front) -> Result<Vec<(String, Status)>, Problem> {
-    let status =
-        |store: Store| async move { store.hosted.node.quick_status().await.map_err(node_failure) };
-    let all = visit_all(&state.hosted, status).await?;
-    Ok(all.into_iter().filter_map(|(name, status)| Some((name, status.ok()?))).collect())
+/// Returns the state of each store that is open on this node, starting with the main store.
+async fn all_stores(state: &Front) -> Result<Vec<StoreState>, Problem> {
+    let read = |store: Store| async move {
+        let node = &store.hosted.node;
+        let status = node.quick_status().await.map_err(node_failure)?;
+        Ok((status, node.counters().await.map_err(node_failure)?))
+    };
+    let all = visit_all(&state.hosted, read).await?.into_iter();
+    let open = all.filter_map(|(name, read)| Some((name, read.ok()?)));
+    Ok(open.map(|(name, (status, counters))| (name, status, counters)).collect())
 }
 
 /// Exports whether each store accepts writes, including the stores that cannot be opened.
@@ -236,21 +251,21 @@ const COUNTERS: &[StoreMetric] = &[
     ),
 ];
 
-fn stores(out: &mut Exposition, stores: &[(String, Status)]) {
+fn stores(out: &mut Exposition, stores: &[StoreState]) {
     for (name, help, count) in GAUGES {
         out.gauge(name, help);
-        for (store, status) in stores {
+        for (store, status, _) in stores {
             out.sample(&[("store", store)], count(status));
         }
     }
     for (name, help, count) in COUNTERS {
         out.counter(name, help);
-        for (store, status) in stores {
+        for (store, status, _) in stores {
             out.sample(&[("store", store)], count(status));
         }
     }
     out.counter("quorate_entries_dropped_total", "Orphan entries that were dropped, by reason");
-    for (store, status) in stores {
+    for (store, status, _) in stores {
         let (expired, evicted) = status.node.orphans_dropped;
         out.sample(&[("store", store), ("reason", "expired")], expired)
             .sample(&[("store", store), ("reason", "evicted")], evicted);
@@ -259,7 +274,7 @@ fn stores(out: &mut Exposition, stores: &[(String, Status)]) {
         "quorate_entries_refused_total",
         "Entries from peers that were rejected, by reason",
     );
-    for (store, status) in stores {
+    for (store, status, _) in stores {
         for (why, count) in &status.node.refused {
             out.sample(&[("store", store), ("reason", &why.to_string())], count);
         }

@@ -1,6 +1,7 @@
 //! The metrics that a host collects.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_core::machine::NodeId;
 
@@ -50,6 +51,24 @@ pub struct Metrics {
     pub unroutable: u64,
     /// Number of messages dropped because they were too large for a frame.
     pub oversized: u64,
+}
+
+/// Flow control and throttling on all peer connections of a process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FlowMetrics {
+    /// Total size of the receive windows of all open streams.
+    pub window_bytes: u64,
+    /// Size of the largest receive window.
+    pub largest_window_bytes: u64,
+    /// Bytes that have been received but not yet read.
+    pub unread_bytes: u64,
+    /// Number of times that a stream had data to send, but the peer's window was full.
+    pub stalls: u64,
+    /// The upload limit in bytes per second, if there is one.
+    pub upload_limit: Option<u64>,
+    /// Total time during which the upload limit held data back.
+    pub upload_throttled: Duration,
 }
 
 /// Metrics of one open link.

@@ -36,11 +36,13 @@ use crate::net::tally::{Tallies, Tally};
 use crate::net::upload::{UploadLimiter, UploadSlot};
 
 pub(crate) use either::Stream;
+pub(crate) use flow::WeakConnections;
 pub(crate) use stream::{MuxStream, Priority};
 
 mod budget;
 mod crossing;
 mod either;
+mod flow;
 mod stream;
 
 /// Time without any stream after which a connection is closed.
@@ -524,6 +526,7 @@ impl ConnectionState {
         if let Some(tally) = &self.tally {
             let carried = self.mux.carried();
             tally.carried(carried);
+            tally.stalled(self.mux.stalls());
             if carried.refused > 0 {
                 tally.offended(peer, Offence::TooManyStreams, carried.refused);
             }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_core::machine::NodeId;
@@ -19,44 +20,66 @@ struct CounterTable {
     peers: BTreeMap<NodeId, Tally>,
     /// Totals of the peers that are no longer tracked individually.
     others: ConnectionMetrics,
+    stalls: Arc<AtomicU64>,
 }
 
 /// The counters of one peer. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Tally(Arc<Mutex<ConnectionMetrics>>);
+pub(crate) struct Tally {
+    metrics: Arc<Mutex<ConnectionMetrics>>,
+    /// Flow-control stalls, which are counted for all peers together.
+    stalls: Arc<AtomicU64>,
+}
 
 impl Tallies {
     /// Returns the counters of `peer`, creating them if necessary.
     pub(crate) fn of(&self, peer: NodeId) -> Tally {
         let mut books = lock(&self.0);
         if books.peers.len() >= MAX_PAST_PEERS && !books.peers.contains_key(&peer) {
-            let is_gone = |tally: &Tally| Arc::strong_count(&tally.0) == 1;
+            let is_gone = |tally: &Tally| Arc::strong_count(&tally.metrics) == 1;
             let departed =
                 books.peers.iter().find(|(_, tally)| is_gone(tally)).map(|(peer, _)| *peer);
             if let Some(tally) = departed.and_then(|departed| books.peers.remove(&departed)) {
-                books.others.add(&lock(&tally.0));
+                books.others.add(&lock(&tally.metrics));
             }
         }
-        books.peers.entry(peer).or_default().clone()
+        let stalls = Arc::clone(&books.stalls);
+        books.peers.entry(peer).or_insert_with(|| Tally { metrics: Arc::default(), stalls }).clone()
+    }
+
+    /// Returns how often a stream to any peer has run out of flow-control credit.
+    pub(crate) fn stalls(&self) -> u64 {
+        lock(&self.0).stalls.load(Ordering::Relaxed)
     }
 
     /// Returns the current counters per peer, and the total of all untracked peers.
     pub(crate) fn read(&self) -> (BTreeMap<NodeId, ConnectionMetrics>, ConnectionMetrics) {
         let books = lock(&self.0);
-        let read = |(peer, tally): (&NodeId, &Tally)| (*peer, *lock(&tally.0));
+        let read = |(peer, tally): (&NodeId, &Tally)| (*peer, *lock(&tally.metrics));
         (books.peers.iter().map(read).collect(), books.others)
     }
 }
 
 impl Tally {
     pub(crate) fn carried(&self, Carried { sent, received, .. }: Carried) {
-        lock(&self.0).add(&ConnectionMetrics { sent, received, ..ConnectionMetrics::default() });
+        lock(&self.metrics).add(&ConnectionMetrics {
+            sent,
+            received,
+            ..ConnectionMetrics::default()
+        });
+    }
+
+    /// Counts `more` times that a stream ran out of flow-control credit.
+    pub(crate) fn stalled(&self, more: u64) {
+        if more > 0 {
+            self.stalls.fetch_add(more, Ordering::Relaxed);
+        }
     }
 
     /// Counts `more` violations by `peer`. Warnings back off exponentially, because a peer can
     /// cause any number of them.
     pub(crate) fn offended(&self, peer: NodeId, offence: Offence, more: u64) {
-        let mut counted = lock(&self.0);
+        let mut counted = lock(&self.metrics);
         let before = counted.offences[offence as usize];
         let times = before + more;
         counted.offences[offence as usize] = times;
@@ -68,12 +91,12 @@ impl Tally {
 
     /// Counts `frames` frames of `class` that were dropped without being sent.
     pub(crate) fn dropped(&self, class: Class, frames: u64) {
-        lock(&self.0).dropped[class as usize] += frames;
+        lock(&self.metrics).dropped[class as usize] += frames;
     }
 
     /// Counts a stream that this end opened. `reused` is whether it used an existing connection.
     pub(crate) fn opened(&self, reused: bool) {
-        let mut counted = lock(&self.0);
+        let mut counted = lock(&self.metrics);
         counted.streams += 1;
         counted.reused += u64::from(reused);
     }
@@ -81,7 +104,7 @@ impl Tally {
 
 impl fmt::Debug for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        lock(&self.0).fmt(f)
+        lock(&self.metrics).fmt(f)
     }
 }
 

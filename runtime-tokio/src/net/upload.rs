@@ -24,6 +24,7 @@ pub(crate) struct UploadLimiter(Arc<LimiterShared>);
 
 struct LimiterShared {
     state: Mutex<UploadState>,
+    bytes_per_s: u64,
     began: Instant,
     /// Notified when the timer's deadline may have changed.
     bell: Arc<Notify>,
@@ -37,6 +38,10 @@ struct UploadState {
     offered: Option<(Turn, Instant)>,
     /// Counter from which connection IDs are assigned.
     count: u64,
+    /// Since when a connection has been waiting although none is writing.
+    throttled_since: Option<Instant>,
+    /// The total of such periods that have ended.
+    throttled: Duration,
 }
 
 /// One connection's handle in the upload limiter.
@@ -49,14 +54,33 @@ impl UploadLimiter {
     /// Creates a limiter with a total rate of `bytes_per_s`.
     pub(crate) fn new(bytes_per_s: u64) -> UploadLimiter {
         let machine = upload::Upload::new(bytes_per_s);
-        let state = UploadState { machine, waiting: BTreeMap::new(), offered: None, count: 0 };
+        let state = UploadState {
+            machine,
+            waiting: BTreeMap::new(),
+            offered: None,
+            count: 0,
+            throttled_since: None,
+            throttled: Duration::ZERO,
+        };
         let (bell, timer) = (Arc::default(), OnceLock::new());
         UploadLimiter(Arc::new(LimiterShared {
             state: Mutex::new(state),
+            bytes_per_s: bytes_per_s.max(upload::LEAST_BYTES_PER_S),
             began: Instant::now(),
             bell,
             timer,
         }))
+    }
+
+    /// Returns the limit, in bytes per second.
+    pub(crate) fn bytes_per_s(&self) -> u64 {
+        self.0.bytes_per_s
+    }
+
+    /// Returns the total time during which the limit has held data back.
+    pub(crate) fn throttled(&self) -> Duration {
+        let state = self.0.lock();
+        state.throttled + state.throttled_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Registers a connection to `peer`.
@@ -85,6 +109,11 @@ impl LimiterShared {
         if let Some(turn) = state.machine.next(self.now()) {
             state.offered = Some((turn, Instant::now()));
             state.waiting.remove(&turn.line).into_iter().for_each(Waker::wake);
+        }
+        if state.machine.deadline().is_some() {
+            state.throttled_since.get_or_insert_with(Instant::now);
+        } else if let Some(since) = state.throttled_since.take() {
+            state.throttled += since.elapsed();
         }
     }
 

@@ -28,6 +28,7 @@ use crate::disk::storage::Storage;
 use crate::host::handle::Stopped;
 use crate::host::{self, Settings, Setup};
 use crate::net::Net;
+use crate::net::mux::WeakConnections;
 use crate::net::rooms::Rooms;
 use crate::net::tls;
 
@@ -97,6 +98,7 @@ impl Node {
             shelf: None,
             keeping: crate::node::content::BlobRetention::default(),
             blob_cache: crate::node::content::Cache::default(),
+            connections: WeakConnections::default(),
             capacity,
         });
         let node = Node { handle, about };

@@ -65,6 +65,7 @@ use tokio::sync::oneshot;
 
 use crate::host::HostError;
 use crate::host::handle::{Handle, Stopped};
+use crate::net::mux::WeakConnections;
 use crate::net::tls::TlsError;
 use crate::node::content::shelf::BlobStore;
 use crate::node::content::{BlobRetention, Cache, ContentError, is_blob_sized};
@@ -107,6 +108,8 @@ struct NodeShared {
     keeping: BlobRetention,
     /// Cache of recently read parts of blobs that are not stored locally.
     blob_cache: Cache,
+    /// The process's peer connections.
+    connections: WeakConnections,
 }
 
 /// Why a request to a node failed.

@@ -248,7 +248,7 @@ impl Node {
         let identity = tls::Identity::from_seed(&seed)?;
         // A node that shares a listener also relies on the relay service of the listener's owner.
         let dialler = || dialler(outside.clone(), identity.clone(), rooms.clone(), &settings);
-        let relay = listens.is_some().then(dialler);
+        let (relay, connections) = (listens.is_some().then(dialler), rooms.lines.downgrade());
         let setup = Setup {
             machine,
             edge,
@@ -285,6 +285,7 @@ impl Node {
             shelf,
             keeping,
             blob_cache: Cache::default(),
+            connections,
         });
         let node = Node { handle, about };
         node.spawn_store_tasks();

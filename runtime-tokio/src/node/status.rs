@@ -16,6 +16,7 @@ use super::read::ENDS;
 use super::{Node, NodeError};
 use crate::host::handle::Metrics;
 use crate::host::wall;
+pub use crate::net::metrics::FlowMetrics;
 
 /// Time for which the reason for disconnecting a peer is reported, in milliseconds.
 const RECENT_DISCONNECT_MS: u64 = 600_000;
@@ -106,6 +107,31 @@ impl Node {
     /// Returns [`NodeError::Stopped`] if the node has stopped.
     pub async fn metrics(&self) -> Result<Metrics, NodeError> {
         Ok(self.handle.metrics().await?)
+    }
+
+    /// Returns the state machine's counters since the node started.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`NodeError::Stopped`] if the node has stopped.
+    pub async fn counters(&self) -> Result<core::Counters, NodeError> {
+        Ok(self.handle.peek(core::Node::counters).await?)
+    }
+
+    /// Returns the connected peers, each with the number of blob parts that may be requested from
+    /// it at once.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`NodeError::Stopped`] if the node has stopped.
+    pub async fn blob_windows(&self) -> Result<Vec<(NodeId, usize)>, NodeError> {
+        Ok(self.handle.peek(|machine| machine.blob_windows().collect()).await?)
+    }
+
+    /// Returns the state of flow control on the peer connections, which all stores share.
+    #[must_use]
+    pub fn flow_metrics(&self) -> FlowMetrics {
+        self.about.connections.flow_metrics()
     }
 
     async fn collect_status(&self) -> Result<(Status, Option<Store>), NodeError> {

@@ -347,6 +347,7 @@ impl Cluster {
                 () if answers => self.served.accept(node, life, serial),
                 () => PriorOutcome::TakenUp,
             };
+            self.duplicate_requests += u64::from(answers && before != PriorOutcome::New);
             match before {
                 PriorOutcome::New if serves => {
                     let deadline = step.cx.now.after_ms(timeout_ms);

@@ -43,6 +43,7 @@ impl Cluster {
             reported_health: _,
             last_request_id: _,
             counters: _,
+            duplicate_requests: _,
             // At most one snapshot is in progress, and it is as large as the state.
             compacting: _,
             // Bounded by the number of expelled nodes and of connections.

@@ -48,6 +48,13 @@ impl Cluster {
         }
     }
 
+    /// Returns how many forwarded requests this node has recognized as duplicates since it started,
+    /// and has therefore not executed again.
+    #[must_use]
+    pub fn duplicate_requests(&self) -> u64 {
+        self.duplicate_requests
+    }
+
     /// Returns whether a member appears to be reachable. A connection can stay up long after the
     /// peer has gone silent, so silence counts as unreachable wherever replies are expected. A
     /// leader gets replies from all members several times per election timeout, and a voter without

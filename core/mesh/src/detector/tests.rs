@@ -421,3 +421,17 @@ proptest! {
 fn the_default_detector_uses_the_default_interval() {
     assert_eq!(Detector::default().interval_ms, INTERVAL_MS);
 }
+
+#[test]
+fn only_silence_counts_as_missed_heartbeats() {
+    let mut world = World::new();
+    world.link(PEER, true);
+    world.run(10_000, |_, _| Some(20));
+    let healthy = world.detector.counters();
+    assert_eq!((healthy.missed, healthy.suspected), (1, 0), "`link` drops the first ping");
+    assert!(healthy.sent > 10, "{healthy:?}");
+    world.run(15_000, |_, _| None);
+    let silent = world.detector.counters();
+    assert_eq!(silent.missed - healthy.missed, silent.sent - healthy.sent - 1);
+    assert_eq!(silent.suspected, 1);
+}

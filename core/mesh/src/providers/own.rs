@@ -114,8 +114,8 @@ impl OwnAnnouncement {
         self.is_changed = true;
     }
 
-    /// Returns the next announcement, if one is due.
-    pub(super) fn announce(&mut self, cx: Cx) -> Option<Announcement> {
+    /// Returns the next announcement, if one is due, and whether a change made it due.
+    pub(super) fn announce(&mut self, cx: Cx) -> Option<(Announcement, bool)> {
         let due: Vec<_> = self.answers.extract_if(.., |_, (at, _)| *at <= cx.now).collect();
         due.into_iter().for_each(|(content, _)| self.provide(content, cx.now));
         let network = self.network?;
@@ -129,7 +129,8 @@ impl OwnAnnouncement {
         // Using the wall clock is only an optimization: a restarted node then need not first learn
         // its previous serial number.
         self.serial = self.serial.saturating_add(1).max(cx.wall.0);
-        (self.is_changed, self.not_before) = (false, cx.now.after_ms(PACE_MS));
+        let is_changed = core::mem::take(&mut self.is_changed);
+        self.not_before = cx.now.after_ms(PACE_MS);
         self.refresh_at = (!provides.is_empty()).then(|| cx.now.after_ms(REFRESH_MS));
         let seeks = self.seeks.iter().copied().collect();
         self.seeks.clear();
@@ -141,7 +142,7 @@ impl OwnAnnouncement {
             seeks,
             signature: Signature::from_bytes(&[0; Signature::BYTES]),
         };
-        Some(announcement.signed_by(&self.identity, &network))
+        Some((announcement.signed_by(&self.identity, &network), is_changed))
     }
 
     fn due(&self) -> Option<Time> {

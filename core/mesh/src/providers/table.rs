@@ -88,10 +88,13 @@ impl Table {
         }
     }
 
-    pub(super) fn expire(&mut self, now: Time) {
+    /// Drops the expired announcements, and returns their number.
+    pub(super) fn expire(&mut self, now: Time) -> u64 {
+        let before = self.by_node.len();
         for (_, stored) in self.by_node.extract_if(.., |_, stored| stored.until <= now) {
             toggle_checksum(&mut self.sums, &stored.announcement);
         }
+        (before - self.by_node.len()) as u64
     }
 
     pub(super) fn sums(&self) -> Vec<u64> {

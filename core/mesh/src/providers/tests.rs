@@ -105,3 +105,16 @@ fn the_latest_contents_are_provided_for_an_hour() {
     }
     assert_eq!(ben.1.announcements().count(), 0);
 }
+
+#[test]
+fn changes_refreshes_and_expiries_are_counted() {
+    let mut ben = Node::new(2);
+    let message = signed_message(announced(1, vec![Topic::Content(FILM)]), &NETWORK);
+    ben.receive(0, message.clone());
+    ben.receive(0, message);
+    ben.step(0, Input::Command(Command::Provide(FILM)));
+    for ms in [REFRESH_MS, 2 * REFRESH_MS, LIFE_MS] {
+        ben.step(ms, Input::Tick);
+    }
+    assert_eq!(ben.1.counters(), Counters { published: 1, refreshed: 2, received: 1, expired: 1 });
+}

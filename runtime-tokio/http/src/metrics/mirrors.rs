@@ -2,6 +2,7 @@
 
 use quorate_control::protocol::mirror::{MirrorAnswer, MirrorAsk, MirrorDoc};
 use quorate_control::protocol::{Reply, Request};
+use quorate_core::mirror::Mirror;
 
 use crate::Front;
 use crate::exposition::Exposition;
@@ -12,6 +13,9 @@ const GAUGES: &[Gauge] = &[
     ("quorate_mirrored_stores", "Stores that this node mirrors for other owners", |it| it.stores),
     ("quorate_mirrored_bytes", "Total size of the mirrored stores", |it| it.held_bytes),
     ("quorate_mirrored_quota_bytes", "Total quota for mirrored stores", |it| it.quota_bytes),
+    ("quorate_mirror_reserved_bytes", "The part of the quota that is reserved for owners", |it| {
+        it.reserved_bytes
+    }),
     ("quorate_mirror_owners", "Nodes that have a store on this mirror", |it| it.owners),
     ("quorate_mirror_trusted_owners", "Nodes that `mirror trust` has admitted", |it| {
         it.trusted.len() as u64
@@ -30,8 +34,12 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
         out.sample(&[("peer", &side.mirror)], u8::from(side.linked));
     }
     out.gauge("quorate_mirror_entries", "Entries of this store that the mirror has acknowledged");
-    for side in sides {
+    for side in sides.clone() {
         out.sample(&[("peer", &side.mirror)], side.entries.unwrap_or(0));
+    }
+    out.counter("quorate_mirror_audit_failures_total", "Audits that the mirror has failed");
+    for side in sides {
+        out.sample(&[("peer", &side.mirror)], side.audits.get("failed").unwrap_or(&0));
     }
     let status = Request::Mirror { ask: MirrorAsk::Status { owner: None, store: None } };
     let status = state.run_request(status).await.unwrap_or_default();
@@ -42,6 +50,12 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
     for (name, help, read) in GAUGES {
         out.gauge(name, help);
         totals.into_iter().for_each(|totals| _ = out.sample(&[], read(totals)));
+    }
+    out.counter("quorate_mirror_collections_total", "Garbage collections that evicted a store");
+    if let Some(mirror) = state.hosted.mirror.as_ref().filter(|_| totals.is_some())
+        && let Ok(collections) = mirror.look(Mirror::collections).await
+    {
+        out.sample(&[], collections);
     }
     let evicted = totals.into_iter().flat_map(|totals| &totals.gone);
     out.counter("quorate_mirror_evictions_total", "Stores that this mirror has deleted, by reason");

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_control::protocol::rollout::{RolloutAnswer, RolloutAsk, RolloutDoc};
 use quorate_control::protocol::{Reply, Request};
+use quorate_core::quorum::Quorum;
 
 use crate::Front;
 use crate::exposition::Exposition;
@@ -48,6 +49,12 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
     out.gauge("quorate_rollout_actions", "Known releases that this node has run, by outcome");
     for (outcome, count) in outcomes {
         out.sample(&[("reason", outcome)], count);
+    }
+    out.counter("quorate_rollout_quorum_checks_total", "Times that the votes were counted");
+    if let Some(rollout) = &state.hosted.rollout
+        && let Ok(checks) = rollout.look(Quorum::quorum_checks).await
+    {
+        out.sample(&[], checks);
     }
     out.counter("quorate_rollout_duplicates_total", "Votes and reports that arrived again");
     status.iter().for_each(|status| _ = out.sample(&[], status.seen_before));
