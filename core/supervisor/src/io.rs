@@ -13,6 +13,7 @@ use quorate_machine::{NodeId, Time};
 
 use crate::decoded::Decoded;
 use crate::message::{Event, Notice, Output, Task};
+use crate::protocol::ClockReading;
 
 /// The ticket and result of a finished task.
 pub(crate) type Finished = (u64, Result<Output, String>);
@@ -47,6 +48,10 @@ pub(crate) struct Shared<'a> {
 impl Io<'_> {
     pub(crate) fn now(&self) -> Time {
         self.port.now()
+    }
+
+    pub(crate) fn clocks(&self) -> ClockReading {
+        ClockReading { monotonic: self.now(), wall_ms: self.wall_ms }
     }
 
     pub(crate) fn me(&self) -> NodeId {

@@ -11,8 +11,9 @@ use quorate_apps::definition::Definition;
 use quorate_apps::record::{FileOwner, encode};
 use quorate_apps::words::{Id, Name};
 use quorate_apps::zone::proof::Positions;
-use quorate_apps::zone::witness::WitnessRequest;
+use quorate_apps::zone::witness::{Witness, WitnessRequest};
 use quorate_apps::zone::{SwitchoverRequest, ZoneAnnouncement, ZoneId};
+use quorate_machine::Time;
 use serde::{Deserialize, Serialize};
 
 /// The refusal that a zone receives from a zone that has unlinked from it. It is sent on the wire
@@ -53,6 +54,29 @@ pub enum RequestKind {
     Services,
     /// Requests a connection to the instance of a shared service that has this ID.
     Connect(Name, String),
+    /// A [`WitnessRequest::Stand`] whose lag was measured after the witness's node sent this
+    /// [`ZoneResponse::Clock`].
+    Campaign(Box<ZoneAnnouncement>, Witness, u64, ClockReading),
+}
+
+/// The lag of a [`WitnessRequest::Stand`] that only asks for the witness's [`ZoneResponse::Clock`].
+/// A witness of an earlier version refuses it, like any other lag above the limit.
+pub const CLOCK_PROBE: u64 = u64::MAX;
+
+/// A node's clocks at one moment. Only that node interprets it, when another echoes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ClockReading {
+    pub(crate) monotonic: Time,
+    pub(crate) wall_ms: u64,
+}
+
+impl ClockReading {
+    /// Returns the milliseconds since `earlier`, or more. The monotonic clock starts again with the
+    /// node and the wall clock can be set back, so the larger difference counts.
+    pub(crate) fn ms_since(self, earlier: ClockReading) -> u64 {
+        let Some(us) = self.monotonic.0.checked_sub(earlier.monotonic.0) else { return u64::MAX };
+        self.wall_ms.saturating_sub(earlier.wall_ms).max(us / 1_000)
+    }
 }
 
 /// A response to another zone.
@@ -89,6 +113,8 @@ pub enum ZoneResponse {
     Services(Vec<(Vec<u8>, Vec<u8>)>),
     /// Answers [`RequestKind::Connect`]. The instance's bytes follow.
     Connected,
+    /// Answers a [`CLOCK_PROBE`].
+    Clock(ClockReading),
 }
 
 /// For each database, the owner and mode of its file on the primary, followed by those of its
@@ -135,5 +161,20 @@ impl Met {
     #[must_use]
     pub fn definition(&self) -> Option<Definition> {
         serde_json::from_slice(&self.definition).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neither_a_restart_nor_a_clock_step_hides_a_delay() {
+        let at = |ms, wall_ms| ClockReading { monotonic: Time::ZERO.after_ms(ms), wall_ms };
+        let sent = at(7_000, 100_000);
+        assert_eq!(at(9_000, 102_000).ms_since(sent), 2_000);
+        assert_eq!(at(9_000, 50_000).ms_since(sent), 2_000, "the wall clock was set back");
+        assert_eq!(at(9_000, 130_000).ms_since(sent), 30_000, "the node has restarted");
+        assert_eq!(at(1_000, 50_000).ms_since(sent), u64::MAX, "both have happened");
     }
 }

@@ -36,7 +36,7 @@
 //! grants no leases, so the primary zone needs them from every standby, and a promotion is an
 //! election, which waits for them to expire. The new primary needs leases once all zones answer.
 //!
-//! **No timestamps are stored or sent**, only durations. A zone consists of many nodes with
+//! **No timestamps are stored or compared between nodes**, only durations. A zone consists of many nodes with
 //! unrelated clocks, and any of them may answer. A zone's promises are stored in its registry,
 //! which is read again for each answer. A node's timers ([`Vigil`]) restart with the node, which
 //! only makes it wait longer. A node that the primary zone cannot reach learns from a counter in

@@ -116,7 +116,10 @@ impl Confirmation {
             Confirmation::Checking(get) => {
                 let Some(read) = get.poll_app(io) else { return };
                 *self = match read.ok().and_then(|(app, _)| app?.zone) {
-                    Some(zone) if zone.owns() => Confirmation::inquire(&zone, now),
+                    // An elected zone may become the primary at any moment.
+                    Some(zone) if zone.owns() || zone.elected.is_some() => {
+                        Confirmation::inquire(&zone, now)
+                    }
                     Some(_) => Confirmation::Confirmed(now),
                     None => Confirmation::CheckingAgain(now.after_ms(RETRY_MS)),
                 };

@@ -24,7 +24,8 @@ use crate::databases::Databases;
 use crate::io::{Io, Shared};
 use crate::message::{Event, Notice, Output, Task, ZoneReply};
 use crate::protocol::{
-    IdleReason, Met, Ownership, RequestKind, Trailer, VOID_TICKET, ZoneRequest, ZoneResponse,
+    CLOCK_PROBE, ClockReading, IdleReason, Met, Ownership, RequestKind, Trailer, VOID_TICKET,
+    ZoneRequest, ZoneResponse,
 };
 use crate::registry::{Get, List};
 
@@ -61,12 +62,7 @@ enum Served {
         /// Whether the request is for this zone's vote.
         is_vote: bool,
     },
-    Voting {
-        update: ZoneUpdate,
-        announcement: Box<ZoneAnnouncement>,
-        request: WitnessRequest,
-        granted: bool,
-    },
+    Voting(Voting),
     Polling(Box<LongPoll>),
     Exporting(Export),
 }
@@ -122,9 +118,7 @@ impl Server {
                 Served::Disowning { get, secret, is_vote } => {
                     get.poll_app(io).map(|read| disown(read, secret, *is_vote))
                 }
-                Served::Voting { update, announcement, request, granted } => {
-                    vote(io, update, (announcement, request), granted, vigil)
-                }
+                Served::Voting(voting) => voting.poll(io, vigil),
                 Served::Exporting(export) => export.poll(io).map(|it| it.unwrap_or_else(refuse)),
                 Served::Polling(poll) => {
                     let answer = poll.poll(io, shared.view, databases, self.is_leaving);
@@ -193,12 +187,18 @@ impl Server {
             {
                 Err(refuse("this zone's partition policy allows no witness"))
             }
-            RequestKind::Vote(announcement, request, _) => Ok(Served::Voting {
-                update: ZoneUpdate::start(io),
-                announcement,
-                request,
-                granted: false,
-            }),
+            RequestKind::Vote(_, WitnessRequest::Stand(witness, CLOCK_PROBE), _)
+                if witness.zone == zone.own =>
+            {
+                Err(reply(ZoneResponse::Clock(io.clocks())))
+            }
+            RequestKind::Vote(announcement, request, _) => {
+                Ok(Voting::start(io, announcement, request, None))
+            }
+            RequestKind::Campaign(announcement, witness, behind_ms, since) => {
+                let request = WitnessRequest::Stand(witness, behind_ms);
+                Ok(Voting::start(io, announcement, request, Some(since)))
+            }
             RequestKind::Status(announcement, theirs) => {
                 if theirs.is_some() {
                     self.record_poll(io.now(), from, false);
@@ -231,33 +231,54 @@ fn disown(read: Result<(Option<App>, u64), Error>, secret: &str, is_vote: bool) 
     }
 }
 
-/// Answers a vote request, after the outcome has been written to the registry.
-fn vote(
-    io: &mut Io<'_>,
-    update: &mut ZoneUpdate,
-    (announcement, request): (&ZoneAnnouncement, &WitnessRequest),
-    granted: &mut bool,
-    vigil: &mut Vigil,
-) -> Option<ZoneReply> {
-    let now = io.now();
-    let updated = update.poll(io, |zone| {
-        vigil.observe(zone, now);
-        *granted = vigil.answer(zone, announcement, request, now);
-        if *granted && matches!(request, WitnessRequest::Renew(..)) {
-            vigil.share(zone, now);
-        }
-    })?;
-    let zone = match updated {
-        Ok(zone) => zone,
-        Err(error) => return Some(refuse(error.text())),
-    };
-    if *granted && matches!(request, WitnessRequest::Stand(..)) {
-        io.notice(Notice::Elected(announcement.zone));
+/// A vote request, which is answered after the outcome has been written to the registry.
+#[derive(Clone, Debug)]
+struct Voting {
+    update: ZoneUpdate,
+    announcement: Box<ZoneAnnouncement>,
+    request: WitnessRequest,
+    /// A time before the standby measured its lag. A standby of an earlier version sends none.
+    measured_after: Option<ClockReading>,
+    granted: bool,
+}
+
+impl Voting {
+    fn start(
+        io: &mut Io<'_>,
+        announcement: Box<ZoneAnnouncement>,
+        request: WitnessRequest,
+        measured_after: Option<ClockReading>,
+    ) -> Served {
+        let update = ZoneUpdate::start(io);
+        Served::Voting(Voting { update, announcement, request, measured_after, granted: false })
     }
-    Some(reply(ZoneResponse::Voted {
-        announcement: Box::new(zone.says(Vec::new())),
-        granted: *granted,
-    }))
+
+    fn poll(&mut self, io: &mut Io<'_>, vigil: &mut Vigil) -> Option<ZoneReply> {
+        let (now, clocks) = (io.now(), io.clocks());
+        let updated = self.update.poll(io, |zone| {
+            let mut request = self.request.clone();
+            // The primary zone may have gone on committing while the request was delayed.
+            if let (WitnessRequest::Stand(_, behind_ms), Some(earlier)) =
+                (&mut request, self.measured_after)
+            {
+                *behind_ms = behind_ms.saturating_add(clocks.ms_since(earlier));
+            }
+            vigil.observe(zone, now);
+            self.granted = vigil.answer(zone, &self.announcement, &request, now);
+            if self.granted && matches!(request, WitnessRequest::Renew(..)) {
+                vigil.share(zone, now);
+            }
+        })?;
+        let zone = match updated {
+            Ok(zone) => zone,
+            Err(error) => return Some(refuse(error.text())),
+        };
+        if self.granted && matches!(self.request, WitnessRequest::Stand(..)) {
+            io.notice(Notice::Elected(self.announcement.zone));
+        }
+        let announcement = Box::new(zone.says(Vec::new()));
+        Some(reply(ZoneResponse::Voted { announcement, granted: self.granted }))
+    }
 }
 
 /// A status query, which is answered as soon as there is a new change to replicate, or when it

@@ -7,15 +7,15 @@ use alloc::vec::Vec;
 
 use quorate_apps::federation::ZoneSettings;
 use quorate_apps::record::App;
-use quorate_apps::zone::witness::{Due, Round, Terms, Vigil, WitnessRequest};
-use quorate_apps::zone::{Claim, Followed, Zone, ZoneId};
+use quorate_apps::zone::witness::{Due, Round, Terms, Vigil, Witness, WitnessRequest};
+use quorate_apps::zone::{Claim, Followed, Gate, Zone, ZoneAnnouncement, ZoneId};
 use quorate_machine::{NodeId, Time};
 
 use super::endpoints;
 use super::exchange::{Exchange, Record, ZoneUpdate};
 use crate::io::{Io, Shared};
 use crate::message::Notice;
-use crate::protocol::{RequestKind, ZoneResponse};
+use crate::protocol::{CLOCK_PROBE, RequestKind, ZoneResponse};
 use crate::registry::{Edit, Get, List, Update};
 
 /// Maximum number of concurrent rounds. Requests to unresponsive zones take a while to time out.
@@ -37,19 +37,28 @@ enum Phase {
     Voting(Box<Zone>, Vec<Vote>, Option<Round>),
     /// Before a campaign, the position of this node's replica is recorded, so that an elected zone
     /// does not continue from an older one.
-    ReadingOwnReplica(List, Ballot),
-    RecordingOwnReplica(ZoneUpdate, Box<Followed>, Ballot),
+    ReadingOwnReplica(List, Box<(Zone, Candidacy)>),
+    RecordingOwnReplica(ZoneUpdate, Box<Followed>, Box<(Zone, Candidacy)>),
     /// This zone was elected for the claim, and the old primary's leases have expired.
     ReadingReplicas(List, Claim),
     Acceding(Update, Claim, NodeId, Box<Followed>),
 }
 
-/// A vote request, with the record of this zone on which it is based and the zone to ask.
-type Ballot = Box<(Zone, ZoneId, WitnessRequest)>;
+/// A standby zone's request to be elected.
+#[derive(Clone, Copy, Debug)]
+struct Candidacy {
+    witness: Witness,
+    /// The replica's lag at the time `measured`.
+    behind_ms: u64,
+    measured: Time,
+}
 
 /// A vote request to one node of another zone.
 #[derive(Clone, Debug)]
 enum Vote {
+    /// A campaign first reads the witness's clock and then echoes it, so that the witness can add
+    /// any delay to the lag.
+    Probing(Exchange, Box<(Gate, ZoneAnnouncement, Candidacy)>),
     Sent(ZoneId, Exchange),
     Recording(ZoneId, Record, bool),
     /// The zone no longer has the application, which counts as consent once it is recorded.
@@ -76,9 +85,38 @@ impl Vote {
         nodes.map(send).collect()
     }
 
+    fn campaign(io: &mut Io<'_>, shared: &Shared<'_>, zone: &Zone, it: Candidacy) -> Vec<Vote> {
+        let announcement = zone.says(endpoints(shared.view, shared.addresses));
+        let probe = |gate: &Gate| {
+            let request = WitnessRequest::Stand(it.witness, CLOCK_PROBE);
+            let what = RequestKind::Vote(announcement.clone().into(), request, it.witness.zone);
+            let exchange = Exchange::start(io, zone, gate, what);
+            Vote::Probing(exchange, Box::new((gate.clone(), announcement.clone(), it)))
+        };
+        zone.gates.get(&it.witness.zone).into_iter().flatten().map(probe).collect()
+    }
+
     /// Returns the zone that was asked, and whether it agrees.
     fn poll(&mut self, io: &mut Io<'_>, zone: &Zone) -> Option<(ZoneId, bool)> {
         *self = match self {
+            Vote::Probing(exchange, campaign) => {
+                let response = exchange.poll(io)?;
+                let (gate, announcement, Candidacy { witness, behind_ms, measured }) = &**campaign;
+                let behind_ms = behind_ms.saturating_add(io.now().since_us(*measured) / 1_000);
+                let own = Box::new(announcement.clone());
+                let what = match response {
+                    Ok((ZoneResponse::Clock(reading), _)) => {
+                        RequestKind::Campaign(own, *witness, behind_ms, reading)
+                    }
+                    // The witness runs an earlier version, or no longer has the application.
+                    Ok((ZoneResponse::Voted { .. } | ZoneResponse::Unknown, _)) => {
+                        let request = WitnessRequest::Stand(*witness, behind_ms);
+                        RequestKind::Vote(own, request, witness.zone)
+                    }
+                    _ => return Some((witness.zone, false)),
+                };
+                Vote::Sent(witness.zone, Exchange::start(io, zone, gate, what))
+            }
             Vote::Sent(other, exchange) => match exchange.poll(io)? {
                 Ok((ZoneResponse::Voted { announcement, granted }, _))
                     if announcement.zone == *other =>
@@ -165,7 +203,11 @@ impl Phase {
             }),
             Phase::RecordingOwnReplica(update, own, ballot) => {
                 let recorded = update.poll(io, |zone| zone.stand_with(own))?;
-                recorded.ok().map(|_| ask(io, shared, ballot))
+                let (zone, candidacy) = &**ballot;
+                recorded.ok().map(|_| {
+                    let votes = Vote::campaign(io, shared, zone, *candidacy);
+                    Phase::Voting(Box::new(zone.clone()), votes, None)
+                })
             }
             Phase::ReadingReplicas(list, claim) => list.poll_view(io)?.ok().and_then(|view| {
                 let (node, best) = view.furthest(io.app)?;
@@ -228,19 +270,14 @@ fn begin(
     }
     vigil.observe(&zone, io.now());
     Some(match vigil.due(&zone, io.now())? {
-        Due::Ask(other, request @ WitnessRequest::Stand(..)) => {
-            Phase::ReadingOwnReplica(List::app(io.port, io.app), Box::new((zone, other, request)))
+        Due::Ask(_, WitnessRequest::Stand(witness, behind_ms)) => {
+            let candidacy = Candidacy { witness, behind_ms, measured: io.now() };
+            Phase::ReadingOwnReplica(List::app(io.port, io.app), Box::new((zone, candidacy)))
         }
-        Due::Ask(other, request) => ask(io, shared, &(zone, other, request)),
+        Due::Ask(to, request) => {
+            let votes = Vote::request(io, shared, &zone, |other| other == to, &request);
+            Phase::Voting(Box::new(zone), votes, None)
+        }
         Due::Accede(claim) => Phase::ReadingReplicas(List::app(io.port, io.app), claim),
     })
-}
-
-fn ask(
-    io: &mut Io<'_>,
-    shared: &Shared<'_>,
-    (zone, to, request): &(Zone, ZoneId, WitnessRequest),
-) -> Phase {
-    let votes = Vote::request(io, shared, zone, |other| other == *to, request);
-    Phase::Voting(Box::new(zone.clone()), votes, None)
 }
