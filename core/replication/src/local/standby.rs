@@ -4,7 +4,7 @@
 use alloc::format;
 use alloc::string::String;
 
-use super::disk::{AppliedMark, Disk, State, check_untouched};
+use super::disk::{AppliedMark, Disk, FileErrorKind, State, check_untouched};
 use crate::Position;
 
 /// A [`Disk`] whose state directory is that of a standby replica. While that directory exists, no
@@ -41,7 +41,7 @@ impl StandbyFile {
         // Its log will no longer describe the file.
         disk.discard_own_replica()?;
         let Some(mark) = AppliedMark::read(disk)?.filter(|_| disk.exists()) else {
-            let is_own = disk.take()?;
+            let is_own = take_or_quarantine(disk)?;
             if !is_own {
                 disk.open(0)?;
             }
@@ -144,4 +144,17 @@ impl StandbyFile {
         disk.write(State::Applied(AppliedMark { applied, page_size, checksum }))?;
         disk.remove_fetched(checksum)
     }
+}
+
+/// Opens a file that a program or an operator wrote last. Returns `false` if there is none. A file
+/// that cannot be read as a database is quarantined, so that the primary zone's can replace it.
+fn take_or_quarantine(disk: &mut impl Disk) -> Result<bool, String> {
+    disk.take().or_else(|error| match error.kind {
+        FileErrorKind::NotADatabase | FileErrorKind::Damaged => {
+            disk.quarantine_existing()?;
+            disk.prune_quarantined();
+            Ok(false)
+        }
+        _ => Err(error.message),
+    })
 }
