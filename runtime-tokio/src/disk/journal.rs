@@ -39,10 +39,11 @@
 
 use std::fmt;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+use crate::disk::files;
 use crate::disk::storage::{StorageError, io_error};
 
 mod disk;
@@ -80,6 +81,8 @@ pub struct Journal {
     cut: Option<TornTail>,
     failed: bool,
     buffer: Vec<u8>,
+    /// A file to create before the next append returns.
+    marker: Option<PathBuf>,
 }
 
 /// A journal tail that was torn by a crash and has been truncated. None of it had been
@@ -137,9 +140,16 @@ impl Journal {
             cut: None,
             failed: false,
             buffer: Vec::new(),
+            marker: None,
         };
         journal.check()?;
         Ok(journal)
+    }
+
+    /// Creates the file `marker` before the next append returns, so that a journal which disappears
+    /// later can be told from one that never existed.
+    pub(crate) fn mark_next_append(&mut self, marker: PathBuf) {
+        self.marker = Some(marker);
     }
 
     /// Returns the position of the next record. Positions are consecutive and are never reused,
@@ -250,6 +260,9 @@ impl Journal {
             // If a power failure lost the new directory entry, all acknowledged records in the file
             // would be lost too.
             self.disk.sync_names()?;
+        }
+        if let Some(marker) = self.marker.take() {
+            files::replace(&marker, |_| Ok(Vec::new()))?;
         }
         self.offset = end;
         self.next += records.len() as u64;

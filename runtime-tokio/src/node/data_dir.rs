@@ -7,6 +7,7 @@
 //! instance            fingerprints of the last trusted log file and of this file itself
 //! old-journal         exists while the journal may be rolled back or was corrupt
 //! restored            exists while secondary stores may be missing after a restore
+//! journal.started     exists from the journal's first record until the next startup
 //! journal.damaged-N   a quarantined corrupt journal
 //! content/            blobs
 //! control.sock        the control socket of the running node

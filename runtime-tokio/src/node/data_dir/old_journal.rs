@@ -11,13 +11,16 @@ use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
-use super::{DataDirError, JOURNAL_DIR, OLD_JOURNAL_FILE, io_at, replace};
+use super::{DataDirError, JOURNAL_DIR, OLD_JOURNAL_FILE, exists, io_at, replace};
 use crate::disk::files;
 use crate::disk::journal::Journal;
 use crate::disk::storage::{Storage, StorageError};
 
 /// Metadata value in the record log once a journal exists.
 const BEGUN: &[u8] = b"begun";
+/// The file that says the same from the journal's first record until the next startup. The thread
+/// that writes the journal has no access to the record log.
+const STARTED_FILE: &str = "journal.started";
 /// Metadata value in the record log after the journal was lost, until a new one is started.
 const LOST: &[u8] = b"lost";
 
@@ -96,7 +99,8 @@ impl OldJournal {
     /// that a missing one is detected.
     pub(crate) fn open(&mut self, path: &Path, log: &Storage) -> Result<Journal, DataDirError> {
         let dir = path.join(JOURNAL_DIR);
-        let journal = match Journal::open(&dir) {
+        let marker = path.join(STARTED_FILE);
+        let mut journal = match Journal::open(&dir) {
             Err(StorageError::Journal { file, offset, position }) => {
                 // Record the loss first: whatever happens next, this node has lost its consensus
                 // state.
@@ -111,9 +115,10 @@ impl OldJournal {
             }
             journal => journal?,
         };
-        let was_started = log.meta(JOURNAL_DIR)?.is_some_and(|value| value == BEGUN);
-        match (journal.segments() > 0, was_started) {
-            (false, true) => {
+        let is_noted = log.meta(JOURNAL_DIR)?.is_some_and(|value| value == BEGUN);
+        let is_marked = exists(&marker)?;
+        match journal.segments() > 0 {
+            false if is_noted || is_marked => {
                 self.note_as(DistrustReason::Lost)?;
                 warn!(
                     journal = %dir.display(),
@@ -121,8 +126,16 @@ impl OldJournal {
                 );
                 log.set_meta(JOURNAL_DIR, LOST)?;
             }
-            (true, false) => log.set_meta(JOURNAL_DIR, BEGUN)?,
+            true if !is_noted => log.set_meta(JOURNAL_DIR, BEGUN)?,
             _ => {}
+        }
+        if is_marked {
+            files::remove(&marker)
+                .and_then(|()| files::sync_parent_dir(&marker))
+                .map_err(|error| io_at(&marker, error))?;
+        }
+        if journal.segments() == 0 {
+            journal.mark_next_append(marker);
         }
         Ok(journal)
     }
@@ -200,6 +213,18 @@ mod tests {
                 quarantine_path.exists(),
                 "the corrupt journal should be retained for inspection"
             );
+        }
+    }
+
+    #[test]
+    fn a_journal_that_is_lost_before_the_first_restart_is_missed() {
+        let temp = tempfile::tempdir().unwrap();
+        for _ in 0..2 {
+            vote(temp.path());
+            fs::remove_dir_all(temp.path().join(JOURNAL_DIR)).unwrap();
+            assert_eq!(opened(temp.path()).1, (true, false, 0));
+            trust_journal(temp.path()).unwrap();
+            assert_eq!(opened(temp.path()).1, (false, false, 0));
         }
     }
 
