@@ -76,6 +76,35 @@ impl Snapshots {
         self.keep.check("snapshots.keep", self.every.0..=3_650 * DAY_MS)
     }
 
+    /// Returns what to delete after the snapshot `latest` has been stored. Snapshots of another mesh
+    /// stay: an empty replacement of a lost cluster must not displace them. Nor does a snapshot of a
+    /// corrupt database displace an intact one.
+    ///
+    /// `shipped` names the snapshots that have increments. It must be read before `all` and the
+    /// `damaged` ones, so that the increments of a new snapshot never seem to have lost it.
+    #[must_use]
+    pub fn prune(
+        &self,
+        latest: &Stored,
+        shipped: impl IntoIterator<Item = String>,
+        (all, damaged): (&[Stored], &[String]),
+    ) -> Pruning {
+        let is_orphan = |id: &String| !damaged.contains(id) && all.iter().all(|it| it.id != *id);
+        let mut increments: Vec<String> = shipped.into_iter().filter(is_orphan).collect();
+        let is_comparable = |it: &&Stored| {
+            it.mesh == latest.mesh && it.is_complete == latest.is_complete && !it.has_stores
+        };
+        let own: Vec<&Stored> = all.iter().filter(is_comparable).collect();
+        let times: Vec<_> = own.iter().map(|it| (it.created_ms, it.is_scheduled)).collect();
+        let id = |index: usize| own[index].id.clone();
+        increments.extend(Snapshots::superseded(&times).into_iter().map(id));
+        // However many manual snapshots follow it, the primary still adds to the last scheduled one.
+        let scheduled = (0..own.len()).rev().filter(|index| own[*index].is_scheduled);
+        let continued: Vec<usize> = scheduled.take(KEEP_INCREMENTS).collect();
+        let expired = self.expired(&times).into_iter().filter(|index| !continued.contains(index));
+        Pruning { increments, snapshots: expired.map(id).collect() }
+    }
+
     /// Returns the indexes of the snapshots whose increments can be deleted. `all` is as for
     /// [`expired`](Self::expired).
     #[must_use]
@@ -100,6 +129,45 @@ impl Snapshots {
         };
         (0..older.len()).filter(is_expired).collect()
     }
+}
+
+/// A snapshot or backup at a location. Ids ascend in the order in which they were stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Stored {
+    /// Its id at the location.
+    pub id: String,
+    /// The mesh that stored it.
+    pub mesh: String,
+    /// When it was taken, in Unix milliseconds.
+    pub created_ms: u64,
+    /// The time of its last increment, if it has any.
+    pub shipped_ms: Option<u64>,
+    /// Whether a primary took it by itself. Only such a snapshot gets increments.
+    pub is_scheduled: bool,
+    /// Whether nothing in it is missing or corrupt.
+    pub is_complete: bool,
+    /// Whether it is a backup of a whole mesh, which retention never deletes.
+    pub has_stores: bool,
+}
+
+/// What [`Snapshots::prune`] deletes, by id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pruning {
+    /// The snapshots whose increments are deleted.
+    pub increments: Vec<String>,
+    /// The snapshots that are deleted.
+    pub snapshots: Vec<String>,
+}
+
+/// Returns the index of the snapshot from which to restore the newest data as of `last`: that one,
+/// or an earlier one of its mesh whose increments continue past it.
+#[must_use]
+pub fn restore_base(all: &[Stored], last: &str) -> Option<usize> {
+    let end = all.iter().position(|it| it.id == last)?;
+    let is_related = |it: &Stored| !all[end].has_stores && it.mesh == all[end].mesh;
+    let related: Vec<usize> = (0..end).filter(|at| is_related(&all[*at])).chain([end]).collect();
+    let times = related.iter().map(|at| (all[*at].created_ms, all[*at].shipped_ms));
+    newest(&times.collect::<Vec<_>>()).map(|index| related[index])
 }
 
 /// The size of a snapshot, and of the increments that follow it.

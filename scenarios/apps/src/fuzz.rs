@@ -9,6 +9,7 @@ mod formats;
 mod generators;
 mod placer;
 mod records;
+mod retention;
 mod subjects;
 mod switchover;
 mod virtual_ip;
@@ -18,12 +19,13 @@ use quorate_sim::trial::Named;
 use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, scenarios};
 use serde::{Deserialize, Serialize};
 
-pub(crate) static OF_APPS: [Named; 5] = scenarios! { "apps", Functions;
+pub(crate) static OF_APPS: [Named; 6] = scenarios! { "apps", Functions;
     app_definitions "definitions with every option, at and beyond its limits, are accepted or rejected as documented" ["read", "refused"];
     service_catalog "service instances register, become unhealthy and deregister, and are looked up, watched and called" *calls::MARKS;
     app_placer "one placer with arbitrary registry contents, over seconds or days" *placer::MARKS;
     app_holding "one virtual IP receives arbitrary responses from its OS and link, at any time" *virtual_ip::MARKS;
     app_records "registry keys of every kind are written, deleted, made unreadable and looked up" *records::MARKS;
+    snapshot_retention "snapshots are shipped, pruned and restored over months, with failovers, wrong clocks, corruption and a second mesh" *retention::MARKS;
 };
 
 pub(crate) static OF_ZONES: [Named; 1] = scenarios! { "zones", Functions;
@@ -47,6 +49,7 @@ pub(crate) enum Case {
     Holding(u64),
     Records(u64),
     Switchover(u64),
+    Retention(u64),
 }
 
 /// A system of one idle node, whose operations run the fuzzing cases.
@@ -79,6 +82,7 @@ impl System for Functions {
             Case::Placer(seed) => placer::judge(&mut rng(seed), &mark),
             Case::Holding(seed) => virtual_ip::judge(&mut rng(seed), &mark),
             Case::Records(seed) => records::judge(&mut rng(seed), &mark),
+            Case::Retention(seed) => retention::judge(&mut rng(seed), &mark),
             Case::Switchover(seed) => switchover::judge(&mut rng(seed), &mark),
         };
         if let Err(wrong) = judged {
@@ -135,6 +139,10 @@ fn app_holding(seed: u64) -> (Functions, Plan<Case>) {
 
 fn app_records(seed: u64) -> (Functions, Plan<Case>) {
     cases(seed, &[Case::Records], 2)
+}
+
+fn snapshot_retention(seed: u64) -> (Functions, Plan<Case>) {
+    cases(seed, &[Case::Retention], 2)
 }
 
 fn zone_switchover(seed: u64) -> (Functions, Plan<Case>) {

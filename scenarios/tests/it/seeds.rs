@@ -88,7 +88,8 @@ fn run(name: &str) {
 ///   a replica overwritten between two changes; a crashed primary's file replaced with one that is
 ///   one commit old, or with `copies = 1`; a flood of instructions to compare pages; a crash while a
 ///   missing file was being recorded; a handover to a corrupt standby; a migrated file with a
-///   corrupt page; a second crash while a commit that the log was missing was being adopted.
+///   corrupt page; a second crash while a commit that the log was missing was being adopted; a
+///   delayed vote request; a standby whose file was no database; a node that returned to an elected zone.
 /// - Others: a mirrored store's owner whose host did not report others' writes; a build that
 ///   arrived while the previous one was in transit; a definition at all its limits; a request to a
 ///   dead peer, picked at random, while live ones offered the entry.
@@ -174,6 +175,9 @@ const REGRESSION_SEEDS: &[(&str, u64)] = &[
     ("node_stores", 101_605),
     ("node_stores", 102_019),
     ("node_updates", 47),
+    ("node_witness", 700_410),
+    ("node_federation", 702_027),
+    ("node_federation", 702_746),
 ];
 
 #[test]
@@ -223,7 +227,7 @@ scenarios! {
     exchange_greetings exchange_sessions exchange_frontiers exchange_pages exchange_forms
     exchange_links exchange_pairs bootstrap bootstrap_replaced
     overlay_alone providers_alone content_reads lan_alone
-    app_placer app_holding app_records zone_switchover
+    app_placer app_holding app_records snapshot_retention zone_switchover
 
     fleet three_of_five two_then_three overtaken wrong_network bad_hash restarts split_hashes short_lived replays
     bad_carriers parted two_faced forged_reports lost_reports broken_release broken_again

@@ -7,7 +7,7 @@ use crate::plan::{AppAction, CLUSTER, Definition, Features, HOSTS, Host, REMOTE}
 use crate::program::Shop;
 use crate::report::require;
 use crate::world::{Output, World, eventually};
-use crate::{confinement, services};
+use crate::{confinement, services, snapshots};
 
 /// Time within which an undisturbed command must have had its effect.
 const EFFECT_TIME: Duration = Duration::from_secs(60);
@@ -26,10 +26,11 @@ pub fn write_definition(world: &World, host: Host, version: Definition) -> Strin
     let path = if version == Definition::WrongPath { "mian.db" } else { "main.db" };
     let copies = if host == REMOTE { 1 } else { 2 };
     let name = format!("shop-{}-{version:?}.toml", &HOSTS[host][..1]).to_lowercase();
-    let Features { uploads, confined, sharing } = world.features;
+    let Features { uploads, confined, sharing, snapshots } = world.features;
     let features = [
         (uploads, "files = [\"uploads\"]\n"),
         (confined, confinement::SETTINGS),
+        (snapshots, &snapshots::settings(host)),
         (sharing, &services::settings(host)),
     ];
     let features: String = features.iter().filter(|(is_on, _)| *is_on).map(|(_, it)| *it).collect();

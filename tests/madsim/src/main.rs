@@ -26,6 +26,7 @@ mod recovery;
 mod report;
 mod run;
 mod services;
+mod snapshots;
 mod sqlite;
 mod stores;
 mod uploads;

@@ -36,6 +36,8 @@ pub struct Features {
     pub confined: bool,
     /// Whether its zones share services and events.
     pub sharing: bool,
+    /// Whether it ships snapshots and increments to a directory.
+    pub snapshots: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -238,6 +240,7 @@ impl Plan {
             uploads: shop && dice.percent(50),
             confined: shop && dice.percent(30),
             sharing: shop && remote && dice.percent(60),
+            snapshots: shop && dice.percent(30),
         };
         Plan { seed, shop, remote, features, steps }
     }

@@ -13,7 +13,7 @@ use crate::disks::FOUNDER;
 use crate::plan::{Action, Definition, Host, Plan, REMOTE};
 use crate::report::{require, say};
 use crate::world::{World, eventually};
-use crate::{apps, cluster, disks, events, inspect, recovery, stores, watchdog};
+use crate::{apps, cluster, disks, events, inspect, recovery, snapshots, stores, watchdog};
 
 const SETUP_TIME: Duration = Duration::from_secs(60);
 /// The operator interrupts a casual command, such as a watch, after this time.
@@ -49,6 +49,9 @@ pub fn simulate(plan: Plan) {
         }
         join(&mut pending).await;
         recovery::perform(&world).await;
+        if plan.features.snapshots {
+            snapshots::check_restore(&world).await;
+        }
         // The nodes are still running, and cannot be dropped outside the simulation.
         std::real::process::exit(0);
     });
@@ -81,6 +84,7 @@ async fn set_up(world: &World) {
             fs::write("web.toml", "name = \"web\"\nmode = \"pool\"\ncount = 2\nrun = [\"web\"]\n")
         })
         .expect("the run's directory is writable");
+    snapshots::create_locations();
     for host in &world.hosts {
         world.learn_id(*host).await;
         world.start(*host);

@@ -9,7 +9,7 @@ use std::pin::pin;
 use futures_util::TryStreamExt;
 use quorate_app_host::SnapshotFile;
 use quorate_backup::{Contents, Error, Listing, Manifest, Repository};
-use quorate_core::apps::snapshots::newest;
+use quorate_core::apps::snapshots::{Stored, newest, restore_base};
 use tempfile::TempDir;
 
 use super::support::{at, blocking, failure};
@@ -41,6 +41,26 @@ pub async fn describe(repository: &Repository, all: &Listing) -> Result<Vec<Back
 pub fn most_recent(all: &[BackupDoc]) -> Option<&BackupDoc> {
     let times = all.iter().map(|it| (it.created_ms, it.increments.map(|it| it.until_ms)));
     newest(&times.collect::<Vec<_>>()).map(|index| &all[index])
+}
+
+/// Returns the backup from which to restore the newest data as of the backup `last`.
+#[must_use]
+pub fn base_of<'a>(all: &'a [BackupDoc], last: &str) -> Option<&'a BackupDoc> {
+    restore_base(&all.iter().map(Stored::from).collect::<Vec<_>>(), last).map(|index| &all[index])
+}
+
+impl From<&BackupDoc> for Stored {
+    fn from(doc: &BackupDoc) -> Stored {
+        Stored {
+            id: doc.id.clone(),
+            mesh: doc.mesh.clone(),
+            created_ms: doc.created_ms,
+            shipped_ms: doc.increments.map(|it| it.until_ms),
+            is_scheduled: doc.scheduled,
+            is_complete: doc.complete,
+            has_stores: !doc.stores.is_empty(),
+        }
+    }
 }
 
 /// The databases of a snapshot after its increments, in a temporary directory.

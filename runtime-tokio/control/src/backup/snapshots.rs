@@ -6,7 +6,7 @@ use quorate_app_host::Pages;
 use quorate_app_host::registry::Registry;
 use quorate_backup::{Contents, Listing, Location, Origin, Passphrase, Repository, Writer};
 use quorate_core::apps::record::{Key, View};
-use quorate_core::apps::snapshots::Snapshots;
+use quorate_core::apps::snapshots::{Pruning, Snapshots, Stored};
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::node::cluster::Read;
 
@@ -19,7 +19,7 @@ use crate::app::{missing, restoring};
 use crate::date::now_ms;
 use crate::failures::node_failure;
 use crate::hosted::{Hosted, Replies};
-use crate::protocol::backup::{BackupAnswer, CreatedDoc};
+use crate::protocol::backup::{BackupAnswer, BackupDoc, CreatedDoc};
 use crate::protocol::{Code, Failure};
 
 /// The page checksums of each database, in the order in which they are copied.
@@ -70,8 +70,7 @@ impl Destination {
         Repository::open(&self.location, self.passphrase.clone()).await.map_err(failure)
     }
 
-    /// Deletes expired snapshots. Those of another mesh stay: an empty replacement of a lost cluster
-    /// must not displace them. Nor does a snapshot of a corrupt database displace an intact one.
+    /// Deletes expired snapshots and unneeded increments.
     pub(super) async fn prune(&self, created: &mut CreatedDoc) {
         if let Err(failure) = self.try_prune(created).await {
             created.retention_error = Some(failure.message);
@@ -79,23 +78,13 @@ impl Destination {
     }
 
     async fn try_prune(&self, created: &mut CreatedDoc) -> Result<(), Failure> {
-        let (repository, latest) = (self.open().await?, &created.backup);
-        // In this order, so that the increments of a new snapshot never seem to have lost it.
+        let (repository, latest) = (self.open().await?, Stored::from(&created.backup));
         let shipped = repository.last_increments().await.map_err(failure)?;
-        let Listing { backups: mut all, damaged } = repository.list().await.map_err(failure)?;
-        let is_orphan = |id: &String| !damaged.contains(id) && all.iter().all(|it| it.id != *id);
-        let mut unneeded: Vec<String> = shipped.into_keys().filter(is_orphan).collect();
-        all.retain(|it| {
-            let is_backup =
-                it.parts.iter().any(|part| matches!(part.contents, Contents::Store { .. }));
-            it.origin.mesh == latest.mesh && it.is_complete() == latest.complete && !is_backup
-        });
-        let times: Vec<_> =
-            all.iter().map(|it| (it.origin.created_ms, it.origin.scheduled)).collect();
-        unneeded.extend(Snapshots::superseded(&times).into_iter().map(|at| all[at].id.clone()));
-        repository.delete_increments(&unneeded).await.map_err(failure)?;
-        let expired: Vec<_> =
-            self.settings.expired(&times).into_iter().map(|at| all[at].id.clone()).collect();
+        let Listing { backups, damaged } = repository.list().await.map_err(failure)?;
+        let all: Vec<_> = backups.iter().map(|it| Stored::from(&BackupDoc::from(it))).collect();
+        let Pruning { increments, snapshots: expired } =
+            self.settings.prune(&latest, shipped.into_keys(), (&all, &damaged));
+        repository.delete_increments(&increments).await.map_err(failure)?;
         if !expired.is_empty() {
             let collected = repository.delete(expired).await.map_err(failure)?;
             created.retention_error = collected.postponed.filter(|_| collected.is_blocked);

@@ -63,15 +63,12 @@ async fn most_recent(
     listing: &Listing,
     id: Option<&str>,
 ) -> Result<(String, Option<IncrementsDoc>), Failure> {
-    let mut all = increments::describe(repository, listing).await?;
+    let all = increments::describe(repository, listing).await?;
     let last = match id {
         Some(id) => id,
         None => &stage::latest(listing)?.id,
     };
-    let mesh =
-        all.iter().find(|it| it.id == last && it.stores.is_empty()).map(|it| it.mesh.clone());
-    all.retain(|it| it.id == last || (*it.id < *last && Some(&it.mesh) == mesh.as_ref()));
-    let found = increments::most_recent(&all);
+    let found = increments::base_of(&all, last);
     Ok(found.map_or((last.to_owned(), None), |it| (it.id.clone(), it.increments)))
 }
 

@@ -1,0 +1,127 @@
+//! A location for snapshots over months: primaries ship to it and fail over, operators add snapshots
+//! and backups, databases become corrupt, and another mesh uses the same location.
+//!
+//! - Retention never reduces what a mesh can restore, and deletes no backup of a whole mesh.
+//! - If the clocks agree, a restore has every commit that was shipped.
+
+use quorate_core::apps::snapshots::{Snapshots, Stored, restore_base};
+use quorate_core::apps::words::Span;
+use quorate_sim::Rng;
+
+use super::generators::one_in;
+use super::{Mark, any, check_equal};
+
+pub(super) const MARKS: &[&str] = &[DELETED, EARLIER_BASE];
+
+const DELETED: &str = "snapshot deleted";
+const EARLIER_BASE: &str = "restored from an earlier snapshot's increments";
+const MESHES: [&str; 2] = ["own", "other"];
+const HOUR_MS: u64 = 3_600_000;
+
+struct Snapshot {
+    stored: Stored,
+    /// The number of commits in the snapshot, and after its last increment.
+    commits: [u64; 2],
+}
+
+struct Location<'a> {
+    settings: Snapshots,
+    snapshots: Vec<Snapshot>,
+    last_id: u64,
+    mark: Mark<'a>,
+}
+
+impl Location<'_> {
+    fn list(&self) -> Vec<Stored> {
+        self.snapshots.iter().map(|it| it.stored.clone()).collect()
+    }
+
+    /// Returns the number of commits that a restore of the last intact snapshot of `mesh` has.
+    fn restore(&self, mesh: &str) -> Option<u64> {
+        let all = self.list();
+        let last = all.iter().rfind(|it| it.mesh == mesh && it.is_complete && !it.has_stores)?;
+        let base = &self.snapshots[restore_base(&all, &last.id)?];
+        if base.stored.id != last.id {
+            (self.mark)(EARLIER_BASE);
+        }
+        Some(base.commits[usize::from(base.stored.shipped_ms.is_some())])
+    }
+
+    /// Stores a snapshot, applies the retention, and returns the id.
+    fn add(&mut self, stored: Stored, commits: u64) -> Result<String, String> {
+        self.last_id += 1;
+        let stored = Stored { id: format!("{:06}", self.last_id), ..stored };
+        self.snapshots.push(Snapshot { stored: stored.clone(), commits: [commits; 2] });
+        let (all, before) = (self.list(), MESHES.map(|mesh| self.restore(mesh)));
+        let shipped = all.iter().filter(|it| it.shipped_ms.is_some()).map(|it| it.id.clone());
+        let pruning = self.settings.prune(&stored, shipped, (&all, &[]));
+        for Snapshot { stored: it, .. } in &mut self.snapshots {
+            it.shipped_ms.take_if(|_| pruning.increments.contains(&it.id));
+        }
+        for deleted in self.snapshots.extract_if(.., |it| pruning.snapshots.contains(&it.stored.id))
+        {
+            (self.mark)(DELETED);
+            if deleted.stored.has_stores || deleted.stored.mesh != stored.mesh {
+                return Err(format!("retention must not delete {:?}", deleted.stored));
+            }
+        }
+        let after = MESHES.map(|mesh| self.restore(mesh));
+        if after.iter().zip(&before).any(|(after, before)| after < before) {
+            return Err(format!("retention must not lose commits: {before:?} became {after:?}"));
+        }
+        Ok(stored.id)
+    }
+
+    fn ship(&mut self, id: &str, commits: u64, at_ms: u64) -> Result<(), String> {
+        let base = self.snapshots.iter_mut().find(|it| it.stored.id == id);
+        let base = base.ok_or("retention must not delete the snapshot that a primary continues")?;
+        (base.commits[1], base.stored.shipped_ms) = (commits, Some(at_ms));
+        Ok(())
+    }
+}
+
+pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
+    let mut settings = Snapshots::default();
+    settings.keep = Span(any(rng, &[1, 24, 168]) * HOUR_MS);
+    let mut location = Location { settings, snapshots: Vec::new(), last_id: 0, mark };
+    let (clocks_agree, mut now_ms, mut error_ms) = (one_in(rng, 2), 1_000 * HOUR_MS, 0);
+    let own = Stored { mesh: MESHES[0].to_owned(), is_complete: true, ..Stored::default() };
+    let scheduled = |created_ms| Stored { created_ms, is_scheduled: true, ..own.clone() };
+    let (mut commits, mut chain) = (0, location.add(scheduled(now_ms), 0)?);
+    for _ in 0..30 {
+        let kind = rng.below(7);
+        for _ in 0..any(rng, &[1, 1, 2, 12]) {
+            now_ms += any(rng, &[2, 1_000, HOUR_MS, 30 * HOUR_MS]);
+            let created_ms = now_ms + error_ms;
+            let manual = Stored { created_ms, ..own.clone() };
+            match kind {
+                0 => chain = location.add(scheduled(created_ms), commits)?,
+                1 => drop(location.add(manual, commits)?),
+                2 => drop(location.add(Stored { has_stores: true, ..manual }, commits)?),
+                3 => drop(location.add(Stored { is_complete: false, ..scheduled(created_ms) }, 0)?),
+                4 => {
+                    let mesh = MESHES[1].to_owned();
+                    location.add(Stored { mesh, ..scheduled(created_ms) }, now_ms)?;
+                }
+                5 => {
+                    // A failover, after which the deposed primary may still finish a snapshot.
+                    error_ms = if clocks_agree { 0 } else { any(rng, &[0, 900 * HOUR_MS]) };
+                    chain = location.add(scheduled(now_ms + error_ms), commits + 1)?;
+                    if one_in(rng, 2) {
+                        location.add(scheduled(created_ms), commits)?;
+                    }
+                }
+                _ => {}
+            }
+            if kind == 5 || one_in(rng, 2) {
+                commits += 2;
+                location.ship(&chain, commits, now_ms + error_ms + 1)?;
+            }
+            if clocks_agree {
+                let restored = location.restore(MESHES[0]);
+                check_equal("a restore must have every shipped commit", restored, Some(commits))?;
+            }
+        }
+    }
+    Ok(())
+}
