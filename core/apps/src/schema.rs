@@ -33,13 +33,34 @@ strings! {
     Span { "pattern": "^[0-9]+(ms|s|m|h|d)$" }
     Id { "pattern": "^[0-9a-f]{64}$" }
     Mode { "enum": ["singleton", "pool", "ring"] }
-    Label { "examples": ["disk=ssd"] }
-    Ready { "examples": ["started", "notify", "tcp:8080", "http://127.0.0.1:8080/health"] }
-    Window { "examples": ["02:00-04:00", "sat,sun 22:00-06:00"] }
-    Ip { "examples": ["10.0.0.100/32"] }
-    Subject { "examples": ["orders.created"] }
-    Pattern { "examples": ["orders.*", "orders.>"] }
-    StopSignal { "examples": ["SIGTERM"] }
-    Memory { "examples": ["512M"] }
-    Cpu { "examples": ["150%"] }
+    Label {
+        "pattern": "^[A-Za-z0-9_./-]+(=[A-Za-z0-9_./-]+)?$",
+        "maxLength": 128,
+        "examples": ["disk=ssd"]
+    }
+    Ready {
+        "pattern": r#"^(started|notify|tcp:[0-9]{1,5}|http://(localhost|127\.0\.0\.1|\[::1\])(:[0-9]{1,5})?(/[!"$-~]*)?)$"#,
+        "examples": ["started", "notify", "tcp:8080", "http://127.0.0.1:8080/health"]
+    }
+    Window {
+        "pattern": "^((mon|tue|wed|thu|fri|sat|sun)([, ]+(mon|tue|wed|thu|fri|sat|sun))* )?\
+            (([01][0-9]|2[0-3]):[0-5][0-9]|24:00)-(([01][0-9]|2[0-3]):[0-5][0-9]|24:00)$",
+        "examples": ["02:00-04:00", "sat,sun 22:00-06:00"]
+    }
+    Ip { "pattern": "^[0-9A-Fa-f.:]{2,45}(/[0-9]{1,3})?$", "examples": ["10.0.0.100/32"] }
+    Subject {
+        "pattern": r"^[^\s\x00-\x1f\x7f-\x9f.*>]+(\.[^\s\x00-\x1f\x7f-\x9f.*>]+)*$",
+        "maxLength": 255,
+        "examples": ["orders.created"]
+    }
+    Pattern {
+        "pattern": r"^(([^\s\x00-\x1f\x7f-\x9f.*>]+|\*)\.)*([^\s\x00-\x1f\x7f-\x9f.*>]+|\*|>)$",
+        "maxLength": 255,
+        "examples": ["orders.*", "orders.>"]
+    }
+    StopSignal {
+        "enum": ["SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP", "SIGUSR1", "SIGUSR2", "SIGWINCH"]
+    }
+    Memory { "pattern": "^[0-9]{1,10}[MGT]$", "examples": ["512M"] }
+    Cpu { "pattern": "^[0-9]{1,6}%$", "examples": ["150%"] }
 }

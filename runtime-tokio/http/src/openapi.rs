@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use schemars::generate::Contract;
 use serde_json::{Map, Value as Document, json};
 
+use super::constraints::constrain_bodies;
 use super::operation::{Operation, Permission, Replies, Route};
 use super::schemas::{COMPONENTS, Schemas};
 
@@ -87,7 +88,9 @@ impl Generator<'_> {
     /// because fields with a default are optional only in requests.
     fn components(mut self, paths: &mut Document) -> Map<String, Document> {
         let problem = self.responses.problem();
-        let (mut all, inputs) = (self.responses.into_components(), self.requests.into_components());
+        let mut all = self.responses.into_components();
+        let mut inputs = self.requests.into_components();
+        constrain_bodies(&mut inputs);
         all.insert("Problem".into(), problem);
         let taken: BTreeSet<String> = all.keys().cloned().collect();
         let renamed =
@@ -169,20 +172,19 @@ impl Generator<'_> {
     fn parameters(&mut self, path: &str, route: &Route, operation: &Operation) -> Vec<Document> {
         let in_path = path.split('{').skip(1).filter_map(|rest| rest.split_once('}'));
         let in_path = in_path.map(|(name, _)| {
-            let mut schema = json!({ "type": "string", "minLength": 1 });
-            if name == "store" {
-                schema["examples"] = json!(["main"]);
-            }
+            let schema = self.requests.path_parameter(path, name);
             json!({ "name": name, "in": "path", "required": true, "schema": schema })
         });
+        let mut all: Vec<Document> = in_path.collect();
         let in_query = route.parameters(operation).map(|(name, text)| {
-            let (schema, required) = (self.requests.parameter(operation.id, name), text.contains("(required)"));
+            let (schema, required) = (self.requests.query_parameter(operation.id, name), text.contains("(required)"));
             json!({ "name": name, "in": "query", "description": text, "required": required, "schema": schema })
         });
         let in_header = self.headers.iter().filter(|(of, ..)| *of == operation.id).map(|(_, name, text)| {
             json!({ "name": name, "in": "header", "description": text, "schema": { "type": "string" } })
         });
-        in_path.chain(in_query).chain(in_header).collect()
+        all.extend(in_query.chain(in_header));
+        all
     }
 
     /// Returns the media types of a successful response, with their schemas.

@@ -1,5 +1,7 @@
 //! The JSON Schemas of each operation's request and response, derived from the Rust types.
 
+use std::borrow::Cow;
+
 use quorate_control::protocol::app::{AppAnswer, AppDoc, NodeDoc, OwnerDoc};
 use quorate_control::protocol::audit::AuditRecord;
 use quorate_control::protocol::backup::{BackupAnswer, BackupStatusDoc, CreatedDoc};
@@ -18,20 +20,38 @@ use quorate_control::protocol::{
     CheckDoc, Code, ImportedDoc, ItemDoc, PeerDoc, Reply, StatusDoc, VersionDoc, WrittenDoc,
 };
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::event::{Pattern, Subject};
 use quorate_core::apps::service::Registration;
+use quorate_core::apps::words::Name;
 use quorate_core::quorum::Succession;
 use schemars::generate::{Contract, SchemaSettings};
-use schemars::transform::ReplaceBoolSchemas;
-use schemars::{JsonSchema, SchemaGenerator};
+use schemars::transform::{RecursiveTransform, ReplaceBoolSchemas};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-use super::{bodies, keys, locks, registry, typed};
+use super::{bodies, constraints, keys, locks, registry, typed};
 
 /// The prefix of references to named schemas.
 pub(super) const COMPONENTS: &str = "#/components/schemas/";
 
 /// Derives schemas, either of what the node accepts or of what it sends.
 pub(super) struct Schemas(SchemaGenerator);
+
+/// A definition whose name may be left to the path.
+struct NewDefinition;
+
+impl JsonSchema for NewDefinition {
+    fn schema_name() -> Cow<'static, str> {
+        "NewDefinition".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let mut schema = Definition::json_schema(generator);
+        let required = schema.get_mut("required").and_then(Value::as_array_mut);
+        required.into_iter().for_each(|fields| fields.retain(|field| field != "name"));
+        schema
+    }
+}
 
 fn list(item: Value) -> Value {
     Value::Object(Map::from_iter([("type".into(), "array".into()), ("items".into(), item)]))
@@ -46,6 +66,9 @@ impl Schemas {
     /// `path` is the prefix of references, without the `#`.
     pub(super) fn new(contract: Contract, path: &'static str) -> Schemas {
         let mut settings = SchemaSettings::draft2020_12();
+        if contract.is_deserialize() {
+            settings = settings.with_transform(RecursiveTransform(constraints::bound_integer));
+        }
         (settings.contract, settings.definitions_path) = (contract, path.into());
         // Some code generators reject the schema `true`.
         let mut booleans = ReplaceBoolSchemas::default();
@@ -58,11 +81,12 @@ impl Schemas {
         self.0.take_definitions(true)
     }
 
-    /// Returns whether the schema that `reference` names has required fields.
+    /// Returns whether the schema that `reference` names rejects an empty object.
     pub(super) fn needs_fields(&self, reference: &Value) -> bool {
         let name = reference["$ref"].as_str().and_then(|target| target.rsplit('/').next());
         let schema = name.and_then(|name| self.0.definitions().get(name));
-        schema.unwrap_or(reference).get("required").is_some()
+        // `Restore` needs one of two fields.
+        name == Some("Restore") || schema.unwrap_or(reference).get("required").is_some()
     }
 
     fn of<T: JsonSchema>(&mut self) -> Value {
@@ -100,23 +124,30 @@ impl Schemas {
         problem
     }
 
+    /// Returns the schema of a parameter in the route `path`.
+    pub(super) fn path_parameter(&mut self, path: &str, name: &str) -> Value {
+        match (path.split('/').nth(2), name) {
+            (Some("apps" | "zones"), "name") | (Some("services"), _) => self.of::<Name>(),
+            (_, "subject") => self.of::<Subject>(),
+            _ => constraints::path_parameter(path, name),
+        }
+    }
+
     /// Returns the schema of a query parameter of the operation `id`.
-    pub(super) fn parameter(&mut self, id: &str, name: &str) -> Value {
-        match name {
-            "limit" => json!({ "type": "integer", "minimum": 1 }),
-            "lease" | "token" | "from" | "lines" | "until_bytes" | "since_ms" | "until_ms" => {
-                self.of::<u64>()
-            }
-            "yes" | "lossless" | "all" | "keys_only" | "overwrite" | "stopped"
-            | "allow_incomplete" | "failed" => self.of::<bool>(),
-            "read" => self.of::<ReadDoc>(),
-            "role" => self.of::<JoinRole>(),
-            "tag" | "meta" | "subject" | "exclude" if id != "audit" => self.of::<Vec<String>>(),
-            "app" if id == "listen" => self.of::<Vec<String>>(),
-            _ if name.ends_with("_hex") => {
-                json!({ "type": "string", "pattern": "^([0-9a-fA-F]{2})*$" })
-            }
-            _ => self.of::<String>(),
+    pub(super) fn query_parameter(&mut self, id: &str, name: &str) -> Value {
+        match (id, name) {
+            (
+                _,
+                "yes" | "lossless" | "all" | "keys_only" | "overwrite" | "stopped"
+                | "allow_incomplete" | "failed",
+            ) => self.of::<bool>(),
+            (_, "read") => self.of::<ReadDoc>(),
+            (_, "role") => self.of::<JoinRole>(),
+            (_, "tag" | "exclude") => self.of::<Vec<String>>(),
+            (_, "service" | "database") | ("publish", "app") => self.of::<Name>(),
+            ("listen", "app") => self.of::<Vec<Name>>(),
+            ("listen", "subject") => self.of::<Vec<Pattern>>(),
+            _ => constraints::query_parameter(id, name),
         }
     }
 
@@ -130,7 +161,7 @@ impl Schemas {
             "grantLease" => self.of::<locks::Grant>(),
             "campaign" => self.of::<locks::Campaign>(),
             "registerInstance" => self.of::<Registration>(),
-            "applyApp" => self.of::<Definition>(),
+            "applyApp" => self.of::<NewDefinition>(),
             "invite" => self.of::<bodies::Invitation>(),
             "join" => self.of::<bodies::Ticket>(),
             "setAlias" => self.of::<bodies::Alias>(),

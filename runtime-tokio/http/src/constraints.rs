@@ -1,0 +1,216 @@
+//! The constraints on requests that their types do not express, as JSON Schema: those of parameters,
+//! and those that the node checks after it has parsed a body.
+//!
+//! Limits in bytes appear as `maxLength`, which counts characters and so admits more.
+
+use quorate_core::apps::definition::{
+    MAX_COUNT, MAX_DATABASES, MAX_LISTED, MAX_PARTITIONS, MAX_SERVICES, MAX_WORDS, STANDBYS,
+};
+use quorate_core::apps::service::MAX_WORDS as MAX_TAGS;
+use quorate_core::node::secondary::declaration::MAX_NAME_BYTES as MAX_STORE_NAME_BYTES;
+use quorate_core::quorum::maintainers::MAX_MAINTAINERS;
+use quorate_core::{entry, registry};
+use schemars::Schema;
+use serde_json::{Map, Value, json};
+
+/// The full id of a node or a store, a hash, or a public key.
+const ID: &str = "^[0-9a-fA-F]{64}$";
+const SEMVER: &str = r"^(0|[1-9][0-9]{0,18})\.(0|[1-9][0-9]{0,18})\.(0|[1-9][0-9]{0,18})(-(0|[1-9][0-9]*|[0-9]*[A-Za-z-][0-9A-Za-z-]*)(\.(0|[1-9][0-9]*|[0-9]*[A-Za-z-][0-9A-Za-z-]*))*)?(\+[0-9A-Za-z-]+(\.[0-9A-Za-z-]+)*)?$";
+const STORE_NAME: &str = "^[a-z0-9][a-z0-9_.-]*$";
+const HEX: &str = "^([0-9a-fA-F]{2})*$";
+
+fn matching(pattern: &str) -> Value {
+    json!({ "type": "string", "pattern": pattern })
+}
+
+fn unsigned(minimum: u64) -> Value {
+    json!({ "type": "integer", "minimum": minimum, "maximum": u64::MAX })
+}
+
+/// Returns the maximum length of the keys or lock names that the route `path` addresses.
+fn max_key_bytes(path: &str) -> usize {
+    if path.starts_with("/v1/registry/") { registry::MAX_KEY_BYTES } else { entry::MAX_KEY_BYTES }
+}
+
+/// Returns the schema of a path parameter that has no type of its own.
+pub(super) fn path_parameter(path: &str, name: &str) -> Value {
+    match name {
+        "store" => json!({ "type": "string", "minLength": 1, "examples": ["main"] }),
+        "key" | "name" if !path.starts_with("/v1/archived-stores/") => {
+            json!({ "type": "string", "minLength": 1, "maxLength": max_key_bytes(path) })
+        }
+        "lease" => unsigned(0),
+        "version" => matching(SEMVER),
+        "path" => matching("^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(/.*)?$"),
+        "id" if path.starts_with("/v1/mirror/") => matching(ID),
+        _ => json!({ "type": "string", "minLength": 1 }),
+    }
+}
+
+/// Returns the schema of a query parameter that has no type of its own.
+pub(super) fn query_parameter(id: &str, name: &str) -> Value {
+    match (id, name) {
+        (_, "limit") => unsigned(1),
+        (_, "lease" | "token" | "from" | "lines" | "until_bytes" | "since_ms" | "until_ms") => {
+            unsigned(0)
+        }
+        (_, "fence") => matching(r"^[\s\S]+:[0-9]{1,20}$"),
+        (_, "meta") => json!({ "type": "array", "items": matching("=") }),
+        (_, "version") => matching(SEMVER),
+        ("createJoinToken", "expires") => matching("^0*[1-9][0-9]*(ms|s|m|h|d)$"),
+        ("moveApp", "node") => json!({ "type": "string", "minLength": 1 }),
+        _ if name.ends_with("_hex") => matching(HEX),
+        _ => json!({ "type": "string" }),
+    }
+}
+
+/// Adds the range of an integer's type, which schemars derives only for 8 and 16 bits.
+pub(super) fn bound_integer(schema: &mut Schema) {
+    let (minimum, maximum): (i64, u64) = match schema.get("format").and_then(Value::as_str) {
+        Some("uint32") => (0, u32::MAX.into()),
+        Some("uint64" | "uint") => (0, u64::MAX),
+        Some("int64") => (i64::MIN, i64::MAX.unsigned_abs()),
+        _ => return,
+    };
+    let keywords = schema.ensure_object();
+    keywords.entry("minimum").or_insert(minimum.into());
+    keywords.entry("maximum").or_insert(maximum.into());
+}
+
+/// Adds the constraints to the named schemas of requests.
+///
+/// # Panics
+///
+/// Panics if a constraint is for a schema or a field that does not exist.
+pub(super) fn constrain_bodies(schemas: &mut Map<String, Value>) {
+    for (name, fields, rules) in of_data().into_iter().chain(of_commands()).chain(of_apps()) {
+        let schema = schemas.get_mut(name).unwrap_or_else(|| panic!("there is no schema `{name}`"));
+        for (field, keywords) in fields.as_object().into_iter().flatten() {
+            let found = schema["properties"].get_mut(field);
+            merge(found.unwrap_or_else(|| panic!("`{name}` has no field `{field}`")), keywords);
+        }
+        merge(schema, &rules);
+    }
+}
+
+fn merge(schema: &mut Value, keywords: &Value) {
+    for (keyword, value) in keywords.as_object().into_iter().flatten() {
+        match schema.get_mut(keyword) {
+            Some(existing) if existing.is_object() => merge(existing, value),
+            _ => schema[keyword] = value.clone(),
+        }
+    }
+}
+
+/// A schema's name, the constraints on its fields, and those that relate several fields.
+type Constraints = (&'static str, Value, Value);
+
+fn of_data() -> Vec<Constraints> {
+    let steps = json!({ "maxItems": registry::MAX_OPS });
+    let empty = json!({ "maxItems": 0 });
+    vec![
+        ("Batch", json!({ "changes": { "maxItems": entry::MAX_OPS } }), Value::Null),
+        (
+            "Members",
+            Value::Null,
+            json!({ "not": { "properties": { "add": empty, "remove": empty } } }),
+        ),
+        ("TxnDoc", json!({ "compare": steps, "then": steps, "otherwise": steps }), Value::Null),
+        (
+            "Grant",
+            json!({ "ttl_ms": { "minimum": registry::MIN_TTL_MS, "maximum": registry::MAX_TTL_MS } }),
+            Value::Null,
+        ),
+    ]
+}
+
+fn of_commands() -> Vec<Constraints> {
+    let set = json!({ "const": true });
+    let zone_ticket = json!({ "ticket": { "pattern": "^quoratezone1" } });
+    let store_name = json!({
+        "pattern": STORE_NAME, "maxLength": MAX_STORE_NAME_BYTES, "not": { "const": "main" },
+    });
+    let maintainers = json!({
+        "keys": { "items": { "pattern": ID }, "minItems": 1, "maxItems": MAX_MAINTAINERS },
+        "threshold": { "minimum": 1, "maximum": MAX_MAINTAINERS },
+    });
+    let event = json!({
+        "id": { "pattern": "^[0-9a-f]{64}$" },
+        "pubkey": { "pattern": "^[0-9a-f]{64}$" },
+        "sig": { "pattern": "^[0-9a-f]{128}$" },
+    });
+    let mirror = json!({ "mirror": { "pattern": "^(quorate-mirror1|[0-9a-fA-F]{64}@.)" } });
+    vec![
+        ("Invitation", json!({ "node": { "pattern": ID } }), Value::Null),
+        ("Ticket", json!({ "ticket": { "pattern": "^quorate1" } }), Value::Null),
+        ("Follow", zone_ticket.clone(), Value::Null),
+        ("Witness", zone_ticket, Value::Null),
+        ("UseMirror", mirror, Value::Null),
+        (
+            "Alias",
+            json!({ "name": { "pattern": r"^[^\x00-,/:-@\[-^`{-\x7f]+$", "maxLength": 64 } }),
+            Value::Null,
+        ),
+        ("NewStore", json!({ "name": store_name }), Value::Null),
+        (
+            "NewToken",
+            json!({ "name": { "minLength": 1, "maxLength": 256 } }),
+            json!({ "not": {
+                "required": ["read_only", "write_only"],
+                "properties": { "read_only": set, "write_only": set },
+            } }),
+        ),
+        ("WhichVersion", json!({ "version": { "pattern": SEMVER } }), Value::Null),
+        ("Maintainers", maintainers, Value::Null),
+        ("NostrEvent", event, Value::Null),
+    ]
+}
+
+fn of_apps() -> Vec<Constraints> {
+    let (absent, positive) = (json!({ "type": "null" }), json!({ "minimum": 1 }));
+    let listed = json!({ "maxItems": MAX_LISTED });
+    let definition = json!({
+        "count": { "minimum": 1, "maximum": MAX_COUNT },
+        "partitions": { "minimum": 1, "maximum": MAX_PARTITIONS },
+        "run": { "maxItems": MAX_WORDS },
+        "env": { "maxProperties": MAX_WORDS },
+        "size": positive,
+        "after": listed,
+        "database": { "maxProperties": MAX_DATABASES },
+        "service": { "maxProperties": MAX_SERVICES },
+    });
+    let has_program = json!({ "not": { "properties": {
+        "run": { "maxItems": 0 }, "unit": absent, "image": absent, "backend": absent,
+    } } });
+    let service = json!({
+        "port": positive,
+        "tags": { "items": { "minLength": 1 }, "maxItems": MAX_TAGS },
+        "meta": { "propertyNames": { "minLength": 1 }, "maxProperties": MAX_TAGS },
+        "address": { "pattern": "^[A-Za-z0-9_.:-]+$" },
+    });
+    let text = json!({ "type": "string" });
+    let one_kind_of_check = json!({ "not": {
+        "required": ["check", "ttl"], "properties": { "check": text, "ttl": text },
+    } });
+    let one_source = json!({
+        "if": { "properties": { "at_ms": absent } },
+        "then": { "required": ["from"], "properties": { "from": text } },
+        "else": { "properties": { "from": absent } },
+    });
+    let place = json!({
+        "need": listed, "prefer": listed, "avoid": listed,
+        "nodes": listed, "beside": listed, "apart_from": listed,
+    });
+    let database =
+        json!({ "path": { "minLength": 1 }, "copies": { "minimum": 1, "maximum": STANDBYS + 1 } });
+    vec![
+        ("Definition", definition.clone(), has_program.clone()),
+        ("NewDefinition", definition, has_program),
+        ("Constraints", place, Value::Null),
+        ("Database", database, Value::Null),
+        ("Check", json!({ "failures": positive }), Value::Null),
+        ("Service", service.clone(), Value::Null),
+        ("Registration", service, one_kind_of_check),
+        ("Restore", json!({ "from": { "pattern": "^/" } }), one_source),
+    ]
+}
