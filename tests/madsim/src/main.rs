@@ -6,6 +6,7 @@ extern crate quorate_madsim_tokio as tokio_util;
 
 mod apps;
 mod archiver;
+mod audit;
 mod campaign;
 mod catalogue;
 #[path = "../../../runtime-tokio/cli/src/cli/mod.rs"]

@@ -13,7 +13,7 @@ use crate::disks::FOUNDER;
 use crate::plan::{Action, Definition, Host, Plan, REMOTE};
 use crate::report::{require, say};
 use crate::world::{World, eventually};
-use crate::{apps, cluster, disks, events, inspect, recovery, snapshots, stores, watchdog};
+use crate::{apps, audit, cluster, disks, events, inspect, recovery, snapshots, stores, watchdog};
 
 const SETUP_TIME: Duration = Duration::from_secs(60);
 /// The operator interrupts a casual command, such as a watch, after this time.
@@ -49,6 +49,7 @@ pub fn simulate(plan: Plan) {
         }
         join(&mut pending).await;
         recovery::perform(&world).await;
+        audit::verify(&world).await;
         if plan.features.snapshots {
             snapshots::check_restore(&world).await;
         }
