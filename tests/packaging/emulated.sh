@@ -28,8 +28,6 @@ header=$(od -An -N48 -w48 -v -tx1 "$binary")
 echo ":quorate:M::${header// /\\x}::$(command -v qemu-$machine):P" >/proc/sys/fs/binfmt_misc/register
 # Where a cross compiler keeps the libraries of a dynamically linked binary.
 export QEMU_LD_PREFIX=/usr/$machine-linux-gnu QUORATE_DEV_DIR=$work/dev
-# QEMU 7.2 rejects PR_SET_CHILD_SUBREAPER, without which only the portable variant can run applications.
-export QUORATE_PORTABLE=1
 ip link set lo up
 dev() { "$binary" dev "$@"; }
 

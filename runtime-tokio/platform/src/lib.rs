@@ -30,7 +30,19 @@ pub const PORTABLE: &str = "QUORATE_PORTABLE";
 /// Returns whether this process uses the portable variant.
 #[must_use]
 pub fn is_portable() -> bool {
-    static IS_FORCED: LazyLock<bool> =
-        LazyLock::new(|| std::env::var_os(PORTABLE).is_some_and(|value| value == "1"));
-    !cfg!(target_os = "linux") || *IS_FORCED
+    static IS_PORTABLE: LazyLock<bool> = LazyLock::new(|| {
+        std::env::var_os(PORTABLE).is_some_and(|value| value == "1") || !has_subreapers()
+    });
+    *IS_PORTABLE
+}
+
+/// Emulators such as QEMU 7 lack them, and no watchdog could start there.
+#[cfg(target_os = "linux")]
+fn has_subreapers() -> bool {
+    nix::sys::prctl::get_child_subreaper() != Err(nix::errno::Errno::EINVAL)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn has_subreapers() -> bool {
+    false
 }

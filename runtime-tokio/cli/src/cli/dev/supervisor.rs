@@ -13,6 +13,7 @@ use quorate_control::protocol::{Code, Failure, Reply, Request};
 use quorate_control::session::Session;
 use quorate_control::{lines, socket};
 use quorate_core::hash::Hash;
+use quorate_platform::PORTABLE;
 use quorate_runtime_tokio::host::secret;
 use serde::{Deserialize, Serialize};
 use tokio::io::BufReader;
@@ -229,7 +230,7 @@ impl DevNode {
         let mut command = Command::new(std::env::current_exe().map_err(at(&self.data))?);
         // The user's settings are for the ordinary node.
         for (name, _) in std::env::vars_os() {
-            if name.as_encoded_bytes().starts_with(b"QUORATE_") {
+            if name.as_encoded_bytes().starts_with(b"QUORATE_") && name != PORTABLE {
                 command.env_remove(name);
             }
         }
