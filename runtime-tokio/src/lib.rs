@@ -7,6 +7,7 @@
 //! - [`disk`]: the files that make its records durable.
 //! - [`node`]: Quorate's own node on such a host, with an async API.
 //! - [`mirror`] and `rollout`: two optional services of a node, each with a host of its own.
+//! - [`trace`]: spans that follow a request across nodes.
 #![deny(missing_docs)]
 
 // The simulated operator runs this package on simulated sockets, threads and processes.
@@ -25,6 +26,7 @@ pub mod node;
 mod planted;
 #[cfg(feature = "rollout")]
 pub mod rollout;
+pub mod trace;
 
 pub use node::Node;
 

@@ -3,9 +3,29 @@
 use std::io;
 
 use quorate_runtime_tokio::net::streams::Stream;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// An optional last field of a message. It takes no space if it is absent, and earlier versions
+/// ignore it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Trailing<T>(pub(crate) Option<T>);
+
+impl<T: Serialize> Serialize for Trailing<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match &self.0 {
+            Some(value) => value.serialize(serializer),
+            None => serializer.serialize_unit(),
+        }
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Trailing<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Trailing(T::deserialize(deserializer).ok()))
+    }
+}
 
 /// Sends several messages in one write.
 pub(crate) async fn write_messages(
@@ -51,4 +71,19 @@ pub(crate) fn decode<T: DeserializeOwned, U: DeserializeOwned>(
 ) -> postcard::Result<(T, Option<U>)> {
     let (message, rest) = postcard::take_from_bytes(frame)?;
     Ok((message, (!rest.is_empty()).then(|| postcard::from_bytes(rest)).transpose()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trailing_field_is_compatible_in_both_directions() {
+        let without = postcard::to_allocvec(&(1u8, 2u8)).unwrap();
+        assert_eq!(postcard::to_allocvec(&(1u8, 2u8, Trailing::<u64>(None))).unwrap(), without);
+        assert_eq!(decode(&without), Ok((1u8, Some((2u8, Trailing::<u64>(None))))));
+        let with = postcard::to_allocvec(&(1u8, 2u8, Trailing(Some(300u64)))).unwrap();
+        assert_eq!(decode(&with), Ok((1u8, Some((2u8, Trailing(Some(300u64)))))));
+        assert_eq!(decode(&with), Ok((1u8, Some(2u8))));
+    }
 }

@@ -16,9 +16,12 @@ use quorate_core::supervisor::zones::promotion::{Options, Outcome};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::Streams;
 use quorate_runtime_tokio::node::cluster::ClusterError;
+use quorate_runtime_tokio::trace;
 
 use crate::databases::{Database, NodeContext};
+use crate::move_traces;
 use crate::runner::LocalState;
+use crate::timeline::Moves;
 use crate::zones::{ZoneTicket, addresses, promote};
 
 /// Handle to the applications of a running node. Clones share the same state.
@@ -35,6 +38,14 @@ impl Apps {
     #[must_use]
     pub fn here(&self) -> BTreeMap<Name, Report> {
         self.local.reports.borrow().clone()
+    }
+
+    /// Exports a trace for each application that starts on this node or moves to it. Returns at
+    /// once if tracing is off.
+    pub async fn trace_moves(self, moves: Moves) {
+        if let Some(tracer) = trace::tracer() {
+            move_traces::export(tracer, self.node.id(), self.local.activations, moves).await;
+        }
     }
 
     /// Returns the permissions of the confined program that has this access token, while it runs.

@@ -54,6 +54,7 @@ mod framing;
 pub mod guard;
 mod handle;
 pub mod logs;
+mod move_traces;
 pub mod output;
 mod partitions;
 #[doc(hidden)]

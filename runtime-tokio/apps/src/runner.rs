@@ -16,6 +16,7 @@ use quorate_runtime_tokio::clock::Clock;
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::net::streams::Streams;
 use quorate_runtime_tokio::node::port::Calls;
+use quorate_runtime_tokio::trace;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -24,6 +25,7 @@ use tracing::{info, warn};
 
 use crate::databases::{Database, Databases, NodeContext};
 use crate::guard::boot_ns;
+use crate::move_traces::Activations;
 use crate::partitions::Partitions;
 use crate::presence::{EphemeralKeys, KeyRequest};
 use crate::services::offers::Offers;
@@ -52,6 +54,8 @@ pub(crate) struct LocalState {
     pub(crate) zone_leases: watch::Sender<BTreeMap<Name, Time>>,
     pub(crate) databases: watch::Receiver<BTreeMap<Name, Vec<Database>>>,
     pub(crate) tokens: Tokens,
+    /// Empty if tracing is off.
+    pub(crate) activations: watch::Sender<Activations>,
 }
 
 struct Receivers {
@@ -109,6 +113,7 @@ impl Runner {
                 zone_leases: watch::Sender::default(),
                 databases: databases.subscribe(),
                 tokens: steps.tokens.clone(),
+                activations: watch::Sender::default(),
             },
             receivers: Receivers { programs, keys, replicas, finished },
             calls: Calls::new(node.cluster()),
@@ -219,6 +224,9 @@ impl Runner {
         );
         let is_response = matches!(input, Input::Command(Command::Response(_)));
         let cx = Cx { me: self.me, now: self.local.clock.now(), wall: wall(), entropy: 0 };
+        if let (Some(tracer), Input::Command(command)) = (trace::tracer(), &input) {
+            self.local.activations.send_modify(|all| all.on_command(command, tracer.now()));
+        }
         let mut events = Events::<Supervisor>::default();
         self.supervisor.handle(cx, input, &mut events);
         if is_response {
@@ -231,6 +239,9 @@ impl Runner {
     }
 
     fn perform(&mut self, event: Event) {
+        if let Some(tracer) = trace::tracer() {
+            self.local.activations.send_modify(|all| all.on_event(&event, tracer.now()));
+        }
         match event {
             Event::Call(call) => self.calls.perform(call),
             Event::Agent(event) => self.perform_for_program(event),

@@ -75,6 +75,11 @@ impl Moves {
         self.timeline.borrow().moves(app).to_vec()
     }
 
+    /// Waits until a move may have been added. Returns `false` once the timeline has stopped.
+    pub(crate) async fn changed(&mut self) -> bool {
+        self.timeline.changed().await.is_ok()
+    }
+
     /// Returns what this node has counted for an application since the node started.
     #[must_use]
     pub fn totals(&self, app: &Name) -> Totals {

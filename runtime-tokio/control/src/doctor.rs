@@ -76,6 +76,7 @@ pub(super) async fn examine(
     checks.extend(super::backup::examine_names(hosted).await?);
     checks.extend(super::recorder::examine(hosted));
     checks.extend(super::audit::examine(hosted));
+    checks.extend(super::traces::examine());
     let well = checks.iter().all(|check| check.ok);
     for check in checks {
         send(replies, Reply::Check(check)).await?;

@@ -2,6 +2,7 @@
 
 use quorate_app_host::events::{EventError, Events, SubscriptionUpdate};
 use quorate_core::apps::event::Selector;
+use quorate_runtime_tokio::trace::Span;
 
 use super::hosted::{Hosted, Replies, send};
 use super::protocol::event::{EventAnswer, EventAsk, EventNews};
@@ -30,10 +31,11 @@ pub(super) async fn answer(
                 tokio::select! {
                     () = replies.closed() => return Ok(()),
                     news = listener.next() => {
-                        let Some((news, _)) = news else {
+                        let Some((news, at)) = news else {
                             return Err(event_failure(EventError::Stopped));
                         };
-                        send(replies, told(news)).await?;
+                        let span = listener.delivery_span(&news, at);
+                        send(replies, told(news, span.as_ref())).await?;
                     }
                 }
             }
@@ -50,9 +52,9 @@ pub fn events(hosted: &Hosted) -> Result<&Events, Failure> {
     })
 }
 
-/// Converts a subscription update into a reply.
+/// Converts a subscription update into a reply. `span` is that of its delivery.
 #[must_use]
-pub fn told(news: SubscriptionUpdate) -> Reply {
+pub fn told(news: SubscriptionUpdate, span: Option<&Span>) -> Reply {
     Reply::Event(EventAnswer::News(match news {
         SubscriptionUpdate::Live => EventNews::Live,
         SubscriptionUpdate::Missed => EventNews::Missed,
@@ -62,6 +64,7 @@ pub fn told(news: SubscriptionUpdate) -> Reply {
             node: event.node.to_string(),
             app: event.app.as_ref().map(ToString::to_string),
             zone: event.zone.as_ref().map(ToString::to_string),
+            traceparent: span.map(|span| span.context().to_string()),
         },
     }))
 }

@@ -51,5 +51,6 @@ pub mod socket;
 mod store;
 pub mod stores;
 pub mod token;
+pub mod traces;
 pub mod writing;
 mod zone;

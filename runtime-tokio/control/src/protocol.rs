@@ -49,7 +49,7 @@ use service::{ServiceAnswer, ServiceAsk};
 use snapshot::{SnapshotAnswer, SnapshotAsk};
 pub use status::{
     CarriedDoc, CheckDoc, ClassDoc, ForkDoc, LongValuesDoc, MemberDoc, OrphansDoc, PeerDoc,
-    ReplacedDoc, StatusDoc, StoreStatusDoc,
+    ReplacedDoc, StatusDoc, StoreStatusDoc, TracesDoc,
 };
 use store::{StoreAnswer, StoreAsk};
 use tagged::tagged;

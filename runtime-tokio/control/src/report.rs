@@ -67,6 +67,7 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
         joining: hosted.joining.as_ref().and_then(Joining::progress),
         flight_recorder_bytes: hosted.node.recorder_limit(),
         panic_capsule: panic_capsule(hosted).map(|file| file.display().to_string()),
+        traces: super::traces::status(),
         suspect: status.suspect && !node.writable,
         awaits: node.awaits.iter().map(ToString::to_string).collect(),
         digest: status.digest.map(|digest| digest.to_string()),

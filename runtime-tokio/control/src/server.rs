@@ -23,7 +23,7 @@ use super::execute::execute;
 use super::hosted::{Hosted, REPLY_QUEUE};
 use super::pipeline::Pipeline;
 use super::protocol::{Code, Failure, Reply, Request};
-use super::{lines, long, socket};
+use super::{lines, long, socket, traces};
 
 /// Maximum number of connections served concurrently. Further connections wait. A lock holder keeps
 /// its connection open.
@@ -150,11 +150,24 @@ impl Server {
     }
 }
 
-/// Answers the requests on one connection in order. Cluster requests with a single reply are
-/// pipelined and run concurrently; all other requests run one at a time.
+/// Serves one connection, within the command's trace if it has one.
 async fn serve(stream: &mut UnixStream, hosted: Arc<Hosted>) -> io::Result<()> {
     let (reader, mut writer) = stream.split();
-    let (mut reader, mut line) = (BufReader::new(reader), Vec::new());
+    let mut reader = BufReader::new(reader);
+    match traces::accept_preamble(&mut reader, &mut writer).await? {
+        Some(span) => Box::pin(span.context().scope(serve_requests(reader, writer, hosted))).await,
+        None => serve_requests(reader, writer, hosted).await,
+    }
+}
+
+/// Answers the requests on one connection in order. Cluster requests with a single reply are
+/// pipelined and run concurrently; all other requests run one at a time.
+async fn serve_requests(
+    mut reader: impl AsyncBufRead + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
+    hosted: Arc<Hosted>,
+) -> io::Result<()> {
+    let mut line = Vec::new();
     let (mut pipeline, mut lines) = (Pipeline::new(), Vec::new());
     let mut alone = None::<Request>;
     loop {

@@ -13,7 +13,7 @@ use quorate_runtime_tokio::disk::storage::{FILE_NAME, StorageError};
 use quorate_runtime_tokio::node::data_dir::{DataDir, DataDirError, distrust_log};
 use quorate_runtime_tokio::node::stores::CLOSED_FILE;
 use quorate_runtime_tokio::node::{Options, RunningNode};
-use tokio::io::BufReader;
+use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -23,7 +23,7 @@ use super::execute::execute;
 use super::failures::{data_dir_failure, host_code, node_failure};
 use super::hosted::{Hosted, REPLY_QUEUE};
 use super::protocol::{Blob, Code, Failure, Reply, Request};
-use super::{lines, long, socket};
+use super::{lines, long, socket, traces};
 
 /// Maximum time a command waits for another command that has the data directory open.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -122,11 +122,19 @@ impl Session {
 
     async fn open_within(data: &Path, must_run: bool, grace: Duration) -> Result<Session, Failure> {
         let (grace, deadline) = (Instant::now() + grace, Instant::now() + LOCK_TIMEOUT);
+        let mut preamble = traces::preamble();
         loop {
             if let Some(stream) = socket::connect(data).map_err(|e| unreachable(data, &e))? {
                 let (data, stream) = (data.to_owned(), Box::new(BufReader::new(stream)));
-                let remote =
+                let mut remote =
                     Remote { data, stream, skip_pings: false, starting: None, changing: false };
+                if let Some(line) = preamble.take() {
+                    remote.wait(async |stream| stream.write_all(line.as_bytes()).await).await?;
+                    // A node of an earlier version closes the connection.
+                    if !matches!(remote.next().await?, Some(Reply::End)) {
+                        continue;
+                    }
+                }
                 return Ok(Session::Remote(remote));
             }
             if must_run {

@@ -33,10 +33,13 @@ use quorate_core::apps::words::{Mode, Name};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::clock::Clock;
 use quorate_runtime_tokio::node::cluster::Read;
+use quorate_runtime_tokio::trace::{self, SpanKind};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::debug;
+
+use crate::measure::traces;
 
 /// Hop-by-hop headers (RFC 9110, 7.6.1), which are removed in both directions.
 const HOP_BY_HOP: [HeaderName; 9] = [
@@ -225,7 +228,8 @@ impl Calls {
                 }
             };
             attempted = true;
-            let (answer, came) = match self.attempt(&service, &target, &request, until).await {
+            let (answer, came) = match self.traced_attempt(&service, &target, &request, until).await
+            {
                 Ok(answer) => (Some(answer), AttemptOutcome::Answer),
                 Err(came) => (None, came),
             };
@@ -243,6 +247,33 @@ impl Calls {
                 (None, Then::GoOn | Then::Answered) => {}
             }
         }
+    }
+
+    /// Makes an attempt in a span of its own, which becomes the parent of the program's spans.
+    async fn traced_attempt(
+        &self,
+        service: &Name,
+        target: &Target,
+        request: &Request<Bytes>,
+        until: Instant,
+    ) -> Result<Response<Body>, AttemptOutcome> {
+        let Some(span) = trace::child("call") else {
+            return self.attempt(service, target, request, until).await;
+        };
+        let span = span
+            .named(format!("call {service}"))
+            .kind(SpanKind::Client)
+            .text("server.address", &target.address)
+            .number("server.port", target.port.into());
+        let mut request = request.clone();
+        traces::propagate(&span, request.headers_mut());
+        let result = Box::pin(self.attempt(service, target, &request, until)).await;
+        match &result {
+            Ok(response) => traces::end(span, response.status()),
+            Err(AttemptOutcome::Unreached(_)) => span.error(Some("unreachable")).end(),
+            Err(_) => span.error(Some("no response")).end(),
+        }
+        result
     }
 
     /// Sends a request on a new connection.

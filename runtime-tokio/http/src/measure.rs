@@ -1,4 +1,6 @@
-//! HTTP request latencies and error counts, by route.
+//! HTTP request latencies and error counts, by route, and the spans of requests.
+
+pub(crate) mod traces;
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -70,6 +70,7 @@ pub(super) async fn metrics(
     services(&mut out, &state);
     backups(&mut out, &state);
     recorder(&mut out, &state);
+    traces(&mut out);
     out.gauge("quorate_audit_bytes", "Size of this node's copy of the audit log")
         .sample(&[], quorate_control::audit::bytes(&state.hosted));
     apps::export(&mut out, &state, &caller).await;
@@ -131,6 +132,17 @@ fn services(out: &mut Exposition, state: &Front) {
         let count = catalog.find(&all).filter(|found| found.instance.state == health).count();
         out.sample(&[("state", health.as_str())], count);
     }
+}
+
+fn traces(out: &mut Exposition) {
+    let status = quorate_control::traces::status().unwrap_or_default();
+    out.counter(
+        "quorate_trace_spans_exported_total",
+        "Spans that the trace collector has accepted",
+    )
+    .sample(&[], status.exported);
+    let help = "Spans lost because the export queue was full or their export failed";
+    out.counter("quorate_trace_spans_dropped_total", help).sample(&[], status.dropped);
 }
 
 fn recorder(out: &mut Exposition, state: &Front) {

@@ -91,7 +91,8 @@ async fn stream_events(mut listener: Listener, mut events: Events) -> Result<(),
             () = events.closed() => return Err(Disconnected),
             news = listener.next() => {
                 let Some((news, place)) = news else { return Ok(()) };
-                events.send_reply(&told(news), Some(place.to_string())).await?;
+                let span = listener.delivery_span(&news, place);
+                events.send_reply(&told(news, span.as_ref()), Some(place.to_string())).await?;
             }
             () = sleep(KEEP_ALIVE_INTERVAL) => events.keep_alive(None).await?,
         }

@@ -8,6 +8,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::{Router, middleware};
 
+use super::measure::traces;
 use super::operation::MatchedOperation;
 use super::problem::Problem;
 use super::table::{handlers, routes};
@@ -27,7 +28,7 @@ pub(super) fn router(state: Front) -> Router {
         .with_state(state)
 }
 
-/// Middleware that authorizes a request, records its metrics, and adds security headers to the
+/// Middleware that authorizes, measures and traces a request, and adds security headers to the
 /// response. These share one layer, because each layer adds overhead to every request.
 async fn handle(State(state): State<Front>, request: Request, next: Next) -> Response {
     let path = request.extensions().get::<MatchedPath>();
@@ -35,7 +36,14 @@ async fn handle(State(state): State<Front>, request: Request, next: Next) -> Res
     let is_head = request.method() == Method::HEAD;
     let is_change = !request.method().is_safe();
     let started_at = Instant::now();
-    let mut response = access::check(&state, matched, request, next).await;
+    let span = matched
+        .and_then(|it| traces::start(request.method().as_str(), it.route.path, request.headers()));
+    let mut response = match &span {
+        Some(span) => {
+            Box::pin(span.context().scope(access::check(&state, matched, request, next))).await
+        }
+        None => access::check(&state, matched, request, next).await,
+    };
     if let Some(problem) = response.extensions_mut().remove::<Problem>()
         && is_change
         && response.status().is_server_error()
@@ -46,6 +54,9 @@ async fn handle(State(state): State<Front>, request: Request, next: Next) -> Res
     if let Some(MatchedOperation { route, operation, .. }) = matched {
         let method = if is_head { "HEAD" } else { operation.method };
         state.measured.add((method, route.path), started_at.elapsed(), response.status());
+    }
+    if let Some(span) = span {
+        traces::end(span, response.status());
     }
     add_security_headers(response.headers_mut());
     response

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_core::machine::{Machine, NodeId};
 
 use crate::disk::storage::Corrupted;
+use crate::host::observer::Observer;
 use crate::net::dial::Target;
 use crate::net::frame::{Lane, LanePositions};
 
@@ -105,6 +106,11 @@ pub trait Edge: Send + 'static {
     /// was truncated there. Later it refers to a read that returned `None`.
     fn corrupted(&mut self, report: Corrupted) {
         let _ = report;
+    }
+
+    /// Returns the observer of the host's steps, if there is one.
+    fn observer(&mut self) -> Option<&mut dyn Observer<Self::Machine>> {
+        None
     }
 }
 

@@ -74,7 +74,7 @@ type LogRead<M> = (Vec<u64>, ReadCallback<M>);
 /// A completed disk operation.
 pub(crate) enum Done<M: Machine> {
     /// A group of records was committed, and [`Log::durable`] has advanced.
-    Commit,
+    Commit { lane: Lane, started_at: Instant, took: Duration },
     /// A batch of reads finished.
     Read(ReadDone<M>),
     /// Background maintenance, for which no effect waits.
@@ -120,6 +120,7 @@ type InFlight<T> = Option<(u64, JoinHandle<T>)>;
 struct Appended {
     journal: Journal,
     result: Result<(), StorageError>,
+    started_at: Instant,
     /// Time taken to write and fsync the records, or `None` if the group had none.
     synced: Option<Duration>,
 }
@@ -133,7 +134,7 @@ pub(crate) struct Log<M: Machine> {
     replacing: bool,
     forgetting: bool,
     forgotten: Vec<u64>,
-    commit: InFlight<(Result<(), StorageError>, Duration)>,
+    commit: InFlight<(Result<(), StorageError>, Instant, Duration)>,
     /// `None` while an append is in flight, or if the host has no journal.
     journal: Option<Journal>,
     tail: Queue,
@@ -265,7 +266,7 @@ impl<M: Machine<Command: Send> + 'static> Log<M> {
             let storage = Arc::clone(&self.storage);
             let commit = spawn_blocking(move || {
                 let started_at = Instant::now();
-                (storage.change(&batch, &replaced, &forgotten), started_at.elapsed())
+                (storage.change(&batch, &replaced, &forgotten), started_at, started_at.elapsed())
             });
             self.commit = Some((self.store.next, commit));
         }
@@ -336,7 +337,7 @@ impl<M: Machine<Command: Send> + 'static> Log<M> {
                 Some(before) if appended.is_ok() => journal.trim(before),
                 _ => Ok(()),
             };
-            Appended { journal, result: appended.and(trimmed), synced }
+            Appended { journal, result: appended.and(trimmed), started_at, synced }
         });
         self.append = Some((self.tail.next, append));
     }
@@ -355,15 +356,15 @@ impl<M: Machine<Command: Send> + 'static> Log<M> {
     pub(crate) async fn done(&mut self) -> Result<Done<M>, StorageError> {
         tokio::select! {
             biased;
-            (end, Appended { journal, result, synced }) = group_finished(&mut self.append) => {
+            (end, Appended { journal, result, started_at, synced }) = group_finished(&mut self.append) => {
                 self.append = None;
                 synced.into_iter().for_each(|took| self.sync_durations.add(took));
                 self.journal = Some(journal);
                 result?;
                 self.tail.durable = end;
-                Ok(Done::Commit)
+                Ok(Done::Commit { lane: Lane::Journal, started_at, took: synced.unwrap_or_default() })
             }
-            (end, (result, took)) = group_finished(&mut self.commit) => {
+            (end, (result, started_at, took)) = group_finished(&mut self.commit) => {
                 self.commit = None;
                 self.commit_durations.add(took);
                 result?;
@@ -371,7 +372,7 @@ impl<M: Machine<Command: Send> + 'static> Log<M> {
                 self.store.durable = end;
                 let lacking = !self.storage.is_settled();
                 self.checkpoint_at = lacking.then(|| Instant::now() + CHECKPOINT_IDLE);
-                Ok(Done::Commit)
+                Ok(Done::Commit { lane: Lane::Store, started_at, took })
             }
             result = finished(&mut self.reading) => {
                 self.reading = None;

@@ -13,6 +13,7 @@ pub mod edge;
 pub mod handle;
 pub(crate) mod image;
 pub(crate) mod log;
+pub mod observer;
 pub(crate) mod outbox;
 pub(crate) mod random;
 mod recorder;
@@ -431,6 +432,10 @@ where
     }
 
     fn step(&mut self, input: Input<E::Machine>) {
+        self.step_annotated(input, &[]);
+    }
+
+    fn step_annotated(&mut self, input: Input<E::Machine>, annotation: &[u8]) {
         let cx = Cx {
             me: self.outbox.me,
             now: self.outbox.clock.now(),
@@ -438,7 +443,11 @@ where
             entropy: random_u64(),
         };
         self.steps += 1;
+        if let Some(observer) = self.outbox.edge.observer() {
+            observer.before_step(cx, &input, annotation);
+        }
         self.stepper.step(&mut self.machine, cx, input, &mut self.outbox);
+        self.outbox.after_step(&self.machine);
         self.outbox.release();
     }
 
@@ -510,9 +519,9 @@ where
                     self.step(Input::Command(command));
                 }
             }
-            Arrival::Message { link, peer, message, _room } => {
+            Arrival::Message { link, peer, message, annotation, _room } => {
                 if self.outbox.is_current(peer, link) {
-                    self.step(Input::Message { from: peer, message });
+                    self.step_annotated(Input::Message { from: peer, message }, &annotation);
                 }
             }
             Arrival::Part { link, peer } => {
@@ -532,7 +541,13 @@ where
 
     fn on_storage_done(&mut self, done: Done<E::Machine>) {
         match done {
-            Done::Commit => self.outbox.release(),
+            Done::Commit { lane, started_at, took } => {
+                if let Some(observer) = self.outbox.edge.observer() {
+                    let position = self.outbox.log.durable().of(lane);
+                    observer.synced(lane, position, started_at.elapsed(), took);
+                }
+                self.outbox.release();
+            }
             Done::Upkeep => {}
             Done::Read(ReadDone { commands, corrupted }) => {
                 if !corrupted.is_empty() {

@@ -56,6 +56,8 @@ pub(crate) struct Outbox<E: Edge, C> {
     /// journal. See [`crate::host::log`].
     held: VecDeque<(LanePositions, PendingEffect<E::Machine>)>,
     held_by_journal: VecDeque<(LanePositions, PendingEffect<E::Machine>)>,
+    /// The immediate messages that the observer holds back until the end of the current step.
+    deferred: Vec<(NodeId, <E::Machine as Machine>::Message)>,
     actions: Vec<Action<E::Machine>>,
     pub(crate) links: BTreeMap<NodeId, Link>,
     next_link: u64,
@@ -97,6 +99,7 @@ where
             max_connections,
             held: VecDeque::new(),
             held_by_journal: VecDeque::new(),
+            deferred: Vec::new(),
             actions: Vec::new(),
             links: BTreeMap::new(),
             next_link: 0,
@@ -115,6 +118,15 @@ where
 
     fn held(&self) -> usize {
         self.held.len() + self.held_by_journal.len()
+    }
+
+    /// Shows the observer the state after a step, and sends the messages that it has deferred.
+    pub(crate) fn after_step(&mut self, machine: &E::Machine) {
+        let Some(observer) = self.edge.observer() else { return };
+        observer.after_step(machine);
+        for (to, message) in std::mem::take(&mut self.deferred) {
+            self.transmit(to, message);
+        }
     }
 
     /// Executes, in order, the pending effects whose records are now durable.
@@ -217,7 +229,13 @@ where
             self.unroutable += 1;
             return;
         };
-        match seal(|out| self.codec.encode_message(&message, out)) {
+        let sealed = seal(|out| {
+            self.codec.encode_message(&message, out);
+            if let Some(observer) = self.edge.observer() {
+                observer.annotate(to, &message, out);
+            }
+        });
+        match sealed {
             Ok(frame) => {
                 let class = self.codec.message_class(&message);
                 let sent = link.send((class, frame), self.link_queue_bytes);
@@ -382,7 +400,11 @@ where
 {
     fn persist(&mut self, record: <E::Machine as Machine>::Record) {
         let lane = self.codec.record_lane(&record);
-        self.edge.record(lane, self.log.next().of(lane), &record);
+        let position = self.log.next().of(lane);
+        self.edge.record(lane, position, &record);
+        if let Some(observer) = self.edge.observer() {
+            observer.persisted(lane, position, &record);
+        }
         let mut bytes = Vec::new();
         self.codec.encode_record(&record, &mut bytes);
         self.log.push(lane, bytes);
@@ -393,7 +415,11 @@ where
     }
 
     fn send_now(&mut self, to: NodeId, message: <E::Machine as Machine>::Message) {
-        self.transmit(to, message);
+        if self.edge.observer().is_some_and(|observer| observer.defers(&message)) {
+            self.deferred.push((to, message));
+        } else {
+            self.transmit(to, message);
+        }
     }
 
     fn emit(&mut self, event: <E::Machine as Machine>::Event) {

@@ -72,6 +72,11 @@ pub trait Codec<M: Machine>: Clone + Send + Sync + 'static {
     fn encode_message(&self, message: &M::Message, out: &mut Vec<u8>);
     /// Decodes a message from a frame received from a peer.
     fn decode_message(&self, bytes: Bytes) -> Result<M::Message, WireError>;
+    /// Like [`decode_message`](Self::decode_message), and also returns the annotation that the
+    /// peer's observer has appended to the message, or nothing. By default none is accepted.
+    fn decode_annotated(&self, bytes: Bytes) -> Result<(M::Message, Bytes), WireError> {
+        Ok((self.decode_message(bytes)?, Bytes::new()))
+    }
     /// Appends the encoded `record` to `out`.
     fn encode_record(&self, record: &M::Record, out: &mut Vec<u8>);
     /// Decodes a record that this node wrote to `lane`.

@@ -84,6 +84,7 @@ pub(crate) enum Arrival<S, M: Machine> {
         link: u64,
         peer: NodeId,
         message: M::Message,
+        annotation: Bytes,
         _room: OwnedSemaphorePermit,
     },
     /// More bytes of a still incomplete message have arrived.
@@ -355,8 +356,8 @@ impl<R: AsyncRead + Unpin, S, M: Machine, C: Codec<M>> Reader<R, S, M, C> {
                 continue;
             }
             let room = cost_bytes(&frame) as u32;
-            let message = match self.codec.decode_message(frame) {
-                Ok(message) => message,
+            let (message, annotation) = match self.codec.decode_annotated(frame) {
+                Ok(decoded) => decoded,
                 Err(error) => {
                     debug!(peer = %self.peer.short(), %error, "cannot decode a message");
                     return CloseReason::Undecodable;
@@ -365,7 +366,7 @@ impl<R: AsyncRead + Unpin, S, M: Machine, C: Codec<M>> Reader<R, S, M, C> {
             let Ok(_room) = Arc::clone(&self.inbox.room).acquire_many_owned(room).await else {
                 return CloseReason::Shutdown;
             };
-            if !self.inbox.put(Arrival::Message { link, peer, message, _room }).await {
+            if !self.inbox.put(Arrival::Message { link, peer, message, annotation, _room }).await {
                 return CloseReason::Shutdown;
             }
         }

@@ -31,6 +31,7 @@ use tokio::time::Instant;
 use super::{Node, NodeEdge};
 use crate::host::edge::Actions;
 use crate::host::handle::{Handle, Stopped};
+use crate::trace::{self, Span};
 
 mod backup;
 mod survey;
@@ -218,11 +219,18 @@ impl Cluster {
     pub async fn request(&self, request: Request) -> Result<Reply, ClusterError> {
         let timeout_ms = millis(self.timeout);
         let (sender, receiver) = oneshot::channel();
+        let span = trace::child(span_name(&request));
+        let context = span.as_ref().map(Span::context);
         let enqueue = move |edge: &mut NodeEdge, _: &mut Actions<'_, _>| {
-            edge.requests().enqueue(request, timeout_ms, sender);
+            let ticket = edge.requests().enqueue(request, timeout_ms, sender);
+            edge.trace_request(ticket, context);
         };
         self.handle.tell_edge(enqueue).await?;
-        Ok(receiver.await.map_err(|_| ClusterError::Stopped)??)
+        let result = receiver.await.map_err(|_| ClusterError::Stopped)?;
+        if let (Some(span), Err(error)) = (span, &result) {
+            span.error(span_error(error)).end();
+        }
+        Ok(result?)
     }
 
     /// Creates a cluster with this node as its only voter.
@@ -353,6 +361,26 @@ impl Cluster {
     /// Returns [`ClusterError::Stopped`] if the node has stopped.
     pub async fn life(&self) -> Result<watch::Receiver<ClusterView>, ClusterError> {
         Ok(self.handle.with_edge(|edge, _| edge.requests().life()).await?)
+    }
+}
+
+fn span_name(request: &Request) -> &'static str {
+    match request {
+        Request::Change(_) => "registry write",
+        Request::Query { .. } => "registry read",
+        Request::KeepAlive { .. } => "renew lease",
+        _ => "change cluster",
+    }
+}
+
+/// Classifies an error for a span. A failed precondition is an answer like any other.
+fn span_error(error: &Error) -> Option<&'static str> {
+    match error {
+        Error::Refused(_) => None,
+        Error::Unavailable(_) => Some("the cluster is unavailable"),
+        Error::Unknown(_) => Some("the outcome is unknown"),
+        Error::Busy => Some("too many requests are pending"),
+        _ => Some("the request was rejected"),
     }
 }
 

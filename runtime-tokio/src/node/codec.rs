@@ -1,7 +1,8 @@
 //! Encodes a node's messages and records with postcard, which is also the encoding of entries.
 //!
 //! The memory that a peer can make this node allocate is bounded by the size of its frame: postcard
-//! reserves space for no more elements than there are input bytes. Trailing bytes are rejected.
+//! reserves space for no more elements than there are input bytes. Trailing bytes are rejected,
+//! except by a node that records traces: they are the trace context.
 
 use bytes::Bytes;
 use quorate_core::machine::WallTime;
@@ -9,6 +10,7 @@ use quorate_core::node::{Body, Event, Message, Node, Record, StoreRecord};
 
 use crate::net::class::Class;
 use crate::net::frame::{Codec, Lane, WireError, decode, encode};
+use crate::trace;
 
 /// Number of records at the start of the log that may identify the node's store. A store is created
 /// or joined before anything else is recorded.
@@ -25,6 +27,15 @@ impl Codec<Node> for NodeCodec {
 
     fn decode_message(&self, bytes: Bytes) -> Result<Message, WireError> {
         decode(&bytes)
+    }
+
+    fn decode_annotated(&self, bytes: Bytes) -> Result<(Message, Bytes), WireError> {
+        if trace::tracer().is_none() {
+            return Ok((decode(&bytes)?, Bytes::new()));
+        }
+        let (message, rest) =
+            postcard::take_from_bytes(&bytes).map_err(|error| WireError(error.to_string()))?;
+        Ok((message, bytes.slice_ref(rest)))
     }
 
     fn encode_record(&self, record: &Record, out: &mut Vec<u8>) {

@@ -1,6 +1,8 @@
 //! The node's edge. It turns the state machine's events into responses for callers, reads of the
 //! record log, dials, watch updates and log messages.
 
+mod traces;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -25,10 +27,13 @@ use super::progress::Progress;
 use super::requests::{self, FollowUp, Requests};
 use crate::disk::storage::Corrupted;
 use crate::host::edge::{Actions, Edge, Recall, SnapshotWriter};
+use crate::host::observer::Observer;
 use crate::net::frame::{Codec, Lane};
 use crate::net::interfaces::is_local;
 use crate::node::content;
 use crate::node::content::shelf::{BlobStore, read_for_peer};
+use crate::trace::{self, SpanContext};
+use traces::Traces;
 
 /// Capacity of a watcher's update queue: one window of unacknowledged updates from before the
 /// watcher fell behind, another from after it restarted, and the control updates in between.
@@ -114,6 +119,8 @@ pub struct NodeEdge {
     moved: bool,
     progress: Progress,
     contents: BlobReaders,
+    /// `None` if tracing is off.
+    traces: Option<Box<Traces>>,
 }
 
 impl NodeEdge {
@@ -125,7 +132,8 @@ impl NodeEdge {
         shelf: Option<Arc<BlobStore>>,
     ) -> NodeEdge {
         let contents = BlobReaders { shelf, ..BlobReaders::default() };
-        NodeEdge { old_journal, suspect, contents, ..NodeEdge::default() }
+        let traces = trace::tracer().map(|tracer| Box::new(Traces::new(tracer)));
+        NodeEdge { old_journal, suspect, contents, traces, ..NodeEdge::default() }
     }
 
     /// Makes the edge report replay progress for a log of `records` records.
@@ -153,12 +161,23 @@ impl NodeEdge {
     pub(super) fn write(
         &mut self,
         changes: Vec<quorate_core::store::Change>,
+        span: Option<SpanContext>,
         answer: WriteAnswer,
         actions: &mut Actions<'_, Node>,
     ) {
         let ticket = self.ticket();
         self.writes.insert(ticket, answer);
+        if let (Some(traces), Some(span)) = (&mut self.traces, span) {
+            traces.on_write(ticket, span);
+        }
         actions.command(Command::Write { ticket, changes });
+    }
+
+    /// Traces the cluster request with this ticket.
+    pub(super) fn trace_request(&mut self, ticket: u64, span: Option<SpanContext>) {
+        if let (Some(traces), Some(span)) = (&mut self.traces, span) {
+            traces.on_request(ticket, span);
+        }
     }
 
     /// Submits a request to join a store. The result is sent to `answer`.
@@ -335,6 +354,9 @@ impl NodeEdge {
 
     fn on_cluster_event(&mut self, event: cluster::Event, actions: &mut Actions<'_, Node>) {
         log_cluster_event(&event);
+        if let Some(traces) = &mut self.traces {
+            traces.on_cluster_event(&event);
+        }
         match event {
             cluster::Event::StandsAside => self.set_journal_outdated(true),
             cluster::Event::TakesPart => self.set_journal_outdated(false),
@@ -474,6 +496,9 @@ impl Edge for NodeEdge {
     }
 
     fn linked(&mut self, peer: NodeId, at: &str) -> Option<Command> {
+        if let Some(traces) = &mut self.traces {
+            traces.on_link_change(peer);
+        }
         is_local(at).then_some(Command::Near(peer))
     }
 
@@ -487,6 +512,10 @@ impl Edge for NodeEdge {
 
     fn corrupted(&mut self, _: Corrupted) {
         self.corrupted += 1;
+    }
+
+    fn observer(&mut self) -> Option<&mut dyn Observer<Node>> {
+        Some(&mut **self.traces.as_mut()?)
     }
 }
 

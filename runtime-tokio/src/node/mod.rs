@@ -69,6 +69,7 @@ use crate::net::mux::WeakConnections;
 use crate::net::tls::TlsError;
 use crate::node::content::shelf::BlobStore;
 use crate::node::content::{BlobRetention, Cache, ContentError, is_blob_sized};
+use crate::trace::{self, Span};
 
 use address::Addresses;
 
@@ -383,8 +384,16 @@ impl Node {
     ) -> Result<impl Future<Output = Result<Link, NodeError>> + Send + use<>, NodeError> {
         self.about.capacity.check(&changes)?;
         let (sender, receiver) = oneshot::channel();
-        self.handle.with_edge(move |edge, actions| edge.write(changes, sender, actions)).await?;
-        Ok(async { Ok(receiver.await.map_err(|_| NodeError::Stopped)??) })
+        let span = trace::child("store write");
+        let context = span.as_ref().map(Span::context);
+        self.handle
+            .with_edge(move |edge, actions| edge.write(changes, context, sender, actions))
+            .await?;
+        Ok(async {
+            let result = receiver.await.map_err(|_| NodeError::Stopped)?;
+            drop(span);
+            Ok(result?)
+        })
     }
 
     /// Starts watching the keys that match `pattern`.

@@ -84,11 +84,17 @@ impl Requests {
         Command::Recover { ticket, without }
     }
 
-    /// Adds a request to the batch of the current event-loop iteration.
-    pub(super) fn enqueue(&mut self, request: Request, timeout_ms: u64, answer: ReplySender) {
+    /// Adds a request to the batch of the current event-loop iteration. Returns its ticket.
+    pub(super) fn enqueue(
+        &mut self,
+        request: Request,
+        timeout_ms: u64,
+        answer: ReplySender,
+    ) -> u64 {
         let ticket = self.ticket();
         self.answers.insert(ticket, answer);
         self.gathered.push(ClientRequest { ticket, timeout_ms, request });
+        ticket
     }
 
     /// Takes the current batch of requests as one command, if there are any.

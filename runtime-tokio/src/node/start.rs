@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_core::cluster;
+use quorate_core::handshake::feature;
 use quorate_core::identity::{Identity, verify};
 use quorate_core::node::{Command, Config, Node as Machine};
 use tokio::sync::watch;
@@ -325,6 +326,9 @@ fn machine(
     old_journal: &OldJournal,
 ) -> Machine {
     let mut machine = Machine::new(config);
+    if crate::trace::tracer().is_some() {
+        machine.know_only(feature::ALL | feature::TRACE_CONTEXT);
+    }
     machine.configure_cluster(cluster);
     machine.announce_cluster_changes();
     if is_further {

@@ -174,6 +174,14 @@ impl Requests {
 }
 
 impl Cluster {
+    /// Iterates over the pending requests of local clients whose serial number is above `serial`,
+    /// in ascending order. Gives the identity of each in messages and log entries, and its ticket.
+    pub fn requests_after(&self, serial: u64) -> impl Iterator<Item = (Origin, u64)> {
+        let Requests { life, waiting, .. } = &self.requests;
+        let pending = waiting.range(serial.saturating_add(1)..);
+        pending.map(|(&serial, request)| (Origin { life: *life, serial }, request.ticket))
+    }
+
     /// Handles a request from a local client.
     pub(super) fn on_client_request(&mut self, step: &mut Step<'_>, client_request: ClientRequest) {
         let ClientRequest { ticket, timeout_ms, mut request } = client_request;

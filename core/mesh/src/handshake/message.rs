@@ -28,7 +28,10 @@ pub mod feature {
     pub const TREES: u64 = 1 << 6;
     /// The node supports cluster feature level 2.
     pub const CLUSTER_LEVEL_2: u64 = 1 << 7;
-    /// All features that this code supports.
+    /// The node's host accepts a trace context after a message in the same frame. Only a host that
+    /// records traces advertises it, so it is not part of [`ALL`].
+    pub const TRACE_CONTEXT: u64 = 1 << 8;
+    /// All features that the state machines support.
     pub const ALL: u64 = SYNC_SKETCH
         | PUSH
         | LARGE_CHECKPOINTS

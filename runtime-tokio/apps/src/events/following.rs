@@ -18,7 +18,7 @@ use tracing::{debug, warn};
 
 use super::MAX_NODES;
 use super::links::{LATE_ROOM, Links, MAX_MESSAGE_BYTES, PEER_TIMEOUT, RECONNECT_DELAY, ROOM};
-use crate::framing::{read_with_trailer, write_messages};
+use crate::framing::{Trailing, read_with_trailer, write_messages};
 
 /// Time for which a subject is still requested after its last subscriber has left, in case that
 /// subscriber reconnects.
@@ -184,13 +184,14 @@ impl Links {
             write_messages(&mut stream, &[ages]).await?;
         }
         loop {
-            let (mut message, source): (_, Option<Option<_>>) =
+            let (mut message, trailer) =
                 timeout(PEER_TIMEOUT, read_with_trailer(&mut stream, MAX_MESSAGE_BYTES)).await??;
+            let (source, Trailing(context)) = trailer.unwrap_or((None, Trailing(None)));
             if answer_by.take().is_some_and(|by| by < Instant::now()) {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             if let FeedMessage::Said(_, event) = &mut message {
-                event.app = source.flatten();
+                event.app = source;
                 if event.node != other.node {
                     return Err(io::Error::other(
                         "the peer sent an event that another node published",
@@ -202,7 +203,7 @@ impl Links {
             let before = late.is_none() && *self.live.borrow() > 0;
             following.send_modify(|following| {
                 if let Some(entry) = following.take(message, before) {
-                    self.recent.send_modify(|recent| recent.hear(entry));
+                    self.recent.send_modify(|recent| self.traces.push(recent, entry, context));
                 }
             });
             tried.send_if_modified(|tried| std::mem::replace(tried, version) != version);

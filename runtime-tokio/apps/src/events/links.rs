@@ -9,6 +9,8 @@ use quorate_runtime_tokio::net::streams::Streams;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::traces::EventTraces;
+
 /// The endpoint on which nodes request events from each other. A connection starts with a request.
 pub(super) const ROOM: &str = "events";
 /// The endpoint for a large mesh, where a publisher may be discovered late. The request is followed
@@ -29,6 +31,7 @@ pub(super) struct Links {
     pub(super) node: Node,
     pub(super) streams: Streams,
     pub(super) recent: watch::Sender<Recent>,
+    pub(super) traces: EventTraces,
     pub(super) published: watch::Sender<PublishedSubjects>,
     pub(super) interest: watch::Sender<Interest>,
     pub(super) clock: Clock,

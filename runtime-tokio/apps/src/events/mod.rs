@@ -10,6 +10,7 @@
 mod following;
 mod links;
 mod publishing;
+mod traces;
 mod zones;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -25,11 +26,13 @@ use quorate_core::apps::zone::ZoneId;
 use quorate_core::providers;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::Streams;
+use quorate_runtime_tokio::trace::{self, Span, SpanKind};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use links::{Clock, Links};
+use traces::{EventTraces, describe};
 
 /// Maximum number of concurrent subscribers on a node.
 pub const MAX_LISTENERS: usize = 4_096;
@@ -53,6 +56,7 @@ const BATCH: usize = 64;
 pub struct Events {
     node: Node,
     recent: watch::Sender<Recent>,
+    traces: EventTraces,
     published: watch::Sender<PublishedSubjects>,
     /// The time by which subscribing nodes will have connected for the newest subject.
     announced_at: watch::Sender<Instant>,
@@ -135,6 +139,7 @@ pub enum SubscriptionUpdate {
 pub struct Listener {
     selector: Selector,
     recent: watch::Receiver<Recent>,
+    traces: EventTraces,
     /// Position of the next event to read.
     position: EventCursor,
     ready: VecDeque<(SubscriptionUpdate, EventCursor)>,
@@ -173,6 +178,7 @@ impl Events {
             node: node.clone(),
             streams,
             recent: recent.clone(),
+            traces: EventTraces::new(),
             published: saying.clone(),
             interest: interest.clone(),
             clock,
@@ -183,6 +189,7 @@ impl Events {
         let events = Events {
             node,
             recent,
+            traces: links.traces.clone(),
             published: saying,
             announced_at: spread_at,
             subscribers: ears,
@@ -229,12 +236,14 @@ impl Events {
         if value.len() > MAX_VALUE_BYTES {
             return Err(EventError::TooLong(value.len()));
         }
+        let span = trace::child("publish").map(|it| describe(it, SpanKind::Producer, &subject));
         let event = Event { subject, value, node: self.node.id(), app, zone: None };
         let is_new = self.published.send_if_modified(|saying| {
             let mut is_new = false;
             self.recent.send_modify(|recent| {
                 is_new = saying.said(&event.subject, recent, self.clock.now());
-                recent.hear(FeedItem::Event(Arc::new(event)));
+                let context = span.as_ref().map(Span::context);
+                self.traces.push(recent, FeedItem::Event(Arc::new(event)), context);
             });
             is_new
         });
@@ -306,6 +315,7 @@ impl Events {
         Ok(Listener {
             selector,
             recent,
+            traces: self.traces.clone(),
             position,
             ready,
             live,
@@ -373,6 +383,15 @@ impl Listener {
                 self.ready.push_back((SubscriptionUpdate::Live, self.position));
             }
         }
+    }
+
+    /// Starts the span of delivering an update that [`next`](Self::next) has returned, if it is an
+    /// event that was published within a sampled trace.
+    #[must_use]
+    pub fn delivery_span(&self, update: &SubscriptionUpdate, at: EventCursor) -> Option<Span> {
+        let SubscriptionUpdate::Event(event) = update else { return None };
+        let span = trace::tracer()?.child(self.traces.before(at.next)?, "deliver");
+        Some(describe(span, SpanKind::Consumer, &event.subject))
     }
 
     /// Queues the matching events from the node's buffer. Returns whether there may be more to

@@ -16,7 +16,7 @@ use tracing::debug;
 
 use super::MAX_NODES;
 use super::links::{HEARTBEAT_INTERVAL, LATE_ROOM, Links, PEER_TIMEOUT, ROOM};
-use crate::framing::{read_message, write_messages};
+use crate::framing::{Trailing, read_message, write_messages};
 
 /// Maximum size of a request, in bytes.
 const MAX_REQUEST_BYTES: usize = MAX_SUBJECTS * (MAX_SUBJECT_BYTES + 2) + 64;
@@ -88,10 +88,13 @@ impl Links {
             let words = telling.words(self.node.id(), &recent.borrow_and_update());
             // A position update without any events can wait for the next heartbeat.
             if words.len() > 1 || sent_at.elapsed() >= HEARTBEAT_INTERVAL {
-                let source = |it: &FeedMessage| {
-                    if let FeedMessage::Said(_, event) = it { event.app.clone() } else { None }
+                let trailer = |it: &FeedMessage| match it {
+                    FeedMessage::Said(next, event) => {
+                        (event.app.clone(), Trailing(self.traces.before(*next)))
+                    }
+                    _ => (None, Trailing(None)),
                 };
-                let messages: Vec<_> = words.iter().map(|it| (it, source(it))).collect();
+                let messages: Vec<_> = words.iter().map(|it| (it, trailer(it))).collect();
                 timeout(PEER_TIMEOUT, write_messages(&mut stream, &messages)).await??;
                 sent_at = Instant::now();
             }

@@ -22,7 +22,7 @@ use tracing::debug;
 use super::links::{HEARTBEAT_INTERVAL, MAX_MESSAGE_BYTES, PEER_TIMEOUT, RECONNECT_DELAY};
 use super::{Events, MAX_NODES, SubscriptionUpdate};
 use crate::follow::{Update, follow};
-use crate::framing::{read_message, write_messages};
+use crate::framing::{Trailing, read_message, write_messages};
 
 const ROOM: &str = "zone-events";
 
@@ -124,7 +124,7 @@ impl Bridge {
         timeout(PEER_TIMEOUT, write_messages(&mut stream, &[(request, *cursor)])).await??;
         let deliver = |item| self.events.recent.send_modify(|recent| recent.hear(item));
         loop {
-            let (message, next): (_, Option<_>) =
+            let (message, next, Trailing(context)): (_, Option<_>, _) =
                 timeout(PEER_TIMEOUT, read_message(&mut stream, MAX_MESSAGE_BYTES)).await??;
             if cursor.is_none() && next.is_some() {
                 // Existing subscribers have missed the events from before the first connection.
@@ -138,7 +138,8 @@ impl Bridge {
                 Message::Refused(why) => return Err(io::Error::other(why)),
                 Message::Gap => deliver(FeedItem::ZoneGap),
                 Message::Event(event, app) if request.wants(&event.subject) => {
-                    deliver(FeedItem::Event(Arc::new(Event { app, zone: Some(zone), ..event })));
+                    let item = FeedItem::Event(Arc::new(Event { app, zone: Some(zone), ..event }));
+                    self.events.recent.send_modify(|it| self.events.traces.push(it, item, context));
                 }
                 Message::Event(..) | Message::Heartbeat => {}
             }
@@ -204,7 +205,9 @@ impl Bridge {
             {
                 return Ok(());
             }
-            timeout(PEER_TIMEOUT, write_messages(stream, &[(message, cursor)])).await??;
+            let event_at = cursor.filter(|_| matches!(message, Message::Event(..)));
+            let context = Trailing(event_at.and_then(|at| self.events.traces.before(at.next)));
+            timeout(PEER_TIMEOUT, write_messages(stream, &[(message, cursor, context)])).await??;
             sent_at = Instant::now();
         }
     }

@@ -52,6 +52,7 @@ mod snapshot;
 mod store;
 mod text;
 mod token;
+mod traces;
 mod up;
 mod zones;
 

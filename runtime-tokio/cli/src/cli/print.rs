@@ -277,6 +277,7 @@ impl Show for StatusDoc {
         if let Some(limit) = self.flight_recorder_bytes.map(size) {
             row("recorder", format!("keeps up to {limit}: `quorate debug capture` saves it"));
         }
+        self.traces.iter().for_each(|it| row("traces", quorate_control::traces::describe(it)));
         anomalies(self, &mut row);
         row("traffic", format!("{} in, {} out", size(self.bytes_in), size(self.bytes_out)));
         rows.iter().try_for_each(|(name, text)| writeln!(output, "{name:<13}{text}"))

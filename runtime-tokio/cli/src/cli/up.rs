@@ -47,6 +47,7 @@ use super::service;
 use super::settings::Settings;
 use super::settings::flags::{OFF, Up};
 use super::signals::{listen, listen_unless_ignored, next};
+use super::traces;
 use quorate_control::address;
 use quorate_control::audit;
 use quorate_control::backup;
@@ -84,6 +85,7 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     let opened = open_to_run(data).await?;
     let me = Identity::from_seed(opened.seed).id();
     log::set_node_id(me);
+    let flush_traces = traces::start(me);
     settings.iter().try_for_each(|of| of.fit(me)).map_err(|error| rollout_failure(&error))?;
     let progress = Progress::default();
     let server = Server::open(data, progress.clone());
@@ -129,7 +131,10 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
         // Keep running even if stdout is unusable, because other nodes depend on this one.
         warn!(%failure, "cannot print the startup banner");
     }
-    whole.serve(data, set.audit_keep, &mut signals, (server, listener, discovery)).await
+    let fronts = (server, listener, discovery);
+    let result = whole.serve(data, set.audit_keep, &mut signals, fronts).await;
+    flush_traces.await;
+    result
 }
 
 /// Returns the URL at which this machine reaches a listener.
@@ -262,6 +267,10 @@ impl Daemon {
         let backing_up = AbortOnDropHandle::new(tokio::spawn(backup::serve(self.hosted(data))));
         let auditing = audit::serve(self.hosted(data), audit_keep);
         let auditing = AbortOnDropHandle::new(tokio::spawn(auditing));
+        let _tracing_moves = self.apps.as_ref().map(|apps| {
+            let moves = self.logs.moves().clone();
+            AbortOnDropHandle::new(tokio::spawn(apps.handle().trace_moves(moves)))
+        });
         let joining = joining::run(self.hosted(data), self.joining.clone());
         let Daemon {
             running,

@@ -62,6 +62,9 @@ tagged! { "event", JsonSchema
             /// The zone in which it was published, if that is another one.
             #[serde(default, skip_serializing_if = "Option::is_none")]
             zone: Option<String>,
+            /// The W3C trace context of this delivery, if the event belongs to a sampled trace.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            traceparent: Option<String>,
         },
         /// Some events may have been missed and cannot be delivered.
         Missed,

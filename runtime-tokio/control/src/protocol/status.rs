@@ -48,6 +48,9 @@ pub struct StatusDoc {
     /// The path of the capsule that the flight recorder saved at a failed assertion, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub panic_capsule: Option<String>,
+    /// The state of tracing, if the node's environment asks for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traces: Option<TracesDoc>,
     pub suspect: bool,
     /// The mirrors that the node must sync with before it serves reads.
     #[serde(default)]
@@ -86,6 +89,21 @@ pub struct StatusDoc {
     pub corrupted: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
+}
+
+/// The state of a node's trace exporter.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct TracesDoc {
+    /// The collector's URL. Absent if tracing is off because its configuration is invalid.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<String>,
+    /// The number of spans that the collector has accepted.
+    pub exported: u64,
+    /// The number of spans that were lost because the queue was full or their export failed.
+    pub dropped: u64,
+    /// What is wrong with the configuration, or why the latest export failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// The state of a secondary store, in the status of its node.

@@ -1,0 +1,45 @@
+//! The trace contexts of the events in this node's buffer.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_core::apps::event::{FeedItem, MAX_RECENT, Recent, Subject};
+use quorate_runtime_tokio::trace::{self, Span, SpanContext, SpanKind};
+
+/// Maps the sequence number after an event to the span that published it. Clones share the map,
+/// which is absent if tracing is off.
+#[derive(Clone, Debug)]
+pub(super) struct EventTraces(Option<Arc<Mutex<BTreeMap<u64, SpanContext>>>>);
+
+impl EventTraces {
+    pub(super) fn new() -> EventTraces {
+        EventTraces(trace::tracer().map(|_| Arc::default()))
+    }
+
+    /// Adds an item to the buffer, and keeps its context for as long as it can be there.
+    pub(super) fn push(&self, recent: &mut Recent, item: FeedItem, context: Option<SpanContext>) {
+        recent.hear(item);
+        if let Some(context) = context
+            && let Some(mut contexts) = self.lock()
+        {
+            contexts.insert(recent.end().next, context);
+            if contexts.len() > MAX_RECENT {
+                contexts.pop_first();
+            }
+        }
+    }
+
+    /// Returns the context of the event before the sequence number `next`.
+    pub(super) fn before(&self, next: u64) -> Option<SpanContext> {
+        self.lock()?.get(&next).copied()
+    }
+
+    fn lock(&self) -> Option<MutexGuard<'_, BTreeMap<u64, SpanContext>>> {
+        Some(self.0.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// Adds the attributes that OpenTelemetry defines for messaging.
+pub(super) fn describe(span: Span, kind: SpanKind, subject: &Subject) -> Span {
+    span.kind(kind).text("messaging.system", "quorate").text("messaging.destination.name", subject)
+}
