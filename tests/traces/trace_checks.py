@@ -4,14 +4,18 @@ import gzip
 import json
 import secrets
 import socket
+import ssl
+import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
-from tempfile import NamedTemporaryFile
+from tempfile import NamedTemporaryFile, TemporaryDirectory
 from typing import Any
 
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2  # type: ignore[import-not-found]
@@ -125,6 +129,18 @@ def check_writes(receiver: Receiver, nodes: list[Node]) -> None:
     receiver.expect(put(leader, REGISTRY), f"{WRITE} > commit > persist > fsync", nodes)
     receiver.expect(put(follower, STORE), f"PUT {STORE}{{*key}} > store write > persist > fsync", nodes)
 
+    follower.run("store", "create", "other")
+    for node in nodes:
+        eventually(partial(put, node, "/v1/stores/other/keys/"))
+
+    def check_secondary_store() -> None:
+        trace = put(follower, "/v1/stores/other/keys/")
+        time.sleep(0.5)
+        assert {span.node for span in receiver.named("fsync", trace)} == {node.id for node in nodes}
+
+    # The store's own links may come up after the first writes.
+    eventually(check_secondary_store)
+
     trace, parent = new_trace()
     follower.request("GET", f"{REGISTRY}ready", traceparent=parent)
     receiver.expect(trace, f"GET {REGISTRY}{{*key}} > registry read > forward > serve", [leader])
@@ -148,7 +164,7 @@ def check_concurrent_writes(receiver: Receiver, nodes: list[Node]) -> None:
     with ThreadPoolExecutor(24) as pool:
         writes = list(pool.map(write, range(240)))
     for trace, revision in writes[1::2]:
-        [commit] = eventually(lambda: receiver.named("commit", trace))  # noqa: B023
+        [commit] = eventually(partial(receiver.named, "commit", trace))
         assert commit.attributes["quorate.revision"] == revision
     assert not {trace for trace, _ in writes[::2]} & {span.trace for span in receiver.spans}
 
@@ -211,6 +227,7 @@ def check_three_nodes(binary: str) -> None:
             assert receiver.resources[nodes[2].id]["site"] == "a b"
             status = nodes[0].run("status")[0]["traces"]
             assert status["exported"] > 0 and status["dropped"] == 0 and "error" not in status, status
+            assert b"\nquorate_trace_spans_dropped_total 0\n" in nodes[0].request("GET", "/metrics")
             apply_program(nodes[0])
             primary = eventually(lambda: receiver.named("start"))[0].node
             check_call_and_event(receiver, nodes)
@@ -286,8 +303,32 @@ def check_problems_are_reported(binary: str) -> None:
             print(f"    {warning(node)}")
 
 
+def check_mutual_tls(binary: str) -> None:
+    receiver = Receiver()
+    with TemporaryDirectory() as directory:
+        certificate, key = f"{directory}/certificate.pem", f"{directory}/key.pem"
+        create = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=test"
+        extensions = ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE"]
+        subprocess.run(
+            [*create.split(), *extensions, "-keyout", key, "-out", certificate], capture_output=True, check=True
+        )
+        tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=certificate)
+        tls.verify_mode = ssl.CERT_REQUIRED
+        tls.load_cert_chain(certificate, key)
+        with collector(receiver.receive, tls) as url:
+            variables = exporting(url, EXPORTER_OTLP_CLIENT_CERTIFICATE=certificate, EXPORTER_OTLP_CLIENT_KEY=key)
+            with cluster((binary, variables)) as [node]:
+                put(node, REGISTRY)
+                assert "certificate" in eventually(lambda: warning(node)).lower()
+            # Only the shutdown exports these spans.
+            variables |= {"OTEL_EXPORTER_OTLP_CERTIFICATE": certificate, "OTEL_BSP_SCHEDULE_DELAY": "3600000"}
+            with cluster((binary, variables)) as [node]:
+                trace = put(node, REGISTRY)
+            receiver.expect(trace, f"{WRITE} > commit > persist > fsync", [node])
+
+
 def main(binary: str, *earlier: str) -> None:
-    for check in (check_three_nodes, check_stalled_collector, check_problems_are_reported):
+    for check in (check_three_nodes, check_stalled_collector, check_problems_are_reported, check_mutual_tls):
         print(check.__name__, flush=True)
         check(binary)
     for other in (binary, *earlier):

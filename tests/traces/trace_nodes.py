@@ -3,11 +3,13 @@
 import http.client
 import json
 import os
+import ssl
 import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -93,7 +95,7 @@ def cluster(*members: tuple[str, Mapping[str, str]], flags: Sequence[str] = ()) 
             nodes[0].retry("cluster", "add", node.id)
         for node in nodes:
             node.retry("reg", "put", "ready", "yes")
-            eventually(lambda: is_connected(node, len(nodes) - 1))  # noqa: B023
+            eventually(partial(is_connected, node, len(nodes) - 1))
         yield nodes
 
 
@@ -102,7 +104,9 @@ def is_connected(node: Node, peers: int) -> None:
 
 
 @contextmanager
-def collector(receive: Callable[[BaseHTTPRequestHandler, bytes], None]) -> Iterator[str]:
+def collector(
+    receive: Callable[[BaseHTTPRequestHandler, bytes], None], tls: ssl.SSLContext | None = None
+) -> Iterator[str]:
     """Runs an HTTP server that passes each export to `receive` and accepts it. Gives its URL."""
 
     class Handler(BaseHTTPRequestHandler):
@@ -124,6 +128,8 @@ def collector(receive: Callable[[BaseHTTPRequestHandler, bytes], None]) -> Itera
             pass
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}"
+        yield f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}"
         server.shutdown()

@@ -20,11 +20,10 @@ impl Collector {
     /// Returns each finished span as the names from its root down to it, with its error.
     pub(crate) fn paths(&self) -> Vec<String> {
         let spans = self.spans.lock().unwrap();
-        let parent =
-            |of: &&SpanRecord| spans.iter().find(|it| Some(it.context.span_id) == of.parent);
+        let find = |id: Option<[u8; 8]>| spans.iter().find(|it| Some(it.context.span_id) == id);
         let path = |span: &SpanRecord| {
-            let mut names: Vec<&str> =
-                std::iter::successors(Some(span), parent).map(|it| &*it.name).collect();
+            let ancestors = std::iter::successors(Some(span), |it| find(it.parent));
+            let mut names: Vec<&str> = ancestors.map(|it| &*it.name).collect();
             names.reverse();
             names.join(" > ") + &span.error.map(|error| format!(": {error}")).unwrap_or_default()
         };
