@@ -207,9 +207,58 @@ groups:
           description: "`quorate rollout status` shows who signed which."
 
       - alert: QuorateMirrorNearlyFull
-        expr: quorate_mirrored_bytes > 0.9 * quorate_mirrored_quota_bytes
+        # Stores without a lease are evicted as needed, and a store stops growing an eighth below its limit.
+        expr: quorate_mirror_leased_bytes > 0.75 * quorate_mirrored_quota_bytes
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The mirror {{ $labels.instance }} has used over 90% of its quota"
+          summary: "Leased stores fill over 75% of the quota of the mirror {{ $labels.instance }}"
           description: "Raise `mirror_quota`, or delete stores with `quorate mirror delete`."
+
+      - alert: QuorateMirrorFullyReserved
+        expr: quorate_mirror_reserved_bytes > 0.9 * quorate_mirrored_quota_bytes
+        for: 10m
+        labels: { severity: info }
+        annotations:
+          summary: "The mirror {{ $labels.instance }} has reserved over 90% of its quota for owners"
+          description: "It refuses new owners whose quota does not fit. Raise `mirror_quota`."
+
+      - alert: QuorateHeartbeatsMissed
+        expr: rate(quorate_heartbeats_missed_total[5m]) / rate(quorate_heartbeats_sent_total[5m]) > 0.05
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the heartbeats of {{ $labels.instance }} get no reply"
+          description: "A peer stalls, or a link loses packets. The node's log names the peers that are not responding."
+
+      - alert: QuorateVerificationFailed
+        # `peer_identity` is harmless when an address has passed to another node.
+        expr: increase(quorate_verification_failures_total{reason!="peer_identity"}[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has rejected data of the store `{{ $labels.store }}`: {{ $labels.reason }}"
+          description: "A disk is damaged, or a peer sends forged data. See the node's log, `quorate doctor` and `quorate peers`."
+
+      - alert: QuorateUploadSaturated
+        expr: rate(quorate_upload_throttled_seconds_total[5m]) > 0.8
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is constantly at its upload limit"
+          description: "Its peers fall behind. `quorate peers` shows the traffic. Raise `upload`, or write less."
+
+      - alert: QuorateClientsThrottled
+        expr: rate(quorate_http_throttled_total[5m]) > 0.1
+        for: 15m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests that exceed a token's rate limit"
+          description: "`quorate token list` shows the limits. Slow the client down, or give it a token with a higher `--rate`."
+
+      - alert: QuorateBackupOverdue
+        expr: time() - quorate_backup_last_success_time_seconds > 2 * quorate_backup_interval_seconds
+        for: 1h
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has completed no backup for two intervals of its schedule"
+          description: "`quorate doctor` on that machine shows the last error."

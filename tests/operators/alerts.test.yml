@@ -1,4 +1,4 @@
-# Unit tests of the alerts for applications: `promtool test rules tests/operators/alerts.test.yml`.
+# Unit tests of the alerts: `promtool test rules tests/operators/alerts.test.yml`.
 rule_files: [../../docs/monitoring/alerts.yml]
 tests:
   - name: a healthy application, a short failover and a standby zone of the same name raise nothing
@@ -61,7 +61,7 @@ tests:
       - { series: 'quorate_service_instances{instance="a",state="critical"}', values: 0x20 1x20 }
       - { series: 'quorate_rollout_proposals_halted{instance="a"}', values: 0x20 1x20 }
       - { series: 'quorate_rollout_conflicts{instance="a"}', values: 0x20 1x20 }
-      - { series: 'quorate_mirrored_bytes{instance="m"}', values: 80x20 95x20 }
+      - { series: 'quorate_mirror_leased_bytes{instance="m"}', values: 70x20 80x20 }
       - { series: 'quorate_mirrored_quota_bytes{instance="m"}', values: 100x40 }
     promql_expr_test:
       - { expr: 'ALERTS', eval_time: 20m, exp_samples: [] }
@@ -73,3 +73,32 @@ tests:
           - { labels: '{alertname="QuorateRolloutHalted"}', value: 1 }
           - { labels: '{alertname="QuorateRolloutConflict"}', value: 1 }
           - { labels: '{alertname="QuorateMirrorNearlyFull"}', value: 1 }
+
+  - name: heartbeats, verification, throttling and backups
+    interval: 1m
+    input_series:
+      # One peer's restart, a changed address, a short burst and a refused request are normal.
+      - { series: 'quorate_heartbeats_sent_total{instance="a"}', values: 0+120x200 }
+      - { series: 'quorate_heartbeats_missed_total{instance="a"}', values: 0x9 7x50 20+20x140 }
+      - { series: 'quorate_verification_failures_total{instance="a",reason="peer_identity"}', values: 0+1x200 }
+      - { series: 'quorate_verification_failures_total{instance="a",reason="blob_hash"}', values: 0x180 1x20 }
+      - { series: 'quorate_upload_throttled_seconds_total{instance="a"}', values: 0+60x10 600x49 660+60x140 }
+      - { series: 'quorate_http_throttled_total{instance="a"}', values: 0x9 1x50 61+60x140 }
+      - { series: 'quorate_mirror_reserved_bytes{instance="m"}', values: 90x60 100x140 }
+      - { series: 'quorate_mirrored_quota_bytes{instance="m"}', values: 100x200 }
+      - { series: 'quorate_backup_interval_seconds{instance="a"}', values: 1800x200 }
+      - { series: 'quorate_backup_last_success_time_seconds{instance="a"}', values: 0x29 1800x170 }
+      # A node without a schedule.
+      - { series: 'quorate_backup_last_success_time_seconds{instance="b"}', values: 0x200 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 12m, exp_samples: [] }
+      - { expr: 'ALERTS', eval_time: 60m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 200m
+        exp_samples:
+          - { labels: '{alertname="QuorateMirrorFullyReserved"}', value: 1 }
+          - { labels: '{alertname="QuorateHeartbeatsMissed"}', value: 1 }
+          - { labels: '{alertname="QuorateVerificationFailed"}', value: 1 }
+          - { labels: '{alertname="QuorateUploadSaturated"}', value: 1 }
+          - { labels: '{alertname="QuorateClientsThrottled"}', value: 1 }
+          - { labels: '{alertname="QuorateBackupOverdue"}', value: 1 }

@@ -31,8 +31,8 @@ class Node:
         self.id = self.command("id").strip()
         self.start()
 
-    def start(self) -> None:
-        """Runs it, on ports that the system chooses."""
+    def start(self, http: str = "127.0.0.1:0") -> None:
+        """Runs it, by default on ports that the system chooses."""
         up: list[str | Path] = [
             self.program,
             "--data",
@@ -42,7 +42,7 @@ class Node:
             "--listen",
             "127.0.0.1:0",
             "--http",
-            "127.0.0.1:0",
+            http,
             *self.more,
         ]
         self.process = subprocess.Popen(up, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)

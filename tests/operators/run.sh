@@ -15,6 +15,7 @@ fi
 cargo build --quiet -p quorate
 target=${CARGO_TARGET_DIR:-target}
 python3 tests/operators/check.py "$target"
+python3 tests/operators/alerts.py "$target/debug/quorate"
 python3 tests/operators/failover.py "$target"
 if lacks nginx; then
     echo "NOT RUN: watchers behind a proxy, which need nginx"

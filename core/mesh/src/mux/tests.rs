@@ -161,7 +161,9 @@ fn windows_grow_within_the_connection_limit() {
         assert!(unread as u64 <= ALL_BYTES + 60 * FIRST_BYTES, "{unread} in round {round}");
         ids.iter().for_each(|id| drop(read_all(&mut line.ends[1], *id)));
     }
-    let windows: Vec<u64> = line.ends[1].streams.values().map(|stream| stream.window).collect();
+    assert!(line.ends[0].stalls() >= 60, "every stream has filled its window");
+    assert_eq!([line.ends[0].stalls(), line.ends[1].stalls()], [0, 0]);
+    let windows: Vec<u64> = line.ends[1].windows().collect();
     assert!(windows.iter().max() > Some(&(200 << 10)), "{windows:?}");
     assert!(windows.iter().sum::<u64>() > ALL_BYTES / 2);
 }

@@ -51,12 +51,14 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
         out.gauge(name, help);
         totals.into_iter().for_each(|totals| _ = out.sample(&[], read(totals)));
     }
+    let hosting = match &state.hosted.mirror {
+        Some(mirror) => mirror.look(leased_bytes_and_collections).await.ok().flatten(),
+        None => None,
+    };
+    out.gauge("quorate_mirror_leased_bytes", "Total size of the mirrored stores that have a lease");
+    hosting.iter().for_each(|(bytes, _)| _ = out.sample(&[], bytes));
     out.counter("quorate_mirror_collections_total", "Garbage collections that evicted a store");
-    if let Some(mirror) = state.hosted.mirror.as_ref().filter(|_| totals.is_some())
-        && let Ok(collections) = mirror.look(Mirror::collections).await
-    {
-        out.sample(&[], collections);
-    }
+    hosting.iter().for_each(|(_, collections)| _ = out.sample(&[], collections));
     let evicted = totals.into_iter().flat_map(|totals| &totals.gone);
     out.counter("quorate_mirror_evictions_total", "Stores that this mirror has deleted, by reason");
     for (reason, gone) in evicted.clone() {
@@ -66,4 +68,10 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
     for (reason, gone) in evicted {
         out.sample(&[("reason", reason)], gone.bytes);
     }
+}
+
+/// Returns `None` if the node is not a mirror.
+fn leased_bytes_and_collections(mirror: &Mirror) -> Option<(u64, u64)> {
+    let leased = mirror.books()?.stores().filter(|(_, store)| store.is_leased());
+    Some((leased.map(|(_, store)| store.bytes).sum(), mirror.collections()))
 }

@@ -99,3 +99,16 @@ fn a_request_to_an_expired_leader_is_retried() {
     let answer = net.hosts[paused].answers.get(&ticket);
     assert!(matches!(answer, Some(Ok(Reply::Written { version: 1, .. }))), "{answer:?}");
 }
+
+#[test]
+fn a_request_that_arrives_again_is_counted() {
+    let mut net = Net::cluster(3);
+    let (leader, follower) = (net.leader(), net.follower());
+    let cluster = net.hosts[0].cluster.id().unwrap();
+    net.send(follower, 5_000, Request::Change(put("k", "v")));
+    let body = sent(&net, follower, leader, requests).expect("the request should be forwarded");
+    net.run_ms(1_000);
+    let before = net.hosts[leader].cluster.duplicate_requests();
+    net.step(leader, Input::Message { from: id(follower), message: Message { cluster, body } });
+    assert_eq!((before, net.hosts[leader].cluster.duplicate_requests()), (0, 1));
+}
