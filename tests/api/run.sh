@@ -23,7 +23,7 @@ if [ -z "${work:-}" ]; then
     exit
 fi
 
-quorate=$1 here=$PWD/tests/api
+quorate=$1 examples=$2 here=$PWD/tests/api
 PATH=$tools/bin:$PATH
 ip link set lo up
 cd "$work"
@@ -43,11 +43,35 @@ openapi-python-client generate --path openapi.json --config generator.yml --meta
 if grep -A3 'Unable to process' generator.log; then exit 1; fi
 PYTHONPATH=$work python3 "$here/tutorial.py" http://127.0.0.1:4481 http://127.0.0.1:4482
 
+# The node under test is a mirror, takes part in rollouts and has a backup schedule, so that those routes do their work.
+# It runs no applications, because random definitions are random commands.
+"$quorate" --data c rollout keys new >/dev/null 2>&1
+cat >rollout.toml <<END
+network = "test"
+follow = ["$("$quorate" --data c rollout keys show)"]
+quorum = 1
+artifact.source = "release"
+action.run = ["true"]
+END
+mkdir backups
+printf 'mirror = true\nmirror_quota = "100MB"\nrollout = "%s"\nbackup = "%s"\n' "$work/rollout.toml" "$work/backups" >c/quorate.toml
 start c 4473
 "$quorate" --data c cluster init >/dev/null
-# Left out: streams, requests that wait for another party, and those that would end the cluster under test.
-waits='watch.*|follow.*|listen|waitForLeader|campaign.*|sync|join|useMirror|witnessZone|dissolveCluster|recoverCluster'
-printf '[parameters]\nstore = "main"\n' >schemathesis.toml
-schemathesis run openapi.json --url http://127.0.0.1:4483 --seed 1 --max-examples "$2" --phases examples,fuzzing \
-    --generation-database none --no-shrink --request-timeout 30 --exclude-operation-id-regex "^($waits)\$" \
-    --checks not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance,negative_data_rejection
+put() { curl -fsS -o /dev/null -X PUT -d "$2" "http://127.0.0.1:4483/v1/$1"; }
+put stores/main/keys/known 1
+put registry/keys/known 1
+put apps/known '{"run": ["true"]}'
+put services/known/instances/one '{"port": 80, "ttl": "1h"}'
+
+cp "$here/schemathesis.toml" .
+fuzz() {
+    SCHEMATHESIS_HOOKS=$here/hooks.py schemathesis run openapi.json --url http://127.0.0.1:4483 --seed "${SEED:-1}" \
+        --max-examples "$examples" --phases examples,coverage,fuzzing --checks all \
+        --generation-database none --no-shrink --request-timeout 30 "$@"
+}
+# Streams never end, and `waitForLeader` returns 504 after ten seconds unless there is a candidate.
+waits='watch.*|followAppLogs|listen|waitForLeader'
+# These end the cluster, so they come last.
+last='recoverCluster|dissolveCluster'
+fuzz --exclude-operation-id-regex "^($waits|$last)\$"
+fuzz --include-operation-id-regex "^($last)\$"

@@ -9,18 +9,23 @@ use quorate_core::apps::definition::{
 use quorate_core::apps::service::MAX_WORDS as MAX_TAGS;
 use quorate_core::node::secondary::declaration::MAX_NAME_BYTES as MAX_STORE_NAME_BYTES;
 use quorate_core::quorum::maintainers::MAX_MAINTAINERS;
+use quorate_core::quorum::signal::MAX_NAME_BYTES as MAX_VERSION_BYTES;
 use quorate_core::{entry, registry};
 use schemars::Schema;
 use serde_json::{Map, Value, json};
 
 /// The full id of a node or a store, a hash, or a public key.
 const ID: &str = "^[0-9a-fA-F]{64}$";
-const SEMVER: &str = r"^(0|[1-9][0-9]{0,18})\.(0|[1-9][0-9]{0,18})\.(0|[1-9][0-9]{0,18})(-(0|[1-9][0-9]*|[0-9]*[A-Za-z-][0-9A-Za-z-]*)(\.(0|[1-9][0-9]*|[0-9]*[A-Za-z-][0-9A-Za-z-]*))*)?(\+[0-9A-Za-z-]+(\.[0-9A-Za-z-]+)*)?$";
+const SEMVER: &str = r"^[vV]?(0|[1-9][0-9]{0,18})\.(0|[1-9][0-9]{0,18})\.(0|[1-9][0-9]{0,18})(-(0|[1-9][0-9]*|[0-9]*[A-Za-z-][0-9A-Za-z-]*)(\.(0|[1-9][0-9]*|[0-9]*[A-Za-z-][0-9A-Za-z-]*))*)?(\+[0-9A-Za-z-]+(\.[0-9A-Za-z-]+)*)?$";
 const STORE_NAME: &str = "^[a-z0-9][a-z0-9_.-]*$";
 const HEX: &str = "^([0-9a-fA-F]{2})*$";
 
 fn matching(pattern: &str) -> Value {
     json!({ "type": "string", "pattern": pattern })
+}
+
+fn version() -> Value {
+    json!({ "type": "string", "pattern": SEMVER, "maxLength": MAX_VERSION_BYTES })
 }
 
 fn unsigned(minimum: u64) -> Value {
@@ -33,15 +38,17 @@ fn max_key_bytes(path: &str) -> usize {
 }
 
 /// Returns the schema of a path parameter that has no type of its own.
-pub(super) fn path_parameter(path: &str, name: &str) -> Value {
+pub(super) fn path_parameter(id: &str, path: &str, name: &str) -> Value {
     match name {
         "store" => json!({ "type": "string", "minLength": 1, "examples": ["main"] }),
         "key" | "name" if !path.starts_with("/v1/archived-stores/") => {
             json!({ "type": "string", "minLength": 1, "maxLength": max_key_bytes(path) })
         }
+        "node" if matches!(id, "trustOwner" | "createMirrorToken") => matching(ID),
         "lease" => unsigned(0),
-        "version" => matching(SEMVER),
+        "version" => version(),
         "path" => matching("^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(/.*)?$"),
+        "id" if id == "revokeJoinToken" => matching("^([0-9a-fA-F]{1,8}|qjt_.*)$"),
         "id" if path.starts_with("/v1/mirror/") => matching(ID),
         _ => json!({ "type": "string", "minLength": 1 }),
     }
@@ -50,13 +57,14 @@ pub(super) fn path_parameter(path: &str, name: &str) -> Value {
 /// Returns the schema of a query parameter that has no type of its own.
 pub(super) fn query_parameter(id: &str, name: &str) -> Value {
     match (id, name) {
+        ("audit", "limit") => unsigned(0),
         (_, "limit") => unsigned(1),
         (_, "lease" | "token" | "from" | "lines" | "until_bytes" | "since_ms" | "until_ms") => {
             unsigned(0)
         }
         (_, "fence") => matching(r"^[\s\S]+:[0-9]{1,20}$"),
         (_, "meta") => json!({ "type": "array", "items": matching("=") }),
-        (_, "version") => matching(SEMVER),
+        (_, "version") => version(),
         ("createJoinToken", "expires") => matching("^0*[1-9][0-9]*(ms|s|m|h|d)$"),
         ("moveApp", "node") => json!({ "type": "string", "minLength": 1 }),
         _ if name.ends_with("_hex") => matching(HEX),
@@ -91,6 +99,25 @@ pub(super) fn constrain_bodies(schemas: &mut Map<String, Value>) {
         }
         merge(schema, &rules);
     }
+    let key = json!({ "maxLength": entry::MAX_KEY_BYTES, "not": { "enum": ["", { "hex": "" }] } });
+    for name in ["BatchChange", "ImportItem", "Members"] {
+        constrain_keys(&mut schemas[name], &key);
+    }
+}
+
+/// Adds `keywords` to every key and set member in a schema and its variants.
+fn constrain_keys(schema: &mut Value, keywords: &Value) {
+    for variant in schema.get_mut("oneOf").and_then(Value::as_array_mut).into_iter().flatten() {
+        constrain_keys(variant, keywords);
+    }
+    let fields = schema.get_mut("properties").and_then(Value::as_object_mut);
+    for (name, field) in fields.into_iter().flatten() {
+        match name.as_str() {
+            "key" | "member" => merge(field, keywords),
+            "add" | "remove" => merge(&mut field["items"], keywords),
+            _ => constrain_keys(field, keywords),
+        }
+    }
 }
 
 fn merge(schema: &mut Value, keywords: &Value) {
@@ -107,13 +134,13 @@ type Constraints = (&'static str, Value, Value);
 
 fn of_data() -> Vec<Constraints> {
     let steps = json!({ "maxItems": registry::MAX_OPS });
-    let empty = json!({ "maxItems": 0 });
+    let filled = |field: &str| json!({ "required": [field], "properties": { field: { "type": "array", "minItems": 1 } } });
     vec![
         ("Batch", json!({ "changes": { "maxItems": entry::MAX_OPS } }), Value::Null),
         (
             "Members",
             Value::Null,
-            json!({ "not": { "properties": { "add": empty, "remove": empty } } }),
+            json!({ "if": { "not": filled("add") }, "then": filled("remove") }),
         ),
         ("TxnDoc", json!({ "compare": steps, "then": steps, "otherwise": steps }), Value::Null),
         (
@@ -160,7 +187,11 @@ fn of_commands() -> Vec<Constraints> {
                 "properties": { "read_only": set, "write_only": set },
             } }),
         ),
-        ("WhichVersion", json!({ "version": { "pattern": SEMVER } }), Value::Null),
+        (
+            "WhichVersion",
+            json!({ "version": { "pattern": SEMVER, "maxLength": MAX_VERSION_BYTES } }),
+            Value::Null,
+        ),
         ("Maintainers", maintainers, Value::Null),
         ("NostrEvent", event, Value::Null),
     ]
@@ -184,14 +215,17 @@ fn of_apps() -> Vec<Constraints> {
     } } });
     let service = json!({
         "port": positive,
-        "tags": { "items": { "minLength": 1 }, "maxItems": MAX_TAGS },
+        "tags": { "items": { "minLength": 1 }, "maxItems": MAX_TAGS, "uniqueItems": false },
         "meta": { "propertyNames": { "minLength": 1 }, "maxProperties": MAX_TAGS },
-        "address": { "pattern": "^[A-Za-z0-9_.:-]+$" },
+        "address": { "pattern": r"^(([A-Za-z0-9_-]{1,63}\.)*[A-Za-z0-9_-]{1,63}\.*|[0-9A-Fa-f]*:[0-9A-Fa-f]*:[0-9A-Fa-f:.]*)$" },
     });
     let text = json!({ "type": "string" });
-    let one_kind_of_check = json!({ "not": {
-        "required": ["check", "ttl"], "properties": { "check": text, "ttl": text },
-    } });
+    // A check and a TTL exclude each other, and another machine's service needs one of them.
+    let one_kind_of_check = json!({
+        "not": { "required": ["check", "ttl"], "properties": { "check": text, "ttl": text } },
+        "if": { "properties": { "check": absent, "ttl": absent } },
+        "then": { "properties": { "address": absent } },
+    });
     let one_source = json!({
         "if": { "properties": { "at_ms": absent } },
         "then": { "required": ["from"], "properties": { "from": text } },
@@ -211,6 +245,11 @@ fn of_apps() -> Vec<Constraints> {
         ("Check", json!({ "failures": positive }), Value::Null),
         ("Service", service.clone(), Value::Null),
         ("Registration", service, one_kind_of_check),
+        (
+            "Registration",
+            json!({ "check": { "not": { "enum": ["started", "notify"] } } }),
+            Value::Null,
+        ),
         ("Restore", json!({ "from": { "pattern": "^/" } }), one_source),
     ]
 }

@@ -172,7 +172,7 @@ impl Generator<'_> {
     fn parameters(&mut self, path: &str, route: &Route, operation: &Operation) -> Vec<Document> {
         let in_path = path.split('{').skip(1).filter_map(|rest| rest.split_once('}'));
         let in_path = in_path.map(|(name, _)| {
-            let schema = self.requests.path_parameter(path, name);
+            let schema = self.requests.path_parameter(operation.id, path, name);
             json!({ "name": name, "in": "path", "required": true, "schema": schema })
         });
         let mut all: Vec<Document> = in_path.collect();

@@ -124,12 +124,12 @@ impl Schemas {
         problem
     }
 
-    /// Returns the schema of a parameter in the route `path`.
-    pub(super) fn path_parameter(&mut self, path: &str, name: &str) -> Value {
+    /// Returns the schema of a parameter in the `path` of the operation `id`.
+    pub(super) fn path_parameter(&mut self, id: &str, path: &str, name: &str) -> Value {
         match (path.split('/').nth(2), name) {
             (Some("apps" | "zones"), "name") | (Some("services"), _) => self.of::<Name>(),
             (_, "subject") => self.of::<Subject>(),
-            _ => constraints::path_parameter(path, name),
+            _ => constraints::path_parameter(id, path, name),
         }
     }
 

@@ -14,7 +14,7 @@ mod view;
 use std::sync::LazyLock;
 
 use axum::Extension;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::{HeaderName, HeaderValue, Method, header};
 use axum::response::{IntoResponse, Response};
 use quorate_core::hash::Hash;
@@ -22,7 +22,7 @@ use serde::Deserialize;
 
 use super::Front;
 use super::access::{Caller, ConnectionInfo};
-use super::extract::{Prefix, bytes};
+use super::extract::{Prefix, QueryParams, bytes};
 use super::operation::Permission;
 use super::problem::Problem;
 use html::Html;
@@ -80,7 +80,7 @@ pub(super) async fn full_page(
     root: Option<Extension<Root>>,
     caller: Caller,
     prefix: Result<Prefix, Problem>,
-    Query(after): Query<AfterQuery>,
+    QueryParams(after): QueryParams<AfterQuery>,
 ) -> Result<Response, Problem> {
     let (title, body) = match caller.authorize(Permission::ReadAll, &Method::GET) {
         Ok(()) => render(&state, &caller, prefix?, after).await?,
@@ -97,7 +97,7 @@ pub(super) async fn now(
     State(state): State<Front>,
     caller: Caller,
     prefix: Prefix,
-    Query(after): Query<AfterQuery>,
+    QueryParams(after): QueryParams<AfterQuery>,
 ) -> Result<Response, Problem> {
     let (_, body) = render(&state, &caller, prefix, after).await?;
     Ok(typed(body, "text/html; charset=utf-8", "no-store"))
