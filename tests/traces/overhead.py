@@ -12,12 +12,13 @@ import argparse
 import ctypes
 import random
 import statistics
+import sys
 import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
-from trace_nodes import Node, cluster, collector
+from trace_nodes import Node, cluster, collector, eventually
 
 CLIENTS = 16
 WORKLOADS = {
@@ -55,9 +56,25 @@ def measure(nodes: list[Node], workload: str, requests: int) -> float:
     return (sum(map(cpu_seconds, nodes)) - before) * 1e6 / (requests // CLIENTS * CLIENTS)
 
 
+def measure_undisturbed(name: str, nodes: list[Node], workload: str, requests: int) -> float:
+    """Repeats a round in which the cluster lost its leader, as happens on an overloaded machine."""
+
+    def attempt() -> float:
+        try:
+            result = measure(nodes, workload, requests)
+            assert nodes[0].run("cluster", "status")[0]["role"] == "leader", "the leader has changed"
+        except AssertionError as error:
+            print(f"repeating a round of `{name}`: {str(error)[:100]}", file=sys.stderr)
+            nodes[0].retry("cluster", "transfer-leader", nodes[0].id)
+            raise
+        return result
+
+    return eventually(attempt)
+
+
 def report(samples: dict[tuple[str, str], list[float]]) -> None:
     print(f"{'':<16}{'':<16}{'CPU µs':>8}   change from `off`, with its 95 % interval")
-    for (workload, variant), times in sorted(samples.items(), key=lambda item: item[0][0]):
+    for (workload, variant), times in sorted(samples.items()):
         changes = [100 * (its / off - 1) for its, off in zip(times, samples[workload, "off"], strict=True)]
         medians = sorted(statistics.median(random.choices(changes, k=len(changes))) for _ in range(1000))
         change = f"{statistics.median(changes):+.1f} % ({medians[25]:+.1f} to {medians[974]:+.1f})"
@@ -92,13 +109,11 @@ def main() -> None:
             with ExitStack() as running:
                 clusters = {name: running.enter_context(cluster(*[member] * 3)) for name, member in variants.items()}
                 for workload in WORKLOADS:
-                    for nodes in clusters.values():
-                        measure(nodes, workload, options.requests // 4)
+                    for name, nodes in clusters.items():
+                        measure_undisturbed(name, nodes, workload, options.requests // 4)
                     for _ in range(options.rounds):
-                        order = random.sample(list(clusters), len(clusters))
-                        times = {name: measure(clusters[name], workload, options.requests) for name in order}
-                        for name in clusters:
-                            samples[workload, name].append(times[name])
+                        for name, nodes in random.sample(list(clusters.items()), len(clusters)):
+                            samples[workload, name].append(measure_undisturbed(name, nodes, workload, options.requests))
                 status = clusters["1 % sampled"][1].run("status")[0]["traces"]
                 assert status["exported"] > 0 and status["dropped"] == 0, status
     report(samples)
