@@ -6,6 +6,7 @@ Usage: alerts.py BINARY [SCENARIO...]
 The rules are the shipped ones, with each `for` shortened to a second and each five-minute rate to ten seconds.
 """
 
+import itertools
 import json
 import os
 import re
@@ -118,14 +119,15 @@ def cluster(lab: Lab) -> None:
     ada.command("service", "register", "web", "--port", str(service.getsockname()[1]))
     lab.monitor()
 
-    def elect_four_times() -> None:
-        for node in [ben, ada, ben, ada]:
-            ada.command("cluster", "transfer-leader", node.id)
-            # The rule counts the changes between scrapes.
-            lab.expect(f'quorate_cluster_leads{{instance="{node.http}"}} == 1')
+    leaders = itertools.cycle([ben, ada])
+
+    def elect() -> None:
+        ada.command("cluster", "transfer-leader", next(leaders).id)
+        # The rule counts the changes between scrapes.
+        time.sleep(2)
 
     # This comes first, because an overloaded machine causes elections of its own.
-    lab.provoke("QuorateFrequentElections", elect_four_times)
+    lab.provoke("QuorateFrequentElections", elect, repeat=True)
     lab.expect('quorate_service_instances{state="passing"} == 1')
     lab.provoke("QuorateServiceCritical", service.close)
 
@@ -224,7 +226,7 @@ def rollouts(lab: Lab) -> None:
 
 def mirrors(lab: Lab) -> None:
     """One owner reserves a mirror's whole quota and fills it. The mirror's operator then deletes the store."""
-    (lab.home / "mirror.toml").write_text('mirror = true\nmirror_quota = "32MB"\n')
+    (lab.home / "mirror.toml").write_text('mirror = true\nmirror_quota = "32MB"\nmirror_grace = "1s"\n')
     mirror, ada = lab.start("mirror", "--config", lab.home / "mirror.toml"), lab.start("ada")
     token = mirror.command("mirror", "token", ada.id, "--quota", "32MB").strip()
     lab.monitor()
@@ -237,7 +239,7 @@ def mirrors(lab: Lab) -> None:
     lab.provoke("QuorateMirrorNearlyFull", write, repeat=True)
     mirror.command("mirror", "token", ada.id, "--revoke")
     mirror.command("mirror", "delete", json.loads(ada.command("--json", "status"))["store"])
-    lab.expect("increase(quorate_mirror_evictions_total[1m])")
+    lab.expect("increase(quorate_mirror_evictions_total[1m]) > 0")
 
 
 SCENARIOS = {scenario.__name__: scenario for scenario in [cluster, throttling, disks, rollouts, mirrors]}

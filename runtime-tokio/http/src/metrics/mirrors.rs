@@ -1,8 +1,9 @@
 //! The metrics of a mirror, and of the mirrors that host this node's store.
 
-use quorate_control::protocol::mirror::{MirrorAnswer, MirrorAsk, MirrorDoc};
+use quorate_control::protocol::mirror::{GoneDoc, MirrorAnswer, MirrorAsk, MirrorDoc};
 use quorate_control::protocol::{Reply, Request};
 use quorate_core::mirror::Mirror;
+use quorate_core::mirror::books::Reason;
 
 use crate::Front;
 use crate::exposition::Exposition;
@@ -59,14 +60,19 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
     hosting.iter().for_each(|(bytes, _)| _ = out.sample(&[], bytes));
     out.counter("quorate_mirror_collections_total", "Garbage collections that evicted a store");
     hosting.iter().for_each(|(_, collections)| _ = out.sample(&[], collections));
-    let evicted = totals.into_iter().flat_map(|totals| &totals.gone);
+    // Every reason starts at zero, so that `increase` sees its first eviction.
+    let reasons = [Reason::Deleted, Reason::Unleased, Reason::OverQuota, Reason::Operator];
+    let evicted = reasons.iter().map(ToString::to_string).filter_map(|reason| {
+        let gone = totals?.gone.get(&reason).copied();
+        Some((reason, gone.unwrap_or(GoneDoc { stores: 0, bytes: 0 })))
+    });
     out.counter("quorate_mirror_evictions_total", "Stores that this mirror has deleted, by reason");
     for (reason, gone) in evicted.clone() {
-        out.sample(&[("reason", reason)], gone.stores);
+        out.sample(&[("reason", &reason)], gone.stores);
     }
     out.counter("quorate_mirror_evicted_bytes_total", "Total size of those stores, by reason");
     for (reason, gone) in evicted {
-        out.sample(&[("reason", reason)], gone.bytes);
+        out.sample(&[("reason", &reason)], gone.bytes);
     }
 }
 
