@@ -19,24 +19,23 @@ EXCLUSIVE = [
 
 # The reasons for which a request that matches its schema may still get 400, by operation id.
 INEXPRESSIBLE = {
-    # Rules that relate parameters. `map_case` follows them, but does not see every request.
-    ".*ByQuery|owner": "no key was given",
-    "promoteZone": "exclude each other",
     # Limits in bytes, and in milliseconds of a duration that has a unit.
     ".*": r"(key|name) must (be|have) 1 to [\d,]+ bytes|is not a (valid )?duration|must be between",
     "witnessZone": "ttl must be|with a lag of",
-    # Checksums, signatures and points on a curve.
-    "join|followZone|witnessZone|useMirror": "incomplete or mistyped",
+    # Checksums, IPv6 addresses and points on a curve.
+    "join|followZone|witnessZone": "incomplete or mistyped",
+    "registerInstance": "not a valid `address`",
     "restoreBackup": "not a Quorate backup",
     "invite": "not an Ed25519 public key",
     # Rules that depend on the node's state.
     "markAway|markBack|invite": "that is this node",
-    "distrustOwner|revokeMirrorTokens|removeNode|removeMember|leave|leaveMirrors": "too short for a destructive",
-    # Rules that relate items or fields. A definition must at least parse.
+    "distrustOwner|revokeMirrorTokens|remove.*|leave.*|recoverCluster": "too short for a destructive",
+    # Rules that relate items or fields. A definition must parse, except for IP addresses and numbers inside strings.
     "txn": "each key only once",
     "changeSet.*": "both added and removed",
     "labelNode": "only one value for the label",
     "applyApp": "^(?!the definition is not valid|the request body)",
+    "applyApp|followZone|registerInstance": "valid (address|(memory|CPU) limit|readiness)|(unicast|loopback) address",
 }
 
 
@@ -64,10 +63,10 @@ def consistent(query: dict[str, Any], known: set[str]) -> dict[str, Any]:
     return query
 
 
-def map_case(_: Any, case: Any) -> Any:
+def before_call(_: Any, case: Any, _options: Any) -> None:
     """Makes a valid request consistent, and directs some reads at the objects that `run.sh` has created."""
     if case.meta is None or not case.meta.generation.mode.is_positive:
-        return case
+        return
     query = consistent(case.query or {}, {parameter.name for parameter in case.operation.query})
     if query != (case.query or {}):
         case.query = query
@@ -79,7 +78,10 @@ def map_case(_: Any, case: Any) -> Any:
     for name in {"key", "name", "service"} & set(path):
         if case.method == "GET" and len(path[name]) % 2 == 1:
             case.path_parameters = {**path, name: "known"}
-    return case
+    # Random preconditions always fail, so only a few are sent.
+    headers = {name: value for name, value in (case.headers or {}).items() if len(value) % 4 == 3 or name != "If-Match"}
+    if len(headers) != len(case.headers or {}):
+        case.headers = headers
 
 
 def filter_failure(_: Any, failure: Any, case: Any, response: Any) -> bool:
@@ -90,5 +92,5 @@ def filter_failure(_: Any, failure: Any, case: Any, response: Any) -> bool:
     return not any(re.fullmatch(ids, operation) and re.search(why, detail) for ids, why in INEXPRESSIBLE.items())
 
 
-schemathesis.hook(map_case)
+schemathesis.hook(before_call)
 schemathesis.hook(filter_failure)

@@ -64,13 +64,14 @@ put apps/known '{"run": ["true"]}'
 put services/known/instances/one '{"port": 80, "ttl": "1h"}'
 
 cp "$here/schemathesis.toml" .
+# A parameter that may be any string has almost no invalid values, which the health check would report.
 fuzz() {
     SCHEMATHESIS_HOOKS=$here/hooks.py schemathesis run openapi.json --url http://127.0.0.1:4483 --seed "${SEED:-1}" \
         --max-examples "$examples" --phases examples,coverage,fuzzing --checks all \
-        --generation-database none --no-shrink --request-timeout 30 "$@"
+        --generation-database none --no-shrink --request-timeout 30 --suppress-health-check filter_too_much "$@"
 }
-# Streams never end, and `waitForLeader` returns 504 after ten seconds unless there is a candidate.
-waits='watch.*|followAppLogs|listen|waitForLeader'
+# Streams never end, and the last two wait for a candidate or a mirror.
+waits='watch.*|followAppLogs|listen|waitForLeader|useMirror'
 # These end the cluster, so they come last.
 last='recoverCluster|dissolveCluster'
 fuzz --exclude-operation-id-regex "^($waits|$last)\$"

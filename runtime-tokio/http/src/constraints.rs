@@ -99,7 +99,7 @@ pub(super) fn constrain_bodies(schemas: &mut Map<String, Value>) {
         }
         merge(schema, &rules);
     }
-    let key = json!({ "maxLength": entry::MAX_KEY_BYTES, "not": { "enum": ["", { "hex": "" }] } });
+    let key = json!({ "minLength": 1, "maxLength": entry::MAX_KEY_BYTES });
     for name in ["BatchChange", "ImportItem", "Members"] {
         constrain_keys(&mut schemas[name], &key);
     }
