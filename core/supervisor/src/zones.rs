@@ -10,7 +10,8 @@
 //! - `exchange`: sends the [messages between zones](crate::protocol).
 //!
 //! Two nodes of a standby zone replicate: the first two live nodes in the application's placement
-//! table. Each has its own replica, so one of them may be lost.
+//! table. Each has its own replica, so one of them may be lost. A former follower reports its replica
+//! again while neither has a complete one, and after an election.
 
 mod claims;
 mod exchange;
@@ -70,12 +71,29 @@ enum Role {
 }
 
 impl Role {
-    fn of(view: &View, name: &Name, app: &App, me: NodeId, is_open: bool) -> Role {
-        let mut live = view.table(name).iter().filter(|id| view.is_up(id.0));
-        match (&app.zone, live.position(|id| id.0 == me)) {
-            (Some(zone), Some(0)) if zone.owns() => Role::Announcer,
+    /// `is_standby` is whether this node's files are standby replicas, perhaps outdated ones.
+    fn of(
+        view: &View,
+        (name, app): (&Name, &App),
+        me: NodeId,
+        is_open: bool,
+        is_standby: bool,
+    ) -> Role {
+        let live = || view.table(name).iter().map(|id| id.0).filter(|node| view.is_up(*node));
+        let Some((zone, position)) = app.zone.as_ref().zip(live().position(|node| node == me))
+        else {
+            return Role::None;
+        };
+        // A former follower may have the only replica with which the zone can take over.
+        let is_needed = || {
+            let follows = |node| live().take(FOLLOWERS).any(|follower| follower == node);
+            let mut reports = view.followed(name);
+            zone.elected.is_some() || !reports.any(|(node, it)| it.claim.is_some() && follows(node))
+        };
+        match zone.owns() {
+            true if position == 0 => Role::Announcer,
             // A program that is still stopping keeps the databases open.
-            (Some(zone), Some(position)) if !zone.owns() && !is_open && position < FOLLOWERS => {
+            false if !is_open && (position < FOLLOWERS || is_standby && is_needed()) => {
                 Role::Follower { is_first: position == 0 }
             }
             _ => Role::None,
@@ -201,7 +219,7 @@ impl Zones {
             }
             self.vigil = Vigil::new(io.now());
         }
-        let role = Role::of(view, io.app, app, io.me(), is_open);
+        let role = Role::of(view, (io.app, app), io.me(), is_open, self.is_standby());
         let mut up = view.nodes();
         up.retain(|node| view.is_up(*node));
         if self.known.as_ref().is_none_or(|it| it.role != role || it.up != up || it.app != *app) {

@@ -348,8 +348,8 @@ impl Follower {
             io.notice(Notice::Released);
         }
         // The zone may have been demoted again in the meantime.
-        let role =
-            shared.view.app(io.app).map(|app| Role::of(shared.view, io.app, app, io.me(), false));
+        let app = shared.view.app(io.app);
+        let role = app.map(|app| Role::of(shared.view, (io.app, app), io.me(), false, false));
         (self.is_standby, self.is_marked) = (matches!(role, Some(Role::Follower { .. })), false);
         rest(io, 0)
     }
