@@ -246,7 +246,10 @@ impl Zone {
         let given = self.gives.map_or(0, |request| request.claim.epoch);
         bug!(taken_back_with_the_same_epoch => let given = 0);
         let elected = self.elected.map_or(0, |claim| claim.epoch);
-        Claim { epoch: self.claim.epoch.max(given).max(elected) + 1, zone: self.own }
+        // The witness may have elected another zone meanwhile, and an operator overrides it.
+        let may_be_replaced = self.owns() && self.witnessed().and(self.third_site()).is_some();
+        let current = self.claim.epoch + u64::from(may_be_replaced);
+        Claim { epoch: current.max(given).max(elected) + 1, zone: self.own }
     }
 
     /// Returns this zone's status message, with `gates` as its endpoints.

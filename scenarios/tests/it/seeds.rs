@@ -89,7 +89,9 @@ fn run(name: &str) {
 ///   one commit old, or with `copies = 1`; a flood of instructions to compare pages; a crash while a
 ///   missing file was being recorded; a handover to a corrupt standby; a migrated file with a
 ///   corrupt page; a second crash while a commit that the log was missing was being adopted; a
-///   delayed vote request; a standby whose file was no database; a node that returned to an elected zone.
+///   delayed vote request; a standby whose file was no database; a node that returned to an elected zone;
+///   an elected zone whose only complete replica was on a former follower; an election that tied
+///   with a forced promotion.
 /// - Others: a mirrored store's owner whose host did not report others' writes; a build that
 ///   arrived while the previous one was in transit; a definition at all its limits; a request to a
 ///   dead peer, picked at random, while live ones offered the entry.
@@ -176,6 +178,8 @@ const REGRESSION_SEEDS: &[(&str, u64)] = &[
     ("node_stores", 102_019),
     ("node_updates", 47),
     ("node_witness", 700_410),
+    ("node_witness", 800_020),
+    ("node_witness", 810_283),
     ("node_federation", 702_027),
     ("node_federation", 702_746),
 ];
