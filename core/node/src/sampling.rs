@@ -55,8 +55,8 @@ impl Node {
         self.sampling = SamplingConfig { small, sample_size: speakers };
     }
 
-    /// Restricts the node to these [features](quorate_mesh::handshake::feature), to simulate an
-    /// earlier version.
+    /// Makes a new node advertise exactly these [features](quorate_mesh::handshake::feature): fewer
+    /// to simulate an earlier version, or also those of its host.
     pub fn know_only(&mut self, features: u64) {
         let introduction = handshake::Config::new(Hash::ZERO, self.config.address.clone());
         self.children.handshake = Handshake::new(handshake::Config { features, ..introduction });

@@ -52,6 +52,18 @@ impl Account {
 
     /// Makes the watchdog's child switch to this user.
     pub(super) fn pass_to(&self, command: &mut Command) -> io::Result<()> {
+        /// The node's credentials for its collector and its backups.
+        const SECRETS: [&str; 6] = [
+            "QUORATE_BACKUP_PASSPHRASE",
+            "OTEL_EXPORTER_OTLP_HEADERS",
+            "OTEL_EXPORTER_OTLP_TRACES_HEADERS",
+            "AWS_ACCESS_KEY_ID",
+            "AWS_SECRET_ACCESS_KEY",
+            "AWS_SESSION_TOKEN",
+        ];
+        for name in SECRETS {
+            command.env_remove(name);
+        }
         command.env(ACCOUNT, serde_json::to_string(self)?);
         command.env("HOME", &self.home).env("USER", &self.name).env("LOGNAME", &self.name);
         Ok(())
