@@ -5,6 +5,7 @@ mod events;
 pub(crate) mod files;
 mod replication;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,6 +31,14 @@ const MAX_FREQUENT_PER_SECOND: u32 = 20;
 /// Maximum length of a word from a caller. An id has this length, and every token and ticket is
 /// longer.
 const MAX_WORD_BYTES: usize = 64;
+/// A word of this many characters that the node has rejected may be a bootstrap secret.
+const MIN_SECRET_CHARS: usize = 32;
+/// Number of such a word's characters that are kept, as of an abbreviated id.
+const ABBREVIATED_CHARS: usize = 10;
+/// Each token's denials of one operation get one record in this interval.
+const DENIAL_INTERVAL: Duration = Duration::from_secs(600);
+/// Maximum number of denials that get a record in that interval.
+const MAX_DENIALS: usize = 50;
 /// Maximum length of a field, in characters.
 const MAX_FIELD_CHARS: usize = 512;
 
@@ -58,6 +67,12 @@ impl Initiator {
     pub fn http(peer: SocketAddr, request_id: Option<&str>) -> Initiator {
         let request_id = request_id.map_or_else(random_id, redact);
         Initiator { actor: "owner".into(), source: format!("http {peer}"), request_id }
+    }
+
+    /// Returns this request with another sender than the node's owner.
+    #[must_use]
+    pub fn by(self, actor: String) -> Initiator {
+        Initiator { actor, ..self }
     }
 
     fn cluster() -> Initiator {
@@ -95,6 +110,16 @@ fn redact(text: &str) -> String {
         |word: &str| word.trim_matches(|it: char| it.is_ascii_punctuation()).len() > MAX_WORD_BYTES;
     let words = text.split(' ').map(|word| if is_secret(word) { "[redacted]" } else { word });
     words.collect::<Vec<_>>().join(" ").chars().take(MAX_FIELD_CHARS).collect()
+}
+
+/// Like [`redact`], for the text of a request that has not succeeded. Nothing shows that its words
+/// are the ids and names for which they were typed.
+fn abbreviate(text: &str) -> String {
+    let shorten = |word: &str| match word.chars().count() >= MIN_SECRET_CHARS {
+        true => word.chars().take(ABBREVIATED_CHARS).chain(['…']).collect(),
+        false => word.to_owned(),
+    };
+    redact(text).split(' ').map(shorten).collect::<Vec<_>>().join(" ")
 }
 
 /// A record whose outcome is not known yet. Dropping it records that it stays unknown.
@@ -141,6 +166,9 @@ impl Pending {
 
 impl Drop for Pending {
     fn drop(&mut self) {
+        if let Some(record) = self.record.as_mut().filter(|it| it.outcome != "succeeded") {
+            record.subject = abbreviate(&record.subject);
+        }
         if let Err(error) = Files::of(&self.data).append(self.record.take().as_slice()) {
             warn!(%error, "cannot write to the audit log");
         }
@@ -169,6 +197,22 @@ pub(super) async fn log(hosted: &Hosted, audit: Audit) {
     let _ = around(hosted, Some(audit), async { Ok(()) }).await;
 }
 
+/// Audits a request that the permissions of a valid token do not cover. `operation` is its id in
+/// the OpenAPI document.
+pub async fn denied(hosted: &Hosted, initiator: Initiator, operation: &'static str) {
+    type Denials = (Instant, BTreeSet<(String, &'static str)>);
+    static RECENT: Mutex<Option<Denials>> = Mutex::new(None);
+    let is_new = {
+        let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+        recent.take_if(|(since, _)| since.elapsed() >= DENIAL_INTERVAL);
+        let (_, recorded) = recent.get_or_insert_with(|| (Instant::now(), BTreeSet::new()));
+        recorded.len() < MAX_DENIALS && recorded.insert((initiator.actor.clone(), operation))
+    };
+    let failure = Failure::new(Code::Refused, format!("{} lacks permission", initiator.actor));
+    let audit = Audit { action: "access", subject: operation.to_owned(), frequent: !is_new };
+    let _ = initiator.scope(around::<()>(hosted, Some(audit), async { Err(failure) })).await;
+}
+
 /// Audits a write made with an access token, recording the HTTP method and the key's path.
 pub fn written(method: &str, path: &str) {
     line(Audit { action: "write", subject: format!("{method} {path}"), frequent: true }, None);
@@ -179,7 +223,11 @@ fn line(Audit { action, subject, frequent }: Audit, failure: Option<&Failure>) {
         return;
     }
     // Fields are quoted, so that a caller's text cannot forge a line.
-    let subject = if frequent { subject } else { redact(&subject) };
+    let subject = match failure {
+        _ if frequent => subject,
+        Some(_) => abbreviate(&subject),
+        None => redact(&subject),
+    };
     let target = (!subject.is_empty()).then_some(subject.as_str());
     let initiator = Initiator::current();
     let request_id = initiator.as_ref().map(|it| it.request_id());
@@ -189,7 +237,7 @@ fn line(Audit { action, subject, frequent }: Audit, failure: Option<&Failure>) {
             change = action,
             whom = target,
             request_id,
-            why = redact(&why.message),
+            why = abbreviate(&why.message),
             "audit: failed"
         ),
     }
@@ -264,5 +312,6 @@ mod tests {
     fn ids_are_kept_and_tokens_are_not() {
         let (id, token) = ("a".repeat(64), format!("qrt_0123abcd_{}", "5".repeat(64)));
         assert_eq!(redact(&format!("{id}, {id} {token}")), format!("{id}, {id} [redacted]"));
+        assert_eq!(abbreviate(&format!("shop {id} {token}")), "shop aaaaaaaaaa… [redacted]");
     }
 }

@@ -247,7 +247,9 @@ pub(super) async fn check(
     next: Next,
 ) -> Response {
     let (mut parts, body) = request.into_parts();
-    match admit(state, operation, &mut parts).await {
+    let admitted = admit(state, operation, &mut parts).await;
+    let bearer = Bearer::of(operation, &parts);
+    let response = match admitted {
         Ok(()) => {
             // Record the caller of a mutating request in the span, so that log lines show who made
             // the change.
@@ -279,6 +281,42 @@ pub(super) async fn check(
             response
         }
         Err(problem) => problem.into_response(),
+    };
+    if let Some(bearer) = bearer.filter(|_| response.status() == StatusCode::FORBIDDEN) {
+        Box::pin(bearer.audit_denial(state)).await;
+    }
+    response
+}
+
+/// The sender of a request with a valid token.
+struct Bearer {
+    caller: Caller,
+    peer: SocketAddr,
+    request_id: Option<HeaderValue>,
+    operation: &'static str,
+}
+
+impl Bearer {
+    fn of(operation: Option<MatchedOperation>, parts: &Parts) -> Option<Bearer> {
+        let has_token = |caller: &&Caller| matches!(caller, Caller::Token(_) | Caller::App(..));
+        Some(Bearer {
+            caller: parts.extensions.get().filter(has_token)?.clone(),
+            peer: parts.extensions.get::<ConnectionInfo>()?.peer,
+            request_id: parts.headers.get(REQUEST_ID).cloned(),
+            // The status of a call is the called program's.
+            operation: operation.filter(|it| it.needs != Permission::Call)?.operation.id,
+        })
+    }
+
+    async fn audit_denial(self, state: &Front) {
+        let actor = match &self.caller {
+            Caller::Token(token) => format!("token {}", token.id),
+            Caller::App(grant, _) => format!("app {}", grant.app),
+            Caller::Owner | Caller::Nobody => return,
+        };
+        let id = self.request_id.as_ref().and_then(|id| id.to_str().ok());
+        audit::denied(&state.hosted, Initiator::http(self.peer, id).by(actor), self.operation)
+            .await;
     }
 }
 
@@ -352,7 +390,9 @@ async fn admit(
         Err(_) if matches!(needs, Permission::Whoever | Permission::Host) => Caller::Nobody,
         caller => caller?,
     };
-    caller.authorize(operation.needs, &parts.method)?;
+    let authorized = caller.authorize(operation.needs, &parts.method);
+    parts.extensions.insert(caller);
+    authorized?;
     // The query and body of a proxied call belong to the target program, and are not validated
     // here.
     if !matches!(needs, Permission::Host | Permission::Whoever | Permission::Call) {
@@ -361,7 +401,6 @@ async fn admit(
             require_complete(&parts.headers)?;
         }
     }
-    parts.extensions.insert(caller);
     if operation.operation.command.is_some() {
         parts.extensions.insert(operation);
     }

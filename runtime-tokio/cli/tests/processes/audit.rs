@@ -71,3 +71,24 @@ async fn expired_days_are_deleted_and_a_torn_line_is_skipped() {
     until_done(&node, &["audit"], |_| !old.exists()).await;
     assert_eq!(records(&node, &["--action", "create token"]).len(), 2);
 }
+
+#[test]
+fn denials_are_recorded_once_and_rejected_words_are_abbreviated() {
+    let (mut node, secret) = (TestNode::new(), "5e".repeat(32));
+    node.start_with(&["--http", "127.0.0.1:0"]);
+    let token = node.run(&["token", "create", "probe", "--prefix", "mine/"]).ok();
+    let bearer = format!("Authorization: Bearer {}", token.trim());
+    for (method, path) in [("POST", "/v1/cluster"), ("PUT", "/v1/stores/main/keys/other")].repeat(2)
+    {
+        assert_eq!(request(&node.http(), method, path, &[&bearer], "").status, 403);
+    }
+    let denied = records(&node, &["--failed", "--actor", &format!("token {}", &token[4..12])]);
+    let subjects: Vec<_> = denied.iter().map(|it| it["subject"].as_str().unwrap()).collect();
+    assert_eq!(subjects, ["initCluster", "putKey"]);
+
+    for command in [["token", "revoke"], ["cluster", "add"], ["node", "cordon"]] {
+        node.run(&[command[0], command[1], &secret]);
+    }
+    let all = node.run(&["audit", "--json"]).ok();
+    assert!(all.contains("5e5e5e5e5e…") && !all.contains(&secret), "{all}");
+}

@@ -33,7 +33,7 @@ pub struct AuditRecord {
     pub at_ms: u64,
     /// The id of the node on which it happened.
     pub node: String,
-    /// `uid N`, `owner` or `cluster`.
+    /// `uid N`, `owner`, `cluster`, `token ID` or `app NAME`.
     pub actor: String,
     /// `command`, `http ADDRESS`, or `node`.
     pub source: String,
