@@ -20,6 +20,8 @@ use quorate_core::apps::service::State as ServiceState;
 use quorate_core::apps::service::catalog::Filter;
 use quorate_core::cluster;
 use quorate_core::cluster::{Role, Seat};
+use quorate_core::machine::NodeId;
+use quorate_core::membership;
 use quorate_core::node::PeerStatus;
 use quorate_runtime_tokio::disk::storage::FILE_NAME;
 use quorate_runtime_tokio::host::handle::{Metrics, Offence};
@@ -293,6 +295,11 @@ fn stores(out: &mut Exposition, stores: &[StoreState]) {
     }
 }
 
+fn was_removed(status: &Status, node: NodeId) -> bool {
+    let removed = membership::State::Removed;
+    status.members.iter().any(|member| member.state == removed && member.node == node)
+}
+
 fn links(out: &mut Exposition, status: &Status) {
     let host = &status.host;
     out.gauge("quorate_links", "Open peer connections").sample(&[], host.links.len());
@@ -362,8 +369,8 @@ fn each_peer(out: &mut Exposition, status: &Status, peers: &[PeerStatus]) {
             .sample(&[("peer", id), ("reason", "failed")], sync.failed);
     }
     let host = &status.host;
-    let traffic: Vec<(String, _)> =
-        host.peers.iter().map(|(peer, traffic)| (peer.to_string(), traffic)).collect();
+    let current = host.peers.iter().filter(|(peer, _)| !was_removed(status, **peer));
+    let traffic: Vec<_> = current.map(|(peer, traffic)| (peer.to_string(), traffic)).collect();
     out.counter(
         "quorate_received_bytes_total",
         "Bytes received from the peer, excluding encryption overhead",

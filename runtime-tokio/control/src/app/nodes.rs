@@ -21,8 +21,7 @@ const READY_FOR: Duration = Duration::from_secs(1);
 impl Apps<'_> {
     pub(super) async fn nodes(&self) -> Result<(), Failure> {
         let view = self.view().await?;
-        let unreachable = health::unreachable(self.hosted).await;
-        for node in documents(&view, &unreachable) {
+        for node in documents(&view, &health::Members::of(self.hosted).await) {
             self.send(AppAnswer::Node(node)).await?;
         }
         Ok(())
@@ -202,9 +201,11 @@ fn apply(card: &mut Card, change: NodeChange) {
 }
 
 /// Returns the status of the nodes that run applications, and of the unreachable cluster members.
-pub(super) fn documents(view: &View, unreachable: &BTreeSet<NodeId>) -> Vec<NodeDoc> {
-    let document = |node: &NodeId| document(view, *node, unreachable.contains(node));
-    view.nodes().union(unreachable).map(document).collect()
+/// The registry keeps the settings of a removed node, in case it is added again.
+pub(super) fn documents(view: &View, members: &health::Members) -> Vec<NodeDoc> {
+    let (known, unreachable) = (view.nodes(), &members.unreachable);
+    let nodes = known.union(unreachable).filter(|it| view.is_up(**it) || !members.lacks(**it));
+    nodes.map(|node| document(view, *node, unreachable.contains(node))).collect()
 }
 
 fn document(view: &View, node: NodeId, is_unreachable: bool) -> NodeDoc {

@@ -51,7 +51,7 @@ impl Overview {
         apps.extend(newer.map(|name| (unreadable_app_status(name), Totals::default())));
         let is_current = cluster.status().await.is_ok_and(|status| status.leader.is_some());
         let has_zones = view.apps().any(|(_, app)| app.zone.is_some());
-        let nodes = nodes::documents(&view, &members.unreachable);
+        let nodes = nodes::documents(&view, &members);
         Overview { is_current, apps, nodes, aliases: names.0, has_zones }
     }
 
