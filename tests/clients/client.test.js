@@ -274,6 +274,18 @@ test('a watch ends with its signal, and fails with its token', async ({ client, 
   await fails(changes.next(), 'refused');
 });
 
+test('a write-only token can count, and large counters are exact', async () => {
+  const writer = await cluster.dev('n1', 'token', 'create', 'writer', '--write-only');
+  assert.equal(await connect([urls[0]], { token: writer }).store().add('big/count', 2 ** 53 - 1), undefined);
+  const [store, exact] = [connect([urls[0]]).store(), 2n ** 53n + 1n];
+  assert.equal(await store.add('big/count', 2), exact);
+  await store.put('big/text', `{"value":${exact}}`);
+  assert.equal((await store.get('big/count'))?.value, exact);
+  assert.deepEqual((await take(store.list('big/'))).map((item) => item.value), [exact, `{"value":${exact}}`]);
+  assert.equal(await store.add('big/count', -exact), 0);
+  await assert.rejects(store.add('big/count', 2 ** 53), RangeError);
+});
+
 test('unreachable and untrusted nodes are skipped', async ({ t, client, connect }) => {
   const dead = await deadUrl(t);
   const server = https.createServer({

@@ -233,6 +233,19 @@ def test_close_releases_everything(client: Client, connect: Connect) -> None:
     eventually(lambda: client.services.find("closing") == [])
 
 
+def test_a_write_only_token_can_make_every_write(cluster: Cluster, connect: Connect) -> None:
+    writer = connect(cluster.urls[0], token=cluster.dev("n1", "token", "create", "writer", "--write-only"))
+    store = writer.store()
+    assert store.add("w/count", 2) is None
+    store.put("w/key", "1")
+    store.put("w/blob", bytes(300_000))
+    store.update_set("w/set", add=["a"])
+    store.delete("w/key")
+    writer.registry.put("w/key", "1")
+    writer.registry.delete("w/key")
+    assert connect(cluster.urls[0]).store().add("w/count") == 3
+
+
 def test_restricted_and_revoked_tokens(cluster: Cluster, connect: Connect) -> None:
     token = cluster.dev("n1", "token", "create", "limited", "--prefix", "mine/")
     limited = connect(cluster.urls[0], token=token)

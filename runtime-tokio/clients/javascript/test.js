@@ -25,7 +25,7 @@ const stale = (/** @type {unknown} */ error) => error instanceof QuorateError &&
 await assert.rejects(store.put('a/b c', '2', { isNew: true }), stale);
 await assert.rejects(store.delete('a/b c', { tag: 'x' }), stale);
 await store.put(Uint8Array.of(97, 47, 255), Uint8Array.of(255));
-assert.equal((await store.add('count', 3)) + (await store.add('count', -1)), 5);
+assert.deepEqual([await store.add('count', 3), await store.add('count', -1)], [3, 2]);
 for (const n of ['0', '1', '2']) await store.put(`many/${n}`, n);
 const listed = [];
 for await (const { value } of store.list('many/')) listed.push(value);

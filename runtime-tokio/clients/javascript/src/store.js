@@ -8,7 +8,8 @@ import { bytes, hex, hexQuery, ifMatch, pack, segment, several, shown, textOrByt
 /** @import { ClientOptions, Request } from './transport.js' */
 /** @import { Bytes } from './wire.js' */
 
-/** @typedef {Bytes | number | Bytes[] | LongValue} Value A register's bytes, a counter's number, or a set's members. */
+/** @typedef {number | bigint} Count A counter's value: a `bigint` only beyond `Number.MAX_SAFE_INTEGER`. */
+/** @typedef {Bytes | Count | Bytes[] | LongValue} Value A register's bytes, a counter's value, or a set's members. */
 /** @typedef {{ key: Bytes, value: Value, conflict: boolean, tag?: string }} Item A key and its current value. `tag` is
  * the ETag of this version, for conditional `put` and `delete`; only `get` sets it. */
 /** @typedef {{ event: 'now' | 'live' | 'changed' | 'deleted' | 'reset', key?: Bytes, value?: Value,
@@ -125,7 +126,7 @@ export class Store {
   async *download(key, { signal } = {}) {
     const { found, node } = await this.#describe(key, undefined, signal);
     if (found.value instanceof LongValue) yield* this.#content(found, found.value.size, node, signal);
-    else if (typeof found.value === 'number' || Array.isArray(found.value)) {
+    else if (typeof found.value === 'number' || typeof found.value === 'bigint' || Array.isArray(found.value)) {
       throw new QuorateError('refused', `cannot download key ${shown(key)}: it is a counter or a set; use \`get\``);
     } else yield bytes(found.value);
   }
@@ -140,19 +141,23 @@ export class Store {
   }
 
   /**
-   * Adds `delta` to the counter at `key` and returns the new value.
+   * Adds `delta` to the counter at `key` and returns the new value, or undefined with a write-only token.
    * @param {Bytes} key
-   * @param {number} [delta]
+   * @param {Count} [delta]
    * @param {{ signal?: AbortSignal }} [options]
+   * @returns {Promise<Count | undefined>}
    */
   async add(key, delta = 1, { signal } = {}) {
-    const body = JSON.stringify({ add: delta });
+    if (typeof delta !== 'bigint' && !Number.isSafeInteger(delta)) {
+      throw new RangeError(`\`delta\` must be a safe integer or a bigint, not ${delta}`);
+    }
     const { document } = await this.#transport.call({
       ...this.#request('POST', 'counters', 'add to', key),
-      body,
+      body: `{"add":${delta}}`,
+      mayWithhold: true,
       signal,
     });
-    return Number(document);
+    return document?.counter ? BigInt(document.counter) : document;
   }
 
   /**
@@ -388,6 +393,7 @@ function item({ key, value, conflict }) {
  */
 function valueOf(value) {
   if (typeof value === 'number') return value;
+  if (value.counter) return BigInt(value.counter);
   if (Array.isArray(value)) return value.map(unpack);
   const reference = typeof value === 'string' ? REFERENCE.exec(value) : null;
   return reference ? new LongValue(Number(reference[1])) : unpack(value);

@@ -2,7 +2,7 @@
 
 import { IN_DOUBT, NotConnectedError, QuorateError, isRefusal, isTransient, ours } from './errors.js';
 import { MIN_PAUSE_MS, after, now, onAbort } from './timing.js';
-import { MAX_DOCUMENT_BYTES, duration, several, tooLarge } from './wire.js';
+import { MAX_DOCUMENT_BYTES, duration, parse, several, tooLarge } from './wire.js';
 
 /**
  * @typedef {object} ClientOptions
@@ -20,6 +20,7 @@ import { MAX_DOCUMENT_BYTES, duration, several, tooLarge } from './wire.js';
  * @property {import('./wire.js').Query} [query]
  * @property {Record<string, string>} [headers]
  * @property {string | Uint8Array<ArrayBuffer> | Blob | Upload} [body]
+ * @property {boolean} [mayWithhold] Whether a write-only token gets a response without a body.
  * @property {string} [expects] A field of the response, by which it is told from a proxy's own.
  * @property {boolean} [cluster] Whether any member of the cluster gives the same answer, so one refusal is not final.
  * @property {boolean} [idempotent] Whether applying this write twice is the same as once, whatever happens in between.
@@ -165,7 +166,7 @@ export class Exchange {
     }
     this.#reader = undefined;
     try {
-      return JSON.parse(text);
+      return parse(text);
     } catch {
       return undefined;
     }
@@ -315,7 +316,8 @@ export class Transport {
     const exchange = await this.open(request, node);
     try {
       const document = await exchange.json();
-      if ((request.expects ? document?.[request.expects] : document) === undefined) throw exchange.foreign();
+      const isMissing = (request.expects ? document?.[request.expects] : document) === undefined;
+      if (isMissing && !(request.mayWithhold && exchange.status === 204)) throw exchange.foreign();
       return { document, tag: exchange.tag, node, sentAt };
     } finally {
       exchange.close();

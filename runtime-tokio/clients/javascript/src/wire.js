@@ -134,6 +134,18 @@ export function tooLarge(what) {
   return new QuorateError('failed', `${what} exceeds ${MAX_DOCUMENT_BYTES} bytes: check that the URL is a node's`);
 }
 
+/**
+ * Parses a node's JSON. A counter that a number would round becomes `{ counter: DIGITS }`.
+ * @param {string} text
+ */
+export function parse(text) {
+  // Within a string, the quotes would be escaped.
+  const exact = text.replace(/(^|[{,]"value":)(-?\d{16,19})(?=\s*(?:$|[,}]))/g, (all, before, digits) =>
+    Number.isSafeInteger(Number(digits)) ? all : `${before}{"counter":"${digits}"}`,
+  );
+  return JSON.parse(exact);
+}
+
 /** Parses server-sent events from chunks that may end anywhere. */
 export class EventParser {
   #decoder = new TextDecoder();
@@ -158,7 +170,7 @@ export class EventParser {
       if (line.startsWith('id:')) this.#id = line.slice('id:'.length).trim();
       else if (line.startsWith('data:')) this.#data += line.slice('data:'.length);
       else if (line === '') {
-        const event = { id: this.#id, document: this.#data ? JSON.parse(this.#data) : undefined };
+        const event = { id: this.#id, document: this.#data ? parse(this.#data) : undefined };
         [this.#id, this.#data] = [undefined, ''];
         yield event;
       }

@@ -149,10 +149,11 @@ class Store:
         """Deletes `key`, or raises `not_found`. With `tag`, deletes it only if it has that ETag."""
         await self._transport.call(self._request("DELETE", "key", "delete", key, headers=if_match(tag)))
 
-    async def add(self, key: str | bytes, delta: int = 1) -> int:
-        """Adds `delta` to the counter at `key` and returns the new value."""
-        answer = await self._transport.call(self._request("POST", "counters", "add to", key, json_body(add=delta)))
-        return int(answer.document)
+    async def add(self, key: str | bytes, delta: int = 1) -> int | Any:
+        """Adds `delta` to the counter at `key` and returns the new value, or None with a write-only token."""
+        request = self._request("POST", "counters", "add to", key, json_body(add=delta))
+        answer = await self._transport.call(replace(request, may_withhold=True))
+        return None if answer.document is None else int(answer.document)
 
     async def update_set(
         self, key: str | bytes, *, add: Iterable[str | bytes] = (), remove: Iterable[str | bytes] = ()

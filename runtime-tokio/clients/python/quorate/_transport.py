@@ -57,6 +57,8 @@ class Request:
     body: Body = None
     expects: str | None = None
     """A field of the response, by which it is told from a proxy's own."""
+    may_withhold: bool = False
+    """Whether a write-only token gets a response without a body."""
     cluster: bool = False
     """Whether any member of the cluster gives the same answer, so that one node's refusal is not final."""
     idempotent: bool = False
@@ -267,7 +269,8 @@ class Transport:
         with await self.open(request, node) as response:
             document = await response.json()
         is_expected = request.expects is None or (isinstance(document, dict) and request.expects in document)
-        if document is None or not is_expected:
+        is_withheld = response.status == HTTPStatus.NO_CONTENT and request.may_withhold
+        if (document is None and not is_withheld) or not is_expected:
             raise response.foreign()
         return Answer(document, response.tag, node, sent_at)
 
