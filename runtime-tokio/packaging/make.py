@@ -100,7 +100,8 @@ def build(architecture: str) -> Path:
     environment = {f"{prefix}_RUSTFLAGS": " ".join(flags)}
     if machine != platform.machine():
         environment[f"{prefix}_LINKER"] = os.environ.get(f"{prefix}_LINKER", f"{machine}-linux-gnu-gcc")
-    run("cargo", "build", "--release", "--locked", "-p", "quorate", "--target", target, cwd=ROOT, **environment)
+    selection = ["-p", "quorate", "--features", "mount", "--target", target]
+    run("cargo", "build", "--release", "--locked", *selection, cwd=ROOT, **environment)
     folder = json.loads(run("cargo", "metadata", "--format-version=1", "--no-deps"))["target_directory"]
     return Path(folder) / target / "release/quorate"
 
@@ -388,9 +389,8 @@ def installer(release: Release, scratch: Path) -> list[Path]:
 
 def sbom(release: Release, _scratch: Path) -> list[Path]:
     """Lists the dependencies as a software bill of materials, in CycloneDX format."""
-    listed = run(
-        "cargo", "tree", "--locked", "-p", "quorate", "-e", "normal", "--prefix", "none", "--format", "{p}|{l}"
-    )
+    selection = ["-p", "quorate", "--features", "mount", "-e", "normal"]
+    listed = run("cargo", "tree", "--locked", *selection, "--prefix", "none", "--format", "{p}|{l}")
     found = sorted({re.sub(r" \((\*|proc-macro|/[^)]*)\)", "", line) for line in listed.splitlines() if line})
     parts: list[dict[str, Any]] = []
     for line in found:

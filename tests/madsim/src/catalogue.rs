@@ -169,6 +169,8 @@ const UNUSED: &[&str] = &[
     "demo",
     "shell",
     "sim",
+    // It needs the kernel's FUSE.
+    "mount",
     // They work on local files, without a node.
     "init",
     "app init",

@@ -19,6 +19,7 @@ use super::events::EventCommand;
 use super::import::Import;
 use super::join_token::JoinTokenCommand;
 use super::mirror::args::{GcCommand, MirrorCommand};
+use super::mount::MountArgs;
 use super::rollout::args::RolloutCommand;
 use super::services::ServiceCommand;
 use super::settings::ConfigFile;
@@ -300,6 +301,8 @@ pub(super) enum Command {
     /// Free space on a mirror (garbage collection)
     #[command(subcommand)]
     Gc(GcCommand),
+    /// Show a store as files, until interrupted
+    Mount(MountArgs),
     /// Watch three local nodes partition, diverge and converge
     Demo,
     /// Run commands in an interactive shell
@@ -342,6 +345,7 @@ impl Command {
             | Command::Sync { .. }
             | Command::Import(_)
             | Command::Export { .. }
+            | Command::Mount(_)
             | Command::Token(_) => true,
             _ => false,
         }

@@ -20,7 +20,10 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Keys and values (eventually consistent)",
         &["put", "get", "delete", "list", "watch", "counter", "set", "batch", "history", "heads"],
     ),
-    ("Stores and backups", &["store", "sync", "import", "export", "backup", "mirror", "gc"]),
+    (
+        "Stores and backups",
+        &["store", "sync", "import", "export", "mount", "backup", "mirror", "gc"],
+    ),
     (
         "Consensus (strongly consistent)",
         &["cluster", "reg", "lock", "leader", "wait-leader", "stepdown"],

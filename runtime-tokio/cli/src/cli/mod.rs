@@ -32,6 +32,7 @@ mod input;
 mod join_token;
 mod log;
 mod mirror;
+mod mount;
 mod output;
 mod own_files;
 mod print;
@@ -171,7 +172,8 @@ fn log_config(cli: &Cli) -> Result<log::LogConfig, Failure> {
         Some(up) => settings::Settings::of(&data_dir(&cli.global)?, up)?.log,
         None => log::Format::Text,
     };
-    Ok(log::LogConfig { format, verbose: cli.global.verbose, long_lived: up.is_some() })
+    let long_lived = up.is_some() || matches!(cli.command, Command::Mount(_));
+    Ok(log::LogConfig { format, verbose: cli.global.verbose, long_lived })
 }
 
 /// Runs one command and returns the process's exit code.
@@ -225,6 +227,7 @@ async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
         }
         Command::Dev(dev) => return dev::run(&data, dev, &mut output).await,
         Command::Debug(command) => return debug::run(&data, command, &mut output).await,
+        Command::Mount(args) => return mount::run(&data, args).await,
         Command::Demo => return demo::run(global.json).await,
         Command::Completions { shell } => {
             let mut script = Vec::new();
@@ -320,6 +323,7 @@ fn request(command: Command) -> Result<Request, Failure> {
         | Command::Config { .. }
         | Command::Debug(_)
         | Command::Demo
+        | Command::Mount(_)
         | Command::Dev(_)
         | Command::Shell
         | Command::Sim { .. }

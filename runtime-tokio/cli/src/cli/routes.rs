@@ -126,8 +126,8 @@ const ROUTES: &[(&str, &str)] = &[
     ("debug capture", "capture"),
 ];
 
-/// The commands that start a node, or work on files, keys and backup locations without one.
-const LOCAL: &str = "up, mirror serve, dev, demo, init, config, shell, sim, completions, app init, \
+/// The commands that start a node or a mount, or work on files, keys and backup locations without one.
+const LOCAL: &str = "up, mirror serve, dev, demo, init, config, shell, sim, completions, app init, mount, \
     backup list, backup verify, backup delete, store snapshot, rollout keys, rollout sign, \
     rollout rollback, rollout publish, rollout verify";
 

@@ -1,0 +1,179 @@
+//! Blocking requests to the node. A lost connection is reopened, so a mount outlives its node's
+//! restarts.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use fuser::Errno;
+use quorate_control::long::pieces_of;
+use quorate_control::protocol::{
+    BatchChange, Blob, Code, Failure, ItemDoc, Reply, Request, ValueDoc, VersionDoc,
+};
+use quorate_control::session::Session;
+use tokio::runtime::Handle;
+use tracing::warn;
+
+use crate::Result;
+
+/// The new value of each key that one entry changes. `None` deletes the key.
+pub(crate) type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+pub(crate) struct Store {
+    data: PathBuf,
+    runtime: Handle,
+    session: Option<Session>,
+    /// The last failure that was logged, so that an outage does not flood the log.
+    reported: String,
+}
+
+impl Store {
+    pub(crate) fn new(data: PathBuf, runtime: Handle, session: Session) -> Store {
+        Store { data, runtime, session: Some(session), reported: String::new() }
+    }
+
+    /// Returns the store's directory.
+    pub(crate) fn data(&self) -> &Path {
+        &self.data
+    }
+
+    /// Passes each reply to `receive`. A missing key has none.
+    fn exchange(
+        &mut self,
+        request: Request,
+        receive: &mut impl FnMut(Reply),
+    ) -> Result<(), Failure> {
+        let is_read = !request.changes();
+        self.runtime.block_on(async {
+            let mut session = match self.session.take() {
+                Some(session) => session,
+                None => Session::open(&self.data, true).await?,
+            };
+            session.ask(request).await?;
+            loop {
+                match session.next().await {
+                    Ok(Some(reply)) => receive(reply),
+                    Ok(None) => break,
+                    Err(failure) if is_read && failure.code == Code::NotFound => break,
+                    Err(failure) => return Err(failure),
+                }
+            }
+            self.session = Some(session);
+            Ok(())
+        })
+    }
+
+    /// Logs the reason, which an error number cannot carry.
+    fn errno(&mut self, failure: Failure) -> Errno {
+        if self.reported != failure.message {
+            warn!("a file operation has failed: {}", failure.message);
+            self.reported = failure.message;
+        }
+        match failure.code {
+            Code::Refused => Errno::EPERM,
+            Code::Usage => Errno::EINVAL,
+            _ => Errno::EIO,
+        }
+    }
+
+    fn read<T>(&mut self, request: Request, select: impl Fn(Reply) -> Option<T>) -> Result<Vec<T>> {
+        let mut found = Vec::new();
+        let mut result = self.exchange(request.clone(), &mut |it| found.extend(select(it)));
+        // The connection may be from before a restart of the node.
+        if result.as_ref().is_err_and(|failure| failure.unanswered) {
+            found.clear();
+            result = self.exchange(request, &mut |it| found.extend(select(it)));
+        }
+        result.map(|()| found).map_err(|failure| self.errno(failure))
+    }
+
+    /// Makes sure of the connection before a write, which must not be repeated.
+    fn connect(&mut self) -> Result<()> {
+        self.read(Request::Ping, |_| None::<()>).map(drop)
+    }
+
+    pub(crate) fn get(&mut self, key: &[u8]) -> Result<Option<ItemDoc>> {
+        Ok(self.read(Request::Get { key: key.into() }, item)?.pop())
+    }
+
+    /// Returns up to `limit` items that start with `prefix`, from the key `from` on.
+    pub(crate) fn list(
+        &mut self,
+        prefix: &[u8],
+        from: &[u8],
+        limit: usize,
+    ) -> Result<Vec<ItemDoc>> {
+        let request = Request::List {
+            prefix: prefix.into(),
+            from: (from > prefix).then(|| from.into()),
+            to: None,
+            limit: Some(limit as u64),
+            lines: false,
+            plain: false,
+        };
+        self.read(request, item)
+    }
+
+    /// Returns the writes to `key` that no other write has superseded.
+    pub(crate) fn heads(&mut self, key: &[u8]) -> Result<Vec<VersionDoc>> {
+        self.read(Request::Heads { key: key.into() }, |reply| match reply {
+            Reply::Version(version) => Some(*version),
+            _ => None,
+        })
+    }
+
+    /// Returns a range that is within the blob.
+    pub(crate) fn read_blob(&mut self, reference: &[u8], range: Range<u64>) -> Result<Vec<u8>> {
+        let request = Request::GetLong {
+            reference: reference.into(),
+            from: range.start,
+            to: Some(range.end),
+        };
+        let pieces = self.read(request, |reply| match reply {
+            Reply::Piece { piece, .. } => Some(piece),
+            _ => None,
+        })?;
+        // Anything shorter would pass for the end of the file.
+        Some(pieces.concat())
+            .filter(|it| it.len() as u64 == range.end - range.start)
+            .ok_or(Errno::EIO)
+    }
+
+    /// Makes all of the changes or none, and returns when they are durable on the node.
+    pub(crate) fn write(&mut self, changes: Changes) -> Result<()> {
+        let change = |(key, value): (Vec<u8>, Option<Vec<u8>>)| match value {
+            Some(value) => BatchChange::Put { key: Blob(key), value: Blob(value) },
+            None => BatchChange::Delete { key: Blob(key) },
+        };
+        self.connect()?;
+        let request = Request::Batch { changes: changes.into_iter().map(change).collect() };
+        self.exchange(request, &mut drop).map_err(|failure| self.errno(failure))
+    }
+
+    /// Stores `source` as a blob at `key`. Returns its reference, unless another write has already
+    /// superseded it.
+    pub(crate) fn write_blob(
+        &mut self,
+        key: &[u8],
+        source: impl Read + Send + 'static,
+    ) -> Result<Option<Vec<u8>>> {
+        self.connect()?;
+        let mut session = self.session.take().expect("the node has just answered");
+        let put = async { session.put_long(key.into(), &mut pieces_of(source)).await };
+        let written = self.runtime.block_on(put).map_err(|failure| self.errno(failure))?;
+        self.session = Some(session);
+        let Reply::Written(written) = written else { return Err(Errno::EIO) };
+        let own = self.heads(key)?.into_iter().find(|head| head.hash == written.hash);
+        Ok(own.and_then(|head| register(head.value?)))
+    }
+}
+
+fn item(reply: Reply) -> Option<ItemDoc> {
+    if let Reply::Item(item) = reply { Some(item) } else { None }
+}
+
+/// Returns the bytes of a value, unless it is a counter or a set.
+pub(crate) fn register(value: ValueDoc) -> Option<Vec<u8>> {
+    if let ValueDoc::Register(bytes) = value { Some(bytes.0) } else { None }
+}
