@@ -85,17 +85,6 @@ impl Vote {
         nodes.map(send).collect()
     }
 
-    fn campaign(io: &mut Io<'_>, shared: &Shared<'_>, zone: &Zone, it: Candidacy) -> Vec<Vote> {
-        let announcement = zone.says(endpoints(shared.view, shared.addresses));
-        let probe = |gate: &Gate| {
-            let request = WitnessRequest::Stand(it.witness, CLOCK_PROBE);
-            let what = RequestKind::Vote(announcement.clone().into(), request, it.witness.zone);
-            let exchange = Exchange::start(io, zone, gate, what);
-            Vote::Probing(exchange, Box::new((gate.clone(), announcement.clone(), it)))
-        };
-        zone.gates.get(&it.witness.zone).into_iter().flatten().map(probe).collect()
-    }
-
     /// Returns the zone that was asked, and whether it agrees.
     fn poll(&mut self, io: &mut Io<'_>, zone: &Zone) -> Option<(ZoneId, bool)> {
         *self = match self {
@@ -203,11 +192,7 @@ impl Phase {
             }),
             Phase::RecordingOwnReplica(update, own, ballot) => {
                 let recorded = update.poll(io, |zone| zone.stand_with(own))?;
-                let (zone, candidacy) = &**ballot;
-                recorded.ok().map(|_| {
-                    let votes = Vote::campaign(io, shared, zone, *candidacy);
-                    Phase::Voting(Box::new(zone.clone()), votes, None)
-                })
+                recorded.ok().map(|_| campaign(io, shared, ballot))
             }
             Phase::ReadingReplicas(list, claim) => list.poll_view(io)?.ok().and_then(|view| {
                 let (node, best) = view.furthest(io.app)?;
@@ -280,4 +265,17 @@ fn begin(
         }
         Due::Accede(claim) => Phase::ReadingReplicas(List::app(io.port, io.app), claim),
     })
+}
+
+fn campaign(io: &mut Io<'_>, shared: &Shared<'_>, (zone, candidacy): &(Zone, Candidacy)) -> Phase {
+    let (announcement, witness) =
+        (zone.says(endpoints(shared.view, shared.addresses)), candidacy.witness);
+    let probe = |gate: &Gate| {
+        let request = WitnessRequest::Stand(witness, CLOCK_PROBE);
+        let what = RequestKind::Vote(announcement.clone().into(), request, witness.zone);
+        let exchange = Exchange::start(io, zone, gate, what);
+        Vote::Probing(exchange, Box::new((gate.clone(), announcement.clone(), *candidacy)))
+    };
+    let votes = zone.gates.get(&witness.zone).into_iter().flatten().map(probe).collect();
+    Phase::Voting(Box::new(zone.clone()), votes, None)
 }
