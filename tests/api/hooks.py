@@ -21,6 +21,8 @@ EXCLUSIVE = [
 INEXPRESSIBLE = {
     # Limits in bytes, and in milliseconds of a duration that has a unit.
     ".*": r"(key|name) must (be|have) 1 to [\d,]+ bytes|is not a (valid )?duration|must be between",
+    # A fencing token of twenty digits may not fit in 64 bits.
+    "(put|delete)RegistryKey.*": "`fence` must be",
     "witnessZone": "ttl must be|with a lag of",
     # Checksums, IPv6 addresses and points on a curve.
     "join|followZone|witnessZone": "incomplete or mistyped",
@@ -28,7 +30,7 @@ INEXPRESSIBLE = {
     "restoreBackup": "not a Quorate backup",
     "invite": "not an Ed25519 public key",
     # Rules that depend on the node's state.
-    "markAway|markBack|invite": "that is this node",
+    "markAway|markBack|invite|removeNode|leave": "this node",
     "distrustOwner|revokeMirrorTokens|remove.*|leave.*|recoverCluster": "too short for a destructive",
     # Rules that relate items or fields. A definition must parse, except for IP addresses and numbers inside strings.
     "txn": "each key only once",

@@ -2,7 +2,7 @@
 # Tests the OpenAPI document with outside tools, installed into `target/api`: a validator, a generated client that does
 # the tutorial, and schemathesis.
 #
-#     tests/api/run.sh [BINARY [EXAMPLES]]      the number of random requests per operation
+#     tests/api/run.sh [BINARY [EXAMPLES]]      the number of random requests per operation; `SEED` varies them
 #
 # Random requests contain addresses, so the nodes run in a network namespace that has only loopback.
 set -euo pipefail
@@ -72,7 +72,7 @@ fuzz() {
 }
 # Streams never end, and the last two wait for a candidate or a mirror.
 waits='watch.*|followAppLogs|listen|waitForLeader|useMirror'
-# These end the cluster, so they come last.
-last='recoverCluster|dissolveCluster'
+# These end the cluster or the node's membership, so they come last.
+last='recoverCluster|dissolveCluster|leave'
 fuzz --exclude-operation-id-regex "^($waits|$last)\$"
 fuzz --include-operation-id-regex "^($last)\$"
