@@ -7,12 +7,13 @@ mod replication;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_core::hash::Hash;
 use quorate_runtime_tokio::host::secret;
+use quorate_runtime_tokio::node::data_dir::home_of;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
@@ -122,6 +123,14 @@ fn abbreviate(text: &str) -> String {
     redact(text).split(' ').map(shorten).collect::<Vec<_>>().join(" ")
 }
 
+/// Adds the store's name if `data` is the directory of a secondary store.
+fn with_store(data: &Path, subject: String) -> String {
+    match home_of(data).and(data.file_name()) {
+        Some(store) => format!("{subject} in store {}", store.display()).trim_start().to_owned(),
+        None => subject,
+    }
+}
+
 /// A record whose outcome is not known yet. Dropping it records that it stays unknown.
 struct Pending {
     data: PathBuf,
@@ -143,7 +152,7 @@ impl Pending {
             source,
             request_id,
             action: audit.action.to_owned(),
-            subject: redact(&audit.subject),
+            subject: with_store(&hosted.data, redact(&audit.subject)),
             outcome: "unknown".into(),
             error: None,
             other: serde_json::Map::new(),

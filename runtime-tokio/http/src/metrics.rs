@@ -486,7 +486,11 @@ fn of_cluster(out: &mut Exposition, status: &cluster::Status) {
             status.applied,
         ),
         ("quorate_cluster_epoch", "The epoch of the latest leader election", status.ballot.number),
-        ("quorate_cluster_keys", "Keys in the registry", status.keys as u64),
+        (
+            "quorate_cluster_keys",
+            "Keys in the registry, including Quorate's own",
+            status.keys as u64,
+        ),
         (
             "quorate_cluster_registry_bytes",
             "Total size of the registry's keys and values",

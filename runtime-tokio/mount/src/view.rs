@@ -68,7 +68,7 @@ impl Entry {
     fn with_metadata(mut self, store: &mut Store) -> Result<Entry> {
         match Metadata::read(store, &self.location.key)? {
             Some(stored) if stored.digest == self.stat.metadata.digest => {
-                self.stat.metadata = stored
+                self.stat.metadata = stored;
             }
             Some(stored) if !stored.is_symlink => self.stat.metadata.mode = stored.mode,
             _ => {}

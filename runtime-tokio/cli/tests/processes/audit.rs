@@ -92,3 +92,15 @@ fn denials_are_recorded_once_and_rejected_words_are_abbreviated() {
     let all = node.run(&["audit", "--json"]).ok();
     assert!(all.contains("5e5e5e5e5e…") && !all.contains(&secret), "{all}");
 }
+
+#[test]
+fn a_record_names_its_store_and_its_join_token() {
+    let mut node = TestNode::new();
+    node.start();
+    node.run(&["store", "create", "orders"]).ok();
+    node.run(&["--store", "orders", "token", "create", "shop"]).ok();
+    assert_eq!(records(&node, &["--subject", "shop in store orders"]).len(), 1);
+    let created = node.run(&["--json", "join-token", "create"]).ok();
+    let created: Json = serde_json::from_str(&created).unwrap();
+    assert_eq!(records(&node, &["--subject", created["id"].as_str().unwrap()]).len(), 1);
+}

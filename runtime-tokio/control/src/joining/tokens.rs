@@ -11,11 +11,13 @@ use quorate_runtime_tokio::host::secret;
 use quorate_runtime_tokio::node::read::{Item, Keys, Value};
 use serde::{Deserialize, Serialize};
 
+use crate::audit;
 use crate::date::now_ms;
 use crate::failures::{node_failure, write_failure};
 use crate::hosted::{Hosted, Replies, send};
 use crate::joining_state::TOKEN_PREFIX;
 use crate::protocol::joining::{JoinRole, JoinTokenAnswer, JoinTokenAsk, JoinTokenDoc};
+use crate::protocol::properties::Audit;
 use crate::protocol::{Code, Failure, Reply};
 
 const PREFIX: &str = ".quorate/join-tokens/";
@@ -37,7 +39,11 @@ pub(crate) async fn answer(
     let tokens = all(&hosted.node).await?;
     let answer = match request {
         JoinTokenAsk::Create { lifetime_ms, role } => {
-            create(hosted, tokens, lifetime_ms, role).await?
+            let text = new_token(&tokens);
+            let subject = format!("{} {role}", id_of(&text));
+            let audit = Audit { action: "create join token", subject, frequent: false };
+            let created = create(hosted, tokens, text, lifetime_ms, role);
+            audit::around(hosted, Some(audit), created).await?
         }
         JoinTokenAsk::List => {
             for token in tokens {
@@ -71,10 +77,18 @@ fn id_of(text: &str) -> String {
     }
 }
 
-/// Creates a token, and deletes the expired ones.
+/// Returns a random token with an unused id.
+fn new_token(existing: &[JoinTokenDoc]) -> String {
+    let mut candidates = std::iter::repeat_with(|| format!("{TOKEN_PREFIX}{}", Hash(secret())));
+    let text = candidates.find(|text| existing.iter().all(|token| token.id != id_of(text)));
+    text.expect("the iterator is endless")
+}
+
+/// Stores a token, and deletes the expired ones.
 async fn create(
     hosted: &Hosted,
     existing: Vec<JoinTokenDoc>,
+    text: String,
     lifetime_ms: u64,
     role: JoinRole,
 ) -> Result<JoinTokenAnswer, Failure> {
@@ -89,9 +103,6 @@ async fn create(
         let message = format!("the limit of {MAX_TOKENS} join tokens is reached: revoke some");
         return Err(Failure::new(Code::Refused, message));
     }
-    let mut candidates = std::iter::repeat_with(|| format!("{TOKEN_PREFIX}{}", Hash(secret())));
-    let text = candidates.find(|text| existing.iter().all(|token| token.id != id_of(text)));
-    let text = text.expect("the iterator is endless");
     let (id, expires_ms) = (id_of(&text), created_ms.saturating_add(lifetime_ms));
     let stored = StoredToken {
         token: JoinTokenDoc { id: id.clone(), role, created_ms, expires_ms },

@@ -307,9 +307,8 @@ fn of_token(request: &TokenAsk) -> Properties<'_> {
 fn of_join_token(request: &JoinTokenAsk) -> Properties<'_> {
     match request {
         JoinTokenAsk::List => read(),
-        JoinTokenAsk::Create { role, .. } => {
-            store_write().audited("create join token", &role.to_string())
-        }
+        // As for an access token, the handler audits it with its id.
+        JoinTokenAsk::Create { .. } => store_write(),
         JoinTokenAsk::Revoke { id } => {
             // The caller may have given the whole token.
             store_write().audited("revoke join token", if id.len() <= 8 { id } else { "" })

@@ -289,7 +289,7 @@ impl Observer<Node> for Traces {
         self.expire();
         match input {
             Input::Command(Command::Write { ticket, .. }) => {
-                self.writing = self.writes.remove(ticket)
+                self.writing = self.writes.remove(ticket);
             }
             Input::Link { peer, up: false } => self.on_link_change(*peer),
             Input::Message { from, message: Message::Handshake(message) } => {
