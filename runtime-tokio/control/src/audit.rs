@@ -125,7 +125,14 @@ fn abbreviate(text: &str) -> String {
 
 /// Adds the store's name if `data` is the directory of a secondary store.
 fn with_store(data: &Path, subject: String) -> String {
-    match home_of(data).and(data.file_name()) {
+    // The directory is named by the store's id, and a link to it by the store's name.
+    let name = || {
+        let directory = home_of(data).and(data.canonicalize().ok())?;
+        let mut siblings = directory.parent()?.read_dir().ok()?.flatten().map(|it| it.path());
+        let is_link = |path: &PathBuf| path.read_link().is_ok_and(|to| directory.ends_with(to));
+        Some(siblings.find(is_link)?.file_name()?.to_owned())
+    };
+    match name() {
         Some(store) => format!("{subject} in store {}", store.display()).trim_start().to_owned(),
         None => subject,
     }
