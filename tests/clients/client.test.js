@@ -274,7 +274,7 @@ test('a watch ends with its signal, and fails with its token', async ({ client, 
   await fails(changes.next(), 'refused');
 });
 
-test('a write-only token can count, and large counters are exact', async () => {
+test('a write-only token can count, and large counters are exact', async ({ connect }) => {
   const writer = await cluster.dev('n1', 'token', 'create', 'writer', '--write-only');
   assert.equal(await connect([urls[0]], { token: writer }).store().add('big/count', 2 ** 53 - 1), undefined);
   const [store, exact] = [connect([urls[0]]).store(), 2n ** 53n + 1n];
