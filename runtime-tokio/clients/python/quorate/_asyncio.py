@@ -22,14 +22,21 @@ T = TypeVar("T")
 _background: set[asyncio.Task[None]] = set()
 
 
-async def _within(timeout: float, work: Coroutine[Any, Any, T]) -> T:
-    """Like `asyncio.wait_for`, which before Python 3.12 can swallow a cancellation."""
+async def _within(timeout: float, work: Coroutine[Any, Any, T], close: Callable[[T], None] | None = None) -> T:
+    """Like `asyncio.wait_for`, which before Python 3.12 can swallow a cancellation.
+
+    `close` receives a result that was ready when the caller was cancelled.
+    """
     task = asyncio.ensure_future(work)
     try:
         await asyncio.wait([task], timeout=timeout)
         if not task.done():
             raise TimeoutError("timed out")
         return task.result()
+    except asyncio.CancelledError:
+        if close and task.done() and not task.cancelled() and not task.exception():
+            close(task.result())
+        raise
     finally:
         _discard(task)
 
@@ -191,7 +198,7 @@ class AsyncioRuntime:
 
     async def connect(self, node: Node, tls: ssl.SSLContext | None, timeout: float) -> _Connection:
         opening = asyncio.open_connection(node.host, node.port, ssl=tls, limit=CHUNK_BYTES)
-        return _Connection(*await _within(timeout, opening))
+        return _Connection(*await _within(timeout, opening, lambda streams: streams[1].transport.abort()))
 
     def flag(self) -> _Flag:
         return _Flag()
