@@ -42,8 +42,9 @@ pub async fn check_restore(world: &World) {
     let line = format!("backup restore {}/shop/ --app shop --yes", location(host));
     let mut restored = world.run(host, &line).await;
     if restored.stderr.contains("several meshes") {
-        let listed = world.run(host, "app snapshot list shop --json").await.documents();
-        let id = listed.last().and_then(|last| last["id"].as_str()).unwrap_or_default();
+        let listed = world.run(host, "app snapshot list shop --json").await.document();
+        let last = listed["snapshots"].as_array().and_then(|all| all.last());
+        let id = last.and_then(|last| last["id"].as_str()).unwrap_or_default();
         restored = world.run(host, &format!("{line} --id {id} --increments")).await;
     }
     require!(Recovery, restored.is_ok(), "the snapshots cannot be restored: {}", restored.stderr);
