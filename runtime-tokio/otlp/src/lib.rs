@@ -41,7 +41,7 @@ pub struct Exporter {
     progress: Arc<Progress>,
 }
 
-/// What has become of the spans.
+/// The outcome of exporting the spans.
 #[derive(Debug, Default)]
 struct Progress {
     queued: AtomicUsize,

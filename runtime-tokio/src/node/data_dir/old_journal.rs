@@ -18,8 +18,8 @@ use crate::disk::storage::{Storage, StorageError};
 
 /// Metadata value in the record log once a journal exists.
 const BEGUN: &[u8] = b"begun";
-/// The file that says the same from the journal's first record until the next startup. The thread
-/// that writes the journal has no access to the record log.
+/// Marker file that exists from the journal's first record until the next startup records `BEGUN`.
+/// The thread that writes the journal has no access to the record log.
 const STARTED_FILE: &str = "journal.started";
 /// Metadata value in the record log after the journal was lost, until a new one is started.
 const LOST: &[u8] = b"lost";
