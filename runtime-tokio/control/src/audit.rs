@@ -32,7 +32,7 @@ const MAX_FREQUENT_PER_SECOND: u32 = 20;
 /// Maximum length of a word from a caller. An id has this length, and every token and ticket is
 /// longer.
 const MAX_WORD_BYTES: usize = 64;
-/// A word of this many characters that the node has rejected may be a bootstrap secret.
+/// Minimum length of a word that is abbreviated in a failed request, as a possible bootstrap secret.
 const MIN_SECRET_CHARS: usize = 32;
 /// Number of such a word's characters that are kept, as of an abbreviated id.
 const ABBREVIATED_CHARS: usize = 10;
