@@ -18,8 +18,8 @@ pub use quorate_node as node;
 pub use quorate_quorum as quorum;
 pub use quorate_replication as replication;
 pub use quorate_store::{
-    bookmark, checkpoint, dag, entry, frontier, hash, hlc, identity, image, invitation, membership,
-    orphans, reference, seal, sigchain, store, tree, value, watch,
+    bookmark, checkpoint, dag, entry, frontier, hash, hlc, identity, image, invitation, keys,
+    membership, orphans, reference, seal, sigchain, store, tree, value, watch,
 };
 pub use quorate_supervisor as supervisor;
 pub use quorate_supervisor::ring;

@@ -60,9 +60,12 @@ mod tests;
 use own::OwnAnnouncement;
 use table::{BUCKETS, Table};
 
-/// Time to live of an announcement, in milliseconds.
+/// Default time to live of an announcement, in milliseconds.
 pub const LIFE_MS: u64 = 600_000;
-/// Interval at which a node refreshes its announcement, in milliseconds.
+/// The range of a configured time to live, in milliseconds. The shortest spans two comparisons.
+pub const LIFE_RANGE_MS: core::ops::RangeInclusive<u64> = 60_000..=86_400_000;
+/// Interval at which a node refreshes an announcement with the default time to live, in
+/// milliseconds.
 pub const REFRESH_MS: u64 = 240_000;
 /// Time for which a node announces content after writing it or after it was sought, in
 /// milliseconds.
@@ -108,6 +111,8 @@ pub enum Command {
     Has(Hash, usize),
     /// Drops the announcement of a node that is not a member.
     Forget(NodeId),
+    /// Sets the time to live of this node's announcements, in milliseconds, within [`LIFE_RANGE_MS`].
+    Ttl(u64),
 }
 
 /// An event that provider discovery emits to its parent machine.
@@ -148,6 +153,8 @@ pub struct Providers {
     /// The number of invalid announcements received.
     refused: u64,
     counters: Counters,
+    /// The current keys of the members that have rotated theirs.
+    keys: BTreeMap<NodeId, NodeId>,
 }
 
 /// A neighbour.
@@ -169,6 +176,7 @@ impl Providers {
         Providers {
             verify,
             own: OwnAnnouncement::new(identity),
+            keys: BTreeMap::new(),
             table: Table::default(),
             peers: BTreeMap::new(),
             waiting: BTreeMap::new(),
@@ -176,6 +184,11 @@ impl Providers {
             refused: 0,
             counters: Counters::default(),
         }
+    }
+
+    /// Sets the current keys of the members that have rotated theirs.
+    pub fn set_keys(&mut self, keys: BTreeMap<NodeId, NodeId>) {
+        self.keys = keys;
     }
 
     /// Returns the identity that signs this node's announcements.
@@ -220,6 +233,9 @@ impl Providers {
                 self.own.answer(content, cx.now.after_ms(wait_ms + cx.entropy % ANSWER_MS));
             }
             Command::Forget(node) => self.table.remove(&node),
+            Command::Ttl(ms) => {
+                self.own.life_ms = ms.clamp(*LIFE_RANGE_MS.start(), *LIFE_RANGE_MS.end())
+            }
         }
     }
 
@@ -227,7 +243,8 @@ impl Providers {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         match message {
             Message::Told { announcement, left_ms } => {
-                self.on_announcement(cx, from, announcement, left_ms.min(LIFE_MS), fx);
+                let left_ms = left_ms.min(self.own.life_ms.max(LIFE_MS));
+                self.on_announcement(cx, from, announcement, left_ms, fx);
             }
             Message::Sums(sums) if peer.ignore_sums_until <= cx.now => {
                 peer.ignore_sums_until = cx.now.after_ms(PACE_MS);
@@ -265,14 +282,15 @@ impl Providers {
         if !self.table.is_newer(&announcement) {
             return;
         }
-        if !announcement.is_sound(&network, self.verify) {
+        let key = self.keys.get(&announcement.node).unwrap_or(&announcement.node);
+        if !announcement.is_sound_with(key, &network, self.verify) {
             self.refused += 1;
             return;
         }
         if announcement.node == cx.me {
             return self.own.supersede(announcement.serial);
         }
-        if left_ms + SOUGHT_MS >= LIFE_MS {
+        if left_ms + SOUGHT_MS >= self.own.life_ms_of(&announcement).min(LIFE_MS) {
             announcement.seeks.iter().for_each(|content| fx.emit(Event::Sought(*content)));
             for topic in &announcement.provides {
                 if let Topic::Content(content) = topic {
@@ -360,7 +378,8 @@ impl Machine for Providers {
         if let Some((announcement, is_changed)) = self.own.announce(cx) {
             self.counters.published += u64::from(is_changed);
             self.counters.refreshed += u64::from(!is_changed);
-            self.store_and_schedule(cx, cx.me, Arc::new(announcement), LIFE_MS);
+            let life_ms = self.own.life_ms_of(&announcement);
+            self.store_and_schedule(cx, cx.me, Arc::new(announcement), life_ms);
         }
         self.relay_due(cx.now, fx);
         if self.compare_at.is_some_and(|at| at <= cx.now) {

@@ -47,6 +47,8 @@ pub const MAX_LEASES: usize = 10_000;
 pub const MAX_OWNERS: usize = 64;
 /// Maximum number of explicitly trusted nodes.
 pub const MAX_TRUSTED: usize = 10_000;
+/// Blobs leave an owner's quota divided by this number free for entries.
+const ENTRY_RESERVE_DIVISOR: u64 = 8;
 /// Resolution of a store's time of last use, in milliseconds.
 const ACTIVE_STEP_MS: u64 = 3_600_000;
 
@@ -412,6 +414,20 @@ impl Books {
         let limit = mirrored.owners().filter_map(|(owner, _)| limit(owner)).max();
         let others = self.held_bytes - mirrored.bytes;
         limit.unwrap_or(mirrored.bytes).min(self.terms.quota_bytes.saturating_sub(others))
+    }
+
+    /// Returns how many more bytes of blobs `store` may have. Blobs leave part of each quota to the
+    /// entries, without which no blob could be found or deleted.
+    #[must_use]
+    pub fn blob_room(&self, store: &Hash) -> u64 {
+        let room = |(owner, _): (NodeId, Lease)| {
+            let Account { quota_bytes, charged_bytes, .. } = self.accounts.get(&owner)?;
+            let reserve = (quota_bytes / ENTRY_RESERVE_DIVISOR).max(NEW_STORE_BYTES);
+            Some(quota_bytes.saturating_sub(charged_bytes + reserve))
+        };
+        let owners = self.stores.get(store).into_iter().flat_map(MirroredStore::owners);
+        let room = owners.filter_map(room).max().unwrap_or(0);
+        room.min(self.terms.quota_bytes.saturating_sub(self.held_bytes + NEW_STORE_BYTES))
     }
 
     /// Adds a store, or updates the contacts of an existing one.

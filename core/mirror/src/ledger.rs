@@ -24,6 +24,7 @@ enum RecordKey {
     Eviction(u64),
     Using(NodeId),
     Receipt(NodeId),
+    Selection(NodeId),
 }
 
 /// The log positions of the records that are still needed.
@@ -64,9 +65,11 @@ impl Ledger {
             Body::Distrusted(node) => (RecordKey::Trust(*node), false),
             Body::Evicted(eviction) => (RecordKey::Eviction(eviction.serial), true),
             Body::Forgotten(serial) => (RecordKey::Eviction(*serial), false),
+            Body::Selected { mirror, .. } => (RecordKey::Selection(*mirror), true),
             Body::Using(using) => (RecordKey::Using(using.mirror), true),
             Body::Unused(mirror) => {
                 self.forget(RecordKey::Receipt(*mirror));
+                self.forget(RecordKey::Selection(*mirror));
                 (RecordKey::Using(*mirror), false)
             }
             Body::Receipt(signed) => (RecordKey::Receipt(signed.statement.mirror()), true),

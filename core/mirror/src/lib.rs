@@ -26,7 +26,8 @@
 //! - [`clock`]: leases expire by the mirror's own clock, which cannot be set.
 //! - [`statement`]: the statements that mirrors sign. [`tokens`]: admission by mirror token.
 //!   [`audit`]: proofs of storage.
-//! - `desk` is the mirror's side of the protocol, and `client` is the owner's.
+//! - [`inventory`]: the blobs that a mirror keeps for a store.
+//! - `server` is the mirror's side of the protocol, and `client` is the owner's.
 //!
 //! **Two-phase removal.** A store is first marked for removal and is deleted after a grace period.
 //! A request for it during that period restores it. The removal is durable before the host is asked
@@ -49,6 +50,7 @@ pub mod books;
 mod client;
 pub mod clock;
 pub mod collection;
+pub mod inventory;
 mod ledger;
 mod message;
 pub mod planted;
@@ -60,7 +62,9 @@ mod tests;
 pub mod tokens;
 
 pub use client::{MAX_MIRRORS, Side};
-pub use message::{Body, Command, Event, Eviction, Message, MirrorNotification, Record, Using};
+pub use message::{
+    Body, Command, Event, Eviction, Message, MirrorNotification, Record, Selection, Using,
+};
 pub use server::Entitled;
 
 use alloc::collections::BTreeMap;
@@ -71,6 +75,7 @@ use client::Client;
 use clock::MirrorClock;
 use ledger::Ledger;
 use quorate_machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
+use quorate_store::hash::Hash;
 use quorate_store::identity::{Identity, Verify};
 use server::Server;
 
@@ -147,7 +152,7 @@ impl Mirror {
     #[must_use]
     pub fn new(config: Config) -> Mirror {
         let server = config.terms.map(Server::new);
-        let client = Client::new();
+        let client = Client::default();
         let (clock, ledger) = (MirrorClock::default(), Ledger::default());
         Mirror { config, clock, last_step: Time::ZERO, ledger, server, client }
     }
@@ -162,6 +167,12 @@ impl Mirror {
     #[must_use]
     pub fn lets_in(&self, owner: &NodeId) -> Option<Entitled> {
         self.server.as_ref().and_then(|server| server.lets_in(owner))
+    }
+
+    /// Returns the space that the blobs of a mirrored store use or have reserved, in bytes.
+    #[must_use]
+    pub fn blob_bytes(&self, store: &Hash) -> u64 {
+        self.server.as_ref().map_or(0, |server| server.blob_bytes(store))
     }
 
     /// Returns the recent evictions, oldest first.
@@ -191,6 +202,25 @@ impl Mirror {
     /// Returns the state of each mirror that this node uses for its own store.
     pub fn sides(&self) -> impl Iterator<Item = &Side> {
         self.client.sides()
+    }
+
+    /// Returns the state of each mirror of each secondary store, with the store's ID.
+    pub fn secondary_sides(&self) -> impl Iterator<Item = (Hash, &Side)> {
+        self.client.secondary.sides()
+    }
+
+    /// Returns the secondary stores that `mirror` is to keep for this node.
+    #[must_use]
+    pub fn selection(&self, mirror: &NodeId) -> Selection {
+        self.client.selections.get(mirror).cloned().unwrap_or_default()
+    }
+
+    /// Returns the mirror and the store of the audit whose [`Event::Compare`] has this request ID.
+    #[must_use]
+    pub fn audited(&self, ticket: u64) -> Option<(NodeId, Hash)> {
+        let mut sides = self.sides().chain(self.secondary_sides().map(|(_, side)| side));
+        let side = sides.find(|side| side.has_sampled(ticket))?;
+        Some((side.using.mirror, side.receipt.as_ref()?.store))
     }
 
     /// Returns whether `peer` may connect. A mirror accepts unknown peers for a while, because they
@@ -227,6 +257,9 @@ impl Machine for Mirror {
             self.clock.start(cx.now);
         }
         self.last_step = cx.now;
+        if let Input::Command(Command::Keys(identity)) = &input {
+            return self.config.identity.update(identity);
+        }
         let Mirror { config, clock, ledger, server, client, .. } = self;
         let step = &mut StepContext { cx, fx, clock, ledger, config };
         match input {
@@ -305,7 +338,10 @@ impl Command {
             | Command::Own { .. }
             | Command::Renew(_)
             | Command::Audit(_)
-            | Command::Hashes { .. } => true,
+            | Command::Hashes { .. }
+            | Command::BlobsMissing(_)
+            | Command::Select { .. }
+            | Command::Secondary { .. } => true,
             Command::Found { .. }
             | Command::Surveyed
             | Command::Measured { .. }
@@ -315,7 +351,9 @@ impl Command {
             | Command::Members(_)
             | Command::Tokens(_)
             | Command::Collect { .. }
-            | Command::Evict(_) => false,
+            | Command::Evict(_)
+            | Command::Blobs { .. }
+            | Command::Keys(_) => false,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The mirror protocol's messages, persistent records, commands and events.
 
 use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -9,6 +10,7 @@ use quorate_machine::{NodeId, WallTime};
 use quorate_mesh::contact::Contact;
 use quorate_store::entry::Link;
 use quorate_store::hash::Hash;
+use quorate_store::identity::Identity;
 use quorate_store::store::Founding;
 use serde::{Deserialize, Serialize};
 
@@ -135,6 +137,30 @@ pub enum Body {
     Unused(NodeId),
     /// A mirror's latest signed statement: a receipt or an eviction notice.
     Receipt(Signed),
+    /// The secondary stores that a mirror is to keep for this node.
+    Selected {
+        /// The mirror's node ID.
+        mirror: NodeId,
+        /// The stores.
+        stores: Selection,
+    },
+}
+
+/// The secondary stores that a mirror keeps for an owner, beside the main one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Selection {
+    /// Whether it keeps all of them, including those that the owner creates or joins later.
+    pub all: bool,
+    /// The stores that were named, each with its priority if that differs from the main store's.
+    pub named: BTreeMap<Hash, Option<u8>>,
+}
+
+impl Selection {
+    /// Returns whether the store with this ID is selected.
+    #[must_use]
+    pub fn contains(&self, store: &Hash) -> bool {
+        self.all || self.named.contains_key(store)
+    }
 }
 
 /// A record of the eviction of a store, for one of its owners.
@@ -252,6 +278,40 @@ pub enum Command {
         /// does not have.
         hashes: Vec<Option<Hash>>,
     },
+    /// Answers the [`Event::Compare`] with this request ID instead of [`Command::Hashes`]: the mirror
+    /// could not show a part of a blob that it claims to have, and has failed the audit.
+    BlobsMissing(u64),
+    /// Chooses the secondary stores that a mirror in use is to keep.
+    Select {
+        /// The mirror's node ID.
+        mirror: NodeId,
+        /// The stores.
+        stores: Selection,
+    },
+    /// Reports one of this node's secondary stores and its current size.
+    Secondary {
+        /// The store's genesis record.
+        founding: Founding,
+        /// The nodes that have the store, with this node first.
+        contacts: Vec<Contact>,
+        /// The number of entries in the store.
+        entries: u64,
+        /// The mirrors that are to keep the store and that it has admitted. The others are asked to
+        /// delete it.
+        mirrors: BTreeSet<NodeId>,
+    },
+    /// Reports the total size of a store's blobs, which counts towards its quota.
+    Blobs {
+        /// The store's ID.
+        store: Hash,
+        /// The size, in bytes.
+        bytes: u64,
+        /// Whether the host only asks for the space. The command is then ignored if it does not
+        /// fit: see [`Mirror::blob_bytes`](super::Mirror::blob_bytes).
+        is_request: bool,
+    },
+    /// Gives the machine the node's identity after a key rotation.
+    Keys(Identity),
 }
 
 /// A request or notification for the host.
@@ -299,7 +359,8 @@ pub enum Event {
         /// The positions of the entries to read.
         places: Vec<EntryPosition>,
     },
-    /// Asks the host for the entry hashes at these positions in this node's own store.
+    /// Asks the host for the entry hashes at these positions in the
+    /// [audited](super::Mirror::audited) store.
     Compare {
         /// The request ID, which the answer echoes.
         ticket: u64,

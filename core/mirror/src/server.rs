@@ -84,6 +84,8 @@ pub(super) struct Server {
     proofs: BTreeMap<NodeId, (u64, u64)>,
     /// The size limit last sent to the host for each store.
     limits: BTreeMap<Hash, u64>,
+    /// The size of each store's blobs, in bytes. It is part of the store's size in the accounting.
+    blobs: BTreeMap<Hash, u64>,
     next_clock_record: Option<Time>,
 }
 
@@ -104,6 +106,7 @@ impl Server {
             receipts: BTreeMap::new(),
             proofs: BTreeMap::new(),
             limits: BTreeMap::new(),
+            blobs: BTreeMap::new(),
             next_clock_record: None,
         }
     }
@@ -131,7 +134,10 @@ impl Server {
             }
             Body::Leaving { store, leaving } => self.books.leave(store, Some(*leaving)),
             Body::Spared(store) => self.books.leave(store, None),
-            Body::Gone(store) => self.books.gone(store),
+            Body::Gone(store) => {
+                self.books.gone(store);
+                self.blobs.remove(store);
+            }
             Body::Trusted { node, trust } => self.books.trust(*node, Some(*trust)),
             Body::Distrusted(node) => self.books.trust(*node, None),
             Body::Evicted(eviction) => {
@@ -139,7 +145,11 @@ impl Server {
                 self.evictions.insert(eviction.serial, *eviction);
             }
             Body::Forgotten(serial) => drop(self.evictions.remove(serial)),
-            Body::Clock | Body::Using(_) | Body::Unused(_) | Body::Receipt(_) => {}
+            Body::Clock
+            | Body::Using(_)
+            | Body::Unused(_)
+            | Body::Receipt(_)
+            | Body::Selected { .. } => {}
         }
     }
 
@@ -251,6 +261,7 @@ impl Server {
         let lease_ms = self.books.terms().lease_ms;
         let until_ms = step.ms() + lease_ms;
         let before = self.books.get(&store).and_then(|mirrored| mirrored.leases.get(&owner));
+        let is_renewal = before.is_some_and(|lease| !lease.ended);
         let same = before.is_some_and(|lease| {
             let late = lease.until_ms + lease_ms / MIN_EXTENSION_DIVISOR >= until_ms;
             !lease.ended && lease.priority == priority && late
@@ -265,7 +276,10 @@ impl Server {
             self.record(step, Body::Lease { store, owner, lease, granted: Some(allowance) });
             self.share_quota(step, &owner, &store);
         }
-        self.books.touch(&store, step.ms());
+        // All of an owner's leases are renewed alike, so a renewal says nothing about use.
+        if !is_renewal {
+            self.books.touch(&store, step.ms());
+        }
         self.serve_store(step, &store, contacts);
         step.notify(MirrorNotification::Leased { store, owner, lease_ms });
         Ok(())
@@ -326,7 +340,7 @@ impl Server {
     fn serve_store(&mut self, step: &mut StepContext<'_>, store: &Hash, contacts: Vec<Contact>) {
         let Some(mirrored) = self.books.get(store) else { return };
         let contacts = if contacts.is_empty() { mirrored.contacts.clone() } else { contacts };
-        let limit_bytes = self.books.limit_bytes(store);
+        let limit_bytes = self.log_limit(store);
         self.limits.insert(*store, limit_bytes);
         step.fx.emit(Event::Keep { founding: mirrored.founding, contacts, limit_bytes });
     }
@@ -404,14 +418,17 @@ impl Server {
                     self.record(step, Body::Store { founding, contacts: Vec::new() });
                     self.serve_store(step, &store, Vec::new());
                 }
-                self.books.measure(&store, bytes);
+                self.books.measure(&store, bytes + self.blob_bytes(&store));
             }
             Command::Surveyed => {
                 self.surveyed = true;
                 self.collect_if_needed(step);
             }
+            Command::Blobs { store, bytes, is_request } => {
+                self.on_blobs(step, store, bytes, is_request)
+            }
             Command::Measured { store, bytes, active } => {
-                self.books.measure(&store, bytes);
+                self.books.measure(&store, bytes + self.blob_bytes(&store));
                 if active {
                     self.books.touch(&store, step.ms());
                 }
@@ -467,9 +484,35 @@ impl Server {
         }
     }
 
+    pub(super) fn blob_bytes(&self, store: &Hash) -> u64 {
+        self.blobs.get(store).copied().unwrap_or(0)
+    }
+
+    /// Returns the size up to which a store's log may grow, in bytes.
+    fn log_limit(&self, store: &Hash) -> u64 {
+        self.books.limit_bytes(store).saturating_sub(self.blob_bytes(store))
+    }
+
+    fn on_blobs(&mut self, step: &mut StepContext<'_>, store: Hash, bytes: u64, is_request: bool) {
+        let (Some(mirrored), before) = (self.books.get(&store), self.blob_bytes(&store)) else {
+            return;
+        };
+        if is_request && bytes.saturating_sub(before) > self.books.blob_room(&store) {
+            return;
+        }
+        self.books.measure(&store, mirrored.bytes - before + bytes);
+        self.blobs.insert(store, bytes);
+        // The owner's other stores now have less room.
+        let owners = self.books.get(&store).into_iter().flat_map(|mirrored| mirrored.owners());
+        for (owner, _) in owners.collect::<Vec<_>>() {
+            self.share_quota(step, &owner, &store);
+        }
+        self.update_limit(step, store);
+    }
+
     /// Sends a store's size limit to the host if it has changed.
     fn update_limit(&mut self, step: &mut StepContext<'_>, store: Hash) {
-        let limit_bytes = self.books.limit_bytes(&store);
+        let limit_bytes = self.log_limit(&store);
         let leaves = self.books.get(&store).is_none_or(|mirrored| mirrored.leaving.is_some());
         if !leaves && self.limits.insert(store, limit_bytes) != Some(limit_bytes) {
             step.fx.emit(Event::Limit { store, limit_bytes });
@@ -651,7 +694,13 @@ fn granted_by(
     let mine = |of: &&super::statement::Token| of.mirror == step.cx.me && of.owner == *owner;
     let token = signed.token().filter(mine).ok_or(Refusal::TokenInvalid)?;
     bug!(anybody_signs_tokens => return Ok(token.quota_bytes));
-    if !signed.is_signed(step.config.verify) {
+    // A thief could sign tokens with an old key, so those count only if this mirror issued them.
+    let keys = step.config.identity.key_chain();
+    let previous = keys.previous().filter(|(_, until)| step.cx.wall < *until).map(|(key, _)| key);
+    let mut keys = [keys.newest()].into_iter().chain(previous);
+    if !keys.any(|key| signed.is_signed_by(&key, step.config.verify))
+        && !tokens.lists(owner, signed)
+    {
         return Err(Refusal::TokenInvalid);
     }
     let expired = token.until <= step.cx.wall || !tokens.count(owner, signed);

@@ -132,8 +132,14 @@ impl Signed {
     /// Returns whether the signature is valid for the mirror that the statement names.
     #[must_use]
     pub fn is_signed(&self, verify: Verify) -> bool {
-        let (author, message) = (self.statement.mirror(), self.statement.signed_bytes());
-        verify(&[Claim { author: &author, message: &message, signature: self.signature }])
+        self.is_signed_by(&self.statement.mirror(), verify)
+    }
+
+    /// Returns whether the signature is valid for the key `author`.
+    #[must_use]
+    pub fn is_signed_by(&self, author: &NodeId, verify: Verify) -> bool {
+        let message = self.statement.signed_bytes();
+        verify(&[Claim { author, message: &message, signature: self.signature }])
     }
 
     /// Returns the token, if the statement is one.

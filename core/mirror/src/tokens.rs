@@ -63,8 +63,13 @@ impl Tokens {
     /// Returns whether a token of `owner`, whose signature has been verified, is not revoked.
     #[must_use]
     pub fn count(&self, owner: &NodeId, signed: &Signed) -> bool {
-        let given = || self.given.get(owner).is_some_and(|tokens| tokens.contains(signed));
-        !self.taken_back.contains(owner) || given()
+        !self.taken_back.contains(owner) || self.lists(owner, signed)
+    }
+
+    /// Returns whether this token of `owner` is on the list.
+    #[must_use]
+    pub fn lists(&self, owner: &NodeId, signed: &Signed) -> bool {
+        self.given.get(owner).is_some_and(|tokens| tokens.contains(signed))
     }
 }
 

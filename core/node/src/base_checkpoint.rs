@@ -92,10 +92,11 @@ impl Node {
     /// Marks the disk as suspect if a majority of members has signed a checkpoint with more of this
     /// node's chain than the node has.
     pub(super) fn compare_own_chain(&mut self, step: &mut Step<'_>, certificate: &Certificate) {
-        let (me, Some(store)) = (self.id(), &self.store) else { return };
-        let members = store.membership();
+        let Some(store) = &self.store else { return };
+        let (me, members) = (store.own_key(), store.membership());
         let active = members.iter().filter(|(node, _)| members.is_active(node)).count();
-        let signers = certificate.signatures.iter().filter(|(by, _)| members.is_active(by)).count();
+        let signers =
+            certificate.signatures.iter().filter(|(by, _)| members.is_current(by)).count();
         let confirmed = checkpoint::height(&certificate.checkpoint.marks, &me);
         let more = confirmed > store.tip(&me).height && 2 * signers > active;
         if more && self.own.fence == WriteFence::Whole {

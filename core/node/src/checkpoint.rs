@@ -23,7 +23,7 @@ use quorate_store::checkpoint::{
 use quorate_store::hash::Hash;
 use quorate_store::hlc::MAX_DRIFT_MS;
 use quorate_store::identity::Signature;
-use quorate_store::store::Readers;
+use quorate_store::store::{Readers, Store};
 
 use super::restore::BaseRestore;
 use super::retained_lists::RetainedLists;
@@ -93,12 +93,12 @@ impl Node {
         let Some(pending) = &self.checkpoints.pending else { return Proposal::Dropped };
         let certificate = &pending.certificate;
         Proposal::Open(match &pending.electorate {
-            Some(electorate) => certificate.missing(electorate),
+            Some(electorate) => nodes_of(store, &certificate.missing(electorate)),
             // The proposal is another node's, and some of its entries have not arrived yet.
             None => {
                 let members = store.membership();
                 let signed =
-                    |node: &NodeId| certificate.signatures.iter().any(|(by, _)| by == node);
+                    |node: &NodeId| members.keys_of(node).any(|key| certificate.has_signed(&key));
                 let active =
                     members.iter().map(|(node, _)| *node).filter(|it| members.is_active(it));
                 active.filter(|node| !signed(node)).collect()
@@ -192,7 +192,9 @@ impl Node {
         };
         let mut certificate = Certificate { checkpoint, signatures: Vec::new() };
         let digest = certificate.checkpoint.digest();
-        certificate.add(self.id(), checkpoint::sign(&self.config.identity, &digest));
+        let identity = &self.config.identity;
+        let key = identity.keys().find(|key| electorate.contains(&key.id())).unwrap_or(identity);
+        certificate.add(key.id(), checkpoint::sign(key, &digest));
         let checkpoint = &certificate.checkpoint;
         if !electorate.can_spare(&checkpoint.absent) {
             return Err(PruneError::TooManyAbsent);
@@ -210,8 +212,8 @@ impl Node {
             settles,
             entries: (checkpoint.entries + after, store.held()),
             bytes: checkpoint.bytes,
-            absent: checkpoint.absent.clone(),
-            missing: certificate.missing(&electorate),
+            absent: nodes_of(store, &checkpoint.absent),
+            missing: nodes_of(store, &certificate.missing(&electorate)),
         };
         Ok((certificate, electorate, plan))
     }
@@ -230,11 +232,12 @@ impl Node {
         let proposal = self.checkpoints.pending.as_ref().filter(|_| self.is_large());
         let signed =
             |node: &NodeId| proposal.is_some_and(|pending| pending.certificate.has_signed(node));
-        let silent = |node: &&NodeId| {
-            let last = seen.get(*node).map_or(0, |at| at.0);
-            **node != me
-                && !signed(node)
-                && !self.peers.open.contains_key(*node)
+        let silent = |key: &&NodeId| {
+            let node = store.membership().node_of(key);
+            let last = seen.get(&node).map_or(0, |at| at.0);
+            node != me
+                && !signed(key)
+                && !self.peers.open.contains_key(&node)
                 && last.saturating_add(after_ms) <= wall.0
         };
         electorate.iter().filter(silent).copied().collect()
@@ -443,13 +446,14 @@ impl Node {
             return false;
         };
         let checkpoint = &pending.certificate.checkpoint;
-        let (me, digest) = (self.config.identity.id(), pending.digest);
-        let is_voter =
-            pending.electorate.as_ref().is_some_and(|who| who.contains(&me)) && !self.mirror_mode;
-        let signed = pending.certificate.signatures.iter().any(|(by, _)| *by == me);
-        if is_voter && !signed && store.vouches_for(&checkpoint.marks) {
-            let signature = checkpoint::sign(&self.config.identity, &digest);
-            self.add_signature(step, None, (me, signature));
+        let (electorate, digest) = (pending.electorate.as_ref(), pending.digest);
+        let is_voter = |key: &NodeId| electorate.is_some_and(|who| who.contains(key));
+        let key = self.config.identity.keys().find(|key| is_voter(&key.id()) && !self.mirror_mode);
+        if let Some(key) = key.filter(|key| !pending.certificate.has_signed(&key.id()))
+            && store.vouches_for(&checkpoint.marks)
+        {
+            let signed = (key.id(), checkpoint::sign(key, &digest));
+            self.add_signature(step, None, signed);
         }
         let stable = |pending: &mut Pending| {
             // A node that could not compute the retained entries itself gets them later from a peer
@@ -539,6 +543,11 @@ impl Node {
             }
         }
     }
+}
+
+/// Returns the nodes that sign with these keys.
+fn nodes_of(store: &Store, keys: &[NodeId]) -> Vec<NodeId> {
+    keys.iter().map(|key| store.membership().node_of(key)).collect()
 }
 
 /// Returns the interval at which a pending proposal is rebroadcast, in milliseconds. Larger

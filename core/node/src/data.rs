@@ -267,7 +267,9 @@ impl Node {
                 Outcome::Applied { entry, .. } => {
                     summary.applied += 1;
                     summary.advanced.push(entry.link());
-                    if entry.header().author == me && from != me {
+                    if from != me
+                        && self.store.as_ref().is_some_and(|it| it.is_own(&entry.header().author))
+                    {
                         self.on_own_entry_returned(step, entry.link());
                     }
                     summary.new_entries.push(entry.bytes().clone());
@@ -467,7 +469,9 @@ impl Node {
                 }
                 if store.tip(&author).height < from {
                     let waiting = store.orphans().of(author, from).next();
-                    if let Some(orphan) = waiting.filter(|_| author == peer) {
+                    if let Some(orphan) =
+                        waiting.filter(|_| store.membership().node_of(&author) == peer)
+                    {
                         // Return the orphan to its author, which has lost it and would otherwise
                         // fork its chain by reusing the sequence number.
                         let lost = News(vec![orphan.entry.bytes().clone()]);

@@ -178,7 +178,7 @@ impl Node {
         proof: &ForkProof,
         from: NodeId,
     ) {
-        if fork.author == self.id() {
+        if self.config.identity.key(&fork.author).is_some() {
             // This node has overwritten entries that it had lost, or two processes share its key.
             self.stop_voting(step);
         }

@@ -156,7 +156,7 @@ impl Node {
             let is_near = !tip.closed && to <= tip.height.saturating_add(MAX_NEWS as u64);
             // A known member's first write may consist of many entries.
             let members = self.store.as_ref().map(Store::membership);
-            let is_known = tip.height > 0 || members.is_some_and(|it| it.is_active(&author));
+            let is_known = tip.height > 0 || members.is_some_and(|it| it.is_current(&author));
             if !is_near && !tip.closed && is_known {
                 self.sync_soon(step);
             } else if is_near

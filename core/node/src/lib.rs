@@ -18,6 +18,7 @@
 //!   the same for a base of several concurrent checkpoints.
 //! - `catch_up`: delaying reads after downtime until the mirrors' entries have arrived.
 //! - `sealing`: decrypting entries whose key arrives late, and distributing keys to members.
+//! - `keys`: rotating this node's key, and refusing peers whose key was revoked.
 //! - `votes`: removing a former mesh member from the cluster's voters.
 //! - `own_chain`: the write fence, which blocks writes while the node may be missing entries of its
 //!   own.
@@ -56,6 +57,7 @@ mod forks;
 mod gossip;
 mod history;
 mod image;
+mod keys;
 mod links;
 mod log;
 mod message;
@@ -101,6 +103,7 @@ use sealing::LateKeys;
 pub use checkpoint::Proposal;
 pub use counters::{Counters, GossipCounters};
 pub use image::Image;
+pub use keys::KeySupport;
 pub use message::{
     Body, Command, Contact, Disconnect, Event, Holds, JoinError, Message, Notice, Plan, Record,
     RestRecord, Shown, StoreRecord, WatchUpdate,
@@ -317,6 +320,7 @@ impl Node {
             self.feed_handshake(step, Input::Command(handshake::Command::Network(network)));
         }
         self.configure_providers(step);
+        self.update_provider_keys();
         self.init_write_fence(now);
         if self.log.damaged == 0 {
             self.forget_removed(step);
@@ -394,6 +398,8 @@ impl Node {
             }
             Command::KeepHistory(age_ms) => self.keep_history(step, age_ms),
             Command::Load { ticket, part } => self.load(step, ticket, part),
+            Command::Keys(identity) => self.set_keys(&identity),
+            Command::Prove(proof) => self.take_proof(step, None, proof),
         }
     }
 
@@ -520,6 +526,7 @@ impl Node {
             while let Some(event) = step.bus.pop_front() {
                 self.on_child_event(step, event);
             }
+            self.rotate_if_due(step);
             self.advance_tips(step);
             self.send_due_gossip(step);
             if step.bus.is_empty() && !self.confirm(step) {

@@ -54,6 +54,8 @@ pub(super) struct Peers {
     pub(super) rejected_as_removed_by: BTreeSet<NodeId>,
     /// The end of the grace period for removed members whose votes the cluster is still removing.
     pub(super) removal_grace_until: Option<Time>,
+    /// Whether each admitted peer supported key rotation when it last connected.
+    pub(super) supports_keys: CowMap<NodeId, bool>,
 }
 
 /// The state of an open peer.
@@ -269,6 +271,11 @@ impl Node {
         self.peers.forgeries.retain(|_, forgeries| !forgeries.is_over(step.cx.now));
         let forger = self.peers.forgeries.get(&peer).is_some_and(|of| of.count >= MAX_FORGERIES);
         let reason = reason.or_else(|| forger.then_some(Reason::Misbehaved));
+        if reason.is_none() {
+            let supports_keys = self.peer_supports(peer, feature::KEY_ROTATION);
+            self.peers.supports_keys.insert(peer, supports_keys);
+        }
+        let reason = reason.or_else(|| self.key_refusal(&peer));
         if let Some(reason) = reason {
             let refuse = handshake::Command::Refuse { peer, reason };
             return self.feed_handshake(step, Input::Command(refuse));
@@ -423,6 +430,7 @@ impl Node {
     pub(super) fn members_changed(&mut self, step: &mut Step<'_>) {
         self.expel_removed_voters(step);
         self.disconnect_removed(step);
+        self.keys_changed(step);
         self.forget_removed(step);
         self.drop_ineligible_providers(step);
         self.update_mesh_size(step);

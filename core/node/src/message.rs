@@ -15,6 +15,7 @@ use quorate_mesh::{detector, gap, handshake, hunt, overlay, providers, sync, tra
 use quorate_store::checkpoint::{self, Certificate, LoadError, Part, PruneError, SnapshotError};
 use quorate_store::entry::Link;
 use quorate_store::hash;
+use quorate_store::identity::Identity;
 use quorate_store::invitation::Invitation;
 use quorate_store::sigchain::{Fork, ForkProof};
 use quorate_store::store::{Change, Founding, Refusal, WriteError};
@@ -303,6 +304,11 @@ pub enum Command {
     /// entries but accepts no new ones from peers, except for a snapshot of at most this many
     /// bytes, which replaces them. `None` reports that space is available again.
     Full(Option<u64>),
+    /// Gives the node its identity after a rotation. The new key must already be durable. The node
+    /// rotates to it in the store as soon as it may write.
+    Keys(Identity),
+    /// Applies a fork proof from the operator, who [revokes](ForkProof::revoking) a key with it.
+    Prove(ForkProof),
 }
 
 /// A reply, request or notification from a node to its host.

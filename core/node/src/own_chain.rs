@@ -160,8 +160,8 @@ impl Node {
     }
 
     fn next_own_seq(&self) -> (NodeId, u64) {
-        let me = self.id();
-        (me, self.store.as_ref().map_or(0, |store| store.tip(&me).height) + 1)
+        let key = self.store.as_ref().map_or(self.id(), |store| store.own_key());
+        (key, self.tip(&key).height + 1)
     }
 
     /// Records that `peer` has no more of this node's chain than the node itself.

@@ -287,20 +287,18 @@ impl Retained {
                 // Encrypted operations are numbered after the plaintext ones.
                 None if usize::from(*at) < ops.len() + MAX_OPS => sealed.clone()?,
                 None => return None,
-                Some(Op::Invite { node }) => Effect::States(Act::Invite(*node)),
-                Some(Op::Mirror { node }) => Effect::States(Act::Mirror(*node)),
-                Some(Op::Remove { node, height, .. }) => {
-                    Effect::States(Act::Remove { node: *node, height: *height })
-                }
                 Some(Op::Keys { epoch, begins, members, earlier }) => {
                     let (epoch, begins) = (*epoch, *begins);
                     let statement = Statement { epoch, begins, members, earlier };
                     Effect::Keys(Some(Box::new(statement.into())))
                 }
-                Some(op) => {
-                    let (name, write) = write_of(chain_pos, *at, op)?;
-                    Effect::Stands(name, write)
-                }
+                Some(op) => match Act::of(op) {
+                    Some(act) => Effect::States(act),
+                    None => {
+                        let (name, write) = write_of(chain_pos, *at, op)?;
+                        Effect::Stands(name, write)
+                    }
+                },
             };
             Some((*at, effect))
         };
@@ -378,7 +376,8 @@ pub fn merge(
     renumbered.collect()
 }
 
-/// The required signers of a checkpoint: the members according to the statements up to its marks.
+/// The required signers of a checkpoint: the members' current keys according to the statements up
+/// to its marks.
 /// Forked members are included, because fork proofs are not part of the entries.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Electorate {
@@ -402,11 +401,11 @@ impl Electorate {
         let active = membership.iter().filter(|(_, member)| member.state == State::Active);
         let life = MemberActivity { invited: Hlc::ZERO, last: Hlc::ZERO };
         let mut members: BTreeMap<NodeId, MemberActivity> =
-            active.map(|(node, _)| (*node, life)).collect();
+            active.map(|(node, _)| (membership.current_key(node), life)).collect();
         for one in retained {
             for (_, effect) in &one.effects {
                 if let Effect::States(Act::Invite(guest)) = effect
-                    && let Some(life) = members.get_mut(guest)
+                    && let Some(life) = members.get_mut(&membership.current_key(guest))
                 {
                     let first = life.invited == Hlc::ZERO || one.meta.hlc < life.invited;
                     life.invited = if first { one.meta.hlc } else { life.invited };
@@ -415,7 +414,8 @@ impl Electorate {
             }
         }
         for mark in marks {
-            members.entry(mark.author).and_modify(|life| life.last = mark.hlc.max(life.last));
+            let key = membership.current_key(&membership.node_of(&mark.author));
+            members.entry(key).and_modify(|life| life.last = mark.hlc.max(life.last));
         }
         Electorate { members }
     }

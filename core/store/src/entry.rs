@@ -33,6 +33,7 @@ use serde::{Deserialize, Serialize};
 use crate::hash::Hash;
 use crate::hlc::Hlc;
 use crate::identity::{Claim, Identity, Signature, Verify};
+use crate::keys::KeyChain;
 
 pub use limits::{
     MAX_BODY_BYTES, MAX_EARLIER, MAX_ENTRY_BYTES, MAX_HANDOUTS, MAX_HEADER_BYTES, MAX_KEY_BYTES,
@@ -157,6 +158,21 @@ pub enum Op<'a> {
         /// The ciphertext of the operations.
         text: &'a [u8],
     },
+    /// Gives a node a new key. If the author is the replaced key, this entry ends its chain.
+    /// Otherwise the author approves the new key. See [`crate::membership`].
+    NewKey {
+        /// The key that is replaced.
+        replaces: NodeId,
+        /// The node's encoded [`KeyChain`], which ends with the new key.
+        chain: &'a [u8],
+    },
+    /// Revokes a key. Its entries above `height` have no effect.
+    Revoke {
+        /// The revoked key.
+        key: NodeId,
+        /// The last valid sequence number of its chain.
+        height: u64,
+    },
 }
 
 /// The policy for what a new member of an encrypted store may read.
@@ -178,7 +194,9 @@ impl Op<'_> {
             | Op::Remove { .. }
             | Op::Mirror { .. }
             | Op::Keys { .. }
-            | Op::Sealed { .. } => true,
+            | Op::Sealed { .. }
+            | Op::NewKey { .. }
+            | Op::Revoke { .. } => true,
             Op::Put { .. }
             | Op::Delete { .. }
             | Op::Add { .. }
@@ -455,7 +473,7 @@ pub(crate) fn check_ops(ops: &[Op<'_>]) -> Result<(), EntryError> {
         _ => true,
     });
     let within = ops.iter().all(|op| match op {
-        Op::Remove { height, .. } => *height <= MAX_SEQ,
+        Op::Remove { height, .. } | Op::Revoke { height, .. } => *height <= MAX_SEQ,
         Op::Keys { members, earlier, .. } => {
             members.len().is_multiple_of(WRAP_BYTES)
                 && earlier.len().is_multiple_of(WRAP_BYTES)
@@ -467,7 +485,12 @@ pub(crate) fn check_ops(ops: &[Op<'_>]) -> Result<(), EntryError> {
     let count = |is: fn(&Op<'_>) -> bool| ops.iter().filter(|op| is(op)).count();
     let within = within
         && count(|op| matches!(op, Op::Sealed { .. })) <= 1
-        && count(|op| matches!(op, Op::Keys { .. })) <= MAX_HANDOUTS;
+        && count(|op| matches!(op, Op::Keys { .. })) <= MAX_HANDOUTS
+        && count(|op| matches!(op, Op::NewKey { .. })) <= 1
+        && ops.iter().all(|op| match op {
+            Op::NewKey { chain, .. } => KeyChain::decode(chain).is_some(),
+            _ => true,
+        });
     match (fine, within) {
         (true, true) => Ok(()),
         (false, _) => Err(EntryError::KeyLength),

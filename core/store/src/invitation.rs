@@ -79,7 +79,7 @@ impl Invitation {
         let entries = self.entries.iter().cloned().map(Entry::decode);
         let Ok(entries) = entries.collect::<Result<Vec<Entry>, _>>() else { return false };
         // Start at the last entry whose author is known. That author's membership decides.
-        let member = |entry: &Entry| store.membership().get(&entry.header().author);
+        let member = |entry: &Entry| store.membership().author(&entry.header().author);
         let Some(first) = entries.iter().rposition(|entry| member(entry).is_some()) else {
             return false;
         };

@@ -6,7 +6,7 @@
 //! - [`hash`], [`hlc`] and [`identity`] provide hashes, timestamps and signatures, and an [`entry`]
 //!   is one signed change.
 //! - [`sigchain`] links each author's entries into a chain, and [`membership`] decides which
-//!   authors' entries are valid.
+//!   authors' entries are valid. A node can rotate its [`keys`].
 //! - [`dag`] and [`value`] merge the entries into readable values.
 //! - [`watch`] reports changes as they happen, and [`bookmark`] finds the changes since a reader's
 //!   last position.
@@ -34,6 +34,7 @@ pub mod hlc;
 pub mod identity;
 pub mod image;
 pub mod invitation;
+pub mod keys;
 pub mod membership;
 pub mod orphans;
 pub mod planted;

@@ -20,7 +20,11 @@
 //! **The computation terminates** because it proceeds by depth. Only members of lower depth can
 //! limit a member of depth *d*, and their own limits are final by then.
 //!
-//! Removal is permanent. A removed node can rejoin only with a new key.
+//! Removal is permanent. A removed node can rejoin only with a new ID.
+//!
+//! **A member may have several keys**, each of which is the author of its own chain: see
+//! [`NodeKeys`]. Methods that take a *node* know members only by their IDs. Those that take an
+//! *author* or a *key* also know the later keys.
 //!
 //! **A store may inherit its members from another store.** A node removed there is *expelled* here,
 //! at a sequence number agreed on there ([`Membership::expel`]). An expulsion needs no authority in
@@ -37,14 +41,21 @@
 //! A mirror's key often belongs to a machine that serves many stores, and cannot change for one of
 //! them.
 
+mod keys;
 #[cfg(test)]
 mod tests;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use quorate_machine::NodeId;
+use quorate_machine::{NodeId, WallTime};
 use serde::{Deserialize, Serialize};
+
+use crate::entry::Op;
+use crate::keys::KeyChain;
+
+pub use keys::NodeKeys;
+use keys::Rulings;
 
 /// Maximum number of members of a mesh. Beyond this, the invitations with the greatest depth are
 /// ignored, and at equal depth those of the highest IDs.
@@ -57,7 +68,7 @@ pub const MAX_GUESTS: u32 = 10_000;
 /// sequence number. Later ones have no effect.
 pub const MAX_REMOVALS: usize = 8;
 
-/// A membership statement in an entry: an invitation or a removal.
+/// A membership statement in an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Act {
     /// Admits a node as a member.
@@ -71,6 +82,46 @@ pub enum Act {
         /// The last valid sequence number of its chain.
         height: u64,
     },
+    /// Rotates the author's own key, or approves another member's new key.
+    NewKey {
+        /// The node that gets the key.
+        node: NodeId,
+        /// The new key.
+        key: NodeId,
+        /// The number of rotations that led to the new key.
+        generation: u8,
+        /// The key that is replaced.
+        replaces: NodeId,
+        /// After a rotation, the time until which connections with the replaced key are accepted.
+        until: WallTime,
+    },
+    /// Revokes a key.
+    Revoke {
+        /// The revoked key.
+        key: NodeId,
+        /// The last valid sequence number of its chain.
+        height: u64,
+    },
+}
+
+impl Act {
+    /// Returns the statement that an operation of a valid entry makes, if any.
+    #[must_use]
+    pub fn of(op: &Op<'_>) -> Option<Act> {
+        Some(match *op {
+            Op::Invite { node } => Act::Invite(node),
+            Op::Mirror { node } => Act::Mirror(node),
+            Op::Remove { node, height, .. } => Act::Remove { node, height },
+            Op::Revoke { key, height } => Act::Revoke { key, height },
+            Op::NewKey { replaces, chain } => {
+                let chain = KeyChain::parse(chain)?;
+                let (node, key, until) = (chain.node(), chain.newest(), chain.previous()?.1);
+                let generation = u8::try_from(chain.generation()).ok()?;
+                Act::NewKey { node, key, generation, replaces, until }
+            }
+            _ => return None,
+        })
+    }
 }
 
 /// The effect of a statement on the membership.
@@ -120,7 +171,8 @@ pub enum State {
     Active,
     /// The member was removed, or left.
     Removed,
-    /// The member signed two entries with the same sequence number.
+    /// The member has no usable key: it signed two entries with the same sequence number, or its key
+    /// was revoked.
     Forked,
     /// The node stores and serves entries, but cannot write.
     Mirror,
@@ -146,7 +198,14 @@ pub struct Membership {
     /// The sequence numbers at which an author readmitted a mirror that it had removed, by (mirror,
     /// author).
     readmissions: BTreeMap<(NodeId, NodeId), Vec<u64>>,
+    /// The members by ID, and their later keys. Each key has its own limit.
     members: BTreeMap<NodeId, Member>,
+    /// The keys that any statement, valid or not, revokes or gives a node, by that node or key.
+    key_subjects: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    /// The keys of each member that has rotated its key, or whose key was revoked.
+    keys: BTreeMap<NodeId, NodeKeys>,
+    /// The node of each later key.
+    owners: BTreeMap<NodeId, NodeId>,
 }
 
 impl Membership {
@@ -164,6 +223,9 @@ impl Membership {
             removals: BTreeMap::new(),
             readmissions: BTreeMap::new(),
             members: BTreeMap::new(),
+            key_subjects: BTreeMap::new(),
+            keys: BTreeMap::new(),
+            owners: BTreeMap::new(),
         };
         membership.evaluate();
         membership
@@ -183,7 +245,7 @@ impl Membership {
         all.extend(before.filter(|((author, seq, _), _)| stays(author, *seq)));
         self.checkpoint_heights = heights;
         (self.invitation_counts, self.invited, self.removals) = Default::default();
-        self.readmissions = BTreeMap::new();
+        (self.readmissions, self.key_subjects) = Default::default();
         for ((author, seq, op), act) in all {
             if self.index_if_new(author, seq, act) {
                 self.acts.insert((author, seq, op), act);
@@ -219,12 +281,21 @@ impl Membership {
         }
         self.acts.insert((author, seq, op), act);
         let by = self.members.get(&author).copied();
-        let Some(by) = by.filter(|by| by.limit.is_none_or(|limit| seq <= limit)) else {
-            return Noted::Nothing;
+        let is_valid = |by: &Member| by.limit.is_none_or(|limit| seq <= limit);
+        let Some(by) = by.filter(is_valid) else {
+            // A checkpointed key stays an author even if the statement that names it is invalid.
+            return if matches!(act, Act::NewKey { .. }) { Noted::Recount } else { Noted::Nothing };
         };
+        let inviter = self.node_of(&author);
         match act {
-            Act::Invite(node) => self.apply_invitation(author, by.depth + 1, node, false),
-            Act::Mirror(node) => self.apply_invitation(author, by.depth + 1, node, true),
+            Act::NewKey { .. } | Act::Revoke { .. } => Noted::Recount,
+            Act::Invite(node) | Act::Mirror(node) | Act::Remove { node, .. }
+                if self.may_affect_keys(&node, by.depth) =>
+            {
+                Noted::Recount
+            }
+            Act::Invite(node) => self.apply_invitation(inviter, by.depth + 1, node, false),
+            Act::Mirror(node) => self.apply_invitation(inviter, by.depth + 1, node, true),
             Act::Remove { node, height } => {
                 let Some(of) = self.members.get(&node).copied() else { return Noted::Nothing };
                 let lowers = of.limit.is_none_or(|limit| height < limit);
@@ -241,6 +312,7 @@ impl Membership {
     /// limits. Returns whether it was indexed.
     fn index_if_new(&mut self, author: NodeId, seq: u64, act: Act) -> bool {
         match act {
+            Act::NewKey { .. } | Act::Revoke { .. } => self.index_key_statement(author, act),
             Act::Invite(_) | Act::Mirror(_) => {
                 let again = matches!(act, Act::Mirror(node) if self.readmits(author, seq, node));
                 let guests = self.invitation_counts.entry(author).or_default();
@@ -360,7 +432,7 @@ impl Membership {
             let again = self.readmissions.get(&(node, *author)).into_iter().flatten();
             let again = again.copied().filter(counts).max();
             let removed = removals.iter().map(|(seq, _)| *seq).filter(counts).max();
-            (removed > again).then_some(*author)
+            (removed > again && !self.later_key_admits(author, node)).then_some(*author)
         })
     }
 
@@ -372,10 +444,11 @@ impl Membership {
         };
         let depth = of.depth.min(by.depth + 1);
         let removals = self.removals.get(&(*node, *author)).map_or(0, Vec::len);
+        let is_own = |remover: NodeId| self.node_of(&remover) == self.node_of(author);
         of.mirror
             && of.state == State::Removed
             && removals < MAX_REMOVALS
-            && self.mirror_removers(node, depth).all(|barrer| barrer == *author)
+            && self.mirror_removers(node, depth).all(is_own)
     }
 
     /// Records that the lowest fork of `author`'s chain is at `seq`. Call [`Membership::evaluate`]
@@ -404,28 +477,36 @@ impl Membership {
     /// Returns the current or former member `node`, or `None` if it was never invited.
     #[must_use]
     pub fn get(&self, node: &NodeId) -> Option<&Member> {
-        self.members.get(node)
+        self.members.get(node).filter(|_| !self.owners.contains_key(node))
     }
 
-    /// Returns the inviter of `node` and the sequence number of the invitation.
+    /// Returns the member that signs with the key `author`, with the limit of that key's chain.
+    #[must_use]
+    pub fn author(&self, author: &NodeId) -> Option<&Member> {
+        self.members.get(author)
+    }
+
+    /// Returns the author and the sequence number of the invitation of `node`.
     #[must_use]
     pub fn invitation(&self, node: &NodeId) -> Option<(NodeId, u64)> {
-        let by = self.members.get(node).filter(|_| *node != self.founder)?.invited_by;
-        let (seq, _) = self.acts_of(&by).find(|(_, act)| *act == Act::Invite(*node))?;
-        Some((by, seq))
+        let inviter = self.get(node).filter(|_| *node != self.founder)?.invited_by;
+        self.keys_of(&inviter).find_map(|by| {
+            let (seq, _) = self.valid_acts(&by).find(|(_, act)| *act == Act::Invite(*node))?;
+            Some((by, seq))
+        })
     }
 
     /// Returns whether `node` is an active member, which may connect and write.
     #[must_use]
     pub fn is_active(&self, node: &NodeId) -> bool {
-        self.members.get(node).is_some_and(|member| member.state == State::Active)
+        self.get(node).is_some_and(|member| member.state == State::Active)
     }
 
     /// Returns whether `node` may connect and hold the store's entries: it is an active member or a
     /// mirror.
     #[must_use]
     pub fn may_hold(&self, node: &NodeId) -> bool {
-        self.members.get(node).is_some_and(Member::may_hold)
+        self.get(node).is_some_and(Member::may_hold)
     }
 
     /// Returns whether `node` has been admitted and is not currently a mirror. Includes removed and
@@ -437,10 +518,15 @@ impl Membership {
 
     /// Iterates over all current and former members, in order of ID.
     pub fn iter(&self) -> impl Iterator<Item = (&NodeId, &Member)> {
+        self.members.iter().filter(|(node, _)| !self.owners.contains_key(node))
+    }
+
+    /// Iterates over the keys of all current and former members, in order.
+    pub fn authors(&self) -> impl Iterator<Item = (&NodeId, &Member)> {
         self.members.iter()
     }
 
-    /// Returns the smallest member ID that is greater than or equal to `node`.
+    /// Returns the smallest author that is greater than or equal to `node`.
     #[must_use]
     pub fn first_from(&self, node: &NodeId) -> Option<NodeId> {
         self.members.range(node..).next().map(|(node, _)| *node)
@@ -449,55 +535,72 @@ impl Membership {
     /// Returns whether `author` may remove `node`.
     #[must_use]
     pub fn may_remove(&self, author: &NodeId, node: &NodeId) -> bool {
-        match (self.members.get(author), self.members.get(node)) {
+        match (self.members.get(author), self.get(node)) {
             (Some(by), Some(of)) => {
-                by.state == State::Active && (author == node || by.depth < of.depth)
+                by.state == State::Active && (self.node_of(author) == *node || by.depth < of.depth)
             }
             _ => false,
         }
     }
 
-    /// Recomputes the membership, and returns the nodes whose membership changed.
+    /// Recomputes the membership, and returns the authors whose membership changed.
     pub fn evaluate(&mut self) -> Vec<NodeId> {
-        let mut members: BTreeMap<NodeId, Member> = BTreeMap::new();
-        let mut removals: BTreeMap<NodeId, u64> = BTreeMap::new();
+        let before = core::mem::take(&mut self.members);
+        let keys_before = core::mem::take(&mut self.keys);
+        let mut elected = Rulings::default();
+        self.compute(elected.clone());
+        while self.count_votes_on_founder(&mut elected) {
+            self.compute(elected.clone());
+        }
+        let everyone: BTreeSet<&NodeId> = before.keys().chain(self.members.keys()).collect();
+        let has_moved = |node: &&NodeId| {
+            before.get(*node) != self.members.get(*node)
+                || keys_before.get(*node) != self.keys.get(*node)
+        };
+        everyone.into_iter().filter(has_moved).copied().collect()
+    }
+
+    /// Computes the members by depth. `rulings` holds the decisions on the founder's keys.
+    fn compute(&mut self, mut rulings: Rulings) {
+        (self.members, self.keys, self.owners) = Default::default();
         let mut mirrors: BTreeMap<NodeId, (u32, NodeId)> = BTreeMap::new();
         let mut level = alloc::vec![(self.founder, self.founder)];
         let mut depth = 0;
         while !level.is_empty() {
             for (node, invited_by) in &level {
-                let limit = self.limit(node, removals.get(node), self.forks.get(node));
-                let (limit, state) = limit;
+                let (limit, state) =
+                    self.limit(node, rulings.removals.get(node), self.forks.get(node));
                 let (invited_by, mirror) = (*invited_by, false);
-                members.insert(*node, Member { depth, invited_by, limit, state, mirror });
+                self.members.insert(*node, Member { depth, invited_by, limit, state, mirror });
             }
+            level.iter().for_each(|(node, _)| self.compute_keys(*node, &rulings));
             let mut next: BTreeMap<NodeId, NodeId> = BTreeMap::new();
-            for (author, _) in &level {
-                for act in self.effective(author, members[author].limit) {
+            for (inviter, _) in &level {
+                for (_, act) in self.keys_of(inviter).flat_map(|key| self.valid_acts(&key)) {
+                    let is_deeper = |node: &NodeId| !self.members.contains_key(node);
                     match act {
-                        Act::Invite(node) if !members.contains_key(&node) => {
-                            next.entry(node).or_insert(*author);
-                        }
-                        Act::Remove { node, height } if !members.contains_key(&node) => {
-                            let lowest = removals.entry(node).or_insert(height);
-                            *lowest = height.min(*lowest);
-                        }
                         Act::Mirror(node) => {
-                            mirrors.entry(node).or_insert((depth + 1, *author));
+                            mirrors.entry(node).or_insert((depth + 1, *inviter));
                         }
-                        Act::Invite(_) | Act::Remove { .. } => {}
+                        Act::Invite(node) if is_deeper(&node) => {
+                            next.entry(node).or_insert(*inviter);
+                        }
+                        Act::Remove { node, .. }
+                        | Act::NewKey { node, .. }
+                        | Act::Revoke { key: node, .. }
+                            if is_deeper(&node) =>
+                        {
+                            rulings.add(act);
+                        }
+                        _ => {}
                     }
                 }
             }
-            level = next.into_iter().take(MAX_MEMBERS - members.len()).collect();
+            let room = MAX_MEMBERS.saturating_sub(self.members.len());
+            level = next.into_iter().take(room).collect();
             depth += 1;
         }
-        let before = core::mem::replace(&mut self.members, members);
         self.admit_mirrors(mirrors);
-        let everyone: BTreeSet<&NodeId> = before.keys().chain(self.members.keys()).collect();
-        let moved =
-            everyone.into_iter().filter(|node| before.get(*node) != self.members.get(*node));
-        moved.copied().collect()
     }
 
     /// Adds the mirrors, each given with its depth and inviter, up to the limit on members.
@@ -505,7 +608,7 @@ impl Membership {
         mirrors.retain(|node, _| !self.members.contains_key(node));
         let mut mirrors: Vec<_> = mirrors.into_iter().collect();
         mirrors.sort_by_key(|(node, (depth, _))| (*depth, *node));
-        mirrors.truncate(MAX_MEMBERS - self.members.len());
+        mirrors.truncate(MAX_MEMBERS.saturating_sub(self.members.len()));
         for (node, (depth, invited_by)) in mirrors {
             let removed = self.mirror_removers(&node, depth).next().is_some();
             self.members.insert(node, Member::mirror(depth, invited_by, removed));
@@ -543,13 +646,13 @@ impl Membership {
         (left.or(bound), state)
     }
 
-    /// Returns the statements of `author` up to the sequence number `limit`.
-    fn effective(&self, author: &NodeId, limit: Option<u64>) -> Vec<Act> {
-        let limit = limit.unwrap_or(u64::MAX);
-        self.acts_of(author).filter(|(seq, _)| *seq <= limit).map(|(_, act)| act).collect()
+    /// Iterates over the statements of `author` up to its limit.
+    fn valid_acts<'a>(&'a self, author: &NodeId) -> impl Iterator<Item = (u64, Act)> + use<'a> {
+        let limit = self.members.get(author).map_or(Some(0), |member| member.limit);
+        self.acts_of(author).filter(move |(seq, _)| limit.is_none_or(|limit| *seq <= limit))
     }
 
-    fn acts_of(&self, author: &NodeId) -> impl Iterator<Item = (u64, Act)> {
+    fn acts_of<'a>(&'a self, author: &NodeId) -> impl Iterator<Item = (u64, Act)> + use<'a> {
         let all = (*author, 0, 0)..=(*author, u64::MAX, u16::MAX);
         self.acts.range(all).map(|((_, seq, _), act)| (*seq, *act))
     }

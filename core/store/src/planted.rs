@@ -1,6 +1,9 @@
 //! This package's planted bugs, which the simulator must find. See [`quorate_machine::planted`].
 
 quorate_machine::bugs! {
+    revoked_keys_still_rotate in membership: "a rotation counts although its key was revoked or forked below it"
+    revocations_truncate_nothing in membership: "the entries that a thief signs after a revocation still count"
+    replaced_keys_get_store_keys in sealing: "an encrypted store keeps its key after a member's key was replaced"
     clock_follows_the_wall in hlc: "the hybrid clock goes backwards when the wall clock does"
     duplicate_applied_twice in store: "an entry that arrives twice is applied twice"
     only_one_orphan_released in orphans: "when a dependency arrives, only the first of the orphans waiting for it is released"

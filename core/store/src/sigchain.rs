@@ -39,11 +39,11 @@ use quorate_machine::cow::{CowMap, CowVec};
 use quorate_machine::{NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
-use crate::entry::{Entry, SIGNED_EVERY, SignedHeader};
+use crate::entry::{Draft, Entry, Op, SIGNED_EVERY, SignedHeader};
 use crate::frontier::Tip;
 use crate::hash::Hash;
 use crate::hlc::Hlc;
-use crate::identity::Verify;
+use crate::identity::{Identity, Verify};
 use crate::seal::EpochNo;
 
 /// Maximum number of headers on one side of a fork proof: from the fork to the next entry that must
@@ -480,6 +480,23 @@ impl ForkProof {
     pub fn assemble(left: &[Bytes], right: &[Bytes], verify: Verify) -> Option<ForkProof> {
         let side = |run| Some(signed_run(run, verify)?.to_vec());
         Some(ForkProof { left: side(left)?, right: side(right)? })
+    }
+
+    /// Forks the chain of `key` on purpose, which ends it at `height` on every node. This is how the
+    /// holder of a key revokes it.
+    ///
+    /// # Panics
+    ///
+    /// Never: both entries are within the limits.
+    #[must_use]
+    pub fn revoking(key: &Identity, store: Hash, height: u64) -> ForkProof {
+        let side = |n: u64| {
+            let (prev, parents, hlc) = (Hash([u8::from(height > 0); 32]), Vec::new(), Hlc(n));
+            let ops = &[Op::Revoke { key: key.id(), height }];
+            let entry = Entry::sign(key, Draft { store, seq: height + 1, prev, parents, hlc, ops });
+            alloc::vec![entry.expect("the entry is within the limits").head()]
+        };
+        ForkProof { left: side(1), right: side(2) }
     }
 
     /// Verifies a single branch, which may be longer than needed, and returns its first header.

@@ -17,6 +17,7 @@
 mod base_checkpoint;
 mod change;
 mod image;
+mod keys;
 mod sealing;
 #[cfg(test)]
 mod tests;
@@ -389,7 +390,7 @@ impl Store {
     /// always absent, even if some of its entries are stored.
     #[must_use]
     pub fn tip(&self, author: &NodeId) -> Tip {
-        let Some(member) = self.membership.get(author) else { return Tip::absent(*author) };
+        let Some(member) = self.membership.author(author) else { return Tip::absent(*author) };
         let empty = Tip { closed: member.limit.is_some(), ..Tip::absent(*author) };
         self.chains.of(author).map_or(empty, |chain| chain.tip())
     }
@@ -414,7 +415,7 @@ impl Store {
                 hasher.update(&self.meta(head).hash.0);
             }
         }
-        for (node, member) in self.membership.iter() {
+        for (node, member) in self.membership.authors() {
             hasher.update(&node.0);
             hasher.update(&member.limit.unwrap_or(u64::MAX).to_le_bytes());
             if member.state == State::Mirror {
@@ -518,7 +519,7 @@ impl Store {
         // Apply the proof even if its author is not a member now: it was one then, and may become
         // one again.
         if let Ok(fork) = proof.check(self.id, self.verify) {
-            bug!(proofs_against_strangers_lapse => if self.membership.get(&fork.author).is_none() {
+            bug!(proofs_against_strangers_lapse => if self.membership.author(&fork.author).is_none() {
                 self.next_position = position + 1;
                 return out;
             });
@@ -553,8 +554,8 @@ impl Store {
     /// replayed entries.
     #[must_use]
     pub fn shelters_own(&self) -> bool {
-        self.orphans.of(self.me, 0).any(|orphan| orphan.sheltered)
-            || self.strays.iter().any(|stray| stray.entry.header().author == self.me)
+        self.orphans.of(self.own_key(), 0).any(|orphan| orphan.sheltered)
+            || self.strays.iter().any(|stray| self.is_own(&stray.entry.header().author))
     }
 
     /// Releases the parked entries whose timestamps are no longer in the future.
@@ -610,7 +611,7 @@ impl Store {
         out: &mut Vec<Outcome>,
     ) -> Result<(), ProofError> {
         let fork = proof.check(self.id, self.verify)?;
-        if self.membership.get(&fork.author).is_some() {
+        if self.membership.author(&fork.author).is_some() {
             self.take_proof(fork, proof, wall, out);
         }
         Ok(())
@@ -673,7 +674,7 @@ impl Store {
         while let Some((by, seq)) = self.membership.invitation(&node) {
             let chain = self.chains.of(&by);
             positions.extend(chain.and_then(|chain| chain.get(seq)).map(|meta| meta.position));
-            node = by;
+            node = self.membership.node_of(&by);
         }
         positions.reverse();
         positions
@@ -690,7 +691,7 @@ impl Store {
         self.orphans.check();
         // Both are sorted by ID, so one pass is enough. That matters because this check runs after
         // every step.
-        let mut members = self.membership.iter().peekable();
+        let mut members = self.membership.authors().peekable();
         for chain in self.chains.by_author() {
             let author = chain.author();
             while members.next_if(|(node, _)| **node < author).is_some() {}
@@ -709,7 +710,7 @@ impl Store {
         self.rest
             .marks
             .iter()
-            .all(|mark| mark.height == 0 || self.membership.get(&mark.author).is_some())
+            .all(|mark| mark.height == 0 || self.membership.author(&mark.author).is_some())
     }
 }
 

@@ -31,6 +31,10 @@ pub mod feature {
     /// The node's host accepts a trace context after a message in the same frame. Only a host that
     /// records traces advertises it, so it is not part of [`ALL`].
     pub const TRACE_CONTEXT: u64 = 1 << 8;
+    /// The node reads entries that rotate and revoke keys, and accepts a rotated key in TLS.
+    pub const KEY_ROTATION: u64 = 1 << 9;
+    /// As a mirror, the node stores the blobs that members list.
+    pub const MIRRORED_BLOBS: u64 = 1 << 10;
     /// All features that the state machines support.
     pub const ALL: u64 = SYNC_SKETCH
         | PUSH
@@ -39,7 +43,9 @@ pub mod feature {
         | CONTENT
         | PROVIDERS
         | TREES
-        | CLUSTER_LEVEL_2;
+        | CLUSTER_LEVEL_2
+        | KEY_ROTATION
+        | MIRRORED_BLOBS;
 }
 
 /// The parameters that a node sends about itself in a handshake.

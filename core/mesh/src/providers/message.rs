@@ -71,12 +71,17 @@ impl Announcement {
     /// mesh.
     #[must_use]
     pub fn is_sound(&self, network: &Hash, verify: Verify) -> bool {
+        self.is_sound_with(&self.node, network, verify)
+    }
+
+    /// Like [`is_sound`](Self::is_sound), for a node whose current key is `key`.
+    pub(super) fn is_sound_with(&self, key: &NodeId, network: &Hash, verify: Verify) -> bool {
         let fits = self.address.len() <= MAX_ADDRESS
             && self.provides.len() <= MAX_CONTENTS + MAX_SUBJECTS
             && self.seeks.len() <= MAX_SOUGHT
             && self.subjects().all(|subject| subject.len() <= MAX_SUBJECT_BYTES);
         fits && verify(&[Claim {
-            author: &self.node,
+            author: key,
             message: &self.signed(network),
             signature: self.signature,
         }])

@@ -11,7 +11,7 @@ use quorate_store::identity::{Identity, Signature};
 use super::message::{
     Announcement, MAX_CONTENTS, MAX_SOUGHT, MAX_SUBJECT_BYTES, MAX_SUBJECTS, Topic,
 };
-use super::{ENOUGH, PACE_MS, PROVIDE_MS, REFRESH_MS};
+use super::{ENOUGH, LIFE_MS, PACE_MS, PROVIDE_MS, REFRESH_MS};
 
 /// Maximum number of scheduled answers to searches. Searches beyond it must be repeated.
 const MAX_ANSWERS: usize = 256;
@@ -19,6 +19,8 @@ const MAX_ANSWERS: usize = 256;
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct OwnAnnouncement {
     pub(super) identity: Identity,
+    /// The configured time to live, in milliseconds.
+    pub(super) life_ms: u64,
     network: Option<Hash>,
     address: Option<String>,
     serial: u64,
@@ -40,6 +42,7 @@ impl OwnAnnouncement {
     pub(super) fn new(identity: Identity) -> OwnAnnouncement {
         OwnAnnouncement {
             identity,
+            life_ms: LIFE_MS,
             network: None,
             address: None,
             serial: 0,
@@ -51,6 +54,12 @@ impl OwnAnnouncement {
             not_before: Time::ZERO,
             refresh_at: None,
         }
+    }
+
+    /// Returns the initial time to live of an announcement. One that seeks content has the default,
+    /// because receivers infer its age from the remaining time.
+    pub(super) fn life_ms_of(&self, announcement: &Announcement) -> u64 {
+        if announcement.seeks.is_empty() { self.life_ms } else { LIFE_MS }
     }
 
     pub(super) fn network(&self) -> Option<Hash> {
@@ -131,7 +140,9 @@ impl OwnAnnouncement {
         self.serial = self.serial.saturating_add(1).max(cx.wall.0);
         let is_changed = core::mem::take(&mut self.is_changed);
         self.not_before = cx.now.after_ms(PACE_MS);
-        self.refresh_at = (!provides.is_empty()).then(|| cx.now.after_ms(REFRESH_MS));
+        let life_ms = if self.seeks.is_empty() { self.life_ms } else { LIFE_MS };
+        let refresh_ms = life_ms * REFRESH_MS / LIFE_MS;
+        self.refresh_at = (!provides.is_empty()).then(|| cx.now.after_ms(refresh_ms));
         let seeks = self.seeks.iter().copied().collect();
         self.seeks.clear();
         let announcement = Announcement {
@@ -142,7 +153,7 @@ impl OwnAnnouncement {
             seeks,
             signature: Signature::from_bytes(&[0; Signature::BYTES]),
         };
-        Some((announcement.signed_by(&self.identity, &network), is_changed))
+        Some((announcement.signed_by(self.identity.newest(), &network), is_changed))
     }
 
     fn due(&self) -> Option<Time> {

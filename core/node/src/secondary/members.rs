@@ -3,12 +3,16 @@
 //! A member of the mesh is invited to each store that is declared for it. A removed member is
 //! expelled: some node records in the main store where that member's chain ends, and every node then
 //! truncates the chain there. The lowest recorded end wins, so a node that lags must not record one.
+//!
+//! A node rotates its key in each store by itself. A key that is revoked or invalid in the main store
+//! is expelled in the same way as a member, and the members then approve the node's current key.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use quorate_machine::{NodeId, Time};
-use quorate_store::membership::State;
+use quorate_store::keys::KnownKey;
+use quorate_store::membership::{NodeKeys, State};
 use quorate_store::store::{Change, Store};
 
 use super::declaration::Declared;
@@ -30,7 +34,21 @@ pub struct Mesh {
     pub own_state: Option<State>,
     active: BTreeSet<NodeId>,
     removed: BTreeSet<NodeId>,
+    mirrors: BTreeSet<NodeId>,
     contacts: Vec<Contact>,
+    /// The members that have rotated their key, or whose key was revoked.
+    rotated: BTreeMap<NodeId, MeshKeys>,
+}
+
+/// A member's keys according to the main store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct MeshKeys {
+    current: KnownKey,
+    /// The position of the entry that introduces the current key.
+    source: Option<(NodeId, u64)>,
+    /// Whether the current key was revoked or approved, so that any other key may be a thief's.
+    /// After a rotation, another key is merely older or newer.
+    is_disputed: bool,
 }
 
 impl Mesh {
@@ -47,14 +65,38 @@ impl Mesh {
             own_state: members().find(|(id, _)| **id == main.id()).map(|(_, member)| member.state),
             active: in_state(State::Active),
             removed: in_state(State::Removed),
+            mirrors: in_state(State::Mirror),
             contacts: main.contacts().filter(is_other).cloned().collect(),
+            rotated: main.store().map(mesh_keys).unwrap_or_default(),
         }
     }
 
     /// Returns the addresses of the other nodes that hold `store`.
     pub fn contacts<'a>(&'a self, store: &'a Declared) -> impl Iterator<Item = &'a Contact> {
-        self.contacts.iter().filter(|contact| store.is_for(&contact.node))
+        let is_member = |node: &NodeId| store.is_for(node) && !self.mirrors.contains(node);
+        self.contacts.iter().filter(move |contact| is_member(&contact.node))
     }
+
+    /// Returns whether any member has rotated its key.
+    #[must_use]
+    pub fn has_rotated_keys(&self) -> bool {
+        !self.rotated.is_empty()
+    }
+
+    /// Returns the addresses of the main store's mirrors. A new member tries them for each store.
+    pub fn mirror_contacts(&self) -> impl Iterator<Item = &Contact> {
+        self.contacts.iter().filter(|contact| self.mirrors.contains(&contact.node))
+    }
+}
+
+fn mesh_keys(main: &Store) -> BTreeMap<NodeId, MeshKeys> {
+    let members = main.membership();
+    let keys = |keys: &NodeKeys| MeshKeys {
+        current: keys.current,
+        source: members.introduction(&keys.current.key),
+        is_disputed: keys.current.revoked || keys.is_approved,
+    };
+    members.rotated().iter().map(|(node, of)| (*node, keys(of))).collect()
 }
 
 /// Returns where a chain ends, given the concurrent values of its key in the main store.
@@ -75,6 +117,19 @@ pub enum Action {
         member: NodeId,
         /// The sequence number of its last valid entry.
         height: u64,
+    },
+    /// Connect to this mirror's replica of the store. The address is that of the main store's.
+    MeetMirror(Contact),
+    /// Remove this mirror from the secondary store.
+    RemoveMirror(NodeId),
+    /// Approve a member's current key in the secondary store, with [`Change::NewKey`].
+    Approve {
+        /// The member, if it must also be invited in the same entry.
+        invite: Option<NodeId>,
+        /// The key that is replaced.
+        replaces: NodeId,
+        /// The author and sequence number of the main store's entry that has the key chain.
+        source: (NodeId, u64),
     },
 }
 
@@ -108,7 +163,7 @@ impl Reconciler {
         let Some(store) = node.store() else { return Some(Vec::new()) };
         let (members, is_writable) = (store.membership(), node.status().writable);
         let (mut actions, mut undecided) = (Vec::new(), Vec::new());
-        for &member in &mesh.removed {
+        for member in ended_keys(store, mesh, ends) {
             match (ends.get(&member).copied(), members.expelled_at(&member)) {
                 (Some(end), Some(height)) if end == height => {}
                 // A truncation cannot be undone. If the recorded end was overwritten by a node that
@@ -119,7 +174,7 @@ impl Reconciler {
                 (Some(height), _) => {
                     actions.push(Action::Command(Command::Expel { node: member, height }));
                 }
-                (None, _) => undecided.extend(members.get(&member).map(|_| member)),
+                (None, _) => undecided.extend(members.author(&member).map(|_| member)),
             }
         }
         // A node whose own log may be incomplete cannot judge another member's chain.
@@ -133,17 +188,20 @@ impl Reconciler {
         } else {
             actions.push(Action::Command(Command::Sync(None)));
         }
+        actions.extend(mirror_actions(node, store, mesh));
+        if is_writable {
+            actions.extend(approvals(node.id(), store, mesh));
+        }
         let is_missing = |id: &&NodeId| declared.is_for(id) && members.get(id).is_none();
-        let missing = mesh.active.iter().filter(is_missing);
-        let invitations: Vec<Change> = missing.map(|id| Change::Invite { node: *id }).collect();
-        if invitations.is_empty() {
+        let missing: Vec<NodeId> = mesh.active.iter().filter(is_missing).copied().collect();
+        if missing.is_empty() {
             self.missing_since = None;
             return (!actions.is_empty() || !undecided.is_empty()).then_some(actions);
         }
         let any_may_invite = now >= self.missing_since.get_or_insert(now).after_ms(INVITE_AFTER_MS);
         let is_due = declared.by == node.id() || any_may_invite;
         if is_due && is_writable && members.is_active(&node.id()) {
-            actions.push(Action::Invite(invitations));
+            actions.extend(invitations(missing, mesh));
         }
         Some(actions)
     }
@@ -174,4 +232,75 @@ impl Reconciler {
         let limit_ms = if is_receiving { RECEIVE_WITHIN_MS } else { SYNC_WITHIN_MS };
         peers.iter().filter(synced).count() == others || now >= sync.since.after_ms(limit_ms)
     }
+}
+
+/// Returns the keys whose chains in `store` must end: those of removed members, and those that may be
+/// in the hands of a thief.
+fn ended_keys(store: &Store, mesh: &Mesh, ends: &BTreeMap<NodeId, u64>) -> BTreeSet<NodeId> {
+    let members = store.membership();
+    let writes = |node: &&NodeId| members.get(node).is_none_or(|member| !member.mirror);
+    let removed = mesh.removed.iter().filter(writes).flat_map(|node| members.keys_of(node));
+    let disputed =
+        mesh.rotated.iter().filter(|(_, keys)| keys.is_disputed).flat_map(|(node, keys)| {
+            // A rotation of the approved key may arrive in this store before the main one.
+            let is_trusted =
+                |key: &NodeId| !keys.current.revoked && members.follows(key, &keys.current.key);
+            let is_open = |key: &NodeId| members.author(key).is_some_and(|it| it.limit.is_none());
+            members.keys_of(node).filter(move |key| is_open(key) && !is_trusted(key))
+        });
+    // An end that another node has recorded applies even if the key has since been rotated here.
+    let recorded =
+        ends.keys().copied().filter(|key| mesh.rotated.contains_key(&members.node_of(key)));
+    removed.chain(disputed).chain(recorded).collect()
+}
+
+/// Returns the actions that connect `node` to the mirrors that may have `store`, and to no others.
+fn mirror_actions(node: &Node, store: &Store, mesh: &Mesh) -> Vec<Action> {
+    let members = store.membership();
+    let is_dialled = |mirror: &NodeId| node.contacts().any(|contact| contact.node == *mirror);
+    let dialling = mesh.mirror_contacts().filter_map(|contact| {
+        let may_have_it = members.may_hold(&contact.node) || members.get(&node.id()).is_none();
+        match (may_have_it, is_dialled(&contact.node)) {
+            (true, false) => Some(Action::MeetMirror(contact.clone())),
+            (false, true) => Some(Action::Command(Command::Part(contact.node))),
+            _ => None,
+        }
+    });
+    let is_mirror = |id: &NodeId| members.get(id).is_some_and(|it| it.state == State::Mirror);
+    let removed =
+        mesh.removed.iter().filter(|id| is_mirror(id) && members.may_remove(&node.id(), id));
+    dialling.chain(removed.map(|id| Action::RemoveMirror(*id))).collect()
+}
+
+/// Returns the approvals that `me` owes to the members that have no usable key in `store`.
+fn approvals(me: NodeId, store: &Store, mesh: &Mesh) -> Vec<Action> {
+    let members = store.membership();
+    let approval = |(node, keys): (&NodeId, &MeshKeys)| {
+        let key = &keys.current.key;
+        let is_needed = mesh.active.contains(node) && !members.is_active(node);
+        let is_owed = members.has_say_on_keys(&me, node) && !members.has_approved(&me, key);
+        let (replaces, source) = (members.current_key(node), keys.source?);
+        (is_needed && is_owed && replaces != *key).then_some(Action::Approve {
+            invite: None,
+            replaces,
+            source,
+        })
+    };
+    mesh.rotated.iter().filter_map(approval).collect()
+}
+
+/// Returns the actions that invite these members. One that has rotated its key is invited with the
+/// current one, so that the store's encryption key is never wrapped for an old key.
+fn invitations(missing: Vec<NodeId>, mesh: &Mesh) -> Vec<Action> {
+    let (mut actions, mut plain) = (Vec::new(), Vec::new());
+    for node in missing {
+        match mesh.rotated.get(&node).and_then(|keys| keys.source) {
+            Some(source) => {
+                actions.push(Action::Approve { invite: Some(node), replaces: node, source })
+            }
+            None => plain.push(Change::Invite { node }),
+        }
+    }
+    actions.extend((!plain.is_empty()).then_some(Action::Invite(plain)));
+    actions
 }

@@ -58,6 +58,8 @@ fn op<'a>(from: &mut Reader<'a>) -> Option<Op<'a>> {
             let epoch = Hash(from.array()?);
             Op::Sealed { epoch, nonce: from.array()?, text: from.bytes()? }
         }
+        10 => Op::NewKey { replaces: NodeId(from.array()?), chain: from.bytes()? },
+        11 => Op::Revoke { key: NodeId(from.array()?), height: from.integer()? },
         _ => return None,
     })
 }
@@ -135,7 +137,9 @@ mod tests {
                 let begins = begins[*shift as usize % 3];
                 Op::Keys { epoch: hash, begins, members: one, earlier: other }
             }
-            _ => Op::Sealed { epoch: hash, nonce: [3; 24], text: other },
+            9 => Op::Sealed { epoch: hash, nonce: [3; 24], text: other },
+            10 => Op::NewKey { replaces: node, chain: other },
+            _ => Op::Revoke { key: node, height: number as u64 },
         }
     }
 
@@ -143,7 +147,7 @@ mod tests {
         #[test]
         fn operations_are_read_and_written_as_postcard_does(
             parts in prop::collection::vec(
-                (0..10u8, prop::collection::vec(any::<u8>(), 0..5), prop::collection::vec(any::<u8>(), 0..200),
+                (0..12u8, prop::collection::vec(any::<u8>(), 0..5), prop::collection::vec(any::<u8>(), 0..200),
                  any::<i64>(), any::<u32>()),
                 0..6,
             ),

@@ -161,6 +161,10 @@ impl Keyring {
         self.me.as_mut()
     }
 
+    pub(crate) fn has_secret(&self, key: &NodeId) -> bool {
+        self.me.as_ref().is_some_and(|me| me.key(key).is_some())
+    }
+
     /// Returns whether no epoch is known, which means that the store is not known to be encrypted.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -305,7 +309,7 @@ impl Keyring {
         statement: &Statement<'_>,
     ) -> Option<Key> {
         let me = self.me.as_ref().filter(|_| self.key(no).is_none())?;
-        let own = wraps(statement.members).find(|wrap| name(wrap) == me.id())?;
+        let (me, own) = wraps(statement.members).find_map(|it| Some((me.key(&name(it))?, it)))?;
         Key::from_wrap(me, author, &statement.epoch, own)
     }
 
@@ -333,7 +337,11 @@ impl Keyring {
         // Two epochs started by the same entry are ordered by their IDs, which is the iteration
         // order.
         let ((.., newcomers), epoch) = started.max_by_key(|((at, author, _), _)| (*at, *author))?;
-        let is_spent = self.may_have(epoch).iter().any(|node| !members.is_active(node));
+        let is_exposed = |key: &NodeId| {
+            bug!(replaced_keys_get_store_keys => return !members.is_active(&members.node_of(key)));
+            !members.is_current(key)
+        };
+        let is_spent = self.may_have(epoch).iter().any(is_exposed);
         Some(CurrentEpoch { epoch, newcomers, is_spent })
     }
 
@@ -481,7 +489,7 @@ impl RecordedStatement {
     }
 
     fn counts(&self, members: &Membership) -> bool {
-        let author = members.get(&self.author).filter(|_| !self.is_gone);
+        let author = members.author(&self.author).filter(|_| !self.is_gone);
         author.is_some_and(|author| author.limit.is_none_or(|limit| self.seq <= limit))
     }
 }

@@ -21,7 +21,7 @@ use super::validation::Incoming;
 use super::{Outcome, Store};
 use crate::checkpoint::{self, Certificate, Effect, Mark, Retained, covers};
 use crate::hash::Hash;
-use crate::membership::Act;
+use crate::membership::{Act, Member};
 use crate::sigchain::{AuthorNo, Chain, Meta, Settled};
 
 pub use sealed::Readers;
@@ -66,7 +66,9 @@ impl Store {
     #[must_use]
     pub fn passed_over(&self, node: &NodeId) -> Option<WallTime> {
         let checkpoints = self.rest.certificates.iter().map(|one| &one.checkpoint);
-        checkpoints.filter(|one| one.absent.contains(node)).map(|one| one.at).max()
+        let lists =
+            |absent: &[NodeId]| self.membership.keys_of(node).any(|it| absent.contains(&it));
+        checkpoints.filter(|one| lists(&one.absent)).map(|one| one.at).max()
     }
 
     /// Returns whether the base checkpoint covers entry `seq` of `author`'s chain.
@@ -103,25 +105,33 @@ impl Store {
         marks.collect()
     }
 
-    /// Returns the invitation's position for each member that the base checkpoint does not cover
-    /// yet. Chains are identified by author number.
-    fn open_invitations(&self) -> BTreeMap<usize, (usize, u64)> {
-        let mut invitations = BTreeMap::new();
-        for ((by, seq, _), act) in self.membership.acts() {
+    /// Returns the positions of the statements that admit each author that the base checkpoint does
+    /// not cover yet. Chains are identified by author number.
+    fn open_invitations(&self) -> BTreeMap<usize, Vec<(usize, u64)>> {
+        let (members, mut invited) = (&self.membership, BTreeMap::new());
+        for ((by, seq, _), act) in members.acts() {
+            let is_inviter = |it: &Member| it.depth > 0 && it.invited_by == members.node_of(&by);
             if let Act::Invite(guest) = act
-                && self.membership.get(&guest).is_some_and(|it| it.depth > 0 && it.invited_by == by)
-                && let (Some(guest), Some(by)) = (self.chains.find(&guest), self.chains.find(&by))
-                && self.chains.chain(guest).mark() == 0
+                && members.get(&guest).is_some_and(is_inviter)
+                && self.chains.of(&by).is_some_and(|chain| chain.counts(seq))
             {
-                invitations.entry(guest.0 as usize).or_insert((by.0 as usize, seq));
+                invited.entry(guest).or_insert((by, seq));
             }
         }
-        invitations
+        let number = |author: &NodeId| self.chains.find(author).map(|number| number.0 as usize);
+        let open = self.chains.iter().enumerate().filter(|(_, chain)| chain.mark() == 0);
+        let admissions = |author: NodeId| {
+            let node = members.node_of(&author);
+            let introduction = (node != author).then(|| members.introduction(&author)).flatten();
+            let all = invited.get(&node).copied().into_iter().chain(introduction);
+            all.filter_map(|(by, seq)| Some((number(&by)?, seq))).collect()
+        };
+        open.map(|(at, chain)| (at, admissions(chain.author()))).collect()
     }
 
     /// Lowers `heights` to exclude the entries whose citations, or whose author's invitation, lie
     /// above `heights`. Returns whether any height changed.
-    fn lower(&self, heights: &mut [u64], invitations: &BTreeMap<usize, (usize, u64)>) -> bool {
+    fn lower(&self, heights: &mut [u64], invitations: &BTreeMap<usize, Vec<(usize, u64)>>) -> bool {
         let mut lowered = false;
         for (at, chain) in self.chains.iter().enumerate() {
             let open = |seq: &u64| {
@@ -131,7 +141,8 @@ impl Store {
                     self.chains.counts(*parent) && parent.seq > heights[parent.author.0 as usize]
                 })
             };
-            let is_early = invitations.get(&at).is_some_and(|(by, seq)| *seq > heights[*by]);
+            let mut admissions = invitations.get(&at).into_iter().flatten();
+            let is_early = admissions.any(|(by, seq)| *seq > heights[*by]);
             if let Some(seq) = (chain.mark() + 1..=heights[at]).find(|seq| is_early || open(seq)) {
                 heights[at] = seq - 1;
                 lowered = true;
@@ -451,12 +462,12 @@ impl Store {
             seen.entry(node).and_modify(|seen| *seen = at.max(*seen)).or_insert(at);
         };
         for ((author, seq, _), act) in self.membership.acts() {
-            if let crate::membership::Act::Invite(node) = act {
+            if let Act::Invite(node) = act {
                 note(node, self.chains.of(&author).and_then(|chain| chain.hlc_at(seq)));
             }
         }
         for chain in self.chains.iter() {
-            note(chain.author(), chain.hlc_at(chain.height()));
+            note(self.membership.node_of(&chain.author()), chain.hlc_at(chain.height()));
         }
         seen
     }

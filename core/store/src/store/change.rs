@@ -82,6 +82,21 @@ pub enum Change {
         /// The entry hashes of the expected heads, in any order.
         heads: Vec<Hash>,
     },
+    /// Rotates this node's own key, or approves another member's new key. An approval has no effect
+    /// unless this node [has a say](crate::membership::Membership::has_say_on_keys).
+    NewKey {
+        /// The key that is replaced.
+        replaces: NodeId,
+        /// The node's encoded [`KeyChain`](crate::keys::KeyChain), which ends with the new key.
+        chain: Bytes,
+    },
+    /// Revokes another member's key, under the same condition.
+    Revoke {
+        /// The revoked key.
+        key: NodeId,
+        /// The last valid sequence number of its chain.
+        height: u64,
+    },
 }
 
 impl Change {
@@ -98,7 +113,9 @@ impl Change {
             | Change::Mirror { .. }
             | Change::Seal { .. }
             | Change::RotateKey
-            | Change::Expect { .. } => None,
+            | Change::Expect { .. }
+            | Change::NewKey { .. }
+            | Change::Revoke { .. } => None,
         }
     }
 }
@@ -110,7 +127,8 @@ pub enum WriteError {
     NotAMember,
     /// This node was removed from the mesh.
     Removed,
-    /// This node signed two entries with the same sequence number, so its key can no longer write.
+    /// This node has no usable key: it signed two entries with the same sequence number, or its key
+    /// was revoked or replaced by one that it does not have.
     Forked,
     /// The key holds a value of a different type.
     WrongType {
@@ -197,9 +215,9 @@ impl fmt::Display for WriteError {
             }
             WriteError::Removed => f.write_str("this node was removed from the mesh"),
             WriteError::Forked => f.write_str(
-                "this node signed two different entries with the same sequence number, which can \
-                 happen after restoring a backup; its key can no longer write: create a new \
-                 identity and ask for an invitation",
+                "this node's key can no longer write: it was revoked or replaced, or it signed two \
+                 different entries with the same sequence number, which can happen after restoring \
+                 a backup: run `quorate key rotate`, and have another member approve the new key",
             ),
             WriteError::Mirror => {
                 f.write_str("this node is a mirror: it holds the store but cannot write to it")
@@ -223,7 +241,9 @@ impl fmt::Display for WriteError {
             WriteError::Overflow { key } => {
                 write!(f, "the counter at `{}` would overflow", text(key))
             }
-            WriteError::NotSealed => f.write_str("the store is not encrypted: it has no key"),
+            WriteError::NotSealed => f.write_str(
+                "the store is not encrypted, or this node's signer cannot decrypt: it has no key",
+            ),
             WriteError::Unread { key } => write!(
                 f,
                 "this node cannot yet decrypt its own earlier entries, which may have added to \

@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use quorate_machine::NodeId;
+use quorate_machine::{NodeId, WallTime};
 
 use super::{BaseCheckpoint, Founding, Store};
 use crate::checkpoint::{self, Certificate};
@@ -60,6 +60,8 @@ impl Store {
                 Act::Invite(node) => (0, node, 0),
                 Act::Mirror(node) => (1, node, 0),
                 Act::Remove { node, height } => (2, node, height),
+                Act::Revoke { key, height } => (3, key, height),
+                Act::NewKey { node, until, .. } => (4, node, until.0),
             };
             out.bytes(&author.0);
             out.number(seq);
@@ -67,6 +69,11 @@ impl Store {
             out.number(kind);
             out.bytes(&node.0);
             out.number(height);
+            if let Act::NewKey { key, replaces, generation, .. } = act {
+                out.bytes(&key.0);
+                out.bytes(&replaces.0);
+                out.number(generation.into());
+            }
         }
         let forks = self.forks.iter().map(|(author, proven)| (*author, proven.fork.seq));
         for ends in [forks.collect::<Vec<_>>(), self.membership.expelled().collect()] {
@@ -119,7 +126,7 @@ impl Store {
             self.chains.set_cut(number, self.cut_of(&author));
             self.moved_tips.insert(author);
         }
-        self.moved_tips.extend(self.membership.iter().map(|(node, _)| *node));
+        self.moved_tips.extend(self.membership.authors().map(|(node, _)| *node));
     }
 
     /// Counts the entries that have not been decrypted. Returns `None` if one refers to an unknown
@@ -135,7 +142,7 @@ impl Store {
                     return None;
                 }
                 *self.unread.sealed.entry(no).or_default() += 1;
-                self.unread.own += u64::from(chain.author() == self.me);
+                self.unread.own += u64::from(self.is_own(&chain.author()));
             }
         }
         Some(())
@@ -169,6 +176,12 @@ fn members(founder: NodeId, rest: &BaseCheckpoint, from: &mut Source<'_>) -> Opt
             0 => Act::Invite(node),
             1 => Act::Mirror(node),
             2 => Act::Remove { node, height },
+            3 => Act::Revoke { key: node, height },
+            4 => {
+                let (key, replaces) = (from.id()?, from.id()?);
+                let generation = u8::try_from(from.number()?).ok()?;
+                Act::NewKey { node, key, generation, replaces, until: WallTime(height) }
+            }
             _ => return None,
         };
         acts.insert((author, seq, op), act);

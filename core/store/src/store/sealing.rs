@@ -23,6 +23,7 @@ use crate::entry::{Entry, Link, MAX_BODY_BYTES, Newcomers, Op};
 use crate::hash::Hash;
 use crate::hlc::Hlc;
 use crate::identity::Identity;
+use crate::membership::Act;
 use crate::seal::{
     self, CurrentEpoch, EpochNo, Handout, Key, Keyring, MAX_HANDOUTS, MAX_WRAPS, NONCE_BYTES,
     Plain, Statement, WRAP_BYTES,
@@ -179,7 +180,7 @@ impl Store {
                         None => {
                             lacking = Some(no);
                             *self.unread.sealed.entry(no).or_default() += 1;
-                            self.unread.own += u64::from(position.author == self.me);
+                            self.unread.own += u64::from(self.is_own(&position.author));
                         }
                     }
                 }
@@ -289,7 +290,7 @@ impl Store {
     }
 
     fn count_decrypted(&mut self, no: EpochNo, author: NodeId) {
-        self.unread.own -= u64::from(author == self.me);
+        self.unread.own -= u64::from(self.is_own(&author));
         let sealed = self.unread.sealed.get_mut(&no).expect("every undecrypted entry is counted");
         *sealed -= 1;
         if *sealed == 0 {
@@ -340,6 +341,9 @@ impl Store {
         if !begins && hidden.is_empty() && guests.is_empty() {
             return Ok(None);
         }
+        if !identity.can_agree() {
+            return Err(WriteError::NotSealed);
+        }
         let usable = current.filter(|current| !begins && !current.is_spent);
         let current_key = usable.and_then(|current| self.keyring.key(current.epoch)).cloned();
         let key = current_key.clone().unwrap_or_else(|| Key::new(identity, &position, at));
@@ -385,25 +389,35 @@ impl Store {
         public: &[Op<'_>],
         author: &NodeId,
     ) -> (Vec<NodeId>, Vec<NodeId>) {
+        // A node that has rotated its key is invited together with its current key.
+        let key_of = |guest: NodeId| {
+            let key = public.iter().filter_map(Act::of).find_map(|act| match act {
+                Act::NewKey { node, key, .. } if node == guest => Some(key),
+                _ => None,
+            });
+            key.unwrap_or(guest)
+        };
         let guests = public.iter().filter_map(|op| match op {
-            Op::Invite { node } if !self.membership.is_active(node) => Some(*node),
+            Op::Invite { node } if !self.membership.is_active(node) => Some(key_of(*node)),
             _ => None,
         });
         let removed = public.iter().filter_map(|op| match op {
             // A member that leaves would know any key that it creates, so the next writer rotates
             // the key instead.
-            Op::Remove { node, .. } if node != author && self.membership.is_active(node) => {
-                Some(*node)
+            Op::Remove { node: key, .. } | Op::Revoke { key, .. }
+                if key != author && self.membership.is_current(key) =>
+            {
+                Some(*key)
             }
             _ => None,
         });
         (guests.collect(), removed.collect())
     }
 
-    /// Iterates over the members that are entitled to the store's keys.
+    /// Iterates over the members' current keys, for which the store's keys are wrapped.
     fn readers(&self) -> impl Iterator<Item = NodeId> {
-        let members = self.membership.iter().map(|(node, _)| *node);
-        members.filter(|node| self.membership.is_active(node))
+        let keys = self.membership.authors().map(|(key, _)| *key);
+        keys.filter(|key| self.membership.is_current(key))
     }
 
     /// Starts a new epoch with `key`, wrapped for as many of `readers` as fit in `room` wraps.
@@ -461,7 +475,7 @@ impl Store {
         if lacking.is_empty() {
             return Ok(());
         }
-        self.may_write(&identity.id(), wall)?;
+        let identity = self.writer(identity, wall)?;
         let cover =
             Envelope { keys: self.wrap_missing_keys(identity, &lacking, MAX_WRAPS), text: None };
         let at = self.clock.tick(wall);

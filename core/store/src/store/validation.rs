@@ -48,7 +48,7 @@ impl Store {
         let stored = stored.is_some_and(|meta| meta.hash != hash);
         let waiting = self.orphans.get(&author, seq);
         (stored || waiting.is_some_and(|orphan| orphan.entry.hash() != hash))
-            && self.membership.get(&author).is_some()
+            && self.membership.author(&author).is_some()
     }
 
     /// Returns the signed headers of the branch that starts with `first`, following hash links
@@ -109,7 +109,7 @@ impl Store {
         if header.store != self.id {
             return Verdict::Refuse(Refusal::WrongStore);
         }
-        let Some(member) = self.membership.get(&author) else {
+        let Some(member) = self.membership.author(&author) else {
             return Verdict::Refuse(Refusal::NotAMember);
         };
         if member.limit.is_some_and(|limit| header.seq > limit) {
@@ -159,7 +159,7 @@ impl Store {
             return Verdict::Keep(Wait::Place(author, to));
         }
         // Never park this node's own entries, because its next write would then fork its chain.
-        if author != self.me && header.hlc.is_future(wall) {
+        if header.hlc.is_future(wall) && !self.is_own(&author) {
             out.push(Outcome::Parked(incoming.entry.link()));
             return Verdict::Keep(Wait::Clock);
         }
@@ -171,7 +171,7 @@ impl Store {
     fn is_met(&self, parent: &Link) -> bool {
         // A non-member's entries have no effect. If the author becomes a member later, its chain is
         // handled as overtaken.
-        let Some(member) = self.membership.get(&parent.author) else {
+        let Some(member) = self.membership.author(&parent.author) else {
             bug!(citations_of_strangers_are_waited_for => return false);
             return true;
         };
@@ -241,20 +241,14 @@ impl Store {
         let changed = self.dag.apply(chain_pos, &parents, ops.iter().chain(&hidden), &self.chains);
         out.extend((!changed.is_empty()).then_some(Outcome::Changed(changed)));
         for (at, op) in ops.iter().chain(&hidden).enumerate() {
-            let act = match op {
-                Op::Invite { node } => Act::Invite(*node),
-                Op::Mirror { node } => Act::Mirror(*node),
-                Op::Remove { node, height, hash } => {
-                    let own_hash = self.chains.of(node).and_then(|chain| chain.hash_at(*height));
-                    if *height > 0 && own_hash.is_some_and(|own_hash| own_hash != *hash) {
-                        // The removal names a different branch of that chain than the one stored
-                        // here.
-                        out.push(Outcome::Diverged { author: *node, seq: *height, with: from });
-                    }
-                    Act::Remove { node: *node, height: *height }
+            let Some(act) = Act::of(op) else { continue };
+            if let Op::Remove { node, height, hash } = op {
+                let own_hash = self.chains.of(node).and_then(|chain| chain.hash_at(*height));
+                if *height > 0 && own_hash.is_some_and(|own_hash| own_hash != *hash) {
+                    // The removal names a different branch of that chain than the one stored here.
+                    out.push(Outcome::Diverged { author: *node, seq: *height, with: from });
                 }
-                _ => continue,
-            };
+            }
             let membership = Arc::make_mut(&mut self.membership);
             members.push(membership.note(author, seq, at as u16, act));
         }
@@ -336,7 +330,7 @@ impl Store {
         queue: &mut VecDeque<Incoming>,
         out: &mut Vec<Outcome>,
     ) {
-        let Some(cut) = self.membership.get(&author).and_then(|member| member.limit) else {
+        let Some(cut) = self.membership.author(&author).and_then(|member| member.limit) else {
             return;
         };
         let above = self.orphans.of(author, cut + 1).map(|orphan| orphan.entry.header().seq);
@@ -363,7 +357,7 @@ impl Store {
     /// Returns the cut that the membership requires for `author`'s chain. A non-member's chain is
     /// cut at zero.
     pub(super) fn cut_of(&self, author: &NodeId) -> Option<u64> {
-        self.membership.get(author).map_or(Some(0), |member| member.limit)
+        self.membership.author(author).map_or(Some(0), |member| member.limit)
     }
 }
 

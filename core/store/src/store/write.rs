@@ -36,8 +36,8 @@ impl Store {
         wall: WallTime,
         out: &mut Vec<Outcome>,
     ) -> Result<Link, WriteError> {
+        let identity = self.writer(identity, wall)?;
         let author = identity.id();
-        self.may_write(&author, wall)?;
         let (holds, again) = self.types_and_repeated_keys(changes);
         let members = self.expand(&author, changes, &holds)?;
         let ops = self.ops(author, changes, (&holds, &again), &members)?;
@@ -80,6 +80,16 @@ impl Store {
         (holds, again)
     }
 
+    /// Checks that this node may write now, and returns the key of `identity` to sign with.
+    pub(super) fn writer<'a>(
+        &self,
+        identity: &'a Identity,
+        wall: WallTime,
+    ) -> Result<&'a Identity, WriteError> {
+        self.may_write(&identity.id(), wall)?;
+        identity.key(&self.membership.current_key(&identity.id())).ok_or(WriteError::Forked)
+    }
+
     /// Checks that `author`, which is this node, may write now.
     ///
     /// # Errors
@@ -93,7 +103,11 @@ impl Store {
             State::Forked => return Err(WriteError::Forked),
             State::Mirror => return Err(WriteError::Mirror),
         }
-        if self.orphans.of(*author, 0).next().is_some() {
+        let key = self.membership.current_key(author);
+        if key != *author && !self.is_own(&key) {
+            return Err(WriteError::Forked);
+        }
+        if self.orphans.of(key, 0).next().is_some() {
             // Some of this node's own entries are orphans, so the next sequence number is already
             // taken.
             return Err(self.catching_up());
@@ -117,10 +131,11 @@ impl Store {
     /// ones are waiting for it.
     #[must_use]
     pub fn lost(&self) -> Option<WriteError> {
-        let first = self.orphans.of(self.me, 0).next()?;
-        let waits_for_own = matches!(first.wait, Wait::Place(author, _) if author == self.me);
-        let seq = self.chains.of(&self.me).map_or(0, |chain| chain.held()) + 1;
-        let waiting = self.orphans.of(self.me, 0).count() as u64;
+        let key = self.own_key();
+        let first = self.orphans.of(key, 0).next()?;
+        let waits_for_own = matches!(first.wait, Wait::Place(author, _) if author == key);
+        let seq = self.chains.of(&key).map_or(0, |chain| chain.held()) + 1;
+        let waiting = self.orphans.of(key, 0).count() as u64;
         (first.sheltered && waits_for_own).then_some(WriteError::Lost { seq, waiting })
     }
 
@@ -300,15 +315,27 @@ impl Store {
                 // Key operations are added when the entry is encrypted, and preconditions were
                 // checked earlier.
                 Change::Seal { .. } | Change::RotateKey | Change::Expect { .. } => continue,
+                Change::NewKey { replaces, chain } => Op::NewKey { replaces: *replaces, chain },
+                Change::Revoke { key, height } => Op::Revoke { key: *key, height: *height },
                 Change::Remove { node } => {
-                    let chain = self.chains.of(node);
-                    let height = chain.map_or(0, |chain| chain.height());
-                    let hash = chain.and_then(|chain| chain.hash_at(height));
-                    Op::Remove { node: *node, height, hash: hash.unwrap_or(Hash::ZERO) }
+                    ops.extend(self.removal(author, node));
+                    continue;
                 }
             });
         }
         Ok(ops)
+    }
+
+    /// Returns the operations that remove `node`. They end the chain of each of its keys, or that of
+    /// `author` if the node leaves.
+    fn removal<'a>(&self, author: NodeId, node: &NodeId) -> impl Iterator<Item = Op<'a>> {
+        let leaves = self.membership.node_of(&author) == *node;
+        self.membership.keys_of(node).filter(move |key| !leaves || *key == author).map(|node| {
+            let chain = self.chains.of(&node);
+            let height = chain.map_or(0, |chain| chain.height());
+            let hash = chain.and_then(|chain| chain.hash_at(height));
+            Op::Remove { node, height, hash: hash.unwrap_or(Hash::ZERO) }
+        })
     }
 
     /// Fails if `key` holds a type other than `wanted`.

@@ -33,7 +33,7 @@ impl Store {
         for chain in self.chains.iter() {
             for no in chain.held_from(1).filter_map(|(_, meta)| meta.sealed) {
                 *self.unread.sealed.entry(no).or_default() += 1;
-                self.unread.own += u64::from(chain.author() == self.me);
+                self.unread.own += u64::from(self.is_own(&chain.author()));
             }
         }
         if self.unread.sealed.keys().any(|no| self.keyring.key(*no).is_some()) {
