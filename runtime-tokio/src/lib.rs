@@ -20,6 +20,7 @@ pub mod clock;
 pub mod disk;
 pub mod durations;
 pub mod host;
+pub mod keys;
 pub mod mirror;
 pub mod net;
 pub mod node;

@@ -89,7 +89,7 @@ use quorate_platform::process::own_executable;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::rooms::Rooms;
 use quorate_runtime_tokio::net::streams::Streams;
-use quorate_runtime_tokio::net::tls::{Identity, TlsError};
+use quorate_runtime_tokio::net::tls::TlsError;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -110,7 +110,7 @@ pub struct Host<'a> {
     pub node: Node,
     /// The node's data directory.
     pub data: &'a Path,
-    /// The seed of the node's secret key.
+    /// Unused: the keys are those of `node`.
     pub seed: [u8; 32],
     /// The endpoints behind the node's listener.
     pub rooms: Rooms<TcpStream>,
@@ -147,14 +147,14 @@ impl Host<'_> {
         self,
         url: impl Future<Output = Option<String>> + Send + 'static,
     ) -> Result<RunningApps, TlsError> {
-        let Host { node, data, seed, rooms, guard } = self;
+        let Host { node, data, rooms, guard, .. } = self;
         let stop = CancellationToken::new();
         let is_own = guard == Path::new(guard::OWN);
         let guard = if is_own { own_executable().to_owned() } else { guard };
         if !is_portable() {
             address::remove_stale_addresses(&data.join(DIR));
         }
-        let (identity, folder) = (Identity::from_seed(&seed)?, data.join(DIR));
+        let (identity, folder) = (node.tls_identity(), data.join(DIR));
         let streams = Streams::new(identity.clone(), rooms.clone());
         let node_context =
             NodeContext { node: node.clone(), identity, rooms, folder, paused: Default::default() };

@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
+use quorate_core::identity::Identity;
 use redb::backends::FileBackend;
 use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 
@@ -97,6 +98,8 @@ pub struct Storage {
     /// what counts against quotas.
     packs: bool,
     succession: Option<Succession>,
+    /// The keys that sign this log's entries, if they are more than a seed.
+    keys: Option<Identity>,
     /// Whether enough has been deleted for compaction to be worthwhile.
     compactable: Arc<AtomicBool>,
     /// Held during compaction.
@@ -356,6 +359,7 @@ impl Storage {
             folder: None,
             packs: false,
             succession: None,
+            keys: None,
             compactable: Arc::default(),
             copying: Mutex::default(),
             closing: AtomicBool::new(false),
@@ -379,6 +383,17 @@ impl Storage {
     #[must_use]
     pub fn next_position(&self) -> u64 {
         self.next.load(Ordering::Acquire)
+    }
+
+    /// Attaches the keys that sign this log's entries.
+    pub(crate) fn signed_by(mut self, keys: Identity) -> Self {
+        self.keys = Some(keys);
+        self
+    }
+
+    /// Returns the attached keys and the log's directory, if it has them.
+    pub(crate) fn keys(&self) -> Option<(Identity, PathBuf)> {
+        self.keys.clone().zip(self.folder.clone())
     }
 
     /// Returns the log's path with `extension` substituted, if the log is in a directory.

@@ -19,11 +19,12 @@ use tracing::{debug, info, warn};
 
 use crate::host::edge::{Actions, Edge};
 use crate::net::frame::{Codec, Lane, WireError, decode, encode};
+use crate::net::peer_keys::PeerKeys;
 
 /// Name of the endpoint on which a mirror's control plane listens.
 pub(super) const ROOM: &str = "mirror";
 /// Capacity of the queue of requests from the state machine.
-const MAX_REQUESTS: usize = 4096;
+const MAX_REQUESTS: usize = 16_384;
 
 /// The postcard codec for [`Mirror`]. A corrupt record cannot be skipped, because it may be a
 /// lease.
@@ -140,6 +141,7 @@ pub struct MirrorEdge {
     wishes: Arc<DesiredStates>,
     happened: Arc<Notify>,
     questions: mpsc::Sender<Event>,
+    peer_keys: Arc<PeerKeys>,
 }
 
 /// The receiving ends of a `MirrorEdge`.
@@ -152,7 +154,7 @@ pub(super) struct EdgeReceivers {
 }
 
 impl MirrorEdge {
-    pub(super) fn new() -> (MirrorEdge, EdgeReceivers) {
+    pub(super) fn new(peer_keys: Arc<PeerKeys>) -> (MirrorEdge, EdgeReceivers) {
         let desired_states = Arc::new(DesiredStates::default());
         let (sender, questions) = mpsc::channel(MAX_REQUESTS);
         let happened = Arc::new(Notify::new());
@@ -161,7 +163,7 @@ impl MirrorEdge {
             questions,
             happened: Arc::clone(&happened),
         };
-        (MirrorEdge { wishes: desired_states, happened, questions: sender }, ends)
+        (MirrorEdge { wishes: desired_states, happened, questions: sender, peer_keys }, ends)
     }
 
     fn enqueue(&self, question: Event) {
@@ -195,6 +197,9 @@ impl Edge for MirrorEdge {
             }
             Event::Forget(position) => actions.forget(position),
             Event::News(news) => {
+                if let MirrorNotification::Leased { owner, .. } = &news {
+                    self.peer_keys.pin(owner);
+                }
                 log_notice(&news);
                 self.happened.notify_waiters();
             }
@@ -250,7 +255,7 @@ fn log_notice(news: &MirrorNotification) {
             let mirror = mirror.short();
             match verdict {
                 Verdict::Failed => {
-                    warn!(%mirror, "a mirror failed an audit: it is missing entries that it claims to hold");
+                    warn!(%mirror, "a mirror failed an audit: it is missing data that it claims to hold");
                 }
                 verdict => debug!(%mirror, ?verdict, "a mirror was audited"),
             }

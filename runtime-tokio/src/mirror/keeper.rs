@@ -12,8 +12,14 @@
 //! reconciler scans the directory at startup. It reports stores that the accounting does not know,
 //! and deletes unknown retired stores, whose deletion was interrupted. Afterwards it measures a
 //! store whenever it grows, and also checks a few stores at a time in rotation.
+//!
+//! An open store costs a node, a file and memory. Beyond the first few, a store is *dormant* until a
+//! peer or an owner asks for it, and again once nobody has been connected for a while.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod open;
+mod survey;
+
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::ops::Bound;
@@ -24,26 +30,31 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_core::hash::Hash;
-use quorate_core::mirror::survey::{Contents, Directory, Verdict};
-use quorate_core::mirror::{Command, Event, Mirror};
+
+use quorate_core::mirror::{Command, Event};
 use quorate_core::node::Contact;
 use quorate_core::store::Founding;
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{error, info, warn};
 
+use super::blobs::MirroredBlobs;
+use super::bucket::Bucket;
 use super::host::{DesiredState, DesiredStates, MirrorEdge};
-use super::wall::{MirrorDisk, StoreQuota, has_log, quarantine_log, size_at};
+use super::listing;
+use super::wall::{MirrorDisk, StoreQuota, size_at};
 use crate::disk::files;
 use crate::disk::storage::StorageError;
 use crate::host::HostError;
 use crate::host::handle::{Handle, Stopped};
 use crate::net::rooms::Rooms;
+use crate::net::streams::Streams;
 use crate::net::{Net, TokioNet};
 use crate::node::address::Addresses;
-use crate::node::keep::MirroredStoreSetup;
+use crate::node::keys::SharedKeys;
 use crate::node::{Node, NodeError, RunningNode};
 
 /// Name of the directory of mirrored stores inside a mirror's data directory.
@@ -54,10 +65,12 @@ const LEAVING: &str = "leaving";
 const CRAWL_EVERY: Duration = Duration::from_secs(1);
 /// Number of stores examined in each periodic check.
 const CRAWL_BATCH: usize = 16;
-/// Initial delay before retrying a store that failed to open. It doubles with each failure.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Maximum number of times that the retry delay doubles.
-const MAX_DOUBLINGS: u32 = 6;
+/// Number of stores that stay open although nobody uses them. Those dial their members.
+const ALWAYS_OPEN: usize = 32;
+/// Time without a connected peer after which a further store becomes dormant.
+const IDLE_TIME: Duration = Duration::from_secs(120);
+/// Maximum number of requests about blobs that are being read or answered.
+const MAX_BLOB_REQUESTS: usize = 1_024;
 /// Pause between two store removals, as a multiple of the time that the first one took. Closing a
 /// log and deleting files competes with readers for disk and CPU, and removals are not urgent.
 const REMOVAL_PAUSE_FACTOR: u32 = 50;
@@ -68,7 +81,9 @@ const MAX_REMOVAL_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Clone, Debug)]
 pub(super) struct MirrorContext {
     pub(super) rooms: Rooms<<TokioNet as Net>::Stream>,
-    pub(super) seed: [u8; 32],
+    pub(super) streams: Streams,
+    pub(super) keys: Arc<SharedKeys>,
+    pub(super) bucket: Option<Arc<Bucket>>,
     pub(super) addresses: Arc<Addresses>,
     /// The directory that contains all mirrored stores.
     pub(super) dir: PathBuf,
@@ -105,6 +120,14 @@ struct ServedStore {
     loose: Arc<AtomicBool>,
     /// The store's disk usage as last counted against the mirror's quota, in bytes.
     reported_bytes: u64,
+    blobs: Arc<MirroredBlobs>,
+    /// The number of entries applied and parts of blobs served at the last check.
+    activity: Option<u64>,
+    /// When a peer was last connected, or the bucket was last behind.
+    busy_at: Instant,
+    /// Whether the bucket is missing some of the log.
+    is_uploading: Arc<AtomicBool>,
+    _tasks: Vec<AbortOnDropHandle<()>>,
 }
 
 /// The reconciler of a mirror's stores.
@@ -115,6 +138,10 @@ pub(super) struct MirrorReconciler {
     books: Handle<MirrorEdge>,
     wishes: Arc<DesiredStates>,
     served: BTreeMap<Hash, ServedStore>,
+    /// Stores that are opened on demand.
+    dormant: BTreeMap<Hash, OpenParams>,
+    /// Deletions from the bucket that are in progress.
+    purges: BTreeMap<Hash, AbortOnDropHandle<()>>,
     /// Stores that failed to open and will be retried.
     closed: BTreeMap<Hash, FailedStore>,
     /// The last store examined by the periodic check.
@@ -138,55 +165,11 @@ impl MirrorReconciler {
             wishes: desired_states,
             served,
             closed,
+            dormant: BTreeMap::new(),
+            purges: BTreeMap::new(),
             crawled: None,
             next_removal: Instant::now(),
         }
-    }
-
-    /// Scans the stores on disk and reports them to the accounting.
-    pub(super) async fn survey(&self) -> Result<(), SurveyError> {
-        let dir = &self.context.dir;
-        let at = |error| SurveyError::Io { dir: dir.clone(), error };
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(at)?;
-        let known = |mirror: &Mirror| {
-            let stores = mirror.books().into_iter().flat_map(|books| books.stores());
-            stores.map(|(store, _)| store.to_string()).collect()
-        };
-        let known: BTreeSet<String> = self.books.query(move |mirror, _| known(mirror)).await?;
-        let mut held_bytes = 0;
-        for entry in fs::read_dir(dir).map_err(at)? {
-            let path = entry.map_err(at)?.path();
-            let (founding, name) = (founding_at(&path), path.file_stem().unwrap_or_default());
-            let found = Directory {
-                contents: match founding {
-                    Some(_) => Contents::Store,
-                    None if has_log(&path) => Contents::OnlyLog,
-                    None => Contents::Nothing,
-                },
-                is_retired: path.extension().is_some_and(|extension| extension == LEAVING),
-                is_accounted: known.contains(&*name.to_string_lossy()),
-            };
-            match (found.verdict(), founding) {
-                (Verdict::Delete, _) if path.is_dir() => {
-                    info!(path = %path.display(), "deleting the remains of a store");
-                    fs::remove_dir_all(&path).map_err(at)?;
-                }
-                (Verdict::Report, Some(founding)) => {
-                    let bytes = size_at(&path).map_err(at)?;
-                    held_bytes += bytes;
-                    self.books.command(Command::Found { founding, bytes }).await?;
-                }
-                _ => {}
-            }
-        }
-        let lacking_bytes = self.disk.shortfall(held_bytes);
-        if lacking_bytes > 0 {
-            warn!(
-                lacking_bytes,
-                "the disk is too small for the whole quota: stores will be full before they reach it"
-            );
-        }
-        Ok(self.books.command(Command::Surveyed).await?)
     }
 
     /// Applies desired states and answers requests until `stop` is cancelled.
@@ -198,12 +181,36 @@ impl MirrorReconciler {
         let mut crawl = interval(CRAWL_EVERY);
         crawl.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (disk, desired_states) = (Arc::clone(&self.disk), Arc::clone(&self.wishes));
+        let mut connections = self.context.rooms.doors.open_fallback();
+        let mut streams = self.context.streams.listen(listing::ROOM);
+        let (mut blob_requests, mut answers) = (JoinSet::new(), JoinSet::new());
         loop {
             // The select is unbiased, so a busy source cannot starve the others.
             let done = tokio::select! {
                 () = stop.cancelled() => break,
                 grown = disk.grown() => self.measure(grown.into_iter().collect()).await,
-                (store, wish) = desired_states.next(self.next_removal) => self.apply(store, wish).await,
+                (store, wish) = desired_states.next(self.next_removal) => {
+                    self.apply(store, wish).await;
+                    Ok(())
+                }
+                Some(connected) = connections.recv() => {
+                    self.on_connection(connected).await;
+                    Ok(())
+                }
+                Some((peer, mut stream)) = streams.next(), if blob_requests.len() + answers.len() < MAX_BLOB_REQUESTS => {
+                    blob_requests.spawn(tokio::time::timeout(listing::TIMEOUT, async move {
+                        let (store, request) = listing::receive(&mut stream).await.ok()?;
+                        Some((peer, store, request, stream))
+                    }));
+                    Ok(())
+                }
+                Some(request) = blob_requests.join_next() => {
+                    if let Ok(Ok(Some(request))) = request {
+                        self.on_blob_request(request, &mut answers).await;
+                    }
+                    Ok(())
+                }
+                Some(_) = answers.join_next() => Ok(()),
                 Some(question) = requests.recv() => self.answer(question).await,
                 _ = crawl.tick() => self.crawl().await,
             };
@@ -216,21 +223,25 @@ impl MirrorReconciler {
         }
     }
 
-    async fn apply(&mut self, store: Hash, desired: DesiredState) -> Result<(), Stopped> {
+    async fn apply(&mut self, store: Hash, desired: DesiredState) {
         let done = match desired {
             DesiredState::Keep { founding, contacts, limit_bytes } => {
                 self.keep(founding, contacts, limit_bytes).await
             }
             DesiredState::Limit(limit_bytes) => {
-                if let Some(served) = self.served.get(&store) {
-                    served.plan.wall.set_limit(limit_bytes);
+                if let Some(plan) =
+                    self.served.get(&store).map(|it| &it.plan).or(self.dormant.get(&store))
+                {
+                    plan.wall.set_limit(limit_bytes);
                 }
-                self.enforce_quota(&store).await;
-                return Ok(());
+                return self.enforce_quota(&store).await;
             }
             DesiredState::Shelve | DesiredState::Remove => {
                 let started_at = Instant::now();
                 self.stop(&store).await;
+                if desired == DesiredState::Remove {
+                    self.purge(store);
+                }
                 let (store_dir, retired_dir) = (self.store_dir(&store), self.retired_dir(&store));
                 let done = in_thread(move || match desired {
                     DesiredState::Shelve if store_dir.exists() => rename(&store_dir, &retired_dir),
@@ -246,7 +257,18 @@ impl MirrorReconciler {
         if let Err(error) = done {
             error!(%store, %error, "cannot apply a change to a mirrored store");
         }
-        Ok(())
+    }
+
+    /// Deletes a store from the bucket in the background, retrying until that succeeds.
+    fn purge(&mut self, store: Hash) {
+        let Some(bucket) = self.context.bucket.clone() else { return };
+        self.purges.retain(|_, purge| !purge.is_finished());
+        let purge = async move {
+            while bucket.remove(&store).await.is_err() {
+                tokio::time::sleep(IDLE_TIME).await;
+            }
+        };
+        self.purges.insert(store, AbortOnDropHandle::new(tokio::spawn(purge)));
     }
 
     /// Starts storing and serving a store, or updates its contacts and limit if it is already open.
@@ -266,58 +288,29 @@ impl MirrorReconciler {
             return Ok(());
         }
         self.closed.remove(&store);
-        let wall = StoreQuota::new(store, &self.disk, limit_bytes);
+        self.purges.remove(&store);
         let (store_dir, retired_dir) = (self.store_dir(&store), self.retired_dir(&store));
-        in_thread(move || prepare(&store_dir, &retired_dir, &founding)).await?;
-        self.open(OpenParams { founding, contacts, wall }, 0).await;
-        Ok(())
-    }
-
-    /// Opens a store, and schedules a retry if that fails. A corrupt log is quarantined and
-    /// replaced by an empty one, since the store's members can supply the data again.
-    async fn open(&mut self, plan: OpenParams, tries: u32) {
-        let store = plan.founding.store();
-        let mut started = self.start_node(plan.clone()).await;
-        if let Err(error) = &started
-            && error.is_damage()
-        {
-            warn!(%store, %error, "a store's record log is corrupt: quarantining it and fetching the store again");
-            let store_dir = self.store_dir(&store);
-            started = match in_thread(move || quarantine_log(&store_dir)).await {
-                Ok(()) => self.start_node(plan.clone()).await,
-                failed => failed,
-            };
+        if !store_dir.join(FOUNDING_FILE).exists() {
+            in_thread(move || prepare(&store_dir, &retired_dir, &founding)).await?;
         }
-        if let Err(error) = started {
-            let pause = RETRY_DELAY * (1 << tries.min(MAX_DOUBLINGS));
-            error!(%store, %error, ?pause, "cannot open a store; will retry");
-            let (tries, again) = (tries + 1, Instant::now() + pause);
-            self.closed.insert(store, FailedStore { plan, tries, again });
-        }
-    }
-
-    /// Starts the node of a store.
-    async fn start_node(&mut self, plan: OpenParams) -> Result<(), KeepError> {
-        let (founding, wall) = (plan.founding, Arc::clone(&plan.wall));
-        let store = founding.store();
-        let (store_dir, behind) = (self.store_dir(&store), Arc::clone(&wall));
-        let opened = spawn_blocking(move || behind.open(&store_dir)).await;
-        let storage = opened.map_err(|error| io::Error::other(error.to_string()))??;
-        let loose = storage.compactable_flag();
-        let MirrorContext { rooms, seed, addresses: listener, .. } = self.context.clone();
-        let setup = MirroredStoreSetup { net: TokioNet, rooms, seed, storage, listener, founding };
-        let (node, running) = Node::start_mirrored(setup).await?;
+        let wall = StoreQuota::new(store, &self.disk, limit_bytes);
         wall.refresh(&self.store_dir(&store));
-        let room = wall.room_bytes();
-        node.set_full(room).await?;
-        node.connect_to(plan.contacts.clone()).await?;
-        let served = ServedStore { plan, node, running, room, loose, reported_bytes: 0 };
-        self.served.insert(store, served);
+        self.dormant.insert(store, OpenParams { founding, contacts, wall });
+        // With a bucket, opening a store may mean downloading it.
+        let is_local =
+            self.context.bucket.is_none() || super::wall::has_log(&self.store_dir(&store));
+        if self.served.len() + self.closed.len() < ALWAYS_OPEN
+            && is_local
+            && let Some(plan) = self.dormant.remove(&store)
+        {
+            self.open(plan, 0).await;
+        }
         Ok(())
     }
 
     async fn stop(&mut self, store: &Hash) {
         self.closed.remove(store);
+        self.dormant.remove(store);
         if let Some(served) = self.served.remove(store) {
             close(*store, served.running).await;
         }
@@ -376,7 +369,7 @@ impl MirrorReconciler {
             served.plan.wall.refresh(&store_dir);
             let Ok(bytes) = size_at(&store_dir) else { continue };
             let bytes = served.plan.wall.charged(bytes);
-            let active = served.node.has_open_peer().await.unwrap_or(false);
+            let active = served.was_used().await;
             if served.reported_bytes != bytes || active {
                 served.reported_bytes = bytes;
                 self.books.command(Command::Measured { store, bytes, active }).await?;
@@ -413,15 +406,24 @@ impl MirrorReconciler {
         let next = self.served.range((from, Bound::Unbounded)).map(|(store, _)| *store);
         let next: Vec<Hash> = next.take(CRAWL_BATCH).collect();
         self.crawled = next.last().copied().filter(|_| next.len() == CRAWL_BATCH);
-        self.measure(next).await
+        self.measure(next.clone()).await?;
+        for store in next {
+            let is_idle =
+                self.served.get(&store).is_some_and(|it| it.busy_at.elapsed() >= IDLE_TIME);
+            if is_idle
+                && self.served.len() > ALWAYS_OPEN
+                && let Some(ServedStore { plan, running, .. }) = self.served.remove(&store)
+            {
+                close(store, running).await;
+                self.dormant.insert(store, plan);
+            }
+        }
+        Ok(())
     }
 
     async fn answer(&mut self, question: Event) -> Result<(), Stopped> {
-        if let Event::Describe { store, .. } | Event::Read { store, .. } = question
-            && let Some(desired) = self.wishes.take(&store)
-        {
-            // The request came after the decision to hold the store, so apply that decision first.
-            self.apply(store, desired).await?;
+        if let Event::Describe { store, .. } | Event::Read { store, .. } = question {
+            self.wake(&store).await;
         }
         let command = match question {
             Event::Describe { ticket, owner, store } => {
@@ -446,6 +448,24 @@ impl MirrorReconciler {
 
     fn retired_dir(&self, store: &Hash) -> PathBuf {
         self.store_dir(store).with_extension(LEAVING)
+    }
+}
+
+impl ServedStore {
+    /// Returns whether members have written or read since the last call. A mere connection is no
+    /// use: an owner has one to each of its stores.
+    async fn was_used(&mut self) -> bool {
+        let read = |machine: &quorate_core::node::Node| {
+            let peers = machine.peers();
+            let applied = machine.store().map_or(0, |store| store.applied());
+            (applied, peers.iter().any(|it| it.open), peers.iter().any(|it| it.backlog > 0))
+        };
+        let (applied, has_peer, is_sending) = self.node.query(read).await.unwrap_or_default();
+        if has_peer || self.is_uploading.load(Ordering::Relaxed) {
+            self.busy_at = Instant::now();
+        }
+        let activity = applied + self.blobs.reads.load(Ordering::Relaxed);
+        self.activity.replace(activity).is_some_and(|before| before != activity) || is_sending
     }
 }
 
@@ -520,15 +540,6 @@ fn prepare(store_dir: &Path, retired_dir: &Path, founding: &Founding) -> io::Res
         files::sync_parent_dir(store_dir)?;
     }
     Ok(())
-}
-
-/// Reads the genesis record of the store in the directory `path`, if it contains one that matches
-/// its name.
-fn founding_at(path: &Path) -> Option<Founding> {
-    let bytes = fs::read(path.join(FOUNDING_FILE)).ok()?;
-    let founding: Founding = postcard::from_bytes(&bytes).ok()?;
-    let name = path.file_stem()?.to_str()?;
-    (founding.store().to_string() == name).then_some(founding)
 }
 
 fn rename(from: &Path, to: &Path) -> io::Result<()> {

@@ -8,7 +8,9 @@
 //! - [`keeper`]: runs the mirrored stores. Each is an ordinary node with its own host and record
 //!   log, and shares the node's listener (see [`rooms`](crate::net::rooms)).
 //! - `wall`: enforces each store's disk quota.
-//! - `own`: reports the state of this node's own store to the control plane.
+//! - `own`: reports the state of this node's own stores to the control plane.
+//! - `listing`: members tell a mirror which blobs to keep. `blobs`: the mirror fetches and serves them.
+//! - [`bucket`]: keeps the stores in an object store.
 //!
 //! ```text
 //! DATA/reception/log.redb    leases, trusted owners, evictions, mirrors in use
@@ -16,25 +18,31 @@
 //! DATA/mirrored/             the mirrored stores (see keeper)
 //! ```
 
+mod blobs;
+pub mod bucket;
 pub mod host;
 pub mod keeper;
+mod listing;
 mod own;
 mod tokens;
 mod wall;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use quorate_core::identity::{Identity, verify};
+use quorate_core::hash::Hash;
+use quorate_core::identity::verify;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::mirror::books::Terms;
 use quorate_core::mirror::statement::{Signed, Statement, Token};
 use quorate_core::mirror::tokens::Tokens;
 use quorate_core::mirror::{AUDIT_EVERY_MS, Command, Config, Event, Mirror as Machine};
 use tokio::sync::{Notify, mpsc};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -44,14 +52,17 @@ use crate::disk::storage::{Storage, StorageError};
 use crate::host::handle::{Handle, Stopped};
 use crate::host::{HostError, Running, Settings, Setup, Starting};
 use crate::net::rooms::Rooms;
-use crate::net::tls::{Identity as TlsIdentity, TlsError};
+use crate::net::streams::Streams;
+use crate::net::tls::TlsError;
 use crate::net::{Net, TokioNet};
 use crate::node::Node;
-use crate::node::address::Addresses;
+use crate::node::stores::Stores;
+pub use blobs::BlobStatus;
+use bucket::{Bucket, BucketStatus, ObjectStore};
 
 use host::{EdgeReceivers, MirrorCodec, MirrorEdge, ROOM};
 use keeper::{MirrorContext, MirrorReconciler, SurveyError};
-use own::UsedMirrors;
+use own::Owner;
 pub use tokens::TokenError;
 use tokens::TokenList;
 use wall::MirrorDisk;
@@ -66,8 +77,9 @@ const MAX_REQUESTS: usize = 256;
 pub struct Mirror {
     handle: Handle<MirrorEdge>,
     happened: Arc<Notify>,
-    seed: [u8; 32],
-    addresses: Arc<Addresses>,
+    node: Node,
+    owner: Arc<Owner>,
+    bucket: Option<Arc<Bucket>>,
     tokens: Arc<TokenList>,
 }
 
@@ -109,7 +121,7 @@ pub struct Host<'a> {
     pub node: Node,
     /// The node's data directory.
     pub data: &'a Path,
-    /// The node's secret key seed.
+    /// Unused: the keys are those of `node`.
     pub seed: [u8; 32],
     /// The endpoints that share the node's listener.
     pub rooms: Rooms<<TokioNet as Net>::Stream>,
@@ -126,73 +138,126 @@ impl Mirror {
         terms: Option<Terms>,
         host: Host<'_>,
     ) -> Starting<'_, (Mirror, RunningMirror), MirrorError> {
-        Box::pin(Mirror::begin(terms, host))
+        Mirror::start_with_bucket(terms, None, host)
+    }
+
+    /// Like [`start`](Mirror::start), for a mirror that keeps its stores in `bucket`. Its disk then
+    /// holds only a copy of their entries, and is refilled from the bucket if it is lost.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a disk error, or if the disk has no stores and the bucket cannot be listed.
+    pub fn start_with_bucket(
+        terms: Option<Terms>,
+        bucket: Option<Arc<dyn ObjectStore>>,
+        host: Host<'_>,
+    ) -> Starting<'_, (Mirror, RunningMirror), MirrorError> {
+        Box::pin(Mirror::begin(terms, bucket, host))
     }
 
     async fn begin(
         terms: Option<Terms>,
+        bucket: Option<Arc<dyn ObjectStore>>,
         host: Host<'_>,
     ) -> Result<(Mirror, RunningMirror), MirrorError> {
-        let Host { node, data, seed, rooms } = host;
-        let (edge, EdgeReceivers { wishes, mut questions, happened }) = MirrorEdge::new();
-        let config = Config {
-            identity: Identity::from_seed(seed),
-            verify,
-            terms,
-            audit_every_ms: AUDIT_EVERY_MS,
-        };
+        let Host { node, data, rooms, .. } = host;
+        let (identity, keys, dir) = (node.tls_identity(), node.shared_keys(), data.join(DIR));
+        let (edge, EdgeReceivers { wishes, questions, happened }) =
+            MirrorEdge::new(Arc::clone(identity.peer_keys()));
+        let config =
+            Config { identity: node.identity(), verify, terms, audit_every_ms: AUDIT_EVERY_MS };
         let setup = Setup {
             machine: Machine::new(config),
             edge,
             net: TokioNet,
             rooms: rooms.clone(),
             codec: MirrorCodec,
-            identity: TlsIdentity::from_seed(&seed)?,
-            storage: open(&data.join(DIR))?,
+            identity: identity.clone(),
+            storage: open(&dir)?,
             journal: None,
             settings: Settings { room: terms.map(|_| ROOM.to_owned()), ..Settings::default() },
         };
         let running = crate::host::start(setup).instrument(info_span!("reception")).await?;
         let handle = running.handle();
-        let dir = data.join(DIR);
         let unread =
             |error| MirrorError::Storage { dir: dir.clone(), error: StorageError::Io(error) };
-        let list = Arc::new(TokenList::open(&dir).map_err(unread)?);
+        let tokens = Arc::new(TokenList::open(&dir).map_err(unread)?);
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-        let addresses = node.addresses();
+        let bucket =
+            bucket.filter(|_| terms.is_some()).map(|objects| Bucket::new(objects, node.id()));
         let (sender, receiver) = mpsc::channel(MAX_REQUESTS);
+        let streams = Streams::new(identity, rooms.clone());
         if let Some(terms) = terms {
             // Load the tokens before any owner is admitted. Admission starts only after the disk
             // scan.
-            handle.command(Command::Tokens(list.get().await)).await.map_err(SurveyError::from)?;
-            let dir = data.join(keeper::DIR);
+            handle.command(Command::Tokens(tokens.get().await)).await.map_err(SurveyError::from)?;
+            let (dir, addresses, bucket) =
+                (data.join(keeper::DIR), node.addresses(), bucket.clone());
             let disk = MirrorDisk::new(terms.quota_bytes, dir.clone());
-            let context = MirrorContext { rooms, seed, addresses: Arc::clone(&addresses), dir };
+            let context =
+                MirrorContext { rooms, streams: streams.clone(), keys, addresses, dir, bucket };
             let reconciler = MirrorReconciler::new(context, disk, handle.clone(), wishes);
             reconciler.survey().await?;
             tasks
                 .spawn(reconciler.serve(stop.clone(), receiver).instrument(info_span!("mirrored")));
         }
-        let (wanted, books, until) = (UsedMirrors::default(), handle.clone(), stop.clone());
-        tasks.spawn(own::watch(node.clone(), wanted.clone(), books.clone(), stop.clone()));
+        let owner = Owner::new(node.clone(), handle.clone(), streams);
+        let mirror = Mirror { handle, happened, node, owner, bucket, tokens };
+        let (this, until) = (mirror.clone(), stop.clone());
         tasks.spawn(async move {
-            let answer = async {
-                while let Some(question) = questions.recv().await {
-                    let done = match question {
-                        Event::Describe { .. } | Event::Read { .. } => {
-                            sender.send(question).await.map_err(|_| Stopped)
-                        }
-                        own => own::answer(&node, &wanted, &books, own).await,
-                    };
-                    if done.is_err() {
-                        return;
-                    }
-                }
-            };
-            until.run_until_cancelled(answer).await;
+            tokio::select! {
+                () = until.cancelled() => {}
+                _ = this.owner.watch() => {}
+                _ = this.dispatch(questions, sender) => {}
+                _ = this.follow_keys() => {}
+            }
         });
-        let mirror = Mirror { handle, happened, seed, addresses, tokens: list };
         Ok((mirror, RunningMirror { running, tasks, stop: stop.drop_guard() }))
+    }
+
+    /// Passes the control plane's requests to the mirrored stores or to the owner's side.
+    async fn dispatch(
+        &self,
+        mut questions: mpsc::Receiver<Event>,
+        keeper: mpsc::Sender<Event>,
+    ) -> Result<(), Stopped> {
+        let mut audits = JoinSet::new();
+        while let Some(question) = questions.recv().await {
+            match question {
+                Event::Describe { .. } | Event::Read { .. } => {
+                    keeper.send(question).await.map_err(|_| Stopped)?
+                }
+                own => self.owner.answer(own, &mut audits).await,
+            }
+        }
+        Ok(())
+    }
+
+    async fn follow_keys(&self) -> Result<(), Stopped> {
+        let mut rotations = self.node.shared_keys().subscribe();
+        loop {
+            self.handle.command(Command::Keys(self.node.identity())).await?;
+            rotations.changed().await.map_err(|_| Stopped)?;
+        }
+    }
+
+    /// Lets mirrors keep this node's secondary stores too. [`Command::Select`] chooses which.
+    pub fn include(&self, stores: Stores) {
+        *self.owner.stores.lock().unwrap_or_else(PoisonError::into_inner) = Some(stores);
+        self.owner.changed.notify_one();
+    }
+
+    /// Returns what each mirror last said about the blobs of each of this node's stores, by store
+    /// and mirror.
+    #[must_use]
+    pub fn blobs(&self) -> BTreeMap<(Hash, NodeId), BlobStatus> {
+        self.owner.blobs.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the state of this mirror's bucket, if it has one.
+    #[must_use]
+    pub fn bucket(&self) -> Option<BucketStatus> {
+        self.bucket.as_ref().map(|bucket| bucket.status())
     }
 
     /// Runs `read` on the control plane's state machine, and returns the result once the state that
@@ -237,7 +302,9 @@ impl Mirror {
     ///
     /// Returns [`Stopped`] if the component has stopped.
     pub async fn command(&self, command: Command) -> Result<(), Stopped> {
-        self.handle.command(command).await
+        self.handle.command(command).await?;
+        self.owner.changed.notify_one();
+        Ok(())
     }
 
     /// Like [`token`](Self::token), but also records the token in the token list, so that it is
@@ -282,12 +349,12 @@ impl Mirror {
         quota_bytes: Option<u64>,
         lifetime: Duration,
     ) -> Option<Signed> {
-        let identity = Identity::from_seed(self.seed);
+        let identity = self.node.identity();
         let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
         let until = WallTime(crate::host::wall().0.saturating_add(lifetime_ms));
-        let (mirror, address) = (identity.id(), self.addresses.now()?.to_owned());
+        let (mirror, address) = (identity.id(), self.node.address()?.to_owned());
         let token = Token { mirror, address, owner, quota_bytes, until };
-        Some(Signed::sign(&identity, Statement::Token(token)))
+        Some(Signed::sign(identity.newest(), Statement::Token(token)))
     }
 }
 

@@ -123,7 +123,7 @@ pub(crate) async fn greet<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
             relay: None,
         };
         // If this handshake is abandoned, dropping `opened` also closes the connection.
-        let (line, mut opened) = rooms.lines.begin(stream, ends, pulse);
+        let (line, mut opened) = rooms.lines.begin(identity, stream, ends, pulse);
         if !rooms.lines.admit_inbound(&line) {
             return Err(CloseReason::Duplicate);
         }
@@ -132,7 +132,7 @@ pub(crate) async fn greet<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
         line.mark_in_use();
         (Stream::shared(first), Some(opened))
     } else {
-        (Stream::own(stream, peer, rooms.lines.clone()), None)
+        (Stream::own(identity, stream, peer, rooms.lines.clone()), None)
     };
     let room = read_endpoint_name(&mut stream).await?;
     let (addr, at) = (addr.to_owned(), addr.to_owned());

@@ -63,7 +63,7 @@ pub(crate) async fn dial<N: Net>(
                     at: at.clone(),
                     relay: None,
                 };
-                let connection = rooms.lines.begin(stream, ends, pulse);
+                let connection = rooms.lines.begin(identity, stream, ends, pulse);
                 let Some((stream, at)) = first_stream(dialler, connection).await else {
                     let (reason, error) =
                         (CloseReason::PeerClosed, "the peer closed the connection".to_owned());
@@ -71,7 +71,7 @@ pub(crate) async fn dial<N: Net>(
                 };
                 (Stream::shared(stream), at)
             } else {
-                (Stream::own(stream, peer, rooms.lines.clone()), at)
+                (Stream::own(identity, stream, peer, rooms.lines.clone()), at)
             };
             rooms.lines.tallies().of(peer).opened(false);
             let addr = target.addr.clone();

@@ -19,6 +19,7 @@ pub(crate) mod interfaces;
 pub mod link;
 pub(crate) mod metrics;
 pub(crate) mod mux;
+pub(crate) mod peer_keys;
 pub(crate) mod reach;
 pub(crate) mod relay;
 pub mod rooms;

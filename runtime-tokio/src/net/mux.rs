@@ -33,6 +33,7 @@ use tracing::{Instrument, debug};
 use crate::net::Liveness;
 use crate::net::metrics::Offence;
 use crate::net::tally::{Tallies, Tally};
+use crate::net::tls::Identity;
 use crate::net::upload::{UploadLimiter, UploadSlot};
 
 pub(crate) use either::Stream;
@@ -252,6 +253,7 @@ impl Connections {
     /// needed.
     pub(crate) fn begin<S>(
         &self,
+        identity: &Identity,
         stream: TlsStream<S>,
         ends: ConnectionInfo,
         pulse: Liveness,
@@ -288,6 +290,7 @@ impl Connections {
         };
         let line = Connection(Arc::new(shared));
         lock(&self.0.lines).entry(line.0.ends.peer).or_default().push(line.clone());
+        let expiry = identity.expiry(&stream);
         let (read, write) = tokio::io::split(stream);
         let slot = self.upload_slot(line.0.ends.peer);
         let carried = line.clone().run(read, (write, slot), pulse);
@@ -295,7 +298,10 @@ impl Connections {
         let ended = line.clone();
         // Boxing means that tokio's task code is instantiated only once for all stream types.
         let task: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(async move {
-            stopped.await;
+            tokio::select! {
+                _ = stopped => {}
+                () = expiry => debug!("closed a connection whose key was replaced"),
+            }
             ended.end();
         });
         tokio::spawn(task.in_current_span());

@@ -97,7 +97,7 @@ pub(crate) async fn dial_via_relay<N: Net>(
         info!(peer = %peer.short(), relay = %relay.short(), "connected through a relay");
         let (me, at) = (identity.id(), String::new());
         let ends = ConnectionInfo { me, peer, dialled: true, at, relay: Some(relay) };
-        return Some(rooms.lines.begin(stream, ends, *pulse));
+        return Some(rooms.lines.begin(identity, stream, ends, *pulse));
     }
     None
 }
@@ -230,7 +230,7 @@ async fn accept_relayed<N: Net>(
     }
     let (me, at) = (identity.id(), String::new());
     let ends = ConnectionInfo { me, peer, dialled: false, at, relay: Some(relay) };
-    let (line, mut opened) = rooms.lines.begin(stream, ends, *pulse);
+    let (line, mut opened) = rooms.lines.begin(identity, stream, ends, *pulse);
     if !rooms.lines.admit_inbound(&line) {
         return None;
     }
@@ -280,7 +280,7 @@ async fn upgrade_to_direct<N: Net>(
         return None;
     }
     let ends = ConnectionInfo { me: identity.id(), peer, dialled: true, at, relay: None };
-    let (line, opened) = rooms.lines.begin(stream, ends, *pulse);
+    let (line, opened) = rooms.lines.begin(identity, stream, ends, *pulse);
     if rooms.lines.replaces_relayed(&line).await {
         info!(peer = %peer.short(), "switched from a relay to a direct connection");
         tokio::spawn(route_all(rooms.doors.clone(), opened, *limit));

@@ -32,6 +32,8 @@ use crate::net::tasks::spawn;
 pub const MAX_NAME: usize = 64;
 /// Capacity of each host's queue of inbound connections.
 const QUEUE: usize = 16;
+/// The key of the fallback endpoint. It is longer than [`MAX_NAME`], so no peer can name it.
+const FALLBACK: &str = "the fallback for all endpoints that are not open when a peer asks for them";
 
 /// The named endpoints of a process and its open connections. Clones share them.
 pub struct Rooms<S> {
@@ -64,9 +66,24 @@ impl<S> Endpoints<S> {
         receiver
     }
 
-    /// Delivers a connection to the endpoint `name`, which is empty for the listening host. Returns
-    /// `false` if there is no such endpoint.
-    pub(crate) async fn enter(&self, name: &str, connected: Connected<S>) -> bool {
+    /// Delivers a connection to the endpoint `name`, which is empty for the listening host, or else
+    /// to the [fallback](Self::open_fallback). Returns `false` if there is neither.
+    pub(crate) async fn enter(&self, name: &str, mut connected: Connected<S>) -> bool {
+        if self.lock().get(name).is_some_and(|room| !room.is_closed()) {
+            return self.enter_only(name, connected).await;
+        }
+        name.clone_into(&mut connected.addr);
+        self.enter_only(FALLBACK, connected).await
+    }
+
+    /// Registers the receiver of connections to endpoints that are not open, for which it can open
+    /// them on demand. The `addr` of such a connection is the endpoint's name.
+    pub(crate) fn open_fallback(&self) -> mpsc::Receiver<Connected<S>> {
+        self.open(FALLBACK)
+    }
+
+    /// Delivers a connection to the endpoint `name`. Returns `false` if there is no such endpoint.
+    pub(crate) async fn enter_only(&self, name: &str, connected: Connected<S>) -> bool {
         let room = self.lock().get(name).cloned();
         match room {
             Some(room) => room.send(connected).await.is_ok(),

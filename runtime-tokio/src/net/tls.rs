@@ -4,30 +4,36 @@
 //! SubjectPublicKeyInfo *is* its [`NodeId`], and the handshake signature proves possession of the
 //! private key. There is no authority, name or expiry to check. Higher layers decide by ID which
 //! nodes may be peers. Session resumption is disabled, so every connection proves its key.
+//!
+//! A node that has [rotated](quorate_core::keys) its key appends its key chain to the
+//! SubjectPublicKeyInfo, which gives its ID. A connection ends when either key is replaced or revoked.
 
 use std::fmt;
 use std::io;
-use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::pin::Pin;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_core::machine::NodeId;
+use quorate_core::identity::Identity as NodeIdentity;
+use quorate_core::keys::KeyChain;
+use quorate_core::machine::{NodeId, WallTime};
 use rustls::client::AlwaysResolvesClientRawPublicKeys;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{
-    CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer,
-    UnixTime,
-};
-use rustls::server::AlwaysResolvesServerRawPublicKeys;
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::sign::CertifiedKey;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::{CertifiedKey, Signer, SigningKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, OtherError,
-    PeerIncompatible, ServerConfig, SignatureScheme, version::TLS13,
+    PeerIncompatible, ServerConfig, SignatureAlgorithm, SignatureScheme, version::TLS13,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+
+use crate::net::peer_keys::PeerKeys;
 
 /// The ALPN protocol name that both ends must negotiate.
 pub const ALPN: &[u8] = b"quorate/1";
@@ -38,20 +44,20 @@ const ALPN_SHARED: &[u8] = b"quorate/1 shared";
 /// on a slow link a small one proves seconds earlier that the sender is alive.
 const RECORD_BYTES: usize = 4 << 10;
 
-/// The bytes that precede the seed in the PKCS#8 (version 1) encoding of an Ed25519 key, RFC 8410.
-const PKCS8_PREFIX: [u8; 16] = [
-    0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
-];
+/// After a rotation, each connection is renewed within this many steps of this length, so that the
+/// node never loses all of them at once.
+const RENEWAL_STEPS: (u8, Duration) = (32, Duration::from_millis(250));
 
 /// The bytes that precede the key in the SubjectPublicKeyInfo of an Ed25519 key, RFC 8410.
 const SPKI_PREFIX: [u8; 12] =
     [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-/// A node's key pair, with the TLS configuration for both sides of a handshake.
+/// A node's key pair, with the TLS configuration for both sides of a handshake. Clones share the key.
 #[derive(Clone)]
 pub struct Identity {
     id: NodeId,
-    key: Arc<CertifiedKey>,
+    key: Arc<OwnKey>,
+    peers: Arc<PeerKeys>,
     provider: Arc<CryptoProvider>,
     server: Arc<ServerConfig>,
     /// The server configuration for a host, which also offers multiplexing.
@@ -86,30 +92,53 @@ impl Identity {
     /// Like [`from_seed`](Self::from_seed), but with a custom crypto provider, such as a
     /// simulation's deterministic one.
     pub fn with_provider(seed: &[u8; 32], provider: CryptoProvider) -> Result<Self, TlsError> {
-        let provider = Arc::new(provider);
-        let mut pkcs8 = PKCS8_PREFIX.to_vec();
-        pkcs8.extend_from_slice(seed);
-        let private = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(pkcs8));
-        let private = provider.key_provider.load_private_key(private).map_err(TlsError::Key)?;
-        let public = private.public_key().ok_or(TlsError::Key(rustls::Error::General(
-            "the crypto provider does not expose public keys".into(),
-        )))?;
-        let id = node_id(&public).map_err(TlsError::Key)?;
-        // rustls passes raw public keys in place of certificates.
-        let public = CertificateDer::from(public.to_vec());
-        let key = Arc::new(CertifiedKey::new(vec![public], private));
+        Self::of(&NodeIdentity::from_seed(*seed), provider)
+    }
 
+    /// Creates an identity that connects with the newest key of `identity`.
+    pub(crate) fn of(identity: &NodeIdentity, provider: CryptoProvider) -> Result<Self, TlsError> {
+        let (id, provider, peers) = (identity.id(), Arc::new(provider), Arc::<PeerKeys>::default());
+        let key = Arc::new(OwnKey(RwLock::new(certified(identity))));
         let mut server = ServerConfig::builder_with_details(Arc::clone(&provider), Arc::new(Clock))
             .with_protocol_versions(&[&TLS13])
             .map_err(TlsError::Key)?
-            .with_client_cert_verifier(Arc::new(PeerKey::new(&provider, None)))
-            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&key))));
+            .with_client_cert_verifier(Arc::new(PeerKey::new(&provider, &peers, None)))
+            .with_cert_resolver(Arc::clone(&key) as Arc<dyn ResolvesServerCert>);
         server.alpn_protocols = vec![ALPN.to_vec()];
         server.send_tls13_tickets = 0;
         server.max_fragment_size = Some(RECORD_BYTES);
         let mut sharing = server.clone();
         sharing.alpn_protocols.insert(0, ALPN_SHARED.to_vec());
-        Ok(Self { id, key, provider, server: Arc::new(server), sharing: Arc::new(sharing) })
+        Ok(Self { id, key, peers, provider, server: Arc::new(server), sharing: Arc::new(sharing) })
+    }
+
+    /// Switches to the newest key of `identity`.
+    pub(crate) fn set_keys(&self, identity: &NodeIdentity) {
+        *self.key.0.write().unwrap_or_else(PoisonError::into_inner) = certified(identity);
+        self.peers.changed.send_replace(());
+    }
+
+    /// Returns the keys that this identity accepts from its peers.
+    pub(crate) fn peer_keys(&self) -> &Arc<PeerKeys> {
+        &self.peers
+    }
+
+    /// Returns a future that completes when a new connection must be closed, because one of its two
+    /// keys has been replaced or revoked.
+    pub(crate) fn expiry<S>(&self, stream: &TlsStream<S>) -> Expiry {
+        let (key, peers, own) = (Arc::clone(&self.key), Arc::clone(&self.peers), self.key.get());
+        let (chain, mut changed) = (peer_chain(stream), peers.changed.subscribe());
+        Box::pin(async move {
+            let Ok(chain) = chain else { return };
+            while Arc::ptr_eq(&own, &key.get()) {
+                match peers.acceptable_for(&chain, wall()) {
+                    Some(Duration::ZERO) => return,
+                    Some(left) => drop(timeout(left, changed.changed()).await),
+                    None => drop(changed.changed().await),
+                }
+            }
+            sleep(RENEWAL_STEPS.1 * (1 + chain.node().0[0] % RENEWAL_STEPS.0).into()).await;
+        })
     }
 
     /// Returns the node's ID, which is its public key.
@@ -123,7 +152,7 @@ impl Identity {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        accept_with(&self.server, stream).await
+        self.accept_with(&self.server, stream).await
     }
 
     /// Like [`accept`](Self::accept), but negotiates a [multiplexed](is_shared) connection if the
@@ -135,7 +164,7 @@ impl Identity {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        accept_with(&self.sharing, stream).await
+        self.accept_with(&self.sharing, stream).await
     }
 
     /// Performs the client side of the handshake. If `expected` is given, rejects any other node
@@ -173,13 +202,16 @@ impl Identity {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let key = Arc::clone(&self.key);
-        let provider = Arc::clone(&self.provider);
+        let (key, provider) = (self.key.get(), Arc::clone(&self.provider));
         let mut client = ClientConfig::builder_with_details(provider, Arc::new(Clock))
             .with_protocol_versions(&[&TLS13])
             .map_err(TlsError::Key)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(PeerKey::new(&self.provider, expected)))
+            .with_custom_certificate_verifier(Arc::new(PeerKey::new(
+                &self.provider,
+                &self.peers,
+                expected,
+            )))
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(key)));
         client.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         client.enable_sni = false;
@@ -189,7 +221,31 @@ impl Identity {
         let name = ServerName::try_from("quorate").expect("a valid DNS name");
         let connector = TlsConnector::from(Arc::new(client));
         let stream = connector.connect(name, stream).await.map_err(classify)?;
-        established(TlsStream::Client(stream))
+        let (peer, stream) = self.established(TlsStream::Client(stream))?;
+        self.peers.pin(&peer);
+        Ok((peer, stream))
+    }
+
+    async fn accept_with<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        server: &Arc<ServerConfig>,
+        stream: S,
+    ) -> Result<(NodeId, TlsStream<S>), TlsError> {
+        let stream =
+            TlsAcceptor::from(Arc::clone(server)).accept(stream).await.map_err(classify)?;
+        self.established(TlsStream::Server(stream))
+    }
+
+    /// Checks the protocol of a completed handshake, and identifies the peer.
+    fn established<S>(&self, stream: TlsStream<S>) -> Result<(NodeId, TlsStream<S>), TlsError> {
+        let fail = |error| TlsError::Handshake(io::Error::new(io::ErrorKind::InvalidData, error));
+        // rustls's own negotiation accepts a peer that offers no ALPN protocol at all.
+        if stream.get_ref().1.alpn_protocol() != Some(ALPN) && !is_shared(&stream) {
+            return Err(fail(rustls::Error::NoApplicationProtocol));
+        }
+        let chain = peer_chain(&stream).map_err(fail)?;
+        self.peers.seen(&chain);
+        Ok((chain.node(), stream))
     }
 }
 
@@ -199,16 +255,59 @@ impl fmt::Debug for Identity {
     }
 }
 
-async fn accept_with<S>(
-    server: &Arc<ServerConfig>,
-    stream: S,
-) -> Result<(NodeId, TlsStream<S>), TlsError>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    let acceptor = TlsAcceptor::from(Arc::clone(server));
-    let stream = acceptor.accept(stream).await.map_err(classify)?;
-    established(TlsStream::Server(stream))
+/// See [`Identity::expiry`].
+pub(crate) type Expiry = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+
+/// The key with which this node currently connects.
+#[derive(Debug)]
+struct OwnKey(RwLock<Arc<CertifiedKey>>);
+
+impl OwnKey {
+    fn get(&self) -> Arc<CertifiedKey> {
+        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl ResolvesServerCert for OwnKey {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.get())
+    }
+
+    fn only_raw_public_keys(&self) -> bool {
+        true
+    }
+}
+
+/// Returns the newest key of `identity`, in the form in which rustls presents it.
+fn certified(identity: &NodeIdentity) -> Arc<CertifiedKey> {
+    let chain = identity.has_rotated().then(|| identity.key_chain().encode()).unwrap_or_default();
+    // rustls passes raw public keys in place of certificates.
+    let public = [&SPKI_PREFIX[..], &identity.newest().id().0, &chain].concat();
+    let signer = Arc::new(HandshakeSigner(identity.newest().clone()));
+    Arc::new(CertifiedKey::new(vec![CertificateDer::from(public)], signer))
+}
+
+#[derive(Clone, Debug)]
+struct HandshakeSigner(NodeIdentity);
+
+impl SigningKey for HandshakeSigner {
+    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
+        offered.contains(&self.scheme()).then(|| Box::new(self.clone()) as Box<dyn Signer>)
+    }
+
+    fn algorithm(&self) -> SignatureAlgorithm {
+        SignatureAlgorithm::ED25519
+    }
+}
+
+impl Signer for HandshakeSigner {
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rustls::Error> {
+        Ok(self.0.sign(message).to_bytes().to_vec())
+    }
+
+    fn scheme(&self) -> SignatureScheme {
+        SignatureScheme::ED25519
+    }
 }
 
 /// Returns whether both ends negotiated multiplexing.
@@ -216,24 +315,24 @@ pub(crate) fn is_shared<S>(stream: &TlsStream<S>) -> bool {
     stream.get_ref().1.alpn_protocol() == Some(ALPN_SHARED)
 }
 
-/// Checks the protocol of a completed handshake, and identifies the peer.
-fn established<S>(stream: TlsStream<S>) -> Result<(NodeId, TlsStream<S>), TlsError> {
-    let (_, session) = stream.get_ref();
-    let fail = |error| TlsError::Handshake(io::Error::new(io::ErrorKind::InvalidData, error));
-    // rustls's own negotiation accepts a peer that offers no ALPN protocol at all.
-    if session.alpn_protocol() != Some(ALPN) && !is_shared(&stream) {
-        return Err(fail(rustls::Error::NoApplicationProtocol));
-    }
-    let key = session.peer_certificates().and_then(<[_]>::first);
-    let key = key.ok_or_else(|| fail(rustls::Error::NoCertificatesPresented))?;
-    let peer = node_id(&SubjectPublicKeyInfoDer::from(key.as_ref())).map_err(fail)?;
-    Ok((peer, stream))
+fn peer_chain<S>(stream: &TlsStream<S>) -> Result<KeyChain, rustls::Error> {
+    let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    chain_of(presented.ok_or(rustls::Error::NoCertificatesPresented)?)
 }
 
-/// Extracts the key from an Ed25519 SubjectPublicKeyInfo, and rejects any other kind.
-fn node_id(spki: &SubjectPublicKeyInfoDer<'_>) -> Result<NodeId, rustls::Error> {
-    let key = spki.strip_prefix(&SPKI_PREFIX[..]).and_then(|key| key.try_into().ok());
-    key.map(NodeId).ok_or(rustls::Error::InvalidCertificate(CertificateError::BadEncoding))
+/// Parses an Ed25519 SubjectPublicKeyInfo and any key chain after it. Rejects any other kind of key.
+fn chain_of(presented: &[u8]) -> Result<KeyChain, rustls::Error> {
+    let chain = match presented.strip_prefix(&SPKI_PREFIX[..]).and_then(<[u8]>::split_first_chunk) {
+        Some((key, [])) => Some(KeyChain::new(NodeId(*key))),
+        Some((key, chain)) => KeyChain::decode(chain).filter(|chain| chain.newest().0 == *key),
+        None => None,
+    };
+    chain.ok_or(rustls::Error::InvalidCertificate(CertificateError::BadEncoding))
+}
+
+fn wall() -> WallTime {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    WallTime(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// Converts a handshake error, recognizing this module's own key mismatch inside the rustls error.
@@ -259,22 +358,28 @@ struct Mismatch {
 #[derive(Debug)]
 struct PeerKey {
     provider: Arc<CryptoProvider>,
+    peers: Arc<PeerKeys>,
     expected: Option<NodeId>,
 }
 
 impl PeerKey {
-    fn new(provider: &Arc<CryptoProvider>, expected: Option<NodeId>) -> Self {
-        Self { provider: Arc::clone(provider), expected }
+    fn new(
+        provider: &Arc<CryptoProvider>,
+        peers: &Arc<PeerKeys>,
+        expected: Option<NodeId>,
+    ) -> Self {
+        Self { provider: Arc::clone(provider), peers: Arc::clone(peers), expected }
     }
 
     fn check(&self, key: &CertificateDer<'_>) -> Result<(), rustls::Error> {
-        let found = node_id(&SubjectPublicKeyInfoDer::from(key.as_ref()))?;
+        let chain = chain_of(key)?;
+        let found = chain.node();
         match self.expected {
             Some(expected) if expected != found => {
                 let mismatch = OtherError(Arc::new(Mismatch { expected, found }));
                 Err(rustls::Error::InvalidCertificate(CertificateError::Other(mismatch)))
             }
-            _ => Ok(()),
+            _ => self.peers.check(&chain, wall()).map_err(|_| CertificateError::Revoked.into()),
         }
     }
 }
@@ -312,7 +417,7 @@ macro_rules! verify_signatures {
         ) -> Result<HandshakeSignatureValid, rustls::Error> {
             verify_tls13_signature_with_raw_key(
                 message,
-                &SubjectPublicKeyInfoDer::from(key.as_ref()),
+                &SubjectPublicKeyInfoDer::from(&key[..key.len().min(SPKI_PREFIX.len() + 32)]),
                 signature,
                 &self.provider.signature_verification_algorithms,
             )

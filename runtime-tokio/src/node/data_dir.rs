@@ -1,7 +1,8 @@
 //! A node's data directory: its key, its record log, and detection of a restored or copied log.
 //!
 //! ```text
-//! identity.key        the Ed25519 seed, 32 bytes; readable only by the owner
+//! identity.key        the node's secret keys; readable only by the owner
+//! peer-keys           the newest keys of peers outside the mesh
 //! log.redb            the record log
 //! journal/            the consensus log and votes, if the node is in a cluster
 //! instance            fingerprints of the last trusted log file and of this file itself
@@ -48,13 +49,14 @@
 //! birth times, a copy that receives the inode numbers of the files that it replaces.
 
 use std::fs::{self, DirBuilder, File, Metadata, Permissions};
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
+use quorate_core::identity::Identity;
 use quorate_core::machine::NodeId;
 use tracing::{info, warn};
 
@@ -62,6 +64,7 @@ use super::Node;
 use crate::disk::files;
 use crate::disk::journal::Journal;
 use crate::disk::storage::{FILE_NAME, Storage, StorageError, Succession, discard_half_made};
+use crate::keys::file::{KeyFile, KeyFileError};
 use crate::node::content::shelf::{self, BlobStore};
 pub use old_journal::OldJournal;
 pub use secondary::home_of;
@@ -69,8 +72,8 @@ pub use secondary::home_of;
 mod old_journal;
 pub(crate) mod secondary;
 
-/// Name of the file that contains the node's secret seed.
-pub const IDENTITY_FILE: &str = "identity.key";
+/// Name of the file that contains the node's secret keys.
+pub const IDENTITY_FILE: &str = crate::keys::file::NAME;
 const INSTANCE_FILE: &str = "instance";
 /// Prefix of the file system ID in a fingerprint.
 const DISK: &str = " disk ";
@@ -104,9 +107,9 @@ pub enum DataDirError {
         /// The file's permission bits.
         mode: u32,
     },
-    /// The key file has the wrong length.
+    /// The key file is corrupt.
     #[error(
-        "{path} has {bytes} bytes, but a key has {SEED_BYTES}. Put back your own copy of the key; \
+        "{path} has {bytes} bytes, and is not a valid key file. Put back your own copy of the key; \
          Quorate's backups contain none. Without a copy, start a new node in an empty directory, \
          and `quorate remove` this one"
     )]
@@ -137,7 +140,8 @@ pub enum DataDirError {
 /// An open data directory. The lock on its record log gives this process exclusive access.
 #[derive(Debug)]
 pub struct DataDir {
-    /// The node's secret key seed.
+    /// The seed of the node's first key, or zeros if an external signer holds it. After a rotation,
+    /// the node connects and writes with a later key.
     pub seed: [u8; SEED_BYTES],
     /// The record log. No other process can open the directory while it is open.
     pub storage: Storage,
@@ -161,12 +165,13 @@ impl DataDir {
     /// users, or on an error of the file system or the record log.
     pub fn open(path: &Path, create: bool) -> Result<DataDir, DataDirError> {
         if let Some(home) = home_of(path) {
-            secondary::inherit_suspicion(&home, path)?;
-            return DataDir::open_secondary(path);
+            let keys = unlock(&home)?;
+            secondary::inherit_suspicion(&home, path, &keys)?;
+            return DataDir::open_secondary(path, keys);
         }
         let key = path.join(IDENTITY_FILE);
         if exists(&key)? {
-            return DataDir::open_existing(path, Role::Main);
+            return DataDir::open_existing(path, Role::Main, unlock(path)?);
         }
         discard_unfinished(path)?;
         if !create {
@@ -174,15 +179,42 @@ impl DataDir {
         }
         let mut seed = [0; SEED_BYTES];
         getrandom::fill(&mut seed).expect("the operating system's random number generator failed");
-        DataDir::make(path, seed, || replace(&key, &seed))
+        DataDir::make(path, (Identity::from_seed(seed), seed), || replace(&key, &seed))
+    }
+
+    /// Opens or creates the data directory of a node whose keys the caller supplies, usually from
+    /// [`Identity::from_signer`]. No secret is written to the directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory belongs to another node, and like [`open`](DataDir::open).
+    pub fn open_with_keys(path: &Path, identity: Identity) -> Result<DataDir, DataDirError> {
+        let (key, id) = (path.join(IDENTITY_FILE), identity.id());
+        let keys = (identity, [0; SEED_BYTES]);
+        if !exists(&key)? {
+            discard_unfinished(path)?;
+            let marker = || KeyFile::external(id).write(&key).map_err(|error| io_at(&key, error));
+            return DataDir::make(path, keys, marker);
+        }
+        match node_id(path)? {
+            found if found == id => DataDir::open_existing(path, Role::Main, keys),
+            found => {
+                let why = format!("this is the directory of node {found}, but the signer has {id}");
+                Err(io_at(path, io::Error::new(io::ErrorKind::InvalidInput, why)))
+            }
+        }
     }
 
     /// Opens a directory that already has a key.
-    fn open_existing(path: &Path, role: Role) -> Result<DataDir, DataDirError> {
+    fn open_existing(
+        path: &Path,
+        role: Role,
+        (keys, seed): Unlocked,
+    ) -> Result<DataDir, DataDirError> {
         discard_unfinished(path)?;
-        let seed = read_seed(&path.join(IDENTITY_FILE))?;
+
         let had_log = exists(&path.join(FILE_NAME))?;
-        let storage = open_log(path)?;
+        let storage = open_log(path)?.signed_by(keys);
         let instance = if had_log {
             instance(path)?
         } else {
@@ -211,11 +243,11 @@ impl DataDir {
     /// complete.
     fn make(
         path: &Path,
-        seed: [u8; SEED_BYTES],
+        (keys, seed): Unlocked,
         key: impl FnOnce() -> Result<(), DataDirError>,
     ) -> Result<DataDir, DataDirError> {
         make_private(path)?;
-        let storage = open_log(path)?;
+        let storage = open_log(path)?.signed_by(keys);
         if storage.next_position() > 0 {
             return Err(DataDirError::NoKey(path.to_owned()));
         }
@@ -288,7 +320,7 @@ pub fn node_id(path: &Path) -> Result<NodeId, DataDirError> {
     if !exists(&key)? {
         return Err(DataDirError::Missing(path.to_owned()));
     }
-    Ok(quorate_core::identity::Identity::from_seed(read_seed(&key)?).id())
+    KeyFile::read(&key).map(|file| file.node()).map_err(|error| key_error(key, error))
 }
 
 /// Marks the record log in the directory at `path` as up to date, so that later startups trust it.
@@ -465,18 +497,22 @@ fn metadata(path: &Path) -> Result<Metadata, DataDirError> {
     fs::metadata(path).map_err(|error| io_at(path, error))
 }
 
-fn read_seed(path: &Path) -> Result<[u8; SEED_BYTES], DataDirError> {
-    let mut file = File::open(path).map_err(|error| io_at(path, error))?;
-    if let Some(mode) = files::exposed(&file).map_err(|error| io_at(path, error))? {
-        return Err(DataDirError::Exposed { path: path.to_owned(), mode });
+/// A node's keys, and the seed of the first.
+pub(crate) type Unlocked = (Identity, [u8; SEED_BYTES]);
+
+/// Reads the keys in the data directory `dir`, which may need its TPM or keychain.
+fn unlock(dir: &Path) -> Result<Unlocked, DataDirError> {
+    let path = dir.join(IDENTITY_FILE);
+    KeyFile::read(&path).and_then(|file| file.unlock(dir)).map_err(|error| key_error(path, error))
+}
+
+fn key_error(path: PathBuf, error: KeyFileError) -> DataDirError {
+    match error {
+        KeyFileError::Io(error) => io_at(&path, error),
+        KeyFileError::Exposed(mode) => DataDirError::Exposed { path, mode },
+        KeyFileError::Corrupt(bytes) => DataDirError::NotAKey { path, bytes },
+        other => DataDirError::Io { path, error: io::Error::other(other) },
     }
-    let mut bytes = Vec::new();
-    let read = (&mut file).take(SEED_BYTES as u64 + 1).read_to_end(&mut bytes);
-    read.map_err(|error| io_at(path, error))?;
-    let length = file.metadata().map_err(|error| io_at(path, error))?.len();
-    let length = usize::try_from(length).unwrap_or(usize::MAX);
-    let not_a_key = DataDirError::NotAKey { path: path.to_owned(), bytes: length };
-    bytes.try_into().map_err(|_| not_a_key)
 }
 
 /// Atomically and durably writes a file that only its owner can read.

@@ -51,6 +51,9 @@ impl BlobReaders {
         match event {
             machine::Event::Read { peer, content, part } => {
                 let shelf = self.shelf.clone();
+                if shelf.as_ref().is_some_and(|shelf| shelf.delegate((peer, content, part))) {
+                    return;
+                }
                 actions.work(move || {
                     let bytes = shelf.and_then(|shelf| read_for_peer(&shelf, &content, part));
                     Command::Content(machine::Command::Read { peer, content, part, bytes })

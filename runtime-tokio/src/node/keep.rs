@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_core::entry::Link;
 use quorate_core::hash::Hash;
-use quorate_core::identity::{Identity, verify};
+use quorate_core::identity::verify;
 use quorate_core::invitation::Invitation;
 use quorate_core::machine::NodeId;
 use quorate_core::mirror::audit::EntryPosition;
@@ -20,8 +20,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::address::{Addresses, follow_listener};
 use super::capacity::Capacity;
+use super::content::shelf::BlobStore;
 use super::data_dir::OldJournal;
 use super::edge::entry_of;
+use super::keys::SharedKeys;
 use super::reader::SnapshotCache;
 use super::{Node, NodeCodec, NodeEdge, NodeError, NodeShared, RunningNode};
 use crate::disk::storage::Storage;
@@ -30,14 +32,14 @@ use crate::host::{self, Settings, Setup};
 use crate::net::Net;
 use crate::net::mux::WeakConnections;
 use crate::net::rooms::Rooms;
-use crate::net::tls;
 
 /// The parameters for starting the node of a mirrored store.
 #[derive(Debug)]
 pub(crate) struct MirroredStoreSetup<N: Net> {
     pub(crate) net: N,
     pub(crate) rooms: Rooms<N::Stream>,
-    pub(crate) seed: [u8; 32],
+    pub(crate) keys: Arc<SharedKeys>,
+    pub(crate) shelf: Arc<BlobStore>,
     pub(crate) storage: Storage,
     /// The advertised address of the process's listener, which may change.
     pub(crate) listener: Arc<Addresses>,
@@ -56,16 +58,18 @@ impl Node {
     pub(crate) async fn start_mirrored<N: Net>(
         store_setup: MirroredStoreSetup<N>,
     ) -> Result<(Node, RunningNode), NodeError> {
-        let MirroredStoreSetup { net, rooms, seed, storage, listener, founding } = store_setup;
+        let MirroredStoreSetup { net, rooms, keys, shelf, storage, listener, founding } =
+            store_setup;
         let room = endpoint_of(&founding.store());
         let address = listener.now().map(|address| format!("{address}/{room}"));
-        let identity = Identity::from_seed(seed);
+        let identity = keys.identity();
         let id = identity.id();
         let config = Config { identity, verify, address: address.clone(), suspect: false };
         let mut machine = Machine::new(config);
         let suspect = Arc::default();
         machine.keep_only();
-        let edge = NodeEdge::new(OldJournal::default(), Arc::clone(&suspect), None);
+        let edge =
+            NodeEdge::new(OldJournal::default(), Arc::clone(&suspect), Some(Arc::clone(&shelf)));
         let (catching_up, moves) = (edge.catching_up(), edge.subscribe_changes());
         let setup = Setup {
             machine,
@@ -73,7 +77,7 @@ impl Node {
             net,
             rooms,
             codec: NodeCodec,
-            identity: tls::Identity::from_seed(&seed)?,
+            identity: keys.tls.clone(),
             storage,
             journal: None,
             settings: Settings { room: Some(room.clone()), ..Settings::default() },
@@ -95,7 +99,9 @@ impl Node {
             moments,
             keep_history: None,
             recorder_limit: None,
-            shelf: None,
+            shelf: Some(shelf),
+            keys,
+            provider_ttl: std::sync::OnceLock::new(),
             keeping: crate::node::content::BlobRetention::default(),
             blob_cache: crate::node::content::Cache::default(),
             connections: WeakConnections::default(),
@@ -155,11 +161,18 @@ impl Node {
         Ok(self.handle.query(|machine, _| machine.peers().iter().any(|peer| peer.open)).await?)
     }
 
-    /// Admits a mirror to the store unless it is already a member, so that it can connect and
-    /// replicate.
-    pub(crate) async fn admit_mirror(&self, mirror: NodeId) -> Result<(), NodeError> {
+    /// Admits a mirror to the store unless it is known there, so that it can connect and replicate.
+    /// With `readmit`, also admits one that was removed, if this node may.
+    pub(crate) async fn admit_mirror(
+        &self,
+        mirror: NodeId,
+        readmit: bool,
+    ) -> Result<(), NodeError> {
         let is_member = move |machine: &Machine| {
-            machine.store().is_some_and(|store| store.membership().get(&mirror).is_some())
+            machine.store().map(Store::membership).is_some_and(|members| {
+                members.get(&mirror).is_some()
+                    && !(readmit && members.may_readmit(&machine.id(), &mirror))
+            })
         };
         if !self.handle.query(move |machine, _| is_member(machine)).await? {
             self.write(vec![Change::Mirror { node: mirror }]).await?;
@@ -216,13 +229,26 @@ impl Node {
             targets.iter().map(position).collect::<Vec<Option<u64>>>()
         };
         let positions = self.handle.query(move |machine, _| read(machine)).await?;
-        let (sender, receiver) = oneshot::channel();
         // Map a missing entry to a log position that cannot exist.
-        let to_load = positions.into_iter().map(|position| position.unwrap_or(u64::MAX)).collect();
-        self.handle
-            .with_edge(move |_, actions| actions.load(to_load, |found| drop(sender.send(found))))
-            .await?;
-        let found = receiver.await.map_err(|_| NodeError::Stopped)?;
+        let found =
+            self.records(positions.into_iter().map(|at| at.unwrap_or(u64::MAX)).collect()).await?;
         Ok(found.into_iter().map(|record| record.and_then(entry_of)).collect())
+    }
+
+    /// Reads the encoded records at these log positions. A deleted or corrupt one is `None`.
+    pub(crate) async fn records(
+        &self,
+        positions: Vec<u64>,
+    ) -> Result<Vec<Option<Bytes>>, NodeError> {
+        let (sender, receiver) = oneshot::channel();
+        self.handle
+            .with_edge(move |_, actions| actions.load(positions, |found| drop(sender.send(found))))
+            .await?;
+        receiver.await.map_err(|_| NodeError::Stopped)
+    }
+
+    /// Returns a counter that advances whenever the store changes.
+    pub(crate) fn changes(&self) -> tokio::sync::watch::Receiver<u64> {
+        self.about.moves.clone()
     }
 }

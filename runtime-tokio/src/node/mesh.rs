@@ -181,6 +181,22 @@ impl Node {
         Ok(self.handle.peek(Machine::is_large).await?)
     }
 
+    /// Sets the time to live of this node's provider announcements, between a minute and a day. Stores
+    /// that are opened later use the first value that was set.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`NodeError::Stopped`] if the node has stopped.
+    pub async fn set_provider_ttl(&self, ttl: Duration) -> Result<(), NodeError> {
+        let _ = self.about.provider_ttl.set(ttl);
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        Ok(self.command(Command::Providers(quorate_core::providers::Command::Ttl(ttl_ms))).await?)
+    }
+
+    pub(crate) fn provider_ttl(&self) -> Option<Duration> {
+        self.about.provider_ttl.get().copied()
+    }
+
     /// Announces to all members that this node publishes events on exactly these subjects.
     ///
     /// # Errors

@@ -31,6 +31,7 @@ pub mod content;
 pub mod data_dir;
 mod edge;
 pub(crate) mod keep;
+pub mod keys;
 pub mod leadership;
 pub mod lifecycle;
 pub mod lock;
@@ -91,6 +92,9 @@ pub struct Node {
 #[derive(Debug)]
 struct NodeShared {
     id: NodeId,
+    /// The keys of the process, which all of its nodes share.
+    keys: Arc<keys::SharedKeys>,
+    provider_ttl: std::sync::OnceLock<std::time::Duration>,
     listens: Option<String>,
     addresses: Arc<Addresses>,
     /// Whether the record log was found to be rolled back or corrupt.

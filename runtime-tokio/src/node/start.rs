@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_core::cluster;
 use quorate_core::handshake::feature;
-use quorate_core::identity::{Identity, verify};
+use quorate_core::identity::verify;
 use quorate_core::node::{Command, Config, Node as Machine};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -16,6 +16,7 @@ use tracing::warn;
 use super::address::{Addresses, follow_listener, follow_machine};
 use super::capacity::{self, Capacity};
 use super::data_dir::{DataDir, OldJournal};
+use super::keys::SharedKeys;
 use super::long::keep::reconcile_blobs;
 use super::progress::Progress;
 use super::reader::SnapshotCache;
@@ -106,6 +107,8 @@ pub(crate) struct SharedListener {
     pub(crate) keeping: BlobRetention,
     /// The memory limit for all stores of the process.
     pub(crate) capacity: Arc<Capacity>,
+    /// The keys of the node that owns the listener.
+    pub(crate) keys: Arc<SharedKeys>,
 }
 
 impl SharedListener {
@@ -235,7 +238,12 @@ impl Node {
         }
         settings.listen.clone_from(&listens);
         settings.room = room.as_ref().map(|room| room.name.clone()).or(settings.room);
-        let (memory_bytes, identity) = (settings.memory_bytes, Identity::from_seed(seed));
+        let keys = match &room {
+            Some(room) => Arc::clone(&room.keys),
+            None => SharedKeys::new(storage.keys(), seed)?,
+        };
+        let (memory_bytes, identity, is_main) =
+            (settings.memory_bytes, keys.identity(), room.is_none());
         let id = identity.id();
         let (suspicion, shelf) = (Arc::new(watch::Sender::new(suspect)), shelf.map(Arc::new));
         let config = Config { identity, verify, address: address.clone(), suspect };
@@ -246,7 +254,7 @@ impl Node {
         let edge = NodeEdge::new(old_journal, Arc::clone(&suspicion), shelf.clone());
         let edge = edge.with_progress(progress, storage.next_position());
         let (catching_up, moves) = (edge.catching_up(), edge.subscribe_changes());
-        let identity = tls::Identity::from_seed(&seed)?;
+        let identity = keys.tls.clone();
         // A node that shares a listener also relies on the relay service of the listener's owner.
         let dialler = || dialler(outside.clone(), identity.clone(), rooms.clone(), &settings);
         let (relay, connections) = (listens.is_some().then(dialler), rooms.lines.downgrade());
@@ -274,6 +282,8 @@ impl Node {
         let follower = follow_address(everywhere, room, &addresses, &handle);
         let about = Arc::new(NodeShared {
             id,
+            keys,
+            provider_ttl: std::sync::OnceLock::new(),
             listens,
             addresses,
             suspect: suspicion,
@@ -289,6 +299,7 @@ impl Node {
             connections,
         });
         let node = Node { handle, about };
+        node.follow_keys(is_main).await?;
         node.spawn_store_tasks();
         let relay = relay.map(|relay| tokio::spawn(relay::serve(relay, node.clone())));
         let relay = relay.map(AbortOnDropHandle::new);

@@ -6,13 +6,14 @@
 //! A page stores all its keys in one contiguous buffer and all its values in another. A caller that
 //! prints or compares a million keys can borrow them in place ([`Rows`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_core::dag::{Kind, SlotName};
 use quorate_core::entry::{Entry, Op};
 use quorate_core::hash::Hash;
+use quorate_core::mirror::inventory::Item as InventoryItem;
 use quorate_core::reference::Reference;
 use quorate_core::seal::Plain;
 use quorate_core::sigchain::ChainPosition;
@@ -301,6 +302,31 @@ impl Snapshot {
     pub async fn references(&self) -> Result<BTreeMap<Hash, Reference>, NodeError> {
         let rows = self.referring_rows().await?;
         Ok(rows.iter().filter_map(|row| reference_in(&row)).map(|one| (one.content, one)).collect())
+    }
+
+    /// Returns each current reference to a blob with the entry that has it, for a mirror's inventory.
+    pub(crate) async fn inventory(&self) -> Result<BTreeSet<InventoryItem>, NodeError> {
+        let (rows, mut items) = (self.referring_rows().await?, BTreeSet::new());
+        let mut rows = rows.iter();
+        for name in self.dag.referring() {
+            for write in self.dag.heads(name).iter().filter(|write| write.kind == Kind::Refer) {
+                let (author, seq) =
+                    (self.chains.chain(write.place.author).author(), write.place.seq);
+                let reference = reference_in(&rows.next().expect("each reference has a row"));
+                items.extend(reference.map(|it| InventoryItem {
+                    content: it.content,
+                    bytes: it.bytes,
+                    author,
+                    seq,
+                }));
+            }
+        }
+        Ok(items)
+    }
+
+    /// Returns whether this snapshot includes the item's entry, or knows that it is invalid.
+    pub(crate) fn has_seen(&self, item: &InventoryItem) -> bool {
+        item.is_seen_in(&self.chains)
     }
 
     /// Returns the keys that refer to a blob whose hash satisfies `is_wanted`.

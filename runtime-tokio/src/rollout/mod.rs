@@ -62,7 +62,7 @@ use crate::host::handle::{Handle, Stopped};
 use crate::host::{HostError, Running, Settings as Limits, Setup, Starting};
 use crate::net::TokioNet;
 use crate::net::rooms::Rooms;
-use crate::net::tls::{Identity as TlsIdentity, TlsError};
+use crate::net::tls::TlsError;
 use crate::node::Node;
 
 use artifact::{ArtifactError, Depot};
@@ -193,6 +193,10 @@ impl Rollout {
         settings.fit(me)?;
         let key = match &settings.key {
             Some(file) => file.read()?,
+            // An external signer reveals no seed.
+            None if seed == [0; 32] => {
+                keys::of_node(&node.identity().derive("quorate 2026 relay key", &[]))
+            }
             None => keys::of_node(&seed),
         };
         let storage = open(&dir)?;
@@ -200,12 +204,12 @@ impl Rollout {
         let depot = Depot::open(&dir, depot.place.clone(), depot.max_bytes)?;
         let (edge, ends) = RolloutEdge::new();
         let setup = Setup {
-            machine: Quorum::new(config(&settings, seed)),
+            machine: Quorum::new(config(&settings, node.identity())),
             edge,
             net: TokioNet,
             rooms: Rooms::default(),
             codec: RolloutCodec,
-            identity: TlsIdentity::from_seed(&seed)?,
+            identity: node.tls_identity(),
             storage,
             journal: None,
             settings: Limits::default(),
@@ -411,10 +415,10 @@ fn pool_settings(
     }
 }
 
-fn config(settings: &Settings, seed: [u8; 32]) -> Config {
+fn config(settings: &Settings, identity: Identity) -> Config {
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     Config {
-        identity: Identity::from_seed(seed),
+        identity,
         network: settings.network.clone(),
         maintainers: settings.maintainers.clone(),
         nodes: settings.nodes.clone(),

@@ -155,7 +155,7 @@ impl Process {
                 tokio::spawn(async move {
                     if is_old {
                         let (peer, stream) = identity.accept(stream).await.unwrap();
-                        let mut stream = Stream::own(stream, peer, rooms.lines.clone());
+                        let mut stream = Stream::own(&identity, stream, peer, rooms.lines.clone());
                         let room = read_endpoint_name(&mut stream).await.ok().unwrap();
                         let (addr, at) = (String::new(), String::new());
                         let connected = Connected { peer, stream, addr, at, dialled: None };

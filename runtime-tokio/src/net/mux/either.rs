@@ -12,6 +12,7 @@ use tokio_rustls::TlsStream;
 
 use super::{Connections, MuxStream, Priority};
 use crate::net::tally::Tally;
+use crate::net::tls::{Expiry, Identity};
 use crate::net::upload::UploadSlot;
 
 /// A byte stream to an authenticated node. It is one stream of a shared connection or, if the peer
@@ -26,6 +27,8 @@ enum Kind<S> {
 /// A dedicated connection for one stream. Per-message priorities have no effect on it.
 struct Dedicated<S> {
     stream: TlsStream<S>,
+    /// `None` once one of the connection's keys has been replaced.
+    expiry: Option<Expiry>,
     class: Class,
     peer: NodeId,
     lines: Connections,
@@ -37,9 +40,15 @@ struct Dedicated<S> {
 }
 
 impl<S> Stream<S> {
-    pub(crate) fn own(stream: TlsStream<S>, peer: NodeId, lines: Connections) -> Stream<S> {
+    pub(crate) fn own(
+        identity: &Identity,
+        stream: TlsStream<S>,
+        peer: NodeId,
+        lines: Connections,
+    ) -> Stream<S> {
         let (class, slot) = (Class::default(), lines.upload_slot(peer));
         Stream(Kind::Own(Box::new(Dedicated {
+            expiry: Some(identity.expiry(&stream)),
             stream,
             class,
             peer,
@@ -147,6 +156,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Dedicated<S> {
         cx: &mut Context<'_>,
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.expiry.take_if(|expiry| expiry.as_mut().poll(cx).is_ready());
+        if self.expiry.is_none() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         let before = out.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, out);
         if let Some(tally) = &self.tally {

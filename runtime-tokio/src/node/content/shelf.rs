@@ -17,15 +17,17 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use quorate_core::content::shape::{
     BLOCK_GROUPS, GROUP_BYTES, MAX_CONTENT_BYTES, Part, Shape, hashes,
 };
 use quorate_core::hash::Hash;
+use quorate_core::machine::NodeId;
 use quorate_core::reference::Reference;
 use quorate_core::tree;
+use tokio::sync::mpsc;
 use tracing::warn;
 
 use crate::disk::files;
@@ -57,7 +59,12 @@ pub struct BlobStore {
     lacking: AtomicU64,
     /// The missing blobs whose last fetch failed.
     unavailable: Mutex<BTreeSet<Hash>>,
+    /// On a mirror, the task that answers peers' reads, since the blob may be in a bucket.
+    server: OnceLock<mpsc::UnboundedSender<PeerRead>>,
 }
+
+/// A peer's request for a part of a blob.
+pub(crate) type PeerRead = (NodeId, Hash, Part);
 
 #[derive(Debug, Default)]
 struct BlobIndex {
@@ -102,6 +109,7 @@ impl BlobStore {
             next_new: AtomicU64::new(0),
             lacking: AtomicU64::new(0),
             unavailable: Mutex::default(),
+            server: OnceLock::new(),
         })
     }
 
@@ -111,6 +119,19 @@ impl BlobStore {
 
     fn path(&self, content: &Hash, ending: &str) -> PathBuf {
         self.dir.join(content.to_string()).with_extension(ending)
+    }
+
+    /// Sends all reads of peers to the returned receiver from now on. The state machine limits how
+    /// many are outstanding.
+    pub(crate) fn take_over_reads(&self) -> mpsc::UnboundedReceiver<PeerRead> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        assert!(self.server.set(sender).is_ok(), "one task answers the reads");
+        receiver
+    }
+
+    /// Passes a read on, and returns `true`, if another task has taken the reads over.
+    pub(crate) fn delegate(&self, read: PeerRead) -> bool {
+        self.server.get().is_some_and(|server| server.send(read).is_ok())
     }
 
     /// Returns the hash and size in bytes of every complete blob.
@@ -296,7 +317,7 @@ impl BlobStore {
 }
 
 /// Parses a file name as a blob hash.
-fn parse_hash(name: &str) -> Option<Hash> {
+pub(crate) fn parse_hash(name: &str) -> Option<Hash> {
     // Reuse the strict parser of references, which also contain a hash as text.
     Reference::read(format!("quorate-content-1:{name}:1").as_bytes()).map(|one| one.content)
 }

@@ -11,8 +11,8 @@ use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
 use super::{
-    DataDir, DataDirError, IDENTITY_FILE, INSTANCE_FILE, Instance, Role, exists, instance, io_at,
-    read_seed, replace,
+    DataDir, DataDirError, IDENTITY_FILE, INSTANCE_FILE, Instance, Role, Unlocked, exists,
+    instance, io_at, replace,
 };
 use crate::disk::files;
 use crate::disk::storage::{FILE_NAME, StorageError};
@@ -32,11 +32,15 @@ pub fn home_of(path: &Path) -> Option<PathBuf> {
 }
 
 /// Makes the store at `path` suspect if the node's directory `home` is a copy, for a command that opens only the store.
-pub(super) fn inherit_suspicion(home: &Path, path: &Path) -> Result<(), DataDirError> {
+pub(super) fn inherit_suspicion(
+    home: &Path,
+    path: &Path,
+    keys: &Unlocked,
+) -> Result<(), DataDirError> {
     if !is_unmarked_copy(home)? {
         return Ok(());
     }
-    match DataDir::open_existing(home, Role::Main) {
+    match DataDir::open_existing(home, Role::Main, keys.clone()) {
         // Opening the node's directory has marked every store as suspect.
         Ok(_) => Ok(()),
         // Another process is rewriting the node's `instance` file, or is about to mark the stores.
@@ -112,17 +116,17 @@ impl DataDir {
     }
 
     /// Creates the directory of a secondary store that this node has never written to.
-    pub(crate) fn create_secondary(home: &Path, path: &Path) -> Result<DataDir, DataDirError> {
-        DataDir::make(path, read_seed(&home.join(IDENTITY_FILE))?, || link_key(path))
+    pub(crate) fn create_secondary(path: &Path, keys: Unlocked) -> Result<DataDir, DataDirError> {
+        DataDir::make(path, keys, || link_key(path))
     }
 
     /// Opens the directory of a secondary store while the node's own is open. A missing one is created as a key without
     /// a log, which is suspect at whatever point the process dies.
-    pub(crate) fn open_secondary(path: &Path) -> Result<DataDir, DataDirError> {
+    pub(crate) fn open_secondary(path: &Path, keys: Unlocked) -> Result<DataDir, DataDirError> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
         made.map_err(|error| io_at(path, error))?;
         link_key(path)?;
-        DataDir::open_existing(path, Role::Secondary)
+        DataDir::open_existing(path, Role::Secondary, keys)
     }
 }
 

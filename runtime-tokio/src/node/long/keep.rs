@@ -49,7 +49,7 @@ const SCOUTS: u64 = 32;
 const SCOUTING: (u32, u32) = (6, 60);
 
 /// Notifies the state machine whether it can serve a blob.
-pub(super) async fn set_served(handle: &Handle<NodeEdge>, content: Hash, keeps: bool) {
+pub(crate) async fn set_served(handle: &Handle<NodeEdge>, content: Hash, keeps: bool) {
     // Ignore the error: a stopped node serves nothing.
     let _ = handle.command(Command::Content(Tell::Keeps { content, keeps })).await;
 }
@@ -249,7 +249,7 @@ impl Drop for PauseOnDrop {
 }
 
 /// Fetches a whole blob into the blob store.
-async fn fetch(
+pub(crate) async fn fetch(
     handle: Handle<NodeEdge>,
     shelf: Arc<BlobStore>,
     (content, shape): (Hash, Shape),

@@ -18,7 +18,7 @@
 //! ```
 
 mod fetching;
-pub(super) mod keep;
+pub(crate) mod keep;
 
 use std::io;
 use std::ops::Range;

@@ -17,6 +17,7 @@ use quorate_core::membership::State;
 use quorate_core::node::secondary::members::{Action, Mesh, Reconciler};
 use quorate_core::node::secondary::{Opening, is_kept};
 use quorate_core::node::{Contact, Node as Machine};
+use quorate_core::store::Change;
 use quorate_core::ticket::{MAX_TICKET_CONTACTS, Ticket};
 use tokio::sync::{Mutex, watch};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -32,7 +33,7 @@ use crate::clock::Clock;
 use crate::disk::files;
 use crate::disk::open_files;
 use crate::host::wall;
-use crate::net::rooms::Rooms;
+use crate::net::rooms::{self, Rooms};
 use crate::net::{Net, TokioNet};
 use crate::node::data_dir::{DataDir, DataDirError, outdate_copies, secondary, trust_once_whole};
 use crate::node::keep::endpoint_of;
@@ -43,6 +44,8 @@ use crate::node::{Node, NodeError, RunningNode, SharedListener};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before retrying a store that failed to open.
 const OPEN_RETRY: Duration = Duration::from_secs(10);
+/// Interval at which the members of all stores are checked although the main store is unchanged.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for writing an invitation or a removal. After a timeout, the write is retried later.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
 /// Number of stores closed concurrently, since each waits for the disk.
@@ -90,6 +93,7 @@ pub(super) struct StoreReconciler {
     failed: BTreeMap<Hash, (Instant, String)>,
     ends: declared::Ends,
     clock: Clock,
+    rechecked: Instant,
 }
 
 /// Closes a store. Returns the error on which it stopped, if any.
@@ -157,6 +161,7 @@ impl StoreReconciler {
             failed: BTreeMap::new(),
             ends: BTreeMap::new(),
             clock: Clock::start(),
+            rechecked: Instant::now(),
         })
     }
 
@@ -179,6 +184,13 @@ impl StoreReconciler {
         }
         if let Err(error) = self.propagate_rollback().await {
             warn!(%error, "cannot mark all stores as rolled back");
+        }
+        // A store's own members change too, as when a fork is found, and may then need an approval.
+        if self.rechecked.elapsed() >= RECHECK_INTERVAL {
+            self.rechecked = Instant::now();
+            let may_owe =
+                self.mesh.has_rotated_keys() || self.mesh.mirror_contacts().next().is_some();
+            self.open.values_mut().for_each(|open| open.reconciled &= !may_owe);
         }
         let me = self.node.id();
         let belongs = self.mesh.own_state != Some(State::Removed);
@@ -230,10 +242,10 @@ impl StoreReconciler {
     /// Creates and declares a store. The directory is created first, so a creator that does not
     /// find it knows that it was lost.
     pub(super) async fn make(&mut self, declared: &Declared) -> Result<Node, StoresError> {
-        let (home, path) = (self.home.clone(), directory(&self.home, declared));
+        let (keys, path) = (self.node.unlocked(), directory(&self.home, declared));
         self.check_open_files()?;
         let at = path.clone();
-        let data = blocking(&path, move || DataDir::create_secondary(&home, &at)).await?;
+        let data = blocking(&path, move || DataDir::create_secondary(&at, keys)).await?;
         if let Err(error) = declared::declare(&self.node, declared).await {
             if matches!(error, NodeError::Write(_) | NodeError::Full { .. }) {
                 // Nothing was declared. An empty directory that remains does no harm.
@@ -327,11 +339,8 @@ impl StoreReconciler {
 
     /// Returns the other members' addresses for a store's endpoint.
     fn contacts(&self, declared: &Declared) -> Vec<Contact> {
-        let room = endpoint_of(&declared.founding.store());
-        let contacts = self.mesh.contacts(declared).map(|Contact { node, address }| Contact {
-            node: *node,
-            address: format!("{address}/{room}"),
-        });
+        let store = declared.founding.store();
+        let contacts = self.mesh.contacts(declared).map(|contact| at_endpoint(contact, &store));
         contacts.collect()
     }
 
@@ -365,8 +374,15 @@ impl StoreReconciler {
         let (rooms, keep_history) = (self.rooms.clone(), self.node.keeps_history());
         let retention = self.node.blob_retention();
         let (name, capacity) = (endpoint_of(&store), self.node.capacity());
-        let room =
-            SharedListener { rooms, name, listener, keep_history, keeping: retention, capacity };
+        let room = SharedListener {
+            rooms,
+            name,
+            listener,
+            keep_history,
+            keeping: retention,
+            capacity,
+            keys: self.node.shared_keys(),
+        };
         // Use a root span, because the store outlives the request that opens it.
         let span = info_span!(parent: None, "store", store = declared.name);
         let (node, running) = Node::start_in(room, opened).instrument(span).await?;
@@ -376,10 +392,14 @@ impl StoreReconciler {
             // A ticket without contacts indicates to the store's creator that there are no peers to
             // wait for.
             let max_contacts = if opening == Opening::Found { 0 } else { MAX_TICKET_CONTACTS };
-            let contacts = contacts.iter().take(max_contacts).cloned().collect();
+            let mirrors = self.mesh.mirror_contacts().map(|mirror| at_endpoint(mirror, &store));
+            let contacts = contacts.iter().cloned().chain(mirrors).take(max_contacts).collect();
             node.join(Ticket { founding, contacts, invitation }).await?;
         }
         node.connect_to(contacts).await?;
+        if let Some(ttl) = self.node.provider_ttl() {
+            node.set_provider_ttl(ttl).await?;
+        }
         tokio::spawn(trust_once_whole(node.clone(), store_dir.clone()));
         info!(store = declared.name, "opened a store");
         let opened = Opened { node: node.clone(), data: store_dir };
@@ -423,6 +443,20 @@ impl StoreReconciler {
             match action {
                 Action::Command(command) => node.command(command).await?,
                 Action::Invite(changes) => drop(timeout(WRITTEN_WITHIN, node.write(changes)).await),
+                Action::MeetMirror(main) => {
+                    node.connect_to(vec![at_endpoint(&main, store)]).await?
+                }
+                Action::RemoveMirror(mirror) => {
+                    let removed = node.write(vec![Change::Remove { node: mirror }]);
+                    drop(timeout(WRITTEN_WITHIN, removed).await);
+                }
+                Action::Approve { invite, replaces, source } => {
+                    let Some(chain) = self.node.key_chain_at(source).await? else { continue };
+                    let invitation = invite.map(|node| Change::Invite { node });
+                    let changes =
+                        invitation.into_iter().chain([Change::NewKey { replaces, chain }]);
+                    drop(timeout(WRITTEN_WITHIN, node.write(changes.collect())).await);
+                }
                 Action::RecordEnd { member, height } => {
                     let recorded = declared::end(&self.node, store, member, height);
                     drop(timeout(WRITTEN_WITHIN, recorded).await);
@@ -505,4 +539,10 @@ fn link(name: &Path, target: &Path) -> io::Result<()> {
     }
     files::remove(name)?;
     symlink(target, name)
+}
+
+/// Returns the address of `store` at the node whose main store is at `main`.
+fn at_endpoint(main: &Contact, store: &Hash) -> Contact {
+    let (listener, _) = rooms::split(&main.address);
+    Contact { node: main.node, address: format!("{listener}/{}", endpoint_of(store)) }
 }

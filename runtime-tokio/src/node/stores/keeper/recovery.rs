@@ -27,16 +27,16 @@ impl StoreReconciler {
             node_restored: self.restored,
         };
         self.remember(declared)?;
-        let (home, at) = (self.home.clone(), path.clone());
+        let (keys, at) = (self.node.unlocked(), path.clone());
         let open = move || {
             if DataDir::has_secondary(&at)? {
-                let data = DataDir::open_secondary(&at)?;
+                let data = DataDir::open_secondary(&at, keys)?;
                 let directory = if data.suspect { Directory::Suspect } else { Directory::Current };
                 return Ok((data, Facts { directory, ..missing }.opening()));
             }
             let data = match missing.opening() {
-                Opening::Join => DataDir::create_secondary(&home, &at)?,
-                _ => DataDir::open_secondary(&at)?,
+                Opening::Join => DataDir::create_secondary(&at, keys)?,
+                _ => DataDir::open_secondary(&at, keys)?,
             };
             Ok((data, missing.opening()))
         };

@@ -1,0 +1,66 @@
+//! A node's secret keys at rest: the key [`file`], its [`protection`] by a TPM or the system's
+//! keychain, and the text forms of public keys.
+//!
+//! To rotate a key, see [`Node::rotate_key`](crate::Node::rotate_key).
+
+pub mod file;
+pub mod protection;
+
+use quorate_core::keys::KeyChain;
+use quorate_core::machine::NodeId;
+use quorate_core::ticket;
+
+/// The prefix of a `did:key` identifier in base58.
+const DID_PREFIX: &str = "did:key:z";
+/// The multicodec prefix of an Ed25519 public key.
+const ED25519_CODEC: [u8; 2] = [0xed, 0x01];
+/// The prefix of the text that asks other members to approve a key.
+const REQUEST_PREFIX: &str = "quorate-key1";
+
+/// Returns the `did:key` form of a public key or node ID.
+#[must_use]
+pub fn to_did(key: &NodeId) -> String {
+    format!("{DID_PREFIX}{}", bs58::encode([&ED25519_CODEC[..], &key.0].concat()).into_string())
+}
+
+/// Parses the `did:key` form of an Ed25519 key, with or without a fragment.
+#[must_use]
+pub fn from_did(text: &str) -> Option<NodeId> {
+    let digits = text.trim().strip_prefix(DID_PREFIX)?.split('#').next()?;
+    let mut bytes = [0; 34];
+    let length = bs58::decode(digits).onto(&mut bytes[..]).ok()?;
+    bytes[..length].strip_prefix(&ED25519_CODEC)?.try_into().ok().map(NodeId)
+}
+
+/// Returns the text with which other members [approve](crate::Node::approve_key) a new key. It is
+/// not secret.
+#[must_use]
+pub fn to_request(chain: &KeyChain) -> String {
+    format!("{REQUEST_PREFIX}{}", ticket::to_text(chain.encode()))
+}
+
+/// Parses and verifies the output of [`to_request`]. Ignores case and spaces.
+#[must_use]
+pub fn from_request(text: &str) -> Option<KeyChain> {
+    KeyChain::decode(&ticket::from_text(ticket::letters(text).strip_prefix(REQUEST_PREFIX)?)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::identity::Identity;
+
+    use super::*;
+
+    #[test]
+    fn did_key_matches_the_specification() {
+        // The first Ed25519 test vector of the did:key method has a seed of zeros.
+        let (key, did) = (
+            Identity::from_seed([0; 32]).id(),
+            "did:key:z6MkiTBz1ymuepAQ4HEHYSF1H8quG5GLVVQR3djdX3mDooWp",
+        );
+        assert_eq!((to_did(&key).as_str(), from_did(did)), (did, Some(key)));
+        assert_eq!(from_did(&format!("{did}#{}", &did[8..])), Some(key));
+        assert_eq!(from_did(&did[..did.len() - 1]), None);
+        assert_eq!(from_did("did:key:zQ3shokFTS3brHcDQrn82RUDfCZESWL1ZdCEJwekUDPQiYBme"), None);
+    }
+}

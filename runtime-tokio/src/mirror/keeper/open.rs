@@ -1,0 +1,212 @@
+//! Opens a mirrored store: on demand, and from the bucket if its log is not on this disk.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use quorate_core::hash::Hash;
+use quorate_core::machine::NodeId;
+use quorate_core::node::Node as Machine;
+use quorate_core::store::Founding;
+use tokio::net::TcpStream;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{debug, error, warn};
+
+use super::{
+    FailedStore, KeepError, MirrorContext, MirrorReconciler, OpenParams, ServedStore, in_thread,
+};
+use crate::disk::open_files;
+use crate::mirror::blobs::{MirroredBlobs, restore_inventory};
+use crate::mirror::bucket::Bucket;
+use crate::mirror::listing::{self, Request};
+use crate::mirror::wall::{has_log, quarantine_log};
+use crate::net::TokioNet;
+use crate::net::link::Connected;
+use crate::net::streams::Stream;
+use crate::node::Node;
+use crate::node::content::shelf::{BlobStore, parse_hash};
+use crate::node::keep::{MirroredStoreSetup, endpoint_of};
+
+/// Initial delay before retrying a store that failed to open. It doubles with each failure.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Maximum number of times that the retry delay doubles.
+const MAX_DOUBLINGS: u32 = 6;
+/// Minimum interval between two uploads of a store's new entries.
+const UPLOAD_INTERVAL: Duration = Duration::from_secs(2);
+
+impl MirrorReconciler {
+    /// Opens a store if it is dormant, or its opening is still pending.
+    pub(super) async fn wake(&mut self, store: &Hash) {
+        if let Some(desired) = self.wishes.take(store) {
+            self.apply(*store, desired).await;
+        }
+        if !self.dormant.contains_key(store) {
+            return;
+        }
+        if open_files::are_scarce() {
+            return warn!(%store, "cannot open a store: this process is close to its limit on open files");
+        }
+        if let Some(plan) = self.dormant.remove(store) {
+            self.open(plan, 0).await;
+        }
+    }
+
+    /// Handles a connection to an endpoint that is not open, which may be a dormant store's.
+    pub(super) async fn on_connection(&mut self, mut connected: Connected<TcpStream>) {
+        let endpoint = std::mem::replace(&mut connected.addr, connected.at.clone());
+        let Some(first) = parse_hash(&format!("{endpoint:0<64}")) else { return };
+        let next = self.dormant.range(first..).next().map(|(store, _)| *store);
+        if let Some(store) = next.filter(|store| endpoint_of(store) == endpoint) {
+            self.wake(&store).await;
+        }
+        let endpoints = self.context.rooms.doors.clone();
+        tokio::spawn(async move { endpoints.enter_only(&endpoint, connected).await });
+    }
+
+    /// Answers a request about a store's blobs in `answers`, if the peer is a member of that store.
+    pub(super) async fn on_blob_request(
+        &mut self,
+        (peer, store, request, stream): (NodeId, Hash, Request, Stream),
+        answers: &mut JoinSet<()>,
+    ) {
+        self.wake(&store).await;
+        let Some(served) = self.served.get(&store) else { return };
+        let (node, blobs) = (served.node.clone(), Arc::clone(&served.blobs));
+        answers.spawn(async move {
+            let is_member =
+                move |it: &Machine| it.store().is_some_and(|it| it.membership().is_active(&peer));
+            if node.query(is_member).await.unwrap_or(false) {
+                let _ = timeout(listing::TIMEOUT, listing::answer(&blobs, request, stream)).await;
+            }
+        });
+    }
+
+    /// Opens a store, and schedules a retry if that fails. A corrupt log is quarantined and
+    /// replaced by an empty one, since the store's members can supply the data again.
+    pub(super) async fn open(&mut self, plan: OpenParams, tries: u32) {
+        let store = plan.founding.store();
+        let mut started = self.start_node(plan.clone()).await;
+        if let Err(error) = &started
+            && error.is_damage()
+        {
+            warn!(%store, %error, "a store's record log is corrupt: quarantining it and fetching the store again");
+            let store_dir = self.store_dir(&store);
+            started = match in_thread(move || quarantine_log(&store_dir)).await {
+                Ok(()) => self.start_node(plan.clone()).await,
+                failed => failed,
+            };
+        }
+        if let Err(error) = started {
+            let pause = RETRY_DELAY * (1 << tries.min(MAX_DOUBLINGS));
+            error!(%store, %error, ?pause, "cannot open a store; will retry");
+            let (tries, again) = (tries + 1, Instant::now() + pause);
+            self.closed.insert(store, FailedStore { plan, tries, again });
+        }
+    }
+
+    /// Starts the node of a store.
+    async fn start_node(&mut self, plan: OpenParams) -> Result<(), KeepError> {
+        let (founding, wall) = (plan.founding, Arc::clone(&plan.wall));
+        let store = founding.store();
+        self.restore(&store).await?;
+        let (store_dir, quota) = (self.store_dir(&store), Arc::clone(&wall));
+        let open =
+            move || Ok::<_, KeepError>((quota.open(&store_dir)?, BlobStore::open(&store_dir)?));
+        let (storage, shelf) = spawn_blocking(open).await.map_err(io::Error::other)??;
+        let (loose, shelf) = (storage.compactable_flag(), Arc::new(shelf));
+        let MirrorContext { rooms, keys, addresses: listener, bucket, .. } = self.context.clone();
+        let setup = MirroredStoreSetup {
+            net: TokioNet,
+            rooms,
+            keys,
+            shelf: Arc::clone(&shelf),
+            storage,
+            listener,
+            founding,
+        };
+        let (node, running) = Node::start_mirrored(setup).await?;
+        let blobs = MirroredBlobs::open(
+            (store, self.store_dir(&store)),
+            node.clone(),
+            shelf,
+            bucket.clone(),
+        )
+        .await;
+        let is_uploading = Arc::<AtomicBool>::default();
+        let mut tasks = vec![
+            tokio::spawn(Arc::clone(&blobs).serve_reads()),
+            tokio::spawn(Arc::clone(&blobs).reconcile(self.books.clone())),
+        ];
+        let uploads =
+            bucket.map(|it| upload(it, node.clone(), founding, Arc::clone(&is_uploading)));
+        tasks.extend(uploads.map(tokio::spawn));
+        let _tasks = tasks.into_iter().map(AbortOnDropHandle::new).collect();
+        wall.refresh(&self.store_dir(&store));
+        let room = wall.room_bytes();
+        node.set_full(room).await?;
+        node.connect_to(plan.contacts.clone()).await?;
+        let (reported_bytes, activity, busy_at) = (0, None, Instant::now());
+        let served = ServedStore {
+            plan,
+            node,
+            running,
+            room,
+            loose,
+            reported_bytes,
+            blobs,
+            activity,
+            busy_at,
+            is_uploading,
+            _tasks,
+        };
+        self.served.insert(store, served);
+        Ok(())
+    }
+
+    /// Restores a store's log and inventory from the bucket, if there is one and the log is missing.
+    async fn restore(&self, store: &Hash) -> io::Result<()> {
+        let dir = self.store_dir(store);
+        let Some(bucket) = self.context.bucket.as_ref().filter(|_| !has_log(&dir)) else {
+            return Ok(());
+        };
+        // The inventory goes first, because the log marks the restore as complete.
+        let mut items = Vec::new();
+        for mirror in bucket.mirrors(store).await? {
+            items.extend(bucket.inventory(store, &mirror).await?.unwrap_or_default());
+        }
+        if !items.is_empty() {
+            restore_inventory(&dir, &items)?;
+        }
+        bucket.restore(store, &dir).await
+    }
+}
+
+/// Uploads the log of `node` whenever it changes.
+async fn upload(
+    bucket: Arc<Bucket>,
+    node: Node,
+    founding: Founding,
+    is_uploading: Arc<AtomicBool>,
+) {
+    let (mut changes, mut head) = (node.changes(), None);
+    loop {
+        let behind = bucket.fall_behind();
+        is_uploading.store(true, Ordering::Relaxed);
+        sleep(UPLOAD_INTERVAL).await;
+        changes.mark_unchanged();
+        while let Err(error) = bucket.upload_log(&node, founding, &mut head).await {
+            debug!(store = %founding.store(), %error, "cannot upload a store's entries; will retry");
+            sleep(UPLOAD_INTERVAL).await;
+        }
+        if !changes.has_changed().unwrap_or(false) {
+            drop(behind);
+            is_uploading.store(false, Ordering::Relaxed);
+        }
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Finds a mirror's stores at startup, on its disk and in its bucket.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
+
+use quorate_core::mirror::survey::{Contents, Directory, Verdict};
+use quorate_core::mirror::{Command, Mirror};
+use quorate_core::store::Founding;
+use tokio::task::JoinSet;
+use tracing::{info, warn};
+
+use super::{FOUNDING_FILE, LEAVING, MirrorReconciler, SurveyError, prepare};
+use crate::disk::files;
+use crate::mirror::blobs::stored_bytes;
+use crate::mirror::wall::{has_log, size_at};
+
+/// Name of the file that marks a disk as having a directory for each of the bucket's stores.
+const ADOPTED_FILE: &str = "adopted";
+/// Number of concurrent reads from the bucket while its stores are adopted.
+const CONCURRENT_READS: usize = 32;
+
+impl MirrorReconciler {
+    /// Scans the stores on disk and reports them to the accounting.
+    pub(in crate::mirror) async fn survey(&self) -> Result<(), SurveyError> {
+        let dir = &self.context.dir;
+        let at = |error| SurveyError::Io { dir: dir.clone(), error };
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(at)?;
+        let known = |mirror: &Mirror| {
+            let stores = mirror.books().into_iter().flat_map(|books| books.stores());
+            stores.map(|(store, _)| store.to_string()).collect()
+        };
+        let known: BTreeSet<String> = self.books.query(move |mirror, _| known(mirror)).await?;
+        self.adopt_from_bucket().await.map_err(at)?;
+        let mut held_bytes = 0;
+        for entry in fs::read_dir(dir).map_err(at)? {
+            let path = entry.map_err(at)?.path();
+            let (founding, name) = (founding_at(&path), path.file_stem().unwrap_or_default());
+            let found = Directory {
+                contents: match founding {
+                    Some(_) => Contents::Store,
+                    None if has_log(&path) => Contents::OnlyLog,
+                    None => Contents::Nothing,
+                },
+                is_retired: path.extension().is_some_and(|extension| extension == LEAVING),
+                is_accounted: known.contains(&*name.to_string_lossy()),
+            };
+            match (found.verdict(), founding) {
+                (Verdict::Delete, _) if path.is_dir() => {
+                    info!(path = %path.display(), "deleting the remains of a store");
+                    fs::remove_dir_all(&path).map_err(at)?;
+                }
+                (Verdict::Report, Some(founding)) => {
+                    let bytes = size_at(&path).map_err(at)?;
+                    held_bytes += bytes;
+                    self.books.command(Command::Found { founding, bytes }).await?;
+                    if let bytes @ 1.. = stored_bytes(&path) {
+                        let store = founding.store();
+                        self.books
+                            .command(Command::Blobs { store, bytes, is_request: false })
+                            .await?;
+                    }
+                }
+                _ => {}
+            }
+        }
+        let lacking_bytes = self.disk.shortfall(held_bytes);
+        if lacking_bytes > 0 {
+            warn!(
+                lacking_bytes,
+                "the disk is too small for the whole quota: stores will be full before they reach it"
+            );
+        }
+        Ok(self.books.command(Command::Surveyed).await?)
+    }
+
+    /// On a new disk, creates a directory for each store that this mirror has in its bucket. Their
+    /// logs are downloaded on demand. A later start does not depend on the bucket.
+    async fn adopt_from_bucket(&self) -> io::Result<()> {
+        let marker = self.context.dir.join(ADOPTED_FILE);
+        let Some(bucket) = self.context.bucket.as_ref().filter(|_| !marker.exists()) else {
+            return Ok(());
+        };
+        let mut stores = bucket.stores().await?;
+        stores.retain(|store| !self.store_dir(store).exists() && !self.retired_dir(store).exists());
+        info!(stores = stores.len(), "found stores in the bucket");
+        for some in stores.chunks(CONCURRENT_READS) {
+            let mut reads = JoinSet::new();
+            for store in some.iter().copied() {
+                let bucket = Arc::clone(bucket);
+                reads.spawn(async move { bucket.founding(&store).await });
+            }
+            while let Some(read) = reads.join_next().await {
+                if let Some(founding) = read.map_err(io::Error::other)?? {
+                    let store = founding.store();
+                    prepare(&self.store_dir(&store), &self.retired_dir(&store), &founding)?;
+                }
+            }
+        }
+        files::replace(&marker, |_| Ok(Vec::new()))
+    }
+}
+
+/// Reads the genesis record of the store in the directory `path`, if it contains one that matches
+/// its name.
+fn founding_at(path: &Path) -> Option<Founding> {
+    let bytes = fs::read(path.join(FOUNDING_FILE)).ok()?;
+    let founding: Founding = postcard::from_bytes(&bytes).ok()?;
+    let name = path.file_stem()?.to_str()?;
+    (founding.store().to_string() == name).then_some(founding)
+}

@@ -1,0 +1,160 @@
+//! The keys that this process accepts from other nodes.
+//!
+//! The main store says which key each member has. Other peers, such as mirrors, their owners and
+//! other zones, are *pinned*: the newest key that one has presented is remembered in the file
+//! `peer-keys`, so that its earlier keys are refused from then on.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::{fs, io};
+
+use quorate_core::keys::{KeyChain, KeyRefusal, KnownKey};
+use quorate_core::machine::{NodeId, WallTime};
+use tokio::sync::watch;
+use tracing::warn;
+
+use crate::disk::files;
+
+const FILE: &str = "peer-keys";
+/// Maximum number of pinned peers. Only peers that have rotated their key count.
+const MAX_PINNED: usize = 100_000;
+/// Maximum number of peers whose key is remembered in case they turn out to be worth pinning.
+const MAX_RECENT: usize = 1_024;
+/// Minimum interval between two warnings about refused keys, in milliseconds.
+const WARN_EVERY_MS: u64 = 60_000;
+
+/// What a process knows about other nodes' keys.
+#[derive(Debug)]
+pub(crate) struct PeerKeys {
+    state: Mutex<State>,
+    /// Notified when a key may have become unacceptable, including this node's own.
+    pub(super) changed: watch::Sender<()>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    members: BTreeMap<NodeId, KnownKey>,
+    pinned: BTreeMap<NodeId, KnownKey>,
+    recent: BTreeMap<NodeId, KnownKey>,
+    file: Option<PathBuf>,
+    refused: u64,
+    last_refused: Option<(NodeId, WallTime)>,
+    warned_at: u64,
+}
+
+impl State {
+    fn known(&self, node: &NodeId) -> Option<&KnownKey> {
+        self.members.get(node).or_else(|| self.pinned.get(node))
+    }
+
+    fn save(&self) {
+        let Some(file) = &self.file else { return };
+        let saved =
+            files::replace(file, |_| postcard::to_allocvec(&self.pinned).map_err(io::Error::other));
+        if let Err(error) = saved {
+            warn!(%error, "cannot save the peers' keys: replaced ones are accepted after a restart");
+        }
+    }
+}
+
+impl Default for PeerKeys {
+    fn default() -> PeerKeys {
+        PeerKeys { state: Mutex::default(), changed: watch::Sender::new(()) }
+    }
+}
+
+impl PeerKeys {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads the pinned keys from the data directory `dir`, and saves them there from now on.
+    pub(crate) fn load(&self, dir: &Path) {
+        let (mut state, file) = (self.state(), dir.join(FILE));
+        match fs::read(&file).and_then(|it| postcard::from_bytes(&it).map_err(io::Error::other)) {
+            Ok(pinned) => state.pinned = pinned,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => warn!(file = %file.display(), %error, "cannot read the peers' keys"),
+        }
+        state.file = Some(file);
+    }
+
+    /// Sets the keys of the members that have rotated theirs.
+    pub(crate) fn set_members(&self, members: BTreeMap<NodeId, KnownKey>) {
+        let mut state = self.state();
+        if state.members != members {
+            state.members = members;
+            self.changed.send_replace(());
+        }
+    }
+
+    /// Checks the key that a peer presents in a handshake, and counts a refusal.
+    pub(super) fn check(&self, chain: &KeyChain, now: WallTime) -> Result<(), KeyRefusal> {
+        let (mut state, node) = (self.state(), chain.node());
+        let refusal = state.known(&node).and_then(|known| known.admits(chain, now).err());
+        let Some(refusal) = refusal else { return Ok(()) };
+        (state.refused, state.last_refused) = (state.refused + 1, Some((node, now)));
+        if state.warned_at.abs_diff(now.0) >= WARN_EVERY_MS {
+            state.warned_at = now.0;
+            warn!(peer = %node.short(), key = %chain.newest().short(), "refused a node: {refusal}");
+        }
+        Err(refusal)
+    }
+
+    /// Returns for how long the peer's key is acceptable if nothing changes. `None` means for ever.
+    pub(super) fn acceptable_for(&self, chain: &KeyChain, now: WallTime) -> Option<Duration> {
+        let known = *self.state().known(&chain.node())?;
+        if known.admits(chain, now).is_err() {
+            return Some(Duration::ZERO);
+        }
+        let (_, until) = known.previous.filter(|(key, _)| *key == chain.newest())?;
+        Some(Duration::from_millis(until.0.saturating_sub(now.0)))
+    }
+
+    /// Notes the key with which a peer has completed a handshake.
+    pub(super) fn seen(&self, chain: &KeyChain) {
+        let mut state = self.state();
+        if chain.generation() > 0 {
+            if state.recent.len() >= MAX_RECENT {
+                state.recent.pop_first();
+            }
+            state.recent.insert(chain.node(), KnownKey::of(chain));
+        }
+    }
+
+    /// Pins the key with which `node` last connected. Anyone can connect, so only the peers that this
+    /// node dials or has admitted are pinned.
+    pub(crate) fn pin(&self, node: &NodeId) {
+        let mut state = self.state();
+        let Some(key) = state.recent.remove(node) else { return };
+        let is_newer = match state.pinned.get(node) {
+            Some(pinned) => pinned.generation < key.generation,
+            None => state.pinned.len() < MAX_PINNED,
+        };
+        if is_newer {
+            state.pinned.insert(*node, key);
+            state.save();
+            self.changed.send_replace(());
+        }
+    }
+
+    /// Forgets the pinned key of `node`. Returns whether there was one.
+    pub(crate) fn unpin(&self, node: &NodeId) -> bool {
+        let mut state = self.state();
+        let was_pinned = state.pinned.remove(node).is_some();
+        state.save();
+        was_pinned
+    }
+
+    pub(crate) fn pinned(&self) -> BTreeMap<NodeId, KnownKey> {
+        self.state().pinned.clone()
+    }
+
+    /// Returns the number of refused handshakes, and the node and time of the last.
+    pub(crate) fn refused(&self) -> (u64, Option<(NodeId, WallTime)>) {
+        let state = self.state();
+        (state.refused, state.last_refused)
+    }
+}
