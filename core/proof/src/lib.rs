@@ -1,0 +1,1 @@
+//! Merkle proofs of the state of a store, and their verifier.

@@ -1,0 +1,1 @@
+//! An embedded node for Kotlin and Swift.

@@ -1,0 +1,1 @@
+//! Maintains the Merkle tree of a store and creates proofs.
