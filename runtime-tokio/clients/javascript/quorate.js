@@ -14,6 +14,7 @@ export { Client } from './src/client.js';
 export { QuorateError } from './src/errors.js';
 export { Events } from './src/events.js';
 export { Lease, Lock } from './src/locks.js';
+export { verifyProof } from './src/proofs.js';
 export { Registry } from './src/registry.js';
 export { Registration, Services } from './src/services.js';
 export { LongValue, Store, partition } from './src/store.js';
@@ -24,6 +25,10 @@ export { LongValue, Store, partition } from './src/store.js';
 /** @typedef {import('./src/store.js').Item} Item */
 /** @typedef {import('./src/store.js').Change} Change */
 /** @typedef {import('./src/store.js').Owner} Owner */
+/** @typedef {import('./src/proofs.js').ProofQuery} ProofQuery */
+/** @typedef {import('./src/proofs.js').Trust} Trust */
+/** @typedef {import('./src/proofs.js').ProvenItem} ProvenItem */
+/** @typedef {import('./src/proofs.js').Verified} Verified */
 /** @typedef {import('./src/registry.js').Entry} Entry */
 /** @typedef {import('./src/registry.js').RegistryChange} RegistryChange */
 /** @typedef {import('./src/registry.js').Fence} Fence */

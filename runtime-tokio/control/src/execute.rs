@@ -27,8 +27,8 @@ use super::protocol::{Blob, Code, Failure, Pattern, Reply, Request};
 use super::token::is_listed;
 use super::writing::{changes, is_open, write};
 use super::{
-    app, backup, cluster, doctor, event, import, joining, long, mirror, naming, recorder, refusals,
-    report, rollout, service, snapshot, store, stores, token, zone,
+    app, backup, cluster, doctor, event, import, joining, long, mirror, naming, proof, recorder,
+    refusals, report, rollout, service, snapshot, store, stores, token, zone,
 };
 
 /// The future of a request in progress. Boxed, so that the compiler need not analyse the futures of
@@ -131,6 +131,10 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         Request::Backup { ask } => Box::pin(backup::answer(hosted, ask, replies)).await,
         Request::JoinToken { ask } => joining::tokens::answer(hosted, ask, replies).await,
         Request::Audit { query } => audit::answer(hosted, *query, replies).await,
+        Request::Root { publish } => send(replies, proof::root(hosted, publish).await?).await,
+        Request::Prove { key, prefix } => {
+            send(replies, proof::prove(hosted, key, prefix).await?).await
+        }
         Request::Capture => recorder::capture(hosted, replies).await,
         Request::Isolate { isolated } => isolate(hosted, isolated).await,
         Request::Event { ask } => event::answer(hosted, ask, replies).await,

@@ -7,6 +7,7 @@ use quorate_app_host::Apps;
 use quorate_app_host::events::Events;
 use quorate_app_host::logs::Logs;
 use quorate_app_host::services::Services;
+pub use quorate_prover::Provers;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::mirror::Mirror;
 use quorate_runtime_tokio::node::stores::Stores;
@@ -50,6 +51,8 @@ pub struct Hosted {
     pub first: Option<Node>,
     /// The reason why the store is closed to writes, if it is.
     pub closed: Option<String>,
+    /// The node's Merkle trees. All handles that serve proofs or status must share them.
+    pub provers: Provers,
 }
 
 impl Hosted {
@@ -71,7 +74,14 @@ impl Hosted {
             joining: None,
             first,
             closed: None,
+            provers: Provers::default(),
         }
+    }
+
+    /// Makes this handle use the Merkle trees of the node's other handles.
+    #[must_use]
+    pub fn with_provers(self, provers: &Provers) -> Hosted {
+        Hosted { provers: provers.clone(), ..self }
     }
 }
 

@@ -38,6 +38,7 @@ mod nodes;
 mod pipeline;
 #[doc(hidden)]
 pub mod planted;
+mod proof;
 pub mod protocol;
 mod recorder;
 mod refusals;

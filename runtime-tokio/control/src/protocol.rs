@@ -17,6 +17,7 @@ mod failure;
 mod item;
 pub mod joining;
 pub mod mirror;
+pub mod proof;
 pub mod properties;
 pub mod rollout;
 pub mod service;
@@ -44,6 +45,7 @@ pub use failure::{Code, Failure};
 pub use item::{ItemDoc, UpdateDoc, ValueDoc, VersionDoc};
 use joining::{JoinTokenAnswer, JoinTokenAsk};
 use mirror::{MirrorAnswer, MirrorAsk};
+use proof::{ProofDoc, RootDoc};
 use rollout::{RolloutAnswer, RolloutAsk};
 use service::{ServiceAnswer, ServiceAsk};
 use snapshot::{SnapshotAnswer, SnapshotAsk};
@@ -242,6 +244,19 @@ tagged! { "request"
         Audit {
             query: Box<AuditQuery>,
         },
+        /// Signs the store's Merkle root. Older nodes support neither this request nor `Prove`.
+        Root {
+            /// Whether to also write the signed root to the store.
+            #[serde(default)]
+            publish: bool,
+        },
+        /// Proves the value or absence of `key`.
+        Prove {
+            key: Blob,
+            /// Whether to prove the listing of all keys that start with `key` instead.
+            #[serde(default)]
+            prefix: bool,
+        },
         /// Requests a capsule from the flight recorder, as [`Reply::Piece`]s. Requires a running
         /// node.
         Capture,
@@ -335,6 +350,8 @@ tagged! { "reply", JsonSchema
         Backup(BackupAnswer),
         JoinToken(JoinTokenAnswer),
         Audit(Box<AuditRecord>),
+        Root(Box<RootDoc>),
+        Proof(ProofDoc),
         /// The node is still starting and has read `percent` of its record log. The request is
         /// answered once startup completes.
         Starting {

@@ -152,8 +152,9 @@ pub fn is_reserved(key: &[u8]) -> bool {
 /// Returns the failure for a write to a reserved key.
 pub(super) fn reserved(key: &[u8]) -> Failure {
     let key = String::from_utf8_lossy(key);
-    let message =
-        format!("`{key}` is a reserved key, written only by `quorate name`, `token` and `store`");
+    let message = format!(
+        "`{key}` is a reserved key, written only by `quorate name`, `token`, `store` and `proof`"
+    );
     Failure::new(Code::Refused, message)
 }
 

@@ -63,6 +63,7 @@ mod operation;
 mod owner;
 mod page;
 mod problem;
+mod proofs;
 mod proxies;
 mod pubsub;
 mod rate;

@@ -4,6 +4,7 @@
 
 mod apps;
 mod mirrors;
+mod proofs;
 mod protocols;
 mod rollouts;
 
@@ -67,6 +68,7 @@ pub(super) async fn metrics(
         of_cluster(&mut out, &cluster);
         feature_level(&mut out, &state, cluster.cluster.is_some()).await;
     }
+    proofs::export(&mut out, &state).await;
     mirrors::export(&mut out, &state).await;
     rollouts::export(&mut out, &state).await;
     services(&mut out, &state);

@@ -11,6 +11,7 @@ use quorate_control::protocol::joining::{JoinRole, JoinTokenAnswer, JoinTokenDoc
 use quorate_control::protocol::mirror::{
     self, EvictionDoc, GoingDoc, HeldDoc, MirrorAnswer, MirrorDoc, SideDoc,
 };
+use quorate_control::protocol::proof::{ProofDoc, RootDoc};
 use quorate_control::protocol::rollout::{ReportDoc, RolloutAnswer, RolloutDoc};
 use quorate_control::protocol::service::{InstanceDoc, ServiceAnswer};
 use quorate_control::protocol::store::{PlanDoc, StoreAnswer, StoreDoc};
@@ -203,6 +204,8 @@ impl Schemas {
             "putKey" | "deleteKey" | "changeSet" | "batch" => self.of::<WrittenDoc>(),
             "listKeys" => self.of::<keys::KeyPage>(),
             "heads" | "history" => object([("items", list(self.of::<VersionDoc>()))]),
+            "getRoot" | "publishRoot" => self.of::<RootDoc>(),
+            "proveKey" | "proveListing" => self.of::<ProofDoc>(),
             "listStores" => object([("stores", list(self.of::<StoreDoc>()))]),
             "createStore" => self.variant::<StoreAnswer>("created"),
             "archiveStore" => self.variant::<StoreAnswer>("archived"),

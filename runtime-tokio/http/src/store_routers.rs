@@ -19,7 +19,7 @@ use tracing::{Span, info_span};
 use super::Front;
 use super::problem::Problem;
 use super::router::router;
-use quorate_control::hosted::Hosted;
+use quorate_control::hosted::{Hosted, Provers};
 use quorate_control::protocol::{Code, Failure};
 
 const ALL: &str = "/v1/stores/";
@@ -31,6 +31,7 @@ const PAGES: &str = "/stores/";
 pub(super) struct StoreRouters {
     stores: Option<Stores>,
     apps: Option<Apps>,
+    provers: Provers,
     routers: Mutex<BTreeMap<PathBuf, (Node, Router)>>,
 }
 
@@ -39,6 +40,7 @@ impl StoreRouters {
         StoreRouters {
             stores: hosted.stores.clone(),
             apps: hosted.apps.clone(),
+            provers: hosted.provers.clone(),
             routers: Mutex::default(),
         }
     }
@@ -88,7 +90,7 @@ impl StoreRouters {
         routers.retain(|_, (node, _)| !node.has_stopped());
         let Opened { node, data } = opened;
         let (_, router) = routers.entry(data.clone()).or_insert_with(|| {
-            let hosted = Hosted::further(node.clone(), data, first);
+            let hosted = Hosted::further(node.clone(), data, first).with_provers(&self.provers);
             (node, router(Front::of(hosted, name, self.apps.clone())))
         });
         Some((router.clone(), Uri::from_parts(parts).ok()?))

@@ -8,6 +8,7 @@ mod common;
 mod mesh;
 mod mirrors;
 mod monitoring;
+mod proofs;
 mod registry;
 mod rollouts;
 mod services;
@@ -64,6 +65,7 @@ pub fn openapi_document() -> &'static serde_json::Value {
 pub(super) fn routes() -> impl Iterator<Item = &'static Route> {
     let subjects = [
         stores::ROUTES,
+        proofs::ROUTES,
         registry::ROUTES,
         services::ROUTES,
         apps::ROUTES,

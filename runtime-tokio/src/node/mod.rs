@@ -29,6 +29,7 @@ pub mod cluster;
 mod codec;
 pub mod content;
 pub mod data_dir;
+pub mod diff;
 mod edge;
 pub(crate) mod keep;
 pub mod keys;

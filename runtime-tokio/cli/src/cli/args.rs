@@ -20,6 +20,7 @@ use super::import::Import;
 use super::join_token::JoinTokenCommand;
 use super::mirror::args::{GcCommand, MirrorCommand};
 use super::mount::MountArgs;
+use super::proof::ProofCommand;
 use super::rollout::args::RolloutCommand;
 use super::services::ServiceCommand;
 use super::settings::ConfigFile;
@@ -260,6 +261,9 @@ pub(super) enum Command {
     /// Create, encrypt, prune and snapshot stores
     #[command(subcommand)]
     Store(StoreCommand),
+    /// Create and verify Merkle proofs of a store's contents
+    #[command(subcommand)]
+    Proof(ProofCommand),
     /// Manage access tokens for the HTTP API
     #[command(subcommand)]
     Token(TokenCommand),
@@ -329,6 +333,7 @@ impl Command {
     pub(super) fn accepts_store_option(&self) -> bool {
         match self {
             Command::Store(command) => !command.manages_stores(),
+            Command::Proof(command) => !matches!(command, ProofCommand::Verify(_)),
             Command::Status
             | Command::Peers
             | Command::Doctor { .. }

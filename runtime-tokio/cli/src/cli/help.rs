@@ -22,7 +22,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Stores and backups",
-        &["store", "sync", "import", "export", "mount", "backup", "mirror", "gc"],
+        &["store", "sync", "import", "export", "mount", "backup", "proof", "mirror", "gc"],
     ),
     (
         "Consensus (strongly consistent)",

@@ -37,6 +37,7 @@ mod output;
 mod own_files;
 mod print;
 mod progress;
+mod proof;
 mod quoting;
 mod reload;
 mod rollout;
@@ -234,6 +235,7 @@ async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
             clap_complete::generate(shell, &mut Cli::command(), "quorate", &mut script);
             return output.raw(&script);
         }
+        Command::Proof(command) => return proof::run(&data, command, &mut output).await,
         Command::Rollout(command) => return rollout::run(&data, command, &mut output).await,
         Command::Mirror(command) => return mirror::run(&data, command, &mut output).await,
         Command::Store(store::StoreCommand::Snapshot(command)) => {
@@ -328,6 +330,7 @@ fn request(command: Command) -> Result<Request, Failure> {
         | Command::Shell
         | Command::Sim { .. }
         | Command::Rollout(_)
+        | Command::Proof(_)
         | Command::Mirror(_)
         | Command::Completions { .. }
         | Command::Import(_)

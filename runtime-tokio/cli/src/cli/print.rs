@@ -9,6 +9,7 @@ use quorate_runtime_tokio::node::values::{Row, RowValue};
 use super::output::{Output, OutputKind, Show};
 use super::store;
 use super::text::{KEY_COLUMN, column, line, short, size, utc};
+use quorate_control::protocol::proof::ProofTreeDoc;
 use quorate_control::protocol::{
     CheckDoc, ImportedDoc, ItemDoc, LongValuesDoc, PeerDoc, ReplacedDoc, Reply, StatusDoc,
     StoreStatusDoc, UpdateDoc, ValueDoc, VersionDoc,
@@ -70,6 +71,8 @@ impl Show for Reply {
             Reply::Store(answer) => answer.show(output),
             Reply::Snapshot(answer) => answer.show(output),
             Reply::Audit(record) => record.show(output),
+            Reply::Root(root) => root.show(output),
+            Reply::Proof(document) => writeln!(output, "{}", document.proof),
             Reply::Token(answer) => answer.show(output),
             Reply::Status(status) => status.show(output),
             Reply::Peer(peer) => peer.show(output),
@@ -263,6 +266,7 @@ impl Show for StatusDoc {
         });
         row("entries", self.entries.to_string() + &replaced.unwrap_or_default());
         self.long_values.iter().for_each(|long| row("blobs", long_values(long)));
+        self.proof_tree.iter().for_each(|tree| row("proofs", proof_tree(tree)));
         let active = self.members.iter().filter(|member| member.state == "active").count();
         row("members", format!("{active} active, {} connected", self.links));
         for member in &self.members {
@@ -288,6 +292,14 @@ fn secondary_store(StoreStatusDoc { name, entries, write_refusal }: &StoreStatus
     let entries = entries.map_or("not open".to_owned(), |entries| format!("{entries} entries"));
     let refusal = write_refusal.as_ref().map(|why| format!("; refuses writes: {why}"));
     format!("{name}  {entries}{}", refusal.unwrap_or_default())
+}
+
+fn proof_tree(
+    ProofTreeDoc { root, keys, published, memory_bytes, current }: &ProofTreeDoc,
+) -> String {
+    let memory = size(*memory_bytes);
+    let changed = if *current { "" } else { "; the store has changed since" };
+    format!("root {root:.10}, {keys} keys, {memory}, {published} published signatures{changed}")
 }
 
 fn long_values(LongValuesDoc { here, bytes, elsewhere, nowhere }: &LongValuesDoc) -> String {

@@ -40,6 +40,10 @@ const ROUTES: &[(&str, &str)] = &[
     ("store seal", "sealStore"),
     ("store rotate-key", "rotateStoreKey"),
     ("store status", "encryptionStatus"),
+    ("proof root", "getRoot"),
+    ("proof publish", "publishRoot"),
+    ("proof get", "proveKey"),
+    ("proof list", "proveListing"),
     ("token create", "createToken"),
     ("token list", "listTokens"),
     ("token revoke", "revokeToken"),
@@ -129,7 +133,7 @@ const ROUTES: &[(&str, &str)] = &[
 /// The commands that start a node or a mount, or work on files, keys and backup locations without one.
 const LOCAL: &str = "up, mirror serve, dev, demo, init, config, shell, sim, completions, app init, mount, \
     backup list, backup verify, backup delete, store snapshot, rollout keys, rollout sign, \
-    rollout rollback, rollout publish, rollout verify";
+    rollout rollback, rollout publish, rollout verify, proof verify";
 
 fn without_route(parent: &Command, path: &str) -> Vec<String> {
     let check = |command: &Command| {

@@ -9,11 +9,11 @@ use quorate_runtime_tokio::node::Progress;
 use quorate_runtime_tokio::node::stores::{FIRST, Opened, Stores};
 use tracing::{info_span, warn};
 
-use quorate_control::hosted::Hosted;
+use quorate_control::hosted::{Hosted, Provers};
 use quorate_control::server::Server;
 
 /// Serves a control socket in each secondary store's directory for as long as that store is open.
-pub(super) async fn serve_secondary_stores(stores: Stores) {
+pub(super) async fn serve_secondary_stores(stores: Stores, provers: Provers) {
     let (mut opened, first) = (stores.opened(), stores.get(FIRST));
     drop(stores);
     let mut served = BTreeMap::<PathBuf, (Node, Server)>::new();
@@ -33,7 +33,8 @@ pub(super) async fn serve_secondary_stores(stores: Stores) {
             let span = info_span!("store", store = name);
             match span.in_scope(|| Server::open(&data, Progress::default())) {
                 Ok(server) => {
-                    server.serve(Hosted::further(node.clone(), data.clone(), first.clone()));
+                    let hosted = Hosted::further(node.clone(), data.clone(), first.clone());
+                    server.serve(hosted.with_provers(&provers));
                     served.insert(data, (node, server));
                 }
                 Err(error) => {

@@ -53,7 +53,7 @@ use quorate_control::audit;
 use quorate_control::backup;
 use quorate_control::backup_state::{Backups, Schedule};
 use quorate_control::failures::{data_dir_failure, host_code, node_failure};
-use quorate_control::hosted::Hosted;
+use quorate_control::hosted::{Hosted, Provers};
 use quorate_control::joining::{self, JoinConfig, Joining};
 use quorate_control::protocol::{Code, Failure};
 use quorate_control::server::Server;
@@ -184,6 +184,7 @@ struct Daemon {
     events: Events,
     backups: Backups,
     joining: Joining,
+    provers: Provers,
 }
 
 impl StartConfig {
@@ -250,6 +251,7 @@ impl StartConfig {
             events,
             backups,
             joining,
+            provers: Provers::default(),
         };
         Ok(whole)
     }
@@ -282,9 +284,10 @@ impl Daemon {
             apps,
             serving,
             events,
+            provers,
             ..
         } = self;
-        let secondaries = tokio::spawn(serve_secondary_stores(stores));
+        let secondaries = tokio::spawn(serve_secondary_stores(stores, provers));
         let rolling = rollout.as_mut().map(|(_, running)| running);
         let mut fatal = None;
         let stop = async {
@@ -353,6 +356,7 @@ impl Daemon {
             joining: Some(self.joining.clone()),
             first: None,
             closed: None,
+            provers: self.provers.clone(),
         }
     }
 }

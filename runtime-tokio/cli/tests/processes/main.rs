@@ -36,6 +36,7 @@ mod output_files;
 mod permissions;
 mod portable;
 mod process;
+mod proofs;
 mod pruning;
 mod recorder;
 mod recovery;

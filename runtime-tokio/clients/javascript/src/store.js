@@ -1,10 +1,12 @@
 // Replicated key-value stores.
 
 import { QuorateError, isAbsent, isTransient, ours } from './errors.js';
+import { verifyProof } from './proofs.js';
 import { follow } from './streams.js';
 import { Transport, Upload } from './transport.js';
 import { bytes, hex, hexQuery, ifMatch, pack, segment, several, shown, textOrBytes, unpack } from './wire.js';
 
+/** @import { ProofQuery, Trust } from './proofs.js' */
 /** @import { ClientOptions, Request } from './transport.js' */
 /** @import { Bytes } from './wire.js' */
 
@@ -203,6 +205,26 @@ export class Store {
       if (page.next === undefined) return;
       after = unpack(page.next);
     }
+  }
+
+  /**
+   * Fetches the proof for a key or a prefix and verifies it, so that the node need not be trusted. Throws
+   * `invalid_proof` if it is refused. The token must be able to read the whole store.
+   * @param {ProofQuery} query
+   * @param {Trust} trust
+   * @param {{ signal?: AbortSignal }} [options]
+   */
+  async prove(query, trust, { signal } = {}) {
+    const { key, prefix } = query;
+    const { document } = await this.#transport.call({
+      method: 'GET',
+      path: `${this.#path}/${key === undefined ? 'proofs' : 'proof'}`,
+      action: `prove ${shown(key ?? prefix ?? '')}`,
+      query: hexQuery({ key, prefix }),
+      expects: 'proof',
+      signal,
+    });
+    return verifyProof(document.proof, query, trust);
   }
 
   /**

@@ -130,6 +130,8 @@ impl Request {
             | Request::History { .. }
             | Request::Heads { .. }
             | Request::Ping
+            | Request::Root { publish: false }
+            | Request::Prove { .. }
             | Request::Audit { .. }
             | Request::Status { .. }
             | Request::Peers
@@ -156,6 +158,9 @@ impl Request {
             Request::Event { ask: EventAsk::Publish { .. } } => change().online(),
             Request::Invite { node, mirror: false } => store_write().audited("invite", node),
             Request::Invite { node, mirror: true } => store_write().audited("invite mirror", node),
+            Request::Root { publish: true } => {
+                store_write().audited_frequent("publish root", String::new())
+            }
             Request::Join { .. } => store_write().audited("join", ""),
             Request::Remove { node, .. } => {
                 let question =

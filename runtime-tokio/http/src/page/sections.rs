@@ -180,7 +180,14 @@ fn stores(html: &mut Html, view: &View) {
         html.raw("</td><td class=\"number\">").text(grouped(*undecided as u64));
         html.raw("</td><td></td></tr>");
     }
-    html.raw("</tbody></table></div></section>");
+    html.raw("</tbody></table></div>");
+    if let Some(tree) = &view.status.proof_tree {
+        html.raw("<p>Merkle root <code>").text(short(&tree.root)).raw("</code>: ");
+        html.text(grouped(tree.keys)).raw(" keys, ").text(size(tree.memory_bytes)).raw(", ");
+        html.text(tree.published).raw(" published signatures.");
+        html.raw(if tree.current { "</p>" } else { " The store has changed since.</p>" });
+    }
+    html.raw("</section>");
 }
 
 fn conflicts(html: &mut Html, view: &View) {

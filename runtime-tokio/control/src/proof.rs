@@ -1,0 +1,98 @@
+//! Signs and publishes a store's Merkle root, and answers requests for proofs.
+
+use std::io;
+use std::path::Path;
+
+use quorate_core::hash::Hash;
+use quorate_core::identity::Identity;
+use quorate_proof::{Query, Root, RootSignature, SignedRoot, text};
+use quorate_prover::{ProverError, add_signature, published_key};
+use quorate_runtime_tokio::node::data_dir::IDENTITY_FILE;
+
+use super::date::now_ms;
+use super::failures::{node_failure, write_failure};
+use super::hosted::{Hosted, blocking};
+use super::protocol::proof::{ProofDoc, ProofTreeDoc, RootDoc, SignatureDoc};
+use super::protocol::{Blob, Code, Failure, Reply};
+
+/// Returns the key with which the node signs roots. `data` is the directory of any of its stores.
+fn signing_identity(data: &Path) -> io::Result<Identity> {
+    let seed = std::fs::read(data.join(IDENTITY_FILE))?.try_into();
+    Ok(Identity::from_seed(seed.map_err(|_| io::Error::other("it has the wrong length"))?))
+}
+
+async fn sign(hosted: &Hosted, root: Root, time_ms: u64) -> Result<RootSignature, Failure> {
+    let data = hosted.data.clone();
+    let signed = blocking(move || {
+        let identity = signing_identity(&data)?;
+        Ok(root.sign(identity.id().0, time_ms, |message| identity.sign(message).to_bytes()))
+    });
+    signed.await.map_err(|error| {
+        let data = hosted.data.display();
+        Failure::new(Code::Storage, format!("cannot read the signing key in {data}: {error}"))
+    })
+}
+
+/// Returns the store's signed root. With `publish`, also writes it to the store.
+pub(super) async fn root(hosted: &Hosted, publish: bool) -> Result<Reply, Failure> {
+    // The time is read first, so that a slow build does not make the state look newer than it is.
+    let (node, time_ms) = (&hosted.node, now_ms());
+    let mut signed = hosted.provers.root(&hosted.data, node).await.map_err(failure)?;
+    let (root, own) = (signed.root, sign(hosted, signed.root, time_ms).await?);
+    if publish {
+        let value = text::encode(&SignedRoot { root, signatures: vec![own] }.encode());
+        let written = node.put(published_key(node.id()).as_bytes(), value.as_bytes()).await;
+        written.map_err(|error| write_failure(hosted, error))?;
+    }
+    add_signature(&mut signed, own);
+    Ok(Reply::Root(Box::new(RootDoc {
+        store: Hash(root.store).to_string(),
+        root: Hash(root.hash).to_string(),
+        keys: root.keys,
+        node: node.id().to_string(),
+        signing_key: Hash(own.signer).to_string(),
+        signatures: signed.signatures.iter().map(SignatureDoc::from).collect(),
+        signed_root: text::encode(&signed.encode()),
+    })))
+}
+
+/// Returns the proof for a key, or for the listing of a prefix.
+pub(super) async fn prove(hosted: &Hosted, key: Blob, is_prefix: bool) -> Result<Reply, Failure> {
+    let query = if is_prefix { Query::Prefix(key.0) } else { Query::Key(key.0) };
+    let time_ms = now_ms();
+    let proof = hosted.provers.prove(&hosted.data, &hosted.node, &query).await;
+    let mut proof = proof.map_err(failure)?;
+    let own = sign(hosted, proof.root.root, time_ms).await?;
+    add_signature(&mut proof.root, own);
+    Ok(Reply::Proof(ProofDoc { proof: text::encode(&proof.encode()) }))
+}
+
+/// Describes the store's tree, if it has one.
+pub(super) fn status(hosted: &Hosted) -> Option<ProofTreeDoc> {
+    hosted.provers.status(&hosted.data).map(|tree| ProofTreeDoc {
+        root: Hash(tree.root.hash).to_string(),
+        keys: tree.root.keys,
+        published: tree.published as u64,
+        memory_bytes: tree.memory_bytes,
+        current: tree.is_current,
+    })
+}
+
+impl From<&RootSignature> for SignatureDoc {
+    fn from(signature: &RootSignature) -> SignatureDoc {
+        SignatureDoc { signing_key: Hash(signature.signer).to_string(), time_ms: signature.time_ms }
+    }
+}
+
+fn failure(error: ProverError) -> Failure {
+    let code = match error {
+        ProverError::Node(error) => return node_failure(*error),
+        ProverError::Query(_) => Code::Usage,
+        ProverError::NoStore => Code::Unreachable,
+        ProverError::Incomplete | ProverError::MemoryLimit { .. } | ProverError::TooLarge => {
+            Code::Refused
+        }
+        _ => Code::Failed,
+    };
+    Failure::new(code, error.to_string())
+}

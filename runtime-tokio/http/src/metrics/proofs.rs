@@ -1,0 +1,30 @@
+//! The metrics of Merkle trees. Only a store that has a tree has these series.
+
+use quorate_control::stores::{Store, visit_all};
+
+use crate::Front;
+use crate::exposition::Exposition;
+
+pub(super) async fn export(out: &mut Exposition, state: &Front) {
+    let status =
+        |store: Store| std::future::ready(Ok(state.hosted.provers.status(&store.hosted.data)));
+    let stores = visit_all(&state.hosted, status).await.unwrap_or_default();
+    let trees: Vec<_> =
+        stores.into_iter().filter_map(|(name, it)| Some((name, it.ok()??))).collect();
+    if trees.is_empty() {
+        return;
+    }
+    out.gauge("quorate_proof_tree_keys", "Keys in the store's Merkle tree when it was last used");
+    for (store, tree) in &trees {
+        out.sample(&[("store", store)], tree.root.keys);
+    }
+    out.gauge("quorate_proof_tree_bytes", "Memory used by the store's Merkle tree");
+    for (store, tree) in &trees {
+        out.sample(&[("store", store)], tree.memory_bytes);
+    }
+    let help = "Published signatures that matched the store's Merkle root when it was last used";
+    out.gauge("quorate_proof_published_signatures", help);
+    for (store, tree) in &trees {
+        out.sample(&[("store", store)], tree.published);
+    }
+}

@@ -1,0 +1,72 @@
+//! Snapshots that can be compared, for callers that maintain data derived from a store.
+
+use std::sync::Arc;
+
+use quorate_core::dag::SlotName;
+use quorate_core::hash::Hash;
+
+use super::read::Snapshot;
+use super::{Node, NodeError};
+
+/// A snapshot, with the facts about its store that were true at the same instant.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct VersionedSnapshot {
+    /// The store's keys and values.
+    pub snapshot: Snapshot,
+    /// The store's ID.
+    pub store: Hash,
+    /// The value of [`Node::moves`] when the snapshot was taken.
+    pub version: u64,
+    /// Whether every stored entry has taken effect. False while an entry is not decrypted, or a
+    /// checkpoint is only partly received.
+    pub is_complete: bool,
+}
+
+impl Node {
+    /// Like [`snapshot`](Self::snapshot). Returns `None` if the node has no store yet.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`NodeError::Stopped`] if the node has stopped.
+    pub async fn versioned_snapshot(&self) -> Result<Option<VersionedSnapshot>, NodeError> {
+        self.caught_up().await?;
+        let node = self.clone();
+        let query = self.handle.query(move |machine, edge| {
+            let store = machine.store()?;
+            let (dag, chains) = (store.dag().clone(), Arc::new(store.chains().clone()));
+            let undecrypted = store.sealing().map_or(0, |it| it.sealed + it.opening);
+            Some(VersionedSnapshot {
+                snapshot: Snapshot { node, dag, chains, keyring: Arc::clone(store.keyring()) },
+                store: store.id(),
+                version: edge.moves(),
+                is_complete: machine.reads_all() && undecrypted == 0,
+            })
+        });
+        Ok(query.await?)
+    }
+}
+
+impl VersionedSnapshot {
+    /// Returns, in ascending order, the keys whose values may differ from those in `before`, an
+    /// earlier snapshot of the same node. Returns `None` if there are more than `limit`, or the
+    /// node has joined another store since. The cost is proportional to the changes.
+    #[must_use]
+    pub fn keys_changed_since(&self, before: &Self, limit: usize) -> Option<Vec<Vec<u8>>> {
+        if self.store != before.store {
+            return None;
+        }
+        let mut keys: Vec<Vec<u8>> = Vec::new();
+        for (slot, ..) in self.snapshot.dag.differences(&before.snapshot.dag) {
+            let (key, _) = SlotName::parts(&slot);
+            // The slots of a set's members are adjacent.
+            if keys.last() != Some(&key) {
+                keys.push(key);
+            }
+            if keys.len() > limit {
+                return None;
+            }
+        }
+        Some(keys)
+    }
+}
