@@ -25,7 +25,8 @@ fn report(name: &str, mut samples: Vec<u128>) {
 
 fn apply(name: &str, tree: &mut Tree, numbers: std::ops::Range<u64>) {
     // A node applies changes in key order.
-    let mut keys: Vec<_> = numbers.map(key).collect();
+    let array = |number| <[u8; 16]>::try_from(key(number)).expect("16 digits");
+    let mut keys: Vec<_> = numbers.map(array).collect();
     keys.sort_unstable();
     let start = Instant::now();
     keys.iter().for_each(|key| tree.insert(key, &Value::hash_register(&VALUE)));

@@ -16,7 +16,7 @@ use crate::wire::MAX_KEY_BYTES;
 use bucket::{Bucket, LEAF_OVERHEAD};
 
 /// Maximum number of leaves in a bucket. Larger buckets save memory but take longer to hash.
-const MAX_BUCKET_LEAVES: usize = 32;
+const MAX_BUCKET_LEAVES: usize = 16;
 /// The index of the root node.
 const ROOT: usize = 0;
 

@@ -13,10 +13,8 @@ use crate::error::ProverError;
 use crate::items::{provable, value_hash};
 use crate::published;
 
-/// Maximum number of changed keys that are applied to a tree. Beyond that it is rebuilt.
-const MAX_CHANGED_KEYS: usize = 1 << 20;
-/// Maximum length of all changed keys together, in bytes, if each has the average length.
-const MAX_CHANGED_BYTES: u64 = 128 << 20;
+/// Maximum memory for the list of changed keys. Beyond that the tree is rebuilt.
+const MAX_CHANGED_BYTES: usize = 64 << 20;
 /// Number of changed keys whose values are read at once. An inline value has up to 256 KiB.
 const BATCH_KEYS: usize = 1_024;
 
@@ -48,9 +46,7 @@ impl State {
         // An unusable tree is freed here, before its replacement is built.
         let changes = blocking(move || {
             let previous = previous?;
-            let leaf_bytes = previous.tree.memory_bytes() / previous.tree.keys().max(1);
-            let limit = MAX_CHANGED_KEYS.min((MAX_CHANGED_BYTES / leaf_bytes.max(1)) as usize);
-            let keys = current.keys_changed_since(&previous.snapshot, limit)?;
+            let keys = current.keys_changed_since(&previous.snapshot, MAX_CHANGED_BYTES)?;
             Some((State { snapshot: current, ..previous }, keys))
         });
         let mut state = match changes.await? {

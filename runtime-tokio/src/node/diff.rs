@@ -49,21 +49,23 @@ impl Node {
 
 impl VersionedSnapshot {
     /// Returns, in ascending order, the keys whose values may differ from those in `before`, an
-    /// earlier snapshot of the same node. Returns `None` if there are more than `limit`, or the
-    /// node has joined another store since. The cost is proportional to the changes.
+    /// earlier snapshot of the same node. Returns `None` if the list would use more than
+    /// `max_bytes` of memory, or the node has joined another store since. The cost is proportional
+    /// to the changes.
     #[must_use]
-    pub fn keys_changed_since(&self, before: &Self, limit: usize) -> Option<Vec<Vec<u8>>> {
+    pub fn keys_changed_since(&self, before: &Self, max_bytes: usize) -> Option<Vec<Vec<u8>>> {
         if self.store != before.store {
             return None;
         }
-        let mut keys: Vec<Vec<u8>> = Vec::new();
+        let (mut keys, mut bytes) = (Vec::new(), 0);
         for (slot, ..) in self.snapshot.dag.differences(&before.snapshot.dag) {
             let (key, _) = SlotName::parts(&slot);
             // The slots of a set's members are adjacent.
             if keys.last() != Some(&key) {
+                bytes += size_of::<Vec<u8>>() + key.len();
                 keys.push(key);
             }
-            if keys.len() > limit {
+            if bytes > max_bytes {
                 return None;
             }
         }
