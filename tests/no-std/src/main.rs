@@ -20,6 +20,8 @@ use quorate_core::identity::{Identity, verify};
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime};
 use quorate_core::node::{Command, Config, Event, Message, Node, Record};
 use quorate_core::store::Change;
+use quorate_proof::tree::Tree;
+use quorate_proof::{Proof, Query, Root, SignedRoot, Trust, Value};
 
 #[link(name = "c")]
 unsafe extern "C" {
@@ -103,7 +105,20 @@ fn run() -> bool {
     sink.written == 1 && digest(&node).is_some() && digest(&node) == digest(&restored)
 }
 
+/// Proves that a key is absent, and verifies the proof.
+fn verifies_a_proof() -> bool {
+    let (identity, mut tree) = (Identity::from_seed([1; 32]), Tree::default());
+    tree.insert(b"key", &Value::Counter(1).hash());
+    let root = Root { store: [2; 32], hash: tree.hash(), keys: tree.keys() };
+    let signers = [identity.id().0];
+    let signatures = vec![root.sign(signers[0], 1, |message| identity.sign(message).to_bytes())];
+    let query = Query::Key(b"other".to_vec());
+    let (path, Some(terminal)) = tree.prove(&query) else { return false };
+    let proof = Proof { root: SignedRoot { root, signatures }, query, path, terminal };
+    quorate_proof::verify(&proof.encode(), &proof.query, &Trust::new(root.store, &signers)).is_ok()
+}
+
 #[unsafe(no_mangle)]
 extern "C" fn main(_: c_int, _: *const *const u8) -> c_int {
-    c_int::from(!run())
+    c_int::from(!(run() && verifies_a_proof()))
 }

@@ -1,0 +1,107 @@
+#!/usr/bin/env python3
+"""Measures what a Merkle root adds to an import, and the latency of proofs over HTTP. Linux only.
+
+    tests/bench/proofs.py BINARY [KEYS]
+"""
+
+import http.client
+import json
+import os
+import socket
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+ROUNDS = 3
+SAMPLES = 500
+POLL_SECONDS = 1
+
+
+def key(number: int) -> str:
+    return f"{number * 0x9E3779B97F4A7C15 % 2**64:016x}"
+
+
+def cpu_seconds(node: subprocess.Popen) -> float:
+    """Returns the CPU time of the node and of all finished commands."""
+    fields = Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()
+    own = os.times()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK") + own.children_user + own.children_system
+
+
+def get(connection: http.client.HTTPConnection, path: str) -> dict:
+    connection.request("GET", f"/v1/stores/main/{path}", headers={"Accept": "application/json"})
+    response = connection.getresponse()
+    assert response.status == 200, response.read()
+    return json.load(response)
+
+
+def connect(port: int) -> http.client.HTTPConnection:
+    for _ in range(200):
+        try:
+            connection = http.client.HTTPConnection("127.0.0.1", port)
+            get(connection, "keys")
+            return connection
+        except ConnectionError:
+            time.sleep(0.05)
+    sys.exit("the node did not start")
+
+
+def latency(connection: http.client.HTTPConnection, route: str, count: int) -> float:
+    samples = []
+    for number in range(min(SAMPLES, count)):
+        start = time.perf_counter()
+        get(connection, f"{route}/{key(number)}")
+        samples.append((time.perf_counter() - start) * 1000)
+    return statistics.median(samples)
+
+
+def measure(binary: str, rows: Path, count: int, mode: str) -> dict[str, float]:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    with tempfile.TemporaryDirectory() as data:
+        quorate = [binary, "--data", data]
+        quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+        node = subprocess.Popen([*quorate, "up", "--listen", "127.0.0.1:0", "--http", f"127.0.0.1:{port}"], **quiet)
+        try:
+            connection = connect(port)
+            if mode != "no tree":
+                get(connection, "root")
+            start = cpu_seconds(node)
+            importer = subprocess.Popen([*quorate, "import", rows], **quiet)
+            while mode == "polled" and importer.poll() is None:
+                get(connection, "root")
+                time.sleep(POLL_SECONDS)
+            assert importer.wait() == 0
+            result = {"import CPU s": cpu_seconds(node) - start}
+            if mode != "no tree":
+                connection = connect(port)
+                assert get(connection, "root")["keys"] == count
+                result["with the last root"] = cpu_seconds(node) - start
+                result["proof ms"] = latency(connection, "proofs", count)
+                result["get ms"] = latency(connection, "keys", count)
+            return result
+        finally:
+            node.terminate()
+            node.wait()
+
+
+def main() -> None:
+    binary, count = sys.argv[1], int(sys.argv[2]) if len(sys.argv) > 2 else 100_000
+    results = {"no tree": [], "idle tree": [], "polled": []}
+    with tempfile.TemporaryDirectory() as work:
+        rows = Path(work, "rows.jsonl")
+        with rows.open("w") as file:
+            for number in range(count):
+                print(json.dumps({"key": key(number), "type": "register", "value": "v" * 100}), file=file)
+        for _ in range(ROUNDS):
+            for mode, runs in results.items():
+                runs.append(measure(binary, rows, count, mode))
+    for mode, runs in results.items():
+        print(mode, {name: round(statistics.median(run[name] for run in runs), 2) for name in runs[0]})
+
+
+if __name__ == "__main__":
+    main()
