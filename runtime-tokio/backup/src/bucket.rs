@@ -17,8 +17,9 @@ const RETRIES: (usize, Duration) = (8, Duration::from_secs(60));
 /// Maximum length of a quoted error response, in characters.
 const MAX_ERROR_CHARS: usize = 600;
 
+/// A prefix in a bucket. Its requests fail with [`Error::Storage`].
 #[derive(Clone, Debug)]
-pub(crate) struct Bucket {
+pub struct Bucket {
     client: Arc<AmazonS3>,
     url: String,
     prefix: Path,
@@ -40,11 +41,20 @@ fn without_xml(text: &str) -> String {
 
 impl Bucket {
     pub(crate) fn open(bucket: &str, prefix: &str) -> Result<Bucket, Error> {
+        Bucket::with_patience(bucket, prefix, RETRIES.1)
+    }
+
+    /// Opens a prefix in a bucket. A failed or throttled request is retried for at most `patience`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the environment has no credentials or an invalid endpoint. No request is sent yet.
+    pub fn with_patience(bucket: &str, prefix: &str, patience: Duration) -> Result<Bucket, Error> {
         let url = format!("s3://{bucket}/{prefix}");
         let usage = |why: &dyn std::fmt::Display| Error::Usage(format!("{url}: {why}"));
         let retry = RetryConfig {
             max_retries: RETRIES.0,
-            retry_timeout: RETRIES.1,
+            retry_timeout: patience,
             ..RetryConfig::default()
         };
         // Not every S3-compatible server implements bulk deletion.
@@ -110,7 +120,12 @@ impl Bucket {
         ))
     }
 
-    pub(crate) async fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
+    /// Reads an object, or returns `None` if it does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request does.
+    pub async fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
         let path = self.path(name);
         match async { self.client.get(&path).await?.bytes().await }.await {
             Ok(bytes) => Ok(Some(bytes)),
@@ -119,16 +134,35 @@ impl Bucket {
         }
     }
 
-    pub(crate) async fn put(&self, name: &str, object: Vec<u8>) -> Result<(), Error> {
+    /// Writes an object.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request does.
+    pub async fn put(&self, name: &str, object: Vec<u8>) -> Result<(), Error> {
         let put = self.client.put(&self.path(name), object.into()).await;
         put.map(drop).map_err(|error| self.failed(&error))
     }
 
-    pub(crate) async fn delete(&self, name: &str) -> Result<(), Error> {
+    /// Deletes an object, if it exists.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request does.
+    pub async fn delete(&self, name: &str) -> Result<(), Error> {
         match self.client.delete(&self.path(name)).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.failed(&error)),
         }
+    }
+
+    /// Returns the names of the objects directly in `directory`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request does.
+    pub async fn names(&self, directory: &str) -> Result<Vec<String>, Error> {
+        Ok(self.list(directory).await?.into_iter().map(|object| object.name).collect())
     }
 
     pub(crate) async fn list(&self, directory: &str) -> Result<Vec<Object>, Error> {

@@ -38,6 +38,8 @@ mod retention;
 mod verify;
 mod writer;
 
+#[cfg(feature = "s3")]
+pub use bucket::Bucket;
 pub use envelope::Passphrase;
 pub use error::Error;
 pub use increments::{Increment, IncrementWriter};

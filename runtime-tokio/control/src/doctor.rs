@@ -49,6 +49,7 @@ pub(super) async fn examine(
     let warning = hosted.joining.as_ref().and_then(|joining| joining.warning());
     checks.extend(warning.map(|warning| CheckDoc::warn("join", warning)));
     checks.extend(node_checks(hosted, &status, &names).await);
+    checks.extend(super::keys::examine(hosted).await?);
     if let Some(replaced) = hosted.node.replaced().await.map_err(node_failure)? {
         checks.push(history(&report::replaced(&hosted.node, replaced)));
     }
@@ -59,6 +60,7 @@ pub(super) async fn examine(
     if let Some(of_mirrors) = &hosted.mirror {
         let used = mirror::in_use(hosted, of_mirrors).await?;
         checks.extend((!used.is_empty()).then(|| mirrors_check(&used)));
+        checks.extend(mirror::stores::examine(of_mirrors, &used));
         checks.extend(
             mirror::quota_usage(of_mirrors).await?.map(|(ok, finding)| check("room", ok, finding)),
         );
@@ -327,8 +329,9 @@ fn membership(hosted: &Hosted, status: &Status) -> (bool, &'static str) {
         }
         Some(State::Forked) => (
             false,
-            "this node's chain is forked (its key signed two entries with the same sequence \
-             number), so it can no longer write; create a new node",
+            "this node's key was revoked, or its chain is forked (the key signed two entries with the \
+             same sequence number), so it can no longer write: run `quorate key rotate`, and have \
+             another member approve the new key",
         ),
         None => (
             false,

@@ -129,6 +129,9 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         }
         Request::Zone { ask } => zone::answer(hosted, ask, replies).await,
         Request::Backup { ask } => Box::pin(backup::answer(hosted, ask, replies)).await,
+        Request::Key { ask } => {
+            send(replies, Reply::Key(crate::keys::answer(hosted, ask).await?)).await
+        }
         Request::JoinToken { ask } => joining::tokens::answer(hosted, ask, replies).await,
         Request::Audit { query } => audit::answer(hosted, *query, replies).await,
         Request::Root { publish } => send(replies, proof::root(hosted, publish).await?).await,

@@ -10,9 +10,9 @@ pub(super) const SURE_DIGITS: usize = 8;
 /// Parses a full node id of 64 hexadecimal digits.
 pub(super) fn full_id(text: &str) -> Result<NodeId, Failure> {
     let bytes = unhex(text).and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
-    bytes.map(NodeId).ok_or_else(|| {
+    bytes.map(NodeId).or_else(|| quorate_runtime_tokio::keys::from_did(text)).ok_or_else(|| {
         let message = format!(
-            "`{text}` is not a node id, which has 64 hexadecimal digits; `quorate id` shows a node's id"
+            "`{text}` is not a node id, which has 64 hexadecimal digits or is an Ed25519 did:key; `quorate id` shows a node's id"
         );
         Failure::new(Code::Usage, message)
     })

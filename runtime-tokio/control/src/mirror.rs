@@ -1,5 +1,7 @@
 //! Handles `quorate mirror` requests on a running node, both as a mirror and as a user of mirrors.
 
+pub mod stores;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -9,7 +11,9 @@ use quorate_core::membership::State;
 use quorate_core::mirror::audit::Verdict;
 use quorate_core::mirror::books::{Books, MAX_TRUSTED, MirroredStore, Refusal, Trust};
 use quorate_core::mirror::statement::{Signed, Token};
-use quorate_core::mirror::{Command, Entitled, MAX_MIRRORS, Mirror as Machine, Side, Using};
+use quorate_core::mirror::{
+    Command, Entitled, MAX_MIRRORS, Mirror as Machine, Selection, Side, Using,
+};
 use quorate_core::store::Change;
 use quorate_core::ticket::TicketError;
 use quorate_runtime_tokio::host::handle::Stopped;
@@ -91,24 +95,27 @@ pub(super) async fn answer(
             });
             vec![MirrorAnswer::TakenBack { node: node.to_string(), stores: stores.await? }]
         }
-        MirrorAsk::Use { mirror: named, priority } => {
-            vec![start_using(hosted, mirror, &named, priority).await?]
+        MirrorAsk::Use { mirror: named, priority, stores, all_stores } => {
+            let selection = stores::selection(hosted, &stores, all_stores)?;
+            let id = start_using(hosted, mirror, &named, (priority, selection)).await?;
+            await_receipts(hosted, mirror, id).await?;
+            annotate_problems(hosted, sides(mirror, Some(id)).await?).await?
         }
         MirrorAsk::List => annotate_problems(hosted, sides(mirror, None).await?).await?,
         MirrorAsk::Renew { mirror: named } => {
             let named = resolve_mirror(mirror, named.as_deref()).await?;
             mirror.command(Command::Renew(named)).await.map_err(stopped)?;
             let answered = mirror.until(RESPONSE_TIMEOUT, move |machine| {
-                matching_sides(machine, named)
-                    .all(|side| !side.linked || !side.is_asked())
-                    .then_some(())
+                leases(machine, named).all(|side| !side.linked || !side.is_asked()).then_some(())
             });
             if answered.await.map_err(stopped)?.is_none() {
                 return Err(no_response());
             }
             annotate_problems(hosted, sides(mirror, named).await?).await?
         }
-        MirrorAsk::Audit { mirror: named } => audit(mirror, named).await?,
+        MirrorAsk::Audit { mirror: named } => {
+            annotate_problems(hosted, audit(mirror, named).await?).await?
+        }
         MirrorAsk::Delete { store, mirror: named } => {
             vec![delete(hosted, mirror, &store, named).await?]
         }
@@ -262,11 +269,14 @@ async fn status(
         }
         _ => None,
     };
-    let all = owner.is_none() && store.is_none();
+    let (all, bucket) = (owner.is_none() && store.is_none(), stores::bucket(mirror));
     let answers = with_accounting(mirror, move |machine, books| {
         let mut answers = Vec::new();
         if all {
-            answers.push(MirrorAnswer::Status(Box::new(overall(machine, books))));
+            answers.push(MirrorAnswer::Status(Box::new(MirrorDoc {
+                bucket,
+                ..overall(machine, books)
+            })));
         }
         let begins = |wanted: &Option<String>, id: String| {
             wanted.as_ref().is_some_and(|wanted| id.starts_with(&wanted.to_ascii_lowercase()))
@@ -308,6 +318,7 @@ fn overall(machine: &Machine, books: &Books) -> MirrorDoc {
         owner_quota_bytes: books.terms().owner_quota_bytes,
         trusted: books.trusted().keys().map(ToString::to_string).collect(),
         gone: evicted.collect(),
+        bucket: None,
     }
 }
 
@@ -331,8 +342,8 @@ async fn start_using(
     hosted: &Hosted,
     mirror: &Mirror,
     named: &str,
-    priority: u8,
-) -> Result<MirrorAnswer, Failure> {
+    (priority, selection): (u8, Option<Selection>),
+) -> Result<NodeId, Failure> {
     let usage = |message: String| Failure::new(Code::Usage, message);
     let (id, address, token) = match named.parse::<Signed>() {
         Ok(signed) => {
@@ -345,6 +356,10 @@ async fn start_using(
             let (id, address) = named.split_once('@').ok_or_else(|| {
                 usage(format!("`{named}` is neither a mirror token nor a mirror address of the form ID@HOST:PORT"))
             })?;
+            let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
+            if !port.is_some_and(|(_, port)| port.parse::<u16>().is_ok()) {
+                return Err(usage(format!("`{address}` is not an address of the form HOST:PORT")));
+            }
             (full_id(id)?, address.to_owned(), None)
         }
         Err(TicketError::Damaged) => {
@@ -375,13 +390,29 @@ async fn start_using(
     }
     let using = Using { mirror: id, address, token, priority, leaving: false };
     mirror.command(Command::Use(Box::new(using))).await.map_err(stopped)?;
+    if let Some(stores) = selection {
+        mirror.command(Command::Select { mirror: id, stores }).await.map_err(stopped)?;
+    }
+    Ok(id)
+}
+
+/// Waits until a mirror has answered the request for the main store, and briefly for the others.
+async fn await_receipts(hosted: &Hosted, mirror: &Mirror, id: NodeId) -> Result<(), Failure> {
+    let is_answered = |side: &Side| side.until.is_some() || side.refusal.is_some();
     let answered = mirror.until(RESPONSE_TIMEOUT, move |machine| {
         let side = machine.sides().find(|side| side.using.mirror == id)?;
-        let answered = side.until.is_some() || side.refusal.is_some();
-        answered.then(|| (side_doc(side), side.refusal))
+        is_answered(side).then(|| (machine.selection(&id), side.refusal))
     });
     match answered.await.map_err(stopped)? {
-        Some((side, None)) => Ok(MirrorAnswer::Side(Box::new(side))),
+        Some((selection, None)) => {
+            let wanted = stores::selected(hosted, &selection).len();
+            let all = mirror.until(RESPONSE_TIMEOUT / 4, move |machine| {
+                let sides = machine.secondary_sides().map(|(_, side)| side);
+                let sides = sides.filter(|side| side.using.mirror == id && !side.using.leaving);
+                (sides.filter(|side| is_answered(side)).count() == wanted).then_some(())
+            });
+            all.await.map(drop).map_err(stopped)
+        }
         Some((_, Some(reason))) => {
             let message = format!("{}: {reason}; the request is retried periodically", id.short());
             Err(Failure::new(Code::Refused, message))
@@ -402,6 +433,15 @@ fn matching_sides(machine: &Machine, named: Option<NodeId>) -> impl Iterator<Ite
     machine.sides().filter(move |side| named.is_none_or(|named| side.using.mirror == named))
 }
 
+/// Iterates over the leases on all stores at one mirror, or at all.
+fn leases(machine: &Machine, named: Option<NodeId>) -> impl Iterator<Item = &Side> {
+    let secondary =
+        machine.secondary_sides().map(|(_, side)| side).filter(|side| !side.using.leaving);
+    let secondary =
+        secondary.filter(move |side| named.is_none_or(|named| side.using.mirror == named));
+    matching_sides(machine, named).chain(secondary)
+}
+
 async fn sides(mirror: &Mirror, named: Option<NodeId>) -> Result<Vec<MirrorAnswer>, Failure> {
     let query =
         move |machine: &Machine| matching_sides(machine, named).map(side_doc).collect::<Vec<_>>();
@@ -416,6 +456,9 @@ async fn annotate_problems(
     mut answers: Vec<MirrorAnswer>,
 ) -> Result<Vec<MirrorAnswer>, Failure> {
     for answer in &mut answers {
+        if let (MirrorAnswer::Side(side), Some(mirror)) = (&mut *answer, &hosted.mirror) {
+            stores::annotate(hosted, mirror, side).await?;
+        }
         if let MirrorAnswer::Side(side) = answer
             && let Ok(mirror) = full_id(&side.mirror)
             && hosted.node.standing(mirror).await.map_err(node_failure)? == Some(State::Removed)
@@ -455,6 +498,9 @@ fn side_doc(side: &Side) -> SideDoc {
         lost_ms: side.lost.map(|notice| notice.at.0),
         lost: side.lost.map(|notice| notice.reason.to_string()),
         lacks: None,
+        blobs: None,
+        stores: Vec::new(),
+        other_stores: Vec::new(),
         refusal: side.refusal.map(|refusal| refusal.to_string()),
         audit: side.verdict.map(|verdict| verdict_name(verdict).to_owned()),
         audits: side
@@ -500,23 +546,21 @@ async fn resolve_mirror(mirror: &Mirror, named: Option<&str>) -> Result<Option<N
 async fn audit(mirror: &Mirror, named: Option<String>) -> Result<Vec<MirrorAnswer>, Failure> {
     let named = resolve_mirror(mirror, named.as_deref()).await?;
     let count = |side: &Side| side.audits.values().sum::<u64>();
-    let before =
-        move |machine: &Machine| matching_sides(machine, named).map(count).collect::<Vec<u64>>();
+    let before = move |machine: &Machine| leases(machine, named).map(count).collect::<Vec<u64>>();
     let before = mirror.look(before).await.map_err(stopped)?;
     mirror.command(Command::Audit(named)).await.map_err(stopped)?;
     let judged = mirror.until(RESPONSE_TIMEOUT, move |machine| {
-        let now = matching_sides(machine, named).map(count);
+        let now = leases(machine, named).map(count);
         now.zip(&before).all(|(now, before)| now > *before).then_some(())
     });
     if judged.await.map_err(stopped)?.is_none() {
         return Err(no_response());
     }
     let sides = sides(mirror, named).await?;
-    let failed = |answer: &MirrorAnswer| match answer {
-        MirrorAnswer::Side(side) => side.audit.as_deref() == Some("failed"),
-        _ => false,
+    let has_failed = move |machine: &Machine| {
+        leases(machine, named).any(|side| side.verdict == Some(Verdict::Failed))
     };
-    if sides.iter().any(failed) {
+    if mirror.look(has_failed).await.map_err(stopped)? {
         let message = "a mirror failed the audit: it does not have data that it acknowledged. `quorate \
              mirror list` shows which mirror";
         return Err(Failure::new(Code::Failed, message));

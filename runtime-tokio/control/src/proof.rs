@@ -1,36 +1,21 @@
 //! Signs and publishes a store's Merkle root, and answers requests for proofs.
 
-use std::io;
-use std::path::Path;
-
 use quorate_core::hash::Hash;
-use quorate_core::identity::Identity;
+
 use quorate_proof::{Query, Root, RootSignature, SignedRoot, text};
 use quorate_prover::{ProverError, add_signature, published_key};
-use quorate_runtime_tokio::node::data_dir::IDENTITY_FILE;
 
 use super::date::now_ms;
 use super::failures::{node_failure, write_failure};
-use super::hosted::{Hosted, blocking};
+use super::hosted::Hosted;
 use super::protocol::proof::{ProofDoc, ProofTreeDoc, RootDoc, SignatureDoc};
 use super::protocol::{Blob, Code, Failure, Reply};
 
-/// Returns the key with which the node signs roots. `data` is the directory of any of its stores.
-fn signing_identity(data: &Path) -> io::Result<Identity> {
-    let seed = std::fs::read(data.join(IDENTITY_FILE))?.try_into();
-    Ok(Identity::from_seed(seed.map_err(|_| io::Error::other("it has the wrong length"))?))
-}
-
-async fn sign(hosted: &Hosted, root: Root, time_ms: u64) -> Result<RootSignature, Failure> {
-    let data = hosted.data.clone();
-    let signed = blocking(move || {
-        let identity = signing_identity(&data)?;
-        Ok(root.sign(identity.id().0, time_ms, |message| identity.sign(message).to_bytes()))
-    });
-    signed.await.map_err(|error| {
-        let data = hosted.data.display();
-        Failure::new(Code::Storage, format!("cannot read the signing key in {data}: {error}"))
-    })
+/// Signs a root with the node's newest key.
+fn sign(hosted: &Hosted, root: Root, time_ms: u64) -> RootSignature {
+    let identity = hosted.node.identity();
+    let key = identity.newest();
+    root.sign(key.id().0, time_ms, |message| key.sign(message).to_bytes())
 }
 
 /// Returns the store's signed root. With `publish`, also writes it to the store.
@@ -38,7 +23,7 @@ pub(super) async fn root(hosted: &Hosted, publish: bool) -> Result<Reply, Failur
     // The time is read first, so that a slow build does not make the state look newer than it is.
     let (node, time_ms) = (&hosted.node, now_ms());
     let mut signed = hosted.provers.root(&hosted.data, node).await.map_err(failure)?;
-    let (root, own) = (signed.root, sign(hosted, signed.root, time_ms).await?);
+    let (root, own) = (signed.root, sign(hosted, signed.root, time_ms));
     if publish {
         let value = text::encode(&SignedRoot { root, signatures: vec![own] }.encode());
         let written = node.put(published_key(node.id()).as_bytes(), value.as_bytes()).await;
@@ -62,7 +47,7 @@ pub(super) async fn prove(hosted: &Hosted, key: Blob, is_prefix: bool) -> Result
     let time_ms = now_ms();
     let proof = hosted.provers.prove(&hosted.data, &hosted.node, &query).await;
     let mut proof = proof.map_err(failure)?;
-    let own = sign(hosted, proof.root.root, time_ms).await?;
+    let own = sign(hosted, proof.root.root, time_ms);
     add_signature(&mut proof.root, own);
     Ok(Reply::Proof(ProofDoc { proof: text::encode(&proof.encode()) }))
 }

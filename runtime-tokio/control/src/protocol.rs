@@ -16,6 +16,7 @@ pub mod event;
 mod failure;
 mod item;
 pub mod joining;
+pub mod key;
 pub mod mirror;
 pub mod proof;
 pub mod properties;
@@ -44,6 +45,7 @@ use event::{EventAnswer, EventAsk};
 pub use failure::{Code, Failure};
 pub use item::{ItemDoc, UpdateDoc, ValueDoc, VersionDoc};
 use joining::{JoinTokenAnswer, JoinTokenAsk};
+use key::{KeyAnswer, KeyAsk};
 use mirror::{MirrorAnswer, MirrorAsk};
 use proof::{ProofDoc, RootDoc};
 use rollout::{RolloutAnswer, RolloutAsk};
@@ -240,6 +242,10 @@ tagged! { "request"
         JoinToken {
             ask: JoinTokenAsk,
         },
+        /// A request about nodes' keys. Older nodes do not support it.
+        Key {
+            ask: KeyAsk,
+        },
         /// Reads the audit log. Older nodes do not support this request.
         Audit {
             query: Box<AuditQuery>,
@@ -349,6 +355,7 @@ tagged! { "reply", JsonSchema
         Zone(ZoneAnswer),
         Backup(BackupAnswer),
         JoinToken(JoinTokenAnswer),
+        Key(KeyAnswer),
         Audit(Box<AuditRecord>),
         Root(Box<RootDoc>),
         Proof(ProofDoc),

@@ -76,6 +76,7 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
         replaced: status.replaced.map(|of| replaced(&hosted.node, of)),
         slots: status.slots as u64,
         long_values: long_values(&hosted.node),
+        key: None,
         proof_tree: super::proof::status(hosted),
         members: status.members.iter().map(member).collect(),
         links: host.links.len() as u64,

@@ -211,6 +211,39 @@ pub(super) struct UseMirror {
     pub(super) mirror: String,
     #[serde(default)]
     pub(super) priority: u8,
+    /// The secondary stores to mirror, as `NAME` or `NAME=PRIORITY`. By default, the earlier choice.
+    #[serde(default)]
+    pub(super) stores: Vec<String>,
+    /// Whether to mirror all stores, including future ones.
+    #[serde(default)]
+    pub(super) all_stores: bool,
+}
+
+/// A rotation of this node's key.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RotateKey {
+    /// How long peers still accept the old key; 10 minutes by default.
+    pub(super) window: Option<Span>,
+    /// Whether to assume that the members that are not connected have been upgraded.
+    #[serde(default)]
+    pub(super) force: bool,
+}
+
+/// The revocation of a member's key.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RevokeKey {
+    /// The time after which its writes are discarded, in milliseconds since the Unix epoch.
+    pub(super) since_ms: Option<u64>,
+}
+
+/// The approval of a member's new key.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ApproveKey {
+    /// The `request` in that member's key status.
+    pub(super) request: String,
 }
 
 /// One of this store's mirrors.

@@ -4,6 +4,7 @@
 
 mod apps;
 mod mirrors;
+mod node_keys;
 mod proofs;
 mod protocols;
 mod rollouts;
@@ -69,6 +70,7 @@ pub(super) async fn metrics(
         feature_level(&mut out, &state, cluster.cluster.is_some()).await;
     }
     proofs::export(&mut out, &state).await;
+    node_keys::export(&mut out, &state).await;
     mirrors::export(&mut out, &state).await;
     rollouts::export(&mut out, &state).await;
     services(&mut out, &state);

@@ -8,6 +8,7 @@ use quorate_control::protocol::backup::{BackupAnswer, BackupStatusDoc, CreatedDo
 use quorate_control::protocol::cluster::{Answer, ClusterDoc, HolderDoc, KeyDoc, ReadDoc, TxnDoc};
 use quorate_control::protocol::event::EventAnswer;
 use quorate_control::protocol::joining::{JoinRole, JoinTokenAnswer, JoinTokenDoc};
+use quorate_control::protocol::key::{DecisionDoc, KeyAnswer, KeysDoc, RotatedDoc};
 use quorate_control::protocol::mirror::{
     self, EvictionDoc, GoingDoc, HeldDoc, MirrorAnswer, MirrorDoc, SideDoc,
 };
@@ -183,6 +184,9 @@ impl Schemas {
             "trustOwner" => self.of::<bodies::Trust>(),
             "createMirrorToken" => self.of::<bodies::MirrorToken>(),
             "useMirror" => self.of::<bodies::UseMirror>(),
+            "rotateNodeKey" => self.of::<bodies::RotateKey>(),
+            "revokeNodeKey" => self.of::<bodies::RevokeKey>(),
+            "approveNodeKey" => self.of::<bodies::ApproveKey>(),
             "retryRollout" => self.of::<bodies::WhichVersion>(),
             "adoptMaintainers" => self.of::<Succession>(),
             "renewMirrors" | "auditMirrors" => self.of::<bodies::WhichMirror>(),
@@ -319,6 +323,10 @@ impl Schemas {
             "planCollection" => object([("items", list(self.of::<GoingDoc>()))]),
             "collect" => object([("items", list(self.of::<EvictionDoc>()))]),
             "listEvictions" => self.of::<EvictionDoc>(),
+            "nodeKeys" => self.of::<KeysDoc>(),
+            "rotateNodeKey" => self.of::<RotatedDoc>(),
+            "revokeNodeKey" | "approveNodeKey" => self.of::<DecisionDoc>(),
+            "forgetNodeKey" => self.variant::<KeyAnswer>("forgotten"),
             "deleteMirrored" | "leaveMirrors" => self.variant::<MirrorAnswer>("deleted"),
             "trustOwner" | "distrustOwner" => self.variant::<MirrorAnswer>("trusted"),
             "listMirrorTokens" => self.of::<mirror::GivenDoc>(),

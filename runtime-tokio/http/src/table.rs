@@ -8,6 +8,7 @@ mod common;
 mod mesh;
 mod mirrors;
 mod monitoring;
+mod node_keys;
 mod proofs;
 mod registry;
 mod rollouts;
@@ -66,6 +67,7 @@ pub(super) fn routes() -> impl Iterator<Item = &'static Route> {
     let subjects = [
         stores::ROUTES,
         proofs::ROUTES,
+        node_keys::ROUTES,
         registry::ROUTES,
         services::ROUTES,
         apps::ROUTES,

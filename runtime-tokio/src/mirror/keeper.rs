@@ -25,14 +25,15 @@ use std::io;
 use std::ops::Bound;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_core::hash::Hash;
 
+use quorate_core::machine::NodeId;
 use quorate_core::mirror::{Command, Event};
-use quorate_core::node::Contact;
+use quorate_core::node::{Contact, Node as Machine};
 use quorate_core::store::Founding;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -77,6 +78,9 @@ const REMOVAL_PAUSE_FACTOR: u32 = 50;
 /// Maximum pause between two store removals.
 const MAX_REMOVAL_PAUSE: Duration = Duration::from_millis(200);
 
+/// The members of each mirrored store that cannot follow a rotation of the mirror's key.
+pub(super) type OutdatedPeers = Arc<Mutex<BTreeMap<Hash, Vec<NodeId>>>>;
+
 /// Resources shared by the nodes of all mirrored stores.
 #[derive(Clone, Debug)]
 pub(super) struct MirrorContext {
@@ -84,6 +88,7 @@ pub(super) struct MirrorContext {
     pub(super) streams: Streams,
     pub(super) keys: Arc<SharedKeys>,
     pub(super) bucket: Option<Arc<Bucket>>,
+    pub(super) outdated: OutdatedPeers,
     pub(super) addresses: Arc<Addresses>,
     /// The directory that contains all mirrored stores.
     pub(super) dir: PathBuf,
@@ -311,6 +316,7 @@ impl MirrorReconciler {
     async fn stop(&mut self, store: &Hash) {
         self.closed.remove(store);
         self.dormant.remove(store);
+        self.context.outdated.lock().unwrap_or_else(PoisonError::into_inner).remove(store);
         if let Some(served) = self.served.remove(store) {
             close(*store, served.running).await;
         }
@@ -370,6 +376,13 @@ impl MirrorReconciler {
             let Ok(bytes) = size_at(&store_dir) else { continue };
             let bytes = served.plan.wall.charged(bytes);
             let active = served.was_used().await;
+            if let Ok(support) = served.node.query(Machine::key_support).await {
+                let mut outdated =
+                    self.context.outdated.lock().unwrap_or_else(PoisonError::into_inner);
+                outdated.remove(&store);
+                outdated
+                    .extend((!support.outdated.is_empty()).then_some((store, support.outdated)));
+            }
             if served.reported_bytes != bytes || active {
                 served.reported_bytes = bytes;
                 self.books.command(Command::Measured { store, bytes, active }).await?;
@@ -455,7 +468,7 @@ impl ServedStore {
     /// Returns whether members have written or read since the last call. A mere connection is no
     /// use: an owner has one to each of its stores.
     async fn was_used(&mut self) -> bool {
-        let read = |machine: &quorate_core::node::Node| {
+        let read = |machine: &Machine| {
             let peers = machine.peers();
             let applied = machine.store().map_or(0, |store| store.applied());
             (applied, peers.iter().any(|it| it.open), peers.iter().any(|it| it.backlog > 0))

@@ -61,7 +61,7 @@ pub use blobs::BlobStatus;
 use bucket::{Bucket, BucketStatus, ObjectStore};
 
 use host::{EdgeReceivers, MirrorCodec, MirrorEdge, ROOM};
-use keeper::{MirrorContext, MirrorReconciler, SurveyError};
+use keeper::{MirrorContext, MirrorReconciler, OutdatedPeers, SurveyError};
 use own::Owner;
 pub use tokens::TokenError;
 use tokens::TokenList;
@@ -80,6 +80,7 @@ pub struct Mirror {
     node: Node,
     owner: Arc<Owner>,
     bucket: Option<Arc<Bucket>>,
+    outdated: OutdatedPeers,
     tokens: Arc<TokenList>,
 }
 
@@ -186,7 +187,7 @@ impl Mirror {
         let bucket =
             bucket.filter(|_| terms.is_some()).map(|objects| Bucket::new(objects, node.id()));
         let (sender, receiver) = mpsc::channel(MAX_REQUESTS);
-        let streams = Streams::new(identity, rooms.clone());
+        let (streams, outdated) = (Streams::new(identity, rooms.clone()), OutdatedPeers::default());
         if let Some(terms) = terms {
             // Load the tokens before any owner is admitted. Admission starts only after the disk
             // scan.
@@ -194,15 +195,22 @@ impl Mirror {
             let (dir, addresses, bucket) =
                 (data.join(keeper::DIR), node.addresses(), bucket.clone());
             let disk = MirrorDisk::new(terms.quota_bytes, dir.clone());
-            let context =
-                MirrorContext { rooms, streams: streams.clone(), keys, addresses, dir, bucket };
+            let context = MirrorContext {
+                rooms,
+                streams: streams.clone(),
+                keys,
+                addresses,
+                dir,
+                bucket,
+                outdated: Arc::clone(&outdated),
+            };
             let reconciler = MirrorReconciler::new(context, disk, handle.clone(), wishes);
             reconciler.survey().await?;
             tasks
                 .spawn(reconciler.serve(stop.clone(), receiver).instrument(info_span!("mirrored")));
         }
         let owner = Owner::new(node.clone(), handle.clone(), streams);
-        let mirror = Mirror { handle, happened, node, owner, bucket, tokens };
+        let mirror = Mirror { handle, happened, node, owner, bucket, outdated, tokens };
         let (this, until) = (mirror.clone(), stop.clone());
         tasks.spawn(async move {
             tokio::select! {
@@ -252,6 +260,13 @@ impl Mirror {
     #[must_use]
     pub fn blobs(&self) -> BTreeMap<(Hash, NodeId), BlobStatus> {
         self.owner.blobs.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the members of mirrored stores that have connected with a version without key rotation.
+    #[must_use]
+    pub fn outdated_peers(&self) -> Vec<NodeId> {
+        let outdated = self.outdated.lock().unwrap_or_else(PoisonError::into_inner);
+        outdated.values().flatten().copied().collect()
     }
 
     /// Returns the state of this mirror's bucket, if it has one.

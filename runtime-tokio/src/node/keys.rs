@@ -313,6 +313,20 @@ impl Node {
         self.about.keys.tls.peer_keys().unpin(node)
     }
 
+    /// Returns the key with which this node writes to this store, unless it cannot write. After a
+    /// rotation, that becomes the newest key as soon as the node may write.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`NodeError::Stopped`] if the node has stopped.
+    pub async fn current_key(&self) -> Result<Option<NodeId>, NodeError> {
+        let usable = |store: &Store| {
+            let key = store.own_key();
+            (store.membership().is_current(&key) && store.is_own(&key)).then_some(key)
+        };
+        Ok(self.query(move |machine| machine.store().and_then(usable)).await?)
+    }
+
     /// Returns the keys of this node and its peers.
     ///
     /// # Errors

@@ -394,6 +394,14 @@ impl Snapshot {
                 versions.push(self.version(write, slot, *head, entry)?);
             }
         }
+        // An entry's author is a key, which after a rotation is no longer the node's ID.
+        let keys: Vec<NodeId> = versions.iter().map(|version| version.author).collect();
+        let nodes = self.node.handle.peek(move |machine| {
+            let node_of =
+                |key| machine.store().map_or(key, |store| store.membership().node_of(&key));
+            keys.into_iter().map(node_of).collect::<Vec<NodeId>>()
+        });
+        versions.iter_mut().zip(nodes.await?).for_each(|(version, node)| version.author = node);
         Ok(versions)
     }
 

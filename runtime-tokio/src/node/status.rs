@@ -151,7 +151,7 @@ impl Node {
                 node: *node,
                 invited_by: member.invited_by,
                 state: member.state,
-                height: store.tip(node).height,
+                height: store.membership().keys_of(node).map(|key| store.tip(&key).height).sum(),
             };
             store.membership().iter().map(member).collect()
         };

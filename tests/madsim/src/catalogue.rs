@@ -96,6 +96,8 @@ const CASUAL: &[&str] = &[
     "store create twin",
     "store snapshot save main.snapshot",
     "store snapshot load main.snapshot",
+    "key status",
+    "key forget 8a88e3dd7409f195fd52db2d3cba5d72ca6709bf1d94121bf3748801b40f6f5c",
     "proof root",
     "proof publish",
     "proof get colour",

@@ -101,7 +101,17 @@ pub(super) enum Command {
         command: ConfigCommand,
     },
     /// Print the node's id, creating the node if needed
-    Id,
+    Id {
+        /// Convert this id instead, given in hexadecimal or as did:key:…
+        #[arg(value_name = "NODE-ID", value_parser = super::key::parse_id)]
+        node: Option<quorate_core::machine::NodeId>,
+        /// Print the id as did:key:…, a form that all commands accept
+        #[arg(long)]
+        did: bool,
+    },
+    /// Rotate, revoke and protect nodes' keys
+    #[command(subcommand)]
+    Key(super::key::KeyCommand),
     /// Set, remove or list the aliases of nodes and maintainers
     #[command(override_usage = "quorate name [OPTIONS] [WHO (NAME | --remove)]")]
     Name {

@@ -64,6 +64,7 @@ fn shows_ids(request: &Request) -> bool {
         | Request::Remove { .. }
         | Request::Store { .. }
         | Request::Mirror { .. }
+        | Request::Key { .. }
         | Request::App { .. }
         | Request::Service { .. }
         | Request::Zone { .. }

@@ -15,7 +15,10 @@ use super::args::Cli;
 const GROUPS: &[(&str, &[&str])] = &[
     ("Getting started", &["dev", "demo", "up", "init", "config"]),
     ("Node status", &["status", "doctor", "peers", "id", "audit"]),
-    ("Mesh membership and access", &["invite", "join", "join-token", "remove", "name", "token"]),
+    (
+        "Mesh membership and access",
+        &["invite", "join", "join-token", "remove", "name", "key", "token"],
+    ),
     (
         "Keys and values (eventually consistent)",
         &["put", "get", "delete", "list", "watch", "counter", "set", "batch", "history", "heads"],

@@ -30,6 +30,7 @@ mod help;
 mod import;
 mod input;
 mod join_token;
+mod key;
 mod log;
 mod mirror;
 mod mount;
@@ -60,12 +61,12 @@ mod zones;
 
 use std::ffi::OsString;
 use std::io::IsTerminal as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use quorate_runtime_tokio::node::data_dir::{DataDir, node_id};
+
 use quorate_runtime_tokio::node::stores::{self, FIRST};
 
 use args::{Cli, Command, ConfigCommand, CounterCommand, Global, SetCommand, usage};
@@ -73,7 +74,7 @@ use ask::ask;
 use input::blob;
 use mirror::args::MirrorCommand;
 use output::{Output, note, print_failure};
-use quorate_control::failures::data_dir_failure;
+
 use quorate_control::protocol::{Code, Failure, NameAsk, Pattern, Request};
 
 /// Parses the process's arguments and runs the command.
@@ -221,7 +222,8 @@ async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Config { command: ConfigCommand::Show(up) } => {
             return settings::Settings::of(&data, &up)?.show(&mut output);
         }
-        Command::Id => return id(&data, &mut output),
+        Command::Id { node, did } => return key::id(&data, node, did, &mut output),
+        Command::Key(command) => return key::run(&data, command, &mut output).await,
         Command::App(app::AppCommand::Init(init)) => return app::init::run(&init, &mut output),
         Command::App(app::AppCommand::Snapshot(command)) => {
             return backup::snapshot::run(&data, command, &mut output).await;
@@ -320,7 +322,8 @@ fn request(command: Command) -> Result<Request, Failure> {
         Command::Up(_)
         | Command::Leader(_)
         | Command::Lock(_)
-        | Command::Id
+        | Command::Id { .. }
+        | Command::Key(_)
         | Command::Init(_)
         | Command::Config { .. }
         | Command::Debug(_)
@@ -346,21 +349,6 @@ fn alias_request(who: Option<String>, name: Option<String>) -> NameAsk {
         (Some(who), Some(name)) => NameAsk::Give { who, name },
         (Some(who), None) => NameAsk::Take { who },
     }
-}
-
-/// Prints the node's id, first creating the node if the data directory has none.
-fn id(data: &Path, output: &mut Output) -> Result<(), Failure> {
-    use quorate_runtime_tokio::node::data_dir::DataDirError;
-    let id = match node_id(data) {
-        Ok(id) => id,
-        Err(DataDirError::Missing(_)) => {
-            DataDir::open(data, true).map_err(|error| data_dir_failure(&error))?;
-            note(&format!("created a new node in {}", data.display()));
-            node_id(data).map_err(|error| data_dir_failure(&error))?
-        }
-        Err(error) => return Err(data_dir_failure(&error)),
-    };
-    output.id(&id.to_string())
 }
 
 /// Returns the directory that a command operates on: the node's data directory, or that of the

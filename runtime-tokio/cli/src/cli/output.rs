@@ -268,13 +268,6 @@ impl Output {
         self.finish()
     }
 
-    /// Prints the node's id.
-    pub(super) fn id(&mut self, id: &str) -> Result<(), Failure> {
-        let line =
-            if self.json { serde_json::json!({ "node": id }).to_string() } else { id.to_owned() };
-        self.raw(format!("{line}\n").as_bytes())
-    }
-
     /// Returns the kind of output for the current request.
     pub(super) fn shows(&self) -> OutputKind {
         self.shows

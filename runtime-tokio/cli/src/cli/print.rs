@@ -58,16 +58,15 @@ impl Show for Reply {
                 let store = short(store);
                 writeln!(output, "joined the store {store}; its data arrives as this node syncs")
             }
-            Reply::Synced { node, in_sync: true, .. } => {
-                writeln!(output, "{}  in sync", short(node))
-            }
-            Reply::Synced { node, full: true, .. } => {
-                writeln!(output, "{}  full: it has no space for new entries", short(node))
-            }
-            Reply::Synced { node, .. } => {
-                writeln!(output, "{}  not yet in sync", short(node))
-            }
-            Reply::Name { who, name } => writeln!(output, "{who}  {name}"),
+            Reply::Synced { node, in_sync, full, .. } => {
+let state = match (in_sync, full) {
+(true, _) => "in sync",
+(false, true) => "full: it has no space for new entries",
+(false, false) => "not yet in sync",
+};
+writeln!(output, "{}  {state}", short(node))
+}
+Reply::Name { who, name } => writeln!(output, "{who}  {name}"),
             Reply::Store(answer) => answer.show(output),
             Reply::Snapshot(answer) => answer.show(output),
             Reply::Audit(record) => record.show(output),
@@ -80,6 +79,7 @@ impl Show for Reply {
             Reply::Cluster(answer) => answer.show(output),
             Reply::Rollout(answer) => answer.show(output),
             Reply::Mirror(answer) => answer.show(output),
+Reply::Key(answer) => answer.show(output),
             Reply::Backup(answer) => answer.show(output),
             Reply::JoinToken(answer) => answer.show(output),
             Reply::App(answer) => answer.show(output),
@@ -264,6 +264,7 @@ impl Show for StatusDoc {
         let replaced = replaced.map(|ReplacedDoc { entries, bytes, .. }| {
             format!("; {entries} are superseded ({}) and can be pruned", size(bytes))
         });
+        self.key.iter().for_each(|key| row("key", super::key::summary(key)));
         row("entries", self.entries.to_string() + &replaced.unwrap_or_default());
         self.long_values.iter().for_each(|long| row("blobs", long_values(long)));
         self.proof_tree.iter().for_each(|tree| row("proofs", proof_tree(tree)));

@@ -40,6 +40,11 @@ const ROUTES: &[(&str, &str)] = &[
     ("store seal", "sealStore"),
     ("store rotate-key", "rotateStoreKey"),
     ("store status", "encryptionStatus"),
+    ("key status", "nodeKeys"),
+    ("key rotate", "rotateNodeKey"),
+    ("key revoke", "revokeNodeKey"),
+    ("key approve", "approveNodeKey"),
+    ("key forget", "forgetNodeKey"),
     ("proof root", "getRoot"),
     ("proof publish", "publishRoot"),
     ("proof get", "proveKey"),
@@ -133,7 +138,7 @@ const ROUTES: &[(&str, &str)] = &[
 /// The commands that start a node or a mount, or work on files, keys and backup locations without one.
 const LOCAL: &str = "up, mirror serve, dev, demo, init, config, shell, sim, completions, app init, mount, \
     backup list, backup verify, backup delete, store snapshot, rollout keys, rollout sign, \
-    rollout rollback, rollout publish, rollout verify, proof verify";
+    rollout rollback, rollout publish, rollout verify, proof verify, key protect";
 
 fn without_route(parent: &Command, path: &str) -> Vec<String> {
     let check = |command: &Command| {

@@ -123,6 +123,19 @@ const PRUNE: Setting = Setting {
     default: None,
     check: age,
 };
+const PROVIDER_TTL: Setting = Setting {
+    name: "provider_ttl",
+    variable: "QUORATE_PROVIDER_TTL",
+    flag: "--provider-ttl",
+    default: Some("10m"),
+    check: |text| {
+        let ms = u64::try_from(parse_duration(text)?.as_millis()).unwrap_or(u64::MAX);
+        let is_valid = quorate_core::providers::LIFE_RANGE_MS.contains(&ms);
+        is_valid
+            .then(|| text.to_owned())
+            .ok_or_else(|| format!("`{text}` is not between 1m and 24h"))
+    },
+};
 const AUDIT_KEEP: Setting = Setting {
     name: "audit_keep",
     variable: "QUORATE_AUDIT_KEEP",
@@ -254,7 +267,18 @@ pub(super) struct Settings {
     pub(super) join: JoinConfig,
     /// The quotas and lease terms, if this node is a mirror.
     pub(super) mirror: Option<Terms>,
+    pub(super) mirror_bucket: Option<String>,
+    pub(super) provider_ttl: Option<Duration>,
     origins: Vec<(&'static str, String, Origin)>,
+}
+
+fn provider_ttl(
+    found: &mut Resolver<'_>,
+    up: &Up,
+    file: &File,
+) -> Result<Option<Duration>, Failure> {
+    let ttl = found.one(&PROVIDER_TTL, up.provider_ttl.clone(), in_file(&file.provider_ttl))?;
+    Ok(ttl.and_then(|ttl| parse_duration(&ttl).ok()))
 }
 
 /// The contents of a settings file.
@@ -294,6 +318,8 @@ struct File {
     mirror_owner_quota: Option<Spanned<toml::Value>>,
     mirror_lease: Option<Spanned<toml::Value>>,
     mirror_grace: Option<Spanned<toml::Value>>,
+    mirror_bucket: Option<Spanned<toml::Value>>,
+    provider_ttl: Option<Spanned<toml::Value>>,
 }
 
 fn certificate(
@@ -364,6 +390,8 @@ impl Settings {
         Ok(Settings {
             join: joining::config(&mut found, up, &whole, &listen)?,
             mirror: mirror::terms(&mut found, up.mirror.as_ref(), &whole)?,
+            mirror_bucket: mirror::bucket(&mut found, up.mirror.as_ref(), &whole)?,
+            provider_ttl: provider_ttl(&mut found, up, &whole)?,
             listen,
             advertise,
             peers,

@@ -3,6 +3,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -11,16 +12,17 @@ use quorate_app_host::guard::OWN;
 use quorate_app_host::logs::Logs;
 use quorate_app_host::services::{RunningServices, Services};
 use quorate_app_host::{Host, RunningApps};
-use quorate_core::identity::Identity;
 use quorate_core::mirror::books::Terms;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::disk::open_files;
 use quorate_runtime_tokio::host::HostError;
+use quorate_runtime_tokio::mirror::bucket::ObjectStore;
 use quorate_runtime_tokio::mirror::{self, Mirror, MirrorError, RunningMirror};
 use quorate_runtime_tokio::net::streams::Streams;
-use quorate_runtime_tokio::net::tls;
+
 use quorate_runtime_tokio::node::cluster::Role;
 use quorate_runtime_tokio::node::content::BlobRetention;
+use quorate_runtime_tokio::node::data_dir::node_id;
 use quorate_runtime_tokio::node::data_dir::{
     DataDir, distrust_log, outdate_copies, trust_once_whole,
 };
@@ -82,8 +84,13 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     let set = Settings::of(data, &up)?;
     let settings = set.rollout.as_deref().map(read_rollout).transpose()?;
     set.certificate.iter().try_for_each(Certificate::check)?;
+    let bucket = set
+        .mirror
+        .and(set.mirror_bucket.as_deref())
+        .map(super::mirror::bucket::open)
+        .transpose()?;
     let opened = open_to_run(data).await?;
-    let me = Identity::from_seed(opened.seed).id();
+    let me = node_id(data).map_err(|error| data_dir_failure(&error))?;
     log::set_node_id(me);
     let flush_traces = traces::start(me);
     settings.iter().try_for_each(|of| of.fit(me)).map_err(|error| rollout_failure(&error))?;
@@ -100,8 +107,18 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     set.upload.into_iter().for_each(|bytes_per_s| options.rooms.limit_upload(bytes_per_s));
     let (apps, backup, join) = (set.apps, set.backup.clone(), set.join.clone());
     let recorder = set.flight_recorder.map(|limit| RecorderSettings::new(data, limit));
-    let terms = set.mirror;
-    let parts = StartConfig { opened, options, recorder, settings, terms, apps, backup, join };
+    let (mirror, provider_ttl) = ((set.mirror, bucket), set.provider_ttl);
+    let parts = StartConfig {
+        opened,
+        options,
+        recorder,
+        settings,
+        mirror,
+        provider_ttl,
+        apps,
+        backup,
+        join,
+    };
     let scheme = if set.certificate.is_some() { "https" } else { "http" };
     let started = async {
         let (url, for_apps) = oneshot::channel();
@@ -162,7 +179,8 @@ struct StartConfig {
     options: Options,
     recorder: Option<RecorderSettings>,
     settings: Option<rollout::settings::Settings>,
-    terms: Option<Terms>,
+    mirror: (Option<Terms>, Option<Arc<dyn ObjectStore>>),
+    provider_ttl: Option<Duration>,
     apps: bool,
     backup: Option<Schedule>,
     join: JoinConfig,
@@ -197,7 +215,17 @@ impl StartConfig {
         leaving: &JoinHandle<()>,
         url: oneshot::Receiver<String>,
     ) -> Result<Daemon, Failure> {
-        let StartConfig { opened, options, recorder, settings, terms, apps, backup, join } = self;
+        let StartConfig {
+            opened,
+            options,
+            recorder,
+            settings,
+            mirror,
+            provider_ttl,
+            apps,
+            backup,
+            join,
+        } = self;
         let (seed, old_copy) = (opened.seed, opened.old_journal.is_copy());
         let rooms = options.rooms.clone();
         let telling =
@@ -206,6 +234,9 @@ impl StartConfig {
         drop(telling);
         let (node, running) = started.map_err(node_failure)?;
         leaving.abort();
+        if let Some(ttl) = provider_ttl {
+            node.set_provider_ttl(ttl).await.map_err(node_failure)?;
+        }
         let rollout = match settings {
             Some(settings) => {
                 let host = rollout::Host { node: node.clone(), data, seed, old_copy };
@@ -218,16 +249,15 @@ impl StartConfig {
         let started = Stores::start(host).await;
         let (stores, storing) = started.map_err(|error| stores_failure(&error))?;
         let host = mirror::Host { node: node.clone(), data, seed, rooms: rooms.clone() };
-        let started = Mirror::start(terms, host).await;
+        let started = Mirror::start_with_bucket(mirror.0, mirror.1, host).await;
         let (mirror, mirroring) = started.map_err(|error| mirror_failure(&error))?;
+        mirror.include(stores.clone());
         let noted = address::write(data, node.address());
         noted.map_err(|error| at(data, Code::Storage, &error))?;
         if node.was_suspect() {
             distrust_log(data).map_err(|error| data_dir_failure(&error))?;
         }
-        let identity = tls::Identity::from_seed(&seed);
-        let identity = identity.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
-        let streams = Streams::new(identity, rooms.clone());
+        let streams = Streams::new(node.tls_identity(), rooms.clone());
         let events = Events::start(node.clone(), streams.clone());
         let backups = Backups::open(data, backup, streams.clone());
         let joining = joining::open(&node, data, join, streams.clone()).await?;

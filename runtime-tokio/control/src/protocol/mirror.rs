@@ -39,6 +39,12 @@ pub enum MirrorAsk {
     Use {
         mirror: String,
         priority: u8,
+        /// The secondary stores to mirror, as `NAME` or `NAME=PRIORITY`. If this and `all_stores` are
+        /// unset, the earlier choice stays.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        stores: Vec<String>,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        all_stores: bool,
     },
     /// Lists the mirrors that this node uses.
     List,
@@ -124,6 +130,9 @@ pub struct MirrorDoc {
     pub trusted: Vec<String>,
     /// The stores and bytes evicted since the node started, by reason.
     pub gone: BTreeMap<String, GoneDoc>,
+    /// The bucket in which the mirror keeps its stores, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bucket: Option<BucketDoc>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
@@ -185,6 +194,15 @@ pub struct SideDoc {
     /// The result of the latest audit. `audits` counts each result since the node started.
     pub audit: Option<String>,
     pub audits: BTreeMap<String, u64>,
+    /// The main store's blobs, once the mirror has reported on them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blobs: Option<MirroredBlobsDoc>,
+    /// The secondary stores that the mirror is to keep.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stores: Vec<MirroredStoreDoc>,
+    /// The names of this node's other stores.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_stores: Vec<String>,
 }
 
 /// A planned eviction.
@@ -205,4 +223,45 @@ pub struct EvictionDoc {
     pub reason: String,
     pub bytes: u64,
     pub told: bool,
+}
+
+/// A secondary store at a mirror.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MirroredStoreDoc {
+    pub name: String,
+    pub store: String,
+    /// The number of entries in the mirror's latest receipt.
+    pub entries: Option<u64>,
+    /// Why the mirror does not have the store, or all of it.
+    pub problem: Option<String>,
+    /// The outcome of the last audit.
+    pub audit: Option<String>,
+    pub blobs: Option<MirroredBlobsDoc>,
+}
+
+/// How many of a store's blobs a mirror has.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MirroredBlobsDoc {
+    /// The number of blobs that the store refers to.
+    pub listed: u64,
+    /// The number of those that the mirror has.
+    pub stored: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// Whether the quota is too small for the others.
+    pub full: bool,
+}
+
+/// The state of a mirror's bucket.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct BucketDoc {
+    pub location: String,
+    /// The number of uploads of entries or blobs that are pending.
+    pub behind: u64,
+    /// The requests that have failed since startup.
+    pub failures: u64,
+    /// The damaged objects found since startup.
+    pub damaged: u64,
+    /// The error of the last request, if it failed.
+    pub error: Option<String>,
 }

@@ -8,6 +8,7 @@ use super::backup::{BackupAsk, RestoreScope};
 use super::cluster::{Ask, OpDoc, TxnDoc};
 use super::event::EventAsk;
 use super::joining::JoinTokenAsk;
+use super::key::KeyAsk;
 use super::mirror::MirrorAsk;
 use super::rollout::RolloutAsk;
 use super::service::ServiceAsk;
@@ -138,7 +139,6 @@ impl Request {
             | Request::Doctor { trust_disk: false }
             | Request::Import { dry_run: true, .. }
             | Request::ImportPage { dry_run: true, .. }
-            | Request::Names { ask: NameAsk::List }
             | Request::Snapshot { ask: SnapshotAsk::Save } => read(),
             Request::Watch { .. }
             | Request::Sync { .. }
@@ -168,12 +168,7 @@ impl Request {
                 let confirmation = Confirmation::AboutId(question, node);
                 store_write().audited("remove", node).confirmed(confirmation)
             }
-            Request::Names { ask: NameAsk::Give { who, name } } => {
-                store_write().audited("name", &format!("{who} {name}"))
-            }
-            Request::Names { ask: NameAsk::Take { who } } => {
-                store_write().audited("take name", who)
-            }
+            Request::Names { ask } => of_name(ask),
             Request::Doctor { trust_disk: true } => {
                 let question = "Resume writing from the data on this disk? Anything missing from it will be lost.";
                 change().audited("trust disk", "").confirmed(Confirmation::Question(question))
@@ -188,6 +183,7 @@ impl Request {
             Request::Zone { ask } => of_zone(ask).online(),
             Request::Backup { ask } => of_backup(ask).online(),
             Request::JoinToken { ask } => of_join_token(ask),
+            Request::Key { ask } => of_key(ask),
             // A capture changes nothing, but is audited because it discloses data and store keys.
             Request::Capture => read().online().audited("capture capsule", ""),
             Request::Isolate { isolated } => {
@@ -283,6 +279,14 @@ impl AppAsk {
     }
 }
 
+fn of_name(request: &NameAsk) -> Properties<'_> {
+    match request {
+        NameAsk::List => read(),
+        NameAsk::Give { who, name } => store_write().audited("name", &format!("{who} {name}")),
+        NameAsk::Take { who } => store_write().audited("take name", who),
+    }
+}
+
 fn of_store(request: &StoreAsk) -> Properties<'_> {
     match request {
         StoreAsk::Status | StoreAsk::Prune { dry_run: true, .. } => read(),
@@ -335,6 +339,26 @@ fn of_rollout(request: &RolloutAsk) -> Properties<'_> {
         }
         RolloutAsk::Away { node, away: true } => change().audited("note as away", node),
         RolloutAsk::Away { node, away: false } => change().audited("note as back", node),
+    }
+}
+
+fn of_key(request: &KeyAsk) -> Properties<'_> {
+    match request {
+        KeyAsk::Status => read(),
+        KeyAsk::Rotate { .. } => change().audited("rotate node key", ""),
+        KeyAsk::Revoke { node, .. } => {
+            let question =
+                "Revoke the key of {}? It cannot connect or write until a new key is approved.";
+            store_write()
+                .audited("revoke node key", node)
+                .confirmed(Confirmation::AboutId(question, node))
+        }
+        KeyAsk::Approve { request } => {
+            let chain = quorate_runtime_tokio::keys::from_request(request);
+            let node = chain.map(|chain| chain.node().to_string()).unwrap_or_default();
+            store_write().audited("approve node key", &node)
+        }
+        KeyAsk::Forget { node } => change().audited("forget peer key", node),
     }
 }
 
@@ -455,7 +479,12 @@ mod tests {
     fn the_audit_log_has_no_tickets_or_tokens() {
         let subject = |request: Request| request.properties().audit.unwrap().subject;
         let mirror = |mirror: &str| Request::Mirror {
-            ask: MirrorAsk::Use { mirror: mirror.into(), priority: 0 },
+            ask: MirrorAsk::Use {
+                mirror: mirror.into(),
+                priority: 0,
+                stores: Vec::new(),
+                all_stores: false,
+            },
         };
         let revoke = TokenAsk::Revoke { id: "qrt_1a2b3c4d_secret".into() };
         assert_eq!(subject(Request::Join { ticket: "quorate1secret".into() }), "");

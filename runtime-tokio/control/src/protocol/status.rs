@@ -67,6 +67,9 @@ pub struct StatusDoc {
     /// Statistics on blobs (values too large for an entry), if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub long_values: Option<LongValuesDoc>,
+    /// The node's key, if it has been rotated or is protected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<super::key::KeyDoc>,
     /// The store's Merkle tree, if a root or a proof was requested recently.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proof_tree: Option<super::proof::ProofTreeDoc>,

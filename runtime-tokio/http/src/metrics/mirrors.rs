@@ -1,6 +1,8 @@
 //! The metrics of a mirror, and of the mirrors that host this node's store.
 
-use quorate_control::protocol::mirror::{GoneDoc, MirrorAnswer, MirrorAsk, MirrorDoc};
+use quorate_control::protocol::mirror::{
+    BucketDoc, GoneDoc, MirrorAnswer, MirrorAsk, MirrorDoc, SideDoc,
+};
 use quorate_control::protocol::{Reply, Request};
 use quorate_core::mirror::Mirror;
 use quorate_core::mirror::books::Reason;
@@ -23,6 +25,44 @@ const GAUGES: &[Gauge] = &[
     }),
 ];
 
+fn stores<'a>(out: &mut Exposition, sides: impl Iterator<Item = &'a SideDoc> + Clone) {
+    out.gauge("quorate_mirror_blobs_missing", "Blobs of a store that its mirror does not have");
+    for side in sides.clone() {
+        let others = side.stores.iter().map(|store| (&store.name[..], store.blobs));
+        for (store, blobs) in [("main", side.blobs)].into_iter().chain(others) {
+            let labels = [("peer", &side.mirror[..]), ("store", store)];
+            blobs
+                .into_iter()
+                .for_each(|it| _ = out.sample(&labels, it.listed.saturating_sub(it.stored)));
+        }
+    }
+    let help =
+        "Secondary stores that the mirror has refused, evicted or filled, or whose audit failed";
+    out.gauge("quorate_mirror_stores_failing", help);
+    for side in sides {
+        let failing = side
+            .stores
+            .iter()
+            .filter(|it| it.problem.is_some() || it.audit.as_deref() == Some("failed"));
+        out.sample(&[("peer", &side.mirror)], failing.count());
+    }
+}
+
+fn bucket(out: &mut Exposition, bucket: Option<&BucketDoc>) {
+    out.gauge("quorate_mirror_bucket_pending", "Uploads to the mirror's bucket that are pending");
+    bucket.into_iter().for_each(|it| _ = out.sample(&[], it.behind));
+    out.counter(
+        "quorate_mirror_bucket_failures_total",
+        "Requests to the mirror's bucket that failed",
+    );
+    bucket.into_iter().for_each(|it| _ = out.sample(&[], it.failures));
+    out.counter(
+        "quorate_mirror_bucket_damaged_total",
+        "Damaged objects found in the mirror's bucket",
+    );
+    bucket.into_iter().for_each(|it| _ = out.sample(&[], it.damaged));
+}
+
 pub(super) async fn export(out: &mut Exposition, state: &Front) {
     let used =
         state.run_request(Request::Mirror { ask: MirrorAsk::List }).await.unwrap_or_default();
@@ -38,6 +78,7 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
     for side in sides.clone() {
         out.sample(&[("peer", &side.mirror)], side.entries.unwrap_or(0));
     }
+    stores(out, sides.clone().map(|side| &**side));
     out.counter("quorate_mirror_audit_failures_total", "Audits that the mirror has failed");
     for side in sides {
         out.sample(&[("peer", &side.mirror)], side.audits.get("failed").unwrap_or(&0));
@@ -52,6 +93,7 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
         out.gauge(name, help);
         totals.into_iter().for_each(|totals| _ = out.sample(&[], read(totals)));
     }
+    bucket(out, totals.and_then(|totals| totals.bucket.as_ref()));
     let hosting = match &state.hosted.mirror {
         Some(mirror) => mirror.look(leased_bytes_and_collections).await.ok().flatten(),
         None => None,

@@ -138,7 +138,7 @@ fn row(html: &mut Html, view: &View, node: &str, info: &NodeRow<'_>) {
     let state = info.member.map_or("active", |member| member.state.as_str());
     let (mark, label) = match info.peer.map(|peer| peer.state.as_str()) {
         _ if is_me => ("<span class=\"good\">", "this node"),
-        _ if state == "removed" || state == "forked" => ("<span class=\"gone\">", state),
+        _ if ["removed", "forked", "revoked"].contains(&state) => ("<span class=\"gone\">", state),
         Some("open") => ("<span class=\"good\">", "connected"),
         Some("greeting") => ("<span class=\"away\">", "connecting"),
         Some("silent") => ("<span class=\"bad\">", "unresponsive"),

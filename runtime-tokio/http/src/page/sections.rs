@@ -10,8 +10,9 @@ use super::nodes::{nodes, recorder};
 use super::view::{Conflict, KeyListing, View};
 use quorate_bulk::lines::size;
 use quorate_control::date::utc;
+use quorate_control::mirror::stores::{describe_blobs, describe_bucket};
 use quorate_control::protocol::cluster::SeatDoc;
-use quorate_control::protocol::mirror::{MirrorDoc, SideDoc};
+use quorate_control::protocol::mirror::{MirrorDoc, MirroredBlobsDoc, SideDoc};
 use quorate_control::protocol::rollout::{ProposalDoc, RolloutDoc};
 use quorate_control::protocol::{CheckDoc, StatusDoc};
 
@@ -39,6 +40,7 @@ pub(super) fn all(view: &View) -> (String, String) {
     rollouts(&mut html, view);
     mirrors(&mut html, view);
     backups(&mut html, view);
+    node_key(&mut html, view);
     audit(&mut html, view);
     recorder(&mut html, view);
     (title, html.into_string())
@@ -421,12 +423,48 @@ fn backups(html: &mut Html, view: &View) {
     html.raw("</p></section>");
 }
 
+/// Renders a row for the main store's blobs at a mirror, and one for each secondary store.
+fn mirrored_stores(html: &mut Html, side: &SideDoc) {
+    let blobs =
+        |blobs: Option<MirroredBlobsDoc>| blobs.filter(|it| it.listed > 0).map(describe_blobs);
+    let others = side
+        .stores
+        .iter()
+        .map(|it| (&it.name[..], it.problem.clone().or(blobs(it.blobs)), it.entries));
+    let main = blobs(side.blobs).map(|blobs| ("main", Some(blobs), None));
+    for (name, state, entries) in main.into_iter().chain(others) {
+        html.raw("<tr><td class=\"quiet\">store ")
+            .text(name)
+            .raw("</td><td>")
+            .text(state.unwrap_or_default());
+        html.raw("</td><td class=\"number wide\">").text(entries.map(grouped).unwrap_or_default());
+        html.raw("</td><td></td></tr>");
+    }
+}
+
+fn node_key(html: &mut Html, view: &View) {
+    html.raw("<section id=\"node-key\">");
+    if let Some(key) = &view.status.key {
+        html.raw("<h2>Node key</h2><p><code>").text(short(&key.key)).raw("</code>, after ");
+        html.text(counted(key.rotations, "rotation")).raw(". Protection: ");
+        html.text(key.protection.as_deref().unwrap_or("none")).raw(".</p>");
+    }
+    html.raw("</section>");
+}
+
 fn mirrors(html: &mut Html, view: &View) {
     html.raw("<section id=\"mirrors\"><h2>Mirrors</h2>");
     if let Some(MirrorDoc { stores, owners, held_bytes, quota_bytes, .. }) = &view.mirror_status {
         html.raw("<p>Mirroring for others: ").text(counted(*stores, "store")).raw(" from ");
         html.text(counted(*owners, "owner")).raw(", ").text(size(*held_bytes)).raw(" of ");
         html.text(size(*quota_bytes)).raw(".</p>");
+    }
+    if let Some(bucket) = view.mirror_status.as_ref().and_then(|status| status.bucket.as_ref()) {
+        html.raw("<p>Bucket ")
+            .text(&bucket.location)
+            .raw(": ")
+            .text(describe_bucket(bucket))
+            .raw(".</p>");
     }
     if view.mirrors.is_empty() {
         html.raw(
@@ -454,6 +492,7 @@ fn mirrors(html: &mut Html, view: &View) {
             html.text(&utc(said_ms.saturating_add(lease_ms))[..10]);
         }
         html.raw("</td></tr>");
+        mirrored_stores(html, side);
     }
     html.raw("</tbody></table></div></section>");
 }

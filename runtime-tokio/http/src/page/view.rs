@@ -125,6 +125,8 @@ impl View {
         let peers = state.run_request(Request::Peers).await?;
         let (keeps, mirrors) = mirrors(state).await;
         let overview = Overview::read(&state.hosted).await;
+        let mut status = report::status(&state.hosted, status);
+        quorate_control::keys::annotate(&state.hosted, &mut status).await?;
         Ok(View {
             store: state.store.clone(),
             checks: checks
@@ -132,7 +134,7 @@ impl View {
                 .filter_map(check)
                 .map(|it| abridged(it, &overview))
                 .collect(),
-            status: report::status(&state.hosted, status),
+            status,
             peers: peers.into_iter().filter_map(peer).collect(),
             aliases: called::all(state.hosted.first.as_ref().unwrap_or(node)).await?,
             secondary_stores: secondaries,

@@ -119,8 +119,8 @@ pub(super) const ROUTES: &[Route] = &[
                 |_| Ok(mirror(MirrorAsk::List)),
             )),
             listing(change("POST", "useMirror", "Replicate this node's store to a mirror", |it| {
-                let UseMirror { mirror: named, priority } = it.body()?;
-                Ok(mirror(MirrorAsk::Use { mirror: named, priority }))
+                let UseMirror { mirror: named, priority, stores, all_stores } = it.body()?;
+                Ok(mirror(MirrorAsk::Use { mirror: named, priority, stores, all_stores }))
             })),
         ],
     ),

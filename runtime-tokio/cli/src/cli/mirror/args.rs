@@ -53,14 +53,22 @@ pub(in crate::cli) enum MirrorCommand {
         #[arg(long, value_name = "TIME", default_value = "30d", value_parser = parse_duration)]
         expires: Duration,
     },
-    /// Replicate this node's store to a mirror
+    /// Replicate this node's main store, its blobs and any chosen stores to a mirror
     Use {
         /// A mirror token, or the mirror's address as ID@HOST:PORT
         #[arg(value_name = "MIRROR")]
         mirror: String,
-        /// Eviction priority among your stores on that mirror: the lowest is evicted first
+        /// Eviction priority among your stores on that mirror: the lowest is evicted first, and of
+        /// equal ones the least recently used
         #[arg(long, default_value_t = 0)]
         priority: u8,
+        /// The other stores to replicate, each with an optional priority; `main` alone selects none
+        /// [default: as before]
+        #[arg(long, value_name = "NAME[=PRIORITY]", value_delimiter = ',')]
+        stores: Vec<String>,
+        /// Replicate all stores, including future ones
+        #[arg(long)]
+        all_stores: bool,
     },
     /// List the mirrors that host this node's store
     List,

@@ -2,6 +2,7 @@
 //! node's store.
 
 pub(super) mod args;
+pub(super) mod bucket;
 pub(super) mod print;
 
 use std::path::Path;
@@ -30,7 +31,9 @@ pub(super) async fn run(
             let lifetime_ms = u64::try_from(expires.as_millis()).unwrap_or(u64::MAX);
             MirrorAsk::Token { node, quota_bytes: quota, lifetime_ms }
         }
-        MirrorCommand::Use { mirror, priority } => MirrorAsk::Use { mirror, priority },
+        MirrorCommand::Use { mirror, priority, stores, all_stores } => {
+            MirrorAsk::Use { mirror, priority, stores, all_stores }
+        }
         MirrorCommand::List => MirrorAsk::List,
         MirrorCommand::Renew { mirror } => MirrorAsk::Renew { mirror },
         MirrorCommand::Delete { store, at } => MirrorAsk::Delete { store, mirror: at },

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use crate::cli::output::{Output, Show};
 use crate::cli::text::{short, utc};
+use quorate_control::mirror::stores::{describe_blobs, describe_bucket};
 use quorate_control::protocol::mirror::{
     EvictionDoc, GivenDoc, GoingDoc, GoneDoc, HeldDoc, MirrorAnswer, MirrorDoc, OwnerDoc,
     ReturnDoc, SideDoc,
@@ -106,6 +107,9 @@ fn print_summary(out: &mut impl Write, status: &MirrorDoc) -> io::Result<()> {
         "reserved",
         &format!("{}; the default quota per owner is {usual}", size(*reserved_bytes)),
     )?;
+    if let Some(bucket) = &status.bucket {
+        row(out, "bucket", &format!("{}: {}", bucket.location, describe_bucket(bucket)))?;
+    }
     for node in &status.trusted {
         row(out, "trusts", short(node))?;
     }
@@ -155,8 +159,27 @@ fn print_mirror(out: &mut impl Write, side: &SideDoc) -> io::Result<()> {
     if let Some(refusal) = &side.refusal {
         row(out, "", &format!("refuses: {refusal}"))?;
     }
+    if let Some(blobs) = side.blobs.filter(|blobs| blobs.listed > 0) {
+        row(out, "", &describe_blobs(blobs))?;
+    }
     if let Some(audit) = &side.audit {
         row(out, "", &format!("last audit: {audit}"))?;
+    }
+    for store in &side.stores {
+        let entries =
+            store.entries.map_or("no receipt yet".into(), |count| format!("had {count} entries"));
+        let mut facts = vec![store.problem.clone().unwrap_or(entries)];
+        facts.extend(store.blobs.filter(|blobs| blobs.listed > 0).map(describe_blobs));
+        facts.extend(store.audit.iter().map(|audit| format!("last audit: {audit}")));
+        row(out, "", &format!("store {}: {}", store.name, facts.join("; ")))?;
+    }
+    if !side.other_stores.is_empty() {
+        let names = side.other_stores.join(", ");
+        row(
+            out,
+            "",
+            &format!("not mirrored there: {names}; see `quorate mirror use --all-stores`"),
+        )?;
     }
     Ok(())
 }

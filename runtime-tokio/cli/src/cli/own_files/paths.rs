@@ -10,7 +10,7 @@ const MAX_LINKS: usize = 40;
 /// A directory that contains one of these files is a data directory.
 const MARKERS: [&str; 2] = ["identity.key", "log.redb"];
 /// The files and folders that Quorate keeps in a data directory. Users may keep others there.
-const NAMES: [&str; 23] = [
+const NAMES: [&str; 24] = [
     "address",
     "apps",
     "audit",
@@ -28,6 +28,7 @@ const NAMES: [&str; 23] = [
     "mirrored",
     "old-journal",
     "panic.capsule",
+    "peer-keys",
     "quorate.toml",
     "reception",
     "restored",

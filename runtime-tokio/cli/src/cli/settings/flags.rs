@@ -62,6 +62,10 @@ pub(in crate::cli) struct Up {
     /// 500MB [default: 10GiB]
     #[arg(long, value_name = "SIZE")]
     pub(in crate::cli) long_values: Option<String>,
+    /// In a large mesh, how long other nodes remember which blobs and subjects this node provides,
+    /// from 1m to 24h; use one value on all nodes [default: 10m]
+    #[arg(long, value_name = "TIME")]
+    pub(in crate::cli) provider_ttl: Option<String>,
     /// Limit the total upload bandwidth to this many bytes per second, such as 2MB; urgent traffic
     /// goes first
     #[arg(long, value_name = "SIZE")]
@@ -127,6 +131,9 @@ pub(in crate::cli) struct MirrorFlags {
     /// 10m]
     #[arg(long, value_name = "TIME")]
     pub(super) grace: Option<String>,
+    /// Keep the stores in this S3-compatible bucket, which several mirrors can share
+    #[arg(long, value_name = "s3://BUCKET/PREFIX")]
+    pub(super) bucket: Option<String>,
 }
 
 /// The address value that disables a listener.

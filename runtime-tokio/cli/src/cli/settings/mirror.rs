@@ -51,7 +51,7 @@ pub(super) fn terms(
     file: &File,
 ) -> Result<Option<Terms>, Failure> {
     let is_mirror = found.one(&MIRROR, flags.map(|_| true.to_string()), in_file(&file.mirror))?;
-    let MirrorFlags { quota, owner_quota, lease, grace } = flags.cloned().unwrap_or_default();
+    let MirrorFlags { quota, owner_quota, lease, grace, .. } = flags.cloned().unwrap_or_default();
     let bytes = |size: Option<String>| parse_quota(&size?).ok();
     let millis =
         |time: Option<String>| u64::try_from(parse_duration(&time?).ok()?.as_millis()).ok();
@@ -81,4 +81,21 @@ pub(in crate::cli) fn parse_quota(text: &str) -> Result<u64, String> {
         return Ok(bytes);
     }
     Err(format!("`{text}` is too small for any store: the minimum is {NEW_STORE_BYTES} bytes"))
+}
+
+const BUCKET: Setting = Setting {
+    name: "mirror_bucket",
+    variable: "QUORATE_MIRROR_BUCKET",
+    flag: "--bucket",
+    default: None,
+    check: |url| crate::cli::mirror::bucket::parse(url).map(|_| url.to_owned()),
+};
+
+/// Returns the location of the mirror's bucket, if it has one.
+pub(super) fn bucket(
+    found: &mut Resolver<'_>,
+    flags: Option<&MirrorFlags>,
+    file: &File,
+) -> Result<Option<String>, Failure> {
+    found.one(&BUCKET, flags.and_then(|it| it.bucket.clone()), in_file(&file.mirror_bucket))
 }

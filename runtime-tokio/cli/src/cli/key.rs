@@ -1,0 +1,280 @@
+//! `quorate key` and `quorate id`.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Subcommand, ValueEnum};
+use quorate_control::failures::data_dir_failure;
+use quorate_control::keys::{file_failure, parse_node_id};
+use quorate_control::protocol::key::{DecisionDoc, KeyAnswer, KeyAsk, KeyDoc, KeysDoc, RotatedDoc};
+use quorate_control::protocol::{Blob, Failure, Request};
+use quorate_core::machine::NodeId;
+use quorate_runtime_tokio::keys::protection::Protection;
+use quorate_runtime_tokio::keys::{file, to_did};
+use quorate_runtime_tokio::node::data_dir::{DataDir, DataDirError, node_id};
+use quorate_runtime_tokio::rollout::settings::parse_duration;
+use serde_json::json;
+
+use super::app::parse_point_in_time;
+use super::ask::ask;
+use super::input;
+use super::output::{Output, Show, note};
+use super::text::{column, short, utc};
+
+/// Maximum size of a key file or a recovery code, in bytes.
+const MAX_INPUT_BYTES: u64 = 64 << 10;
+
+#[derive(Clone, Debug, Subcommand)]
+pub(super) enum KeyCommand {
+    /// Show this node's key and what protects it, and the other members' keys
+    Status,
+    /// Replace this node's key; it keeps its id, its stores, its vote and its leases
+    Rotate {
+        /// How long peers still accept the old key; use 0s if it was stolen
+        #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
+        window: Duration,
+        /// Assume that the members that are not connected have been upgraded
+        #[arg(long)]
+        force: bool,
+    },
+    /// Revoke another member's key, so that it can neither connect nor write
+    ///
+    /// Run it on a member nearer the founder. For the founder, run it on a majority of the members
+    /// that the founder invited. The node returns with `key rotate` there, and `key approve` here.
+    Revoke {
+        /// The member's id, name or id prefix
+        #[arg(value_name = "NODE")]
+        node: String,
+        /// Also discard what it wrote after this time, such as 2h or "2026-12-21 14:30" (UTC)
+        #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
+        since: Option<u64>,
+        /// A copy of the founder's identity.key, which is needed to discard its writes
+        #[arg(long, value_name = "FILE")]
+        with_key: Option<PathBuf>,
+    },
+    /// Approve the new key of a member whose key was revoked or has forked
+    Approve {
+        /// The text that `quorate key rotate` or `quorate key status` printed on that member
+        #[arg(value_name = "REQUEST")]
+        request: String,
+    },
+    /// Forget the key of a mirror, an owner or another zone's node, and accept the next one it presents
+    Forget {
+        /// The node's id
+        #[arg(value_name = "NODE-ID")]
+        node: String,
+    },
+    /// Encrypt this node's key file with the TPM or the keychain, and print a recovery code
+    Protect {
+        /// What is to protect the keys
+        #[arg(value_name = "WITH")]
+        with: Protector,
+        /// Unlock the keys with the recovery code in this file, or on standard input for `-`, after the
+        /// TPM or keychain was lost
+        #[arg(long, value_name = "FILE")]
+        recovery_code_file: Option<PathBuf>,
+    },
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(super) enum Protector {
+    /// This machine's TPM 2.0, through tpm2-tools
+    Tpm,
+    /// This user's keychain, through secret-tool or macOS's security
+    Keychain,
+    /// Only the file's permissions
+    File,
+}
+
+pub(super) async fn run(
+    data: &Path,
+    command: KeyCommand,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let request = match command {
+        KeyCommand::Protect { with, recovery_code_file } => {
+            return protect(data, with, recovery_code_file.as_deref(), output);
+        }
+        KeyCommand::Status => KeyAsk::Status,
+        KeyCommand::Rotate { window, force } => KeyAsk::Rotate {
+            window_ms: u64::try_from(window.as_millis()).unwrap_or(u64::MAX),
+            force,
+        },
+        KeyCommand::Revoke { node, since, with_key } => {
+            let key_file = with_key.map(|file| input::read(&file, MAX_INPUT_BYTES)).transpose()?;
+            KeyAsk::Revoke { node, since_ms: since, key_file: key_file.map(Blob) }
+        }
+        KeyCommand::Approve { request } => KeyAsk::Approve { request },
+        KeyCommand::Forget { node } => KeyAsk::Forget { node },
+    };
+    ask(data, Request::Key { ask: request }, output).await
+}
+
+fn protect(
+    data: &Path,
+    with: Protector,
+    code_file: Option<&Path>,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    node_id(data).map_err(|error| data_dir_failure(&error))?;
+    let protection = match with {
+        Protector::Tpm => Protection::Tpm,
+        Protector::Keychain => Protection::Keychain,
+        Protector::File => Protection::File,
+    };
+    let code = code_file.map(|file| input::read(file, MAX_INPUT_BYTES)).transpose()?;
+    // The code is ASCII, so this also reads a file with a byte order mark or in UTF-16.
+    let code = code.map(|bytes| {
+        bytes.into_iter().filter(u8::is_ascii_graphic).map(char::from).collect::<String>()
+    });
+    let code =
+        file::protect(data, protection, code.as_deref()).map_err(|error| file_failure(&error))?;
+    if output.is_json() {
+        let document = json!({ "protection": protection.name(), "recovery_code": code });
+        return output.raw(format!("{document}\n").as_bytes());
+    }
+    let Some(code) = code else {
+        return output.raw(b"the keys are protected only by the permissions of identity.key\n");
+    };
+    note(&format!(
+        "The {protection} now protects this node's keys. Keep the recovery code below away from this \
+         machine: without it, the node is lost if the {protection} is. Earlier copies of identity.key \
+         stay valid until you run `quorate key rotate`."
+    ));
+    output.raw(format!("{code}\n").as_bytes())
+}
+
+pub(super) fn parse_id(text: &str) -> Result<NodeId, String> {
+    parse_node_id(text).map_err(|failure| failure.message)
+}
+
+/// Prints an id. Without `given`, prints the node's own, first creating the node if there is none.
+pub(super) fn id(
+    data: &Path,
+    given: Option<NodeId>,
+    as_did: bool,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let id = match given.map_or_else(|| node_id(data), Ok) {
+        Err(DataDirError::Missing(_)) => {
+            DataDir::open(data, true).map_err(|error| data_dir_failure(&error))?;
+            note(&format!("created a new node in {}", data.display()));
+            node_id(data)
+        }
+        other => other,
+    };
+    let id = id.map_err(|error| data_dir_failure(&error))?;
+    let line = match (output.is_json(), as_did) {
+        (true, false) => json!({ "node": id.to_string() }).to_string(),
+        (true, true) => json!({ "node": id.to_string(), "did": to_did(&id) }).to_string(),
+        (false, true) => to_did(&id),
+        (false, false) => id.to_string(),
+    };
+    output.raw(format!("{line}\n").as_bytes())
+}
+
+/// Describes a node's own key in one line.
+pub(super) fn summary(key: &KeyDoc) -> String {
+    let rotations = match key.rotations {
+        0 => "never rotated".to_owned(),
+        1 => "rotated once".to_owned(),
+        times => format!("rotated {times} times"),
+    };
+    let protection = match key.protection.as_deref() {
+        Some("tpm") => "sealed by the TPM",
+        Some("keychain") => "locked by the keychain",
+        Some("external") => "held by an external signer",
+        _ => "in a plain file",
+    };
+    format!("{}, {rotations}, {protection}", short(&key.key))
+}
+
+impl Show for KeyAnswer {
+    fn show(&self, out: &mut Output) -> io::Result<()> {
+        match self {
+            KeyAnswer::Status(keys) => show_keys(out, keys),
+            KeyAnswer::Rotated(rotated) => show_rotation(out, rotated),
+            KeyAnswer::Revoked(decision) => {
+                let next = "To let it return, run `quorate key rotate --window 0s` there, and `quorate key approve` here";
+                show_decision(out, decision, "revoked the key of", next)
+            }
+            KeyAnswer::Approved(decision) => show_decision(
+                out,
+                decision,
+                "approved the new key of",
+                "It can connect and write again",
+            ),
+            KeyAnswer::Forgotten { node } => writeln!(out, "forgot the key of {}", short(node)),
+        }
+    }
+}
+
+fn show_keys(out: &mut Output, keys: &KeysDoc) -> io::Result<()> {
+    writeln!(out, "node      {}", keys.node)?;
+    writeln!(out, "key       {}", summary(&keys.own))?;
+    if let Some(until_ms) = keys.own.previous_until_ms {
+        writeln!(out, "          the previous key is accepted until {}", utc(until_ms))?;
+    }
+    if let Some(request) = &keys.own.request {
+        writeln!(out, "request   {request}")?;
+    }
+    for (label, peers) in [("members", &keys.members), ("peers", &keys.pinned)] {
+        for (n, peer) in peers.iter().enumerate() {
+            let label = if n == 0 { label } else { "" };
+            writeln!(out, "{label:<9} {}  {:<8} {}", column(&peer.node), peer.state, peer.key)?;
+        }
+    }
+    if keys.refused > 0 {
+        writeln!(out, "refused   {} connections with a replaced or revoked key", keys.refused)?;
+    }
+    Ok(())
+}
+
+fn show_rotation(
+    out: &mut Output,
+    RotatedDoc { own, needs_approval, pending_stores }: &RotatedDoc,
+) -> io::Result<()> {
+    writeln!(out, "the new key is {}", own.key)?;
+    match own.previous_until_ms {
+        Some(until_ms) => writeln!(out, "peers accept the old one until {}", utc(until_ms))?,
+        None => writeln!(out, "peers refuse the old one as soon as they learn of this")?,
+    }
+    if !pending_stores.is_empty() && !needs_approval {
+        writeln!(
+            out,
+            "these stores switch to it once they accept writes: {}",
+            pending_stores.join(", ")
+        )?;
+    }
+    if let Some(request) =
+        own.request.as_ref().filter(|_| *needs_approval || own.previous_until_ms.is_none())
+    {
+        let when = if *needs_approval { "to write again" } else { "if the old key was revoked" };
+        writeln!(
+            out,
+            "{when}, run this on a member nearer the founder:\n  quorate key approve {request}"
+        )?;
+    }
+    writeln!(
+        out,
+        "replace your copies of identity.key: peers refuse a node that starts from the old file"
+    )
+}
+
+fn show_decision(
+    out: &mut Output,
+    decision: &DecisionDoc,
+    done: &str,
+    next: &str,
+) -> io::Result<()> {
+    let node = short(&decision.node);
+    match decision.majority {
+        Some(majority) if !decision.in_effect => writeln!(
+            out,
+            "voted; {node} is the founder, so {majority} of the members that it invited must run this command"
+        ),
+        _ if decision.in_effect => writeln!(out, "{done} {node}. {next}"),
+        _ => writeln!(out, "recorded, but {node} has another key: see `quorate key status`"),
+    }
+}

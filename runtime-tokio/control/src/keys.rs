@@ -1,0 +1,270 @@
+//! Handles `quorate key` requests, and reports on keys for `status` and `doctor`.
+
+use std::time::Duration;
+
+use quorate_core::keys::KnownKey;
+use quorate_core::machine::{NodeId, WallTime};
+use quorate_core::membership::State;
+use quorate_runtime_tokio::keys::file::{KeyFile, KeyFileError};
+use quorate_runtime_tokio::keys::protection::Protection;
+use quorate_runtime_tokio::keys::{from_request, to_request};
+use quorate_runtime_tokio::node::keys::{Decision, KeyError, KeyStatus};
+use tokio::time::{Instant, sleep};
+
+use super::date::now_ms;
+use super::failures::{node_failure, write_failure};
+use super::hosted::{Hosted, blocking};
+use super::ids::full_id;
+use super::nodes::resolve_strictly;
+use super::protocol::key::{
+    DecisionDoc, KeyAnswer, KeyAsk, KeyDoc, KeysDoc, PeerKeyDoc, RotatedDoc,
+};
+use super::protocol::{Blob, CheckDoc, Code, Failure, StatusDoc};
+use super::stores::{Store, visit_all};
+
+/// How long a rotation waits for the stores of a running node to switch, and how often it looks.
+const SWITCH_WAIT: (Duration, Duration) = (Duration::from_secs(3), Duration::from_millis(50));
+/// How long `doctor` reports a refused key, in milliseconds.
+const RECENT_MS: u64 = 600_000;
+
+/// Parses a node id in hexadecimal or as a `did:key`.
+///
+/// # Errors
+///
+/// Fails if the text is neither.
+pub fn parse_node_id(text: &str) -> Result<NodeId, Failure> {
+    full_id(text)
+}
+
+pub(super) async fn answer(hosted: &Hosted, request: KeyAsk) -> Result<KeyAnswer, Failure> {
+    if hosted.first.is_some() {
+        return Err(Failure::new(
+            Code::Usage,
+            "a node has one key for all its stores: omit --store",
+        ));
+    }
+    let node = &hosted.node;
+    let decided = |of: NodeId, result: Result<Decision, KeyError>| {
+        let Decision { in_effect, majority, .. } =
+            result.map_err(|error| failure(hosted, error))?;
+        Ok::<_, Failure>(DecisionDoc {
+            node: of.to_string(),
+            in_effect,
+            majority: majority.map(|it| it as u64),
+        })
+    };
+    Ok(match request {
+        KeyAsk::Status => KeyAnswer::Status(Box::new(status(hosted).await?)),
+        KeyAsk::Rotate { window_ms, force } => {
+            KeyAnswer::Rotated(rotate(hosted, Duration::from_millis(window_ms), force).await?)
+        }
+        KeyAsk::Revoke { node: named, since_ms, key_file } => {
+            let (of, stolen) =
+                (resolve_strictly(node, &named).await?, unlock(hosted, key_file).await?);
+            check_support(hosted, true).await?;
+            KeyAnswer::Revoked(decided(
+                of,
+                node.revoke_key(of, since_ms.map(WallTime), stolen).await,
+            )?)
+        }
+        KeyAsk::Approve { request } => {
+            let chain = from_request(&request).ok_or_else(|| {
+                let message = "the request is incomplete or mistyped: copy it again from `quorate key status` on that node";
+                Failure::new(Code::Usage, message)
+            })?;
+            check_support(hosted, true).await?;
+            KeyAnswer::Approved(decided(chain.node(), node.approve_key(chain).await)?)
+        }
+        KeyAsk::Forget { node: named } => match full_id(&named)? {
+            of if node.forget_key(&of) => KeyAnswer::Forgotten { node: of.to_string() },
+            of => {
+                return Err(Failure::new(
+                    Code::NotFound,
+                    format!("no key of {} is remembered", of.short()),
+                ));
+            }
+        },
+    })
+}
+
+async fn unlock(
+    hosted: &Hosted,
+    key_file: Option<Blob>,
+) -> Result<Option<quorate_core::identity::Identity>, Failure> {
+    let Some(Blob(bytes)) = key_file else { return Ok(None) };
+    let file =
+        KeyFile::decode(&bytes).ok_or_else(|| file_failure(&KeyFileError::Corrupt(bytes.len())))?;
+    let data = hosted.data.clone();
+    let unlocked = blocking(move || Ok(file.unlock(&data))).await;
+    let unlocked = unlocked.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
+    Ok(Some(unlocked.map_err(|error| file_failure(&error))?.0))
+}
+
+/// Checks that the members and mirrors of every store can follow a change of keys.
+async fn check_support(hosted: &Hosted, force: bool) -> Result<(), Failure> {
+    let check = |store: Store| async move {
+        // A secondary store has no members other than the main store's, but may connect later.
+        let force = force || store.declared.is_some();
+        Ok(store.hosted.node.check_key_support(force).await)
+    };
+    for (_, checked) in visit_all(hosted, check).await? {
+        checked.unwrap_or(Ok(())).map_err(|error| failure(hosted, error))?;
+    }
+    Ok(())
+}
+
+async fn rotate(hosted: &Hosted, window: Duration, force: bool) -> Result<RotatedDoc, Failure> {
+    check_support(hosted, force).await?;
+    let mut owners =
+        hosted.mirror.as_ref().map(|mirror| mirror.outdated_peers()).unwrap_or_default();
+    owners.sort_unstable();
+    owners.dedup();
+    if !owners.is_empty() {
+        return Err(failure(hosted, KeyError::Outdated(owners)));
+    }
+    let chain =
+        hosted.node.rotate_key(window, force).await.map_err(|error| failure(hosted, error))?;
+    let needs_approval = hosted.node.current_key().await.map_err(node_failure)?.is_none();
+    let until = Instant::now() + SWITCH_WAIT.0;
+    let mut pending_stores = pending_stores(hosted, chain.newest()).await?;
+    while hosted.running && !needs_approval && !pending_stores.is_empty() && Instant::now() < until
+    {
+        sleep(SWITCH_WAIT.1).await;
+        pending_stores = self::pending_stores(hosted, chain.newest()).await?;
+    }
+    let own = own_key(&hosted.node.key_status().await.map_err(node_failure)?);
+    Ok(RotatedDoc { own, needs_approval, pending_stores })
+}
+
+/// Returns the names of the stores in which this node does not write with `key`.
+async fn pending_stores(hosted: &Hosted, key: NodeId) -> Result<Vec<String>, Failure> {
+    let current =
+        |store: Store| async move { store.hosted.node.current_key().await.map_err(node_failure) };
+    let all = visit_all(hosted, current).await?.into_iter();
+    Ok(all
+        .filter(|(_, current)| !matches!(current, Ok(Some(it)) if *it == key))
+        .map(|(name, _)| name)
+        .collect())
+}
+
+fn own_key(status: &KeyStatus) -> KeyDoc {
+    let until_ms = status.own.previous().map(|(_, until)| until.0);
+    KeyDoc {
+        key: status.own.newest().to_string(),
+        rotations: status.own.generation() as u64,
+        protection: status.protection.map(|it| it.name().to_owned()),
+        previous_until_ms: until_ms.filter(|until_ms| *until_ms > now_ms()),
+        request: (status.own.generation() > 0).then(|| to_request(&status.own)),
+    }
+}
+
+/// Returns the keys of this node and its peers.
+///
+/// # Errors
+///
+/// Fails if the node has stopped.
+pub async fn status(hosted: &Hosted) -> Result<KeysDoc, Failure> {
+    let status =
+        hosted.first.as_ref().unwrap_or(&hosted.node).key_status().await.map_err(node_failure)?;
+    let doc = |node: &NodeId, state: State, key: &KnownKey| {
+        let state = match state {
+            _ if key.revoked => "revoked",
+            State::Active => "active",
+            _ => "forked",
+        };
+        let (node, rotations) = (node.to_string(), key.generation.into());
+        PeerKeyDoc { node, key: key.key.to_string(), rotations, state: state.to_owned() }
+    };
+    Ok(KeysDoc {
+        node: hosted.node.id().to_string(),
+        own: own_key(&status),
+        members: status.members.iter().map(|(node, (state, key))| doc(node, *state, key)).collect(),
+        pinned: status.pinned.iter().map(|(node, key)| doc(node, State::Active, key)).collect(),
+        refused: status.refused,
+    })
+}
+
+/// Adds the node's key to its status, and marks the members whose key is revoked.
+///
+/// # Errors
+///
+/// Fails if the node has stopped.
+pub async fn annotate(hosted: &Hosted, doc: &mut StatusDoc) -> Result<(), Failure> {
+    let KeysDoc { own, members, .. } = status(hosted).await?;
+    let is_protected = own.protection.as_deref().is_some_and(|it| it != Protection::File.name());
+    doc.key = (own.rotations > 0 || is_protected).then_some(KeyDoc { request: None, ..own });
+    for revoked in members.into_iter().filter(|member| member.state == "revoked") {
+        if revoked.node == doc.node {
+            doc.standing.clone_from(&revoked.state);
+        }
+        let member = doc.members.iter_mut().find(|member| member.node == revoked.node);
+        member.into_iter().for_each(|member| member.state.clone_from(&revoked.state));
+    }
+    Ok(())
+}
+
+/// Returns the findings of `doctor` about keys. There are none until a key is rotated or revoked.
+pub(super) async fn examine(hosted: &Hosted) -> Result<Vec<CheckDoc>, Failure> {
+    if hosted.first.is_some() {
+        return Ok(Vec::new());
+    }
+    let (status, me) = (hosted.node.key_status().await.map_err(node_failure)?, hosted.node.id());
+    let (mut checks, newest) = (Vec::new(), status.own.newest());
+    let current = status.members.get(&me).map(|(_, key)| key);
+    if current.is_some_and(|current| status.own.keys().all(|key| key != current.key)) {
+        let finding = "the mesh knows this node by a key that is not in its identity.key: put back the newest \
+                       copy of that file. If someone else has rotated the key, revoke it on another member";
+        checks.push(CheckDoc::fail("key", finding.to_owned()));
+    } else if status.own.generation() > 0 && current.is_some() {
+        let pending = pending_stores(hosted, newest).await?;
+        checks.push(match pending.is_empty() {
+            true => {
+                CheckDoc::new("key", true, format!("all stores use the key {}", newest.short()))
+            }
+            false => CheckDoc::warn(
+                "key",
+                format!("the newest key is not in use yet in: {}", pending.join(", ")),
+            ),
+        });
+    }
+    for (node, _) in status.members.iter().filter(|(node, (_, key))| key.revoked && **node != me) {
+        let node = node.short();
+        checks.push(CheckDoc::warn(
+            "key",
+            format!("the key of {node} is revoked: approve a new one, or remove the node"),
+        ));
+    }
+    if let Some((node, _)) = status.last_refused.filter(|(_, at)| at.0 + RECENT_MS > now_ms()) {
+        let finding = format!(
+            "someone has tried to connect as {} with a replaced or revoked key: an old copy of that node, or a thief",
+            node.short()
+        );
+        checks.push(CheckDoc::warn("key", finding));
+    }
+    Ok(checks)
+}
+
+fn failure(hosted: &Hosted, error: KeyError) -> Failure {
+    let code = match error {
+        KeyError::Node(error) => return write_failure(hosted, *error),
+        KeyError::File(error) => return file_failure(&error),
+        KeyError::NotAMember(_) => Code::NotFound,
+        KeyError::OtherNode(_) => Code::Usage,
+        _ => Code::Refused,
+    };
+    Failure::new(code, error.to_string())
+}
+
+/// Converts an error of the key file.
+#[must_use]
+pub fn file_failure(error: &KeyFileError) -> Failure {
+    match error {
+        KeyFileError::Io(error) => {
+            Failure::new(Code::Storage, format!("cannot change the key file: {error}"))
+        }
+        KeyFileError::WrongCode | KeyFileError::Corrupt(_) => {
+            Failure::new(Code::Usage, error.to_string())
+        }
+        _ => Failure::new(Code::Refused, error.to_string()),
+    }
+}

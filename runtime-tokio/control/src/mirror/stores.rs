@@ -1,0 +1,165 @@
+//! Chooses the secondary stores that a mirror keeps, and reports on them, on blobs and on the bucket.
+
+use std::collections::BTreeMap;
+
+use quorate_core::hash::Hash;
+use quorate_core::mirror::{Mirror as Machine, Selection, Side};
+use quorate_runtime_tokio::mirror::{BlobStatus, Mirror};
+use quorate_runtime_tokio::node::stores::{FIRST, Stores};
+
+use super::{stopped, verdict_name};
+use crate::failures::node_failure;
+use crate::hosted::Hosted;
+use crate::ids::full_id;
+use crate::protocol::mirror::{BucketDoc, MirroredBlobsDoc, MirroredStoreDoc, SideDoc};
+use crate::protocol::{CheckDoc, Code, Failure};
+use quorate_bulk::lines::size;
+
+/// Resolves the stores of `mirror use`. Returns `None` if the command names none.
+pub(super) fn selection(
+    hosted: &Hosted,
+    named: &[String],
+    all: bool,
+) -> Result<Option<Selection>, Failure> {
+    let kept = hosted.stores.as_ref().map(Stores::kept).unwrap_or_default();
+    let mut selection = Selection { all, named: BTreeMap::new() };
+    for text in named.iter().map(|text| text.trim()).filter(|text| *text != FIRST) {
+        let (name, priority) =
+            text.split_once('=').map_or((text, None), |(name, it)| (name, Some(it)));
+        let priority = priority
+            .map(str::parse)
+            .transpose()
+            .ok()
+            .filter(|_| name != FIRST)
+            .ok_or_else(|| {
+                let message = format!(
+                    "`{text}`: a priority is between 0 and 255, and that of `{FIRST}` is --priority"
+                );
+                Failure::new(Code::Usage, message)
+            })?;
+        let store = kept.iter().find(|store| store.declared.name == name).ok_or_else(|| {
+            let message =
+                format!("there is no store `{name}` on this node: `quorate store list` lists them");
+            Failure::new(Code::NotFound, message)
+        })?;
+        selection.named.insert(store.declared.founding.store(), priority);
+    }
+    Ok((all || !named.is_empty()).then_some(selection))
+}
+
+/// Returns the IDs of the open stores that `selection` includes.
+pub(super) fn selected(hosted: &Hosted, selection: &Selection) -> Vec<Hash> {
+    let kept = hosted.stores.as_ref().map(Stores::kept).unwrap_or_default();
+    let open = kept.iter().filter(|store| store.opened.is_ok());
+    open.map(|store| store.declared.founding.store()).filter(|it| selection.contains(it)).collect()
+}
+
+/// Adds the blobs and the secondary stores to the document of a mirror in use.
+pub(super) async fn annotate(
+    hosted: &Hosted,
+    mirror: &Mirror,
+    doc: &mut SideDoc,
+) -> Result<(), Failure> {
+    let id = full_id(&doc.mirror)?;
+    let read = move |machine: &Machine| {
+        let sides = machine.secondary_sides().filter(|(_, side)| side.using.mirror == id);
+        let main = machine.sides().find(|side| side.using.mirror == id);
+        let main = main.and_then(|side| Some(side.receipt.as_ref()?.store));
+        (main, machine.selection(&id), sides.map(|(store, side)| (store, side.clone())).collect())
+    };
+    let (main, selection, sides): (_, _, BTreeMap<Hash, Side>) =
+        mirror.look(read).await.map_err(stopped)?;
+    let all_blobs = mirror.blobs();
+    let blobs = |store: Hash| all_blobs.get(&(store, id)).map(blobs_doc);
+    doc.blobs = main.and_then(blobs);
+    for kept in hosted.stores.as_ref().map(Stores::kept).unwrap_or_default() {
+        let (name, store) = (kept.declared.name, kept.declared.founding.store());
+        if !selection.contains(&store) {
+            doc.other_stores.push(name);
+            continue;
+        }
+        let peers = match &kept.opened {
+            Ok(opened) => opened.node.peers().await.map_err(node_failure)?.0,
+            Err(_) => Vec::new(),
+        };
+        let (side, is_full) =
+            (sides.get(&store), peers.iter().any(|peer| peer.node == id && peer.full));
+        let refused = side.and_then(|side| side.refusal).map(|why| format!("refused: {why}"));
+        let lost =
+            side.and_then(|side| side.lost).map(|notice| format!("evicted: {}", notice.reason));
+        doc.stores.push(MirroredStoreDoc {
+            name,
+            store: store.to_string(),
+            entries: side.and_then(|side| Some(side.receipt.as_ref()?.entries)),
+            problem: refused
+                .or(lost)
+                .or_else(|| is_full.then(|| "full: entries are missing".to_owned())),
+            audit: side
+                .and_then(|side| side.verdict)
+                .map(|verdict| verdict_name(verdict).to_owned()),
+            blobs: blobs(store),
+        });
+    }
+    Ok(())
+}
+
+fn blobs_doc(status: &BlobStatus) -> MirroredBlobsDoc {
+    let BlobStatus { listed, stored, bytes, is_full, .. } = *status;
+    MirroredBlobsDoc { listed, stored, bytes, full: is_full && stored < listed }
+}
+
+pub(super) fn bucket(mirror: &Mirror) -> Option<BucketDoc> {
+    mirror.bucket().map(|it| BucketDoc {
+        location: it.location,
+        behind: it.behind,
+        failures: it.failures,
+        damaged: it.damaged,
+        error: it.error,
+    })
+}
+
+/// Describes in a few words how many blobs a mirror has.
+#[must_use]
+pub fn describe_blobs(
+    MirroredBlobsDoc { listed, stored, bytes, full }: MirroredBlobsDoc,
+) -> String {
+    let why = if full { "; the quota is too small for the others" } else { "" };
+    format!("has {stored} of {listed} blobs, {}{why}", size(bytes))
+}
+
+/// Describes the state of a mirror's bucket in a few words.
+#[must_use]
+pub fn describe_bucket(bucket: &BucketDoc) -> String {
+    let state = match (&bucket.error, bucket.behind) {
+        (Some(error), _) => format!("failing, so new data is only on this disk: {error}"),
+        (None, 0) => "up to date".to_owned(),
+        (None, behind) => format!("{behind} uploads are pending"),
+    };
+    match bucket.damaged {
+        0 => state,
+        damaged => format!("{state}; {damaged} damaged objects were found"),
+    }
+}
+
+/// Returns the findings of `doctor` about secondary stores and blobs at mirrors, and the bucket.
+pub(crate) fn examine(mirror: &Mirror, used: &[SideDoc]) -> Vec<CheckDoc> {
+    let mut checks = Vec::new();
+    for side in used.iter().filter(|side| !side.leaving) {
+        let main = (FIRST, None, side.audit.as_deref(), side.blobs);
+        let others = side
+            .stores
+            .iter()
+            .map(|it| (&it.name[..], it.problem.clone(), it.audit.as_deref(), it.blobs));
+        for (name, problem, audit, blobs) in [main].into_iter().chain(others) {
+            let failed = (audit == Some("failed")).then(|| "failed the last audit".to_owned());
+            let problem = problem.or(failed).or(blobs.filter(|it| it.full).map(describe_blobs));
+            let finding =
+                problem.map(|problem| format!("{:.10}, store {name}: {problem}", side.mirror));
+            checks.extend(finding.map(|finding| CheckDoc::fail("mirrors", finding)));
+        }
+    }
+    checks.extend(
+        bucket(mirror).map(|it| CheckDoc::new("bucket", it.error.is_none(), describe_bucket(&it))),
+    );
+    checks
+}

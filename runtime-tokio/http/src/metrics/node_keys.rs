@@ -1,0 +1,17 @@
+//! The metrics of nodes' keys.
+
+use crate::Front;
+use crate::exposition::Exposition;
+
+pub(super) async fn export(out: &mut Exposition, state: &Front) {
+    let Ok(keys) = quorate_control::keys::status(&state.hosted).await else { return };
+    out.gauge("quorate_key_rotations", "Times that this node has rotated its key");
+    out.sample(&[], keys.own.rotations);
+    out.gauge("quorate_keys_revoked", "Members whose key is revoked, with no new one approved");
+    out.sample(&[], keys.members.iter().filter(|member| member.state == "revoked").count());
+    out.counter(
+        "quorate_keys_refused_total",
+        "Connections refused because of a replaced or revoked key",
+    );
+    out.sample(&[], keys.refused);
+}
