@@ -4,12 +4,12 @@ use quorate_sim::Origin;
 
 use crate::scenario::Named;
 use crate::{
-    blobs, bootstrap, consensus_faults, coordination, fleet, lans, large_mesh, meshes, mirrors,
-    overload, peer_protocols, registry, secondary, stores, streams,
+    blobs, bootstrap, consensus_faults, coordination, fleet, key_rotation, lans, large_mesh,
+    meshes, mirrors, overload, peer_protocols, registry, secondary, stores, streams,
 };
 
 /// The scenario tables. Each is defined in its system's own file.
-static SYSTEMS: [&[Named]; 23] = [
+static SYSTEMS: [&[Named]; 24] = [
     &meshes::SCENARIOS,
     &consensus_faults::SCENARIOS,
     &overload::SCENARIOS,
@@ -33,6 +33,7 @@ static SYSTEMS: [&[Named]; 23] = [
     &lans::SCENARIOS,
     &bootstrap::SCENARIOS,
     &secondary::SCENARIOS,
+    &key_rotation::SCENARIOS,
 ];
 
 /// Returns all scenarios.

@@ -29,6 +29,7 @@ mod describe;
 mod extreme_numbers;
 mod fleet;
 mod idle;
+mod key_rotation;
 mod lans;
 mod large_mesh;
 mod limits;

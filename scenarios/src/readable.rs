@@ -56,6 +56,14 @@ enum Fields {
         key: Bytes,
         heads: Vec<Hash>,
     },
+    NewKey {
+        replaces: NodeId,
+        chain: Bytes,
+    },
+    Revoke {
+        key: NodeId,
+        height: u64,
+    },
 }
 
 #[derive(Serialize, Deserialize)]

@@ -4,15 +4,17 @@
 //! - An acknowledged write survives. The exceptions are those that no other member had when their
 //!   author was removed or lost its disk, and those that it made after its removal.
 //! - In the end every member can write, and all have expelled a removed member at the same entry.
+//! - Every member ends up writing with its newest key, and the chains of its other keys are closed.
+//!   A revocation gives up the writes of the revoked keys.
 
 use std::collections::BTreeSet;
 
 use quorate_app_scenarios::server::{
-    Damage, ENDS_CHAIN, Event, MAIN, RECOVERS, Request, SECONDARY, Server, has,
+    APPROVES, Damage, ENDS_CHAIN, Event, MAIN, RECOVERS, Request, SECONDARY, Server, has,
 };
 use quorate_core::entry::Link;
 use quorate_core::identity::Identity;
-use quorate_core::machine::NodeId;
+use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::node::Contact;
 use quorate_core::store::{Change, Founding, Store};
 use quorate_sim::{Fault, HostCx, Plan, Rng, SimTime, System, View, ms, secs};
@@ -21,9 +23,10 @@ use serde::{Deserialize, Serialize};
 use crate::memo::{remembered, remembered_identity};
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 2] = scenarios! { "secondary stores", SecondaryStore;
+pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "secondary stores", SecondaryStore;
     secondary_restored "a member of a secondary store loses its disk or is rolled back while the others are down" [RECOVERS, WROTE];
     secondary_removed "a node that lags in a secondary store removes a member that is writing to it" [ENDS_CHAIN, WROTE];
+    secondary_keys "members of a secondary store rotate their keys, and one has its key revoked and a new one approved" [APPROVES, ENDS_CHAIN, WROTE];
 };
 
 const WROTE: &str = "wrote to the secondary store";
@@ -39,6 +42,12 @@ pub(crate) enum Op {
     Put,
     /// Removes this node from the mesh.
     Remove(usize),
+    /// Rotates the node's key.
+    Rotate,
+    /// Revokes this node's keys in the mesh.
+    Revoke(usize),
+    /// Approves this node's newest key in the mesh.
+    Approve(usize),
     BackUp,
     /// Stops the node. The damage takes effect when it has crashed.
     Damage(Damage),
@@ -53,6 +62,8 @@ pub(crate) struct SecondaryStore {
     promised: Vec<Link>,
     removed: Option<usize>,
     damaged: Option<usize>,
+    /// The keys that their node had when it was revoked.
+    revoked: Vec<NodeId>,
 }
 
 fn store<'a>(view: &View<'a, SecondaryStore>, node: usize) -> Option<&'a Store> {
@@ -60,6 +71,35 @@ fn store<'a>(view: &View<'a, SecondaryStore>, node: usize) -> Option<&'a Store> 
 }
 
 impl SecondaryStore {
+    fn rotate(&mut self, node: usize) -> Identity {
+        let identity = &mut self.identities[node];
+        let new = remembered_identity([(16 * identity.keys().count() + node) as u8; 32]);
+        *identity = identity.rotate(new, WallTime::ZERO).expect("the key is new");
+        identity.clone()
+    }
+
+    fn revoke(&mut self, member: usize, main: &Store) -> Vec<Change> {
+        self.revoked.extend(self.identities[member].keys().map(Identity::id));
+        let keys = main.revocations(&self.id(member), None).into_iter();
+        keys.map(|(key, height)| Change::Revoke { key, height }).collect()
+    }
+
+    /// Checks that `store` lets every remaining member write with its newest key, and with no other.
+    fn check_keys(&self, store: &Store) -> Result<(), String> {
+        let members = store.membership();
+        for node in (0..self.nodes()).filter(|node| Some(*node) != self.removed) {
+            let is_open = |key: &NodeId| members.author(key).is_some_and(|it| it.limit.is_none());
+            let open: Vec<NodeId> = members.keys_of(&self.id(node)).filter(is_open).collect();
+            let newest = self.identities[node].newest().id();
+            if open != [newest] || !members.is_current(&newest) {
+                return Err(format!(
+                    "only a member's newest key must write: node {node} has {newest:?}, and {open:?} can"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Gives up the writes of `author` that no other member has.
     fn give_up_unreplicated(&mut self, author: usize, view: &View<'_, Self>) {
         let others = (0..view.nodes()).filter(|node| *node != author);
@@ -105,6 +145,18 @@ impl System for SecondaryStore {
                 self.give_up_unreplicated(member, &cx.view());
                 Request::Write(MAIN, vec![Change::Remove { node: self.id(member) }])
             }
+            Op::Rotate => Request::Keys(self.rotate(node)),
+            Op::Revoke(member) | Op::Approve(member) => {
+                let view = cx.view();
+                let Some(main) = view.machine(node).and_then(|it| it.writable(MAIN)) else {
+                    return;
+                };
+                let changes = match op {
+                    Op::Revoke(_) => self.revoke(member, main),
+                    _ => main.approval(&self.identities[member].key_chain()),
+                };
+                Request::Write(MAIN, changes)
+            }
             Op::BackUp => Request::BackUp,
             Op::Damage(damage) => {
                 self.damaged = Some(node);
@@ -116,7 +168,10 @@ impl System for SecondaryStore {
     }
 
     fn mentions(&self, op: &Op) -> Vec<usize> {
-        if let Op::Remove(member) = op { vec![*member] } else { Vec::new() }
+        match op {
+            Op::Remove(member) | Op::Revoke(member) | Op::Approve(member) => vec![*member],
+            _ => Vec::new(),
+        }
     }
 
     fn event(&mut self, node: usize, event: Event, cx: &mut HostCx<'_, Self>) {
@@ -149,7 +204,9 @@ impl System for SecondaryStore {
             let store = store.ok_or_else(|| {
                 format!("every member must be able to write to the store: node {node} cannot")
             })?;
-            if let Some(lost) = self.promised.iter().find(|write| !has(store, write)) {
+            self.check_keys(store)?;
+            let mut promised = self.promised.iter().filter(|it| !self.revoked.contains(&it.author));
+            if let Some(lost) = promised.find(|write| !has(store, write)) {
                 return Err(format!(
                     "an acknowledged write must survive: node {node} is missing {lost:?}"
                 ));
@@ -179,6 +236,7 @@ fn writing(
         promised: Vec::new(),
         removed: None,
         damaged: None,
+        revoked: Vec::new(),
     };
     let mut plan = Plan::calm(SimTime::ms(active_ms));
     plan.settle_us = secs(90);
@@ -219,5 +277,29 @@ fn secondary_removed(seed: u64) -> (SecondaryStore, Plan<Op>) {
         0,
         Op::Remove(victim as usize),
     );
+    (system, plan)
+}
+
+fn secondary_keys(seed: u64) -> (SecondaryStore, Plan<Op>) {
+    let rng = &mut Rng::stream(seed, "secondary", 0);
+    let nodes = 3 + rng.below(2);
+    let (founder, victim) = (rng.below(nodes) as usize, 1 + rng.below(nodes - 1) as usize);
+    let (mut system, mut plan) = writing(rng, nodes as usize, founder, 16_000);
+    system.read_us = ms(rng.below(300));
+    // Some nodes rotate before the store exists, and are invited with their current key.
+    for _ in 0..=rng.below(3) {
+        let within_ms = [1_900, 7_000][rng.below(2) as usize];
+        plan = plan.op(SimTime::ms(rng.below(within_ms)), rng.below(nodes) as usize, Op::Rotate);
+    }
+    let bystander = 1 + victim % (nodes as usize - 1);
+    let crash = Fault::crash(bystander).lasting(ms(1 + rng.below(7_000)));
+    plan = plan.fault(SimTime::ms(8_000 + rng.below(4_000)), crash);
+    if rng.below(4) > 0 {
+        let rotated_ms = 9_001 + rng.below(4_000);
+        plan = plan
+            .op(SimTime::secs(9), 0, Op::Revoke(victim))
+            .op(SimTime::ms(rotated_ms), victim, Op::Rotate)
+            .op(SimTime::ms(rotated_ms + 1 + rng.below(2_900)), 0, Op::Approve(victim));
+    }
     (system, plan)
 }

@@ -186,9 +186,17 @@ impl Providers {
         }
     }
 
-    /// Sets the current keys of the members that have rotated theirs.
+    /// Sets the current keys of the members that have rotated theirs. Drops the announcements
+    /// that replaced keys have signed, and renews this node's.
     pub fn set_keys(&mut self, keys: BTreeMap<NodeId, NodeId>) {
-        self.keys = keys;
+        let before = core::mem::replace(&mut self.keys, keys);
+        let has_changed = |node: &&NodeId| before.get(*node) != self.keys.get(*node);
+        for node in before.keys().chain(self.keys.keys()).filter(has_changed) {
+            self.table.remove(node);
+            if *node == self.own.identity.id() {
+                self.own.renew();
+            }
+        }
     }
 
     /// Returns the identity that signs this node's announcements.

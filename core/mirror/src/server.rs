@@ -80,8 +80,8 @@ pub(super) struct Server {
     next_ticket: u64,
     /// Receipts that are waiting for the host to describe the store, by request ID.
     receipts: BTreeMap<u64, (NodeId, Hash, u64)>,
-    /// Challenges that are waiting for the host to read entries, at most one per owner.
-    proofs: BTreeMap<NodeId, (u64, u64)>,
+    /// Challenges that are waiting for the host to read entries, at most one per lease.
+    proofs: BTreeMap<(NodeId, Hash), (u64, u64)>,
     /// The size limit last sent to the host for each store.
     limits: BTreeMap<Hash, u64>,
     /// The size of each store's blobs, in bytes. It is part of the store's size in the accounting.
@@ -172,7 +172,7 @@ impl Server {
     pub(super) fn link(&mut self, step: &mut StepContext<'_>, peer: NodeId, up: bool) {
         if !up {
             self.linked.remove(&peer);
-            self.proofs.remove(&peer);
+            self.proofs.retain(|(owner, _), _| *owner != peer);
             return;
         }
         let is_known = self.knows(&peer);
@@ -397,9 +397,9 @@ impl Server {
         if positions.len() > PLACES {
             return;
         }
-        // A new challenge replaces the owner's pending one.
+        // A new challenge replaces the lease's pending one.
         self.next_ticket += 1;
-        self.proofs.insert(from, (self.next_ticket, nonce));
+        self.proofs.insert((from, store), (self.next_ticket, nonce));
         step.fx.emit(Event::Read {
             ticket: self.next_ticket,
             owner: from,
@@ -547,13 +547,13 @@ impl Server {
 
     fn prove(&mut self, step: &mut StepContext<'_>, ticket: u64, entries: Vec<Option<Bytes>>) {
         let pending = self.proofs.iter().find(|(_, (of, _))| *of == ticket);
-        let Some((peer, (_, nonce))) = pending.map(|(peer, pending)| (*peer, *pending)) else {
+        let Some((lease, (_, nonce))) = pending.map(|(lease, pending)| (*lease, *pending)) else {
             return;
         };
-        self.proofs.remove(&peer);
+        self.proofs.remove(&lease);
         let proof = |bytes: Option<Bytes>| Some(Proof::of(&Entry::decode(bytes?).ok()?, nonce));
         let proofs = entries.into_iter().map(proof).collect();
-        step.send(peer, Message::Shown { nonce, proofs });
+        step.send(lease.0, Message::Shown { nonce, proofs });
     }
 
     /// Runs eviction if usage is above the high watermark.

@@ -178,7 +178,8 @@ impl Node {
         self.keep_lists(step, &certificate, retained.as_deref());
         let Some(store) = &mut self.store else { return };
         let checkpoint = &certificate.checkpoint;
-        let (digest, absent) = (checkpoint.digest(), checkpoint.absent.contains(&me));
+        let absent = checkpoint.absent.iter().any(|key| store.is_own(key));
+        let digest = checkpoint.digest();
         let mut outcomes = Vec::new();
         store.rest_on(certificate, retained, step.cx.wall, &mut outcomes);
         let mut lasting: Vec<(u64, Vec<u16>)> =

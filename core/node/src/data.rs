@@ -402,6 +402,7 @@ impl Node {
                 // digests exclude a peer's orphans. Only the reply to the own-tip query above
                 // proves that.
                 self.caught_up(step, peer);
+                self.repeat_proofs(step, peer);
                 step.notice(Notice::InSync(peer));
             }
             sync::Event::Shown { peer, behind } => {
@@ -417,6 +418,7 @@ impl Node {
                 self.send_base(step, peer);
             }
             sync::Event::Differs { peer, chains } => {
+                self.unblock_revocations(step, &chains);
                 for chain in chains {
                     self.on_chain_differs(step, peer, chain);
                 }

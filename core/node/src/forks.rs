@@ -178,7 +178,9 @@ impl Node {
         proof: &ForkProof,
         from: NodeId,
     ) {
-        if self.config.identity.key(&fork.author).is_some() {
+        // A fork of a key that stays replaced says nothing about this node's disk.
+        let is_in_use = self.store.as_ref().is_some_and(|store| store.own_key() == fork.author);
+        if is_in_use && self.config.identity.key(&fork.author).is_some() {
             // This node has overwritten entries that it had lost, or two processes share its key.
             self.stop_voting(step);
         }

@@ -8,10 +8,14 @@ use alloc::vec::Vec;
 
 use quorate_machine::{Input, NodeId};
 use quorate_mesh::handshake::{self, Reason, feature};
+use quorate_mesh::sync;
 use quorate_store::identity::Identity;
 use quorate_store::store::Store;
 
-use super::{Node, Step, WriteFence};
+use super::{HAND_OUT_MAX_MS, Message, Node, Step, WriteFence};
+
+/// Number of syncs per link after which the fork proofs of rotated and revoked keys are sent.
+const PROOF_REPEATS: u8 = 3;
 
 /// The members and mirrors that may be unable to read an entry about keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,7 +62,9 @@ impl Node {
         if !identity.has_rotated() || self.mirror_mode || self.own.fence != WriteFence::Whole {
             return;
         }
-        let rotation = self.store.as_ref().and_then(|store| store.rotation(identity));
+        // An empty store stays empty, so that the node can still join another.
+        let used = self.store.as_ref().filter(|store| store.held() > 0);
+        let rotation = used.and_then(|store| store.rotation(identity));
         let Some(rotation) = rotation.filter(|_| self.write_refusal(wall).is_none()) else {
             return;
         };
@@ -85,9 +91,51 @@ impl Node {
     /// Applies a change of the members' keys.
     pub(super) fn keys_changed(&mut self, step: &mut Step<'_>) {
         self.update_provider_keys();
+        self.peers.open.values_mut().for_each(|peer| peer.proofs_sent = 0);
         let refusal = |peer: &NodeId| Some((*peer, self.key_refusal(peer)?));
         for (peer, reason) in self.peers.open.keys().filter_map(refusal).collect::<Vec<_>>() {
             self.feed_handshake(step, Input::Command(handshake::Command::Refuse { peer, reason }));
+        }
+    }
+
+    /// Applies the orphans that cite entries above the cuts in a peer's `chains`, if a revocation may
+    /// be waiting behind them.
+    pub(super) fn unblock_revocations(&mut self, step: &mut Step<'_>, chains: &[sync::Chain]) {
+        let Some(store) = self.store.as_mut().filter(|it| !it.orphans().is_empty()) else { return };
+        let mut outcomes = Vec::new();
+        let theirs = chains.iter().filter_map(|chain| {
+            Some((chain.author, chain.theirs.filter(|tip| tip.closed)?.height))
+        });
+        // Two closed chains of equal height do not differ, even if the cut here is higher.
+        let same = store.membership().authors().filter_map(|(key, member)| {
+            let (limit, height) = (member.limit?, store.tip(key).height);
+            (height < limit && chains.iter().all(|it| it.author != *key)).then_some((*key, height))
+        });
+        for (key, height) in theirs.chain(same).collect::<Vec<_>>() {
+            while let Some((author, seq)) = store.blocked_by_cut(&key, height) {
+                store.waive(&author, seq, step.cx.wall, &mut outcomes);
+            }
+        }
+        if !outcomes.is_empty() {
+            // These entries may bring store keys before the revocations that they cite.
+            self.late_keys.hand_out_at = Some(step.cx.now.after_ms(HAND_OUT_MAX_MS));
+            self.apply_outcomes(step, outcomes, self.id());
+            self.sync_soon(step);
+        }
+    }
+
+    /// Sends a peer with equal tips the fork proofs of rotated and revoked keys. Such a chain is closed
+    /// with or without the proof, so sync cannot tell whether the peer has it.
+    pub(super) fn repeat_proofs(&mut self, step: &mut Step<'_>, to: NodeId) {
+        let (Some(store), Some(peer)) = (&self.store, self.peers.open.get_mut(&to)) else { return };
+        if peer.proofs_sent < PROOF_REPEATS {
+            peer.proofs_sent += 1;
+            let members = store.membership();
+            for (key, proven) in store.forks() {
+                if members.rotated().contains_key(&members.node_of(key)) {
+                    step.fx.send(to, Message::Proof(proven.proof.clone()));
+                }
+            }
         }
     }
 

@@ -76,6 +76,8 @@ pub(super) struct Peer {
     pub(super) had_nothing_new: bool,
     /// Whether the peer is out of space and accepts no more entries.
     pub(super) full: bool,
+    /// How often the fork proofs of members' keys were repeated since the membership last changed.
+    pub(super) proofs_sent: u8,
 }
 
 /// A count of a peer's offences, which expires after [`STRIKES_MS`].

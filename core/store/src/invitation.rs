@@ -20,14 +20,15 @@ use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::entry::{Entry, Op};
+use crate::membership::Act;
 use crate::store::Store;
 
 /// Maximum size of an invitation in bytes. This usually fits four entries that contain only an
 /// invitation.
 pub const MAX_INVITATION_BYTES: usize = 1_000;
 
-/// A sequence of entries in which each admits the author of the next, and the last admits the
-/// invitee.
+/// A sequence of entries in which each admits the author of the next, as a member or as a member's
+/// later key, and the last admits the invitee.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Invitation {
     entries: Vec<Bytes>,
@@ -89,7 +90,11 @@ impl Invitation {
         let next = path[1..].iter().map(|entry| entry.header().author).chain([*guest]);
         counts
             && path.iter().zip(next).all(|(entry, next)| {
-                let admits = |op: &Op<'_>| matches!(op, Op::Invite { node } if *node == next);
+                let admits = |op: &Op<'_>| match Act::of(op) {
+                    Some(Act::Invite(node)) => node == next,
+                    Some(Act::NewKey { key, .. }) => key == next && next != *guest,
+                    _ => false,
+                };
                 entry.header().store == store.id()
                     && entry.ops().iter().any(admits)
                     && store.is_signed(entry)

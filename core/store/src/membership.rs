@@ -547,11 +547,8 @@ impl Membership {
     pub fn evaluate(&mut self) -> Vec<NodeId> {
         let before = core::mem::take(&mut self.members);
         let keys_before = core::mem::take(&mut self.keys);
-        let mut elected = Rulings::default();
-        self.compute(elected.clone());
-        while self.count_votes_on_founder(&mut elected) {
-            self.compute(elected.clone());
-        }
+        let elected = self.elect_founders_keys();
+        self.compute(elected);
         let everyone: BTreeSet<&NodeId> = before.keys().chain(self.members.keys()).collect();
         let has_moved = |node: &&NodeId| {
             before.get(*node) != self.members.get(*node)

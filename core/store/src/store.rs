@@ -667,14 +667,18 @@ impl Store {
     }
 
     /// Returns the log positions of the entries in the [invitation](crate::invitation) of `guest`:
-    /// the path of admissions from the founder to `guest`.
+    /// the path of admissions from the founder to `guest`, with the entries that introduce the
+    /// inviters' later keys.
     #[must_use]
     pub fn invitation_positions(&self, guest: &NodeId) -> Vec<u64> {
-        let (mut positions, mut node) = (Vec::new(), *guest);
-        while let Some((by, seq)) = self.membership.invitation(&node) {
+        let (members, mut positions) = (&self.membership, Vec::new());
+        // A voter that approves the founder's key may have been invited by that key.
+        let (mut next, mut seen) = (members.invitation(guest), BTreeSet::new());
+        while let Some((by, seq)) = next.filter(|(by, _)| seen.insert(*by)) {
             let chain = self.chains.of(&by);
             positions.extend(chain.and_then(|chain| chain.get(seq)).map(|meta| meta.position));
-            node = self.membership.node_of(&by);
+            let is_first_key = members.node_of(&by) == by;
+            next = if is_first_key { members.invitation(&by) } else { members.introduction(&by) };
         }
         positions.reverse();
         positions

@@ -213,6 +213,8 @@ impl Formatter {
                 format!("{what} for {to}, which unwraps {} earlier", earlier.len() / 64)
             }
             Op::Sealed { text, .. } => format!("{} encrypted bytes", text.len()),
+            Op::NewKey { replaces, .. } => format!("replace the key {}", self.name(replaces)),
+            Op::Revoke { key, height } => format!("revoke {} above #{height}", self.name(key)),
             Op::Mirror { node } => format!("admit {} as a mirror", self.name(node)),
             Op::Remove { node, height, .. } => {
                 format!("remove {}, whose entries are valid up to #{height}", self.name(node))

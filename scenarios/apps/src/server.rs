@@ -27,6 +27,7 @@ const DECLARATION: &str = "declaration";
 const CLIENT: u64 = 1;
 /// Coverage marks.
 pub const RECOVERS: &str = "opened behind the write fence";
+pub const APPROVES: &str = "approved a key in the secondary store";
 pub const ENDS_CHAIN: &str = "recorded the end of a chain";
 
 /// Returns whether `write` counts in `store`.
@@ -89,6 +90,8 @@ pub enum Request {
     Node(usize, Command),
     Write(usize, Vec<Change>),
     Create,
+    /// Hands over the keys after a rotation.
+    Keys(Identity),
     BackUp,
     /// Stops the process, and damages the disk for its next start.
     Damage(Damage),
@@ -312,7 +315,7 @@ impl Server {
             fx.emit(Event::Mark(RECOVERS));
         }
         if opening != Opening::Found {
-            contacts.extend(mesh.contacts(declared).cloned());
+            contacts.extend(mesh.contacts(declared).chain(mesh.mirror_contacts()).cloned());
         }
         self.start(cx, (SECONDARY, is_suspect), (declared.founding, contacts), fx);
     }
@@ -342,11 +345,7 @@ impl Server {
         if self.nodes[SECONDARY].is_none() {
             self.open(cx, &mesh, &declared, fx);
         }
-        let end = |seed: &Contact| {
-            let values = self.values(&format!("end/{}", seed.node));
-            Some((seed.node, chain_end(values.iter().map(Vec::as_slice))?))
-        };
-        let ends = self.seeds.iter().filter_map(end).collect();
+        let ends = self.ends();
         let node = self.nodes[SECONDARY].as_ref().expect("the store is open");
         let Some(actions) = self.reconciler.poll(cx.now, node, (&mesh, &declared), &ends) else {
             return;
@@ -355,15 +354,55 @@ impl Server {
             self.command(cx, SECONDARY, Command::Trust(contact.node), fx);
             self.command(cx, SECONDARY, Command::Meet(contact.clone()), fx);
         }
-        for action in actions {
-            match action {
-                Action::Command(command) => self.command(cx, SECONDARY, command, fx),
-                Action::Invite(changes) => self.write(cx, SECONDARY, changes, fx),
-                Action::RecordEnd { member, height } => {
-                    fx.emit(Event::Mark(ENDS_CHAIN));
-                    let (key, value) = (format!("end/{member}").into(), height.to_string().into());
-                    self.write(cx, MAIN, vec![Change::Put { key, value }], fx);
-                }
+        actions.into_iter().for_each(|action| self.perform(cx, action, fx));
+    }
+
+    /// Returns the ends of the secondary store's chains, as recorded in the main store.
+    fn ends(&self) -> BTreeMap<NodeId, u64> {
+        let Some(store) = self.nodes[SECONDARY].as_ref().and_then(Node::store) else {
+            return BTreeMap::new();
+        };
+        let end = |key: NodeId| {
+            let values = self.values(&format!("end/{key}"));
+            Some((key, chain_end(values.iter().map(Vec::as_slice))?))
+        };
+        let keys = store.membership().authors().map(|(key, _)| *key);
+        let keys: BTreeSet<NodeId> = keys.chain(self.seeds.iter().map(|seed| seed.node)).collect();
+        keys.into_iter().filter_map(end).collect()
+    }
+
+    /// Returns the encoded key chain in the main store's entry of `author` at `seq`.
+    fn key_chain_at(&self, (author, seq): (NodeId, u64)) -> Option<Bytes> {
+        let store = self.nodes[MAIN].as_ref()?.store()?;
+        let position = store.chains().of(&author)?.get(seq)?.position;
+        Entry::decode(self.entry(MAIN, position)?).ok()?.ops().iter().find_map(|op| match op {
+            EntryOp::NewKey { chain, .. } => Some(Bytes::copy_from_slice(chain)),
+            _ => None,
+        })
+    }
+
+    fn perform(&mut self, cx: Cx, action: Action, fx: Fx<'_>) {
+        match action {
+            Action::Command(command) => self.command(cx, SECONDARY, command, fx),
+            Action::Invite(changes) => self.write(cx, SECONDARY, changes, fx),
+            Action::RecordEnd { member, height } => {
+                fx.emit(Event::Mark(ENDS_CHAIN));
+                let (key, value) = (format!("end/{member}").into(), height.to_string().into());
+                self.write(cx, MAIN, vec![Change::Put { key, value }], fx);
+            }
+            Action::MeetMirror(contact) => {
+                self.command(cx, SECONDARY, Command::Trust(contact.node), fx);
+                self.command(cx, SECONDARY, Command::Meet(contact), fx);
+            }
+            Action::RemoveMirror(node) => {
+                self.write(cx, SECONDARY, vec![Change::Remove { node }], fx);
+            }
+            Action::Approve { invite, replaces, source } => {
+                let Some(chain) = self.key_chain_at(source) else { return };
+                fx.emit(Event::Mark(APPROVES));
+                let invitation = invite.map(|node| Change::Invite { node });
+                let changes = invitation.into_iter().chain([Change::NewKey { replaces, chain }]);
+                self.write(cx, SECONDARY, changes.collect(), fx);
             }
         }
     }
@@ -386,6 +425,12 @@ impl Server {
                 self.persist(Record::Created { is_suspect: false }, fx);
                 let (key, value) = (DECLARATION.into(), declared.encode().into());
                 self.write(cx, MAIN, vec![Change::Put { key, value }], fx);
+            }
+            Request::Keys(identity) => {
+                self.identity = identity;
+                for store in [MAIN, SECONDARY] {
+                    self.command(cx, store, Command::Keys(self.identity.clone()), fx);
+                }
             }
             Request::BackUp => self.persist(Record::BackedUp, fx),
             Request::Damage(damage) => {

@@ -33,6 +33,8 @@ marks! {
         providers::Command::Seek(_) => "providers: seek",
         providers::Command::Has(..) => "providers: has",
         providers::Command::Forget(_) => "providers: forget",
+        ;
+        providers::Command::Ttl(_) => "providers: time to live",
     }
     /// Coverage marks for the provider state machine's events.
     found(providers::Event) in FOUND {

@@ -36,6 +36,9 @@ quorate_sim::marks! {
         Change::RotateKey => "key changed",
         Change::Expect { heads, .. } if heads.is_empty() => "written first",
         Change::Expect { .. } => "written as expected",
+        ;
+        Change::NewKey { .. } => "node key replaced",
+        Change::Revoke { .. } => "node key revoked",
     }
 
     /// Returns the coverage mark for a refused write.
@@ -93,6 +96,9 @@ quorate_sim::marks! {
         Command::Expel { .. } => "expelled",
         Command::Full(_) => "free space changed",
         Command::Resync(_) => "watch resynchronized",
+        ;
+        Command::Keys(_) => "node key rotated",
+        Command::Prove(_) => "fork proof given",
     }
 
     /// Returns the coverage mark for an event.

@@ -308,7 +308,9 @@ pub(crate) fn key_of(change: &Change) -> Option<&Bytes> {
         | Change::Remove { .. }
         | Change::Mirror { .. }
         | Change::Seal { .. }
-        | Change::RotateKey => None,
+        | Change::RotateKey
+        | Change::NewKey { .. }
+        | Change::Revoke { .. } => None,
     }
 }
 
@@ -325,7 +327,9 @@ fn statement(change: &Change) -> Option<(NodeId, What)> {
         | Change::SetRemove { .. }
         | Change::Expect { .. }
         | Change::Seal { .. }
-        | Change::RotateKey => None,
+        | Change::RotateKey
+        | Change::NewKey { .. }
+        | Change::Revoke { .. } => None,
     }
 }
 

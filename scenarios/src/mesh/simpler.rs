@@ -83,6 +83,8 @@ fn fewer(changes: &[Change]) -> Vec<Vec<Change>> {
             | Change::Mirror { .. }
             | Change::Seal { .. }
             | Change::RotateKey
+            | Change::NewKey { .. }
+            | Change::Revoke { .. }
             | Change::Expect { .. } => continue,
         };
         let mut plainer = changes.to_vec();

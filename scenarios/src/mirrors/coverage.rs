@@ -68,6 +68,12 @@ marks! {
         Command::Renew(_) => "asked: renew",
         Command::Audit(_) => "asked: audit",
         Command::Hashes { .. } => "asked: hashes",
+        ;
+        Command::BlobsMissing(_) => "asked: blobs missing",
+        Command::Select { .. } => "asked: select",
+        Command::Secondary { .. } => "asked: secondary",
+        Command::Blobs { .. } => "asked: blobs",
+        Command::Keys(_) => "asked: keys",
     }
     /// Returns the coverage mark of a received message.
     heard(Message) in HEARD {

@@ -413,7 +413,11 @@ impl MirrorChecker {
             Body::Distrusted(node) => drop(self.trusted.remove(node)),
             Body::Evicted(eviction) => drop(self.evictions.insert(eviction.serial, *eviction)),
             Body::Forgotten(serial) => drop(self.evictions.remove(serial)),
-            Body::Clock | Body::Using(_) | Body::Unused(_) | Body::Receipt(_) => {}
+            Body::Clock
+            | Body::Using(_)
+            | Body::Unused(_)
+            | Body::Selected { .. }
+            | Body::Receipt(_) => {}
         }
     }
 

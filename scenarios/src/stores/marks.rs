@@ -70,6 +70,9 @@ marks! {
         Change::Seal { .. } => "Seal",
         Change::RotateKey => "RotateKey",
         Change::Expect { .. } => "Expect",
+        ;
+        Change::NewKey { .. } => "NewKey",
+        Change::Revoke { .. } => "Revoke",
     }
     /// Returns the coverage mark for a refused write.
     refused(WriteError) in REFUSED {

@@ -91,6 +91,9 @@ impl PlainEntry {
                 OpEffect::Gives(KeyGrant::new(&entry, (epoch, begins), members, earlier))
             }
             Op::Sealed { epoch, .. } => OpEffect::Seals(epoch),
+            Op::NewKey { .. } | Op::Revoke { .. } => {
+                unreachable!("only the scenario `key_rotation` changes keys")
+            }
         };
         let mut deeds: Vec<OpEffect> = entry.ops().iter().map(&deed).collect();
         deeds.extend(sealed.iter().map(&deed));

@@ -92,6 +92,9 @@ fn run(name: &str) {
 ///   delayed vote request; a standby whose file was no database; a node that returned to an elected zone;
 ///   an elected zone whose only complete replica was on a former follower; an election that tied
 ///   with a forced promotion.
+/// - Keys: a fork proof for a chain that a revocation had already closed; a revocation that waited
+///   behind a citation of an entry that it cuts off; an orphan that cited a key whose rotation was
+///   then cut off.
 /// - Others: a mirrored store's owner whose host did not report others' writes; a build that
 ///   arrived while the previous one was in transit; a definition at all its limits; a request to a
 ///   dead peer, picked at random, while live ones offered the entry.
@@ -182,6 +185,15 @@ const REGRESSION_SEEDS: &[(&str, u64)] = &[
     ("node_witness", 810_283),
     ("node_federation", 702_027),
     ("node_federation", 702_746),
+    ("key_rotation", 21),
+    ("key_rotation", 242),
+    ("key_rotation", 322),
+    ("key_rotation", 649),
+    ("key_rotation", 677),
+    ("key_rotation", 987),
+    ("key_rotation", 1_310),
+    ("key_rotation", 2_559),
+    ("key_rotation", 2_682),
 ];
 
 #[test]
@@ -227,7 +239,7 @@ scenarios! {
     prune_sealed prune_sealed_mirror cluster_lost cluster_several cluster_restore cluster_upgrade registry_entries lifecycle
     mirror_away slow_logs long_snapshots relayed brims garbled mesh_cluster_large mesh_cluster_forked
 
-    stores store_pairs store_limits secondary_restored secondary_removed
+    stores store_pairs store_limits secondary_restored secondary_removed secondary_keys key_rotation
     exchange_greetings exchange_sessions exchange_frontiers exchange_pages exchange_forms
     exchange_links exchange_pairs bootstrap bootstrap_replaced
     overlay_alone providers_alone content_reads lan_alone

@@ -72,6 +72,11 @@ impl OwnAnnouncement {
         (self.network, self.address) = (Some(network), address);
     }
 
+    /// Schedules the current announcement, if there is one, to be signed and sent again.
+    pub(super) fn renew(&mut self) {
+        self.is_changed |= self.refresh_at.is_some();
+    }
+
     pub(super) fn provide(&mut self, content: Hash, now: Time) {
         self.contents.insert(content, now.after_ms(PROVIDE_MS));
         self.is_changed = true;

@@ -118,3 +118,61 @@ fn changes_refreshes_and_expiries_are_counted() {
     }
     assert_eq!(ben.1.counters(), Counters { published: 1, refreshed: 2, received: 1, expired: 1 });
 }
+
+/// Returns the last announcement that a step has sent.
+fn last_told(out: Out<Providers>) -> Option<Message> {
+    let messages = out.0.into_iter().map(|(_, message)| message);
+    messages.rev().find(|message| matches!(message, Message::Told { .. }))
+}
+
+#[test]
+fn a_rotation_replaces_the_announcements_of_the_old_key() {
+    let (mut ann, mut ben) = (Node::new(1), Node::new(2));
+    ann.step(0, Input::Command(Command::Provide(FILM)));
+    let stolen = signed_message(announced(u64::MAX, vec![Topic::Content(Hash::ZERO)]), &NETWORK);
+    ben.receive(0, stolen.clone());
+    ann.1.identity_mut().update(&identity(1).rotate(identity(8), WallTime(0)).unwrap());
+    for node in [&mut ann, &mut ben] {
+        node.1.set_keys([(identity(1).id(), identity(8).id())].into());
+    }
+    ben.receive(1, stolen);
+    assert_eq!(ben.1.of(Hash::ZERO).count(), 0, "the old key announces nothing");
+    let renewed = last_told(ann.step(PACE_MS, Input::Tick)).expect("the node announces again");
+    ben.receive(PACE_MS, renewed);
+    assert_eq!(ben.1.of(FILM).count(), 1);
+}
+
+proptest::proptest! {
+    #![proptest_config(proptest::prelude::ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn an_announcement_is_refreshed_in_time_and_expires_with_its_ttl(
+        ttl_ms in 0..2 * LIFE_MS,
+        has_rotated: bool,
+    ) {
+        let (mut ann, mut ben) = (Node::new(1), Node::new(2));
+        let life_ms = ttl_ms.max(*LIFE_RANGE_MS.start());
+        if has_rotated {
+            ann.1.identity_mut().update(&identity(1).rotate(identity(8), WallTime(0)).unwrap());
+        }
+        let key = ann.1.identity_mut().newest().id();
+        for node in [&mut ann, &mut ben] {
+            node.step(0, Input::Command(Command::Ttl(ttl_ms)));
+            node.1.set_keys([(identity(1).id(), key)].into());
+        }
+        let first = ann.step(0, Input::Command(Command::Provide(FILM)));
+        ben.receive(0, last_told(first).unwrap());
+        let (mut now_ms, mut told_ms) = (0, 0);
+        while now_ms < 2 * life_ms {
+            now_ms = ann.1.deadline().unwrap().0.div_ceil(1_000);
+            ben.step(now_ms, Input::Tick);
+            assert_eq!(ben.1.of(FILM).count(), 1, "at {now_ms} ms");
+            if let Some(message) = last_told(ann.step(now_ms, Input::Tick)) {
+                ben.receive(now_ms, message);
+                told_ms = now_ms;
+            }
+        }
+        ben.step(told_ms + life_ms, Input::Tick);
+        assert_eq!(ben.1.of(FILM).count(), 0);
+    }
+}

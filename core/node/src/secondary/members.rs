@@ -43,6 +43,7 @@ pub struct Mesh {
 /// A member's keys according to the main store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct MeshKeys {
+    all: Vec<NodeId>,
     current: KnownKey,
     /// The position of the entry that introduces the current key.
     source: Option<(NodeId, u64)>,
@@ -92,6 +93,7 @@ impl Mesh {
 fn mesh_keys(main: &Store) -> BTreeMap<NodeId, MeshKeys> {
     let members = main.membership();
     let keys = |keys: &NodeKeys| MeshKeys {
+        all: keys.all.clone(),
         current: keys.current,
         source: members.introduction(&keys.current.key),
         is_disputed: keys.current.revoked || keys.is_approved,
@@ -163,7 +165,8 @@ impl Reconciler {
         let Some(store) = node.store() else { return Some(Vec::new()) };
         let (members, is_writable) = (store.membership(), node.status().writable);
         let (mut actions, mut undecided) = (Vec::new(), Vec::new());
-        for member in ended_keys(store, mesh, ends) {
+        let ended = ended_keys(node.id(), store, mesh, ends);
+        for &member in ended.keys() {
             match (ends.get(&member).copied(), members.expelled_at(&member)) {
                 (Some(end), Some(height)) if end == height => {}
                 // A truncation cannot be undone. If the recorded end was overwritten by a node that
@@ -182,8 +185,10 @@ impl Reconciler {
             self.sync = None;
         } else if self.has_synced(now, node, store, mesh, &undecided) {
             let held = |member: &NodeId| store.chains().of(member).map_or(0, |chain| chain.held());
-            let record =
-                |member: &NodeId| Action::RecordEnd { member: *member, height: held(member) };
+            let record = |&member: &NodeId| Action::RecordEnd {
+                member,
+                height: held(&member).min(ended[&member]),
+            };
             actions.extend(undecided.iter().map(record));
         } else {
             actions.push(Action::Command(Command::Sync(None)));
@@ -234,24 +239,66 @@ impl Reconciler {
     }
 }
 
-/// Returns the keys whose chains in `store` must end: those of removed members, and those that may be
-/// in the hands of a thief.
-fn ended_keys(store: &Store, mesh: &Mesh, ends: &BTreeMap<NodeId, u64>) -> BTreeSet<NodeId> {
+/// Returns the keys whose chains in `store` must end, each with the greatest height at which it may:
+/// those of removed members, and those that may be in the hands of a thief.
+fn ended_keys(
+    me: NodeId,
+    store: &Store,
+    mesh: &Mesh,
+    ends: &BTreeMap<NodeId, u64>,
+) -> BTreeMap<NodeId, u64> {
     let members = store.membership();
     let writes = |node: &&NodeId| members.get(node).is_none_or(|member| !member.mirror);
     let removed = mesh.removed.iter().filter(writes).flat_map(|node| members.keys_of(node));
-    let disputed =
-        mesh.rotated.iter().filter(|(_, keys)| keys.is_disputed).flat_map(|(node, keys)| {
-            // A rotation of the approved key may arrive in this store before the main one.
-            let is_trusted =
-                |key: &NodeId| !keys.current.revoked && members.follows(key, &keys.current.key);
-            let is_open = |key: &NodeId| members.author(key).is_some_and(|it| it.limit.is_none());
-            members.keys_of(node).filter(move |key| is_open(key) && !is_trusted(key))
-        });
     // An end that another node has recorded applies even if the key has since been rotated here.
     let recorded =
         ends.keys().copied().filter(|key| mesh.rotated.contains_key(&members.node_of(key)));
-    removed.chain(disputed).chain(recorded).collect()
+    let is_open = |key: &NodeId| members.author(key).is_some_and(|it| it.limit.is_none());
+    let untrusted = mesh.rotated.iter().flat_map(|(node, keys)| {
+        members.keys_of(node).filter(is_open).filter_map(|key| keys.end_of(key, me, store, ends))
+    });
+    removed.chain(recorded).map(|key| (key, u64::MAX)).chain(untrusted).collect()
+}
+
+impl MeshKeys {
+    /// Decides whether `key`, whose chain in `store` is open, must stop writing. Returns the key to
+    /// expel for that, and the greatest height at which its chain may end.
+    fn end_of(
+        &self,
+        key: NodeId,
+        me: NodeId,
+        store: &Store,
+        ends: &BTreeMap<NodeId, u64>,
+    ) -> Option<(NodeId, u64)> {
+        let members = store.membership();
+        let node = members.node_of(&key);
+        if !self.is_disputed {
+            // A member that was invited with a later key has never closed the chain of its first.
+            let is_replaced = key != self.current.key && key != members.current_key(&node);
+            return (is_replaced && self.all.contains(&key)).then_some((key, u64::MAX));
+        }
+        // A rotation of the approved key may arrive in this store before the main one.
+        if !self.current.revoked && members.follows(&key, &self.current.key) {
+            return None;
+        }
+        // Go back to the last key that the main store knows.
+        let (mut origin, mut height, mut is_final) = (key, u64::MAX, false);
+        for _ in members.keys_of(&node) {
+            let Some((by, seq)) = members.introduction(&origin) else { break };
+            if self.all.contains(&origin) || members.node_of(&by) != node {
+                break;
+            }
+            is_final |= store.is_settled(&by, seq) || ends.get(&by).is_some_and(|end| seq <= *end);
+            (origin, height) = (by, seq - 1);
+        }
+        if !self.all.contains(&origin) {
+            // A member has approved that key here. Unless it was this node, the main store may lag.
+            return members.has_approved(&me, &origin).then_some((key, u64::MAX));
+        }
+        // Until a key is approved, a later one may be the owner's or the thief's. An expulsion is
+        // permanent, so undo the rotation instead: an approval can then restore the key.
+        Some(if self.current.revoked && !is_final { (origin, height) } else { (key, u64::MAX) })
+    }
 }
 
 /// Returns the actions that connect `node` to the mirrors that may have `store`, and to no others.

@@ -47,6 +47,8 @@ pub(super) struct Rulings {
     revocations: BTreeMap<NodeId, u64>,
     /// The approved keys of each node, as generation, key and replaced key.
     approvals: BTreeMap<NodeId, BTreeSet<(u8, NodeId, NodeId)>>,
+    /// Whether the votes on the founder's keys are still being counted.
+    is_provisional: bool,
 }
 
 impl Rulings {
@@ -169,7 +171,9 @@ impl Membership {
     /// Indexes a statement about keys. They count towards the author's limit on invitations.
     pub(super) fn index_key_statement(&mut self, author: NodeId, act: Act) -> bool {
         let count = self.invitation_counts.entry(author).or_default();
-        if *count >= MAX_GUESTS || !self.invited.insert((author, act)) {
+        // One more is allowed for the rotation, which ends the author's chain.
+        let rotates = matches!(act, Act::NewKey { replaces, .. } if replaces == author);
+        if *count >= MAX_GUESTS + u32::from(rotates) || !self.invited.insert((author, act)) {
             return false;
         }
         *count += 1;
@@ -199,15 +203,27 @@ impl Membership {
         later.flat_map(|key| self.valid_acts(&key)).any(|(_, act)| act == Act::Mirror(mirror))
     }
 
+    /// Returns the decisions on the founder's keys that have a majority.
+    pub(super) fn elect_founders_keys(&mut self) -> Rulings {
+        let is_provisional = self.key_subjects.contains_key(&self.founder);
+        let mut elected = Rulings { is_provisional, ..Rulings::default() };
+        while elected.is_provisional {
+            self.compute(elected.clone());
+            elected.is_provisional = self.count_votes_on_founder(&mut elected);
+        }
+        elected
+    }
+
     /// Adds one decision on the founder's keys that has a majority to `elected`. Returns whether
     /// there was one. They are added singly, because a new key's invitations change the voters.
-    pub(super) fn count_votes_on_founder(&self, elected: &mut Rulings) -> bool {
-        if !self.has_key_statements() {
-            return false;
-        }
-        let voters: Vec<NodeId> = self.founder_voters().collect();
+    fn count_votes_on_founder(&self, elected: &mut Rulings) -> bool {
+        // A vote outlasts its voter, unless the founder has removed that member. Otherwise a voter
+        // that leaves could invalidate the founder's key, and everything that it has signed.
+        let may_have_voted = |(node, member): &(&NodeId, &Member)| {
+            member.depth == 1 && !member.mirror && self.removed(node, 1).is_none()
+        };
         let mut votes: BTreeMap<(u8, Act), BTreeSet<NodeId>> = BTreeMap::new();
-        for voter in &voters {
+        for (voter, _) in self.iter().filter(may_have_voted) {
             for (_, act) in self.keys_of(voter).flat_map(|key| self.valid_acts(&key)) {
                 let motion = match act {
                     Act::NewKey { node, key, generation, until, .. } if node == self.founder => {
@@ -222,8 +238,9 @@ impl Membership {
                 votes.entry(motion).or_default().insert(*voter);
             }
         }
-        let needed = voters.len() / 2 + 1;
-        votes.into_iter().any(|((_, motion), ayes)| ayes.len() >= needed && elected.add(motion))
+        let voters: BTreeSet<NodeId> = self.founder_voters().collect();
+        let is_majority = |ayes: &BTreeSet<NodeId>| 2 * ayes.len() > voters.union(ayes).count();
+        votes.into_iter().any(|((_, motion), ayes)| is_majority(&ayes) && elected.add(motion))
     }
 
     /// Computes the keys of `node`, which has just been added to the members.
@@ -306,7 +323,9 @@ impl Membership {
             keys.push(ValidKey { key, generation, limit, state, is_replaced, previous });
         }
         // A checkpoint is final, even if the key that wrote its entries has since lost its validity.
-        for key in &self.key_subjects[&node] {
+        // But a key of the founder must not choose the voters that decide on it.
+        let is_undecided = rulings.is_provisional && node == self.founder;
+        for key in self.key_subjects[&node].iter().filter(|_| !is_undecided) {
             if let Some(floor) = self.checkpoint_heights.get(key).filter(|_| is_free(&keys, key)) {
                 let (limit, state, previous) = (Some(*floor), State::Forked, None);
                 let (key, generation, is_replaced) = (*key, 0, true);

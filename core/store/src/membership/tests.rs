@@ -207,3 +207,57 @@ proptest! {
         prop_assert!(forward.is_active(&node(0)) || forward.get(&node(0)).unwrap().limit.is_some());
     }
 }
+
+/// The statement that gives node 0 its second key, `node(9)`.
+fn founders_new_key() -> Act {
+    let (founder, until) = (node(0), WallTime(0));
+    Act::NewKey { node: founder, key: node(9), generation: 1, replaces: founder, until }
+}
+
+/// Returns the statements with which two of three voters approve the founder's new key.
+fn founder_approved() -> Vec<(u8, u64, Act)> {
+    let invitations = (1..=3).map(|guest| (0, u64::from(guest), Act::Invite(node(guest))));
+    invitations.chain([1, 2].map(|voter| (voter, 1, founders_new_key()))).collect()
+}
+
+#[test]
+fn the_founders_approved_key_survives_a_checkpoint_of_its_invitations() {
+    let mut acts = founder_approved();
+    acts.extend([(9, 1, Act::Invite(node(4))), (9, 2, remove(1, 1))]);
+    for covered in 1..=2 {
+        let mut mesh = mesh(&acts[..5 + covered]);
+        assert!(mesh.is_current(&node(9)));
+        let heights = [(0, 3), (1, 1), (2, 1), (9, covered as u64)];
+        let heights = heights.map(|(author, height)| (node(author), height));
+        mesh.rest_on(heights.into(), [].into_iter(), |_, _| true);
+        mesh.evaluate();
+        assert!(mesh.is_current(&node(9)), "{covered} of its entries are covered");
+    }
+}
+
+#[test]
+fn the_founders_approved_key_survives_the_departure_of_a_voter() {
+    let mut acts = founder_approved();
+    acts.push((2, 2, remove(2, 1)));
+    assert!(mesh(&acts).is_current(&node(9)));
+}
+
+#[test]
+fn the_votes_of_members_that_the_founder_has_removed_do_not_count() {
+    let mut acts = founder_approved();
+    acts.push((0, 4, remove(2, 1)));
+    assert!(mesh(&acts).is_current(&node(0)));
+}
+
+#[test]
+fn a_member_at_its_limit_of_invitations_can_still_rotate() {
+    let mut mesh = mesh(&[]);
+    for n in 0..MAX_GUESTS {
+        let mut guest = [0xaa; 32];
+        guest[..4].copy_from_slice(&n.to_le_bytes());
+        mesh.note(node(0), u64::from(n) + 1, 0, Act::Invite(NodeId(guest)));
+    }
+    mesh.note(node(0), u64::from(MAX_GUESTS) + 1, 0, founders_new_key());
+    mesh.evaluate();
+    assert!(mesh.is_current(&node(9)));
+}

@@ -395,7 +395,7 @@ impl Keyring {
         let may_read = |node: &NodeId, no: EpochNo, at: Hlc| {
             let may_read = current.newcomers == Newcomers::ReadAll
                 || no == current.epoch
-                || since.get(node).is_some_and(|since| *since <= at);
+                || since.get(&members.node_of(node)).is_some_and(|since| *since <= at);
             may_read && is_key(node)
         };
         // A member is missing an epoch's key if it was not given that key or a later key that
@@ -442,13 +442,13 @@ impl Keyring {
     }
 
     /// Returns when each member first received or distributed a key, which is the start of its read
-    /// access.
+    /// access. That carries over to the member's later keys.
     fn first_given(&self, members: &Membership) -> BTreeMap<NodeId, Hlc> {
         let mut since: BTreeMap<NodeId, Hlc> = BTreeMap::new();
         let recorded = self.epochs.iter().flat_map(|epoch| &epoch.recorded);
         for recorded in recorded.filter(|recorded| recorded.counts(members)) {
             for node in recorded.members.iter().chain([&recorded.author]) {
-                let first = since.entry(*node).or_insert(recorded.at);
+                let first = since.entry(members.node_of(node)).or_insert(recorded.at);
                 *first = recorded.at.min(*first);
             }
         }

@@ -19,7 +19,7 @@ use quorate_machine::{NodeId, WallTime};
 
 use super::{Change, Outcome, PAGE_BYTES, PAGE_ENTRIES, Store, WriteError};
 use crate::dag::Late;
-use crate::entry::{Entry, Link, MAX_BODY_BYTES, Newcomers, Op};
+use crate::entry::{Entry, Link, MAX_BODY_BYTES, MAX_PARENTS, Newcomers, Op};
 use crate::hash::Hash;
 use crate::hlc::Hlc;
 use crate::identity::Identity;
@@ -32,6 +32,9 @@ use crate::sigchain::{AuthorNo, Chain, ChainPosition};
 
 /// Space reserved in an entry for counts, lengths and epoch IDs, in bytes.
 const FRAME_BYTES: usize = 1024;
+/// Maximum number of entries about members' keys that a key distribution cites. The rest of its
+/// citations are left to the writes that it replaces.
+const MAX_CITED_KEY_CHANGES: usize = MAX_PARENTS / 2;
 
 /// Tracks the stored entries that this node has not decrypted.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
@@ -298,9 +301,12 @@ impl Store {
         }
     }
 
-    /// Returns whether some of this node's own entries have not been decrypted yet.
+    /// Returns whether some entries by this node's current key have not been decrypted yet. Those of
+    /// its earlier keys have their own counter totals, and may be a thief's.
     pub(super) fn has_unread_of_its_own(&self) -> bool {
-        self.unread.own > 0
+        let has_unread = |chain: &Chain| chain.held_from(1).any(|(_, meta)| meta.sealed.is_some());
+        let key = self.own_key();
+        self.unread.own > 0 && (key == self.me || self.chains.of(&key).is_some_and(has_unread))
     }
 
     /// Returns the current key epoch, computing and caching it if needed.
@@ -371,16 +377,34 @@ impl Store {
         Ok(Some(Envelope { keys, text }))
     }
 
-    /// Returns each other author's latest entry that removes a member. An entry that distributes a
-    /// key cites these. Other nodes then apply it only after the removals, and so never pass the
-    /// key on to a member that was already removed.
+    /// Returns each other author's latest entry that removes a member, and the latest entries that
+    /// replace or revoke a member's key. An entry that distributes a store key cites these. Other
+    /// nodes then apply it only after them, and so never pass the key on to a member that was already
+    /// removed, or to a key that was already replaced.
     pub(super) fn removals(&self, author: NodeId) -> Vec<Link> {
         let others = self.membership.removals().filter(|(by, _)| *by != author);
+        let others = others.chain(self.latest_key_changes(author));
         let link = |(author, seq): (NodeId, u64)| {
             let chain = self.chains.of(&author).filter(|chain| seq > chain.mark())?;
             Some(Link { author, seq, hash: chain.hash_at(seq)? })
         };
         others.filter_map(link).collect()
+    }
+
+    /// Returns the latest valid entry about members' keys of each author but `except`, newest first.
+    fn latest_key_changes(&self, except: NodeId) -> Vec<(NodeId, u64)> {
+        if !self.membership.has_key_statements() {
+            return Vec::new();
+        }
+        let changes = self.membership.acts().filter_map(|((by, seq, _), act)| {
+            let is_about_keys = matches!(act, Act::NewKey { .. } | Act::Revoke { .. });
+            let chain = self.chains.of(&by).filter(|_| is_about_keys && by != except)?;
+            let at = chain.hlc_at(seq).filter(|_| seq > chain.mark() && chain.counts(seq))?;
+            Some((by, (at, seq)))
+        });
+        let mut latest = Vec::from_iter(changes.collect::<BTreeMap<_, _>>());
+        latest.sort_by_key(|(_, (at, _))| core::cmp::Reverse(*at));
+        latest.into_iter().take(MAX_CITED_KEY_CHANGES).map(|(by, (_, seq))| (by, seq)).collect()
     }
 
     /// Returns the nodes that these operations by `author` admit, and those that they remove.

@@ -1,6 +1,7 @@
 //! Convergence tests: stores exchange entries in any order, including forks and removals, and must
 //! end up equal.
 
+mod keys;
 mod pruned;
 mod readers;
 mod sealed;

@@ -330,9 +330,12 @@ impl Store {
         queue: &mut VecDeque<Incoming>,
         out: &mut Vec<Outcome>,
     ) {
-        let Some(cut) = self.membership.author(&author).and_then(|member| member.limit) else {
-            return;
+        let cut = match self.membership.author(&author) {
+            Some(member) => member.limit,
+            // A revocation may have cut off the entry that introduced this author.
+            None => self.membership.has_key_statements().then_some(0),
         };
+        let Some(cut) = cut else { return };
         let above = self.orphans.of(author, cut + 1).map(|orphan| orphan.entry.header().seq);
         for seq in above.collect::<Vec<u64>>() {
             let orphan = self.orphans.remove(author, seq);

@@ -90,7 +90,9 @@ impl Draft {
             | Change::Remove { .. }
             | Change::Mirror { .. }
             | Change::Seal { .. }
-            | Change::RotateKey => Ok(()),
+            | Change::RotateKey
+            | Change::NewKey { .. }
+            | Change::Revoke { .. } => Ok(()),
         }
     }
 
@@ -194,7 +196,9 @@ impl Draft {
                 | Change::Remove { .. }
                 | Change::Mirror { .. }
                 | Change::Seal { .. }
-                | Change::RotateKey => continue,
+                | Change::RotateKey
+                | Change::NewKey { .. }
+                | Change::Revoke { .. } => continue,
             };
             are_parts &= is_part(key) && is_part_too;
             bytes += key.len() + rest.len();

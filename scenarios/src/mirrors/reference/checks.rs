@@ -147,6 +147,7 @@ impl MirrorChecker {
             | Body::Clock
             | Body::Using(_)
             | Body::Unused(_)
+            | Body::Selected { .. }
             | Body::Receipt(_) => Ok(()),
         }
     }

@@ -124,6 +124,9 @@ impl<'a> EntryDraft<'a> {
                 self.state(change, *node)?;
             }
             Change::Seal { .. } | Change::RotateKey => {}
+            Change::NewKey { .. } | Change::Revoke { .. } => {
+                unreachable!("only the scenario `key_rotation` changes keys")
+            }
         }
         Ok(())
     }

@@ -24,7 +24,9 @@ pub(in crate::stores) struct MembershipChange {
 
 impl MembershipChange {
     fn of(&self) -> NodeId {
-        let (Act::Invite(node) | Act::Mirror(node) | Act::Remove { node, .. }) = self.act;
+        let (Act::Invite(node) | Act::Mirror(node) | Act::Remove { node, .. }) = self.act else {
+            unreachable!("only the scenario `key_rotation` changes keys")
+        };
         node
     }
 

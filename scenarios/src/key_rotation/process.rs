@@ -1,0 +1,64 @@
+//! A real node, in a process that also relays the thief's entries and wakes the operator.
+
+use std::convert::identity;
+
+use bytes::Bytes;
+use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Through, Time};
+use quorate_core::node::{Command, Event, Message, Node, Record};
+use quorate_core::spread::News;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Process {
+    pub(super) node: Node,
+}
+
+#[derive(Clone, Debug, Hash)]
+pub(crate) enum Request {
+    Node(Command),
+    /// Sends these entries to a peer, as if the node had received them.
+    Relay(NodeId, Vec<Bytes>),
+    /// Asks for a [`Report::Poll`].
+    Poll,
+}
+
+#[derive(Clone, Debug, Hash)]
+pub(crate) enum Report {
+    Node(Event),
+    Poll,
+}
+
+impl Machine for Process {
+    type Message = Message;
+    type Record = Record;
+    type Command = Request;
+    type Event = Report;
+
+    fn restore(&mut self, record: Record) {
+        self.node.restore(record);
+    }
+
+    fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
+        let input = match input {
+            Input::Start => Input::Start,
+            Input::Tick => Input::Tick,
+            Input::Link { peer, up } => Input::Link { peer, up },
+            Input::Message { from, message } => Input::Message { from, message },
+            Input::Command(Request::Node(command)) => Input::Command(command),
+            Input::Command(Request::Relay(to, entries)) => {
+                return fx.send_now(to, Message::News(News(entries)));
+            }
+            Input::Command(Request::Poll) => return fx.emit(Report::Poll),
+        };
+        let mut fx: Through<'_, Process, Node> =
+            Through { fx, message: identity, record: identity, event: Report::Node };
+        self.node.handle(cx, input, &mut fx);
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.node.deadline()
+    }
+
+    fn check(&self) {
+        self.node.check();
+    }
+}
