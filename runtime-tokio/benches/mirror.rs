@@ -3,7 +3,6 @@
 //!
 //! `cargo bench -p quorate-runtime-tokio --bench mirror [-- STORES ENTRIES]`. Each store has
 //! `ENTRIES` entries, which are written to disk in the mirror's layout before measurement starts.
-//! Each store needs an open file, so check `ulimit -n`.
 
 use std::fs;
 use std::path::Path;
@@ -33,6 +32,7 @@ const PART: u64 = 20;
 /// Number of reads between two checks for the end of a collection.
 const READS: usize = 200;
 const IDLE_READS: usize = 5_000;
+const SETTLE: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A node together with its mirroring component.
@@ -52,17 +52,9 @@ async fn main() {
     (0..stores).for_each(|n| put_store(&data.join(keeper::DIR), n, entries));
     println!("{stores} stores of {entries} entries each");
 
-    let started_at = Instant::now();
-    let mirror = start(&data, Some(Terms::default())).await;
-    let answers = started_at.elapsed();
-    while open_logs() < stores {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    println!(
-        "start: responds after {answers:.2?}, serves all stores after {:.2?}",
-        started_at.elapsed()
-    );
-    println!("memory: {} MB", resident_kb() / 1_000);
+    // The first start adds the stores to the accounting.
+    stop(start_mirror(&data, stores).await).await;
+    let mirror = start_mirror(&data, stores).await;
 
     let mut admissions = Vec::new();
     let mut renewals = Vec::new();
@@ -85,11 +77,11 @@ async fn main() {
     let mut collections = Vec::new();
     for _ in 0..COLLECTIONS {
         read(&mirror.node, IDLE_READS, &mut calm).await;
-        let before = open_logs();
+        let before = store_count(&data);
         let (took, evicted) = collect(&mirror).await;
         collections.push(took);
         let left = before.saturating_sub(evicted);
-        while open_logs() > left {
+        while store_count(&data) > left {
             read(&mirror.node, READS, &mut busy).await;
         }
     }
@@ -104,6 +96,21 @@ async fn main() {
         busy.len()
     );
     stop(mirror).await;
+}
+
+/// Starts the mirror, and reports the time until it has accounted for all stores, and its memory.
+async fn start_mirror(data: &Path, stores: usize) -> Party {
+    let started_at = Instant::now();
+    let mirror = start(data, Some(Terms::default())).await;
+    let has_all = move |machine: &quorate_core::mirror::Mirror| {
+        machine.books().filter(|books| books.stores().count() == stores).map(drop)
+    };
+    let found = mirror.mirror.until(TIMEOUT, has_all).await.expect("the mirror has stopped");
+    assert!(found.is_some(), "the mirror did not find its stores");
+    let took = started_at.elapsed();
+    tokio::time::sleep(SETTLE).await;
+    println!("start: {took:.2?}; memory {SETTLE:?} later: {} MB", resident_kb() / 1_000);
+    mirror
 }
 
 /// Collects a fraction of the stored data. Returns how long the decision took and how many stores
@@ -210,12 +217,9 @@ fn put_store(dir: &Path, n: usize, entries: usize) {
         .expect("failed to append the records");
 }
 
-/// Returns the number of mirrored stores' record logs that this process has open.
-fn open_logs() -> usize {
-    let files = fs::read_dir("/proc/self/fd").expect("Linux").flatten();
-    let logs = files.filter_map(|file| fs::read_link(file.path()).ok());
-    let dir = std::ffi::OsStr::new(keeper::DIR);
-    logs.filter(|path| path.iter().any(|part| part == dir)).count()
+/// Returns the number of stores on the mirror's disk.
+fn store_count(data: &Path) -> usize {
+    fs::read_dir(data.join(keeper::DIR)).expect("the mirror has a directory").count()
 }
 
 fn resident_kb() -> u64 {

@@ -8,9 +8,7 @@ import json
 import os
 import re
 import shutil
-import socket
 import sqlite3
-import subprocess
 import sys
 import tempfile
 import threading
@@ -18,7 +16,7 @@ import urllib.request
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from nodes import Node, until
+from nodes import Node, serve_s3, until
 
 GUIDE = Path(__file__).parents[2] / "docs/guides/backups.md"
 NAMES = ["alpha", "beta", "gamma"]
@@ -151,23 +149,6 @@ def follow_guide(nodes: dict[str, Node], location: str) -> None:
         else:
             output = nodes[name].text(*args)
             values[{"id": f"{name.upper()}-ID", "invite": "TICKET"}.get(args[0], "unused")] = output
-
-
-def serve_s3(rclone: str, root: Path, cleanup: ExitStack) -> None:
-    (root / "s3/backups").mkdir(parents=True)
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
-    command = [rclone, "serve", "s3", "-q", "--addr", f"127.0.0.1:{port}", "--auth-key", "drill,secret", f"{root}/s3"]
-    server = cleanup.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL))
-    cleanup.callback(server.terminate)
-    os.environ.update(AWS_ACCESS_KEY_ID="drill", AWS_SECRET_ACCESS_KEY="secret", NO_PROXY="127.0.0.1")
-    os.environ["AWS_ENDPOINT_URL"] = f"http://127.0.0.1:{port}"
-
-    def listens() -> bool:
-        with socket.socket() as client:
-            return client.connect_ex(("127.0.0.1", port)) == 0
-
-    until("the S3 server listens", listens)
 
 
 def drill(binary: Path, rclone: str | None, root: Path, cleanup: ExitStack) -> None:

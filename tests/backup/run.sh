@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The backup drill. Its S3 server is rclone, from the PATH or installed from conda-forge into `target`.
+# The disaster drills of backups and of mirrors. Their S3 server is rclone, from the PATH or installed from conda-forge into `target`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -16,3 +16,4 @@ if [ ! -x "$rclone" ]; then
 fi
 cargo build --quiet -p quorate
 PYTHONDONTWRITEBYTECODE=1 python3 tests/backup/drill.py "$target/debug/quorate" ${rclone:+"$rclone"}
+PYTHONDONTWRITEBYTECODE=1 python3 tests/backup/mirrors.py "$target/debug/quorate" ${rclone:+"$rclone"}

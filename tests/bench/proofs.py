@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures what a Merkle root adds to an import, and the latency of proofs over HTTP. Linux only.
 
-    tests/bench/proofs.py BINARY [KEYS]
+tests/bench/proofs.py BINARY [KEYS]
 """
 
 import http.client

@@ -347,9 +347,20 @@ class MountTest(unittest.TestCase):
         self.addCleanup(mounting.terminate)
         self.assertEqual((at / "2026/17").read_text(), "paid")
         self.assertTrue(stat.S_ISDIR((at / "2026").stat().st_mode))
+        self.assertEqual(json.loads(self.one.run("--store", "orders", "status", "--json"))["mounts"], [str(at)])
         self.fails(errno.EROFS, (at / "new").touch)
         sh("umount" if os.geteuid() == 0 else "fusermount3", *([] if os.geteuid() == 0 else ["-u"]), at)
         self.assertEqual(mounting.wait(PATIENCE_S), 0)
+
+    def test_doctor_finds_a_mount_whose_process_has_died(self):
+        at = self.root / "dead mount"
+        at.mkdir()
+        mounting = self.one.mount(at)
+        mounting.kill()
+        mounting.wait()
+        doctor = subprocess.run(self.one.command("doctor"), capture_output=True, text=True, check=False)
+        sh("umount" if os.geteuid() == 0 else "fusermount3", *([] if os.geteuid() == 0 else ["-u"]), at)
+        self.assertIn(f"the process of {at} has died", doctor.stdout)
 
     def test_unsuitable_mount_points(self):
         (self.one.data / "inside").mkdir()

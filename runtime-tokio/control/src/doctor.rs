@@ -112,6 +112,7 @@ async fn store_checks(
             count => CheckDoc::fail("long values", missing_blobs(hosted, count).await?),
         });
     }
+    checks.extend(super::mounts::examine(&hosted.data).await);
     Ok(checks)
 }
 

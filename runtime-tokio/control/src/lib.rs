@@ -33,6 +33,7 @@ pub mod lines;
 mod list;
 pub mod long;
 pub mod mirror;
+pub mod mounts;
 pub mod names;
 mod naming;
 mod nodes;

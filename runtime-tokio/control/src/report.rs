@@ -78,6 +78,7 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
         long_values: long_values(&hosted.node),
         key: None,
         proof_tree: super::proof::status(hosted),
+        mounts: super::mounts::list(&hosted.data),
         members: status.members.iter().map(member).collect(),
         links: host.links.len() as u64,
         large: node.large,

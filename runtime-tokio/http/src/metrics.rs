@@ -4,6 +4,7 @@
 
 mod apps;
 mod mirrors;
+mod mounts;
 mod node_keys;
 mod proofs;
 mod protocols;
@@ -71,6 +72,7 @@ pub(super) async fn metrics(
     }
     proofs::export(&mut out, &state).await;
     node_keys::export(&mut out, &state).await;
+    mounts::export(&mut out, &state).await;
     mirrors::export(&mut out, &state).await;
     rollouts::export(&mut out, &state).await;
     services(&mut out, &state);

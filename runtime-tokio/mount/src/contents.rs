@@ -3,15 +3,18 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{Seek, Write};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use quorate_core::reference::Reference;
 
 use crate::Result;
-use crate::store::Store;
+use crate::store::{Prefetch, Store};
 
 /// Maximum number of bytes that are read from a blob at a time.
 const WINDOW_BYTES: u64 = 2 << 20;
+/// Number of ranges that are fetched in the background while a blob is read sequentially.
+const PREFETCHES: usize = 3;
 /// Number of blobs whose last range is cached.
 const MAX_WINDOWS: usize = 16;
 /// Maximum size of a file that is stored in an entry. A larger one becomes a blob.
@@ -28,6 +31,47 @@ struct Window {
     reference: Vec<u8>,
     start: u64,
     bytes: Vec<u8>,
+    /// The ranges of `WINDOW_BYTES` that follow `bytes`, in order.
+    next: VecDeque<Prefetch>,
+}
+
+impl Window {
+    fn end(&self) -> u64 {
+        self.start + self.bytes.len() as u64
+    }
+
+    fn contains(&self, range: &Range<u64>) -> bool {
+        self.start <= range.start && range.end <= self.end()
+    }
+
+    /// Moves on to the next prefetched range if `wanted` reaches into it.
+    fn advance(&mut self, store: &Store, wanted: &Range<u64>) {
+        let end = self.end();
+        if !(self.start..end + WINDOW_BYTES).contains(&wanted.start) || wanted.end <= end {
+            return;
+        }
+        match self.next.pop_front().and_then(|next| store.finish(next)) {
+            Some(bytes) if wanted.start >= end => (self.start, self.bytes) = (end, bytes),
+            Some(bytes) => {
+                self.bytes.drain(..(wanted.start - self.start) as usize);
+                self.bytes.extend_from_slice(&bytes);
+                self.start = wanted.start;
+            }
+            None => self.next.clear(),
+        }
+    }
+
+    /// Tops up the prefetches, once the window has its full size.
+    fn prefetch(&mut self, store: &Store, size: u64) {
+        while self.bytes.len() as u64 >= WINDOW_BYTES && self.next.len() < PREFETCHES {
+            let start = self.end() + self.next.len() as u64 * WINDOW_BYTES;
+            if start >= size {
+                return;
+            }
+            let range = start..size.min(start + WINDOW_BYTES);
+            self.next.push_back(store.prefetch(&self.reference, range));
+        }
+    }
 }
 
 /// The last range of each blob that was read recently, oldest first.
@@ -44,19 +88,26 @@ impl ReadAhead {
         length: u64,
     ) -> Result<&[u8]> {
         let known = self.0.iter().position(|window| window.reference == reference);
-        let known = known.and_then(|index| self.0.remove(index));
-        let end = |window: &Window| window.start + window.bytes.len() as u64;
-        let window = match known {
-            Some(window) if window.start <= offset && offset + length <= end(&window) => window,
+        let mut known = known.and_then(|index| self.0.remove(index));
+        let wanted = offset..offset + length;
+        known.iter_mut().for_each(|window| window.advance(store, &wanted));
+        let mut window = match known {
+            Some(window) if window.contains(&wanted) => window,
             known => {
                 // The window doubles while reads are sequential.
-                let last = known.filter(|it| (it.start..=end(it)).contains(&offset));
+                let last = known.filter(|it| (it.start..=it.end()).contains(&offset));
                 let ahead = last.map_or(0, |it| WINDOW_BYTES.min(2 * it.bytes.len() as u64));
                 let range = offset..size.min(offset + length.max(ahead));
                 let bytes = store.read_blob(reference, range)?;
-                Window { reference: reference.to_vec(), start: offset, bytes }
+                Window {
+                    reference: reference.to_vec(),
+                    start: offset,
+                    bytes,
+                    next: VecDeque::new(),
+                }
             }
         };
+        window.prefetch(store, size);
         if self.0.len() == MAX_WINDOWS {
             self.0.pop_front();
         }

@@ -52,7 +52,7 @@ impl Mount {
         let store = store::Store::new(data.to_owned(), Handle::current(), session);
         let mut config = Config::default();
         config.mount_options = vec![
-            MountOption::FSName("quorate".into()),
+            MountOption::FSName(quorate_control::mounts::source(data)),
             MountOption::Subtype("quorate".into()),
             MountOption::DefaultPermissions,
             if read_only { MountOption::RO } else { MountOption::RW },

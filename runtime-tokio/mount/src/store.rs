@@ -13,12 +13,16 @@ use quorate_control::protocol::{
 };
 use quorate_control::session::Session;
 use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
 use crate::Result;
 
 /// The new value of each key that one entry changes. `None` deletes the key.
 pub(crate) type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// A read of a blob in the background.
+pub(crate) type Prefetch = AbortOnDropHandle<Option<Vec<u8>>>;
 
 pub(crate) struct Store {
     data: PathBuf,
@@ -125,19 +129,30 @@ impl Store {
 
     /// Returns a range that is within the blob.
     pub(crate) fn read_blob(&mut self, reference: &[u8], range: Range<u64>) -> Result<Vec<u8>> {
-        let request = Request::GetLong {
-            reference: reference.into(),
-            from: range.start,
-            to: Some(range.end),
-        };
-        let pieces = self.read(request, |reply| match reply {
+        let pieces = self.read(blob_request(reference, &range), |reply| match reply {
             Reply::Piece { piece, .. } => Some(piece),
             _ => None,
         })?;
-        // Anything shorter would pass for the end of the file.
-        Some(pieces.concat())
-            .filter(|it| it.len() as u64 == range.end - range.start)
-            .ok_or(Errno::EIO)
+        whole(pieces.concat(), &range).ok_or(Errno::EIO)
+    }
+
+    /// Starts reading a range that is within the blob, over a connection of its own.
+    pub(crate) fn prefetch(&self, reference: &[u8], range: Range<u64>) -> Prefetch {
+        let (data, request) = (self.data.clone(), blob_request(reference, &range));
+        AbortOnDropHandle::new(self.runtime.spawn(async move {
+            let mut session = Session::open(&data, true).await.ok()?;
+            session.ask(request).await.ok()?;
+            let mut bytes = Vec::with_capacity((range.end - range.start) as usize);
+            while let Some(Reply::Piece { piece, .. }) = session.next().await.ok()? {
+                bytes.extend_from_slice(&piece);
+            }
+            whole(bytes, &range)
+        }))
+    }
+
+    /// Waits for a prefetch. After a failure, [`read_blob`](Self::read_blob) reports the reason.
+    pub(crate) fn finish(&self, prefetch: Prefetch) -> Option<Vec<u8>> {
+        self.runtime.block_on(prefetch).ok()?
     }
 
     /// Makes all of the changes or none, and returns when they are durable on the node.
@@ -167,6 +182,15 @@ impl Store {
         let own = self.heads(key)?.into_iter().find(|head| head.hash == written.hash);
         Ok(own.and_then(|head| register(head.value?)))
     }
+}
+
+fn blob_request(reference: &[u8], range: &Range<u64>) -> Request {
+    Request::GetLong { reference: reference.into(), from: range.start, to: Some(range.end) }
+}
+
+/// Rejects a short read, which would pass for the end of the file.
+fn whole(bytes: Vec<u8>, range: &Range<u64>) -> Option<Vec<u8>> {
+    (bytes.len() as u64 == range.end - range.start).then_some(bytes)
 }
 
 fn item(reply: Reply) -> Option<ItemDoc> {

@@ -219,6 +219,8 @@ impl Mirror {
                 _ = this.dispatch(questions, sender) => {}
                 _ = this.follow_keys() => {}
             }
+            // The stores' watchers end only when their last handle is dropped.
+            this.owner.stores.lock().unwrap_or_else(PoisonError::into_inner).take();
         });
         Ok((mirror, RunningMirror { running, tasks, stop: stop.drop_guard() }))
     }

@@ -583,7 +583,7 @@ fn log_notice(notice: &Notice) {
             warn!(%author, seq = fork.seq, "fork: an author signed two entries with the same sequence number");
         }
         Notice::Cut { author, cut: Some(cut) } => {
-            warn!(author = %author.short(), cut, "the author's chain is truncated: entries above this sequence number have no effect");
+            info!(author = %author.short(), cut, "a key was replaced, revoked, removed or forked: its entries above this sequence number have no effect");
         }
         Notice::Cut { author, cut: None } => {
             info!(author = %author.short(), "the author's chain is no longer truncated");

@@ -320,7 +320,12 @@ impl Node {
     ///
     /// Returns [`NodeError::Stopped`] if the node has stopped.
     pub async fn current_key(&self) -> Result<Option<NodeId>, NodeError> {
-        let usable = |store: &Store| {
+        let (me, newest) = (self.id(), self.identity().newest().id());
+        let usable = move |store: &Store| {
+            // An empty store rotates with its first entry.
+            if store.held() == 0 && store.membership().founder() == me {
+                return Some(newest);
+            }
             let key = store.own_key();
             (store.membership().is_current(&key) && store.is_own(&key)).then_some(key)
         };

@@ -231,3 +231,48 @@ async fn a_full_store_refuses_what_adds_to_it_until_it_is_smaller() {
     .await;
     running.stop().await.unwrap();
 }
+
+/// Holds a key as a hardware module would.
+struct Module(ed25519_dalek::SigningKey);
+
+impl quorate_core::identity::Signer for Module {
+    fn public_key(&self) -> [u8; 32] {
+        self.0.verifying_key().to_bytes()
+    }
+
+    fn sign(&self, message: &[u8]) -> [u8; 64] {
+        ed25519_dalek::Signer::sign(&self.0, message).to_bytes()
+    }
+}
+
+#[tokio::test]
+async fn a_node_with_an_external_signer_syncs_and_rotates_without_a_secret_on_disk() {
+    let key = |seed: u8| {
+        let module = Module(ed25519_dalek::SigningKey::from_bytes(&[seed; 32]));
+        quorate_core::identity::Identity::from_signer(std::sync::Arc::new(module)).unwrap()
+    };
+    let home = tempfile::tempdir().unwrap();
+    let data = DataDir::open_with_keys(home.path(), key(7)).unwrap();
+    let (ada, ada_runs) = Node::start(data, Options::listening("127.0.0.1:0")).await.unwrap();
+    let (ben, ben_runs) = node(2, Options::listening("127.0.0.1:0")).await;
+    ben.join(ada.invite(ben.id()).await.unwrap()).await.unwrap();
+    let mut changes = ben.watch(Pattern::Prefix("k".into())).await.unwrap();
+    let rotated = key(7).rotate(key(8), quorate_core::machine::WallTime(0)).unwrap();
+    for (name, identity) in [(b"k1", key(7)), (b"k2", rotated.clone())] {
+        ada.use_keys(identity).await.unwrap();
+        ada.put(name, b"v").await.unwrap();
+        while ben.get(name).await.unwrap().is_none() {
+            tokio::time::timeout(HUNG, changes.next()).await.unwrap().unwrap();
+        }
+    }
+    assert_eq!(ada.current_key().await.unwrap(), Some(key(8).id()));
+    ada_runs.stop().await.unwrap();
+    ben_runs.stop().await.unwrap();
+    drop(ada);
+
+    let file = std::fs::read(home.path().join("identity.key")).unwrap();
+    assert!(!file.windows(32).any(|window| window == [7; 32] || window == [8; 32]));
+    assert!(DataDir::open(home.path(), false).unwrap_err().to_string().contains("external signer"));
+    assert!(DataDir::open_with_keys(home.path(), key(9)).is_err());
+    DataDir::open_with_keys(home.path(), rotated).unwrap();
+}

@@ -41,6 +41,9 @@ pub async fn perform(world: &World, host: Host, action: DiskAction) {
         DiskAction::RestoreCopy | DiskAction::RestoreImage => {
             lose(world, &[host]).await;
             say(format_args!("{name}$ rm -r {name}; cp -a {copy} {name}"));
+            // As the manual says, the copy's key file is replaced after a rotation.
+            fs::copy(format!("{name}/identity.key"), format!("{copy}/identity.key"))
+                .expect("the node has a key");
             fs::remove_dir_all(name).expect("the data directory exists");
             copy_tree(Path::new(&copy), Path::new(name));
             if matches!(action, DiskAction::RestoreImage) {

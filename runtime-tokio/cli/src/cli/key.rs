@@ -32,7 +32,7 @@ pub(super) enum KeyCommand {
     /// Replace this node's key; it keeps its id, its stores, its vote and its leases
     Rotate {
         /// How long peers still accept the old key; use 0s if it was stolen
-        #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
+        #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_window)]
         window: Duration,
         /// Assume that the members that are not connected have been upgraded
         #[arg(long)]
@@ -143,6 +143,13 @@ fn protect(
          stay valid until you run `quorate key rotate`."
     ));
     output.raw(format!("{code}\n").as_bytes())
+}
+
+fn parse_window(text: &str) -> Result<Duration, String> {
+    match text.trim_end_matches(['m', 's', 'h', 'd']) {
+        "0" => Ok(Duration::ZERO),
+        _ => parse_duration(text),
+    }
 }
 
 pub(super) fn parse_id(text: &str) -> Result<NodeId, String> {

@@ -59,14 +59,14 @@ impl Show for Reply {
                 writeln!(output, "joined the store {store}; its data arrives as this node syncs")
             }
             Reply::Synced { node, in_sync, full, .. } => {
-let state = match (in_sync, full) {
-(true, _) => "in sync",
-(false, true) => "full: it has no space for new entries",
-(false, false) => "not yet in sync",
-};
-writeln!(output, "{}  {state}", short(node))
-}
-Reply::Name { who, name } => writeln!(output, "{who}  {name}"),
+                let state = match (in_sync, full) {
+                    (true, _) => "in sync",
+                    (false, true) => "full: it has no space for new entries",
+                    (false, false) => "not yet in sync",
+                };
+                writeln!(output, "{}  {state}", short(node))
+            }
+            Reply::Name { who, name } => writeln!(output, "{who}  {name}"),
             Reply::Store(answer) => answer.show(output),
             Reply::Snapshot(answer) => answer.show(output),
             Reply::Audit(record) => record.show(output),
@@ -79,7 +79,7 @@ Reply::Name { who, name } => writeln!(output, "{who}  {name}"),
             Reply::Cluster(answer) => answer.show(output),
             Reply::Rollout(answer) => answer.show(output),
             Reply::Mirror(answer) => answer.show(output),
-Reply::Key(answer) => answer.show(output),
+            Reply::Key(answer) => answer.show(output),
             Reply::Backup(answer) => answer.show(output),
             Reply::JoinToken(answer) => answer.show(output),
             Reply::App(answer) => answer.show(output),
@@ -268,6 +268,7 @@ impl Show for StatusDoc {
         row("entries", self.entries.to_string() + &replaced.unwrap_or_default());
         self.long_values.iter().for_each(|long| row("blobs", long_values(long)));
         self.proof_tree.iter().for_each(|tree| row("proofs", proof_tree(tree)));
+        self.mounts.iter().for_each(|point| row("mounted", point.escape_debug().to_string()));
         let active = self.members.iter().filter(|member| member.state == "active").count();
         row("members", format!("{active} active, {} connected", self.links));
         for member in &self.members {

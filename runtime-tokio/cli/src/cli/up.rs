@@ -348,10 +348,10 @@ impl Daemon {
         discovery.close().await;
         server.stop(result.as_ref().err().cloned()).await;
         drop(auditing);
+        let mirrored = mirroring.stop().await.map_err(|error| host_failure(&error));
         storing.stop().await;
         // All secondary stores are closed, so this task closes their sockets and exits.
         let _ = secondaries.await;
-        let mirrored = mirroring.stop().await.map_err(|error| host_failure(&error));
         // Stop rollouts before the node, because they record the outcome of an interrupted action
         // in its store.
         let through = match rollout {

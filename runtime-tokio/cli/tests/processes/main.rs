@@ -18,6 +18,7 @@ mod hammer;
 mod http;
 mod https;
 mod import;
+mod keys;
 mod kills;
 mod lan;
 mod large;

@@ -13,7 +13,7 @@ use crate::process::{TestNode, newer_packages, packages, quorate};
 const KILLS: usize = 4;
 
 /// Starts the node with `quorate mirror serve`.
-fn serve(node: &mut TestNode, terms: &[&str]) {
+pub(crate) fn serve(node: &mut TestNode, terms: &[&str]) {
     let data = node.data.clone();
     node.start_as(|up| {
         // Reuse the arguments of `up`.
@@ -25,7 +25,7 @@ fn serve(node: &mut TestNode, terms: &[&str]) {
 }
 
 /// Makes `mirror` trust `owner`, and makes `owner` use the mirror.
-fn use_mirror(owner: &TestNode, mirror: &TestNode) {
+pub(crate) fn use_mirror(owner: &TestNode, mirror: &TestNode) {
     mirror.run(&["mirror", "trust", &owner.id]).ok();
     let at = format!("{}@{}", mirror.id, mirror.listens());
     owner.run(&["mirror", "use", &at]).ok();

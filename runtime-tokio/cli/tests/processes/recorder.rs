@@ -47,6 +47,10 @@ fn capture_and_replay(node: &TestNode, all: &[TestNode]) -> (Header, String) {
         assert!(!contains(&identity.agree(&peer).unwrap()), "a secret that unwraps future keys");
     }
 
+    replay(bytes)
+}
+
+fn replay(bytes: Vec<u8>) -> (Header, String) {
     let capsule = Capsule::read(bytes).unwrap();
     let header = capsule.header().clone();
     let (mut player, mut events) = (quorate_capsule::open(capsule).unwrap(), String::new());
@@ -140,4 +144,30 @@ fn the_recorder_is_off_unless_configured() {
     node.run(&capture).ok();
     fs::copy(&file, node.data.join("panic.capsule")).unwrap();
     assert!(node.run(&["doctor"]).out.contains("panic.capsule"));
+}
+
+#[tokio::test]
+async fn key_rotations_replay_to_the_same_state() {
+    let mut nodes = joined([recording("64MB"), recording("64MB"), recording("64MB")]);
+    nodes[0].run(&["store", "seal"]).ok();
+    for node in &nodes {
+        node.synced().await;
+        node.run(&["key", "rotate", "--force"]).ok();
+        node.run(&["put", &node.id, "secret"]).ok();
+    }
+    nodes[1].kill();
+    nodes[1].start_with(&["--flight-recorder", "64MB"]);
+    nodes[1].synced().await;
+    for node in &nodes[..2] {
+        let file = node.data.with_file_name("test.capsule");
+        node.run(&["debug", "capture", file.to_str().unwrap()]).ok();
+        let (bytes, keys) =
+            (fs::read(&file).unwrap(), fs::read(node.data.join("identity.key")).unwrap());
+        // The file ends with the newest seed, a timestamp of six bytes and a checksum.
+        let seed = &keys[keys.len() - 42..][..32];
+        let newest = Identity::from_seed(seed.try_into().unwrap()).id().to_string();
+        assert_eq!(node.status()["key"]["key"], newest);
+        assert!(!bytes.windows(32).any(|window| window == seed));
+        replay(bytes);
+    }
 }

@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 use crate::process::{TestNode, quorate, words};
 
 /// The JSON document that a command prints, whatever its exit code.
-fn document(node: &TestNode, args: &[&str]) -> Json {
+pub(crate) fn document(node: &TestNode, args: &[&str]) -> Json {
     let done = node.run(&[args, &["--json"]].concat());
     let text = if done.out.is_empty() { &done.err } else { &done.out };
     serde_json::from_str(text).unwrap_or_else(|_| panic!("one document: {done:?}"))
@@ -67,7 +67,7 @@ fn with_old_binary(command: &Command) -> Command {
     old
 }
 
-fn restart(node: &mut TestNode, old: bool) {
+pub(crate) fn restart(node: &mut TestNode, old: bool) {
     node.terminate();
     node.start_as(|up| if old { with_old_binary(&up) } else { up });
 }

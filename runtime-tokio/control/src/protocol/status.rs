@@ -73,6 +73,9 @@ pub struct StatusDoc {
     /// The store's Merkle tree, if a root or a proof was requested recently.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proof_tree: Option<super::proof::ProofTreeDoc>,
+    /// The directories on which the store is mounted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mounts: Vec<String>,
     pub members: Vec<MemberDoc>,
     pub links: u64,
     /// Whether this is a large mesh, in which each node connects to only a few neighbours.

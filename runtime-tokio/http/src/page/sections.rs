@@ -183,6 +183,9 @@ fn stores(html: &mut Html, view: &View) {
         html.raw("</td><td></td></tr>");
     }
     html.raw("</tbody></table></div>");
+    for point in &view.status.mounts {
+        html.raw("<p>Mounted on <code>").text(point).raw("</code>.</p>");
+    }
     if let Some(tree) = &view.status.proof_tree {
         html.raw("<p>Merkle root <code>").text(short(&tree.root)).raw("</code>: ");
         html.text(grouped(tree.keys)).raw(" keys, ").text(size(tree.memory_bytes)).raw(", ");

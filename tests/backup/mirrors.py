@@ -1,0 +1,231 @@
+"""A disaster drill for mirrors: mirrors.py QUORATE [RCLONE]
+
+Every owner goes away, and a new member reads each store and its blobs from the mirror: first from a mirror's disk,
+then, with rclone, from a replacement mirror that has only the bucket. The bucket fails, throttles and returns damaged
+objects meanwhile. BLOB_MB sets the size of the large blob, and KEEP a directory in which the files remain.
+"""
+
+import hashlib
+import http.client
+import os
+import random
+import shutil
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from contextlib import ExitStack
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+from nodes import Node, serve_s3, until
+
+BLOB_MB = int(os.environ.get("BLOB_MB", "24"))
+PATIENCE_S = 90 + BLOB_MB
+MARKER = b"attack-at-dawn"
+STORES = ["main", "orders", "photos"]
+TERMS = ["--quota", "8GB", "--owner-quota", "4GB"]
+
+
+class FaultyProxy(BaseHTTPRequestHandler):
+    """Forwards to the S3 server. `fault` is "down", "throttle", "damage" or empty."""
+
+    protocol_version = "HTTP/1.1"
+    upstream, fault, injected = "", "", 0
+    rng = random.Random(1)
+
+    def forward(self) -> None:
+        body = self.rfile.read(int(self.headers.get("Content-Length", "0")))
+        if self.fault == "down" or self.fault == "throttle" and self.rng.random() < 0.3:
+            FaultyProxy.injected += 1
+            self.reply(503, [], b"<Error><Code>SlowDown</Code></Error>")
+            return
+        connection = http.client.HTTPConnection(self.upstream)
+        connection.request(self.command, self.path, body, dict(self.headers))
+        response = connection.getresponse()
+        content = bytearray(response.read())
+        connection.close()
+        if self.fault == "damage" and self.command == "GET" and "/blocks/" in self.path and response.status == 200:
+            FaultyProxy.injected += 1
+            content[-1] ^= 1
+        self.reply(response.status, response.getheaders(), bytes(content))
+
+    def reply(self, status: int, headers: list[tuple[str, str]], body: bytes) -> None:
+        self.send_response(status)
+        for name, value in headers:
+            if name.lower() not in ("content-length", "transfer-encoding"):
+                self.send_header(name, value)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, format: str, *args: object) -> None:
+        pass
+
+    do_GET = do_PUT = do_POST = do_DELETE = forward
+
+
+def digest_of(node: Node, store: str, key: str) -> str | None:
+    with subprocess.Popen(node.command("--store", store, "get", key), stdout=subprocess.PIPE) as get:
+        assert get.stdout
+        digest = hashlib.sha256()
+        while piece := get.stdout.read(1 << 20):
+            digest.update(piece)
+    return None if get.returncode else digest.hexdigest()
+
+
+class Drill:
+    def __init__(self, binary: Path, root: Path, cleanup: ExitStack) -> None:
+        self.binary, self.root, self.cleanup = binary, root, cleanup
+        self.digests: dict[tuple[str, str], str] = {}
+        root.mkdir(exist_ok=True)
+        self.owner = self.node("owner")
+        self.owner.up()
+        self.owner.run("store", "seal", "--newcomers-read", "all")
+        for store in STORES[1:]:
+            self.owner.run("store", "create", store)
+            self.owner.run("--store", store, "store", "seal", "--newcomers-read", "all")
+        for store in STORES:
+            self.put(store, "note", MARKER + store.encode())
+            self.put(store, "scan", MARKER * 200_000)
+        self.put("photos", "copy of scan", MARKER * 200_000)
+        self.put("photos", "film", (MARKER + os.urandom(1_000_000 - len(MARKER))) * BLOB_MB)
+
+    def node(self, name: str) -> Node:
+        node = Node(self.binary, self.root / name)
+        self.cleanup.callback(node.stop)
+        return node
+
+    def put(self, store: str, key: str, value: bytes) -> None:
+        self.owner.run("--store", store, "put", key, "-", stdin=value)
+        self.digests[store, key] = hashlib.sha256(value).hexdigest()
+
+    def use(self, name: str, *flags: str) -> Node:
+        mirror = self.node(name)
+        mirror.up(*TERMS, *flags, start="mirror serve")
+        mirror.run("mirror", "trust", self.owner.id)
+        self.owner.run("mirror", "use", f"{mirror.id}@{mirror.listens}", "--all-stores")
+        return mirror
+
+    def until_mirrored(self, mirror: Node) -> None:
+        def has_everything() -> bool:
+            self.owner.run("mirror", "renew")
+            lines = self.owner.lines("mirror", "list")
+            side = next(side for side in lines if side["mirror"] == mirror.id)
+            copies = {"main": side} | {store["name"]: store for store in side.get("stores", [])}
+            return all(
+                (copy := copies.get(store, {})).get("entries") == self.owner.json("--store", store, "status")["entries"]
+                and (blobs := copy.get("blobs") or {}).get("stored", 0) >= 1 + (store == "photos")
+                and blobs["stored"] == blobs["listed"]
+                for store in STORES
+            )
+
+        until("the mirror has every store and blob", has_everything, PATIENCE_S)
+
+    def invite(self, name: str) -> tuple[Node, str]:
+        newcomer = self.node(name)
+        node_id = newcomer.text("id")
+        ticket = self.owner.text("invite", node_id)
+        until(
+            "each store admits it",
+            lambda: all(node_id in self.owner.text("--store", s, "status", "--json") for s in STORES),
+        )
+        return newcomer, ticket
+
+    def read_everything(self, newcomer: Node) -> None:
+        until(
+            "each store arrives",
+            lambda: not any(newcomer.attempt("--store", s, "get", "note").returncode for s in STORES),
+        )
+        started = time.monotonic()
+        for (store, key), digest in self.digests.items():
+            assert digest_of(newcomer, store, key) == digest, (store, key)
+        print(f"  a new member read {len(self.digests)} values in {time.monotonic() - started:.1f} s")
+
+
+def assert_no_plaintext(directory: Path, least_bytes: int) -> None:
+    total = sum(path.stat().st_size for path in directory.rglob("*") if path.is_file())
+    assert least_bytes <= total < least_bytes * 1.1 + 30e6, f"{directory} has {total} bytes"
+    found = subprocess.run(["grep", "-rlaF", "-D", "skip", "-e", MARKER, "-e", "copy of scan", directory], check=False)
+    assert found.returncode == 1, f"plaintext in {directory}"
+
+
+def on_disk(drill: Drill) -> None:
+    mirror = drill.use("mirror")
+    drill.until_mirrored(mirror)
+    newcomer, ticket = drill.invite("newcomer")
+    drill.until_mirrored(mirror)
+    audits = drill.owner.text("mirror", "audit")
+    assert audits.count("last audit: passed") == len(STORES), audits
+    drill.owner.stop()
+    mirror.stop()
+    mirror.up(*TERMS, start="mirror serve", listen=mirror.listens)
+    newcomer.up()
+    newcomer.run("join", ticket)
+    drill.read_everything(newcomer)
+    assert_no_plaintext(mirror.data, BLOB_MB * 1_000_000)
+
+
+def in_a_bucket(drill: Drill, bucket: Path) -> None:
+    flags = ["--bucket", "s3://backups/mirrors"]
+    FaultyProxy.fault = "throttle"
+    mirror = drill.use("mirror", *flags)
+    drill.until_mirrored(mirror)
+    assert FaultyProxy.injected, "no request was throttled"
+
+    def bucket_status() -> dict[str, object]:
+        return dict(next(line["bucket"] for line in mirror.lines("mirror", "status") if "bucket" in line))
+
+    FaultyProxy.fault = "down"
+    drill.put("orders", "during the outage", b"kept")
+    until("the outage is reported", lambda: bucket_status()["error"])
+    assert b"bucket" in mirror.attempt("doctor").stdout
+    FaultyProxy.fault = ""
+
+    # A second mirror of the bucket stores no blob twice, as the size below shows.
+    second = drill.use("second", *flags)
+    drill.until_mirrored(second)
+    newcomer, ticket = drill.invite("newcomer")
+    drill.until_mirrored(mirror)
+    drill.owner.stop()
+    second.stop()
+    until("the bucket has caught up", lambda: bucket_status()["behind"] == 0 and not bucket_status()["error"])
+    assert_no_plaintext(bucket, BLOB_MB * 1_000_000)
+
+    # Only the key survives the mirror's machine.
+    mirror.stop()
+    key = (mirror.data / "identity.key").read_bytes()
+    shutil.rmtree(mirror.data)
+    mirror.data.mkdir(mode=0o700)
+    (mirror.data / "identity.key").touch(mode=0o600)
+    (mirror.data / "identity.key").write_bytes(key)
+    FaultyProxy.fault = "damage"
+    mirror.up(*TERMS, *flags, start="mirror serve", listen=mirror.listens)
+    newcomer.up()
+    newcomer.run("join", ticket)
+    until("the damage is reported", lambda: bucket_status()["damaged"])
+    FaultyProxy.fault = ""
+    drill.read_everything(newcomer)
+
+
+def main() -> None:
+    binary = Path(sys.argv[1]).resolve()
+    with ExitStack() as cleanup:
+        root = Path(os.environ.get("KEEP") or cleanup.enter_context(tempfile.TemporaryDirectory()))
+        print("a mirror on disk")
+        with ExitStack() as nodes:
+            on_disk(Drill(binary, root / "disk", nodes))
+        if len(sys.argv) < 3:
+            print("NOT RUN: a mirror with a bucket, which needs rclone 1.65 or later")
+            return
+        print("a mirror with a bucket")
+        serve_s3(sys.argv[2], root, cleanup)
+        FaultyProxy.upstream = os.environ["AWS_ENDPOINT_URL"].removeprefix("http://")
+        proxy = ThreadingHTTPServer(("127.0.0.1", 0), FaultyProxy)
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        os.environ["AWS_ENDPOINT_URL"] = f"http://127.0.0.1:{proxy.server_port}"
+        in_a_bucket(Drill(binary, root / "bucket", cleanup), root / "s3")
+
+
+main()
