@@ -181,6 +181,9 @@ def in_a_bucket(drill: Drill, bucket: Path) -> None:
     drill.put("orders", "during the outage", b"kept")
     until("the outage is reported", lambda: bucket_status()["error"])
     assert b"bucket" in mirror.attempt("doctor").stdout
+    mirror.stop()
+    (mirror.data / "mirrored/adopted").unlink()  # As if the bucket had just been added.
+    mirror.up(*TERMS, *flags, start="mirror serve", listen=mirror.listens)
     FaultyProxy.fault = ""
 
     # A second mirror of the bucket stores no blob twice, as the size below shows.
@@ -206,6 +209,7 @@ def in_a_bucket(drill: Drill, bucket: Path) -> None:
     newcomer.run("join", ticket)
     until("the damage is reported", lambda: bucket_status()["damaged"])
     FaultyProxy.fault = ""
+    until("the blobs are served again", lambda: all(digest_of(newcomer, store, "scan") for store in STORES))
     drill.read_everything(newcomer)
 
 

@@ -242,7 +242,7 @@ impl Providers {
             }
             Command::Forget(node) => self.table.remove(&node),
             Command::Ttl(ms) => {
-                self.own.life_ms = ms.clamp(*LIFE_RANGE_MS.start(), *LIFE_RANGE_MS.end())
+                self.own.life_ms = ms.clamp(*LIFE_RANGE_MS.start(), *LIFE_RANGE_MS.end());
             }
         }
     }

@@ -68,7 +68,7 @@ impl Client {
                 self.secondary.forget(mirror);
             }
             Body::Selected { mirror, stores } => {
-                drop(self.selections.insert(*mirror, stores.clone()))
+                drop(self.selections.insert(*mirror, stores.clone()));
             }
             Body::Receipt(Signed { statement, .. }) => {
                 let mirror = statement.mirror();

@@ -425,7 +425,7 @@ impl Server {
                 self.collect_if_needed(step);
             }
             Command::Blobs { store, bytes, is_request } => {
-                self.on_blobs(step, store, bytes, is_request)
+                self.on_blobs(step, store, bytes, is_request);
             }
             Command::Measured { store, bytes, active } => {
                 self.books.measure(&store, bytes + self.blob_bytes(&store));

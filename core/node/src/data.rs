@@ -256,8 +256,7 @@ impl Node {
     fn record(&mut self, step: &mut Step<'_>, outcomes: Vec<Outcome>, from: NodeId) -> Summary {
         let me = self.id();
         let mut summary = Summary::default();
-        let mut changed: BTreeSet<Vec<u8>> = BTreeSet::new();
-        let mut hunted: BTreeSet<(NodeId, NodeId)> = BTreeSet::new();
+        let (mut changed, mut hunted) = (BTreeSet::<Vec<u8>>::new(), BTreeSet::new());
         let mut conflicts = Vec::new();
         for outcome in outcomes {
             match outcome {

@@ -357,7 +357,7 @@ async fn start_using(
                 usage(format!("`{named}` is neither a mirror token nor a mirror address of the form ID@HOST:PORT"))
             })?;
             let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
-            if !port.is_some_and(|(_, port)| port.parse::<u16>().is_ok()) {
+            if port.is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
                 return Err(usage(format!("`{address}` is not an address of the form HOST:PORT")));
             }
             (full_id(id)?, address.to_owned(), None)

@@ -55,7 +55,7 @@ pub enum KeyFileError {
     Corrupt(usize),
     /// The TPM or the keychain did not release the file key.
     #[error(
-        "cannot unlock the node's keys with the {protection}: {reason}. If the {protection} is lost \
+        "cannot unlock the node's keys with the {protection}: {reason}. Try again; if it is lost \
          for good, run `quorate key protect` with --recovery-code-file"
     )]
     Locked {
@@ -72,6 +72,9 @@ pub enum KeyFileError {
         /// What went wrong.
         reason: String,
     },
+    /// The recovery code could not be handed out.
+    #[error("cannot write the recovery code: {0}. Nothing was changed")]
+    CodeNotSaved(io::Error),
     /// The recovery code does not decrypt the file.
     #[error("that is not the recovery code of this node's key file")]
     WrongCode,
@@ -240,9 +243,9 @@ pub(crate) fn rotate(dir: &Path, until: WallTime) -> Result<Identity, KeyFileErr
     Ok(identity)
 }
 
-/// Changes what protects the key file in the data directory `dir`, and returns the recovery code if
-/// it is protected. With `recovery_code`, the previous protection is not used. The node may be
-/// running.
+/// Changes what protects the key file in the data directory `dir`. `save` receives the recovery
+/// code, if there is one, before anything is changed. With `recovery_code`, the previous protection is
+/// not used. The node may be running.
 ///
 /// # Errors
 ///
@@ -251,7 +254,8 @@ pub fn protect(
     dir: &Path,
     protection: Protection,
     recovery_code: Option<&str>,
-) -> Result<Option<String>, KeyFileError> {
+    save: impl FnOnce(&str) -> io::Result<()>,
+) -> Result<(), KeyFileError> {
     let (path, file, _lock) = open_for_change(dir)?;
     let is_encrypted = matches!(file.protection(), Protection::Tpm | Protection::Keychain);
     let key = match recovery_code.filter(|_| is_encrypted) {
@@ -265,8 +269,11 @@ pub fn protect(
         Some(key) => Sealed::seal(protection, key, file.node, dir)?,
         None => Sealed::None,
     };
-    KeyFile::of(&seeds, sealed, key.as_ref()).write(&path)?;
-    Ok(key.map(|key| format!("{RECOVERY_PREFIX}{}", ticket::to_text(key.to_vec()))))
+    if let Some(key) = &key {
+        save(&format!("{RECOVERY_PREFIX}{}", ticket::to_text(key.to_vec())))
+            .map_err(KeyFileError::CodeNotSaved)?;
+    }
+    Ok(KeyFile::of(&seeds, sealed, key.as_ref()).write(&path)?)
 }
 
 fn parse_recovery_code(text: &str) -> Option<FileKey> {
@@ -304,9 +311,9 @@ mod tests {
         assert!(!std::fs::read(&path).unwrap().windows(32).any(|bytes| bytes == [7; 32]));
         let code =
             |key: &FileKey| format!("{RECOVERY_PREFIX}{}\r\n", ticket::to_text(key.to_vec()));
-        let wrong = protect(dir.path(), Protection::File, Some(&code(&random())));
+        let wrong = protect(dir.path(), Protection::File, Some(&code(&random())), |_| Ok(()));
         assert!(matches!(wrong, Err(KeyFileError::WrongCode)));
-        assert_eq!(protect(dir.path(), Protection::File, Some(&code(&key))).unwrap(), None);
+        protect(dir.path(), Protection::File, Some(&code(&key)), |_| Ok(())).unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), [7; 32]);
     }
 }

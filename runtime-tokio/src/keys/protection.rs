@@ -23,6 +23,10 @@ use super::file::{FileKey, KeyFileError, random};
 /// waiting for a password that nobody will type.
 const TOOL_POLLS: (Duration, u32) = (Duration::from_millis(10), 6_000);
 
+/// The attributes of the TPM's objects. Without `noda`, a few power cuts would trigger its lockout
+/// against password guessing.
+const ATTRIBUTES: &str = "fixedtpm|fixedparent|userwithauth|noda";
+
 /// What protects a node's secret keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -133,15 +137,14 @@ impl Tpm {
         let tpm =
             Tpm { dir: parent.join(format!("tpm-{}", ticket::to_text(random()[..5].to_vec()))) };
         DirBuilder::new().mode(0o700).create(&tpm.dir)?;
-        tpm.run("tpm2_createprimary -C o -G ecc -c parent", &[])?;
+        let attributes = format!("{ATTRIBUTES}|sensitivedataorigin|restricted|decrypt");
+        tpm.run(&format!("tpm2_createprimary -C o -G ecc -a {attributes} -c parent"), &[])?;
         Ok(tpm)
     }
 
     fn seal(&self, key: &FileKey) -> io::Result<Sealed> {
-        // With `noda`, a few power cuts cannot trigger the lockout against password guessing.
-        let attributes = "fixedtpm|fixedparent|userwithauth|noda";
         self.run(
-            &format!("tpm2_create -C parent -a {attributes} -i - -u public -r private"),
+            &format!("tpm2_create -C parent -a {ATTRIBUTES} -i - -u public -r private"),
             &**key,
         )?;
         let (public, private) = (self.dir.join("public"), self.dir.join("private"));
@@ -215,6 +218,10 @@ fn run(line: &str, dir: Option<&Path>, input: &[u8]) -> io::Result<Zeroizing<Vec
     let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input));
     for _ in 0..TOOL_POLLS.1 {
         let Some(status) = child.try_wait()? else {
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "std cannot wait for a child with a timeout"
+            )]
             std::thread::sleep(TOOL_POLLS.0);
             continue;
         };

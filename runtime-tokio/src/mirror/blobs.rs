@@ -175,7 +175,7 @@ impl MirroredBlobs {
         let remote = self.state().remote.get(&content).map(|bytes| Shape::new(*bytes));
         let is_local = self.shelf.has(&content);
         let bytes = self.inventory(|it| it.length(&content));
-        if !bytes.is_some_and(|bytes| Shape::new(bytes).length(part).is_some()) {
+        if bytes.and_then(|bytes| Shape::new(bytes).length(part)).is_none() {
             return ReadOutcome::NotStored;
         }
         if is_local {

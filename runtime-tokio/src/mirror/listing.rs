@@ -133,7 +133,7 @@ impl Client<'_> {
         for _ in 0..=MAX_ITEMS / PAGE_ITEMS {
             match self.request(Request::List(inventory.items().last().copied())).await? {
                 Response::Items(add) if !add.is_empty() => {
-                    inventory.apply(&Update { add, remove: Vec::new() })
+                    inventory.apply(&Update { add, remove: Vec::new() });
                 }
                 _ => break,
             }
@@ -230,7 +230,7 @@ pub(super) async fn follow(node: Node, streams: Streams, statuses: BlobStatuses)
                     statuses.insert((store, mirror.node), status);
                 }
                 Err(error) => {
-                    debug!(%error, "cannot list a store's blobs at its mirror; will retry")
+                    debug!(%error, "cannot list a store's blobs at its mirror; will retry");
                 }
             }
         }

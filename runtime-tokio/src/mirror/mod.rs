@@ -235,7 +235,7 @@ impl Mirror {
         while let Some(question) = questions.recv().await {
             match question {
                 Event::Describe { .. } | Event::Read { .. } => {
-                    keeper.send(question).await.map_err(|_| Stopped)?
+                    keeper.send(question).await.map_err(|_| Stopped)?;
                 }
                 own => self.owner.answer(own, &mut audits).await,
             }

@@ -280,7 +280,7 @@ impl ResolvesServerCert for OwnKey {
 
 /// Returns the newest key of `identity`, in the form in which rustls presents it.
 fn certified(identity: &NodeIdentity) -> Arc<CertifiedKey> {
-    let chain = identity.has_rotated().then(|| identity.key_chain().encode()).unwrap_or_default();
+    let chain = if identity.has_rotated() { identity.key_chain().encode() } else { Vec::new() };
     // rustls passes raw public keys in place of certificates.
     let public = [&SPKI_PREFIX[..], &identity.newest().id().0, &chain].concat();
     let signer = Arc::new(HandshakeSigner(identity.newest().clone()));

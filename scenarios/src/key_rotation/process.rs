@@ -22,6 +22,7 @@ pub(crate) enum Request {
 }
 
 #[derive(Clone, Debug, Hash)]
+#[expect(clippy::large_enum_variant, reason = "nearly every report is an event")]
 pub(crate) enum Report {
     Node(Event),
     Poll,

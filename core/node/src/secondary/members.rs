@@ -343,7 +343,7 @@ fn invitations(missing: Vec<NodeId>, mesh: &Mesh) -> Vec<Action> {
     for node in missing {
         match mesh.rotated.get(&node).and_then(|keys| keys.source) {
             Some(source) => {
-                actions.push(Action::Approve { invite: Some(node), replaces: node, source })
+                actions.push(Action::Approve { invite: Some(node), replaces: node, source });
             }
             None => plain.push(Change::Invite { node }),
         }

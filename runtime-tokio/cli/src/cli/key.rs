@@ -128,21 +128,29 @@ fn protect(
     let code = code.map(|bytes| {
         bytes.into_iter().filter(u8::is_ascii_graphic).map(char::from).collect::<String>()
     });
-    let code =
-        file::protect(data, protection, code.as_deref()).map_err(|error| file_failure(&error))?;
-    if output.is_json() {
-        let document = json!({ "protection": protection.name(), "recovery_code": code });
-        return output.raw(format!("{document}\n").as_bytes());
-    }
-    let Some(code) = code else {
-        return output.raw(b"the keys are protected only by the permissions of identity.key\n");
+    let is_json = output.is_json();
+    let document =
+        |code: Option<&str>| json!({ "protection": protection.name(), "recovery_code": code });
+    // Not through `output`, which takes a closed pipe for success.
+    let save = |code: &str| {
+        let line = if is_json { document(Some(code)).to_string() } else { code.to_owned() };
+        writeln!(io::stdout(), "{line}").and_then(|()| io::stdout().flush())
     };
+    file::protect(data, protection, code.as_deref(), save).map_err(|error| file_failure(&error))?;
+    match (protection, is_json) {
+        (Protection::File, true) => return output.raw(format!("{}\n", document(None)).as_bytes()),
+        (Protection::File, false) => {
+            return output.raw(b"the keys are protected only by the permissions of identity.key\n");
+        }
+        (_, true) => return Ok(()),
+        (_, false) => {}
+    }
     note(&format!(
-        "The {protection} now protects this node's keys. Keep the recovery code below away from this \
+        "The {protection} now protects this node's keys. Keep the recovery code away from this \
          machine: without it, the node is lost if the {protection} is. Earlier copies of identity.key \
          stay valid until you run `quorate key rotate`."
     ));
-    output.raw(format!("{code}\n").as_bytes())
+    Ok(())
 }
 
 fn parse_window(text: &str) -> Result<Duration, String> {

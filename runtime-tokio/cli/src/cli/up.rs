@@ -12,7 +12,6 @@ use quorate_app_host::guard::OWN;
 use quorate_app_host::logs::Logs;
 use quorate_app_host::services::{RunningServices, Services};
 use quorate_app_host::{Host, RunningApps};
-use quorate_core::mirror::books::Terms;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::disk::open_files;
 use quorate_runtime_tokio::host::HostError;
@@ -53,10 +52,10 @@ use super::traces;
 use quorate_control::address;
 use quorate_control::audit;
 use quorate_control::backup;
-use quorate_control::backup_state::{Backups, Schedule};
+use quorate_control::backup_state::Backups;
 use quorate_control::failures::{data_dir_failure, host_code, node_failure};
 use quorate_control::hosted::{Hosted, Provers};
-use quorate_control::joining::{self, JoinConfig, Joining};
+use quorate_control::joining::{self, Joining};
 use quorate_control::protocol::{Code, Failure};
 use quorate_control::server::Server;
 use quorate_control::session::open_to_run;
@@ -84,11 +83,8 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     let set = Settings::of(data, &up)?;
     let settings = set.rollout.as_deref().map(read_rollout).transpose()?;
     set.certificate.iter().try_for_each(Certificate::check)?;
-    let bucket = set
-        .mirror
-        .and(set.mirror_bucket.as_deref())
-        .map(super::mirror::bucket::open)
-        .transpose()?;
+    let bucket = set.mirror.and(set.mirror_bucket.as_deref());
+    let bucket = bucket.map(super::mirror::bucket::open).transpose()?;
     let opened = open_to_run(data).await?;
     let me = node_id(data).map_err(|error| data_dir_failure(&error))?;
     log::set_node_id(me);
@@ -105,20 +101,8 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
         ..Options::listening(set.listen.clone())
     };
     set.upload.into_iter().for_each(|bytes_per_s| options.rooms.limit_upload(bytes_per_s));
-    let (apps, backup, join) = (set.apps, set.backup.clone(), set.join.clone());
     let recorder = set.flight_recorder.map(|limit| RecorderSettings::new(data, limit));
-    let (mirror, provider_ttl) = ((set.mirror, bucket), set.provider_ttl);
-    let parts = StartConfig {
-        opened,
-        options,
-        recorder,
-        settings,
-        mirror,
-        provider_ttl,
-        apps,
-        backup,
-        join,
-    };
+    let parts = StartConfig { opened, options, recorder, settings, bucket, set: &set };
     let scheme = if set.certificate.is_some() { "https" } else { "http" };
     let started = async {
         let (url, for_apps) = oneshot::channel();
@@ -174,16 +158,13 @@ fn read_rollout(path: &Path) -> Result<rollout::settings::Settings, Failure> {
 }
 
 /// The inputs needed to start a node.
-struct StartConfig {
+struct StartConfig<'a> {
     opened: DataDir,
     options: Options,
     recorder: Option<RecorderSettings>,
     settings: Option<rollout::settings::Settings>,
-    mirror: (Option<Terms>, Option<Arc<dyn ObjectStore>>),
-    provider_ttl: Option<Duration>,
-    apps: bool,
-    backup: Option<Schedule>,
-    join: JoinConfig,
+    bucket: Option<Arc<dyn ObjectStore>>,
+    set: &'a Settings,
 }
 
 /// A running node with all of its subsystems.
@@ -205,7 +186,7 @@ struct Daemon {
     provers: Provers,
 }
 
-impl StartConfig {
+impl StartConfig<'_> {
     /// Starts the node and its subsystems. Once the record log has been read, aborts `leaving`, so
     /// that a stop signal causes a graceful shutdown rather than an immediate exit.
     async fn start(
@@ -215,17 +196,7 @@ impl StartConfig {
         leaving: &JoinHandle<()>,
         url: oneshot::Receiver<String>,
     ) -> Result<Daemon, Failure> {
-        let StartConfig {
-            opened,
-            options,
-            recorder,
-            settings,
-            mirror,
-            provider_ttl,
-            apps,
-            backup,
-            join,
-        } = self;
+        let StartConfig { opened, options, recorder, settings, bucket, set } = self;
         let (seed, old_copy) = (opened.seed, opened.old_journal.is_copy());
         let rooms = options.rooms.clone();
         let telling =
@@ -234,7 +205,7 @@ impl StartConfig {
         drop(telling);
         let (node, running) = started.map_err(node_failure)?;
         leaving.abort();
-        if let Some(ttl) = provider_ttl {
+        if let Some(ttl) = set.provider_ttl {
             node.set_provider_ttl(ttl).await.map_err(node_failure)?;
         }
         let rollout = match settings {
@@ -249,7 +220,7 @@ impl StartConfig {
         let started = Stores::start(host).await;
         let (stores, storing) = started.map_err(|error| stores_failure(&error))?;
         let host = mirror::Host { node: node.clone(), data, seed, rooms: rooms.clone() };
-        let started = Mirror::start_with_bucket(mirror.0, mirror.1, host).await;
+        let started = Mirror::start_with_bucket(set.mirror, bucket, host).await;
         let (mirror, mirroring) = started.map_err(|error| mirror_failure(&error))?;
         mirror.include(stores.clone());
         let noted = address::write(data, node.address());
@@ -259,11 +230,11 @@ impl StartConfig {
         }
         let streams = Streams::new(node.tls_identity(), rooms.clone());
         let events = Events::start(node.clone(), streams.clone());
-        let backups = Backups::open(data, backup, streams.clone());
-        let joining = joining::open(&node, data, join, streams.clone()).await?;
+        let backups = Backups::open(data, set.backup.clone(), streams.clone());
+        let joining = joining::open(&node, data, set.join.clone(), streams.clone()).await?;
         let logs = Logs::start(node.clone(), streams.clone(), data);
         let host = || Host { node: node.clone(), data, seed, rooms, guard: OWN.into() };
-        let apps = apps.then(|| host().start_with_url(async { url.await.ok() })).transpose();
+        let apps = set.apps.then(|| host().start_with_url(async { url.await.ok() })).transpose();
         let apps = apps.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
         let (services, serving) = Services::start(node.clone(), data);
         let whole = Daemon {

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::process::{TestNode, newer_packages, packages, quorate};
+use crate::stores::until;
 
 /// Default number of times that the mirror is killed. `QUORATE_KILLS` overrides it.
 const KILLS: usize = 4;
@@ -367,4 +368,24 @@ async fn accounting_matches_the_disk_after_a_kill_at_any_moment() {
             })
             .await;
     }
+}
+
+#[tokio::test]
+async fn a_truncated_blob_fails_the_audit_and_is_fetched_again() {
+    let (owner, mut mirror) = (TestNode::up(), TestNode::new());
+    serve(&mut mirror, &[]);
+    use_mirror(&owner, &mirror);
+    owner.run_with(&["put", "film", "-"], &[7; 2_000_000]).ok();
+    owner.run(&["sync", &mirror.id]);
+    let audit = async |outcome: &str| {
+        until(&owner, &["mirror", "renew"], "").await;
+        until(&owner, &["mirror", "audit"], outcome).await;
+    };
+    until(&owner, &["mirror", "list"], "has 1 of 1 blobs").await;
+    audit("last audit: passed").await;
+    let store = mirror.data.join("mirrored").join(owner.status()["store"].as_str().unwrap());
+    let mut files = std::fs::read_dir(store.join("content")).unwrap().map(|it| it.unwrap().path());
+    std::fs::write(files.find(|path| path.extension().is_none()).unwrap(), b"short").unwrap();
+    audit("last audit: failed").await;
+    audit("last audit: passed").await;
 }

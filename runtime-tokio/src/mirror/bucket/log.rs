@@ -126,8 +126,8 @@ impl Bucket {
         let open = move || {
             let _ = fs::remove_dir_all(&temporary);
             fs::create_dir(&temporary)?;
-            let backend = |file| Ok(FileBackend::new(file)?);
-            Storage::open_on(&temporary, RESTORE_CACHE_BYTES, backend).map_err(io::Error::other)
+            Storage::open_on(&temporary, RESTORE_CACHE_BYTES, FileBackend::new)
+                .map_err(io::Error::other)
         };
         let storage = Arc::new(spawn_blocking(open).await.map_err(io::Error::other)??);
         let segments = segment_dir(mirror, &head.founding.store());

@@ -113,9 +113,9 @@ impl MirrorReconciler {
         let store = founding.store();
         self.restore(&store).await?;
         let (store_dir, quota) = (self.store_dir(&store), Arc::clone(&wall));
-        let open =
-            move || Ok::<_, KeepError>((quota.open(&store_dir)?, BlobStore::open(&store_dir)?));
-        let (storage, shelf) = spawn_blocking(open).await.map_err(io::Error::other)??;
+        let open = move || (quota.open(&store_dir), BlobStore::open(&store_dir));
+        let (storage, shelf) = spawn_blocking(open).await.map_err(io::Error::other)?;
+        let (storage, shelf) = (storage?, shelf?);
         let (loose, shelf) = (storage.compactable_flag(), Arc::new(shelf));
         let MirrorContext { rooms, keys, addresses: listener, bucket, .. } = self.context.clone();
         let setup = MirroredStoreSetup {

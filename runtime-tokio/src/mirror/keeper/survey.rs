@@ -33,7 +33,13 @@ impl MirrorReconciler {
             stores.map(|(store, _)| store.to_string()).collect()
         };
         let known: BTreeSet<String> = self.books.query(move |mirror, _| known(mirror)).await?;
-        self.adopt_from_bucket().await.map_err(at)?;
+        match self.adopt_from_bucket().await {
+            // A disk that was in use does not depend on the bucket. The next start tries again.
+            Err(error) if !known.is_empty() => {
+                warn!(%error, "cannot look for stores in the bucket")
+            }
+            adopted => adopted.map_err(at)?,
+        }
         let mut held_bytes = 0;
         for entry in fs::read_dir(dir).map_err(at)? {
             let path = entry.map_err(at)?.path();
@@ -88,7 +94,7 @@ impl MirrorReconciler {
         info!(stores = stores.len(), "found stores in the bucket");
         for some in stores.chunks(CONCURRENT_READS) {
             let mut reads = JoinSet::new();
-            for store in some.iter().copied() {
+            for &store in some {
                 let bucket = Arc::clone(bucket);
                 reads.spawn(async move { bucket.founding(&store).await });
             }

@@ -312,6 +312,8 @@ impl BlobStore {
         files::sync_dir(&self.dir)?;
         inside.stored.insert(content, bytes);
         inside.growing.remove(&content);
+        // The files may have replaced a corrupt copy.
+        inside.open.retain(|(open, _)| *open != content);
         Ok(())
     }
 }

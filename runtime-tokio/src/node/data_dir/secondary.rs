@@ -135,11 +135,15 @@ mod tests {
     use super::*;
     use crate::node::data_dir::trust_log;
 
+    fn keys() -> Unlocked {
+        (quorate_core::identity::Identity::from_seed([1; 32]), [1; 32])
+    }
+
     fn node_with_store() -> (tempfile::TempDir, PathBuf) {
         let home = tempfile::tempdir().unwrap();
         drop(DataDir::open(home.path(), true).unwrap());
         let store = home.path().join(STORES_DIR).join(".id");
-        drop(DataDir::create_secondary(home.path(), &store).unwrap());
+        drop(DataDir::create_secondary(&store, keys()).unwrap());
         assert!(!is_suspect(&store) && !is_restored(home.path()).unwrap());
         (home, store)
     }
@@ -168,7 +172,7 @@ mod tests {
     fn a_recreated_directory_stays_suspect() {
         let (_home, store) = node_with_store();
         fs::remove_dir_all(&store).unwrap();
-        assert!(DataDir::open_secondary(&store).unwrap().suspect);
+        assert!(DataDir::open_secondary(&store, keys()).unwrap().suspect);
         assert!(is_suspect(&store));
     }
 

@@ -444,7 +444,7 @@ impl StoreReconciler {
                 Action::Command(command) => node.command(command).await?,
                 Action::Invite(changes) => drop(timeout(WRITTEN_WITHIN, node.write(changes)).await),
                 Action::MeetMirror(main) => {
-                    node.connect_to(vec![at_endpoint(&main, store)]).await?
+                    node.connect_to(vec![at_endpoint(&main, store)]).await?;
                 }
                 Action::RemoveMirror(mirror) => {
                     let removed = node.write(vec![Change::Remove { node: mirror }]);

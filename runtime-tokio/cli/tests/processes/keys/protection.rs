@@ -11,7 +11,7 @@ use crate::process::{Done, TestNode, quorate};
 struct Protector {
     processes: Vec<Child>,
     address: (&'static str, String),
-    _home: tempfile::TempDir,
+    home: tempfile::TempDir,
 }
 
 impl Drop for Protector {
@@ -27,23 +27,24 @@ async fn until_exists(path: &Path) {
     TestNode::new().until("the socket exists", |_| path.exists()).await;
 }
 
+fn start_tpm(state: &Path) -> Child {
+    let dir = state.display();
+    let arguments = format!(
+        "socket --tpm2 --tpmstate dir={dir} --flags not-need-init,startup-clear \
+         --server type=unixio,path={dir}/socket --ctrl type=unixio,path={dir}/socket.ctrl"
+    );
+    Command::new("swtpm").args(arguments.split(' ')).stderr(Stdio::null()).spawn().unwrap()
+}
+
 impl Protector {
     async fn start(kind: &str) -> Protector {
         let home = tempfile::tempdir().unwrap();
         let (dir, socket) = (home.path().display(), home.path().join("socket"));
         if kind == "tpm" {
-            let arguments = format!(
-                "socket --tpm2 --tpmstate dir={dir} --flags not-need-init,startup-clear \
-                 --server type=unixio,path={dir}/socket --ctrl type=unixio,path={dir}/socket.ctrl"
-            );
-            let swtpm = Command::new("swtpm")
-                .args(arguments.split(' '))
-                .stderr(Stdio::null())
-                .spawn()
-                .unwrap();
+            let swtpm = start_tpm(home.path());
             until_exists(&socket).await;
             let address = ("TPM2TOOLS_TCTI", format!("swtpm:path={dir}/socket"));
-            return Protector { processes: vec![swtpm], address, _home: home };
+            return Protector { processes: vec![swtpm], address, home };
         }
         let address = ("DBUS_SESSION_BUS_ADDRESS", format!("unix:path={dir}/socket"));
         let spawn = |program: &str, arguments: &[&str]| {
@@ -58,7 +59,7 @@ impl Protector {
         let mut keyring = spawn("/usr/bin/gnome-keyring-daemon", &arguments);
         keyring.stdin.take().unwrap().write_all(b"password").unwrap();
         until_exists(&home.path().join(".local/share/keyrings/login.keyring")).await;
-        Protector { processes: vec![bus, keyring], address, _home: home }
+        Protector { processes: vec![bus, keyring], address, home }
     }
 
     fn apply(&self, mut command: Command) -> Command {
@@ -75,6 +76,11 @@ async fn protects_the_key_and_is_replaced_with_the_recovery_code(kind: &str) {
     let (first, mut node) = (Protector::start(kind).await, TestNode::new());
     let file = node.data.join("identity.key");
     let seed = fs::read(&file).unwrap();
+    let mut unsaved = first.apply(quorate(&node.data, &["key", "protect", kind]));
+    assert!(
+        !unsaved.stdout(fs::File::create("/dev/full").unwrap()).output().unwrap().status.success()
+    );
+    assert_eq!(fs::read(&file).unwrap(), seed, "the key was sealed without a recovery code");
     let code = first.run(&node, &["key", "protect", kind]).ok();
     node.start_as(|up| first.apply(up));
     node.run(&["key", "rotate"]).ok();
@@ -130,4 +136,20 @@ fn a_missing_tool_is_named_and_the_key_is_unchanged() {
     let done = Done::of(&protect.output().unwrap());
     assert!(done.code != 0 && done.err.contains("install tpm2-tools"), "{done:?}");
     assert_eq!(fs::read(node.data.join("identity.key")).unwrap(), before);
+}
+
+#[tokio::test]
+#[ignore = "needs swtpm and tpm2-tools"]
+async fn power_cuts_do_not_lock_the_tpm() {
+    let (mut tpm, node) = (Protector::start("tpm").await, TestNode::new());
+    tpm.run(&node, &["key", "protect", "tpm"]).ok();
+    let socket = tpm.home.path().join("socket");
+    for _ in 0..5 {
+        tpm.processes[0].kill().unwrap();
+        tpm.processes[0].wait().unwrap();
+        fs::remove_file(&socket).unwrap();
+        tpm.processes[0] = start_tpm(tpm.home.path());
+        until_exists(&socket).await;
+        tpm.run(&node, &["put", "k", "v"]).ok();
+    }
 }
