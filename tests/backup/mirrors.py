@@ -184,6 +184,16 @@ def in_a_bucket(drill: Drill, bucket: Path) -> None:
     mirror.stop()
     (mirror.data / "mirrored/adopted").unlink()  # As if the bucket had just been added.
     mirror.up(*TERMS, *flags, start="mirror serve", listen=mirror.listens)
+    # The mirror must notice that its logs have left the bucket.
+    subprocess.run(
+        [
+            sys.argv[2],
+            "delete",
+            "-q",
+            f":s3,env_auth,provider=Other,endpoint='http://{FaultyProxy.upstream}':backups/mirrors/segments",
+        ],
+        check=True,
+    )
     FaultyProxy.fault = ""
 
     # A second mirror of the bucket stores no blob twice, as the size below shows.
@@ -193,11 +203,10 @@ def in_a_bucket(drill: Drill, bucket: Path) -> None:
     drill.until_mirrored(mirror)
     drill.owner.stop()
     second.stop()
-    until("the bucket has caught up", lambda: bucket_status()["behind"] == 0 and not bucket_status()["error"])
+    mirror.stop()
     assert_no_plaintext(bucket, BLOB_MB * 1_000_000)
 
     # Only the key survives the mirror's machine.
-    mirror.stop()
     key = (mirror.data / "identity.key").read_bytes()
     shutil.rmtree(mirror.data)
     mirror.data.mkdir(mode=0o700)

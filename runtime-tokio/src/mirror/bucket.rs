@@ -19,6 +19,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::hash::Hash;
@@ -31,6 +32,9 @@ use tracing::warn;
 const FORMAT: u8 = 1;
 /// Number of times that an object is fetched before it counts as damaged.
 const READ_ATTEMPTS: usize = 3;
+
+/// Interval between checks for pending uploads at shutdown, and how many are made.
+const DRAIN_POLLS: (Duration, u32) = (Duration::from_millis(100), 200);
 
 /// The result of a request to an [`ObjectStore`].
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
@@ -88,6 +92,19 @@ impl Drop for Behind {
 }
 
 impl Bucket {
+    /// Waits briefly for the pending uploads, so that a mirror that was shut down can be replaced.
+    pub(super) async fn drain(&self) {
+        for _ in 0..DRAIN_POLLS.1 {
+            tokio::time::sleep(DRAIN_POLLS.0).await;
+            match self.status() {
+                BucketStatus { behind: 0, .. } => return,
+                BucketStatus { error: Some(_), .. } => break,
+                _ => {}
+            }
+        }
+        warn!("some data is not in the bucket yet: keep this disk, and start the mirror again");
+    }
+
     pub(super) fn new(objects: Arc<dyn ObjectStore>, me: NodeId) -> Arc<Bucket> {
         let (behind, failures, damaged, error) = Default::default();
         Arc::new(Bucket { objects, me, behind, failures, damaged, error })

@@ -223,6 +223,9 @@ impl MirrorReconciler {
                 break;
             }
         }
+        if let Some(bucket) = &self.context.bucket {
+            bucket.drain().await;
+        }
         for (store, served) in std::mem::take(&mut self.served) {
             close(store, served.running).await;
         }

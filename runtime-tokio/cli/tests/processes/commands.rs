@@ -77,7 +77,7 @@ fn sighup_shuts_a_node_down_gracefully() {
     // Under `nohup`, the node ignores SIGHUP.
     node.start_as(|up| {
         let mut nohup = Command::new("nohup");
-        nohup.arg(up.get_program()).args(up.get_args()).stdin(Stdio::null());
+        nohup.args(words(&up)).stdin(Stdio::null());
         nohup
     });
     let pid = node.pid().to_string();

@@ -377,15 +377,16 @@ async fn a_truncated_blob_fails_the_audit_and_is_fetched_again() {
     use_mirror(&owner, &mirror);
     owner.run_with(&["put", "film", "-"], &[7; 2_000_000]).ok();
     owner.run(&["sync", &mirror.id]);
-    let audit = async |outcome: &str| {
+    let passes_audit = async || {
         until(&owner, &["mirror", "renew"], "").await;
-        until(&owner, &["mirror", "audit"], outcome).await;
+        until(&owner, &["mirror", "audit"], "last audit: passed").await;
     };
     until(&owner, &["mirror", "list"], "has 1 of 1 blobs").await;
-    audit("last audit: passed").await;
+    passes_audit().await;
     let store = mirror.data.join("mirrored").join(owner.status()["store"].as_str().unwrap());
     let mut files = std::fs::read_dir(store.join("content")).unwrap().map(|it| it.unwrap().path());
     std::fs::write(files.find(|path| path.extension().is_none()).unwrap(), b"short").unwrap();
-    audit("last audit: failed").await;
-    audit("last audit: passed").await;
+    let failed = owner.run(&["mirror", "audit"]);
+    assert!(failed.code != 0 && failed.err.contains("failed the audit"), "{failed:?}");
+    passes_audit().await;
 }

@@ -3,6 +3,7 @@
 //! New records are appended as segments. After pruning, or once there are many small segments, the
 //! whole log is uploaded again. The head object is replaced last, so it always lists a whole log.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
@@ -160,7 +161,15 @@ impl Bucket {
         let (store, me) = (founding.store(), self.me.to_string());
         let state = node.query(log_state).await.map_err(io::Error::other)?;
         if head.is_none() {
-            *head = self.head(&me, &store).await?;
+            let found = self.head(&me, &store).await?;
+            let stored: BTreeSet<_> = self
+                .list(&segment_dir(&me, &store))
+                .await?
+                .iter()
+                .filter_map(|name| parse_hash(name))
+                .collect();
+            // A log that has lost a segment is uploaded again.
+            *head = found.filter(|head| head.segments.iter().all(|it| stored.contains(it)));
         }
         let mut new = Head {
             founding,

@@ -11,7 +11,7 @@ use quorate_core::node::Node as Machine;
 use quorate_core::store::Founding;
 use tokio::net::TcpStream;
 use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, error, warn};
 
@@ -36,6 +36,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_DOUBLINGS: u32 = 6;
 /// Minimum interval between two uploads of a store's new entries.
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between checks that the bucket still has an open store's log.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 impl MirrorReconciler {
     /// Opens a store if it is dormant, or its opening is still pending.
@@ -192,6 +194,7 @@ async fn upload(
     is_uploading: Arc<AtomicBool>,
 ) {
     let (mut changes, mut head) = (node.changes(), None);
+    let mut recheck_at = Instant::now() + RECHECK_INTERVAL;
     loop {
         let behind = bucket.fall_behind();
         is_uploading.store(true, Ordering::Relaxed);
@@ -205,8 +208,12 @@ async fn upload(
             drop(behind);
             is_uploading.store(false, Ordering::Relaxed);
         }
-        if changes.changed().await.is_err() {
+        let changed = timeout_at(recheck_at, changes.changed()).await;
+        if changed.is_ok_and(|it| it.is_err()) {
             return;
+        }
+        if recheck_at <= Instant::now() {
+            (head, recheck_at) = (None, Instant::now() + RECHECK_INTERVAL);
         }
     }
 }
