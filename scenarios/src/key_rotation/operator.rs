@@ -141,7 +141,8 @@ impl KeyRotation {
             Some(at) => at <= now && self.knows_original_members(own),
             None => matches!(self.stage, Stage::Closing { .. }),
         };
-        let is_safe = self.is_safe(node, &own.own_key());
+        // A founder's invitation before its approval would enlarge the majority that has to approve.
+        let is_safe = self.is_safe(node, &own.own_key()) && !self.awaits_approval(node);
         let invites = |guest: &usize| match *guest {
             JOINER => node == setup.sponsor && is_joiner_due && is_safe,
             3 => node == setup.inviter,

@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use crate::http::request;
 use crate::process::{Done, TestNode};
 
-const BLOB: [u8; 300_000] = [b'x'; 300_000];
+static BLOB: [u8; 300_000] = [b'x'; 300_000];
 
 fn run(node: &TestNode, line: &str) -> Done {
     node.run(&line.split(' ').collect::<Vec<_>>())

@@ -36,7 +36,7 @@ impl MirrorReconciler {
         match self.adopt_from_bucket().await {
             // A disk that was in use does not depend on the bucket. The next start tries again.
             Err(error) if !known.is_empty() => {
-                warn!(%error, "cannot look for stores in the bucket")
+                warn!(%error, "cannot look for stores in the bucket");
             }
             adopted => adopted.map_err(at)?,
         }
