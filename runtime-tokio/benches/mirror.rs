@@ -217,9 +217,10 @@ fn put_store(dir: &Path, n: usize, entries: usize) {
         .expect("failed to append the records");
 }
 
-/// Returns the number of stores on the mirror's disk.
+/// Returns the number of stores on the mirror's disk, without the retired ones.
 fn store_count(data: &Path) -> usize {
-    fs::read_dir(data.join(keeper::DIR)).expect("the mirror has a directory").count()
+    let all = fs::read_dir(data.join(keeper::DIR)).expect("the mirror has a directory");
+    all.flatten().filter(|entry| entry.path().extension().is_none()).count()
 }
 
 fn resident_kb() -> u64 {
