@@ -1,4 +1,4 @@
-//! A node's secret keys at rest: the key [`file`], its [`protection`] by a TPM or the system's
+//! A node's secret keys at rest: the key [file](mod@file), its [`protection`] by a TPM or the system's
 //! keychain, and the text forms of public keys.
 //!
 //! To rotate a key, see [`Node::rotate_key`](crate::Node::rotate_key).
