@@ -14,6 +14,7 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from typing import Any
 
 ROUNDS = 3
 SAMPLES = 500
@@ -24,14 +25,14 @@ def key(number: int) -> str:
     return f"{number * 0x9E3779B97F4A7C15 % 2**64:016x}"
 
 
-def cpu_seconds(node: subprocess.Popen) -> float:
+def cpu_seconds(node: subprocess.Popen[bytes]) -> float:
     """Returns the CPU time of the node and of all finished commands."""
     fields = Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()
     own = os.times()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK") + own.children_user + own.children_system
 
 
-def get(connection: http.client.HTTPConnection, path: str) -> dict:
+def get(connection: http.client.HTTPConnection, path: str) -> Any:
     connection.request("GET", f"/v1/stores/main/{path}", headers={"Accept": "application/json"})
     response = connection.getresponse()
     assert response.status == 200, response.read()
@@ -63,14 +64,14 @@ def measure(binary: str, rows: Path, count: int, mode: str) -> dict[str, float]:
         port = free.getsockname()[1]
     with tempfile.TemporaryDirectory() as data:
         quorate = [binary, "--data", data]
-        quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+        quiet: dict[str, Any] = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
         node = subprocess.Popen([*quorate, "up", "--listen", "127.0.0.1:0", "--http", f"127.0.0.1:{port}"], **quiet)
         try:
             connection = connect(port)
             if mode != "no tree":
                 get(connection, "root")
             start = cpu_seconds(node)
-            importer = subprocess.Popen([*quorate, "import", rows], **quiet)
+            importer = subprocess.Popen([*quorate, "import", str(rows)], **quiet)
             while mode == "polled" and importer.poll() is None:
                 get(connection, "root")
                 time.sleep(POLL_SECONDS)
@@ -90,7 +91,7 @@ def measure(binary: str, rows: Path, count: int, mode: str) -> dict[str, float]:
 
 def main() -> None:
     binary, count = sys.argv[1], int(sys.argv[2]) if len(sys.argv) > 2 else 100_000
-    results = {"no tree": [], "idle tree": [], "polled": []}
+    results: dict[str, list[dict[str, float]]] = {"no tree": [], "idle tree": [], "polled": []}
     with tempfile.TemporaryDirectory() as work:
         rows = Path(work, "rows.jsonl")
         with rows.open("w") as file:

@@ -11,6 +11,7 @@
 //! A serialized [`Identity`] contains only the public key. To replay a machine without its secret
 //! key, a host records the result of each use of that key on a [`Tape`].
 
+pub mod keys;
 mod verify;
 
 use alloc::sync::Arc;

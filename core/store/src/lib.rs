@@ -34,7 +34,6 @@ pub mod hlc;
 pub mod identity;
 pub mod image;
 pub mod invitation;
-pub mod keys;
 pub mod membership;
 pub mod orphans;
 pub mod planted;
@@ -45,3 +44,5 @@ pub mod store;
 pub mod tree;
 pub mod value;
 pub mod watch;
+
+pub use identity::keys;

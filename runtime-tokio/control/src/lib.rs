@@ -28,6 +28,7 @@ mod ids;
 mod import;
 pub mod joining;
 mod joining_state;
+mod key_status;
 pub mod keys;
 pub mod lines;
 mod list;

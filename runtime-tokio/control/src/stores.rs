@@ -168,7 +168,7 @@ pub async fn writability(hosted: &Hosted) -> Result<Vec<(String, Writability)>, 
 pub(super) async fn status(hosted: &Hosted, quick: bool) -> Result<StatusDoc, Failure> {
     let status = if quick { hosted.node.quick_status().await } else { hosted.node.status().await };
     let mut doc = report::status(hosted, status.map_err(node_failure)?);
-    super::keys::annotate(hosted, &mut doc).await?;
+    super::key_status::annotate(hosted, &mut doc).await?;
     doc.write_refusal = Store::addressed(hosted).writability().await?.refusal();
     doc.writable &= doc.write_refusal.is_none();
     if quick && !hosted.running {

@@ -19,13 +19,14 @@ use std::path::{Path, PathBuf};
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use quorate_core::identity::Identity;
-use quorate_core::keys::MAX_ROTATIONS;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::ticket;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
+pub use super::KeyFileError;
 use super::protection::{Protection, Sealed};
+use super::{FileKey, random};
 use crate::disk::files;
 
 /// Name of the key file inside a data directory.
@@ -35,58 +36,8 @@ const RECOVERY_PREFIX: &str = "quorate-recovery1";
 /// Maximum length of a key file, in bytes.
 const MAX_BYTES: u64 = 64 << 10;
 
-/// The key that encrypts a protected key file.
-pub(super) type FileKey = Zeroizing<[u8; 32]>;
 /// Each key's seed, and the end of the window for the key before it.
 type Seeds = Zeroizing<Vec<([u8; 32], u64)>>;
-
-/// Why the key file cannot be read or changed. The file is unchanged.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum KeyFileError {
-    /// A file system operation failed.
-    #[error("{0}")]
-    Io(#[from] io::Error),
-    /// The file is accessible to other users. The field is its permission bits.
-    #[error("the key file can be read by other users (mode {0:o}): restrict it with chmod 600")]
-    Exposed(u32),
-    /// The file is not a key file, or is corrupt. The field is its length in bytes.
-    #[error("the file is not a key file, or is corrupt ({0} bytes)")]
-    Corrupt(usize),
-    /// The TPM or the keychain did not release the file key.
-    #[error(
-        "cannot unlock the node's keys with the {protection}: {reason}. Try again; if it is lost \
-         for good, run `quorate key protect` with --recovery-code-file"
-    )]
-    Locked {
-        /// What protects the file.
-        protection: Protection,
-        /// What went wrong.
-        reason: String,
-    },
-    /// The TPM or the keychain did not accept the file key.
-    #[error("cannot protect the node's keys with the {protection}: {reason}. Nothing was changed")]
-    NotProtected {
-        /// What was to protect the file.
-        protection: Protection,
-        /// What went wrong.
-        reason: String,
-    },
-    /// The recovery code could not be handed out.
-    #[error("cannot write the recovery code: {0}. Nothing was changed")]
-    CodeNotSaved(io::Error),
-    /// The recovery code does not decrypt the file.
-    #[error("that is not the recovery code of this node's key file")]
-    WrongCode,
-    /// The node's keys are supplied by the program that embeds it.
-    #[error(
-        "this node's keys are held by an external signer: only the program that has it can use them"
-    )]
-    External,
-    /// The node has used all of its rotations.
-    #[error("a node can rotate its key {MAX_ROTATIONS} times: remove this node and join a new one")]
-    TooManyKeys,
-}
 
 /// The contents of a key file.
 #[derive(Serialize, Deserialize)]
@@ -213,12 +164,6 @@ fn identity(seeds: &Seeds) -> Option<Identity> {
         so_far.rotate(Identity::from_seed(*seed), WallTime(*until))
     };
     seeds[1..].iter().try_fold(Identity::from_seed(seeds[0].0), rotate)
-}
-
-pub(super) fn random() -> FileKey {
-    let mut bytes = Zeroizing::new([0; 32]);
-    getrandom::fill(&mut *bytes).expect("the operating system's random number generator failed");
-    bytes
 }
 
 /// Returns the path and contents of the key file in `dir`, and a lock that excludes other changes.

@@ -6,9 +6,14 @@
 pub mod file;
 pub mod protection;
 
-use quorate_core::keys::KeyChain;
+use std::io;
+
+use quorate_core::keys::{KeyChain, MAX_ROTATIONS};
 use quorate_core::machine::NodeId;
 use quorate_core::ticket;
+use zeroize::Zeroizing;
+
+use protection::Protection;
 
 /// The prefix of a `did:key` identifier in base58.
 const DID_PREFIX: &str = "did:key:z";
@@ -16,6 +21,63 @@ const DID_PREFIX: &str = "did:key:z";
 const ED25519_CODEC: [u8; 2] = [0xed, 0x01];
 /// The prefix of the text that asks other members to approve a key.
 const REQUEST_PREFIX: &str = "quorate-key1";
+
+/// The key that encrypts a protected key file.
+type FileKey = Zeroizing<[u8; 32]>;
+
+/// Why the key file cannot be read or changed. The file is unchanged.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeyFileError {
+    /// A file system operation failed.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    /// The file is accessible to other users. The field is its permission bits.
+    #[error("the key file can be read by other users (mode {0:o}): restrict it with chmod 600")]
+    Exposed(u32),
+    /// The file is not a key file, or is corrupt. The field is its length in bytes.
+    #[error("the file is not a key file, or is corrupt ({0} bytes)")]
+    Corrupt(usize),
+    /// The TPM or the keychain did not release the file key.
+    #[error(
+        "cannot unlock the node's keys with the {protection}: {reason}. Try again; if it is lost \
+         for good, run `quorate key protect` with --recovery-code-file"
+    )]
+    Locked {
+        /// What protects the file.
+        protection: Protection,
+        /// What went wrong.
+        reason: String,
+    },
+    /// The TPM or the keychain did not accept the file key.
+    #[error("cannot protect the node's keys with the {protection}: {reason}. Nothing was changed")]
+    NotProtected {
+        /// What was to protect the file.
+        protection: Protection,
+        /// What went wrong.
+        reason: String,
+    },
+    /// The recovery code could not be handed out.
+    #[error("cannot write the recovery code: {0}. Nothing was changed")]
+    CodeNotSaved(io::Error),
+    /// The recovery code does not decrypt the file.
+    #[error("that is not the recovery code of this node's key file")]
+    WrongCode,
+    /// The node's keys are supplied by the program that embeds it.
+    #[error(
+        "this node's keys are held by an external signer: only the program that has it can use them"
+    )]
+    External,
+    /// The node has used all of its rotations.
+    #[error("a node can rotate its key {MAX_ROTATIONS} times: remove this node and join a new one")]
+    TooManyKeys,
+}
+
+fn random() -> FileKey {
+    let mut bytes = Zeroizing::new([0; 32]);
+    getrandom::fill(&mut *bytes).expect("the operating system's random number generator failed");
+    bytes
+}
 
 /// Returns the `did:key` form of a public key or node ID.
 #[must_use]

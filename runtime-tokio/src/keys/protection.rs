@@ -17,7 +17,7 @@ use quorate_core::ticket;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::file::{FileKey, KeyFileError, random};
+use super::{FileKey, KeyFileError, random};
 
 /// Interval between checks whether a tool has exited, and how many are made. A keychain may be
 /// waiting for a password that nobody will type.

@@ -16,6 +16,7 @@ mod audit;
 mod backup;
 mod batch;
 mod blobs;
+mod bucket;
 mod cluster;
 mod consent;
 mod debug;

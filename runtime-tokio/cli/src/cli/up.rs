@@ -84,7 +84,7 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     let settings = set.rollout.as_deref().map(read_rollout).transpose()?;
     set.certificate.iter().try_for_each(Certificate::check)?;
     let bucket = set.mirror.and(set.mirror_bucket.as_deref());
-    let bucket = bucket.map(super::mirror::bucket::open).transpose()?;
+    let bucket = bucket.map(super::bucket::open).transpose()?;
     let opened = open_to_run(data).await?;
     let me = node_id(data).map_err(|error| data_dir_failure(&error))?;
     log::set_node_id(me);

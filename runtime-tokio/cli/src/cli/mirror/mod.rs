@@ -2,7 +2,6 @@
 //! node's store.
 
 pub(super) mod args;
-pub(super) mod bucket;
 pub(super) mod print;
 
 use std::path::Path;

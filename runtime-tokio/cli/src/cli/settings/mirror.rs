@@ -88,7 +88,7 @@ const BUCKET: Setting = Setting {
     variable: "QUORATE_MIRROR_BUCKET",
     flag: "--bucket",
     default: None,
-    check: |url| crate::cli::mirror::bucket::parse(url).map(|_| url.to_owned()),
+    check: |url| crate::cli::bucket::parse(url).map(|_| url.to_owned()),
 };
 
 /// Returns the location of the mirror's bucket, if it has one.

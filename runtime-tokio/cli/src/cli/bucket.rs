@@ -7,7 +7,7 @@ use quorate_control::protocol::{Code, Failure};
 use quorate_runtime_tokio::mirror::bucket::ObjectStore;
 
 /// Checks that `text` has the form `s3://BUCKET/PREFIX`, and returns its two parts.
-pub(in crate::cli) fn parse(text: &str) -> Result<(String, String), String> {
+pub(super) fn parse(text: &str) -> Result<(String, String), String> {
     match Location::parse(text.as_ref()) {
         Ok(Location::Bucket { bucket, prefix }) => Ok((bucket, prefix)),
         _ => Err(format!("`{text}` is not of the form s3://BUCKET or s3://BUCKET/PREFIX")),
@@ -15,12 +15,12 @@ pub(in crate::cli) fn parse(text: &str) -> Result<(String, String), String> {
 }
 
 #[cfg(not(feature = "s3"))]
-pub(in crate::cli) fn open(_: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
+pub(super) fn open(_: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
     Err(Failure::new(Code::Usage, "this build has no S3 support: build with the feature `s3`"))
 }
 
 #[cfg(feature = "s3")]
-pub(in crate::cli) fn open(url: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
+pub(super) fn open(url: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
     let usage = |message: String| Failure::new(Code::Usage, message);
     let (bucket, prefix) = parse(url).map_err(usage)?;
     let bucket = quorate_backup::Bucket::with_patience(&bucket, &prefix, s3::PATIENCE);
