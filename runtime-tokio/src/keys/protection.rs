@@ -132,7 +132,7 @@ struct Tpm {
 }
 
 impl Tpm {
-    /// Loads the TPM's storage key, which it derives anew from its seed and so takes no space in it.
+    /// Creates the primary key. The TPM derives it from its seed, so it needs no persistent handle.
     fn open(parent: &Path) -> io::Result<Tpm> {
         let tpm =
             Tpm { dir: parent.join(format!("tpm-{}", ticket::to_text(random()[..5].to_vec()))) };

@@ -68,7 +68,7 @@ const CRAWL_EVERY: Duration = Duration::from_secs(1);
 const CRAWL_BATCH: usize = 16;
 /// Number of stores that stay open although nobody uses them. Those dial their members.
 const ALWAYS_OPEN: usize = 32;
-/// Time without a connected peer after which a further store becomes dormant.
+/// Time without a connected peer after which a store beyond the always-open ones is closed.
 const IDLE_TIME: Duration = Duration::from_secs(120);
 /// Maximum number of requests about blobs that are being read or answered.
 const MAX_BLOB_REQUESTS: usize = 1_024;

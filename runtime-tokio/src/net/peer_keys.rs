@@ -1,6 +1,6 @@
 //! The keys that this process accepts from other nodes.
 //!
-//! The main store says which key each member has. Other peers, such as mirrors, their owners and
+//! The main store records each member's key. Other peers, such as mirrors, their owners and
 //! other zones, are *pinned*: the newest key that one has presented is remembered in the file
 //! `peer-keys`, so that its earlier keys are refused from then on.
 

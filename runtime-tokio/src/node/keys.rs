@@ -82,7 +82,7 @@ pub enum KeyError {
     /// That node is not a member.
     #[error("{} is not a member of this mesh", .0.short())]
     NotAMember(NodeId),
-    /// This node has no say on that node's keys.
+    /// This node is not authorized to revoke or approve that node's keys.
     #[error(
         "this node cannot revoke or approve the keys of {}: run the command on a member nearer the \
          founder, or, for the founder, on a majority of the members that it invited",
@@ -228,7 +228,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Fails if this node has no say on that member, or a peer runs an earlier version.
+    /// Fails if this node lacks authority over that member, or a peer runs an earlier version.
     pub async fn revoke_key(
         &self,
         node: NodeId,

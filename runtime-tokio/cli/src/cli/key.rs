@@ -67,7 +67,7 @@ pub(super) enum KeyCommand {
     },
     /// Encrypt this node's key file with the TPM or the keychain, and print a recovery code
     Protect {
-        /// What is to protect the keys
+        /// How to protect the keys
         #[arg(value_name = "WITH")]
         with: Protector,
         /// Unlock the keys with the recovery code in this file, or on standard input for `-`, after the
