@@ -316,7 +316,7 @@ impl Node {
             return Ok(false);
         }
         snapshot.check(store.founding().founder)?;
-        if store.omits_members(&snapshot.certificate.checkpoint.marks, snapshot.retained()) {
+        if store.distrusts_signers(&snapshot.certificate, snapshot.retained()) {
             return Err(SnapshotError::OmitsMembers);
         }
         let Some(snapshot) = self.checkpoints.snapshot.take() else { return Ok(false) };

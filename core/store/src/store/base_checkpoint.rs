@@ -21,7 +21,7 @@ use super::validation::Incoming;
 use super::{Outcome, Store};
 use crate::checkpoint::{self, Certificate, Effect, Mark, Retained, covers};
 use crate::hash::Hash;
-use crate::membership::{Act, Member};
+use crate::membership::{Act, Member, Membership};
 use crate::sigchain::{AuthorNo, Chain, Meta, Settled};
 
 pub use sealed::Readers;
@@ -276,9 +276,44 @@ impl Store {
     /// the wrong set of members.
     #[must_use]
     pub fn omits_members(&self, marks: &[Mark], retained: &[Retained]) -> bool {
+        !self.omitted_statements(marks, retained).is_empty()
+    }
+
+    /// Returns whether a checkpoint must be refused because it [omits](Store::omits_members)
+    /// membership statements.
+    ///
+    /// If this node's copy of a chain ends below the mark, it may be another branch, which the
+    /// checkpoint rightly lacks. No fork proof can settle that, because the others have pruned
+    /// their branch. The checkpoint is then accepted if a majority has signed it even with the
+    /// omitted statements counted.
+    #[must_use]
+    pub fn distrusts_signers(&self, certificate: &Certificate, retained: &[Retained]) -> bool {
+        let marks = &certificate.checkpoint.marks;
+        let omitted = self.omitted_statements(marks, retained);
+        let is_same_branch =
+            |author: &NodeId| self.hash_at(author, checkpoint::height(marks, author)).is_some();
+        if omitted.is_empty() || omitted.keys().any(|(author, ..)| is_same_branch(author)) {
+            return !omitted.is_empty();
+        }
+        let mut statements = omitted;
+        statements.extend(checkpoint::acts(marks, retained));
+        let mut members = Membership::new(self.founding().founder);
+        members.rest_on(checkpoint::covered_heights(marks), statements.into_iter(), |_, _| false);
+        members.evaluate();
+        let active = || members.iter().filter(|(node, _)| members.is_active(node));
+        let signed =
+            active().filter(|(node, _)| certificate.has_signed(&members.current_key(node)));
+        2 * signed.count() <= active().count()
+    }
+
+    fn omitted_statements(
+        &self,
+        marks: &[Mark],
+        retained: &[Retained],
+    ) -> BTreeMap<(NodeId, u64, u16), Act> {
         let stated: BTreeMap<_, _> = checkpoint::acts(marks, retained).collect();
-        self.membership.acts().any(|(at, act)| {
-            let (author, seq, _) = at;
+        let omitted = self.membership.acts().filter(|(at, act)| {
+            let (author, seq, _) = *at;
             let chain = self.chains.of(&author);
             let at_mark = marks.binary_search_by(|mark| mark.author.cmp(&author));
             let mark = at_mark.ok().map(|at| &marks[at]).filter(|mark| seq <= mark.height);
@@ -287,8 +322,9 @@ impl Store {
                 let hash = chain.and_then(|chain| chain.hash_at(mark.height));
                 hash.is_none_or(|hash| hash == mark.hash)
             });
-            same && stated.get(&at) != Some(&act)
-        })
+            same && stated.get(at) != Some(act)
+        });
+        omitted.collect()
     }
 
     /// Applies a stable checkpoint. `retained` holds its retained entries if they came in a
