@@ -26,7 +26,8 @@
 //! - [`clock`]: leases expire by the mirror's own clock, which cannot be set.
 //! - [`statement`]: the statements that mirrors sign. [`tokens`]: admission by mirror token.
 //!   [`audit`]: proofs of storage.
-//! - [`inventory`]: the blobs that a mirror keeps for a store.
+//! - [`inventory`]: the blobs that a mirror keeps for a store. [`bucket`]: what it replaces and
+//!   deletes in an object store.
 //! - `server` is the mirror's side of the protocol, and `client` is the owner's.
 //!
 //! **Two-phase removal.** A store is first marked for removal and is deleted after a grace period.
@@ -47,6 +48,7 @@ extern crate quorate_machine;
 
 pub mod audit;
 pub mod books;
+pub mod bucket;
 mod client;
 pub mod clock;
 pub mod collection;

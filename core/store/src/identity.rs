@@ -12,6 +12,7 @@
 //! key, a host records the result of each use of that key on a [`Tape`].
 
 pub mod keys;
+pub mod pins;
 mod verify;
 
 use alloc::sync::Arc;

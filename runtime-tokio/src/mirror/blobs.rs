@@ -380,14 +380,12 @@ impl Reconciler {
             self.collector.collect(self.clock.now(), all.keys().copied().collect(), is_listed);
         let bucket = blobs.bucket.as_ref().filter(|_| !garbage.is_empty());
         let shared = match bucket {
-            Some(bucket) => bucket.blobs_of_others(&blobs.store).await?,
+            Some(bucket) => Some((bucket, bucket.blobs_of_others(&blobs.store).await?)),
             None => None,
         };
         for content in garbage {
             set_served(&blobs.node.handle, content, false).await;
-            if let (Some(bucket), Some(false)) =
-                (bucket, shared.as_ref().map(|it| it.contains(&content)))
-            {
+            if let Some((bucket, _)) = shared.as_ref().filter(|(_, it)| it.may_delete(&content)) {
                 bucket.delete_blob(&blobs.store, &content, all[&content]).await?;
             }
             blobs.shelf.remove(&content)?;

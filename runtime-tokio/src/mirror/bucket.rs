@@ -178,7 +178,7 @@ impl Bucket {
         self.delete(&blobs::inventory_name(store, &self.me.to_string())).await?;
         let kept = self.blobs_of_others(store).await?;
         for (content, bytes) in self.blobs(store).await? {
-            if kept.as_ref().is_some_and(|kept| !kept.contains(&content)) {
+            if kept.may_delete(&content) {
                 self.delete_blob(store, &content, bytes).await?;
             }
         }
@@ -217,3 +217,6 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: impl AsRef<[u8]>) -> Option<T> 
         body.strip_prefix(&[FORMAT]).filter(|_| crc32fast::hash(body).to_le_bytes() == *checksum);
     postcard::from_bytes(value?).ok()
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,8 +1,4 @@
-//! The keys that this process accepts from other nodes.
-//!
-//! The main store records each member's key. Other peers, such as mirrors, their owners and
-//! other zones, are *pinned*: the newest key that one has presented is remembered in the file
-//! `peer-keys`, so that its earlier keys are refused from then on.
+//! Shares the [`KeyTable`] among connections, and saves its pins in the file `peer-keys`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
+use quorate_core::identity::pins::KeyTable;
 use quorate_core::keys::{KeyChain, KeyRefusal, KnownKey};
 use quorate_core::machine::{NodeId, WallTime};
 use tokio::sync::watch;
@@ -18,10 +15,6 @@ use tracing::warn;
 use crate::disk::files;
 
 const FILE: &str = "peer-keys";
-/// Maximum number of pinned peers. Only peers that have rotated their key count.
-const MAX_PINNED: usize = 100_000;
-/// Maximum number of peers whose key is remembered in case they turn out to be worth pinning.
-const MAX_RECENT: usize = 1_024;
 /// Minimum interval between two warnings about refused keys, in milliseconds.
 const WARN_EVERY_MS: u64 = 60_000;
 
@@ -35,9 +28,7 @@ pub(crate) struct PeerKeys {
 
 #[derive(Debug, Default)]
 struct State {
-    members: BTreeMap<NodeId, KnownKey>,
-    pinned: BTreeMap<NodeId, KnownKey>,
-    recent: BTreeMap<NodeId, KnownKey>,
+    table: KeyTable,
     file: Option<PathBuf>,
     refused: u64,
     last_refused: Option<(NodeId, WallTime)>,
@@ -45,14 +36,11 @@ struct State {
 }
 
 impl State {
-    fn known(&self, node: &NodeId) -> Option<&KnownKey> {
-        self.members.get(node).or_else(|| self.pinned.get(node))
-    }
-
     fn save(&self) {
         let Some(file) = &self.file else { return };
-        let saved =
-            files::replace(file, |_| postcard::to_allocvec(&self.pinned).map_err(io::Error::other));
+        let saved = files::replace(file, |_| {
+            postcard::to_allocvec(&self.table.pinned).map_err(io::Error::other)
+        });
         if let Err(error) = saved {
             warn!(%error, "cannot save the peers' keys: replaced ones are accepted after a restart");
         }
@@ -74,7 +62,7 @@ impl PeerKeys {
     pub(crate) fn load(&self, dir: &Path) {
         let (mut state, file) = (self.state(), dir.join(FILE));
         match fs::read(&file).and_then(|it| postcard::from_bytes(&it).map_err(io::Error::other)) {
-            Ok(pinned) => state.pinned = pinned,
+            Ok(pinned) => state.table.pinned = pinned,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => warn!(file = %file.display(), %error, "cannot read the peers' keys"),
         }
@@ -84,8 +72,8 @@ impl PeerKeys {
     /// Sets the keys of the members that have rotated theirs.
     pub(crate) fn set_members(&self, members: BTreeMap<NodeId, KnownKey>) {
         let mut state = self.state();
-        if state.members != members {
-            state.members = members;
+        if state.table.members != members {
+            state.table.members = members;
             self.changed.send_replace(());
         }
     }
@@ -93,7 +81,7 @@ impl PeerKeys {
     /// Checks the key that a peer presents in a handshake, and counts a refusal.
     pub(super) fn check(&self, chain: &KeyChain, now: WallTime) -> Result<(), KeyRefusal> {
         let (mut state, node) = (self.state(), chain.node());
-        let refusal = state.known(&node).and_then(|known| known.admits(chain, now).err());
+        let refusal = state.table.known(&node).and_then(|known| known.admits(chain, now).err());
         let Some(refusal) = refusal else { return Ok(()) };
         (state.refused, state.last_refused) = (state.refused + 1, Some((node, now)));
         if state.warned_at.abs_diff(now.0) >= WARN_EVERY_MS {
@@ -105,7 +93,7 @@ impl PeerKeys {
 
     /// Returns for how long the peer's key is acceptable if nothing changes. `None` means for ever.
     pub(super) fn acceptable_for(&self, chain: &KeyChain, now: WallTime) -> Option<Duration> {
-        let known = *self.state().known(&chain.node())?;
+        let known = *self.state().table.known(&chain.node())?;
         if known.admits(chain, now).is_err() {
             return Some(Duration::ZERO);
         }
@@ -115,26 +103,13 @@ impl PeerKeys {
 
     /// Notes the key with which a peer has completed a handshake.
     pub(super) fn seen(&self, chain: &KeyChain) {
-        let mut state = self.state();
-        if chain.generation() > 0 {
-            if state.recent.len() >= MAX_RECENT {
-                state.recent.pop_first();
-            }
-            state.recent.insert(chain.node(), KnownKey::of(chain));
-        }
+        self.state().table.seen(chain);
     }
 
-    /// Pins the key with which `node` last connected. Anyone can connect, so only the peers that this
-    /// node dials or has admitted are pinned.
+    /// See [`KeyTable::pin`].
     pub(crate) fn pin(&self, node: &NodeId) {
         let mut state = self.state();
-        let Some(key) = state.recent.remove(node) else { return };
-        let is_newer = match state.pinned.get(node) {
-            Some(pinned) => pinned.generation < key.generation,
-            None => state.pinned.len() < MAX_PINNED,
-        };
-        if is_newer {
-            state.pinned.insert(*node, key);
+        if state.table.pin(node) {
             state.save();
             self.changed.send_replace(());
         }
@@ -143,13 +118,13 @@ impl PeerKeys {
     /// Forgets the pinned key of `node`. Returns whether there was one.
     pub(crate) fn unpin(&self, node: &NodeId) -> bool {
         let mut state = self.state();
-        let was_pinned = state.pinned.remove(node).is_some();
+        let was_pinned = state.table.pinned.remove(node).is_some();
         state.save();
         was_pinned
     }
 
     pub(crate) fn pinned(&self) -> BTreeMap<NodeId, KnownKey> {
-        self.state().pinned.clone()
+        self.state().table.pinned.clone()
     }
 
     /// Returns the number of refused handshakes, and the node and time of the last.

@@ -1,6 +1,6 @@
 //! A mirrored store's blobs in the bucket. Mirrors that share the bucket store each blob once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use quorate_core::content::shape::{
     BLOCK_GROUPS, GROUP_BYTES, MAX_CONTENT_BYTES, Part, RUN_GROUPS, Shape, hashes,
 };
 use quorate_core::hash::Hash;
+use quorate_core::mirror::bucket::SharedBlobs;
 use quorate_core::mirror::inventory::Item;
 use tokio::task::spawn_blocking;
 
@@ -70,17 +71,13 @@ impl Bucket {
         self.put(&inventory_name(store, &self.me.to_string()), encoded).await
     }
 
-    /// Returns the blobs that other mirrors keep, or `None` if an inventory is unreadable.
-    pub(in crate::mirror) async fn blobs_of_others(
-        &self,
-        store: &Hash,
-    ) -> io::Result<Option<BTreeSet<Hash>>> {
-        let mut kept = BTreeSet::new();
+    /// Returns the blobs that other mirrors keep.
+    pub(in crate::mirror) async fn blobs_of_others(&self, store: &Hash) -> io::Result<SharedBlobs> {
+        let mut shared = SharedBlobs::default();
         for mirror in self.mirrors(store).await?.into_iter().skip(1) {
-            let Some(items) = self.inventory(store, &mirror).await? else { return Ok(None) };
-            kept.extend(items.iter().map(|item| item.content));
+            shared.add(self.inventory(store, &mirror).await?.as_deref());
         }
-        Ok(Some(kept))
+        Ok(shared)
     }
 
     /// Returns the length of each complete blob of a store.

@@ -10,6 +10,7 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use quorate_core::hash::Hash;
+use quorate_core::mirror::bucket::{LogExtent, Upload, UploadedLog};
 use quorate_core::node::Node as Machine;
 use quorate_core::store::Founding;
 use redb::backends::FileBackend;
@@ -27,9 +28,6 @@ use crate::node::content::shelf::parse_hash;
 const SEGMENT_BYTES: usize = 4 << 20;
 /// Number of records that are read from the log at a time.
 const READ_RECORDS: u64 = 64;
-/// A log is uploaded again once it has more than this many segments, and one more for each of this
-/// many bytes.
-const SMALL_SEGMENTS: (usize, u64) = (64, 256 << 10);
 /// Page cache size while a log is restored, in bytes.
 const RESTORE_CACHE_BYTES: usize = 16 << 20;
 
@@ -39,27 +37,17 @@ type Records = Vec<(u64, Bytes)>;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::mirror) struct Head {
     founding: Founding,
-    state: LogState,
+    state: LogExtent,
     /// The hash of the last record.
     last: Hash,
     segments: Vec<Hash>,
     bytes: u64,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct LogState {
-    /// The position of the next record.
-    next: u64,
-    /// The store's base checkpoint. Pruning replaces and deletes records.
-    base: Hash,
-    /// The total length of all chains, which pruning does not reduce.
-    written: u64,
-}
-
-fn log_state(machine: &Machine) -> LogState {
+fn log_extent(machine: &Machine) -> LogExtent {
     let chains = machine.store().into_iter().flat_map(|store| store.chains().iter());
     let written = chains.map(|chain| chain.held()).sum();
-    LogState { next: machine.next_record(), base: machine.rests_on(), written }
+    LogExtent { next: machine.next_record(), base: machine.rests_on(), written }
 }
 
 fn head_name(mirror: &str, store: &Hash) -> String {
@@ -159,7 +147,7 @@ impl Bucket {
         head: &mut Option<Head>,
     ) -> io::Result<()> {
         let (store, me) = (founding.store(), self.me.to_string());
-        let state = node.query(log_state).await.map_err(io::Error::other)?;
+        let state = node.query(log_extent).await.map_err(io::Error::other)?;
         if head.is_none() {
             let found = self.head(&me, &store).await?;
             let stored: BTreeSet<_> = self
@@ -173,28 +161,21 @@ impl Bucket {
         }
         let mut new = Head {
             founding,
-            state: LogState::default(),
+            state: LogExtent::default(),
             last: Hash::ZERO,
             segments: Vec::new(),
             bytes: 0,
         };
-        match head.as_ref() {
-            Some(old) if continues(node, old, state).await? => {
-                if old.state.next == state.next {
-                    return Ok(());
-                }
-                if old.segments.len() <= SMALL_SEGMENTS.0 + (old.bytes / SMALL_SEGMENTS.1) as usize
-                {
-                    new = old.clone();
-                }
+        if let Some(old) = head.as_ref() {
+            match plan(node, old, state).await? {
+                Upload::Skip => return Ok(()),
+                Upload::Append => new = old.clone(),
+                Upload::Replace => {}
             }
-            // This disk was rolled back or damaged. Keep the better copy until it has caught up.
-            Some(old) if state.written < old.state.written => return Ok(()),
-            _ => {}
         }
         let is_rewritten = new.segments.is_empty();
         self.upload_segments(node, &mut new, state.next).await?;
-        if node.query(log_state).await.map_err(io::Error::other)?.base != state.base {
+        if node.query(log_extent).await.map_err(io::Error::other)?.base != state.base {
             return Err(io::Error::other("the store was pruned during its upload"));
         }
         new.state = state;
@@ -243,11 +224,10 @@ fn install(dir: &Path) -> io::Result<()> {
     fs::remove_dir_all(dir.join(RESTORING))
 }
 
-/// Returns whether the log of `node` is the one in the bucket, with any records appended. If the
-/// last uploaded record has since been deleted, that is unknown, and the answer is no.
-async fn continues(node: &Node, head: &Head, state: LogState) -> io::Result<bool> {
-    let last =
-        node.records(vec![head.state.next.saturating_sub(1)]).await.map_err(io::Error::other)?;
-    let is_same = matches!(&last[..], [Some(record)] if Hash::of(record) == head.last);
-    Ok(is_same && state.base == head.state.base)
+async fn plan(node: &Node, head: &Head, local: LogExtent) -> io::Result<Upload> {
+    let Head { state: extent, last, bytes, .. } = *head;
+    let found =
+        node.records(vec![extent.next.saturating_sub(1)]).await.map_err(io::Error::other)?;
+    let local_last = found.first().and_then(|record| Some(Hash::of(record.as_ref()?)));
+    Ok(UploadedLog { extent, last, segments: head.segments.len(), bytes }.plan(local, local_last))
 }
