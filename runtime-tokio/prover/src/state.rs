@@ -15,6 +15,8 @@ use crate::published;
 
 /// Maximum memory for the list of changed keys. Beyond that the tree is rebuilt.
 const MAX_CHANGED_BYTES: usize = 64 << 20;
+/// A list this long is used however small the tree is.
+const MIN_CHANGED_BYTES: usize = 64 << 10;
 /// Number of changed keys whose values are read at once. An inline value has up to 256 KiB.
 const BATCH_KEYS: usize = 1_024;
 
@@ -46,7 +48,10 @@ impl State {
         // An unusable tree is freed here, before its replacement is built.
         let changes = blocking(move || {
             let previous = previous?;
-            let keys = current.keys_changed_since(&previous.snapshot, MAX_CHANGED_BYTES)?;
+            // Once most keys have changed, a scan in key order costs less than a lookup for each.
+            let tree_bytes = usize::try_from(previous.tree.memory_bytes()).unwrap_or(usize::MAX);
+            let limit = tree_bytes.clamp(MIN_CHANGED_BYTES, MAX_CHANGED_BYTES);
+            let keys = current.keys_changed_since(&previous.snapshot, limit)?;
             Some((State { snapshot: current, ..previous }, keys))
         });
         let mut state = match changes.await? {
