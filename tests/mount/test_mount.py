@@ -297,6 +297,47 @@ class MountTest(unittest.TestCase):
         self.assertEqual(len(os.listdir(self.there / "moved")), 300)
         self.assertEqual((self.there / ("f" * 255)).read_bytes(), b"x" * 261_900)
 
+    def test_a_directory_with_an_open_file_is_not_copied(self):
+        (self.here / "big").mkdir()
+        for name in "abc":
+            (self.here / "big" / name).write_bytes(os.urandom(100_000))
+        with (self.here / "big/log").open("w"):
+            self.fails(errno.EBUSY, os.rename, self.here / "big", self.here / "moved")
+        eventually(lambda: sh("mv", self.here / "big", self.here / "moved"))
+
+    def test_cp_reads_a_file_that_has_just_changed(self):
+        for value in ("one", "second", "the third"):
+            self.one.run("put", f"{self.key}/file", value)
+            sh("cp", self.here / "file", self.here / "copy")
+            self.assertEqual((self.here / "copy").read_text(), value)
+
+    def test_changes_that_arrive_during_an_edit_are_kept(self):
+        (self.here / "file").write_text("first")
+        self.arrives((self.there / "file").read_text, "first")
+        with (self.here / "file").open("r+") as edited:
+            edited.write("local")
+            edited.flush()
+            # A process that starts now would close its copy of the descriptor, and so save the file.
+            (self.there / "file").write_text("remote")
+            (self.there / "file").chmod(0o600)
+            (self.there / "done").touch()
+            self.arrives((self.here / "done").exists, True)
+        sibling = self.here / f"file.conflict-{self.two.id[:10]}"
+        self.assertEqual(((self.here / "file").read_text(), sibling.read_text()), ("local", "remote"))
+        self.assertEqual((self.here / "file").stat().st_mode & 0o777, 0o600)
+
+    def test_only_one_request_waits_for_a_frozen_node(self):
+        self.one.process.send_signal(signal.SIGSTOP)
+        try:
+            self.fails(errno.EIO, os.stat, self.here / "first")
+            started = time.monotonic()
+            for name in "abc":
+                self.fails(errno.EIO, os.stat, self.here / name)
+            self.assertLess(time.monotonic() - started, 5)
+        finally:
+            self.one.process.send_signal(signal.SIGCONT)
+        self.arrives(lambda: os.listdir(self.here), [])
+
     def test_conflicts_are_siblings(self):
         self.two.stop()
         for name in ("kept", "replaced"):

@@ -82,6 +82,7 @@ impl Files {
         let number = self.inodes.add(entry);
         let inode = self.inodes.get(number)?;
         (inode.contents, inode.is_dirty, inode.handles) = (Some(Contents::Draft(draft)), true, 1);
+        (inode.writers, inode.has_new_mode) = (1, true);
         Ok(number)
     }
 
@@ -179,7 +180,10 @@ impl Files {
         }
         let mut changes = Changes::new();
         match origin.role {
-            Role::Directory => self.move_directory(&origin.key, &target.key, &mut changes)?,
+            Role::Directory => {
+                let moved = self.move_directory(&origin.key, &target.key, &mut changes);
+                moved.map_err(|errno| self.refuse_copy(&origin.key, errno))?;
+            }
             Role::Value => self.move_file(source, &target.key, &mut changes)?,
             // The file keeps its mode.
             Role::Conflict(_) if origin.key == target.key => {
@@ -209,6 +213,19 @@ impl Files {
         }
         put(&file, to, changes);
         Metadata::delete_with(&mut self.store, key, changes)
+    }
+
+    /// Keeps `mv` from copying a directory in which a file is open for writing. Later writes would go
+    /// to the deleted original.
+    fn refuse_copy(&self, prefix: &[u8], errno: Errno) -> Errno {
+        let Some(key) = self.inodes.written_below(prefix).filter(|_| errno == Errno::EXDEV) else {
+            return errno;
+        };
+        let path = String::from_utf8_lossy(key);
+        tracing::warn!(
+            "{path:?} is open for writing, and its directory can only be moved by copying: close it first"
+        );
+        Errno::EBUSY
     }
 
     /// Fails with `EXDEV` if one entry cannot move the directory. `mv` then copies it.

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use fuser::Errno;
+use quorate_core::entry::MAX_KEY_BYTES;
 use quorate_core::reference::MAX_CONTENT_BYTES;
 use tracing::warn;
 
@@ -15,8 +16,9 @@ use crate::Result;
 use crate::contents::{self, Contents, ReadAhead};
 use crate::inodes::Inodes;
 use crate::metadata::{digest, nanoseconds};
+use crate::names::{self, AUTHOR_DIGITS};
 use crate::store::{Changes, Store};
-use crate::view::{self, Location, Role};
+use crate::view::{self, Entry, Location, Role};
 
 /// The directory, in the store's, for drafts that the node did not accept.
 const UNSAVED: &str = "unsaved";
@@ -80,7 +82,8 @@ impl Files {
             let value = self.current_value(number)?;
             self.inodes.get(number)?.contents.get_or_insert(Contents::Stored(value));
         }
-        self.inodes.get(number)?.handles += 1;
+        let inode = self.inodes.get(number)?;
+        (inode.handles, inode.writers) = (inode.handles + 1, inode.writers + u64::from(writes));
         Ok(())
     }
 
@@ -136,6 +139,15 @@ impl Files {
         };
         let (key, mut changes) = (&location.key, Changes::new());
         let mut metadata = inode.stat.metadata.clone();
+        if let Some(stored) = view::load(&mut self.store, location)? {
+            if !inode.has_new_mode && !stored.stat.is_read_only && !stored.stat.metadata.is_symlink
+            {
+                metadata.mode = stored.stat.metadata.mode;
+            }
+            if !inode.shows(&stored) {
+                keep_overwritten(&mut self.store, stored)?;
+            }
+        }
         if let Some(bytes) = contents::inline(draft, inode.stat.size)? {
             metadata.digest = digest(&bytes);
             changes.insert(key.clone(), Some(bytes));
@@ -145,14 +157,14 @@ impl Files {
         }
         metadata.put(key, &mut changes);
         self.store.write(changes)?;
-        (inode.stat.metadata, inode.is_dirty) = (metadata, false);
+        (inode.stat.metadata, inode.is_dirty, inode.has_new_mode) = (metadata, false, false);
         Ok(())
     }
 
     /// Closes a handle. The last one saves what remains, such as changes through `mmap`.
-    pub(crate) fn release(&mut self, number: u64) -> Result<()> {
+    pub(crate) fn release(&mut self, number: u64, is_writer: bool) -> Result<()> {
         let inode = self.inodes.get(number)?;
-        inode.handles -= 1;
+        (inode.handles, inode.writers) = (inode.handles - 1, inode.writers - u64::from(is_writer));
         if inode.handles > 0 {
             return Ok(());
         }
@@ -200,9 +212,26 @@ impl Files {
             metadata.put(key, &mut changes);
             self.store.write(changes)?;
         }
+        inode.has_new_mode |= mode.is_some() && inode.is_dirty;
         inode.stat.metadata = metadata;
         Ok(())
     }
+}
+
+/// Copies a version that arrived during an edit to a sibling file. The save will supersede it, so the
+/// store would see no conflict.
+fn keep_overwritten(store: &mut Store, stored: Entry) -> Result<()> {
+    let key = &stored.location.key;
+    let Some(head) = store.heads(key)?.into_iter().max_by_key(|head| head.written_ms) else {
+        return Ok(());
+    };
+    let sibling = names::conflict_name(key, head.author.get(..AUTHOR_DIGITS).unwrap_or_default());
+    warn!("{:?} was changed elsewhere during an edit", String::from_utf8_lossy(key));
+    // If the name is too long, the version is still in the history.
+    if sibling.len() > MAX_KEY_BYTES {
+        return Ok(());
+    }
+    store.write(Changes::from([(sibling, Some(stored.value))]))
 }
 
 /// Copies a draft to a new file, and returns its path.

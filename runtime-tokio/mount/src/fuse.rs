@@ -26,8 +26,12 @@ use crate::metadata::{nanoseconds, time};
 use crate::store::Store;
 use crate::view::{Entry, Location, Role};
 
-/// How long the kernel may cache a name or a file's attributes.
+/// How long the kernel may cache attributes, and the name of a directory.
 const TTL: Duration = Duration::from_millis(500);
+/// A file's name is not cached. `stat` would report an inode that `open` no longer finds, and `cp`
+/// would refuse the file.
+const FILE_TTL: Duration = Duration::ZERO;
+
 /// The inode number in listings, which no program may rely on. Zero would hide the entry.
 const UNKNOWN_INODE: INodeNo = INodeNo(u32::MAX as u64);
 /// The handles of files only say whether they are open for writing.
@@ -100,7 +104,8 @@ impl Fuse {
     fn entry(&self, reply: ReplyEntry, find: impl FnOnce(&mut Files) -> Result<u64>) {
         let files = &mut self.files();
         match find(files).and_then(|number| attributes(files, number)) {
-            Ok(attributes) => reply.entry(&TTL, &attributes, Generation(0)),
+            Ok(it) if it.kind == FileType::Directory => reply.entry(&TTL, &it, Generation(0)),
+            Ok(it) => reply.entry(&FILE_TTL, &it, Generation(0)),
             Err(errno) => reply.error(errno),
         }
     }
@@ -119,7 +124,7 @@ impl Fuse {
         }
         files.open(number, true)?;
         let saved = files.truncate(number, size).and_then(|()| files.save(number));
-        saved.and(files.release(number))
+        saved.and(files.release(number, true))
     }
 }
 
@@ -245,7 +250,7 @@ impl Filesystem for Fuse {
         let files = &mut self.files();
         let created = files.create((parent.0, name.as_bytes()), permissions(mode));
         match created.and_then(|number| attributes(files, number)) {
-            Ok(it) => reply.created(&TTL, &it, Generation(0), WRITER, FopenFlags::empty()),
+            Ok(it) => reply.created(&FILE_TTL, &it, Generation(0), WRITER, FopenFlags::empty()),
             Err(errno) => reply.error(errno),
         }
     }
@@ -257,7 +262,7 @@ impl Filesystem for Fuse {
             return reply.error(errno);
         }
         if truncates && let Err(errno) = files.truncate(inode.0, 0) {
-            let _ = files.release(inode.0);
+            let _ = files.release(inode.0, true);
             return reply.error(errno);
         }
         let handle = if writes || truncates { WRITER } else { READER };
@@ -320,13 +325,13 @@ impl Filesystem for Fuse {
         &self,
         _: &Request,
         inode: INodeNo,
-        _: FileHandle,
+        handle: FileHandle,
         _: OpenFlags,
         _: Option<LockOwner>,
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        done(self.files().release(inode.0), reply);
+        done(self.files().release(inode.0, handle == WRITER), reply);
     }
 
     fn opendir(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {

@@ -20,7 +20,11 @@ pub(crate) struct Inode {
     pub(crate) contents: Option<Contents>,
     /// Whether the draft has changes that the store lacks.
     pub(crate) is_dirty: bool,
+    /// Whether the mode was set through this mount, and is not saved yet.
+    pub(crate) has_new_mode: bool,
     pub(crate) handles: u64,
+    /// The number of those handles that may write.
+    pub(crate) writers: u64,
     lookups: u64,
 }
 
@@ -79,6 +83,13 @@ impl Inodes {
         dirty.map(|(location, number)| (location.key.clone(), *number)).collect()
     }
 
+    /// Returns a key that starts with `prefix` and is open for writing, if there is one.
+    pub(crate) fn written_below<'a>(&'a self, prefix: &'a [u8]) -> Option<&'a [u8]> {
+        self.below(prefix)
+            .find(|(_, number)| self.all[number].writers > 0)
+            .map(|(at, _)| &at.key[..])
+    }
+
     /// Adds an inode that has been looked up once.
     pub(crate) fn add(&mut self, entry: Entry) -> u64 {
         self.last += 1;
@@ -89,7 +100,9 @@ impl Inodes {
             stat: entry.stat,
             contents: None,
             is_dirty: false,
+            has_new_mode: false,
             handles: 0,
+            writers: 0,
             lookups: 1,
         };
         self.all.insert(self.last, inode);

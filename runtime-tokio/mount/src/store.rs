@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use fuser::Errno;
 use quorate_control::long::pieces_of;
@@ -18,6 +19,13 @@ use tracing::warn;
 
 use crate::Result;
 
+/// A request that fails after this long has timed out.
+const SLOW: Duration = Duration::from_secs(5);
+
+/// Time within which an unresponsive node must answer a ping. Requests are served one at a time, so
+/// each program would otherwise wait for all timeouts before its own.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+
 /// The new value of each key that one entry changes. `None` deletes the key.
 pub(crate) type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
@@ -30,11 +38,19 @@ pub(crate) struct Store {
     session: Option<Session>,
     /// The last failure that was logged, so that an outage does not flood the log.
     reported: String,
+    /// Whether the node has let a request time out, and has not answered since.
+    is_unresponsive: bool,
 }
 
 impl Store {
     pub(crate) fn new(data: PathBuf, runtime: Handle, session: Session) -> Store {
-        Store { data, runtime, session: Some(session), reported: String::new() }
+        Store {
+            data,
+            runtime,
+            session: Some(session),
+            reported: String::new(),
+            is_unresponsive: false,
+        }
     }
 
     /// Returns the store's directory.
@@ -48,8 +64,11 @@ impl Store {
         request: Request,
         receive: &mut impl FnMut(Reply),
     ) -> Result<(), Failure> {
-        let is_read = !request.changes();
-        self.runtime.block_on(async {
+        if self.is_unresponsive {
+            self.probe()?;
+        }
+        let (is_read, started_at) = (!request.changes(), Instant::now());
+        let result = self.runtime.block_on(async {
             let mut session = match self.session.take() {
                 Some(session) => session,
                 None => Session::open(&self.data, true).await?,
@@ -65,6 +84,21 @@ impl Store {
             }
             self.session = Some(session);
             Ok(())
+        });
+        self.is_unresponsive = result.is_err() && started_at.elapsed() >= SLOW;
+        result
+    }
+
+    fn probe(&self) -> Result<(), Failure> {
+        let ping = async {
+            let mut session = Session::open(&self.data, true).await?;
+            session.ask(Request::Ping).await?;
+            session.next().await.map(drop)
+        };
+        let answered =
+            self.runtime.block_on(async { tokio::time::timeout(PROBE_TIMEOUT, ping).await });
+        answered.unwrap_or_else(|_| {
+            Err(Failure::new(Code::Unreachable, "the node still does not answer"))
         })
     }
 
