@@ -5,8 +5,10 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use quorate_core::machine::NodeId;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Settings;
@@ -19,10 +21,27 @@ use crate::sync;
 /// an idle node does not hold it.
 static CLAIMED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
+/// Time for which a claimed directory is waited for, and the interval between attempts.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+const RELEASE_POLL: Duration = Duration::from_millis(20);
+
 #[derive(Debug)]
 struct Claim(PathBuf);
 
 impl Claim {
+    /// Waits for a node that was dropped, or whose opening was cancelled, to release the directory.
+    async fn wait_for(directory: &Path) -> Result<Claim> {
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        loop {
+            match Claim::new(directory) {
+                Err(QuorateError::InUse(_)) if Instant::now() < deadline => {
+                    sleep(RELEASE_POLL).await
+                }
+                result => return result,
+            }
+        }
+    }
+
     fn new(directory: &Path) -> Result<Claim> {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
         let path = created.and_then(|()| directory.canonicalize());
@@ -54,7 +73,7 @@ pub(crate) struct Owner {
 
 impl Owner {
     pub(crate) async fn open(settings: Settings) -> Result<Arc<Owner>> {
-        let claim = Claim::new(&settings.directory)?;
+        let claim = Claim::wait_for(&settings.directory).await?;
         let engine = Engine::new(settings);
         let id = engine.acquire(Mode::Local).await?.main.node.id();
         let released = CancellationToken::new();
