@@ -287,6 +287,21 @@ class MountTest(unittest.TestCase):
         (self.here / "text").write_text(reference)
         self.arrives((self.there / "text").read_text, reference)
 
+    def test_a_file_that_was_found_can_be_opened_after_it_is_replaced(self):
+        (self.here / "file").write_text("old")
+        found = os.open(self.here / "file", os.O_PATH)
+        self.addCleanup(os.close, found)
+        (self.here / "new").write_text("new")
+        (self.here / "new").rename(self.here / "file")
+        self.assertEqual(Path(f"/proc/self/fd/{found}").read_text(), "old")
+
+    def test_fallocate(self):
+        with (self.here / "file").open("wb", buffering=0) as file:
+            file.write(b"data")
+            os.posix_fallocate(file.fileno(), 0, 2)
+            os.posix_fallocate(file.fileno(), 2, 4)
+        self.arrives((self.there / "file").read_bytes, b"data\0\0")
+
     def test_large_renames(self):
         self.one.run("batch", *(f"put {self.key}/big/{number} x" for number in range(300)))
         self.fails(errno.EXDEV, os.rename, self.here / "big", self.here / "moved")

@@ -122,12 +122,13 @@ impl Files {
     }
 
     pub(crate) fn unlink(&mut self, name: Name<'_>) -> Result<()> {
-        let Some(Entry { location, .. }) = self.find(name)? else {
+        let Some(entry) = self.find(name)? else {
             let unsaved = self.unsaved(name)?.ok_or(Errno::ENOENT)?;
             let location = self.inodes.get(unsaved)?.location.clone();
             location.iter().for_each(|location| self.inodes.unlink(location));
             return Ok(());
         };
+        let location = &entry.location;
         let (key, mut changes) = (&location.key, Changes::new());
         match location.role {
             Role::Directory => return Err(Errno::EISDIR),
@@ -139,7 +140,8 @@ impl Files {
             _ => Metadata::delete_with(&mut self.store, key, &mut changes)?,
         }
         self.write_removal(name.0, changes)?;
-        self.inodes.unlink(&location);
+        self.inodes.keep_value(&entry);
+        self.inodes.unlink(location);
         Ok(())
     }
 
@@ -171,7 +173,8 @@ impl Files {
         let origin = source.location.clone();
         let is_directory = origin.role == Role::Directory;
         let target = self.locate(to, if is_directory { Role::Directory } else { Role::Value })?;
-        match self.find(to)? {
+        let replaced = self.find(to)?;
+        match &replaced {
             Some(_) if !may_replace => return Err(Errno::EEXIST),
             Some(it) if is_directory => self.check_empty(&it.location)?,
             Some(it) if it.location.role == Role::Directory => return Err(Errno::EISDIR),
@@ -192,6 +195,10 @@ impl Files {
             Role::Conflict(_) => return Err(Errno::EXDEV),
         }
         self.write_removal(from.0, changes)?;
+        replaced
+            .iter()
+            .filter(|it| it.location == target)
+            .for_each(|it| self.inodes.keep_value(it));
         self.inodes.rename(&origin, &target);
         if let Role::Conflict(_) = origin.role {
             // The version's inode is no longer read-only.

@@ -60,7 +60,9 @@ impl Files {
         let retry = self.retries.iter().position(|retry| retry.found.contains_key(&number));
         let found = retry.and_then(|index| self.retries.remove(index)?.found.remove(&number));
         let inode = self.inodes.get(number)?;
-        let location = inode.location.clone().ok_or(Errno::ESTALE)?;
+        let Some(location) = inode.location.clone() else {
+            return inode.last_value.clone().or(found).ok_or(Errno::ESTALE);
+        };
         let entry = view::load(&mut self.store, &location)?.filter(|entry| inode.shows(entry));
         if let Some(value) = entry.map(|entry| entry.value).or(found) {
             return Ok(value);
@@ -127,6 +129,11 @@ impl Files {
             return Err(Errno::EFBIG);
         }
         self.change(number, size, |draft| draft.set_len(size))
+    }
+
+    /// Extends a file to at least `size`. No space is reserved.
+    pub(crate) fn extend(&mut self, number: u64, size: u64) -> Result<()> {
+        if size > self.inodes.get(number)?.stat.size { self.truncate(number, size) } else { Ok(()) }
     }
 
     /// Makes an open file's changes durable on the node.

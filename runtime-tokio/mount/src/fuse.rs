@@ -305,6 +305,25 @@ impl Filesystem for Fuse {
         }
     }
 
+    fn fallocate(
+        &self,
+        _: &Request,
+        inode: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        // Without this call glibc emulates it by reading, which fails on a write-only descriptor.
+        let result = match mode {
+            0 => self.files().extend(inode.0, offset.saturating_add(length)),
+            nix::libc::FALLOC_FL_KEEP_SIZE => Ok(()),
+            _ => Err(Errno::EOPNOTSUPP),
+        };
+        done(result, reply);
+    }
+
     fn flush(
         &self,
         _: &Request,

@@ -14,6 +14,8 @@ use crate::view::{Entry, Location, Role, Stat};
 pub(crate) struct Inode {
     /// `None` once it has been deleted or replaced through this mount.
     pub(crate) location: Option<Location>,
+    /// The value that it had then, for an open whose lookup came first.
+    pub(crate) last_value: Option<Vec<u8>>,
     pub(crate) stat: Stat,
     pub(crate) kind: FileType,
     /// Present while the file is open.
@@ -97,6 +99,7 @@ impl Inodes {
         let inode = Inode {
             kind: kind_of(&entry),
             location: Some(entry.location),
+            last_value: None,
             stat: entry.stat,
             contents: None,
             is_dirty: false,
@@ -139,6 +142,14 @@ impl Inodes {
             self.located.remove(&(from, number));
         }
         self.located.extend(to.map(|to| (to, number)));
+    }
+
+    /// Lets the inodes of `entry`, which is being deleted or replaced, still be opened.
+    pub(crate) fn keep_value(&mut self, entry: &Entry) {
+        for number in self.at(&entry.location).collect::<Vec<_>>() {
+            let inode = self.all.get_mut(&number).expect("a located inode exists");
+            inode.last_value = inode.shows(entry).then(|| entry.value.clone());
+        }
     }
 
     pub(crate) fn unlink(&mut self, location: &Location) {
