@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// The scenario tables. Each is defined in its system's own file.
-static SYSTEMS: [&[Named]; 24] = [
+static SYSTEMS: [&[Named]; 25] = [
     &meshes::SCENARIOS,
     &consensus_faults::SCENARIOS,
     &overload::SCENARIOS,
@@ -24,6 +24,7 @@ static SYSTEMS: [&[Named]; 24] = [
     &coordination::forced_recovery::SCENARIOS,
     &coordination::restore::SCENARIOS,
     &coordination::upgrade::SCENARIOS,
+    &coordination::ranges::SCENARIOS,
     &registry::SCENARIOS,
     &mirrors::EVERYTHING,
     &mirrors::SCENARIOS,

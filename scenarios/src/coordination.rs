@@ -43,6 +43,7 @@ mod multi_cluster;
 mod pairs;
 pub(crate) mod plans;
 mod random_ops;
+pub(crate) mod ranges;
 pub(crate) mod requests;
 pub(crate) mod restore;
 mod state;
@@ -303,6 +304,8 @@ impl System for Coordination {
                 | Event::LeaderChanged(_)
                 | Event::HealthChanged(_) => {}
                 Event::StandsAside => self.known[node] = u64::MAX,
+                // `ranges` covers feature level 3.
+                Event::FileJob(_) | Event::Applied(_) | Event::Executed { .. } => {}
             },
         }
     }

@@ -45,7 +45,8 @@
 //! **Persistence.** The journal holds the log's records, interleaved with records that identify
 //! their cluster. A snapshot record contains all durable state of the log, and the cluster's
 //! identity is written again after it, so everything before the last snapshot can be deleted. The
-//! host encodes the snapshot's state outside the state machine.
+//! host encodes the snapshot's state outside the state machine. From feature level 3 the record only
+//! lists [`files`].
 //!
 //! Submodules: `requests` tracks the requests of local clients; `leading` executes requests on the
 //! leader; `applying` applies committed entries; `members` handles membership; `suspension` suspends a
@@ -59,11 +60,12 @@ use alloc::vec::Vec;
 use quorate_machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
 
 use crate::log::{self, Ballot, Log, Members, Timing};
-use crate::registry::{Level, Registry};
+use crate::registry::{Executed, Level, Registry};
 
 mod applying;
 mod backup;
 mod dedup;
+pub mod files;
 mod former;
 mod guard;
 mod leading;
@@ -110,6 +112,8 @@ pub const MAX_PENDING: usize = 1 << 14;
 pub const MAX_WAITING: usize = 1 << 14;
 /// Maximum size of a request, in bytes.
 pub const MAX_REQUEST_BYTES: usize = 1 << 20;
+/// Maximum size of a request from feature level 3, in bytes.
+pub const MAX_LEVEL_3_REQUEST_BYTES: usize = 3 << 20;
 /// Maximum number of watches on a node.
 pub const MAX_WATCHES: usize = 1_024;
 /// Maximum number of former clusters that a node remembers, in addition to the most recent one.
@@ -221,6 +225,11 @@ pub struct Cluster {
     proposals: BTreeMap<u64, PendingProposal>,
     /// The snapshot in progress.
     compacting: Option<Compacting>,
+    /// Set if the host stores snapshots in files.
+    files: Option<files::SnapshotFiles>,
+    /// Whether the host wants [`Event::Applied`], and the revision of the last one.
+    publishes: bool,
+    published: Option<u64>,
     /// Total size of the entries since the last snapshot, in bytes.
     bytes: u64,
     leading: Option<Leading>,
@@ -257,6 +266,8 @@ struct Step<'a> {
     /// Set once a membership change has been submitted to the log in this step, so that a rejected
     /// change is not retried until a later step.
     change_submitted: bool,
+    /// The results of local clients' level 3 commands, each with its ticket and revision.
+    executed: Vec<(u64, u64, Executed)>,
 }
 
 impl Step<'_> {
@@ -296,6 +307,9 @@ impl Cluster {
             applied: Ballot::ZERO,
             proposals: BTreeMap::new(),
             compacting: None,
+            files: None,
+            publishes: false,
+            published: None,
             bytes: 0,
             leading: None,
             requests: Requests::default(),
@@ -366,6 +380,8 @@ impl Cluster {
             Command::Recover { ticket, without } => self.recover(step, ticket, &without),
             Command::Restore { ticket, state } => self.create_from_backup(step, ticket, state),
             Command::PeerLevel { peer, level } => drop(self.peer_levels.insert(peer, level)),
+            Command::FileJobDone(done) => self.on_file_job_done(step, *done),
+            Command::Publish => (self.publishes, self.published) = (true, None),
         }
     }
 
@@ -378,6 +394,10 @@ impl Cluster {
             leading.confirm_join_check(from);
         }
         match body {
+            Body::Log(log::Message::Chunk { ballot, piece }) if piece.offset == 0 => {
+                self.on_first_chunk(step, from, ballot, *piece);
+            }
+            Body::Files(message) => self.on_file_message(step, from, message),
             Body::Log(message) => {
                 let campaigns =
                     matches!(message, log::Message::Ask { .. } | log::Message::Prepare { .. });
@@ -420,6 +440,7 @@ impl Cluster {
         let (Some(cluster), None) = (self.id, self.halted) else { return };
         let base = self.log.base().index;
         self.log.set_forgotten(self.forgotten());
+        self.log.set_announces_commits(self.level >= Level::V3.number());
         let (level, peer_levels) = (self.level, &self.peer_levels);
         let mut within =
             LogEffects { cluster, level, peer_levels, fx: &mut *step.fx, bus: &mut step.bus };
@@ -444,6 +465,8 @@ impl Cluster {
         }
         self.leave_if_removed(step);
         self.compact_if_due(step);
+        self.delete_unused_files(step);
+        self.publish(step);
         self.observe(step);
         self.send_batches(step);
         self.pump(step);
@@ -548,8 +571,8 @@ impl Machine for Cluster {
     }
 
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
-        let (bus, answers, forwards) = Default::default();
-        let mut step = Step { cx, fx, bus, answers, forwards, change_submitted: false };
+        let (bus, answers, forwards, executed) = Default::default();
+        let mut step = Step { cx, fx, bus, answers, forwards, change_submitted: false, executed };
         let (revision, id) = (self.registry.revision(), self.id);
         self.now = cx.now;
         if let Input::Message { from, .. } = &input

@@ -178,6 +178,8 @@ pub struct Log {
     /// The position up to which this node had an earlier membership, whose acknowledged entries it
     /// has discarded.
     forgotten: Position,
+    /// Whether followers are notified of commits at once, rather than with the next append.
+    announces_commits: bool,
     started: bool,
 }
 
@@ -250,6 +252,7 @@ impl Log {
             incoming: None,
             gap: false,
             forgotten: Position::ZERO,
+            announces_commits: false,
             started: false,
         }
     }
@@ -269,6 +272,34 @@ impl Log {
     /// node votes for no such log, not even its own.
     pub(crate) fn set_forgotten(&mut self, up_to: Position) {
         self.forgotten = up_to;
+    }
+
+    /// Makes this node, as the leader, tell idle followers of each commit. Followers that answer
+    /// clients from their own state would otherwise wait for the next heartbeat.
+    pub(crate) fn set_announces_commits(&mut self, announces: bool) {
+        self.announces_commits = announces;
+    }
+
+    /// Returns the state machine's part of the latest snapshot.
+    pub(crate) fn snapshot_data(&self) -> Bytes {
+        self.snapshot.as_ref().map(|snapshot| snapshot.data.clone()).unwrap_or_default()
+    }
+
+    /// Discards a partly received snapshot.
+    pub(crate) fn drop_incoming_snapshot(&mut self) {
+        self.incoming = None;
+    }
+
+    /// Returns the entries after index `after` up to `last`, which must be in memory.
+    pub(crate) fn pages(&self, mut after: u64, last: u64) -> Vec<Page> {
+        let mut pages = Vec::new();
+        while after < last {
+            let page = self.entries.run(after, last);
+            assert!(!page.is_empty(), "the entries must be in memory");
+            after += page.len() as u64;
+            pages.push(page);
+        }
+        pages
     }
 
     /// Returns this node's ballot if it is the leader at `now`: it has committed an entry of its
@@ -406,6 +437,7 @@ impl Log {
             campaign_at: _,
             watch: _,
             forgotten: _,
+            announces_commits: _,
             started: _,
         } = self;
         assert!(transfer.is_none() && !gap, "a leadership transfer or a journal gap remains");
@@ -632,6 +664,9 @@ impl Machine for Log {
             Input::Tick => self.tick(step),
             // Link changes are ignored, because every reply has its own timeout.
             Input::Link { .. } => {}
+        }
+        if self.announces_commits {
+            self.announce_commit(step);
         }
         self.emit_committed(step);
     }

@@ -75,6 +75,11 @@ quorate_machine::bugs! {
     upgrade_ignores_absent_members in cluster: "the feature level is raised although the version of a member is unknown"
     downgraded_members_are_sent_the_log in cluster: "a member below the cluster's feature level is sent entries that it cannot decode"
     level_not_in_the_snapshot in cluster: "a registry that is read from a snapshot is back at the first feature level"
+    snapshot_files_deleted_early in cluster: "a snapshot file is deleted before the journal record that drops it is durable"
+    snapshot_files_not_synced in cluster: "the journal lists a snapshot file that is not durable"
+    downloaded_files_not_synced in cluster: "a follower acknowledges a snapshot whose files are not durable"
+    progress_overtakes_events in cluster: "a watch reports progress before the events up to that revision"
+    past_reads_miss_the_next_change in cluster: "a read at a past revision sees the change of the revision after it"
 }
 
 quorate_machine::retired_bugs! {

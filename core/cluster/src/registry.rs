@@ -12,7 +12,8 @@
 //!
 //! **Time.** Each entry carries the log clock as computed by its leader, and the registry advances
 //! its clock to that value if it is later. A lease expires at the first entry at or after its
-//! deadline that does not renew it. The only other way to end a lease is to revoke it. (Gray and
+//! deadline that does not renew it, which from level 3 must be a beat, so that an expiry never shares
+//! a revision with a write. The only other way to end a lease is to revoke it. (Gray and
 //! Cheriton, *Leases* (1989): "a lease is a contract that gives its holder specified rights over
 //! property for a limited period of time". Their leases use physical time. These use the time in
 //! log entries, so that the clocks of two machines are never compared. [`cluster`](crate::cluster)
@@ -35,6 +36,9 @@
 //! checking tokens, and rejecting any writes on which the token has gone backwards": Kleppmann,
 //! *How to do distributed locking* (2016).)
 //!
+//! **History.** From feature level 3, superseded values are retained too, so that any range can be
+//! read at any retained revision: see [`kv`].
+//!
 //! **Limits.** Every resource is bounded by a constant of this module, and every node rejects the
 //! same commands beyond it. The limits and the set of commands depend on the registry's feature
 //! [`Level`].
@@ -51,6 +55,7 @@ use crate::log::Members;
 mod command;
 mod history;
 mod keys;
+pub mod kv;
 mod leases;
 mod level;
 mod names;
@@ -58,6 +63,7 @@ mod query;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 pub use command::{
     Act, Change, Command, Compare, Fence, Op, Origin, Proposal, Refusal, Relation, Subject, Target,
@@ -75,10 +81,13 @@ pub use query::{
     Candidate, Holder, Item, LeaseView, NameView, Outcome, Query, Reply, SteppingDown,
 };
 pub use snapshot::SnapshotError;
+pub(crate) use snapshot::blocks;
+pub(crate) use snapshot::records::RecordLoader;
+use versions::Versions;
 
-/// Maximum number of revisions whose changes are retained for watches.
+/// Maximum number of revisions whose changes are retained for watches, below level 3.
 pub const MAX_HISTORY: usize = 8_192;
-/// Maximum total size of the keys and values in the retained changes, in bytes.
+/// Maximum total size of the keys and values in the retained changes, in bytes, below level 3.
 pub const MAX_HISTORY_BYTES: u64 = 16 << 20;
 /// Maximum number of items in one reply.
 pub const MAX_ITEMS: usize = 4_096;
@@ -95,6 +104,8 @@ pub struct Registry {
     /// Lease expirations and step-down deadlines, ordered by log clock time.
     timers: CowMap<(u64, Timer), ()>,
     history: History,
+    /// The superseded values of the revisions in `history`. Empty below level 3.
+    versions: Versions,
     /// Learners to be promoted to voter once they have caught up.
     aspirants: BTreeSet<NodeId>,
     level: Level,
@@ -106,7 +117,13 @@ struct ApplyContext {
     changes: Vec<Change>,
     /// Locks that need a new holder, each with the preferred node, if any.
     vacant: BTreeMap<Bytes, Option<NodeId>>,
+    /// Whether the requester is on this node, and so needs the values that a command reads.
+    is_local: bool,
+    executed: Option<Executed>,
 }
+
+/// The result of a [`Command::Kv`].
+pub type Executed = Result<kv::Reply, kv::Error>;
 
 impl Registry {
     /// Applies the entry at `index`, which must follow the previous one, and returns the result for
@@ -117,14 +134,32 @@ impl Registry {
     /// The command is rejected. Nothing has changed except the clock and the expirations that it
     /// causes.
     pub fn apply(&mut self, index: u64, proposal: &Proposal) -> Result<Reply, Refusal> {
+        self.apply_in(&mut ApplyContext::default(), index, proposal)
+    }
+
+    /// Like [`apply`](Self::apply), but returns the result of a [`Command::Kv`], and `None` for any
+    /// other entry.
+    pub fn execute(&mut self, index: u64, proposal: &Proposal) -> Option<Executed> {
+        let mut turn = ApplyContext { is_local: true, ..ApplyContext::default() };
+        let _ = self.apply_in(&mut turn, index, proposal);
+        turn.executed
+    }
+
+    fn apply_in(
+        &mut self,
+        turn: &mut ApplyContext,
+        index: u64,
+        proposal: &Proposal,
+    ) -> Result<Reply, Refusal> {
         debug_assert!(index > self.revision, "entries are applied in order");
         self.revision = index;
         self.clock_ms = self.clock_ms.max(proposal.at_ms);
-        let mut turn = ApplyContext::default();
         if let Act::Beat { renewals } = &proposal.act {
             renewals.iter().for_each(|lease| self.renew(*lease));
         }
-        self.expire(&mut turn);
+        if !self.has_versions() || matches!(proposal.act, Act::Beat { .. }) {
+            self.expire(turn);
+        }
         let done = Ok(Reply::Done { revision: index });
         let result = match &proposal.act {
             Act::Beat { .. } => done,
@@ -132,11 +167,17 @@ impl Registry {
                 self.aspirants.insert(*node);
                 done
             }
-            Act::Command(command) => self.command(&mut turn, command),
+            Act::Command(command) => self.command(turn, command),
         };
         bug!(refusals_end_the_entry_early => if let Err(refusal) = &result { return Err(*refusal) });
-        self.fill_vacancies(&mut turn);
-        self.history.push(index, turn.changes);
+        self.fill_vacancies(turn);
+        let changes = core::mem::take(&mut turn.changes);
+        if self.has_versions() {
+            self.append_history(index, changes);
+            self.trim_history();
+        } else {
+            self.history.push(index, changes);
+        }
         // Whether a campaign won the lock is known only now, after the grants.
         match (&proposal.act, result) {
             (Act::Command(Command::Campaign { name, lease, .. }), Ok(_)) => {
@@ -161,6 +202,10 @@ impl Registry {
     /// Applies an entry that raises the feature level. The level never decreases.
     pub fn raise(&mut self, index: u64, level: Level) {
         self.pass(index);
+        if level >= Level::V3 && !self.has_versions() {
+            // Earlier changes have no previous values. A watch that has seen them all continues.
+            self.history = History::from(self.history.after_last_change());
+        }
         self.level = self.level.max(level);
     }
 
@@ -168,6 +213,9 @@ impl Registry {
     /// "compacted".
     pub fn clear_history(&mut self) {
         self.history = History::from(self.revision + 1);
+        if self.has_versions() {
+            self.versions = Versions::empty_from(self.revision, self.versions.quota);
+        }
     }
 
     /// The feature level in force.
@@ -177,7 +225,16 @@ impl Registry {
     }
 
     fn limits(&self) -> Limits {
-        self.level.limits()
+        let limits = self.level.limits();
+        if self.has_versions() {
+            Limits { bytes: self.versions.quota.bytes, ..limits }
+        } else {
+            limits
+        }
+    }
+
+    fn has_versions(&self) -> bool {
+        self.level >= Level::V3
     }
 
     fn command(&mut self, turn: &mut ApplyContext, command: &Command) -> Result<Reply, Refusal> {
@@ -198,7 +255,7 @@ impl Registry {
                 self.check_fence(fence.as_ref())?;
                 self.txn(turn, compare, then, otherwise)
             }
-            Command::Grant { ttl_ms, node } => self.grant_lease(*ttl_ms, *node),
+            Command::Grant { ttl_ms, node } => self.grant_lease(self.revision, *ttl_ms, *node),
             Command::Revoke { lease } => self.revoke(turn, *lease),
             Command::Campaign { name, lease, priority, value } => {
                 self.campaign(turn, name, *lease, *priority, value)
@@ -206,6 +263,10 @@ impl Registry {
             Command::Withdraw { name, lease } => self.withdraw(name, *lease),
             Command::Release { name, token } => self.release(turn, name, *token),
             Command::StepDown { name, to } => self.step_down(turn, name, *to),
+            Command::Kv(command) => {
+                turn.executed = Some(self.execute_kv(turn, command));
+                Ok(Reply::Done { revision: self.revision })
+            }
         }
     }
 
@@ -248,11 +309,12 @@ impl Registry {
         self.clock_ms
     }
 
-    /// Returns the log clock time of the next lease expiration or step-down deadline, in
-    /// milliseconds.
+    /// Returns the log clock time of the next lease expiration, step-down deadline or trimming of
+    /// the history, in milliseconds.
     #[must_use]
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.timers.first_key_value().map(|((deadline_ms, _), ())| *deadline_ms)
+        let timer = self.timers.first_key_value().map(|((deadline_ms, _), ())| *deadline_ms);
+        timer.into_iter().chain(self.next_trim_ms()).min()
     }
 
     /// Returns the learners to be promoted to voter once they have caught up.
@@ -274,7 +336,7 @@ impl Registry {
     /// Returns the oldest revision from which all changes are still available.
     #[must_use]
     pub fn oldest(&self) -> u64 {
-        self.history.oldest()
+        self.history.oldest().max(self.versions.compacted)
     }
 
     /// Returns the number of keys, and the total size in bytes of keys, lock names and values.
@@ -310,7 +372,8 @@ impl Registry {
         self.validate_keys()?;
         self.validate_leases()?;
         self.validate_names()?;
-        self.history.validate(self.revision)
+        self.history.validate(self.revision)?;
+        self.validate_versions()
     }
 }
 

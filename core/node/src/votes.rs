@@ -14,9 +14,14 @@ use super::{Node, PARTING_MS, Step};
 
 /// The handshake bit that advertises each feature level above the first, in ascending order.
 const LEVEL_BITS: [(Level, u64); Level::LATEST.number() as usize - 1] =
-    [(Level::V2, feature::CLUSTER_LEVEL_2)];
+    [(Level::V2, feature::CLUSTER_LEVEL_2), (Level::V3, feature::CLUSTER_LEVEL_3)];
 
 impl Node {
+    /// See [`Cluster::attach_snapshot_disk`](cluster::Cluster::attach_snapshot_disk).
+    pub fn attach_snapshot_disk(&mut self, disk: &mut dyn cluster::files::SnapshotDisk) {
+        self.children.cluster.attach_snapshot_disk(disk, cluster::files::PIECE_BYTES);
+    }
+
     /// Notifies the cluster of a new link, and of the feature level that the peer advertised in its
     /// handshake.
     pub(super) fn cluster_link_opened(&mut self, step: &mut Step<'_>, peer: NodeId) {

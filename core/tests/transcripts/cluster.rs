@@ -42,6 +42,7 @@ impl Formatter {
             Body::Removed { at } => format!("you were removed at {at}"),
             Body::Elsewhere => "I am in another cluster".to_owned(),
             Body::Call => "can you join my cluster?".to_owned(),
+            Body::Files(message) => format!("{message:?}"),
         })
     }
 
@@ -150,6 +151,7 @@ impl Formatter {
                 format!("lease {lease} withdraws from {}", text(name))
             }
             Command::Release { name, token } => format!("release {}#{token}", text(name)),
+            Command::Kv(command) => format!("{command:?}"),
             Command::StepDown { name, .. } => {
                 format!("ask the holder of {} to step down", text(name))
             }
@@ -232,6 +234,9 @@ impl Formatter {
             Event::Watched { .. }
             | Event::HealthChanged(_)
             | Event::Encode { .. }
+            | Event::FileJob(_)
+            | Event::Applied(_)
+            | Event::Executed { .. }
             | Event::Covered => return None,
         })
     }

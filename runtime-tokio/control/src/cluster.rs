@@ -10,7 +10,7 @@ use quorate_core::membership::State;
 use quorate_core::registry;
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, Compare, Error, Happened, Item, List, Op, Outcome, Page, Query, Read,
-    Refusal, Relation, Request, Seat, Subject, WatchEnd, WatchUpdate,
+    Refusal, Relation, Request, Seat, Subject, WatchEnd, WatchUpdate, kv,
 };
 
 use super::audit;
@@ -24,7 +24,9 @@ use super::protocol::{Blob, Code, Failure, Reply};
 use super::refusals::{failure, recovery_warning};
 use super::token::is_reserved;
 
+pub(crate) mod capacity;
 mod leadership;
+mod ranges;
 pub mod split;
 mod upgrade;
 
@@ -83,6 +85,15 @@ pub(super) async fn stream(
             stream.keys(list, most, read.into(), Answer::Item).await.map(drop)
         }
         Ask::Watch { target, from } => stream.watch(target, from).await,
+        Ask::Range { select, read } => {
+            ranges::select(&stream.cluster, stream.me, select, read, replies).await
+        }
+        Ask::DeleteRange { keys, previous, fence } => {
+            ranges::delete(&stream.cluster, stream.me, (keys, previous, fence), replies).await
+        }
+        Ask::WatchRange { keys, from } => {
+            ranges::watch(&stream.cluster, stream.me, keys, from, replies).await
+        }
         other => stream.send(execute_checked(hosted, timeout, other).await?).await,
     }
 }
@@ -102,7 +113,7 @@ async fn execute_checked(
         joining.wait_after_start().await;
         // A node that is still joining may found a cluster only if no seed can have one.
         let is_blocked = match request {
-            Ask::Init => !joining.may_found_cluster(),
+            Ask::Init | Ask::InitAbove { .. } => !joining.may_found_cluster(),
             _ => joining.is_alone(),
         };
         if is_blocked && let Some(progress) = joining.progress() {
@@ -199,6 +210,21 @@ async fn execute_unchecked(
             let holder = cluster.wait_for_leader(name.0, timeout).await.map_err(failed)?;
             Ok(Answer::Leader(holder.into()))
         }
+        Ask::Compact { revision } => {
+            ranges::execute(&cluster, me, kv::Command::Compact(revision)).await
+        }
+        Ask::GrantId { lease, ttl_ms } => {
+            ranges::execute(&cluster, me, kv::Command::Grant { lease, ttl_ms, node: me }).await?;
+            Ok(Answer::Granted { lease, ttl_ms })
+        }
+        Ask::Import { items, deleted } => {
+            let items = items.into_iter().map(Item::from).collect();
+            let deleted = deleted.into_iter().map(|key| key.0.into()).collect();
+            ranges::execute(&cluster, me, kv::Command::Import { items, deleted }).await
+        }
+        Ask::RevokeChosen => ranges::revoke_chosen(&cluster).await.map_err(failed),
+        Ask::Limits(limits) => ranges::limits(&cluster, me, limits).await,
+        Ask::InitAbove { revision } => ranges::init_above(&cluster, me, revision).await,
         other => {
             let reply = cluster.request(request(other)).await.map_err(failed)?;
             to_answer(&subject, reply)
@@ -217,6 +243,8 @@ async fn status(hosted: &Hosted) -> Result<ClusterDoc, ClusterError> {
     doc.foreign_peers =
         cluster.foreign_peers().await?.iter().map(|peer| peer.node.to_string()).collect();
     doc.split = split::describe(hosted).await;
+    doc.usage = cluster.usage().await?.map(Into::into);
+    doc.etcd = hosted.etcd.report();
     Ok(doc)
 }
 
@@ -270,7 +298,16 @@ fn request(request: Ask) -> Request {
         | Ask::Cas { .. }
         | Ask::Watch { .. }
         | Ask::StepDown { .. }
-        | Ask::WaitLeader { .. } => {
+        | Ask::WaitLeader { .. }
+        | Ask::Range { .. }
+        | Ask::DeleteRange { .. }
+        | Ask::WatchRange { .. }
+        | Ask::Compact { .. }
+        | Ask::Limits(_)
+        | Ask::RevokeChosen
+        | Ask::GrantId { .. }
+        | Ask::InitAbove { .. }
+        | Ask::Import { .. } => {
             unreachable!("this request does not map to a single registry request")
         }
     })

@@ -71,6 +71,7 @@ pub(super) async fn examine(
     if hosted.running && status.in_cluster {
         checks.extend(crate::cluster::examine(hosted).await);
         checks.push(crate::cluster::split::examine(hosted).await);
+        checks.extend(crate::cluster::capacity::examine(hosted).await);
         checks.extend(app::examine(hosted).await);
         checks.extend(zone::examine(hosted).await);
     }

@@ -2,6 +2,8 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use quorate_app_host::Apps;
 use quorate_app_host::events::Events;
@@ -16,6 +18,7 @@ use tokio::sync::mpsc;
 
 use super::backup_state::Backups;
 use super::joining_state::Joining;
+use super::protocol::ranges::EtcdDoc;
 use super::protocol::{Code, Failure, Reply};
 
 /// Maximum number of replies queued for a client.
@@ -53,6 +56,30 @@ pub struct Hosted {
     pub closed: Option<String>,
     /// The node's Merkle trees. All handles that serve proofs or status must share them.
     pub provers: Provers,
+    /// What the listener for etcd clients reports, if the node has one.
+    pub etcd: Arc<EtcdStats>,
+}
+
+/// The address and counters of a node's listener for etcd clients.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct EtcdStats {
+    /// Set once the listener is open.
+    pub url: OnceLock<String>,
+    pub connections: AtomicU64,
+    pub watches: AtomicU64,
+    pub calls: AtomicU64,
+    pub failures: AtomicU64,
+}
+
+impl EtcdStats {
+    /// Returns the current figures, or `None` if there is no listener.
+    pub fn report(&self) -> Option<EtcdDoc> {
+        let all = [&self.connections, &self.watches, &self.calls, &self.failures];
+        let [connections, watches, calls, failures] =
+            all.map(|count| count.load(Ordering::Relaxed));
+        Some(EtcdDoc { url: self.url.get()?.clone(), connections, watches, calls, failures })
+    }
 }
 
 impl Hosted {
@@ -75,6 +102,7 @@ impl Hosted {
             first,
             closed: None,
             provers: Provers::default(),
+            etcd: Arc::default(),
         }
     }
 

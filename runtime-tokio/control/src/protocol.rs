@@ -20,6 +20,7 @@ pub mod key;
 pub mod mirror;
 pub mod proof;
 pub mod properties;
+pub mod ranges;
 pub mod rollout;
 pub mod service;
 pub mod snapshot;

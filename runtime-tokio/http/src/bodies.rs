@@ -1,6 +1,7 @@
 //! The request bodies of commands. Their comments are the descriptions in the OpenAPI document.
 
-use quorate_control::protocol::cluster::SeatDoc;
+use quorate_control::protocol::cluster::{FenceDoc, ReadDoc, SeatDoc};
+use quorate_control::protocol::ranges::{KeysDoc, SelectDoc};
 use quorate_control::protocol::store::NewcomersDoc;
 use quorate_control::protocol::token::Rate;
 use quorate_control::protocol::{Blob, ValueDoc};
@@ -260,4 +261,37 @@ pub(super) struct WhichMirror {
 pub(super) struct WhichVersion {
     /// The latest by default.
     pub(super) version: Option<String>,
+}
+
+/// A read of a range of registry keys: 1,000 by default, and at most 10,000.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RangeRead {
+    #[serde(default)]
+    pub(super) select: SelectDoc,
+    pub(super) read: Option<ReadDoc>,
+}
+
+/// A range of registry keys to delete.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RangeDeletion {
+    pub(super) keys: KeysDoc,
+    pub(super) fence: Option<FenceDoc>,
+}
+
+/// The oldest revision to keep.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Compaction {
+    pub(super) revision: u64,
+}
+
+/// A lease with a chosen id.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ChosenLease {
+    /// The id, above 2^63.
+    pub(super) lease: u64,
+    pub(super) ttl_ms: u64,
 }

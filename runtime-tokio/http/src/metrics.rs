@@ -8,6 +8,7 @@ mod mounts;
 mod node_keys;
 mod proofs;
 mod protocols;
+mod registry;
 mod rollouts;
 
 use std::fs;
@@ -71,6 +72,7 @@ pub(super) async fn metrics(
         feature_level(&mut out, &state, cluster.cluster.is_some()).await;
     }
     proofs::export(&mut out, &state).await;
+    registry::export(&mut out, &state).await;
     node_keys::export(&mut out, &state).await;
     mounts::export(&mut out, &state).await;
     mirrors::export(&mut out, &state).await;

@@ -14,7 +14,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use quorate_core::apps::record::APPS;
-use quorate_core::registry::MAX_VALUE_BYTES;
+use quorate_core::registry::kv::MAX_VALUE_BYTES;
 use quorate_runtime_tokio::node::cluster::List;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -13,6 +13,7 @@ use quorate_control::protocol::mirror::{
     self, EvictionDoc, GoingDoc, HeldDoc, MirrorAnswer, MirrorDoc, SideDoc,
 };
 use quorate_control::protocol::proof::{ProofDoc, RootDoc};
+use quorate_control::protocol::ranges::{LimitsDoc, UsageDoc};
 use quorate_control::protocol::rollout::{ReportDoc, RolloutAnswer, RolloutDoc};
 use quorate_control::protocol::service::{InstanceDoc, ServiceAnswer};
 use quorate_control::protocol::store::{PlanDoc, StoreAnswer, StoreDoc};
@@ -176,6 +177,11 @@ impl Schemas {
             "addMember" => self.of::<bodies::NewMember>(),
             "recoverCluster" => self.of::<bodies::Recovery>(),
             "stepDown" => self.of::<bodies::StepDown>(),
+            "readRegistryRange" => self.of::<bodies::RangeRead>(),
+            "deleteRegistryRange" => self.of::<bodies::RangeDeletion>(),
+            "compactRegistry" => self.of::<bodies::Compaction>(),
+            "grantChosenLease" => self.of::<bodies::ChosenLease>(),
+            "setRegistryLimits" => self.of::<LimitsDoc>(),
             "restoreApp" => self.of::<bodies::Restore>(),
             "labelNode" => self.of::<bodies::Labels>(),
             "setNodeWindow" => self.of::<bodies::Maintenance>(),
@@ -250,9 +256,14 @@ impl Schemas {
             "deleteRegistryKey" => self.variant::<Answer>("deleted"),
             "listRegistryKeys" => self.of::<registry::Page>(),
             "txn" => self.variant::<Answer>("txn"),
-            "grantLease" => self.variant::<Answer>("granted"),
+            "grantLease" | "grantChosenLease" => self.variant::<Answer>("granted"),
+            "readRegistryRange" => {
+                list(json!({ "anyOf": [self.of::<KeyDoc>(), self.variant::<Answer>("range")] }))
+            }
+            "deleteRegistryRange" => self.variant::<Answer>("deleted_range"),
+            "registryLimits" | "setRegistryLimits" => self.of::<UsageDoc>(),
             "keepLeaseAlive" => self.variant::<Answer>("renewed"),
-            "revokeLease" | "resign" => self.variant::<Answer>("done"),
+            "revokeLease" | "resign" | "compactRegistry" => self.variant::<Answer>("done"),
             "holder" => self.variant::<Answer>("name"),
             "campaign" => self.variant::<Answer>("held"),
             "stepDown" => self.variant::<Answer>("stepped_down"),

@@ -10,6 +10,7 @@ mod mirrors;
 mod monitoring;
 mod node_keys;
 mod proofs;
+mod ranges;
 mod registry;
 mod rollouts;
 mod services;
@@ -69,6 +70,7 @@ pub(super) fn routes() -> impl Iterator<Item = &'static Route> {
         proofs::ROUTES,
         node_keys::ROUTES,
         registry::ROUTES,
+        ranges::ROUTES,
         services::ROUTES,
         apps::ROUTES,
         zones::ROUTES,

@@ -3,4 +3,5 @@
 pub(crate) mod files;
 pub mod journal;
 pub mod open_files;
+pub(crate) mod snapshot_files;
 pub mod storage;

@@ -102,6 +102,15 @@ pub trait Edge: Send + 'static {
         None
     }
 
+    /// Called once all records are restored into `machine`, before it starts. It may block.
+    fn restored(&mut self, machine: &mut Self::Machine) {
+        let _ = machine;
+    }
+
+    /// Called when the host stops. It then waits for the edge's [jobs](Actions::work), so long ones
+    /// should be cancelled.
+    fn stopping(&mut self) {}
+
     /// Reports a corrupt stored record. During restore this refers to the tail of the log, which
     /// was truncated there. Later it refers to a read that returned `None`.
     fn corrupted(&mut self, report: Corrupted) {
@@ -203,7 +212,8 @@ impl<M: Machine> Actions<'_, M> {
         self.queue.push(Action::Read { positions, then });
     }
 
-    /// Runs `work` on a separate thread and sends the resulting command to the state machine.
+    /// Runs `work` on a separate thread and sends the resulting command to the state machine. Jobs
+    /// may finish in any order.
     pub fn work(&mut self, work: impl FnOnce() -> M::Command + Send + 'static) {
         self.queue.push(Action::Work(Box::new(work)));
     }

@@ -21,9 +21,10 @@ pub(crate) mod restore;
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::future::pending;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_core::machine::{Cx, Input, Machine, WallTime, earliest};
@@ -334,7 +335,8 @@ where
         self.arrivals.close();
         while self.arrivals.try_recv().is_ok() {}
         self.tasks.finish().await;
-        // The results of running jobs are no longer needed, but the jobs cannot be cancelled.
+        // The results of running jobs are no longer needed, but their threads must end.
+        self.outbox.edge.stopping();
         while !self.outbox.jobs.is_empty() {
             next_job_result(&mut self.outbox.jobs).await;
         }
@@ -563,14 +565,19 @@ where
     }
 }
 
-/// Waits for the oldest background job and returns its result. A panic in the job propagates to the
-/// host.
-async fn next_job_result<T>(works: &mut VecDeque<JoinHandle<T>>) -> T {
-    let Some(oldest) = works.front_mut() else { return pending().await };
-    let done =
-        oldest.await.unwrap_or_else(|error| panic!("a background job of the edge failed: {error}"));
-    works.pop_front();
-    done
+/// Waits for any background job and returns its result. A panic in the job propagates to the host.
+async fn next_job_result<T>(jobs: &mut VecDeque<JoinHandle<T>>) -> T {
+    let any = poll_fn(|cx| {
+        let finished =
+            jobs.iter_mut().enumerate().find_map(|(at, job)| match Pin::new(job).poll(cx) {
+                Poll::Ready(result) => Some((at, result)),
+                Poll::Pending => None,
+            });
+        finished.map_or(Poll::Pending, Poll::Ready)
+    });
+    let (at, result) = any.await;
+    jobs.remove(at);
+    result.unwrap_or_else(|error| panic!("a background job of the edge failed: {error}"))
 }
 
 impl<E: Edge, N: Net, C> fmt::Debug for Host<E, N, C> {

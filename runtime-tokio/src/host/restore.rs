@@ -34,6 +34,7 @@ pub(crate) fn restore<E: Edge, C: Codec<E::Machine>>(
         return Err(StorageError::Misplaced { log, read }.into());
     }
     journal.map_or(Ok(()), |journal| replay_journal(journal, codec, machine, edge))?;
+    edge.restored(machine);
     Ok(images)
 }
 

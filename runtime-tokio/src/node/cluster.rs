@@ -34,6 +34,7 @@ use crate::host::handle::{Handle, Stopped};
 use crate::trace::{self, Span};
 
 mod backup;
+mod ranges;
 mod survey;
 mod upgrade;
 
@@ -44,10 +45,12 @@ pub use quorate_core::cluster::{
     Reach, Read, Request, Role, Seat, State as RegistrySnapshot, Status, SuspensionState, WatchEnd,
     WatchUpdate, first_revision_after_restore,
 };
+pub use quorate_core::registry::kv;
 pub use quorate_core::registry::{
     Candidate, Change as Happened, Compare, Fence, Holder, Item, LeaseView, NameView, Op, Outcome,
     Query, Refusal, Relation, Subject, Target,
 };
+pub use ranges::{KvError, RangeWatch, Replica, Usage};
 pub use upgrade::UpgradeError;
 
 /// Default timeout of a request.

@@ -25,6 +25,7 @@ use super::codec::NodeCodec;
 use super::data_dir::OldJournal;
 use super::progress::Progress;
 use super::requests::{self, FollowUp, Requests};
+use crate::disk::snapshot_files::SnapshotFiles;
 use crate::disk::storage::Corrupted;
 use crate::host::edge::{Actions, Edge, Recall, SnapshotWriter};
 use crate::host::observer::Observer;
@@ -110,6 +111,7 @@ pub struct NodeEdge {
     requests: Requests,
     /// Whether the journal may have been rolled back.
     old_journal: OldJournal,
+    snapshot_files: SnapshotFiles,
     /// Whether the record log was rolled back or is corrupt.
     suspect: Arc<watch::Sender<bool>>,
     /// Whether a peer has returned an entry of this node that was missing from its trusted log.
@@ -136,7 +138,8 @@ impl NodeEdge {
     ) -> NodeEdge {
         let contents = BlobReaders { shelf, ..BlobReaders::default() };
         let traces = trace::tracer().map(|tracer| Box::new(Traces::new(tracer)));
-        NodeEdge { old_journal, suspect, contents, traces, ..NodeEdge::default() }
+        let snapshot_files = SnapshotFiles::new(old_journal.journal_dir());
+        NodeEdge { old_journal, snapshot_files, suspect, contents, traces, ..NodeEdge::default() }
     }
 
     /// Makes the edge report replay progress for a log of `records` records.
@@ -361,6 +364,10 @@ impl NodeEdge {
             traces.on_cluster_event(&event);
         }
         match event {
+            cluster::Event::FileJob(job) => {
+                let mut files = self.snapshot_files.clone();
+                return actions.work(move || Command::Cluster(job.run(&mut files)));
+            }
             cluster::Event::StandsAside => self.set_journal_outdated(true),
             cluster::Event::TakesPart => self.set_journal_outdated(false),
             _ => {}
@@ -488,6 +495,17 @@ impl Edge for NodeEdge {
         Some(next)
     }
 
+    fn restored(&mut self, machine: &mut Node) {
+        if self.snapshot_files.is_persistent() {
+            machine.attach_snapshot_disk(&mut self.snapshot_files);
+        }
+    }
+
+    fn stopping(&mut self) {
+        self.snapshot_files.cancel();
+        self.requests.close_replica();
+    }
+
     fn admits(&mut self, peer: NodeId) -> bool {
         !self.blocked.contains(&peer)
     }
@@ -550,6 +568,7 @@ fn log_cluster_event(event: &cluster::Event) {
         Event::Halted(error) => {
             warn!(%error, "the cluster's state was written by an incompatible version: this node is not participating");
         }
+        Event::Unsupported(reason @ cluster::Halt::SnapshotFiles) => warn!("{reason}"),
         Event::Unsupported(reason) => {
             warn!(
                 "{reason}: this node will not participate in its cluster until it is upgraded and restarted"
@@ -560,7 +579,13 @@ fn log_cluster_event(event: &cluster::Event) {
              in its cluster until it is removed and added again, or the operator trusts the disk"
         ),
         Event::TakesPart => info!("this node is participating in its cluster again"),
-        Event::Answer { .. } | Event::Watched { .. } | Event::Encode { .. } | Event::Covered => {}
+        Event::Answer { .. }
+        | Event::Watched { .. }
+        | Event::Encode { .. }
+        | Event::Covered
+        | Event::FileJob(_)
+        | Event::Applied(_)
+        | Event::Executed { .. } => {}
     }
 }
 

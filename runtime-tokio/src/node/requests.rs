@@ -4,15 +4,16 @@
 //! one journal entry and one message.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use quorate_core::cluster::ClusterId;
 use quorate_core::cluster::{
-    ClientRequest, Command, Error, Event, Health, InitialState, Record, Request, WINDOW,
+    ClientRequest, Command, Error, Event, Health, InitialState, Record, Request, State, WINDOW,
     WatchUpdate,
 };
 use quorate_core::log::Ballot;
 use quorate_core::machine::NodeId;
-use quorate_core::registry::{Reply, Target};
+use quorate_core::registry::{Executed, Reply, Target};
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Capacity of a watcher's update queue: the state machine's window, plus space for control
@@ -43,6 +44,10 @@ pub(super) struct Requests {
     answers: BTreeMap<u64, ReplySender>,
     watches: BTreeMap<u64, mpsc::Sender<WatchUpdate>>,
     life: watch::Sender<ClusterView>,
+    /// The callers that wait for the result of a level 3 command.
+    executions: BTreeMap<u64, oneshot::Sender<Result<Executed, Error>>>,
+    /// The latest copy of the registry, once a caller has asked for it.
+    replica: Option<watch::Sender<Option<Arc<State>>>>,
     /// Journal position of the latest record that supersedes all earlier ones. The journal is
     /// trimmed to it on `Event::Covered`.
     trim_before: Option<u64>,
@@ -58,6 +63,8 @@ impl Default for Requests {
             answers: BTreeMap::new(),
             watches: BTreeMap::new(),
             life: watch::Sender::new(life),
+            executions: BTreeMap::new(),
+            replica: None,
             trim_before: None,
         }
     }
@@ -95,6 +102,28 @@ impl Requests {
         self.answers.insert(ticket, answer);
         self.gathered.push(ClientRequest { ticket, timeout_ms, request });
         ticket
+    }
+
+    /// Like [`enqueue`](Self::enqueue), for a level 3 command.
+    pub(super) fn enqueue_execution(
+        &mut self,
+        request: Request,
+        timeout_ms: u64,
+        answer: oneshot::Sender<Result<Executed, Error>>,
+    ) -> u64 {
+        let ticket = self.ticket();
+        self.executions.insert(ticket, answer);
+        self.gathered.push(ClientRequest { ticket, timeout_ms, request });
+        ticket
+    }
+
+    /// Subscribes to copies of the registry. The machine makes them after [`Command::Publish`].
+    pub(super) fn replica(&mut self) -> watch::Receiver<Option<Arc<State>>> {
+        self.replica.get_or_insert_with(|| watch::Sender::new(None)).subscribe()
+    }
+
+    pub(super) fn close_replica(&mut self) {
+        self.replica.take().map(|replica| replica.send_replace(None));
     }
 
     /// Takes the current batch of requests as one command, if there are any.
@@ -141,7 +170,16 @@ impl Requests {
                 if let Some(answer) = self.answers.remove(&ticket) {
                     // Ignore the error: the caller may have stopped waiting.
                     let _ = answer.send(result);
+                } else if let (Some(answer), Err(error)) = (self.executions.remove(&ticket), result)
+                {
+                    let _ = answer.send(Err(error));
                 }
+            }
+            Event::Executed { ticket, result } => {
+                drop(self.executions.remove(&ticket)?.send(Ok(*result)))
+            }
+            Event::Applied(state) => {
+                drop(self.replica.as_ref()?.send_replace(state.map(Arc::from)))
             }
             Event::Watched { watch, update } => {
                 // The state machine's window prevents a full queue, so an error means that the
@@ -159,12 +197,13 @@ impl Requests {
             Event::Joined(cluster) => self.update_view(|life| life.cluster = Some(cluster)),
             Event::Left(_) => self.update_view(|life| life.cluster = None),
             // Callers learn of these states from the errors of their requests. The edge handles
-            // `Encode`.
+            // `Encode` and `FileJob`.
             Event::Halted(_)
             | Event::Unsupported(_)
             | Event::StandsAside
             | Event::TakesPart
-            | Event::Encode { .. } => {}
+            | Event::Encode { .. }
+            | Event::FileJob(_) => {}
         }
         None
     }

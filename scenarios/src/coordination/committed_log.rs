@@ -313,7 +313,7 @@ fn is_clients(command: &Command) -> bool {
         Command::Txn { then, .. } => then.first().is_none_or(|op| match op {
             Op::Put { key: of, .. } | Op::Delete { key: of } | Op::Get { key: of } => key(of),
         }),
-        Command::Grant { .. } | Command::Revoke { .. } => false,
+        Command::Grant { .. } | Command::Revoke { .. } | Command::Kv(_) => false,
         Command::Campaign { name, .. }
         | Command::Withdraw { name, .. }
         | Command::Release { name, .. }

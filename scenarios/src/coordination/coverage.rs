@@ -58,6 +58,9 @@ marks! {
         // `cluster_restore` and `cluster_upgrade` reach these.
         Command::Restore { .. } => "asked: restore",
         Command::PeerLevel { .. } => "asked: peer level",
+        // `cluster_ranges` reaches these.
+        Command::FileJobDone(_) => "asked: file job done",
+        Command::Publish => "asked: publish",
     }
     /// Returns the coverage mark of an event.
     said(Event) in SAID {
@@ -80,6 +83,11 @@ marks! {
         Event::Halted(SnapshotError::Version(_)) => "halted by a later version",
         Event::Halted(SnapshotError::Malformed) => "halted by damage",
         Event::Unsupported(_) => "halted by an entry",
+        ;
+        // `cluster_ranges` reaches these.
+        Event::FileJob(_) => "said: file job",
+        Event::Applied(_) => "said: applied",
+        Event::Executed { .. } => "said: executed",
     }
     /// Returns the coverage mark of the reason for losing a lock.
     lost(Loss) in LOST {

@@ -279,7 +279,11 @@ impl ClusterChecker {
             Event::Halted(_) | Event::Unsupported(_) => {
                 !std::mem::replace(&mut self.is_halted, true)
             }
-            Event::Watched { .. } | Event::Encode { .. } => true,
+            Event::Watched { .. }
+            | Event::Encode { .. }
+            | Event::FileJob(_)
+            | Event::Applied(_)
+            | Event::Executed { .. } => true,
         };
         self.holds(news, || format!("an event must report a change, and a request must not time out early: found {event:?}"));
     }

@@ -52,6 +52,8 @@ pub(crate) struct Upgrade {
     old: [bool; NODES],
     ran_new: [bool; NODES],
     seats: [Seat; NODES],
+    /// The level to which the operator raises the cluster.
+    target: Level,
     /// The last node is not added before this time.
     late: SimTime,
     tickets: u64,
@@ -124,8 +126,11 @@ impl Upgrade {
                 "an old version must halt before the entry that raises the feature level, but it applied that entry",
             ),
             Some(index) if revision >= index => {
-                let is_retained = level == 2 && cluster.registry().level() == Level::V2;
-                is_retained.then_some(()).ok_or("a node must retain a raised feature level: expected level 2, found a different one")
+                let is_retained =
+                    level == self.target.number() && cluster.registry().level() == self.target;
+                is_retained
+                    .then_some(())
+                    .ok_or("a node must retain a raised feature level: it is at another one")
             }
             None | Some(_) => Ok(()),
         }
@@ -158,7 +163,7 @@ impl System for Upgrade {
             Op::Install { old } => self.old[node] = old,
             // An old version has no such command.
             Op::Raise if cx.view().machine(node).is_none_or(|it| it.is_old) => {}
-            Op::Raise => self.ask(Request::Upgrade { level: Level::LATEST.number() }, cx),
+            Op::Raise => self.ask(Request::Upgrade { level: self.target.number() }, cx),
         }
     }
 
@@ -231,9 +236,9 @@ impl System for Upgrade {
                 Role::Witness => cluster.registry().revision() == first.revision(),
                 _ => cluster.registry() == first,
             };
-            if !same || cluster.levels().cluster != Level::LATEST.number() {
+            if !same || cluster.levels().cluster != self.target.number() {
                 return Err(format!(
-                    "every node must end caught up and at the latest feature level: node {node} is not"
+                    "every node must end caught up and at the raised feature level: node {node} is not"
                 ));
             }
         }
@@ -285,6 +290,7 @@ fn cluster_upgrade(seed: u64) -> (Upgrade, Plan<Op>) {
         old,
         ran_new: [false; NODES],
         seats: [Seat::Voter, Seat::Voter, Seat::Voter, extra, last],
+        target: if seed % 4 < 2 { Level::V2 } else { Level::V3 },
         late: SimTime(secs(7) + rng.below(secs(6))),
         tickets: 0,
         requests: BTreeMap::new(),

@@ -18,6 +18,9 @@ marks! {
         Command::Withdraw { .. } => "withdraw",
         Command::Release { .. } => "release",
         Command::StepDown { .. } => "step down",
+        ;
+        // `cluster_ranges` reaches this.
+        Command::Kv(_) => "level 3 command",
     }
     step(Op) in STEPS {
         Op::Put { .. } => "put in a transaction",

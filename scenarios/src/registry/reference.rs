@@ -225,6 +225,7 @@ impl RegistryModel {
                 Ok(Reply::Done { revision })
             }
             Command::StepDown { name, to } => self.step_down(name, *to, turn),
+            Command::Kv(_) => Err(Refusal::Undecodable),
         }
     }
 

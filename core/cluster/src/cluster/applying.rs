@@ -7,11 +7,12 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_machine::Input;
 
+use super::message::files::{Manifest, SnapshotFile};
 use super::message::{Error, Event, Halt, Record, State};
 use super::proposals::{PendingProposal, ProposalKind};
 use super::{COMPACT_BYTES, Cluster, KEEP_BYTES, Step};
 use crate::log::{self, Ballot, Entry, Members, Payload, Snapshot};
-use crate::registry::{Level, Origin, Proposal, Refusal, Registry, Reply};
+use crate::registry::{Level, Origin, Proposal, Refusal, Registry, Reply, kv};
 
 /// State of the snapshot in progress. There is at most one at a time.
 ///
@@ -26,6 +27,27 @@ pub(super) enum Compacting {
     Marked { state: Registry, bytes: u64 },
     /// The host is encoding the state as of `index`.
     Encoding { ticket: u64, index: u64, bytes: u64 },
+    /// The snapshot is being written to files.
+    Files(Compaction),
+}
+
+/// A compaction into snapshot files.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub(super) struct Compaction {
+    /// The new snapshot's files.
+    pub(super) files: Vec<SnapshotFile>,
+    pub(super) status: FileStatus,
+    /// The size of the log entries that the files replace.
+    pub(super) replaced_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(super) enum FileStatus {
+    /// The last file is being written.
+    Writing,
+    Written,
+    /// A write has failed. The compaction starts again once more entries have followed.
+    Failed,
 }
 
 impl Cluster {
@@ -39,7 +61,13 @@ impl Cluster {
     }
 
     fn apply(&mut self, step: &mut Step<'_>, index: u64, ballot: Ballot, payload: &Payload) {
-        let (result, origin) = match apply(&mut self.registry, index, payload, self.supported) {
+        let applied = match payload {
+            Payload::Data(data) if self.level >= Level::V3.number() => {
+                self.execute(step, index, data)
+            }
+            _ => apply(&mut self.registry, index, payload, self.supported),
+        };
+        let (result, origin) = match applied {
             Ok(applied) => applied,
             Err(reason) => return self.halt(step, reason),
         };
@@ -60,6 +88,32 @@ impl Cluster {
         if ballot != self.applied {
             self.applied = ballot;
             self.supersede(step, ballot);
+        }
+    }
+
+    /// Applies a proposal that may be a local client's level 3 command.
+    fn execute(&mut self, step: &mut Step<'_>, index: u64, data: &[u8]) -> Result<Applied, Halt> {
+        let proposal = decode(data, self.registry.level()).ok_or(Halt::Entry(index))?;
+        let Some(ticket) = self.take_executed_request(proposal.origin) else {
+            return Ok((self.registry.apply(index, &proposal), Some(proposal.origin)));
+        };
+        let result = self.registry.execute(index, &proposal).unwrap_or(Err(kv::Error::Malformed));
+        step.executed.push((ticket, index, result));
+        Ok((Ok(Reply::Done { revision: index }), None))
+    }
+
+    /// Gives the host the registry if it has changed, and then the results of level 3 commands. A
+    /// client that has its result therefore finds its write in the host's copy.
+    pub(super) fn publish(&mut self, step: &mut Step<'_>) {
+        let revision =
+            self.publishes.then(|| self.check_has_data().ok().map(|()| self.registry.revision()));
+        if let Some(revision) = revision.filter(|revision| *revision != self.published) {
+            self.published = revision;
+            step.emit_now(Event::Applied(revision.map(|_| Box::new(State(self.registry.clone())))));
+        }
+        for (ticket, revision, result) in core::mem::take(&mut step.executed) {
+            step.emit_now(Event::Executed { ticket, result: Box::new(result) });
+            step.emit_now(Event::Answer { ticket, result: Ok(Reply::Done { revision }) });
         }
     }
 
@@ -123,6 +177,11 @@ impl Cluster {
                 blank.raise(at.index, self.supports(self.level).unwrap_or_default());
             }
             Ok(blank)
+        } else if let Some(manifest) = Manifest::decode(&data) {
+            match self.take_loaded_state(&manifest, at.index) {
+                Some(registry) => Ok(registry),
+                None => return self.halt(step, Halt::SnapshotFiles),
+            }
         } else {
             Registry::decode(&data)
         };
@@ -162,7 +221,7 @@ impl Cluster {
         self.watches.end_all(step);
         step.fx.emit(match reason {
             Halt::Snapshot(error) => Event::Halted(error),
-            Halt::Entry(_) | Halt::Level(_) => Event::Unsupported(reason),
+            Halt::Entry(_) | Halt::Level(_) | Halt::SnapshotFiles => Event::Unsupported(reason),
         });
     }
 
@@ -174,6 +233,8 @@ impl Cluster {
         let most = self.config.compact_entries;
         match &self.compacting {
             None if self.halted.is_some() => {}
+            None if self.writes_snapshot_files() => self.start_file_compaction(step),
+            Some(Compacting::Files(_)) => self.continue_file_compaction(step),
             None => {
                 let many = entries >= most || self.bytes >= COMPACT_BYTES;
                 let worth = self.bytes + 64 * entries >= state / 2 || entries >= 16 * most;
@@ -213,7 +274,7 @@ impl Cluster {
         }
     }
 
-    fn compact(&mut self, step: &mut Step<'_>, index: u64, bytes: u64, data: Bytes) {
+    pub(super) fn compact(&mut self, step: &mut Step<'_>, index: u64, bytes: u64, data: Bytes) {
         self.bytes -= bytes;
         self.counters.compactions += 1;
         self.drive_log(step, Input::Command(log::Command::Compact { index, data }));

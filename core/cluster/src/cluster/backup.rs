@@ -118,7 +118,7 @@ impl Cluster {
         self.registry_with_uncommitted().map(State)
     }
 
-    fn check_has_data(&self) -> Result<(), Error> {
+    pub(super) fn check_has_data(&self) -> Result<(), Error> {
         match () {
             () if self.suspension.is_some() => Err(Error::OldCopy),
             () if self.id.is_none() => Err(Error::NoCluster),

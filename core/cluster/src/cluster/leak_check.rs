@@ -22,6 +22,7 @@ impl Cluster {
             bytes,
             registry,
             watches,
+            files,
             // The node's identity and current state, which are bounded.
             config: _,
             me: _,
@@ -54,6 +55,8 @@ impl Cluster {
             served: _,
             peer_clusters: _,
             announces: _,
+            publishes: _,
+            published: _,
         } = self;
         assert!(founding.is_none(), "a request to create the cluster is still unanswered");
         assert!(
@@ -67,6 +70,7 @@ impl Cluster {
         requests.check_at_rest();
         leading.iter().for_each(super::Leading::check_at_rest);
         log.check_at_rest();
+        files.iter().for_each(super::files::SnapshotFiles::check_at_rest);
         let nothing = registry.revision() == 0 && *bytes == 0 && watches.len() == 0;
         assert!(id.is_some() || nothing, "the node is in no cluster but retains cluster state");
     }

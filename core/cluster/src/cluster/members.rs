@@ -114,6 +114,7 @@ impl Cluster {
         self.removed_at = None;
         self.proposals.clear();
         (self.compacting, self.bytes) = (None, 0);
+        self.files.iter_mut().for_each(super::files::SnapshotFiles::reset);
         self.leading = None;
         self.hello_at = None;
     }

@@ -11,7 +11,13 @@ use quorate_machine::{Cx, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::log::{self, Ballot};
-use crate::registry::{self, Change, Query, Refusal, Registry, Reply, SnapshotError, Target};
+use crate::registry::{
+    self, Change, Executed, Query, Refusal, Registry, Reply, SnapshotError, Target,
+};
+
+pub(super) mod files;
+
+use files::{FileJob, FileJobDone, FileMessage};
 
 /// A cluster's identifier. It is generated randomly when the cluster is created, and included in
 /// every message.
@@ -110,6 +116,10 @@ pub enum Command {
         /// The level's number.
         level: u8,
     },
+    /// The result of an [`Event::FileJob`].
+    FileJobDone(Box<FileJobDone>),
+    /// Requests an [`Event::Applied`] now and after every change.
+    Publish,
 }
 
 /// The validated and encoded registry with which a restored cluster starts.
@@ -193,6 +203,11 @@ pub enum Request {
 }
 
 impl Request {
+    /// Returns whether the requester's node takes the result from its own registry.
+    pub(super) fn is_executed_locally(&self) -> bool {
+        matches!(self, Request::Change(registry::Command::Kv(_)))
+    }
+
     /// Returns whether the request is idempotent, and so safe to execute twice.
     pub(super) fn is_idempotent(&self) -> bool {
         bug!(asked_again_though_proposed => return true);
@@ -327,7 +342,7 @@ impl fmt::Display for Error {
             ),
             Error::Refused(refusal) => refusal.fmt(f),
             Error::Busy => f.write_str("too many requests are pending: try again later"),
-            Error::TooLarge => f.write_str("the request exceeds the limit of 1,048,576 bytes"),
+            Error::TooLarge => f.write_str("the request exceeds the limit of 1,048,576 bytes, or three times that at feature level 3"),
             Error::NotAMember(node) => write!(f, "{node:?} is not a member of the cluster"),
             Error::Unreachable(node) => write!(f, "the leader has no connection to {node:?}"),
             Error::Halted => {
@@ -372,12 +387,18 @@ pub enum Halt {
     Entry(u64),
     /// The cluster is at this feature level, which this version does not support.
     Level(u8),
+    /// One of the snapshot's files is missing or corrupt.
+    SnapshotFiles,
 }
 
 impl fmt::Display for Halt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Halt::Snapshot(error) => write!(f, "the cluster's snapshot cannot be read ({error})"),
+            Halt::SnapshotFiles => f.write_str(
+                "a snapshot file in `journal` is missing or corrupt: restore it, or stop the node, \
+                 move `journal` away, and remove the node from its cluster and add it again",
+            ),
             Halt::Entry(index) => write!(f, "this version cannot decode log entry {index}"),
             Halt::Level(level) => {
                 write!(f, "this version does not support the cluster's feature level {level}")
@@ -439,6 +460,18 @@ pub enum Event {
     /// The journal can be truncated: the host may delete all records before the last one for which
     /// [`Record::begins`] is true.
     Covered,
+    /// The host is to [run](FileJob::run) this job in the background. Jobs may finish in any order.
+    FileJob(Box<FileJob>),
+    /// The registry has changed, or is `None` because this node no longer has it. Emitted only
+    /// after [`Command::Publish`], and before the answers that depend on the change.
+    Applied(Option<Box<State>>),
+    /// The result of a [`registry::Command::Kv`]. Its [`Event::Answer`] follows.
+    Executed {
+        /// The request id.
+        ticket: u64,
+        /// The result.
+        result: Box<Executed>,
+    },
 }
 
 impl Event {
@@ -457,7 +490,10 @@ impl Event {
             | Event::Stopped(_)
             | Event::LeaderChanged(_)
             | Event::HealthChanged(_)
+            | Event::Applied(_)
+            | Event::Executed { .. }
             | Event::StandsAside => true,
+            Event::FileJob(job) => !job.waits_for_journal(),
             Event::Joined(_)
             | Event::Left(_)
             | Event::Halted(_)
@@ -471,10 +507,16 @@ impl Event {
 
 /// A copy-on-write copy of the registry at one revision. It is cheap to create, and another thread
 /// can encode it while the registry continues to change.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State(pub(super) Registry);
 
 impl State {
+    /// Returns the registry.
+    #[must_use]
+    pub fn registry(&self) -> &Registry {
+        &self.0
+    }
+
     /// Encodes the state as a snapshot. Takes a few milliseconds per megabyte.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -555,7 +597,10 @@ impl Message {
     /// Returns whether the message is a chunk of a snapshot transfer.
     #[must_use]
     pub fn is_page(&self) -> bool {
-        matches!(self.body, Body::Log(log::Message::Chunk { .. }))
+        matches!(
+            self.body,
+            Body::Log(log::Message::Chunk { .. }) | Body::Files(FileMessage::Piece { .. })
+        )
     }
 }
 
@@ -600,6 +645,8 @@ pub enum Body {
     Elsewhere,
     /// The leader checks whether the receiver is available to join, before adding it as a witness.
     Call,
+    /// A message of the transfer of snapshot files. Feature level 3.
+    Files(FileMessage),
 }
 
 /// A request forwarded to the leader.

@@ -161,7 +161,7 @@ impl Cluster {
         registry.clear_history();
         let promised = self.log.promised();
         let at = Position { ballot: promised, index: since };
-        let snapshot = Snapshot { at, members, data: registry.encode() };
+        let snapshot = Snapshot { at, members, data: self.encode_recovered(registry) };
         let cluster = lost.next(&mut step.cx.random("cluster id"));
         // Persist the new cluster id first. With the new log under the old id, the old cluster
         // would get a second leader. A crash between the two records rolls the recovery back

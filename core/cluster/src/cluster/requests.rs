@@ -9,9 +9,12 @@ use rand_core::Rng;
 
 use super::message::{Answer, ClientRequest, Error, Event, Forwarded, Read, Request};
 use super::proposals::Requester;
-use super::{Cluster, MAX_PENDING, MAX_REQUEST_BYTES, MAX_TIMEOUT_MS, REPEAT_MS, RETRY_MS, Step};
+use super::{
+    Cluster, MAX_LEVEL_3_REQUEST_BYTES, MAX_PENDING, MAX_REQUEST_BYTES, MAX_TIMEOUT_MS, REPEAT_MS,
+    RETRY_MS, Step,
+};
 use crate::log::Ballot;
-use crate::registry::{Command, Compare, Fence, Item, Op, Origin, Query, Refusal, Reply};
+use crate::registry::{Command, Compare, Fence, Item, Level, Op, Origin, Query, Refusal, Reply};
 
 /// Maximum number of requests or answers in one message. `MAX_BATCH_BYTES` limits their total size,
 /// unless a single one is larger.
@@ -235,11 +238,16 @@ impl Cluster {
         if self.requests.waiting.len() >= MAX_PENDING {
             return Err(Error::Busy);
         }
-        if request_bytes(request) > MAX_REQUEST_BYTES {
+        let is_level_3 = self.level >= Level::V3.number();
+        let max_bytes = if is_level_3 { MAX_LEVEL_3_REQUEST_BYTES } else { MAX_REQUEST_BYTES };
+        if request_bytes(request) > max_bytes {
             return Err(Error::TooLarge);
         }
         if request.level().number() > self.level {
             return Err(Refusal::Undecodable.into());
+        }
+        if request.is_executed_locally() && !self.stores_data() {
+            return Err(Error::WrongSeat(self.me));
         }
         Ok(())
     }
@@ -323,7 +331,10 @@ impl Cluster {
         for Answer { serial, result } in answers {
             // Ignore the answer if the request has since been submitted to another leader.
             let waiting = self.requests.waiting.get(&serial);
-            if waiting.is_some_and(|waiting| waiting.submitted_to == SubmittedTo::There(ballot)) {
+            let waiting =
+                waiting.filter(|waiting| waiting.submitted_to == SubmittedTo::There(ballot));
+            let is_applied = matches!(result, Some(Ok(_)));
+            if waiting.is_some_and(|it| !(is_applied && it.request.is_executed_locally())) {
                 self.resolve(step, serial, result);
             }
         }
@@ -371,6 +382,21 @@ impl Cluster {
             let result = result.clone().map_err(Error::from);
             self.resolve(step, origin.serial, Some(result));
         }
+    }
+
+    /// Removes the local request from which an entry originates, if its result must come from this
+    /// node's registry. Returns its ticket.
+    pub(super) fn take_executed_request(&mut self, origin: Origin) -> Option<u64> {
+        let waiting = self
+            .requests
+            .waiting
+            .get(&origin.serial)
+            .filter(|_| origin.life == self.requests.life)?;
+        waiting
+            .request
+            .is_executed_locally()
+            .then(|| self.requests.take(origin.serial))?
+            .map(|it| it.ticket)
     }
 
     /// Retries the requests sent to leaders before `ballot`, once an entry with that ballot has
@@ -520,6 +546,7 @@ pub(super) fn request_bytes(request: &Request) -> usize {
         | Command::Release { name, .. }
         | Command::StepDown { name, .. } => name.len(),
         Command::Grant { .. } | Command::Revoke { .. } => 0,
+        Command::Kv(command) => command.bytes(),
     }
 }
 

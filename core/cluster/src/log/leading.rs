@@ -93,6 +93,8 @@ pub(super) struct Follower {
     sent: Time,
     /// When a snapshot chunk was last sent to the follower.
     chunk_sent_at: Option<Time>,
+    /// The highest commit index that the follower has been told of, apart from heartbeats.
+    commit_sent: u64,
 }
 
 impl LeaderState {
@@ -241,6 +243,7 @@ impl Log {
                 answered: None,
                 sent: Time::ZERO,
                 chunk_sent_at: None,
+                commit_sent: 0,
             };
             let votes = members.voters.contains(&id);
             let blank = members.witnesses.contains(&id);
@@ -287,9 +290,24 @@ impl Log {
                 };
                 follower.next += page.len() as u64;
                 follower.in_flight += 1;
+                follower.commit_sent = self.commit.min(follower.next - 1);
                 follower.sent = step.cx.now;
                 let to = follower.id;
                 send_append(step, leading.ballot, &self.entries, to, after, page, self.commit);
+            }
+        }
+    }
+
+    /// Sends the commit index to the followers that no append is about to bring it to.
+    pub(super) fn announce_commit(&mut self, step: &mut LogStep<'_>) {
+        let ElectionRole::Leading(leading) = &mut self.role else { return };
+        for follower in
+            leading.followers.iter_mut().filter(|it| it.in_flight == 0 && !it.is_witness)
+        {
+            let (to, after, commit) = (follower.id, follower.matched, self.commit);
+            if commit.min(after) > follower.commit_sent {
+                follower.commit_sent = commit.min(after);
+                send_append(step, leading.ballot, &self.entries, to, after, Page::EMPTY, commit);
             }
         }
     }

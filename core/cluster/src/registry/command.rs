@@ -1,5 +1,6 @@
 //! The registry's commands, the changes that it reports to watches, and its errors.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -8,6 +9,9 @@ use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::query::{Holder, Item};
+
+pub(super) mod kv;
+pub(super) mod ranges;
 
 /// The content of one log entry for the registry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -140,6 +144,9 @@ pub enum Command {
         /// it.
         to: Option<NodeId>,
     },
+    /// A command of feature level 3. Answered with [`Reply::Done`](super::Reply::Done) even if it
+    /// is refused: [`Event::Executed`](crate::cluster::Event::Executed) has its result.
+    Kv(Box<kv::Command>),
 }
 
 /// One operation of a transaction.
@@ -213,6 +220,17 @@ pub enum Relation {
     Less,
     /// `>`
     Greater,
+}
+
+impl Relation {
+    pub(super) fn holds(self, ordering: core::cmp::Ordering) -> bool {
+        match self {
+            Relation::Equal => ordering.is_eq(),
+            Relation::NotEqual => ordering.is_ne(),
+            Relation::Less => ordering.is_lt(),
+            Relation::Greater => ordering.is_gt(),
+        }
+    }
 }
 
 /// A lock and fencing token that guard a write. The write is rejected once the lock has another
@@ -401,18 +419,18 @@ impl fmt::Display for Refusal {
             Refusal::Holds { token } => {
                 return write!(f, "the lease holds the lock: release it with the token {token}");
             }
-            Refusal::BadKey => "a key must be 1 to 4,096 bytes long",
+            Refusal::BadKey => "a key must be 1 to 4,096 bytes long, or up to 65,536 at feature level 3",
             Refusal::BadName => "a lock name must be 1 to 4,096 bytes long",
             Refusal::BadValue => {
-                "a value can have at most 524,288 bytes, and a campaign's value at most 4,096"
+                "a value can have at most 524,288 bytes, or 1,572,864 at feature level 3, and a campaign's value at most 4,096"
             }
-            Refusal::BadTtl => "a lease's TTL must be between 500 milliseconds and one day",
+            Refusal::BadTtl => "a lease's TTL must be between 500 milliseconds and one day, or 9,000,000,000 seconds at feature level 3",
             Refusal::TooManyOps => {
                 "a transaction can have at most 128 comparisons and 128 operations per branch"
             }
-            Refusal::ReadsTooMuch => "a transaction can read at most 1,048,576 bytes",
+            Refusal::ReadsTooMuch => "a transaction can read at most 1,048,576 bytes, or twice that at feature level 3",
             Refusal::DuplicateKey => "a transaction can write each key only once",
-            Refusal::Full => "the registry is full: delete some keys",
+            Refusal::Full => "the registry is full: delete some keys, or raise its quota with `reg limits`",
             Refusal::TooManyLeases => "there are too many leases",
             Refusal::TooManyNames => "there are too many locks",
             Refusal::TooManyCandidates => "this lock has too many candidates",

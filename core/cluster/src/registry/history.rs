@@ -30,19 +30,40 @@ impl History {
         History { oldest, ..History::default() }
     }
 
+    /// Appends a revision, and drops the oldest ones beyond the limits of levels 1 and 2.
     pub(super) fn push(&mut self, revision: u64, changes: Vec<Change>) {
-        if changes.is_empty() {
-            return;
+        self.append(revision, changes);
+        while self.is_too_long() && self.pop_oldest().is_some() {}
+    }
+
+    pub(super) fn is_too_long(&self) -> bool {
+        self.revisions.len() > MAX_HISTORY || self.bytes > MAX_HISTORY_BYTES
+    }
+
+    pub(super) fn append(&mut self, revision: u64, changes: Vec<Change>) {
+        if !changes.is_empty() {
+            self.bytes += changes.iter().map(weight).sum::<u64>();
+            self.revisions.insert(revision, changes.into());
         }
-        self.bytes += changes.iter().map(weight).sum::<u64>();
-        self.revisions.insert(revision, changes.into());
-        while self.revisions.len() > MAX_HISTORY || self.bytes > MAX_HISTORY_BYTES {
-            let Some((&oldest, changes)) = self.revisions.first_key_value() else { break };
-            self.bytes -= changes.iter().map(weight).sum::<u64>();
-            self.revisions.remove(&oldest);
-            self.oldest = oldest + 1;
-            bug!(dropped_revision_counts_as_known => self.oldest = oldest);
-        }
+    }
+
+    pub(super) fn pop_oldest(&mut self) -> Option<(u64, Arc<[Change]>)> {
+        let oldest = self.first_change()?;
+        let changes = self.revisions.remove(&oldest)?;
+        self.bytes -= changes.iter().map(weight).sum::<u64>();
+        self.oldest = oldest + 1;
+        bug!(dropped_revision_counts_as_known => self.oldest = oldest);
+        Some((oldest, changes))
+    }
+
+    /// Returns the oldest retained revision that changed something.
+    pub(super) fn first_change(&self) -> Option<u64> {
+        self.revisions.first_key_value().map(|(revision, _)| *revision)
+    }
+
+    /// Returns the first revision from which nothing has changed.
+    pub(super) fn after_last_change(&self) -> u64 {
+        self.revisions.last_key_value().map_or(self.oldest, |(revision, _)| revision + 1)
     }
 
     pub(super) fn since(&self, from: u64) -> Result<impl Iterator<Item = (u64, &[Change])>, u64> {
@@ -68,8 +89,6 @@ impl History {
         let bytes: u64 =
             self.revisions.values().flat_map(|changes| changes.iter()).map(weight).sum();
         ensure(self.bytes == bytes, "the history's byte count is wrong")?;
-        let fits = self.revisions.len() <= MAX_HISTORY && self.bytes <= MAX_HISTORY_BYTES;
-        ensure(fits, "the history is too long")?;
         ensure(
             self.oldest <= revision.saturating_add(1),
             "the history starts after the next revision",

@@ -10,7 +10,7 @@ use super::query::{Item, Outcome, Reply};
 use super::{ApplyContext, MAX_ITEM_BYTES, MAX_ITEMS, Name, Registry, ensure, page};
 
 /// A key's value and metadata.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) struct Value {
     pub(super) value: Bytes,
     pub(super) create_revision: u64,
@@ -68,32 +68,54 @@ impl Registry {
         let before = self.keys.get(key);
         let freed = before.map_or(0, |before| key.len() + before.value.len());
         let bytes = self.bytes - freed as u64 + (key.len() + value.len()) as u64;
-        let (lease_before, create_revision, version) = match before {
-            Some(before) => (before.lease, before.create_revision, before.version + 1),
-            None => (None, self.revision, 1),
-        };
+        let lease_before = before.and_then(|before| before.lease);
         bug!(key_keeps_its_old_lease => let lease = lease.or(lease_before));
-        if bytes > limits.bytes || (before.is_none() && self.keys.len() >= limits.keys) {
+        // The quota may have been lowered, and a write that frees space is still allowed.
+        let is_over_quota = bytes > limits.bytes && bytes > self.bytes;
+        if is_over_quota || (before.is_none() && self.keys.len() >= limits.keys) {
             return Err(Refusal::Full);
         }
         if let Some(id) = lease
             && lease_before != lease
         {
-            let lease = self.leases.get_mut(&id).ok_or(Refusal::UnknownLease)?;
+            let lease = self.leases.get(&id).ok_or(Refusal::UnknownLease)?;
             if lease.attachment_count() >= limits.per_lease {
                 return Err(Refusal::TooManyPerLease);
             }
-            lease.keys.insert(key.clone(), ());
         }
+        let value = self.successor(before, value.clone(), lease);
+        let version = value.version;
+        self.store(turn, key, value);
+        Ok(version)
+    }
+
+    /// Returns the version that a put creates after `before`.
+    pub(super) fn successor(
+        &self,
+        before: Option<&Value>,
+        value: Bytes,
+        lease: Option<u64>,
+    ) -> Value {
+        let (create_revision, version) = before
+            .map_or((self.revision, 1), |before| (before.create_revision, before.version + 1));
+        Value { value, create_revision, mod_revision: self.revision, version, lease }
+    }
+
+    /// Writes a value that has passed all checks.
+    pub(super) fn store(&mut self, turn: &mut ApplyContext, key: &Bytes, value: Value) {
+        let lease = value.lease;
+        self.bytes += (key.len() + value.value.len()) as u64;
+        turn.changes.push(Change::Put(value.item(key)));
+        let before = self.keys.insert(key.clone(), value);
+        self.bytes -= before.as_ref().map_or(0, |before| key.len() + before.value.len()) as u64;
+        let lease_before = before.as_ref().and_then(|before| before.lease);
         if lease_before != lease {
             self.detach(key, lease_before);
+            if let Some(lease) = lease.and_then(|id| self.leases.get_mut(&id)) {
+                lease.keys.insert(key.clone(), ());
+            }
         }
-        let mod_revision = self.revision;
-        let value = Value { value: value.clone(), create_revision, mod_revision, version, lease };
-        turn.changes.push(Change::Put(value.item(key)));
-        self.keys.insert(key.clone(), value);
-        self.bytes = bytes;
-        Ok(version)
+        self.supersede(key, before);
     }
 
     /// Deletes a key and returns whether it existed.
@@ -102,6 +124,7 @@ impl Registry {
         self.bytes -= (key.len() + before.value.len()) as u64;
         self.detach(key, before.lease);
         turn.changes.push(Change::Deleted { key: key.clone() });
+        self.supersede(key, Some(before));
         true
     }
 
@@ -170,12 +193,7 @@ impl Registry {
                 None => return *relation == Relation::NotEqual,
             },
         };
-        match relation {
-            Relation::Equal => ordering.is_eq(),
-            Relation::NotEqual => ordering.is_ne(),
-            Relation::Less => ordering.is_lt(),
-            Relation::Greater => ordering.is_gt(),
-        }
+        relation.holds(ordering)
     }
 
     pub(super) fn item(&self, key: &Bytes) -> Option<Item> {
@@ -222,7 +240,7 @@ impl Registry {
         ensure(self.bytes == bytes, "the byte count of keys, lock names and values is wrong")?;
         let limits = self.limits();
         ensure(
-            self.keys.len() <= limits.keys && self.bytes <= limits.bytes,
+            self.keys.len() <= limits.keys && self.bytes <= self.level.limits().bytes,
             "there are too many keys or bytes",
         )?;
         for (key, value) in &self.keys {

@@ -43,7 +43,12 @@ pub(super) enum Timer {
 }
 
 impl Registry {
-    pub(super) fn grant_lease(&mut self, ttl_ms: u64, node: NodeId) -> Result<Reply, Refusal> {
+    pub(super) fn grant_lease(
+        &mut self,
+        lease: u64,
+        ttl_ms: u64,
+        node: NodeId,
+    ) -> Result<Reply, Refusal> {
         let limits = self.limits();
         if !(limits.min_ttl_ms..=limits.max_ttl_ms).contains(&ttl_ms) {
             return Err(Refusal::BadTtl);
@@ -51,7 +56,6 @@ impl Registry {
         if self.leases.len() >= limits.leases {
             return Err(Refusal::TooManyLeases);
         }
-        let lease = self.revision;
         let deadline_ms = self.clock_ms.saturating_add(ttl_ms);
         self.leases.insert(lease, Lease::new(node, ttl_ms, deadline_ms));
         self.timers.insert((deadline_ms, Timer::Lease(lease)), ());
@@ -128,6 +132,11 @@ impl Registry {
         Some(LeaseView { names, ..self.lease_without_names(id)? })
     }
 
+    /// Iterates over the keys that are attached to a lease.
+    pub fn lease_keys(&self, id: u64) -> impl Iterator<Item = &Bytes> {
+        self.leases.get(&id).into_iter().flat_map(|lease| lease.keys.keys())
+    }
+
     fn lease_without_names(&self, id: u64) -> Option<LeaseView> {
         let lease = self.leases.get(&id)?;
         Some(LeaseView {
@@ -151,12 +160,19 @@ impl Registry {
     pub(super) fn validate_leases(&self) -> Result<(), &'static str> {
         ensure(self.leases.len() <= self.limits().leases, "there are too many leases")?;
         for (id, lease) in &self.leases {
-            ensure(*id <= self.revision, "a lease id is above the registry's revision")?;
+            let is_chosen = self.has_versions() && *id > super::level::v3::CHOSEN_LEASES;
+            ensure(
+                *id <= self.revision || is_chosen,
+                "a lease id is above the registry's revision",
+            )?;
             ensure(
                 lease.attachment_count() <= self.limits().per_lease,
                 "too many keys and locks are attached to a lease",
             )?;
-            ensure(lease.deadline_ms > self.clock_ms, "a lease exists past its deadline")?;
+            ensure(
+                lease.deadline_ms > self.clock_ms || self.has_versions(),
+                "a lease exists past its deadline",
+            )?;
             let timer = (lease.deadline_ms, Timer::Lease(*id));
             ensure(self.timers.contains_key(&timer), "a lease has no expiry timer")?;
             let hangs =

@@ -9,6 +9,10 @@
 use super::command::{Act, Command, Compare, Fence, Op, Relation, Subject};
 use super::query::Query;
 
+pub(super) mod v3;
+
+// These are the limits below level 3, which raises those in `v3`.
+
 /// Maximum length of a key or lock name, in bytes.
 pub const MAX_KEY_BYTES: usize = 4_096;
 /// Maximum length of a value, in bytes.
@@ -57,6 +61,8 @@ pub enum Level {
     V1 = 1,
     /// Every member halts at an entry that it cannot decode. Versions that skip such entries are locked out.
     V2 = 2,
+    /// [Ranges and history](super::kv), larger limits, and snapshots in files of their own.
+    V3 = 3,
 }
 
 /// The limits that decide whether a command is refused. Members that disagreed on one would diverge.
@@ -78,12 +84,12 @@ pub(super) struct Limits {
 
 impl Level {
     /// The highest level that this version supports.
-    pub const LATEST: Level = Level::V2;
+    pub const LATEST: Level = Level::V3;
 
     /// The level with this number, if this version knows it.
     #[must_use]
     pub fn from_number(number: u8) -> Option<Level> {
-        [Level::V1, Level::V2].into_iter().find(|level| level.number() == number)
+        [Level::V1, Level::V2, Level::V3].into_iter().find(|level| level.number() == number)
     }
 
     /// The number that is stored, sent and shown.
@@ -108,6 +114,18 @@ impl Level {
                 max_ttl_ms: MAX_TTL_MS,
                 names: MAX_NAMES,
                 candidates: MAX_CANDIDATES,
+            },
+            Level::V3 => Limits {
+                key_bytes: v3::MAX_KEY_BYTES,
+                value_bytes: v3::MAX_VALUE_BYTES,
+                keys: v3::MAX_KEYS,
+                // The registry replaces this with its quota.
+                bytes: u64::MAX,
+                read_bytes: 2 << 20,
+                leases: v3::MAX_LEASES,
+                per_lease: v3::MAX_KEYS,
+                max_ttl_ms: v3::MAX_TTL_MS,
+                ..Level::V2.limits()
             },
         }
     }
@@ -142,6 +160,7 @@ impl Command {
             | Command::Withdraw { name: _, lease: _ }
             | Command::Release { name: _, token: _ }
             | Command::StepDown { name: _, to: _ } => Level::V1,
+            Command::Kv(_) => Level::V3,
         }
     }
 }

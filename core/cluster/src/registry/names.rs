@@ -47,10 +47,10 @@ impl Registry {
         value: &Bytes,
     ) -> Result<Reply, Refusal> {
         let limits = self.limits();
-        if name.is_empty() || name.len() > limits.key_bytes {
+        if name.is_empty() || name.len() > super::MAX_KEY_BYTES {
             return Err(Refusal::BadName);
         }
-        if value.len() > limits.key_bytes {
+        if value.len() > super::MAX_KEY_BYTES {
             return Err(Refusal::BadValue);
         }
         let lease = self.leases.get(&id).ok_or(Refusal::UnknownLease)?;

@@ -4,6 +4,9 @@
 //! each in key order and written entry by entry, without an intermediate copy. Derived data (a
 //! lease's attachments, the timers and the total size) is not stored but rebuilt, so equal
 //! registries have equal bytes and a snapshot cannot contradict itself.
+//!
+//! From level 3 the version is followed by a list of [files](crate::cluster::files). If that is
+//! empty, the registry's [`records`] follow.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -14,6 +17,11 @@ use quorate_machine::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub(crate) mod blocks;
+pub(super) mod records;
+
+use blocks::BlockWriter;
+
 use super::command::Change;
 use super::history::History;
 use super::keys::Value;
@@ -21,6 +29,12 @@ use super::leases::{Lease, Timer};
 use super::names::Name;
 use super::query::{Holder, Item, SteppingDown};
 use super::{Candidate, Level, Registry, ensure};
+
+/// A restored registry is first written as one journal record, which has less than 4 GiB.
+const MAX_RESTORED_BYTES: u64 = 7 << 29;
+
+/// The encoding of an empty list of files.
+const NO_FILES: u8 = 0;
 
 /// The reason why a snapshot cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -76,6 +90,11 @@ impl Registry {
     pub fn encode(&self) -> Bytes {
         let mut out = [self.level.number()].to_vec();
         out.reserve(self.bytes as usize + 64 * self.keys.len());
+        if self.has_versions() {
+            out.push(NO_FILES);
+            BlockWriter::append_to(&mut out, |writer| self.write_records(writer));
+            return out.into();
+        }
         let mut write = Writer(&mut out);
         write.part(&Head {
             revision: self.revision,
@@ -110,6 +129,11 @@ impl Registry {
     pub fn decode(bytes: &[u8]) -> Result<Registry, SnapshotError> {
         let (&version, rest) = bytes.split_first().ok_or(SnapshotError::Malformed)?;
         let level = Level::from_number(version).ok_or(SnapshotError::Version(version))?;
+        if level >= Level::V3 {
+            let mut loader = records::RecordLoader::default();
+            loader.load(rest.strip_prefix(&[NO_FILES]).ok_or(SnapshotError::Malformed)?)?;
+            return loader.finish();
+        }
         let mut read = Reader(rest);
         let head: Head = read.part()?;
         let mut registry = Registry {
@@ -142,23 +166,33 @@ impl Registry {
     }
 
     /// Builds a registry at `revision` from the `items` that have no lease, with an empty history.
-    /// On failure, returns the reason.
+    /// It is at the first level if they fit in that. On failure, returns the reason.
     pub(crate) fn from_items(
         items: impl IntoIterator<Item = Item>,
         revision: u64,
     ) -> Result<Registry, &'static str> {
         let mut registry = Registry { revision, ..Registry::default() };
-        registry.clear_history();
-        let limits = registry.limits();
         for item in items.into_iter().filter(|item| item.lease.is_none()) {
-            ensure((1..=limits.key_bytes).contains(&item.key.len()), "a key is empty or too long")?;
-            ensure(item.value.len() <= limits.value_bytes, "a value is too long")?;
+            let (key_bytes, value_bytes) = (item.key.len(), item.value.len());
             ensure(item.version > 0 && item.create_revision > 0, "a version or a revision is 0")?;
             ensure(item.mod_revision <= revision, "a key is newer than the first revision")?;
             registry.load_item(item).map_err(|_| "a key occurs twice")?;
-            let fits = registry.keys.len() <= limits.keys && registry.bytes <= limits.bytes;
-            ensure(fits, "there are more keys or bytes than a registry holds")?;
+            let (first, keys) = (Level::V1.limits(), registry.keys.len());
+            let is_small = key_bytes <= first.key_bytes && value_bytes <= first.value_bytes;
+            if !is_small || keys > first.keys || registry.bytes > first.bytes {
+                registry.level = Level::V3;
+            }
+            let limits = registry.limits();
+            ensure((1..=limits.key_bytes).contains(&key_bytes), "a key is empty or too long")?;
+            ensure(value_bytes <= limits.value_bytes, "a value is too long")?;
+            let fits =
+                keys <= limits.keys && registry.bytes + 64 * keys as u64 <= MAX_RESTORED_BYTES;
+            ensure(
+                fits,
+                "there are more keys or bytes than can be restored: the limit is 3.5 GiB",
+            )?;
         }
+        registry.clear_history();
         registry.validate().map(|()| registry)
     }
 

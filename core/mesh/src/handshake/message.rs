@@ -35,6 +35,8 @@ pub mod feature {
     pub const KEY_ROTATION: u64 = 1 << 9;
     /// As a mirror, the node stores the blobs that members list.
     pub const MIRRORED_BLOBS: u64 = 1 << 10;
+    /// The node supports cluster feature level 3.
+    pub const CLUSTER_LEVEL_3: u64 = 1 << 11;
     /// All features that the state machines support.
     pub const ALL: u64 = SYNC_SKETCH
         | PUSH
@@ -45,7 +47,8 @@ pub mod feature {
         | TREES
         | CLUSTER_LEVEL_2
         | KEY_ROTATION
-        | MIRRORED_BLOBS;
+        | MIRRORED_BLOBS
+        | CLUSTER_LEVEL_3;
 }
 
 /// The parameters that a node sends about itself in a handshake.

@@ -26,7 +26,11 @@ pub(super) async fn ask(
     // A suspended or overloaded node would miss the deadline, so enforce it here too. The limit
     // applies to each page of a list separately.
     let limit = match &request {
-        Request::Cluster { ask, .. } if matches!(**ask, Ask::Watch { .. }) => None,
+        Request::Cluster { ask, .. }
+            if matches!(**ask, Ask::Watch { .. } | Ask::WatchRange { .. }) =>
+        {
+            None
+        }
         Request::Cluster { timeout_ms, .. } => {
             Some(Duration::from_millis(*timeout_ms) + REPLY_GRACE)
         }

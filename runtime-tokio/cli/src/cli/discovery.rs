@@ -1,5 +1,5 @@
-//! Optional discovery endpoints: DNS, the Consul-compatible API, a Prometheus `file_sd` file, and
-//! LAN discovery of members. Each is off unless a setting enables it.
+//! Optional endpoints: DNS, the Consul-compatible API, etcd's protocol, a Prometheus `file_sd` file,
+//! and LAN discovery of members. Each is off unless a setting enables it.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -17,6 +17,8 @@ use quorate_runtime_tokio::Node;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::etcd;
+
 /// How often the names and addresses of nodes are refreshed for DNS.
 const REFRESH_NODES: Duration = Duration::from_secs(1);
 
@@ -33,6 +35,8 @@ pub(super) struct DiscoveryConfig {
     pub(super) consul_auth: Auth,
     /// The path of the Prometheus `file_sd` file.
     pub(super) file_sd: Option<PathBuf>,
+    /// The listener for etcd clients.
+    pub(super) etcd: Option<etcd::Listener>,
 }
 
 /// The running discovery endpoints and their background tasks.
@@ -40,6 +44,7 @@ pub(super) struct DiscoveryConfig {
 pub(super) struct Discovery {
     dns: Option<Server>,
     consul: Option<Door>,
+    etcd: etcd::Running,
     _file: Option<AbortOnDropHandle<()>>,
     _nodes: Option<AbortOnDropHandle<()>>,
     _lan: Option<AbortOnDropHandle<()>>,
@@ -50,7 +55,8 @@ impl Discovery {
         wanted: &DiscoveryConfig,
         hosted: Hosted,
     ) -> Result<Discovery, Failure> {
-        let mut discovery = Discovery::default();
+        let etcd = etcd::Running::start(wanted.etcd.clone(), hosted.clone()).await?;
+        let mut discovery = Discovery { etcd, ..Discovery::default() };
         if wanted.lan {
             let listens = hosted.node.listens().unwrap_or_default();
             let lan = LanDiscovery::open(listens).map_err(|error| {
@@ -84,12 +90,14 @@ impl Discovery {
     }
 
     /// Returns the listen address of each endpoint, labelled with its protocol.
-    pub(super) fn addresses(&self) -> [(&'static str, Option<SocketAddr>); 2] {
+    pub(super) fn addresses(&self) -> [(&'static str, Option<SocketAddr>); 3] {
         let dns = self.dns.as_ref().map(|server| server.address);
-        [("dns", dns), ("consul", self.consul.as_ref().map(|listener| listener.address))]
+        let consul = self.consul.as_ref().map(|listener| listener.address);
+        [("dns", dns), ("consul", consul), ("etcd", self.etcd.address())]
     }
 
     pub(super) async fn close(self) {
+        self.etcd.close().await;
         if let Some(server) = self.dns {
             server.close().await;
         }

@@ -25,6 +25,7 @@ mod demo;
 mod destination;
 mod dev;
 mod discovery;
+mod etcd;
 mod events;
 mod export;
 mod help;
@@ -248,6 +249,9 @@ async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
             return backup::run(&data, global.store.clone(), command, &mut output).await;
         }
         Command::Import(import) => return import::run(&data, import, &mut output).await,
+        Command::Reg(cluster::args::RegCommand::Import(import)) => {
+            return etcd::import(&data, import, &mut output).await;
+        }
         Command::Export { prefix } => {
             return export::run(&data, blob(prefix.unwrap_or_default())).await;
         }

@@ -163,7 +163,7 @@ impl Output {
             ),
             Request::Cluster { ask, .. } => match **ask {
                 Ask::Get { .. } => OutputKind::Value,
-                Ask::Watch { .. } => OutputKind::Stream,
+                Ask::Watch { .. } | Ask::WatchRange { .. } => OutputKind::Stream,
                 _ => OutputKind::Rows,
             },
             _ => OutputKind::Rows,

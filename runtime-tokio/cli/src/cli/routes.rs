@@ -68,6 +68,11 @@ const ROUTES: &[(&str, &str)] = &[
     ("reg cas", "txn"),
     ("reg txn", "txn"),
     ("reg watch", "watchRegistry"),
+    ("reg range", "readRegistryRange"),
+    ("reg delete-range", "deleteRegistryRange"),
+    ("reg watch-range", "watchRegistryRange"),
+    ("reg compact", "compactRegistry"),
+    ("reg limits", "setRegistryLimits"),
     ("reg lease grant", "grantLease"),
     ("reg lease keep-alive", "keepLeaseAlive"),
     ("reg lease revoke", "revokeLease"),
@@ -138,7 +143,7 @@ const ROUTES: &[(&str, &str)] = &[
 /// The commands that start a node or a mount, or work on files, keys and backup locations without one.
 const LOCAL: &str = "up, mirror serve, dev, demo, init, config, shell, sim, completions, app init, mount, \
     backup list, backup verify, backup delete, store snapshot, rollout keys, rollout sign, \
-    rollout rollback, rollout publish, rollout verify, proof verify, key protect";
+    rollout rollback, rollout publish, rollout verify, proof verify, key protect, reg import";
 
 fn without_route(parent: &Command, path: &str) -> Vec<String> {
     let check = |command: &Command| {

@@ -7,13 +7,18 @@ use std::path::PathBuf;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::Progress;
 use quorate_runtime_tokio::node::stores::{FIRST, Opened, Stores};
+use tokio_util::sync::CancellationToken;
 use tracing::{info_span, warn};
 
 use quorate_control::hosted::{Hosted, Provers};
 use quorate_control::server::Server;
 
 /// Serves a control socket in each secondary store's directory for as long as that store is open.
-pub(super) async fn serve_secondary_stores(stores: Stores, provers: Provers) {
+pub(super) async fn serve_secondary_stores(
+    stores: Stores,
+    provers: Provers,
+    stop: CancellationToken,
+) {
     let (mut opened, first) = (stores.opened(), stores.get(FIRST));
     drop(stores);
     let mut served = BTreeMap::<PathBuf, (Node, Server)>::new();
@@ -42,7 +47,7 @@ pub(super) async fn serve_secondary_stores(stores: Stores, provers: Provers) {
                 }
             }
         }
-        if opened.changed().await.is_err() {
+        if stop.run_until_cancelled(opened.changed()).await.is_none_or(|it| it.is_err()) {
             break;
         }
     }

@@ -29,6 +29,7 @@ use quorate_runtime_tokio::rollout::settings::parse_duration;
 use flags::{Up, age, host_and_optional_port, host_and_port, host_and_port_or_off};
 
 mod backup;
+mod etcd;
 pub(super) mod flags;
 mod joining;
 pub(super) mod mirror;
@@ -320,6 +321,12 @@ struct File {
     mirror_grace: Option<Spanned<toml::Value>>,
     mirror_bucket: Option<Spanned<toml::Value>>,
     provider_ttl: Option<Spanned<toml::Value>>,
+    etcd: Option<Spanned<toml::Value>>,
+    etcd_url: Option<Spanned<toml::Value>>,
+    etcd_certificate: Option<Spanned<toml::Value>>,
+    etcd_key: Option<Spanned<toml::Value>>,
+    etcd_client_ca: Option<Spanned<toml::Value>>,
+    etcd_auth: Option<Spanned<toml::Value>>,
 }
 
 fn certificate(
@@ -383,6 +390,7 @@ impl Settings {
             consul: found.one(&CONSUL, up.consul.clone(), one(consul))?,
             consul_auth: http_auth,
             file_sd: found.path(&FILE_SD, up.file_sd.as_ref(), one(file_sd))?,
+            etcd: etcd::listener(&mut found, &up.etcd, &whole)?,
         };
         let log = found.one(&LOG, up.log.clone(), one(log))?;
         let backup = backup::schedule(&mut found, up, &whole)?;

@@ -54,7 +54,7 @@ use quorate_control::audit;
 use quorate_control::backup;
 use quorate_control::backup_state::Backups;
 use quorate_control::failures::{data_dir_failure, host_code, node_failure};
-use quorate_control::hosted::{Hosted, Provers};
+use quorate_control::hosted::{EtcdStats, Hosted, Provers};
 use quorate_control::joining::{self, Joining};
 use quorate_control::protocol::{Code, Failure};
 use quorate_control::server::Server;
@@ -184,6 +184,7 @@ struct Daemon {
     backups: Backups,
     joining: Joining,
     provers: Provers,
+    etcd: Arc<EtcdStats>,
 }
 
 impl StartConfig<'_> {
@@ -253,6 +254,7 @@ impl StartConfig<'_> {
             backups,
             joining,
             provers: Provers::default(),
+            etcd: Arc::default(),
         };
         Ok(whole)
     }
@@ -288,7 +290,8 @@ impl Daemon {
             provers,
             ..
         } = self;
-        let secondaries = tokio::spawn(serve_secondary_stores(stores, provers));
+        let closed = tokio_util::sync::CancellationToken::new();
+        let secondaries = tokio::spawn(serve_secondary_stores(stores, provers, closed.clone()));
         let rolling = rollout.as_mut().map(|(_, running)| running);
         let mut fatal = None;
         let stop = async {
@@ -322,6 +325,7 @@ impl Daemon {
         let mirrored = mirroring.stop().await.map_err(|error| host_failure(&error));
         storing.stop().await;
         // All secondary stores are closed, so this task closes their sockets and exits.
+        closed.cancel();
         let _ = secondaries.await;
         // Stop rollouts before the node, because they record the outcome of an interrupted action
         // in its store.
@@ -358,6 +362,7 @@ impl Daemon {
             first: None,
             closed: None,
             provers: self.provers.clone(),
+            etcd: Arc::clone(&self.etcd),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Control protocol requests and replies for the cluster and its registry.
 //!
-//! Every request except `list` and `watch` has exactly one reply, so requests may be pipelined on
+//! Every request except those that list or watch keys has exactly one reply, so requests may be pipelined on
 //! one connection: they run concurrently and are answered in order.
 
 use std::collections::BTreeMap;
@@ -16,6 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
+use super::ranges::{EtcdDoc, KeysDoc, LimitsDoc, SelectDoc, UsageDoc};
 use super::tagged::tagged;
 
 /// A request about the cluster or its registry.
@@ -112,12 +113,57 @@ pub enum Ask {
     WaitLeader {
         name: Blob,
     },
+    /// Reads a range: its items, and then [`Answer::Range`].
+    Range {
+        select: SelectDoc,
+        read: ReadDoc,
+    },
+    /// Deletes a range: the deleted items if `previous` is set, and then [`Answer::DeletedRange`].
+    DeleteRange {
+        keys: KeysDoc,
+        previous: bool,
+        fence: Option<FenceDoc>,
+    },
+    /// Streams the changes of a range with the values that they replaced, and reports progress while
+    /// there are none.
+    WatchRange {
+        keys: KeysDoc,
+        from: Option<u64>,
+    },
+    Compact {
+        revision: u64,
+    },
+    /// Changes the limits that are given, and returns all of them.
+    Limits(LimitsDoc),
+    /// Grants a lease with a chosen id.
+    GrantId {
+        lease: u64,
+        ttl_ms: u64,
+    },
+    /// Revokes every lease with a chosen id.
+    RevokeChosen,
+    /// Creates an empty cluster at the highest feature level, with revisions far above `revision`.
+    InitAbove {
+        revision: u64,
+    },
+    /// Deletes keys, and writes others with the revisions that they have in another store.
+    Import {
+        items: Vec<KeyDoc>,
+        deleted: Vec<Blob>,
+    },
 }
 
 impl Ask {
     /// Returns whether the request streams any number of replies, rather than exactly one.
     pub fn streams(&self) -> bool {
-        matches!(self, Ask::List { .. } | Ask::Watch { .. })
+        matches!(
+            self,
+            Ask::List { .. }
+                | Ask::Watch { .. }
+                | Ask::Range { .. }
+                | Ask::DeleteRange { .. }
+                | Ask::WatchRange { .. }
+        )
     }
 }
 
@@ -380,6 +426,30 @@ tagged! { "answer", JsonSchema
         },
         /// The current holder of a lock.
         Leader(HolderDoc),
+        /// The end of a range: the revision that was read, the number of keys in the whole range,
+        /// and whether the limit has cut some off.
+        Range {
+            revision: u64,
+            count: u64,
+            more: bool,
+        },
+        DeletedRange {
+            revision: u64,
+            count: u64,
+        },
+        /// A change of a watched range. `item` is absent if the key was deleted, and `previous` if
+        /// it was created.
+        RangeChange {
+            revision: u64,
+            key: Blob,
+            item: Option<KeyDoc>,
+            previous: Option<KeyDoc>,
+        },
+        /// All changes of a watched range up to this revision have been delivered.
+        Progress {
+            revision: u64,
+        },
+        Limits(UsageDoc),
     }
 }
 
@@ -400,6 +470,20 @@ impl From<Item> for KeyDoc {
         let Item { key, value, create_revision, mod_revision, version, lease } = item;
         let (key, value) = (blob(&key), blob(&value));
         KeyDoc { key, value, create_revision, mod_revision, version, lease }
+    }
+}
+
+impl From<KeyDoc> for Item {
+    fn from(doc: KeyDoc) -> Item {
+        let KeyDoc { key, value, create_revision, mod_revision, version, lease } = doc;
+        Item {
+            key: key.0.into(),
+            value: value.0.into(),
+            create_revision,
+            mod_revision,
+            version,
+            lease,
+        }
     }
 }
 
@@ -531,6 +615,12 @@ pub struct ClusterDoc {
     /// The problem and its remedy, if a connected peer is in a diverged cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split: Option<String>,
+    /// The registry's limits and their use, from feature level 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<UsageDoc>,
+    /// The listener for etcd clients, if this node has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd: Option<EtcdDoc>,
 }
 
 /// A node's registry with its whole log applied, committed or not.
@@ -629,6 +719,8 @@ impl ClusterDoc {
             local: None,
             foreign_peers: Vec::new(),
             split: None,
+            usage: None,
+            etcd: None,
             counters: [
                 ("asked", counters.asked),
                 ("forwarded", counters.forwarded),

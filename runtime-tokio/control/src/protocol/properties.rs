@@ -10,6 +10,7 @@ use super::event::EventAsk;
 use super::joining::JoinTokenAsk;
 use super::key::KeyAsk;
 use super::mirror::MirrorAsk;
+use super::ranges::LimitsDoc;
 use super::rollout::RolloutAsk;
 use super::service::ServiceAsk;
 use super::snapshot::SnapshotAsk;
@@ -218,7 +219,18 @@ impl Ask {
             | Ask::List { .. }
             | Ask::Watch { .. }
             | Ask::Name { .. }
-            | Ask::WaitLeader { .. } => read(),
+            | Ask::WaitLeader { .. }
+            | Ask::Range { .. }
+            | Ask::WatchRange { .. } => read(),
+            Ask::Limits(limits) if *limits == LimitsDoc::default() => read(),
+            Ask::Limits(_) => change().audited("set registry limits", ""),
+            Ask::Compact { revision } => {
+                change().audited_frequent("compact registry", revision.to_string())
+            }
+            // These never touch a reserved key.
+            Ask::DeleteRange { .. } | Ask::GrantId { .. } | Ask::Import { .. } => change(),
+            Ask::RevokeChosen => change().audited("revoke imported leases", ""),
+            Ask::InitAbove { .. } => change().audited("make cluster", "for an import"),
             Ask::Init => change().audited("make cluster", ""),
             Ask::Add { node, .. } => change().audited("add to cluster", node),
             Ask::Remove { node } => change()

@@ -36,6 +36,7 @@ pub(super) fn all(view: &View) -> (String, String) {
     if view.writes {
         put(&mut html, &view.store);
     }
+    registry(&mut html, view);
     names(&mut html, view);
     rollouts(&mut html, view);
     mirrors(&mut html, view);
@@ -295,6 +296,31 @@ fn put(html: &mut Html, store: &str) {
         .raw("spellcheck=\"false\"></textarea><div><button>Put</button><output></output></div></form>")
         .raw("<p class=\"without-script quiet\">Without JavaScript, use <code>quorate put KEY VALUE</code></p>")
         .raw("</section>");
+}
+
+fn registry(html: &mut Html, view: &View) {
+    let Some((cluster, usage)) = view.cluster.as_ref().and_then(|it| Some((it, it.usage?))) else {
+        return;
+    };
+    html.raw("<section id=\"registry\"><h2>Registry</h2><p>")
+        .text(grouped(cluster.keys))
+        .raw(" keys, ");
+    html.text(size(cluster.bytes))
+        .raw(" of ")
+        .text(size(usage.quota_bytes))
+        .raw(". The history takes ");
+    html.text(size(usage.history_bytes))
+        .raw(", from revision ")
+        .text(cluster.oldest_revision)
+        .raw(".</p>");
+    if let Some(etcd) = &cluster.etcd {
+        html.raw("<p>etcd clients: <code>").text(&etcd.url).raw("</code>; connections: ");
+        html.text(grouped(etcd.connections))
+            .raw(", watches: ")
+            .text(grouped(etcd.watches))
+            .raw("</p>");
+    }
+    html.raw("</section>");
 }
 
 fn names(html: &mut Html, view: &View) {

@@ -8,7 +8,7 @@ use crate::bodies::{NewMember, Recovery, StepDown};
 use crate::operation::Permission::ReadAll;
 use crate::operation::{Operation, Route};
 
-fn cluster(ask: Ask) -> Request {
+pub(super) fn cluster(ask: Ask) -> Request {
     Request::Cluster { timeout_ms: TIMEOUT_MS, ask: Box::new(ask) }
 }
 

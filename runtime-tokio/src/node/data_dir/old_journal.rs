@@ -59,6 +59,11 @@ impl OldJournal {
         Ok(OldJournal { file: Some(file), note })
     }
 
+    /// Returns the journal's directory, or `None` for a node without persistent state.
+    pub(crate) fn journal_dir(&self) -> Option<PathBuf> {
+        self.file.as_ref().map(|file| file.with_file_name(JOURNAL_DIR))
+    }
+
     /// Returns whether the journal may be out of date.
     #[must_use]
     pub fn is_noted(&self) -> bool {

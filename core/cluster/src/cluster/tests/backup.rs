@@ -73,7 +73,7 @@ fn invalid_items_are_refused() {
         vec![Item { version: 0, ..item("a") }],
         vec![Item { version: 8, ..item("a") }],
         vec![Item { create_revision: 10, ..item("a") }],
-        vec![Item { value: vec![0; registry::MAX_VALUE_BYTES + 1].into(), ..item("a") }],
+        vec![Item { value: vec![0; registry::kv::MAX_VALUE_BYTES + 1].into(), ..item("a") }],
     ];
     for (case, items) in invalid.into_iter().enumerate() {
         assert!(InitialState::new(items, FIRST).is_err(), "case {case}");

@@ -7,6 +7,11 @@ use clap::{Args, Subcommand};
 
 use super::syntax::{Fence, duration, fence};
 
+mod ranges;
+
+pub(in crate::cli) use ranges::Import;
+use ranges::{DeleteRange, Limits, Range, WatchRange};
+
 #[derive(Clone, Debug, Subcommand)]
 pub(in crate::cli) enum ClusterCommand {
     /// Create a consensus cluster with this node as its only voter
@@ -262,6 +267,26 @@ pub(in crate::cli) enum RegCommand {
         #[command(flatten)]
         limit: RequestTimeout,
     },
+    /// List or count a range of keys at one revision, also a past one; needs feature level 3
+    Range(Range),
+    /// Delete a range of keys atomically; needs feature level 3
+    DeleteRange(DeleteRange),
+    /// Stream the changes of a range with the values that they replaced; needs feature level 3
+    WatchRange(WatchRange),
+    /// Discard the history before a revision; needs feature level 3
+    Compact {
+        /// The oldest revision to keep
+        revision: u64,
+        #[command(flatten)]
+        limit: RequestTimeout,
+    },
+    /// Show or change the registry's quota and how much history it keeps; needs feature level 3
+    Limits(Limits),
+    /// Copy a running etcd cluster with its revisions and leases, and follow it until stopped
+    ///
+    /// On a node in no cluster this creates one, at the highest feature level. Stop it with Ctrl-C
+    /// once the clients have stopped writing to etcd: it then copies their last changes.
+    Import(Import),
     /// Manage leases; keys attached to a lease are deleted when it expires
     Lease {
         #[command(subcommand)]
@@ -276,6 +301,9 @@ pub(in crate::cli) enum LeaseCommand {
         /// The lease expires this long after its creation or last renewal
         #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
         ttl: Duration,
+        /// Choose the lease's id, above 9223372036854775808; needs feature level 3
+        #[arg(long, value_name = "ID")]
+        id: Option<u64>,
         #[command(flatten)]
         limit: RequestTimeout,
     },

@@ -200,19 +200,23 @@ impl HolderWatch {
 
 /// A connection to the running node that is reopened whenever it breaks.
 #[derive(Debug)]
-struct NodeConnection {
+pub(in crate::cli) struct NodeConnection {
     data: PathBuf,
     session: Option<Session>,
 }
 
 impl NodeConnection {
-    fn new(data: &Path) -> NodeConnection {
+    pub(in crate::cli) fn new(data: &Path) -> NodeConnection {
         NodeConnection { data: data.to_owned(), session: None }
     }
 
-    /// Sends a request that has a single reply, and waits for at most `limit` plus a short grace
+    /// Sends a request, and returns its last reply. Waits for at most `limit` plus a short grace
     /// period.
-    async fn ask(&mut self, request: Ask, limit: Duration) -> Result<Answer, Failure> {
+    pub(in crate::cli) async fn ask(
+        &mut self,
+        request: Ask,
+        limit: Duration,
+    ) -> Result<Answer, Failure> {
         let answered = {
             let work = pin!(self.ask_once(request, limit));
             timeout(limit + REPLY_GRACE, work).await

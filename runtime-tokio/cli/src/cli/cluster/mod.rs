@@ -4,7 +4,7 @@
 //! lock ([`hold`]) and run a child process while they hold it ([`child`]).
 
 pub(super) mod args;
-mod calls;
+pub(super) mod calls;
 mod child;
 pub(super) mod hold;
 pub(super) mod print;
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use quorate_core::cluster::Loss;
-use quorate_core::registry::MAX_VALUE_BYTES;
+use quorate_core::registry::kv::MAX_VALUE_BYTES;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::input::{blob, value_or_stdin};
@@ -112,8 +112,23 @@ pub(super) fn reg_request(command: RegCommand) -> Result<Request, Failure> {
             };
             within(limit, Ask::Txn(txn))
         }
+        RegCommand::Range(range) => {
+            let (limit, read) = (range.deadline, read(range.read));
+            within(limit, Ask::Range { select: range.into(), read })
+        }
+        RegCommand::DeleteRange(delete) => within(delete.limit, delete.into()),
+        RegCommand::WatchRange(watch) => with_timeout_ms(LOCAL_TIMEOUT_MS, watch.into()),
+        RegCommand::Compact { revision, limit } => within(limit, Ask::Compact { revision }),
+        RegCommand::Limits(limits) => within(limits.limit, limits.into()),
+        RegCommand::Import(_) => unreachable!("an import is not a single request"),
         RegCommand::Lease { command } => match command {
-            LeaseCommand::Grant { ttl, limit } => within(limit, Ask::Grant { ttl_ms: millis(ttl) }),
+            LeaseCommand::Grant { ttl, id, limit } => {
+                let ttl_ms = millis(ttl);
+                within(
+                    limit,
+                    id.map_or(Ask::Grant { ttl_ms }, |lease| Ask::GrantId { lease, ttl_ms }),
+                )
+            }
             LeaseCommand::KeepAlive { lease, limit } => within(limit, Ask::KeepAlive { lease }),
             LeaseCommand::Revoke { lease, limit } => within(limit, Ask::Revoke { lease }),
         },

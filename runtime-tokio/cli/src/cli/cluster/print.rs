@@ -10,6 +10,8 @@ use quorate_control::protocol::cluster::{
     Answer, ChangeDoc, ClusterDoc, HolderDoc, KeyDoc, OutcomeDoc, SeatDoc, SeatedDoc,
 };
 
+use quorate_control::protocol::ranges::{EtcdDoc, UsageDoc};
+
 pub(super) use crate::cli::text::{line, short as short_id};
 
 impl Show for Answer {
@@ -101,6 +103,26 @@ impl Show for Answer {
             Answer::Name { holder, waiting, .. } => {
                 writeln!(out, "{}; {waiting} waiting", held_by(holder.as_ref()))
             }
+            Answer::Range { revision, count, more } => {
+                let more = if *more && out.shown() > 1 { "; the limit cut some off" } else { "" };
+                writeln!(out, "{} at revision {revision}{more}", keys(*count))
+            }
+            Answer::DeletedRange { revision, count } => {
+                writeln!(out, "deleted {}, revision {revision}", keys(*count))
+            }
+            Answer::RangeChange { revision, key, item, previous } => {
+                let value = item.as_ref().map(|it| line(&it.value)).unwrap_or_default();
+                let previous = previous
+                    .as_ref()
+                    .map(|it| format!("  (was {})", line(&it.value)))
+                    .unwrap_or_default();
+                let mark = if item.is_some() { '*' } else { '-' };
+                writeln!(out, "{mark} {revision:>8}  {:<KEY_COLUMN$} {value}{previous}", line(key))
+            }
+            Answer::Progress { revision } => {
+                writeln!(out, "-- complete up to revision {revision} --")
+            }
+            Answer::Limits(usage) => table(out, &usage_rows(usage)),
             Answer::Leader(holder) => {
                 let value = match holder.value.0.is_empty() {
                     true => String::new(),
@@ -110,6 +132,25 @@ impl Show for Answer {
             }
         }
     }
+}
+
+fn keys(count: u64) -> String {
+    format!("{count} {}", if count == 1 { "key" } else { "keys" })
+}
+
+fn usage_rows(usage: &UsageDoc) -> [(&'static str, String); 3] {
+    let (used, limit) = (size(usage.history_bytes), size(usage.history_limit_bytes));
+    let age = time(Duration::from_millis(usage.history_limit_ms));
+    let files = match usage.snapshot_files {
+        0 => "in the journal".to_owned(),
+        1 => format!("{} in 1 file", size(usage.snapshot_bytes)),
+        files => format!("{} in {files} files", size(usage.snapshot_bytes)),
+    };
+    [
+        ("quota", size(usage.quota_bytes)),
+        ("history", format!("{used} of {limit}, kept for {age}")),
+        ("snapshot", files),
+    ]
 }
 
 /// Formats a key's revision, version and lease, which are printed separately from its raw value.
@@ -183,7 +224,7 @@ fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
         );
     }
     if let Some(reason) = &status.halted {
-        row("halted", format!("{reason}. Install a newer version and restart this node"));
+        row("halted", format!("{reason}. See quorate doctor"));
     }
     let Some(cluster) = &status.cluster else {
         row("node", status.node.clone());
@@ -240,7 +281,11 @@ fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
         row("leases", status.leases.to_string());
         row("locks", status.names.to_string());
     }
+    status.usage.iter().flat_map(usage_rows).for_each(|(name, text)| row(name, text));
     row("watches", format!("{} on this node", status.watches));
+    if let Some(EtcdDoc { url, connections, watches, .. }) = &status.etcd {
+        row("etcd", format!("{url}; connections: {connections}, watches: {watches}"));
+    }
     table(out, &rows)
 }
 

@@ -93,6 +93,8 @@ pub(in crate::cli) struct Up {
     /// Write services to this file for Prometheus's `file_sd` service discovery
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) file_sd: Option<PathBuf>,
+    #[command(flatten)]
+    pub(in crate::cli) etcd: EtcdFlags,
     /// Take part in rollouts, with the settings in this file
     #[arg(long, value_name = "CONFIG")]
     pub(in crate::cli) rollout: Option<PathBuf>,
@@ -113,6 +115,30 @@ pub(in crate::cli) struct Up {
     pub(in crate::cli) mirror: Option<MirrorFlags>,
     #[command(flatten)]
     pub(in crate::cli) config: ConfigFile,
+}
+
+/// The flags of the listener for etcd clients.
+#[derive(Args, Clone, Debug, Default)]
+pub(in crate::cli) struct EtcdFlags {
+    /// Serve etcd's v3 protocol from the registry at this address [default: off]
+    #[arg(long, value_name = "ADDR", value_parser = host_and_port)]
+    pub(super) etcd: Option<String>,
+    /// The URL at which etcd clients reach this node [default: from --etcd and --advertise]
+    #[arg(long, value_name = "URL")]
+    pub(super) etcd_url: Option<String>,
+    /// Serve etcd clients over TLS, with the certificate chain in this PEM file
+    #[arg(long, value_name = "FILE")]
+    pub(super) etcd_certificate: Option<PathBuf>,
+    /// The private key of --etcd-certificate, if it is in another file
+    #[arg(long, value_name = "FILE")]
+    pub(super) etcd_key: Option<PathBuf>,
+    /// Require etcd clients to have a certificate from an authority in this PEM file
+    #[arg(long, value_name = "FILE")]
+    pub(super) etcd_client_ca: Option<PathBuf>,
+    /// Whether etcd clients need an access token: `token` or `none` [default: none, but only on
+    /// loopback or with --etcd-client-ca]
+    #[arg(long, value_name = "MODE")]
+    pub(super) etcd_auth: Option<String>,
 }
 
 /// The flags that `quorate mirror serve` has in addition.

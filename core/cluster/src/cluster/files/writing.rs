@@ -1,0 +1,147 @@
+//! Compacts the log into snapshot files.
+//!
+//! The entries since the last snapshot become an increment. Once loading all files would be half as
+//! much work again as loading a new base, a base is written instead. The journal record that lists
+//! the files repeats all later entries, so after a slow write further increments first shorten those.
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::{FileName, Job, MAX_FILES, Manifest, SnapshotFile, run};
+use crate::cluster::applying::{Compacting, Compaction, FileStatus};
+use crate::cluster::{COMPACT_BYTES, Cluster, State, Step};
+use crate::log::Payload;
+use crate::registry::Level;
+
+/// Maximum total size of the entries that are retained for lagging followers, in bytes.
+const KEEP_BYTES: u64 = 4 << 20;
+
+/// The work of replaying an entry and of loading a key, each as a number of bytes.
+const ENTRY_COST: u64 = 512;
+const KEY_COST: u64 = 256;
+
+/// The number of files that a compaction may add.
+const SPARE_FILES: usize = 16;
+
+impl Compaction {
+    pub(super) fn names(&self) -> impl Iterator<Item = FileName> {
+        self.files.iter().filter(|_| self.status != FileStatus::Failed).map(|file| file.name)
+    }
+}
+
+impl Cluster {
+    pub(in crate::cluster) fn writes_snapshot_files(&self) -> bool {
+        self.files.is_some() && self.registry.level() >= Level::V3 && self.stores_data()
+    }
+
+    pub(in crate::cluster) fn start_file_compaction(&mut self, step: &mut Step<'_>) {
+        let (applied, base) = (self.registry.revision(), self.log.base().index);
+        let due = self.config.compact_entries.saturating_add(self.config.keep_entries);
+        if applied.saturating_sub(base) < due.max(1) && self.bytes < COMPACT_BYTES {
+            return;
+        }
+        match self.manifest().filter(|manifest| self.is_worth_extending(manifest)) {
+            Some(manifest) => self.write_increment(step, manifest.files, self.compactable()),
+            None => {
+                let Some(name) = self.new_file_name(step) else { return };
+                run(step, Job::WriteBase { name, state: State(self.registry.clone()) });
+                let files =
+                    [SnapshotFile { name, after: None, revision: applied, bytes: 0 }].into();
+                let compaction =
+                    Compaction { files, status: FileStatus::Writing, replaced_bytes: self.bytes };
+                self.compacting = Some(Compacting::Files(compaction));
+            }
+        }
+    }
+
+    fn new_file_name(&mut self, step: &Step<'_>) -> Option<FileName> {
+        Some(self.files.as_mut()?.new_name(&mut step.cx.random("written snapshot file")))
+    }
+
+    fn is_worth_extending(&self, Manifest { files, inline, .. }: &Manifest) -> bool {
+        let entries =
+            |file: &SnapshotFile| file.after.map_or(0, |after| file.revision.saturating_sub(after));
+        let cost: u64 = files.iter().map(|file| file.bytes + ENTRY_COST * entries(file)).sum();
+        let (keys, bytes) = self.registry.size();
+        let base_cost = bytes + KEY_COST * keys as u64 + self.registry.history_bytes();
+        inline.is_empty() && files.len() + SPARE_FILES <= MAX_FILES && 2 * cost < 3 * base_cost
+    }
+
+    /// Returns the index after which entries are retained for lagging followers, and the size of
+    /// the entries up to it.
+    fn compactable(&self) -> (u64, u64) {
+        let (mut index, mut kept) = (self.registry.revision(), 0);
+        let first = index.saturating_sub(self.config.keep_entries).max(self.log.base().index);
+        while index > first && kept < KEEP_BYTES {
+            if let Some(Payload::Data(data)) = self.log.get(index).map(|entry| &entry.payload) {
+                kept += data.len() as u64;
+            }
+            index -= 1;
+        }
+        (index, self.bytes - kept)
+    }
+
+    fn write_increment(
+        &mut self,
+        step: &mut Step<'_>,
+        mut files: Vec<SnapshotFile>,
+        end: (u64, u64),
+    ) {
+        let ((revision, replaced_bytes), after) =
+            (end, files.last().map_or(0, |last| last.revision));
+        let Some(name) = (revision > after).then(|| self.new_file_name(step)).flatten() else {
+            return;
+        };
+        run(step, Job::WriteIncrement { name, after, entries: self.log.pages(after, revision) });
+        files.push(SnapshotFile { name, after: Some(after), revision, bytes: 0 });
+        self.compacting = Some(Compacting::Files(Compaction {
+            files,
+            status: FileStatus::Writing,
+            replaced_bytes,
+        }));
+    }
+
+    pub(super) fn on_file_written(&mut self, name: FileName, bytes: Option<u64>) {
+        let Some(Compacting::Files(compaction)) = &mut self.compacting else { return };
+        let Some(last) = compaction.files.last_mut().filter(|last| last.name == name) else {
+            return;
+        };
+        match bytes {
+            Some(bytes) => (last.bytes, compaction.status) = (bytes, FileStatus::Written),
+            None => {
+                last.revision = self.registry.revision();
+                (compaction.status, compaction.replaced_bytes) = (FileStatus::Failed, self.bytes);
+            }
+        }
+    }
+
+    /// Compacts the log once the files are written, and enough entries follow them.
+    pub(in crate::cluster) fn continue_file_compaction(&mut self, step: &mut Step<'_>) {
+        let Some(Compacting::Files(Compaction { files, status, replaced_bytes })) =
+            &self.compacting
+        else {
+            return;
+        };
+        let Some(&last) = files.last().filter(|_| *status != FileStatus::Writing) else { return };
+        let is_short =
+            self.registry.revision() < last.revision.saturating_add(self.config.keep_entries);
+        if is_short && self.bytes - replaced_bytes < KEEP_BYTES {
+            return;
+        }
+        let (files, status, replaced_bytes) = (files.clone(), *status, *replaced_bytes);
+        self.compacting = None;
+        let end = self.compactable();
+        let excess = end.1.saturating_sub(replaced_bytes);
+        if status == FileStatus::Failed {
+            return;
+        }
+        // Each round must be shorter than the last, or the writes would never catch up.
+        if (KEEP_BYTES..last.bytes).contains(&excess) && files.len() < MAX_FILES {
+            return self.write_increment(step, files, end);
+        }
+        let manifest =
+            Manifest { level: self.registry.level().number(), files, inline: Bytes::new() };
+        self.compact(step, last.revision, replaced_bytes, manifest.encode().into());
+    }
+}

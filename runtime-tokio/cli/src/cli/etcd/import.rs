@@ -1,0 +1,310 @@
+//! `quorate reg import`: copies an etcd cluster at one revision, and then applies its changes.
+//!
+//! Keys keep their revisions, so a client's compare-and-swap still works after it has moved. etcd does
+//! not report renewals, so a copied lease is renewed here for as long as it exists there.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use nix::sys::signal::Signal;
+use quorate_control::protocol::cluster::{Answer, Ask, KeyDoc, ReadDoc};
+use quorate_control::protocol::ranges::{KeysDoc, SelectDoc};
+use quorate_control::protocol::{Blob, Code, Failure};
+use quorate_core::registry::kv::{CHOSEN_LEASES, RESERVED_PREFIX};
+use quorate_etcd::client::Responses;
+use quorate_etcd::proto::{DELETE, KeyValue, WatchResponse};
+use serde_json::json;
+use tokio::time::{Instant, timeout};
+
+use super::Import;
+use crate::cli::cluster::calls::NodeConnection;
+use crate::cli::output::{Output, note};
+use crate::cli::signals::listen;
+
+mod source;
+
+use source::Source;
+
+/// Timeout of a request to this node.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Maximum size of one write, in bytes, unless a single key is larger. A key counts `KEY_BYTES` more.
+const BATCH_BYTES: usize = 1 << 20;
+const KEY_BYTES: usize = 64;
+
+/// Maximum time between checks of the leases, and of whether to stop.
+const TICK: Duration = Duration::from_millis(200);
+
+/// Time between searches for leases that have no keys.
+const LIST_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time between attempts to renew a lease, at most. Renewing at a third of its TTL may be sooner.
+const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
+
+struct Importer {
+    source: Source,
+    node: NodeConnection,
+    /// The copied leases, each with the time of its next renewal.
+    leases: BTreeMap<i64, Instant>,
+    listed_at: Option<Instant>,
+    /// The changes to write next. `None` is a deletion.
+    batch: BTreeMap<Bytes, Option<KeyValue>>,
+    batch_bytes: usize,
+    /// The etcd revision up to which everything has been read.
+    revision: i64,
+    /// The registry's revision when the import began. etcd's must stay below it.
+    ceiling: u64,
+    changes: u64,
+}
+
+pub(in crate::cli) async fn run(
+    data: &Path,
+    import: Import,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let (once, replace, mut node) = (import.once, import.replace, NodeConnection::new(data));
+    let mut source = Source::connect(import).await?;
+    let revision = source.revision().await?;
+    let ceiling = prepare(&mut node, revision.cast_unsigned(), replace).await?;
+    let (leases, listed_at, batch, batch_bytes, changes) = Default::default();
+    let mut importer = Importer {
+        source,
+        node,
+        leases,
+        listed_at,
+        batch,
+        batch_bytes,
+        revision,
+        ceiling,
+        changes,
+    };
+    let copied = async {
+        importer.copy().await?;
+        importer.report("copied", "keys", output)?;
+        importer.follow(once).await?;
+        importer.report("followed", "changes", output)
+    };
+    copied.await.map_err(|failure| {
+        let message =
+            format!("{}. The copy is incomplete: import again with `--replace`", failure.message);
+        Failure { message, ..failure }
+    })
+}
+
+/// Creates the cluster, or checks that the existing one can take the keys. Returns its revision.
+async fn prepare(node: &mut NodeConnection, revision: u64, replace: bool) -> Result<u64, Failure> {
+    if matches!(node.ask(Ask::Status, TIMEOUT).await?, Answer::Standing(it) if it.cluster.is_none())
+    {
+        node.ask(Ask::InitAbove { revision }, TIMEOUT).await?;
+    }
+    let count = Ask::Range {
+        select: SelectDoc { limit: Some(0), ..SelectDoc::default() },
+        read: ReadDoc::Linearizable,
+    };
+    let Answer::Range { revision: own, count, .. } = node.ask(count, TIMEOUT).await? else {
+        return Err(Failure::new(Code::Failed, "the node did not count its keys"));
+    };
+    // etcd's revision keeps rising during the import.
+    if own / 2 < revision.max(1 << 32) {
+        let message = "this cluster's revisions are too low to continue above etcd's: import on a node that is in no \
+                       cluster, or restore this cluster from a backup, which raises them";
+        return Err(Failure::new(Code::Refused, message));
+    }
+    if replace {
+        let keys = KeysDoc { prefix: Some(Blob::default()), ..KeysDoc::default() };
+        node.ask(Ask::DeleteRange { keys, previous: false, fence: None }, TIMEOUT).await?;
+        node.ask(Ask::RevokeChosen, TIMEOUT).await?;
+    } else if count > 0 {
+        let message =
+            format!("the registry already has {count} keys: `--replace` deletes them first");
+        return Err(Failure::new(Code::Refused, message));
+    }
+    Ok(own)
+}
+
+fn lease_id(id: i64) -> Result<u64, Failure> {
+    let unusable = |_| {
+        Failure::new(
+            Code::Refused,
+            format!("etcd's lease {id} has a negative id, which cannot be copied"),
+        )
+    };
+    u64::try_from(id).map(|id| CHOSEN_LEASES + id).map_err(unusable)
+}
+
+impl Importer {
+    fn report(&mut self, event: &str, unit: &str, output: &mut Output) -> Result<(), Failure> {
+        let (count, revision, leases) =
+            (std::mem::take(&mut self.changes), self.revision, self.leases.len());
+        let line = match output.is_json() {
+            true => json!({ "event": event, unit: count, "leases": leases, "revision": revision })
+                .to_string(),
+            false => format!(
+                "{event} up to etcd's revision {revision}; {unit}: {count}, leases: {leases}"
+            ),
+        };
+        output.raw(format!("{line}\n").as_bytes())
+    }
+
+    async fn copy(&mut self) -> Result<(), Failure> {
+        let mut start = Some(Bytes::from_static(&[0]));
+        while let Some(key) = start {
+            let page = self.source.page(key, self.revision).await?;
+            start = page
+                .kvs
+                .last()
+                .filter(|_| page.more)
+                .map(|last| [&last.key[..], &[0]].concat().into());
+            for item in page.kvs {
+                self.add(item.key.clone(), Some(item)).await?;
+            }
+            self.renew_leases(false).await?;
+        }
+        self.flush().await
+    }
+
+    /// Applies etcd's changes. After a signal, or at once with `once`, stops at etcd's current revision.
+    async fn follow(&mut self, once: bool) -> Result<(), Failure> {
+        let failed = |error: std::io::Error| Failure::new(Code::Failed, error.to_string());
+        let (mut interrupt, mut terminate) =
+            (listen(Signal::SIGINT).map_err(failed)?, listen(Signal::SIGTERM).map_err(failed)?);
+        let mut last = if once { Some(self.source.revision().await?) } else { None };
+        if !once {
+            note("following etcd; stop its clients, then press Ctrl-C");
+        }
+        let mut watch: Option<Responses> = None;
+        while last.is_none_or(|last| self.revision < last) {
+            let responses = match &mut watch {
+                Some(responses) => responses,
+                None => watch.insert(self.source.watch(self.revision + 1).await?),
+            };
+            tokio::select! {
+                _ = interrupt.recv() => last = Some(self.source.revision().await?),
+                _ = terminate.recv() => last = Some(self.source.revision().await?),
+                response = timeout(TICK, responses.next()) => match response {
+                    Ok(Ok(response)) => self.apply(response).await?,
+                    Ok(Err(_)) => watch = None,
+                    Err(_) => {}
+                },
+            }
+            self.renew_leases(false).await?;
+        }
+        self.renew_leases(true).await
+    }
+
+    async fn apply(&mut self, response: WatchResponse) -> Result<(), Failure> {
+        if response.canceled {
+            let why = if response.compact_revision > 0 {
+                "it compacted changes that were not copied yet"
+            } else {
+                &response.cancel_reason
+            };
+            return Err(Failure::new(Code::Stale, format!("etcd ended the watch: {why}")));
+        }
+        for (kind, item) in
+            response.events.into_iter().filter_map(|event| Some((event.kind, event.kv?)))
+        {
+            self.revision = item.mod_revision;
+            self.add(item.key.clone(), (kind != DELETE).then_some(item)).await?;
+        }
+        if self.revision.cast_unsigned() >= self.ceiling {
+            return Err(Failure::new(
+                Code::Refused,
+                "etcd's revisions have overtaken this cluster's",
+            ));
+        }
+        self.flush().await
+    }
+
+    async fn add(&mut self, key: Bytes, item: Option<KeyValue>) -> Result<(), Failure> {
+        if key.starts_with(RESERVED_PREFIX) {
+            note(&format!("skipped the reserved key `{}`", key.escape_ascii()));
+            return Ok(());
+        }
+        let bytes = KEY_BYTES + key.len() + item.as_ref().map_or(0, |it| it.value.len());
+        if self.batch_bytes + bytes > BATCH_BYTES {
+            self.flush().await?;
+        }
+        (self.batch_bytes, self.changes) = (self.batch_bytes + bytes, self.changes + 1);
+        self.batch.insert(key, item);
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), Failure> {
+        let (mut items, mut deleted) = (Vec::new(), Vec::new());
+        for (key, item) in std::mem::take(&mut self.batch) {
+            let key = Blob(key.into());
+            match item {
+                // A key whose lease has ended is already gone from etcd.
+                Some(item) if item.lease == 0 || self.copy_lease(item.lease).await? => {
+                    items.push(KeyDoc {
+                        key,
+                        value: Blob(item.value.into()),
+                        create_revision: item.create_revision.cast_unsigned(),
+                        mod_revision: item.mod_revision.cast_unsigned(),
+                        version: item.version.cast_unsigned(),
+                        lease: (item.lease != 0).then(|| lease_id(item.lease)).transpose()?,
+                    })
+                }
+                _ => deleted.push(key),
+            }
+        }
+        if std::mem::take(&mut self.batch_bytes) > 0 {
+            self.node.ask(Ask::Import { items, deleted }, TIMEOUT).await?;
+        }
+        Ok(())
+    }
+
+    /// Grants a lease here, unless that is done already. Returns false if it has ended in etcd.
+    async fn copy_lease(&mut self, id: i64) -> Result<bool, Failure> {
+        if !self.leases.contains_key(&id) {
+            let Some(ttl) = self.source.granted_ttl(id).await? else { return Ok(false) };
+            let ttl_ms = ttl.as_millis() as u64;
+            self.node.ask(Ask::GrantId { lease: lease_id(id)?, ttl_ms }, TIMEOUT).await?;
+            self.leases.insert(id, Instant::now() + (ttl / 3).min(MAX_RENEWAL_INTERVAL));
+            // Thousands of new leases take longer than the first of them lasts.
+            self.renew_due(false).await?;
+        }
+        Ok(self.leases.contains_key(&id))
+    }
+
+    /// Copies new leases, and renews those that are due, or `all`.
+    async fn renew_leases(&mut self, all: bool) -> Result<(), Failure> {
+        if all || self.listed_at.is_none_or(|at| at.elapsed() >= LIST_INTERVAL) {
+            for id in self.source.leases().await? {
+                self.copy_lease(id).await?;
+            }
+            self.listed_at = Some(Instant::now());
+        }
+        self.renew_due(all).await
+    }
+
+    async fn renew_due(&mut self, all: bool) -> Result<(), Failure> {
+        let now = Instant::now();
+        let due: Vec<i64> =
+            self.leases.iter().filter(|(_, at)| all || **at <= now).map(|(id, _)| *id).collect();
+        for id in due {
+            let (lease, ttl) = (lease_id(id)?, self.source.granted_ttl(id).await?);
+            let request =
+                if ttl.is_some() { Ask::KeepAlive { lease } } else { Ask::Revoke { lease } };
+            match (self.node.ask(request, TIMEOUT).await, ttl) {
+                (Ok(_), Some(ttl)) => drop(
+                    self.leases.insert(id, Instant::now() + (ttl / 3).min(MAX_RENEWAL_INTERVAL)),
+                ),
+                (Ok(_) | Err(Failure { code: Code::NotFound, .. }), None) => {
+                    self.leases.remove(&id);
+                }
+                (Err(Failure { code: Code::NotFound, .. }), Some(_)) => {
+                    return Err(Failure::new(
+                        Code::Stale,
+                        format!("the copy of lease {id:x} expired before it could be renewed"),
+                    ));
+                }
+                (Err(failure), _) => return Err(failure),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,173 @@
+//! Reads the etcd cluster that is imported. A failed read is repeated on the next member.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_control::protocol::{Code, Failure};
+use quorate_etcd::TlsFiles;
+use quorate_etcd::client::{self, Client, Responses, Status, Target};
+use quorate_etcd::proto::{
+    Empty, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest,
+    RangeResponse, WatchCreateRequest,
+};
+use tokio::time::{Instant, sleep};
+
+use crate::cli::etcd::Import;
+
+/// Time for which a read is repeated, and the delay before each attempt.
+const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY: Duration = Duration::from_millis(100);
+
+/// Number of keys per page. etcd counts all remaining keys for each, and holds each in memory.
+const PAGE_KEYS: i64 = 500;
+
+const PASSWORD_VARIABLE: &str = "QUORATE_ETCD_PASSWORD";
+
+/// The end of a range that has none.
+const ALL: Bytes = Bytes::from_static(&[0]);
+
+pub(super) struct Source {
+    target: Target,
+    client: Client,
+    /// The number of reconnections, which selects the member to try first.
+    attempts: usize,
+}
+
+fn failure(status: &Status) -> Failure {
+    let code = match status.code() {
+        client::Code::Unavailable | client::Code::Unknown | client::Code::Cancelled => {
+            Code::Unreachable
+        }
+        _ => Code::Refused,
+    };
+    Failure::new(code, format!("cannot read from etcd: {}", status.message()))
+}
+
+fn target(Import { from, ca, certificate, key, user, .. }: Import) -> Result<Target, Failure> {
+    let usage = |message: String| Failure::new(Code::Usage, message);
+    let (mut members, mut is_secure) = (Vec::new(), ca.is_some() || certificate.is_some());
+    for (at, member) in from.split(',').map(str::trim).enumerate() {
+        let address = match member.split_once("://") {
+            Some((scheme @ ("etcd" | "etcds" | "http" | "https"), address)) => {
+                is_secure |= scheme.ends_with('s');
+                address
+            }
+            None if at > 0 => member,
+            _ => "",
+        };
+        let address = address.trim_end_matches('/');
+        if address.is_empty() || address.contains(['/', '@']) {
+            return Err(usage(
+                "`--from` must have the form etcd://HOST:PORT[,HOST:PORT...], or etcds:// for TLS"
+                    .into(),
+            ));
+        }
+        members.push(address.to_owned());
+    }
+    let password = || {
+        std::env::var(PASSWORD_VARIABLE)
+            .map_err(|_| usage(format!("`--user` needs the password in {PASSWORD_VARIABLE}")))
+    };
+    let user = user.map(|name| password().map(|password| (name, password))).transpose()?;
+    Ok(Target {
+        members,
+        tls: is_secure.then_some(TlsFiles { certificate, key, authorities: ca }),
+        user,
+    })
+}
+
+impl Source {
+    pub(super) async fn connect(import: Import) -> Result<Source, Failure> {
+        let target = target(import)?;
+        let client = Client::connect(&target, 0).await.map_err(|status| failure(&status))?;
+        let request = RangeRequest { key: ALL, ..RangeRequest::default() };
+        let probe = client.call::<RangeResponse>("/etcdserverpb.KV/Range", &request);
+        probe.await.map_err(|status| {
+            let failure = failure(&status);
+            Failure {
+                message: format!("{}. Check the address, TLS and the user", failure.message),
+                ..failure
+            }
+        })?;
+        Ok(Source { target, client, attempts: 0 })
+    }
+
+    async fn retry<T>(
+        &mut self,
+        read: impl AsyncFn(&Client) -> Result<T, Status>,
+    ) -> Result<T, Failure> {
+        use client::Code::{InvalidArgument, OutOfRange, PermissionDenied};
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            match read(&self.client).await {
+                Err(it)
+                    if !matches!(it.code(), InvalidArgument | OutOfRange | PermissionDenied)
+                        && Instant::now() < deadline => {}
+                result => return result.map_err(|status| failure(&status)),
+            }
+            sleep(RETRY).await;
+            self.attempts += 1;
+            if let Ok(client) = Client::connect(&self.target, self.attempts).await {
+                self.client = client;
+            }
+        }
+    }
+
+    async fn range(&mut self, request: RangeRequest) -> Result<RangeResponse, Failure> {
+        self.retry(async |client| client.call("/etcdserverpb.KV/Range", &request).await).await
+    }
+
+    /// Returns the current revision.
+    pub(super) async fn revision(&mut self) -> Result<i64, Failure> {
+        let response = self.range(RangeRequest { key: ALL, ..RangeRequest::default() }).await?;
+        Ok(response.header.map_or(0, |header| header.revision))
+    }
+
+    pub(super) async fn page(
+        &mut self,
+        key: Bytes,
+        revision: i64,
+    ) -> Result<RangeResponse, Failure> {
+        self.range(RangeRequest {
+            key,
+            range_end: ALL,
+            limit: PAGE_KEYS,
+            revision,
+            ..RangeRequest::default()
+        })
+        .await
+    }
+
+    pub(super) async fn watch(&mut self, start_revision: i64) -> Result<Responses, Failure> {
+        let request = WatchCreateRequest {
+            key: ALL,
+            range_end: ALL,
+            start_revision,
+            ..WatchCreateRequest::default()
+        };
+        sleep(RETRY).await;
+        // This replaces a connection or a token that has failed.
+        self.revision().await?;
+        self.retry(async |client| client.watch(request.clone()).await).await
+    }
+
+    pub(super) async fn leases(&mut self) -> Result<Vec<i64>, Failure> {
+        let listed = self
+            .retry(async |client| client.call("/etcdserverpb.Lease/LeaseLeases", &Empty {}).await)
+            .await;
+        listed.map(|it: LeaseLeasesResponse| it.leases.into_iter().map(|lease| lease.id).collect())
+    }
+
+    /// Returns the TTL with which a lease was granted, or `None` if it has ended.
+    pub(super) async fn granted_ttl(&mut self, id: i64) -> Result<Option<Duration>, Failure> {
+        let request = LeaseTimeToLiveRequest { id, keys: false };
+        let found = self
+            .retry(async |client| {
+                client.call("/etcdserverpb.Lease/LeaseTimeToLive", &request).await
+            })
+            .await;
+        found.map(|it: LeaseTimeToLiveResponse| {
+            (it.granted_ttl > 0).then(|| Duration::from_secs(it.granted_ttl.cast_unsigned()))
+        })
+    }
+}

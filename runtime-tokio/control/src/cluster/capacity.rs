@@ -1,0 +1,58 @@
+//! The `doctor` checks of the registry's quota, and of the listener for etcd clients.
+
+use std::net::IpAddr;
+
+use quorate_core::registry::Level;
+use quorate_runtime_tokio::node::cluster::{Role, Status, Usage};
+
+use crate::hosted::Hosted;
+use crate::protocol::CheckDoc;
+
+/// The share of the quota from which `doctor` warns, in percent.
+const WARN_PERCENT: u64 = 80;
+
+pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
+    let cluster = hosted.node.cluster();
+    let (Ok(status), Ok(levels)) = (cluster.status().await, cluster.levels().await) else {
+        return Vec::new();
+    };
+    let quota = cluster.usage().await.ok().flatten().map(|usage| check_quota(status.bytes, usage));
+    let etcd = hosted.etcd.report().map(|etcd| check_etcd(&etcd.url, &status, levels.cluster));
+    quota.into_iter().chain(etcd).collect()
+}
+
+fn check_quota(bytes: u64, usage: Usage) -> CheckDoc {
+    let percent = bytes.saturating_mul(100) / usage.quota.bytes.max(1);
+    let finding = format!("the registry uses {percent} % of its quota");
+    if percent < WARN_PERCENT {
+        return CheckDoc::pass("quota", finding);
+    }
+    CheckDoc::warn(
+        "quota",
+        format!("{finding}: delete keys, or raise it with `quorate reg limits --quota SIZE`"),
+    )
+}
+
+fn check_etcd(url: &str, status: &Status, level: u8) -> CheckDoc {
+    let host = url
+        .split_once("://")
+        .and_then(|(_, address)| address.rsplit_once(':'))
+        .map_or("", |it| it.0);
+    let is_loopback = host == "localhost"
+        || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    let problem = match status.role {
+        Role::Outside => "this node is in no cluster: see `quorate cluster status`",
+        Role::Witness => "a witness has no data to serve: remove the setting `etcd` here",
+        _ if level < Level::V3.number() => {
+            "they need feature level 3: run `quorate cluster upgrade`"
+        }
+        _ if is_loopback && status.members.len() > 1 => {
+            let finding = format!(
+                "serving etcd clients at {url}, which those on other machines cannot reach"
+            );
+            return CheckDoc::pass("etcd", finding);
+        }
+        _ => return CheckDoc::pass("etcd", format!("serving etcd clients at {url}")),
+    };
+    CheckDoc::warn("etcd", format!("etcd clients are refused; {problem}"))
+}

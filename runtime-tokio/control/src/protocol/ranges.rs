@@ -1,0 +1,130 @@
+//! Control protocol requests and replies for the registry's ranges, history and limits.
+
+use quorate_core::registry::kv;
+use quorate_runtime_tokio::node::cluster::Usage;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Blob, Code, Failure};
+
+/// A range of keys: those with `prefix`, or those from `start` up to, but not including, `end`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct KeysDoc {
+    pub prefix: Option<Blob>,
+    pub start: Option<Blob>,
+    pub end: Option<Blob>,
+}
+
+impl TryFrom<KeysDoc> for kv::Keys {
+    type Error = Failure;
+
+    fn try_from(KeysDoc { prefix, start, end }: KeysDoc) -> Result<kv::Keys, Failure> {
+        let end = end.map(|end| end.0.into());
+        match (prefix, start) {
+            (Some(_), _) if end.is_some() => {
+                Err(Failure::new(Code::Usage, "give a prefix or an end, not both"))
+            }
+            (Some(prefix), start) => Ok(match kv::Keys::prefix(prefix.0) {
+                // A start within the prefix continues a listing.
+                kv::Keys::Range { start: first, end } => {
+                    kv::Keys::Range { start: first.max(start.unwrap_or_default().0.into()), end }
+                }
+                one => one,
+            }),
+            (None, start) => Ok(kv::Keys::Range { start: start.unwrap_or_default().0.into(), end }),
+        }
+    }
+}
+
+/// A read of a range.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct SelectDoc {
+    pub keys: KeysDoc,
+    /// The revision to read; the newest by default.
+    pub revision: Option<u64>,
+    /// Maximum number of keys. With 0 the keys are only counted.
+    pub limit: Option<u64>,
+    pub sort: SortDoc,
+    pub descending: bool,
+    /// Whether to omit the values.
+    pub keys_only: bool,
+}
+
+impl TryFrom<SelectDoc> for kv::Select {
+    type Error = Failure;
+
+    fn try_from(doc: SelectDoc) -> Result<kv::Select, Failure> {
+        let sort_by = match doc.sort {
+            SortDoc::Key => kv::SortBy::Key,
+            SortDoc::Version => kv::SortBy::Version,
+            SortDoc::Created => kv::SortBy::Created,
+            SortDoc::Modified => kv::SortBy::Modified,
+            SortDoc::Value => kv::SortBy::Value,
+        };
+        let SelectDoc { keys, revision, limit, descending, .. } = doc;
+        Ok(kv::Select { revision, limit, sort_by, descending, ..kv::Select::new(keys.try_into()?) })
+    }
+}
+
+/// The attribute by which keys are sorted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SortDoc {
+    #[default]
+    Key,
+    Version,
+    Created,
+    Modified,
+    Value,
+}
+
+/// New limits for the registry. Those that are omitted stay as they are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct LimitsDoc {
+    /// Maximum total size of the current keys and values.
+    pub quota_bytes: Option<u64>,
+    /// Maximum memory for the history.
+    pub history_limit_bytes: Option<u64>,
+    /// The age beyond which revisions are dropped.
+    pub history_limit_ms: Option<u64>,
+}
+
+/// The registry's limits, and this node's use of memory and disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UsageDoc {
+    pub quota_bytes: u64,
+    pub history_bytes: u64,
+    pub history_limit_bytes: u64,
+    pub history_limit_ms: u64,
+    pub snapshot_files: u64,
+    pub snapshot_bytes: u64,
+}
+
+impl From<Usage> for UsageDoc {
+    fn from(Usage { quota, history_bytes, snapshot_files, snapshot_bytes, .. }: Usage) -> UsageDoc {
+        UsageDoc {
+            quota_bytes: quota.bytes,
+            history_bytes,
+            history_limit_bytes: quota.history_bytes,
+            history_limit_ms: quota.history_ms,
+            snapshot_files: snapshot_files as u64,
+            snapshot_bytes,
+        }
+    }
+}
+
+/// This node's listener for etcd clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EtcdDoc {
+    /// The URL that clients are told of.
+    pub url: String,
+    pub connections: u64,
+    pub watches: u64,
+    /// The number of calls since the node started.
+    pub calls: u64,
+    /// The number of those that failed.
+    pub failures: u64,
+}

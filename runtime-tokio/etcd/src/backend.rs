@@ -1,0 +1,205 @@
+//! What all calls share: the node, its copy of the registry, and the watches.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_control::hosted::Hosted;
+use quorate_control::token::Seen;
+use quorate_core::machine::NodeId;
+use quorate_runtime_tokio::node::cluster::{
+    Cluster, ClusterError, ClusterView, Read, RegistrySnapshot, Replica, kv,
+};
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::timeout;
+use tonic::Status;
+
+use crate::errors::{self, status};
+use crate::proto::ResponseHeader;
+
+/// Time after which a request fails, as in etcd.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// Time without a leader after which the calls that require one fail. An election is shorter.
+const LEADER_PATIENCE: Duration = Duration::from_secs(2);
+
+/// Maximum size of the writes in flight, in bytes. More would overflow the link to the leader.
+const MAX_WRITE_BYTES: usize = 4 << 20;
+
+pub(crate) struct Backend {
+    pub(crate) hosted: Hosted,
+    pub(crate) cluster: Cluster,
+    pub(crate) replica: Replica,
+    /// The verified access tokens, if clients need one.
+    pub(crate) tokens: Option<Seen>,
+    pub(crate) is_leaderless: watch::Sender<bool>,
+    view: watch::Receiver<ClusterView>,
+    /// The epoch of the last leader. A candidate's higher one would make other members seem stale.
+    term: AtomicU64,
+    writes: Semaphore,
+    hub: Mutex<Hub>,
+}
+
+#[derive(Default)]
+struct Hub {
+    watches: kv::Watches,
+    /// The open streams. One that is missing has lost its watches.
+    streams: BTreeMap<u64, Arc<Notify>>,
+    last_stream: u64,
+}
+
+/// An ordered stream of the updates of some watches. Dropping it ends them.
+pub(crate) struct Subscription {
+    backend: Arc<Backend>,
+    stream: u64,
+    woken: Arc<Notify>,
+}
+
+/// Returns the number by which etcd clients know a node or a cluster. It is never 0.
+pub(crate) fn short_id(id: &[u8]) -> u64 {
+    id.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes)).max(1)
+}
+
+impl Backend {
+    pub(crate) async fn new(
+        hosted: Hosted,
+        needs_tokens: bool,
+    ) -> Result<Arc<Backend>, ClusterError> {
+        let cluster = hosted.node.cluster().with_timeout(REQUEST_TIMEOUT);
+        Ok(Arc::new(Backend {
+            replica: cluster.replica().await?,
+            view: cluster.life().await?,
+            tokens: needs_tokens.then(Seen::default),
+            is_leaderless: watch::Sender::new(false),
+            term: AtomicU64::new(1),
+            writes: Semaphore::new(MAX_WRITE_BYTES),
+            hub: Mutex::default(),
+            hosted,
+            cluster,
+        }))
+    }
+
+    pub(crate) fn me(&self) -> NodeId {
+        self.hosted.node.id()
+    }
+
+    pub(crate) fn header(&self, revision: u64) -> ResponseHeader {
+        let ClusterView { cluster, leader, .. } = *self.view.borrow();
+        let term = leader.map_or(0, |ballot| ballot.number);
+        ResponseHeader {
+            cluster_id: cluster.map_or(1, |id| short_id(&id.0)),
+            member_id: short_id(&self.me().0),
+            revision: revision.cast_signed(),
+            raft_term: self.term.fetch_max(term, Ordering::Relaxed).max(term),
+        }
+    }
+
+    /// Returns a header with this node's revision.
+    pub(crate) fn local_header(&self) -> ResponseHeader {
+        self.header(self.replica.current().map_or(0, |state| state.revision()))
+    }
+
+    pub(crate) async fn read(&self, read: Read) -> Result<Arc<RegistrySnapshot>, Status> {
+        self.replica.read(read).await.map_err(status)
+    }
+
+    /// Executes a command once. An unknown outcome is reported, never retried.
+    pub(crate) async fn execute(&self, command: kv::Command) -> Result<kv::Reply, Status> {
+        let bytes = command.bytes().min(MAX_WRITE_BYTES) as u32;
+        let _permit = match self.writes.try_acquire_many(bytes) {
+            Ok(permit) => permit,
+            Err(_) => match timeout(REQUEST_TIMEOUT, self.writes.acquire_many(bytes)).await {
+                Ok(Ok(permit)) => permit,
+                _ => return Err(status(ClusterError::TimedOut)),
+            },
+        };
+        self.cluster.execute(command).await.map_err(status)
+    }
+
+    fn hub(&self) -> MutexGuard<'_, Hub> {
+        self.hub.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Brings the watches up to this node's revision, and wakes the streams that have updates.
+    fn dispatch(&self) -> MutexGuard<'_, Hub> {
+        let mut hub = self.hub();
+        match self.replica.current().filter(|state| state.revision() >= hub.watches.revision()) {
+            Some(state) => {
+                let woken = hub.watches.advance(state.registry());
+                woken
+                    .iter()
+                    .filter_map(|stream| hub.streams.get(stream))
+                    .for_each(|it| it.notify_one());
+            }
+            // This node has left its cluster, or has halted.
+            None => {
+                hub.watches = kv::Watches::default();
+                std::mem::take(&mut hub.streams).values().for_each(|it| it.notify_one());
+            }
+        }
+        hub
+    }
+
+    /// Serves the watches until the node stops.
+    pub(crate) async fn follow_registry(self: Arc<Backend>) {
+        let mut replica = self.replica.clone();
+        while replica.changed().await.is_ok() {
+            drop(self.dispatch());
+        }
+    }
+
+    /// Keeps `is_leaderless` up to date until the node stops.
+    pub(crate) async fn follow_leader(self: Arc<Backend>) {
+        let mut view = self.view.clone();
+        while view.wait_for(|it| it.leader.is_none() && it.cluster.is_some()).await.is_ok() {
+            if timeout(LEADER_PATIENCE, view.wait_for(|it| it.leader.is_some())).await.is_err() {
+                self.is_leaderless.send_replace(true);
+                drop(view.wait_for(|it| it.leader.is_some() || it.cluster.is_none()).await);
+                self.is_leaderless.send_replace(false);
+            }
+        }
+    }
+
+    pub(crate) fn subscribe(self: &Arc<Backend>) -> Subscription {
+        let (mut hub, woken) = (self.dispatch(), Arc::<Notify>::default());
+        hub.last_stream += 1;
+        let stream = hub.last_stream;
+        hub.streams.insert(stream, Arc::clone(&woken));
+        Subscription { backend: Arc::clone(self), stream, woken }
+    }
+}
+
+impl Subscription {
+    /// Runs `change` on the watches, which are up to date, with this stream's number.
+    pub(crate) fn with<T>(&self, change: impl FnOnce(&mut kv::Watches, u64) -> T) -> T {
+        let watches = &mut self.backend.dispatch().watches;
+        let result = change(watches, self.stream);
+        self.backend.hosted.etcd.watches.store(watches.count() as u64, Ordering::Relaxed);
+        result
+    }
+
+    /// Waits for the next update. Cancel safe.
+    pub(crate) async fn next(&self) -> Result<kv::Update, Status> {
+        loop {
+            let update = {
+                let mut hub = self.backend.hub();
+                hub.streams.contains_key(&self.stream).then(|| hub.watches.next(self.stream))
+            };
+            match update.ok_or_else(errors::stopped)? {
+                Some(kv::Update::Events { events, .. }) if events.is_empty() => {
+                    tokio::task::yield_now().await
+                }
+                Some(update) => return Ok(update),
+                None => self.woken.notified().await,
+            }
+        }
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.with(kv::Watches::close);
+        self.backend.hub().streams.remove(&self.stream);
+    }
+}

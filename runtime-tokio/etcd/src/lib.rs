@@ -1,0 +1,34 @@
+//! etcd's v3 protocol: gRPC and the JSON gateway on one port, served from the registry.
+//!
+//! The semantics are in [`quorate_core::registry::kv`]. This package only translates.
+//!
+//! - [`proto`]: the messages. `json`: their JSON form. `errors`: etcd's error texts.
+//! - `codec`, `call` and `reply`: requests and replies in either encoding.
+//! - `backend`: what all calls share. `access`: who may do what.
+//! - The services: `kv`, `watch`, `lease`, `election` (with locks) and `cluster`.
+//! - `routes`, `tls` and `listener`: the server.
+//! - [`client`]: the other direction, for importing from etcd.
+
+#![forbid(unsafe_code)]
+#![warn(missing_docs)]
+
+mod access;
+mod backend;
+mod call;
+pub mod client;
+mod cluster;
+mod codec;
+mod election;
+mod errors;
+mod json;
+mod kv;
+mod lease;
+mod listener;
+pub mod proto;
+mod reply;
+mod routes;
+mod tls;
+mod watch;
+
+pub use listener::{Config, Server};
+pub use tls::TlsFiles;

@@ -1,0 +1,208 @@
+//! The Watch service. A stream is served only while its client reads, and holds one response at a time.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{self, StreamExt};
+use prost::Message;
+use quorate_runtime_tokio::node::cluster::{Read, kv};
+use tokio::time::{Instant, sleep_until};
+use tonic::Status;
+
+use crate::backend::Subscription;
+use crate::call::{Call, MAX_REQUEST_BYTES, leader_lost};
+use crate::kv::{key_value, keys};
+use crate::proto::{DELETE, Event, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::reply::Reply;
+
+/// Interval at which idle watches report progress if asked to, and a token is checked again.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The id in a response that is about no single watch.
+const NO_WATCH: i64 = -1;
+
+struct WatchStream {
+    call: Call,
+    subscription: Subscription,
+    /// Whether the client may send more requests.
+    is_open: bool,
+    next_id: i64,
+    progress_at: Instant,
+    /// The watches whose large revisions may be split.
+    fragmented: BTreeSet<i64>,
+    /// The responses to one request or update.
+    queue: VecDeque<WatchResponse>,
+}
+
+pub(crate) async fn watch(call: Call) -> Result<Reply, Status> {
+    call.backend.read(Read::Local).await?;
+    let (subscription, progress_at) =
+        (call.backend.subscribe(), Instant::now() + PROGRESS_INTERVAL);
+    let (fragmented, queue) = Default::default();
+    let state = WatchStream {
+        call,
+        subscription,
+        is_open: true,
+        next_id: 0,
+        progress_at,
+        fragmented,
+        queue,
+    };
+    let responses = stream::try_unfold(state, |mut state| async move {
+        let response = state.next().await?;
+        Ok(Some((state.call.format.streamed(&response), state)))
+    });
+    Ok(Reply::Chunks(responses.boxed()))
+}
+
+fn event(kv::KeyEvent { revision, key, item, previous, .. }: kv::KeyEvent) -> Event {
+    let kind = if item.is_some() { 0 } else { DELETE };
+    let kv = item.map_or_else(
+        || KeyValue { key, mod_revision: revision.cast_signed(), ..KeyValue::default() },
+        key_value,
+    );
+    Event { kind, kv: Some(kv), prev_kv: previous.map(key_value) }
+}
+
+impl WatchStream {
+    async fn next(&mut self) -> Result<WatchResponse, Status> {
+        loop {
+            if let Some(response) = self.queue.pop_front() {
+                return Ok(response);
+            }
+            let backend = Arc::clone(&self.call.backend);
+            tokio::select! {
+                status = leader_lost(&backend, self.call.requires_leader) => return Err(status),
+                request = self.call.requests.next(), if self.is_open => match request? {
+                    Some(request) => self.on_request(request),
+                    None => self.is_open = false,
+                },
+                update = self.subscription.next() => self.on_update(update?),
+                () = sleep_until(self.progress_at) => {
+                    self.progress_at = Instant::now() + PROGRESS_INTERVAL;
+                    self.call.access.revalidate(&backend).await?;
+                    self.subscription.with(kv::Watches::report_idle);
+                }
+            }
+        }
+    }
+
+    fn response(&self, watch_id: i64, revision: u64) -> WatchResponse {
+        WatchResponse {
+            header: Some(self.call.backend.header(revision)),
+            watch_id,
+            ..WatchResponse::default()
+        }
+    }
+
+    fn on_request(&mut self, request: WatchRequest) {
+        if let Some(create) = request.create_request {
+            if let Err(cancel_reason) = self.create(&create) {
+                let response =
+                    self.response(NO_WATCH, self.subscription.with(|it, _| it.revision()));
+                self.queue.push_back(WatchResponse {
+                    created: true,
+                    canceled: true,
+                    cancel_reason,
+                    ..response
+                });
+            }
+        } else if let Some(cancel) = request.cancel_request {
+            let removed = self
+                .subscription
+                .with(|it, stream| it.remove(stream, cancel.watch_id).then(|| it.revision()));
+            self.fragmented.remove(&cancel.watch_id);
+            let response = removed.map(|revision| WatchResponse {
+                canceled: true,
+                ..self.response(cancel.watch_id, revision)
+            });
+            self.queue.extend(response);
+        } else if request.progress_request.is_some() {
+            self.subscription.with(kv::Watches::request_progress);
+        }
+    }
+
+    /// Returns the reason if the watch is refused.
+    fn create(&mut self, request: &WatchCreateRequest) -> Result<(), String> {
+        // Copies do not keep the request's buffer alive.
+        let key = Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key });
+        let watch = kv::Watch {
+            keys: keys(&key, &Bytes::copy_from_slice(&request.range_end)),
+            from: (request.start_revision != 0)
+                .then(|| request.start_revision.max(0).cast_unsigned()),
+            puts: !request.filters.contains(&0),
+            deletions: !request.filters.contains(&1),
+            previous: request.prev_kv,
+            reports_progress: request.progress_notify,
+        };
+        let describe =
+            |it: Status| format!("rpc error: code = {:?} desc = {}", it.code(), it.message());
+        self.call.access.reads(&watch.keys).map_err(describe)?;
+        if matches!(&watch.keys, kv::Keys::Range { start, end: Some(end) } if start >= end) {
+            return Err("mvcc: watcher range is empty".into());
+        }
+        let (id, revision, added) = self.subscription.with(|watches, stream| {
+            let mut id = request.watch_id;
+            if id == 0 {
+                id = (self.next_id..).find(|id| !watches.contains(stream, *id)).unwrap_or_default();
+                self.next_id = id + 1;
+            }
+            (id, watches.revision(), watches.add(stream, id, watch))
+        });
+        let created = WatchResponse { created: true, ..self.response(id, revision) };
+        match added {
+            Ok(()) => {
+                self.fragmented.extend(request.fragment.then_some(id));
+                self.queue.push_back(created);
+            }
+            Err(kv::WatchError::Compacted { oldest }) => {
+                self.queue.push_back(created);
+                self.on_update(kv::Update::Compacted { watch: id, oldest });
+            }
+            Err(kv::WatchError::DuplicateId) => {
+                return Err("mvcc: duplicate watch ID provided on the WatchStream".into());
+            }
+            Err(_) => {
+                return Err(describe(Status::resource_exhausted("etcdserver: too many requests")));
+            }
+        }
+        Ok(())
+    }
+
+    fn on_update(&mut self, update: kv::Update) {
+        match update {
+            kv::Update::Events { watch, events } => {
+                // Some clients resume after the header's revision, so it must not be ahead of the events.
+                let empty = self.response(watch, events.last().map_or(0, |last| last.revision));
+                let max_bytes =
+                    if self.fragmented.contains(&watch) { MAX_REQUEST_BYTES } else { usize::MAX };
+                let (mut response, mut bytes) = (empty.clone(), 0);
+                for event in events.into_iter().map(event) {
+                    bytes += event.encoded_len();
+                    if bytes > max_bytes && !response.events.is_empty() {
+                        let full = std::mem::replace(&mut response, empty.clone());
+                        self.queue.push_back(WatchResponse { fragment: true, ..full });
+                        bytes = event.encoded_len();
+                    }
+                    response.events.push(event);
+                }
+                self.queue.push_back(response);
+            }
+            kv::Update::Compacted { watch, oldest } => {
+                self.fragmented.remove(&watch);
+                let compact_revision = oldest.cast_signed();
+                self.queue.push_back(WatchResponse {
+                    canceled: true,
+                    compact_revision,
+                    ..self.response(watch, 0)
+                });
+            }
+            kv::Update::Progress { watch, revision } => {
+                self.queue.push_back(self.response(watch.unwrap_or(NO_WATCH), revision))
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The [files of the registry's snapshots](quorate_core::cluster::files). They are in the journal's
+//! directory, so whatever copies or quarantines the journal takes them along.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use quorate_core::cluster::files::{FileName, SnapshotDisk};
+use tracing::warn;
+
+use super::files;
+
+const SUFFIX: &str = ".snapshot";
+
+/// A file is synced after this many bytes, and freed in steps of `TRUNCATE_BYTES`. On a shared file
+/// system, the journal's fsync may have to wait for either.
+const SYNC_BYTES: u64 = 4 << 20;
+const TRUNCATE_BYTES: u64 = 32 << 20;
+
+/// The snapshot files of one node. Clones share the cancellation.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SnapshotFiles {
+    /// `None` for a node without persistent state.
+    dir: Option<PathBuf>,
+    is_cancelled: Arc<AtomicBool>,
+}
+
+impl SnapshotFiles {
+    pub(crate) fn new(dir: Option<PathBuf>) -> SnapshotFiles {
+        SnapshotFiles { dir, ..SnapshotFiles::default() }
+    }
+
+    pub(crate) fn is_persistent(&self) -> bool {
+        self.dir.is_some()
+    }
+
+    /// Makes all further operations fail.
+    pub(crate) fn cancel(&self) {
+        self.is_cancelled.store(true, Ordering::Relaxed);
+    }
+
+    /// Runs an operation on a file, and logs its failure.
+    fn with_path<T>(
+        &self,
+        verb: &str,
+        name: FileName,
+        run: impl FnOnce(&PathBuf) -> io::Result<T>,
+    ) -> Option<T> {
+        let dir = self.dir.as_ref().filter(|_| !self.is_cancelled.load(Ordering::Relaxed))?;
+        let path = dir.join(format!("{name:?}{SUFFIX}"));
+        let report = |error: &io::Error| warn!(file = %path.display(), %error, "cannot {verb} a snapshot file");
+        run(&path).inspect_err(report).ok()
+    }
+}
+
+impl SnapshotDisk for SnapshotFiles {
+    fn list(&mut self) -> Vec<FileName> {
+        let parse = |entry: fs::DirEntry| {
+            let number = u64::from_str_radix(entry.file_name().to_str()?.strip_suffix(SUFFIX)?, 16);
+            Some(FileName(number.ok()?.to_be_bytes()))
+        };
+        self.dir.iter().flat_map(fs::read_dir).flatten().flatten().filter_map(parse).collect()
+    }
+
+    fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Option<()> {
+        self.with_path("write", name, |path| {
+            let file = OpenOptions::new()
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .mode(0o600)
+                .open(path)?;
+            file.write_all_at(bytes, offset)?;
+            let is_due = offset / SYNC_BYTES != (offset + bytes.len() as u64) / SYNC_BYTES;
+            if is_due { file.sync_data() } else { Ok(()) }
+        })
+    }
+
+    fn sync(&mut self, name: FileName) -> Option<()> {
+        self.with_path("sync", name, |path| {
+            File::open(path)?.sync_all()?;
+            files::sync_parent_dir(path)?;
+            // The file is rarely read again, and a check should see what is on the disk.
+            files::drop_cached(path)
+        })
+    }
+
+    fn read(&mut self, name: FileName, offset: u64, length: usize) -> Option<Vec<u8>> {
+        self.with_path("read", name, |path| {
+            let mut bytes = vec![0; length];
+            File::open(path)?.read_exact_at(&mut bytes, offset).map(|()| bytes)
+        })
+    }
+
+    fn remove(&mut self, name: FileName) {
+        self.with_path("delete", name, |path| {
+            let Ok(file) = OpenOptions::new().write(true).open(path) else {
+                return files::remove(path);
+            };
+            fs::remove_file(path)?;
+            // A copy of the directory may be made of hard links.
+            let metadata = file.metadata()?;
+            let steps = if std::os::unix::fs::MetadataExt::nlink(&metadata) == 0 {
+                metadata.len() / TRUNCATE_BYTES
+            } else {
+                0
+            };
+            (0..steps).rev().try_for_each(|step| file.set_len(step * TRUNCATE_BYTES))
+        });
+    }
+}
