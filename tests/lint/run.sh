@@ -14,8 +14,8 @@ export RUFF_CACHE_DIR=$tools/cache/ruff MYPY_CACHE_DIR=$tools/cache/mypy
 mapfile -t sources < <(git ls-files '*.py')
 "$tools/bin/ruff" check --line-length 120 "${sources[@]}"
 "$tools/bin/ruff" format --check --line-length 120 "${sources[@]}"
-# The mount's tests have no type annotations.
-mapfile -t typed < <(git ls-files '*.py' ':!tests/mount')
+# These tests have no type annotations.
+mapfile -t typed < <(git ls-files '*.py' ':!tests/mount' ':!tests/etcd')
 "$tools/bin/mypy" --strict "${typed[@]}"
 python3 tests/lint/circles.py
 if git grep -nE '\bbug!\([a-z_0-9]+\)' -- core runtime-tokio ':!core/machine'; then

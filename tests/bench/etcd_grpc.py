@@ -1,0 +1,345 @@
+#!/usr/bin/env python3
+"""Measures Quorate's etcd listener beside etcd 3.5 in the same run, both with fsync. Linux only; needs h2load.
+
+By default: puts and linearizable reads of one 100-byte value, sent to the leader over gRPC with one connection per
+client, and the pause in writes after `kill -9` of the leader. With `--state-mb`: a large registry under steady writes,
+which go through the JSON gateway because h2load cannot vary the key. Data goes under TMPDIR.
+"""
+
+import argparse
+import base64
+import http.client
+import itertools
+import json
+import os
+import random
+import re
+import shutil
+import signal
+import socket
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+PATIENCE_S = 300
+# 2,048 MB of state is a million keys.
+ITEM_BYTES = 2048
+WRITES_PER_S = 1000
+WRITERS = 16
+PAGE = 500
+# Below the ephemeral range, so that a port stays free while its server restarts.
+PORTS = itertools.count(21_000 + os.getpid() % 100 * 100)
+
+
+def eventually(check: Callable[[], T | None]) -> T:
+    deadline = time.monotonic() + PATIENCE_S
+    while True:
+        try:
+            if result := check():
+                return result
+            assert time.monotonic() < deadline, "timed out"
+        except (OSError, http.client.HTTPException, subprocess.CalledProcessError):
+            if time.monotonic() > deadline:
+                raise
+        time.sleep(0.01)
+
+
+def run(*command: object) -> str:
+    return subprocess.run([*map(str, command)], capture_output=True, text=True, check=True, timeout=PATIENCE_S).stdout
+
+
+def free_port() -> int:
+    with socket.socket() as probe:
+        return next(port for port in PORTS if probe.connect_ex(("127.0.0.1", port)))
+
+
+def b64(data: bytes) -> str:
+    return base64.b64encode(data).decode()
+
+
+def varint(number: int) -> bytes:
+    return bytes([number]) if number < 128 else bytes([number & 127 | 128]) + varint(number >> 7)
+
+
+def grpc(*fields: bytes | int) -> bytes:
+    """Encodes a request whose fields are numbered from 1."""
+    body = b"".join(
+        varint(tag << 3) + varint(it) if isinstance(it, int) else varint(tag << 3 | 2) + varint(len(it)) + it
+        for tag, it in enumerate(fields, 1)
+    )
+    return b"\0" + len(body).to_bytes(4, "big") + body
+
+
+def post(connection: http.client.HTTPConnection, path: str, **request: object) -> Any:
+    connection.request("POST", f"/v3/{path}", json.dumps(request).encode())
+    response = connection.getresponse()
+    if response.status != 200:
+        raise http.client.HTTPException(response.read())
+    return json.load(response)
+
+
+class Server:
+    process: subprocess.Popen[bytes]
+
+    def __init__(self, data: Path) -> None:
+        self.data, self.port, self.peer = data, free_port(), f"127.0.0.1:{free_port()}"
+        self.address = f"127.0.0.1:{self.port}"
+        self.command: list[str] = []
+
+    def start(self) -> None:
+        with self.data.with_suffix(".log").open("a") as log:
+            self.process = subprocess.Popen(self.command, stdout=log, stderr=log)
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+    def connect(self) -> closing[http.client.HTTPConnection]:
+        return closing(http.client.HTTPConnection(self.address, timeout=PATIENCE_S))
+
+    def call(self, path: str, **request: object) -> Any:
+        with self.connect() as connection:
+            return post(connection, path, **request)
+
+    def read(self) -> Any:
+        return self.call("kv/range", key=b64(b"key"))
+
+    def version(self) -> int:
+        return int(self.read().get("kvs", [{}])[0].get("version", 0))
+
+    def term(self) -> int:
+        return int(eventually(self.read)["header"]["raft_term"])
+
+    def leads(self) -> bool:
+        status = self.call("maintenance/status")
+        return bool(status.get("leader") == status["header"]["member_id"])
+
+    def memory_mb(self, field: str) -> float:
+        return int(re.findall(rf"{field}:\s*(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[0]) / 976.5625
+
+    def load(self, method: str, body: bytes, *flags: object) -> tuple[list[float], int]:
+        """Returns the sorted latencies in ms, and the total size of the replies. A failed call has an empty reply."""
+        request, log = self.data.with_suffix(".request"), self.data.with_suffix(".latencies")
+        request.write_bytes(body)
+        log.write_text("")
+        headers = ["-H", "content-type: application/grpc", "-H", "te: trailers"]
+        url = f"http://{self.address}/etcdserverpb.KV/{method}"
+        report = run("h2load", *headers, "-d", request, "--log-file", log, *flags, url)
+        assert " 0 failed, 0 errored, 0 timeout" in report, report
+        latencies = sorted(int(line.split()[2]) / 1000 for line in log.read_text().splitlines())
+        assert latencies, report
+        return latencies, int(re.findall(r"\((\d+)\) data", report)[0])
+
+
+def leader(servers: list[Server]) -> Server:
+    return eventually(lambda: next(filter(Server.leads, servers), None))
+
+
+@contextmanager
+def cluster(system: str, size: int, options: argparse.Namespace) -> Iterator[list[Server]]:
+    def quorate(server: Server, *arguments: str) -> str:
+        return eventually(lambda: [run(options.binary, "--data", server.data, *arguments)])[0].strip()
+
+    quota_mb = 2048 + 3 * options.state_mb
+    with tempfile.TemporaryDirectory() as root, ExitStack() as stack:
+        first, *others = servers = [Server(Path(root, f"node{number}")) for number in range(size)]
+        peers = ",".join(f"{it.data.name}=http://{it.peer}" for it in servers)
+        for it in servers:
+            if system == "quorate":
+                flags = f"up --listen {it.peer} --http off --etcd {it.address}"
+                it.command = [options.binary, "--data", str(it.data), *flags.split()]
+            else:
+                flags = f"""--name {it.data.name} --initial-cluster {peers} --quota-backend-bytes {quota_mb << 20}
+                    --listen-client-urls http://{it.address} --advertise-client-urls http://{it.address}
+                    --listen-peer-urls http://{it.peer} --initial-advertise-peer-urls http://{it.peer}"""
+                it.command = [options.etcd, "--data-dir", str(it.data), *flags.split()]
+            it.start()
+            stack.callback(it.kill)
+            eventually(lambda: socket.create_connection(("127.0.0.1", it.port))).close()  # noqa: B023
+        if system == "quorate":
+            quorate(first, "cluster", "init")
+            for it in others:
+                node = quorate(it, "id")
+                quorate(it, "join", quorate(first, "invite", node))
+                quorate(first, "cluster", "add", node)
+            quorate(first, "cluster", "upgrade")
+            quorate(first, "reg", "limits", "--quota", f"{quota_mb}MiB")
+        for it in servers:
+            eventually(it.read)
+        yield servers
+
+
+def p99(latencies: list[float]) -> float:
+    return latencies[len(latencies) * 99 // 100]
+
+
+def rate(server: Server, method: str, clients: int, seconds: int) -> tuple[float, float]:
+    """Returns the calls a second and their 99th percentile."""
+    body = grpc(b"key", b"v" * 100) if method == "Put" else grpc(b"key")
+    _, reply_bytes = server.load(method, body, "-n", 1)
+    assert reply_bytes > (0 if method == "Put" else 100), "the call failed"
+    before = server.version()
+    latencies, received = server.load(method, body, "-c", clients, "-D", seconds)
+    # Replies only grow, with their revisions. Each client may have one more call in flight at the end.
+    assert received >= len(latencies) * reply_bytes, "some calls failed"
+    if method == "Put":
+        assert 0 <= server.version() - before - len(latencies) <= clients, "the key's version does not match the puts"
+    return len(latencies) / seconds, p99(latencies)
+
+
+def pause_ms(servers: list[Server]) -> float:
+    """Kills the leader, and starts a put every 10 ms until one succeeds. Earlier ones may hang."""
+    victim = leader(servers)
+    survivor = next(it for it in servers if it is not victim)
+    finished: list[float] = []
+
+    def put() -> None:
+        survivor.call("kv/put", key=b64(b"pause"))
+        finished.append(time.monotonic())
+
+    with ThreadPoolExecutor(1000) as pool:
+        began = time.monotonic()
+        victim.kill()
+        eventually(lambda: finished or not pool.submit(put))
+    victim.start()
+    eventually(victim.read)
+    time.sleep(1)
+    return (min(finished) - began) * 1000
+
+
+def throughput(size: int, options: argparse.Namespace) -> None:
+    with cluster("quorate", size, options) as ours, cluster("etcd", size, options) as theirs:
+        print(f"\nnodes: {size}\ncall   clients  quorate/s     etcd/s  ratio  quorate p99 ms  etcd p99 ms  ratio")
+        terms = ours[0].term(), theirs[0].term()
+        for method, clients in itertools.product(("Put", "Range"), options.clients):
+            (a, a99), (b, b99) = (rate(leader(it), method, clients, options.seconds) for it in (ours, theirs))
+            print(f"{method:6} {clients:7} {a:10.0f} {b:10.0f} {a / b:6.2f} {a99:15.2f} {b99:12.2f} {a99 / b99:6.2f}")
+        print(f"leader changes meanwhile: {ours[0].term() - terms[0]}, etcd {theirs[0].term() - terms[1]}")
+        if size > 2 and options.kills:
+            pauses = [[pause_ms(it) for _ in range(options.kills)] for it in (ours, theirs)]
+            a, b = map(statistics.median, pauses)
+            print(f"writes resume after kill -9 of the leader: median {a:.0f} ms, etcd {b:.0f} ms, ratio {a / b:.2f}")
+            print(f"the longest of {options.kills}: {max(pauses[0]):.0f} ms, etcd {max(pauses[1]):.0f} ms")
+
+
+def item(number: int) -> dict[str, str]:
+    key = b"state/%010d" % number
+    return {"key": b64(key), "value": b64(random.randbytes(ITEM_BYTES - len(key)))}
+
+
+def steady_writes(server: Server, keys: int, done: Callable[[float], bool]) -> tuple[list[float], float]:
+    """Overwrites random keys until `done(seconds)`. Returns the sorted latencies in ms, and the duration."""
+    began, turns, stop = time.monotonic(), itertools.count(), False
+    latencies: list[float] = []
+
+    def write() -> None:
+        with server.connect() as connection:
+            while not stop:
+                request = item(random.randrange(keys))
+                time.sleep(max(0, began + next(turns) / WRITES_PER_S - time.monotonic()))
+                sent = time.monotonic()
+                post(connection, "kv/put", **request)
+                latencies.append((time.monotonic() - sent) * 1000)
+
+    with ThreadPoolExecutor(WRITERS) as pool:
+        writers = [pool.submit(write) for _ in range(WRITERS)]
+        try:
+            while not done(time.monotonic() - began) and not any(it.done() for it in writers):
+                time.sleep(0.1)
+        finally:
+            stop = True
+    for writer in writers:
+        writer.result()
+    return sorted(latencies), time.monotonic() - began
+
+
+def state(system: str, size: int, seconds: float, options: argparse.Namespace) -> dict[str, float]:
+    keys = options.state_mb * 10**6 // ITEM_BYTES
+    with cluster(system, size, options) as servers:
+        server, began = leader(servers), time.monotonic()
+
+        def fill(start: int) -> None:
+            server.call("kv/txn", success=[{"request_put": item(it)} for it in range(start, min(start + 128, keys))])
+
+        def snapshots() -> set[Path]:
+            return {*server.data.glob("journal/*.snapshot"), *server.data.glob("member/snap/*.snap")}
+
+        def done(elapsed: float) -> bool:
+            # A snapshot counts from its start, so the last one needs time to finish.
+            nonlocal seconds
+            seen.update(snapshots())
+            if system == "quorate" and len(seen - old) < options.snapshots:
+                seconds = elapsed + options.seconds
+            return elapsed >= seconds
+
+        first_term = server.term()
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(fill, range(0, keys, 128)))
+        result = {"keys": keys, "fill, s": time.monotonic() - began}
+        filled_term, old, seen = server.term(), snapshots(), set[Path]()
+        latencies, duration = steady_writes(server, keys, done)
+        result |= {
+            "steady writes, s": duration,
+            "writes a second": len(latencies) / duration,
+            "snapshots meanwhile": len(seen - old),
+            "p99 write, ms": p99(latencies),
+            "slowest write, ms": latencies[-1],
+            "leader changes in the fill": filled_term - first_term,
+            "leader changes afterwards": server.term() - filled_term,
+            "resident memory, MB": max(it.memory_mb("VmRSS") for it in servers),
+            "peak memory, MB": max(it.memory_mb("VmHWM") for it in servers),
+        }
+        page = {"key": b64(b"state/"), "range_end": b64(b"state0"), "limit": PAGE}
+        past = int(server.read()["header"]["revision"]) - min(10_000, len(latencies))
+        for name, revision in (("page of 500 with count, ms", 0), ("10,000 revisions back, ms", past)):
+            assert int(server.call("kv/range", **page, revision=revision)["count"]) == keys
+            times, received = server.load("Range", grpc(b"state/", b"state0", PAGE, revision), "-n", 20)
+            assert received > 20 * min(PAGE, keys) * ITEM_BYTES, "some pages failed"
+            result[name] = statistics.median(times)
+        server.kill()
+        began = time.monotonic()
+        server.start()
+        eventually(server.read)
+        result["restart after kill -9, s"] = time.monotonic() - began
+        assert int(server.call("kv/range", **page)["count"]) == keys
+        return result
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary")
+    parser.add_argument("--etcd", help="etcd's binary (default: from tests/etcd/install.sh)")
+    parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3], help="cluster sizes")
+    parser.add_argument("--clients", type=int, nargs="+", default=[1, 16, 256])
+    parser.add_argument("--seconds", type=int, default=5, help="duration of each load, and after the last snapshot")
+    parser.add_argument("--kills", type=int, default=5)
+    parser.add_argument("--state-mb", type=int, default=0, help="fill this much state, in items of 2 KB")
+    parser.add_argument("--snapshots", type=int, default=3, help="write until Quorate has started this many snapshots")
+    parser.add_argument("--no-etcd", action="store_true", help="with --state-mb, measure only Quorate")
+    options = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    options.etcd = options.etcd or shutil.which(
+        "etcd", path=run(Path(__file__).resolve().parents[1] / "etcd/install.sh").strip()
+    )
+    print(run(options.binary, "--version").strip(), "and", run(options.etcd, "--version").splitlines()[0])
+    print(f"{os.cpu_count()} cores, load average {os.getloadavg()[0]:.1f}")
+    for size in options.nodes:
+        if not options.state_mb:
+            throughput(size, options)
+            continue
+        ours = state("quorate", size, options.seconds, options)
+        theirs = {} if options.no_etcd else state("etcd", size, ours["steady writes, s"], options)
+        print(f"\n{f'nodes: {size}':28}    quorate{'       etcd' if theirs else ''}")
+        for name in ours:
+            print(f"{name:28}", *(f"{round(it[name], 2):10}" for it in (ours, theirs) if it))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,109 @@
+"""Rolling upgrades under write load from each released binary in RELEASED, a colon-separated list of paths."""
+
+import os
+import signal
+import socket
+import subprocess
+import threading
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+from servers import BINARY, PATIENCE_S, Case, Node, b64, eventually, run, text
+
+RELEASED = [path for path in os.environ.get("RELEASED", "").split(":") if path]
+
+
+class Member(Node):
+    def start(self):
+        if self.binary == BINARY:
+            return super().start()
+        self.launch()
+        eventually(lambda: socket.create_connection(("127.0.0.1", self.peer_port)).close() is None)
+
+    def launch(self):
+        http = ["--http", "off"] if "--http" in run(self.binary, "up", "--help") else []
+        self.spawn(self.binary, "--data", self.data, "up", "--listen", f"127.0.0.1:{self.peer_port}", *http)
+
+
+@unittest.skipUnless(RELEASED, "set RELEASED to a colon-separated list of released quorate binaries")
+class Upgrade(Case):
+    def test_rolling_upgrades(self):
+        for release in RELEASED:
+            with self.subTest(release):
+                self.upgrade(release)
+
+    def upgrade(self, release):
+        first, *others = nodes = [self.servers.add(Member, binary=release) for _ in range(3)]
+        for node in nodes:
+            node.start()
+        first.run("cluster", "init")
+        for node in others:
+            node_id = node.run("id").strip()
+            node.run("join", first.run("invite", node_id).strip())
+            eventually(lambda node_id=node_id: first.run("cluster", "add", node_id))
+        written, stop = {node: {} for node in nodes}, threading.Event()
+
+        def write(node):
+            count = 0
+            while not stop.wait(0.02):
+                count += 1
+                with suppress(subprocess.CalledProcessError):
+                    key = f"{node.port}/{count}"
+                    written[node][key] = (b64(str(count)), node.json("reg", "put", key, count)["revision"])
+
+        def progress():
+            goals = {node: len(written[node]) + 10 for node in nodes}
+            eventually(lambda: all(len(written[node]) >= goals[node] for node in nodes))
+
+        with ThreadPoolExecutor(3) as pool:
+            writers = [pool.submit(write, node) for node in nodes]
+            try:
+                progress()
+                for node in nodes:
+                    if node is not first:
+                        with self.assertRaises(subprocess.CalledProcessError) as raised:
+                            first.run("cluster", "upgrade")
+                        self.assertRegex(raised.exception.stderr, f"older version: [^.]*{node.run('id')[:8]}")
+                    node.stop(signal.SIGTERM)
+                    node.binary = BINARY
+                    node.start()
+                    progress()
+                eventually(lambda: first.run("cluster", "upgrade"))
+                progress()
+            finally:
+                stop.set()
+            for writer in writers:
+                writer.result()
+        expected = {key: item for items in written.values() for key, item in items.items()}
+        # Only the new feature level allows a value this large.
+        expected["large"] = (b64("x" * 600_000), eventually(lambda: first.gateway().put("large", "x" * 600_000)))
+
+        def check():
+            lists = [eventually(lambda it=node: it.gateway().items(revision=expected["large"][1])) for node in nodes]
+            self.assertTrue(lists[0] == lists[1] == lists[2], "the registries differ")
+            stored = {text(it["key"]): (it.get("value"), int(it["mod_revision"])) for it in lists[0]}
+            self.assertEqual([key for key in expected if stored.get(key) != expected[key]], [])
+
+        def downgrade(node):
+            node.stop(signal.SIGTERM)
+            node.binary, offset = release, node.log.stat().st_size
+            node.launch()
+            self.assertGreater(node.process.wait(PATIENCE_S), 0)
+            self.assertIn("written by another version", node.log.read_bytes()[offset:].decode())
+            node.binary = BINARY
+            node.start()
+            eventually(lambda: node.gateway().put("after"))
+            check()
+
+        check()
+        downgrade(nodes[1])
+        # The old binary must also refuse once a snapshot has replaced the start of the journal.
+        for _ in range(80):
+            eventually(lambda: first.gateway().put("filler", os.urandom(1 << 20)))
+        eventually(lambda: nodes[2].json("cluster", "status")["usage"]["snapshot_files"])
+        expected["large"] = (b64("x"), eventually(lambda: first.gateway().put("large", "x")))
+        downgrade(nodes[2])
+        print(f"\n{release}: {len(expected)} acknowledged writes")
+        for node in nodes:
+            node.stop()
