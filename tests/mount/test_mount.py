@@ -341,6 +341,32 @@ class MountTest(unittest.TestCase):
         self.assertEqual(((self.here / "file").read_text(), sibling.read_text()), ("local", "remote"))
         self.assertEqual((self.here / "file").stat().st_mode & 0o777, 0o600)
 
+    def test_a_second_conflict_does_not_replace_the_first(self):
+        (self.here / "file").write_text("first")
+        self.arrives((self.there / "file").read_text, "first")
+        for version in "12":
+            with (self.here / "file").open("r+") as edited:
+                edited.write(f"local {version}")
+                edited.flush()
+                (self.there / "file").write_text(f"remote {version}")
+                (self.there / version).touch()
+                self.arrives((self.here / version).exists, True)
+            self.arrives((self.there / "file").read_text, f"local {version}")
+        kept = sorted(it.read_text() for it in self.here.glob("file.conflict-*"))
+        self.assertEqual(kept, ["remote 1", "remote 2"])
+
+    @unittest.skipUnless(os.geteuid() == 0, "mounting a tmpfs needs root")
+    def test_a_full_disk_is_reported(self):
+        disk = self.root / "small"
+        disk.mkdir()
+        sh("mount", "-t", "tmpfs", "-o", "size=100m", "tmpfs", disk)
+        self.addCleanup(sh, "umount", disk)
+        node = Node(disk)
+        self.addCleanup(node.close)
+        (node.files / "file").write_text("kept")
+        self.fails(errno.ENOSPC, (node.files / "file").write_bytes, bytes(300_000))
+        self.arrives((node.files / "file").read_text, "kept")
+
     def test_only_one_request_waits_for_a_frozen_node(self):
         self.one.process.send_signal(signal.SIGSTOP)
         try:

@@ -232,7 +232,15 @@ fn keep_overwritten(store: &mut Store, stored: Entry) -> Result<()> {
     let Some(head) = store.heads(key)?.into_iter().max_by_key(|head| head.written_ms) else {
         return Ok(());
     };
-    let sibling = names::conflict_name(key, head.author.get(..AUTHOR_DIGITS).unwrap_or_default());
+    let first = names::conflict_name(key, head.author.get(..AUTHOR_DIGITS).unwrap_or_default());
+    let mut sibling = first.clone();
+    // An earlier version may have the name. The entry's time keeps the search short.
+    for number in head.written_ms.. {
+        if sibling.len() > MAX_KEY_BYTES || store.get(&sibling)?.is_none() {
+            break;
+        }
+        sibling = [&first[..], format!("-{number}").as_bytes()].concat();
+    }
     warn!("{:?} was changed elsewhere during an edit", String::from_utf8_lossy(key));
     // If the name is too long, the version is still in the history.
     if sibling.len() > MAX_KEY_BYTES {

@@ -13,6 +13,7 @@ use quorate_control::protocol::{
     BatchChange, Blob, Code, Failure, ItemDoc, Reply, Request, ValueDoc, VersionDoc,
 };
 use quorate_control::session::Session;
+use quorate_runtime_tokio::node::content::ContentError;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
@@ -104,6 +105,9 @@ impl Store {
 
     /// Logs the reason, which an error number cannot carry.
     fn errno(&mut self, failure: Failure) -> Errno {
+        // A full disk has the same code as a failing one.
+        let full = [ContentError::Full.to_string(), nix::errno::Errno::ENOSPC.desc().to_owned()];
+        let is_full = full.iter().any(|reason| failure.message.contains(reason));
         if self.reported != failure.message {
             warn!("a file operation has failed: {}", failure.message);
             self.reported = failure.message;
@@ -111,6 +115,7 @@ impl Store {
         match failure.code {
             Code::Refused => Errno::EPERM,
             Code::Usage => Errno::EINVAL,
+            Code::Storage if is_full => Errno::ENOSPC,
             _ => Errno::EIO,
         }
     }
@@ -122,6 +127,9 @@ impl Store {
         if result.as_ref().is_err_and(|failure| failure.unanswered) {
             found.clear();
             result = self.exchange(request, &mut |it| found.extend(select(it)));
+        }
+        if result.is_ok() {
+            self.reported.clear();
         }
         result.map(|()| found).map_err(|failure| self.errno(failure))
     }
