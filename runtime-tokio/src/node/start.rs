@@ -212,7 +212,8 @@ impl Node {
         let (rooms, keep_history, retention) =
             (room.rooms.clone(), room.keep_history, room.keeping);
         let options = Options { rooms, keep_history, keeping: retention, ..Options::offline() };
-        Node::begin(data, options, Progress::default(), Some(room), None).await
+        // The future holds the whole machine, and every caller would keep copies of it on the stack.
+        Box::pin(Node::begin(data, options, Progress::default(), Some(room), None)).await
     }
 
     #[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
