@@ -302,10 +302,11 @@ impl System for Coordination {
                 | Event::Joined(_)
                 | Event::Left(_)
                 | Event::LeaderChanged(_)
-                | Event::HealthChanged(_) => {}
+                | Event::HealthChanged(_)
+                | Event::FileJob(_)
+                | Event::Applied(_)
+                | Event::Executed { .. } => {}
                 Event::StandsAside => self.known[node] = u64::MAX,
-                // `ranges` covers feature level 3.
-                Event::FileJob(_) | Event::Applied(_) | Event::Executed { .. } => {}
             },
         }
     }

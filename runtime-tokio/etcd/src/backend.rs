@@ -188,7 +188,7 @@ impl Subscription {
             };
             match update.ok_or_else(errors::stopped)? {
                 Some(kv::Update::Events { events, .. }) if events.is_empty() => {
-                    tokio::task::yield_now().await
+                    tokio::task::yield_now().await;
                 }
                 Some(update) => return Ok(update),
                 None => self.woken.notified().await,

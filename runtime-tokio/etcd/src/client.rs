@@ -101,7 +101,7 @@ impl Client {
             match timeout(CONNECT_TIMEOUT, Client::connect_to(target, member)).await {
                 Ok(Ok(client)) => return Ok(client),
                 Ok(Err(status)) => {
-                    last = Status::new(status.code(), format!("{member}: {}", status.message()))
+                    last = Status::new(status.code(), format!("{member}: {}", status.message()));
                 }
                 Err(_) => last = unavailable(format_args!("{member} does not answer")),
             }

@@ -45,8 +45,9 @@ macro_rules! messages {
                 for (name, value) in fields.into_iter().filter(|(_, value)| !value.is_null()) {
                     $(if is_field(&name, [$($json,)? stringify!($field)][0]) {
                         message.$field = Json::read(value, [$($names,)? &[]][0])?;
-                        continue;
-                    })*
+                    } else)* {
+                        // Unknown fields are ignored.
+                    }
                 }
                 Some(message)
             }

@@ -200,7 +200,7 @@ impl WatchStream {
                 });
             }
             kv::Update::Progress { watch, revision } => {
-                self.queue.push_back(self.response(watch.unwrap_or(NO_WATCH), revision))
+                self.queue.push_back(self.response(watch.unwrap_or(NO_WATCH), revision));
             }
             _ => {}
         }

@@ -35,7 +35,7 @@ impl Claim {
         loop {
             match Claim::new(directory) {
                 Err(QuorateError::InUse(_)) if Instant::now() < deadline => {
-                    sleep(RELEASE_POLL).await
+                    sleep(RELEASE_POLL).await;
                 }
                 result => return result,
             }

@@ -176,10 +176,10 @@ impl Requests {
                 }
             }
             Event::Executed { ticket, result } => {
-                drop(self.executions.remove(&ticket)?.send(Ok(*result)))
+                drop(self.executions.remove(&ticket)?.send(Ok(*result)));
             }
             Event::Applied(state) => {
-                drop(self.replica.as_ref()?.send_replace(state.map(Arc::from)))
+                drop(self.replica.as_ref()?.send_replace(state.map(Arc::from)));
             }
             Event::Watched { watch, update } => {
                 // The state machine's window prevents a full queue, so an error means that the

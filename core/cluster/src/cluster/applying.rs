@@ -24,7 +24,7 @@ use crate::registry::{Level, Origin, Proposal, Refusal, Registry, Reply, kv};
 pub(super) enum Compacting {
     /// The state when compaction became due, and the size in bytes of the entries up to then.
     /// Encoding starts once enough later entries exist for slightly lagging followers.
-    Marked { state: Registry, bytes: u64 },
+    Marked { state: Box<Registry>, bytes: u64 },
     /// The host is encoding the state as of `index`.
     Encoding { ticket: u64, index: u64, bytes: u64 },
     /// The snapshot is being written to files.
@@ -240,7 +240,7 @@ impl Cluster {
                 let worth = self.bytes + 64 * entries >= state / 2 || entries >= 16 * most;
                 if many && worth {
                     let (state, bytes) = (self.registry.clone(), self.bytes);
-                    self.compacting = Some(Compacting::Marked { state, bytes });
+                    self.compacting = Some(Compacting::Marked { state: Box::new(state), bytes });
                 }
             }
             Some(Compacting::Marked { state, bytes }) => {
@@ -256,7 +256,7 @@ impl Cluster {
                 }
                 let ticket = self.next_request_id();
                 self.compacting = Some(Compacting::Encoding { ticket, index, bytes });
-                step.fx.emit(Event::Encode { ticket, state: Box::new(State(state)) });
+                step.fx.emit(Event::Encode { ticket, state: Box::new(State(*state)) });
             }
             Some(Compacting::Encoding { .. }) => {}
         }

@@ -155,11 +155,11 @@ impl Cluster {
         match done {
             Done::Written { name, bytes } => self.on_file_written(name, bytes),
             Done::Read { peer, name, offset, data } => {
-                self.send_piece(step, peer, name, offset, data)
+                self.send_piece(step, peer, name, offset, data);
             }
             Done::Stored { name, offset, is_ok } => self.on_piece_stored(step, name, offset, is_ok),
             Done::Loaded { last, state } => {
-                self.on_download_loaded(step, last, state.map(|it| it.0))
+                self.on_download_loaded(step, last, state.map(|it| it.0));
             }
             Done::Deleted => {}
         }

@@ -292,8 +292,7 @@ impl Daemon {
         } = self;
         let closed = tokio_util::sync::CancellationToken::new();
         let secondaries = tokio::spawn(serve_secondary_stores(stores, provers, closed.clone()));
-        let rolling = rollout.as_mut().map(|(_, running)| running);
-        let mut fatal = None;
+        let (rolling, mut fatal) = (rollout.as_mut().map(|(_, running)| running), None);
         let stop = async {
             tokio::select! {
                 () = signals.recv() => {}

@@ -132,7 +132,7 @@ pub(super) async fn watch(
                 return Err(failed(me, None, kv::Error::Compacted { oldest }));
             }
             kv::Update::Progress { revision, .. } => {
-                reply(replies, Answer::Progress { revision }).await?
+                reply(replies, Answer::Progress { revision }).await?;
             }
             _ => {}
         }

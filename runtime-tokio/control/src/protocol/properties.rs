@@ -228,7 +228,11 @@ impl Ask {
                 change().audited_frequent("compact registry", revision.to_string())
             }
             // These never touch a reserved key.
-            Ask::DeleteRange { .. } | Ask::GrantId { .. } | Ask::Import { .. } => change(),
+            Ask::DeleteRange { .. }
+            | Ask::GrantId { .. }
+            | Ask::Import { .. }
+            | Ask::Grant { .. }
+            | Ask::KeepAlive { .. } => change(),
             Ask::RevokeChosen => change().audited("revoke imported leases", ""),
             Ask::InitAbove { .. } => change().audited("make cluster", "for an import"),
             Ask::Init => change().audited("make cluster", ""),
@@ -268,7 +272,7 @@ impl Ask {
                 });
                 Properties { registry_changes: changes.collect(), ..change() }
             }
-            Ask::Grant { .. } | Ask::KeepAlive { .. } => change(),
+
             Ask::Revoke { lease } => change().audited_frequent("revoke lease", lease.to_string()),
             Ask::Campaign { name, .. } => lock("campaign for name", name, KeyChange::Set),
             Ask::Release { name, .. } => lock("release name", name, KeyChange::Clear),

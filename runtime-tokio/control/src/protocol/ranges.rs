@@ -30,7 +30,7 @@ impl TryFrom<KeysDoc> for kv::Keys {
                 kv::Keys::Range { start: first, end } => {
                     kv::Keys::Range { start: first.max(start.unwrap_or_default().0.into()), end }
                 }
-                one => one,
+                one @ kv::Keys::One(_) => one,
             }),
             (None, start) => Ok(kv::Keys::Range { start: start.unwrap_or_default().0.into(), end }),
         }

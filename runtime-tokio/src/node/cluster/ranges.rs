@@ -221,7 +221,7 @@ impl RangeWatch {
         loop {
             match self.watches.next(0) {
                 Some(kv::Update::Events { events, .. }) if events.is_empty() => {
-                    tokio::task::yield_now().await
+                    tokio::task::yield_now().await;
                 }
                 Some(update) => return Ok(update),
                 None => {

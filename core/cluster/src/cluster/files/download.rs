@@ -93,7 +93,7 @@ impl Cluster {
             }
             Some(_) if !is_needed => {}
             Some(manifest) if manifest.level > self.supported.number() => {
-                self.pass_chunk(step, from, ballot, piece)
+                self.pass_chunk(step, from, ballot, piece);
             }
             Some(manifest) => self.accept_offer(step, from, (ballot, piece), &manifest),
         }

@@ -119,7 +119,7 @@ impl RecordLoader {
             Record::Key(item) => registry.load_item(item)?,
             Record::Name(name, holder, queue) => registry.load_name(name, holder, queue)?,
             Record::Superseded(key, revision, before) => {
-                registry.versions.insert(key, revision, before)
+                registry.versions.insert(key, revision, before);
             }
             Record::Revision(revision, changes) => {
                 let change = |stored| match stored {

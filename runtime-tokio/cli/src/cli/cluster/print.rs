@@ -138,6 +138,10 @@ fn keys(count: u64) -> String {
     format!("{count} {}", if count == 1 { "key" } else { "keys" })
 }
 
+fn describe_listener(EtcdDoc { url, connections, watches, .. }: &EtcdDoc) -> String {
+    format!("{url}; connections: {connections}, watches: {watches}")
+}
+
 fn usage_rows(usage: &UsageDoc) -> [(&'static str, String); 3] {
     let (used, limit) = (size(usage.history_bytes), size(usage.history_limit_bytes));
     let age = time(Duration::from_millis(usage.history_limit_ms));
@@ -283,9 +287,7 @@ fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
     }
     status.usage.iter().flat_map(usage_rows).for_each(|(name, text)| row(name, text));
     row("watches", format!("{} on this node", status.watches));
-    if let Some(EtcdDoc { url, connections, watches, .. }) = &status.etcd {
-        row("etcd", format!("{url}; connections: {connections}, watches: {watches}"));
-    }
+    status.etcd.iter().for_each(|etcd| row("etcd", describe_listener(etcd)));
     table(out, &rows)
 }
 

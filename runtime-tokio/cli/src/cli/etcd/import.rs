@@ -246,7 +246,7 @@ impl Importer {
                         mod_revision: item.mod_revision.cast_unsigned(),
                         version: item.version.cast_unsigned(),
                         lease: (item.lease != 0).then(|| lease_id(item.lease)).transpose()?,
-                    })
+                    });
                 }
                 _ => deleted.push(key),
             }
