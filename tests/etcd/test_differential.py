@@ -7,6 +7,7 @@ import bisect
 import collections
 import os
 import random
+import re
 
 from servers import Case, EtcdError, b64
 
@@ -99,7 +100,11 @@ class Generator(random.Random):
             (1, "watch", lambda: self.keys() | {"start_revision": min(self.past(), self.revision)}),
         ]
         _, path, request = self.choices(kinds, [weight for weight, *_ in kinds])[0]
-        return path, request()
+        request = request()
+        # etcd 3.5.16 panics if a transaction deletes a key, and then puts it with its value or lease kept.
+        if "request_delete_range" in str(request) and re.search(r"'ignore_\w+': True", str(request)):
+            return self.operation()
+        return path, request
 
 
 class Side:

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use prost::Message;
-use quorate_runtime_tokio::node::cluster::{Item, Read, Relation, kv};
+use quorate_runtime_tokio::node::cluster::{Item, Query, Read, Relation, kv};
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
@@ -263,6 +263,17 @@ pub(crate) async fn put(
     access: &Access,
     request: PutRequest,
 ) -> Result<PutResponse, Status> {
+    // Outside a transaction, etcd reports a missing lease before a missing key.
+    if request.ignore_value
+        && request.lease != 0
+        && !request.key.is_empty()
+        && request.value.is_empty()
+        && !request.ignore_lease
+    {
+        access.is_known()?;
+        let (state, lease) = (backend.read(Read::Linearizable).await?, lease_id(request.lease));
+        state.registry().query(&Query::Lease { lease }).map_err(|_| errors::lease_not_found())?;
+    }
     let (header, op) =
         single(backend, access, RequestOp { request_put: Some(request), ..RequestOp::default() })
             .await?;
