@@ -171,6 +171,16 @@ class Limits(Case):
         gateway.headers["Origin"] = "https://example.org"
         self.refused(7, "web page", gateway.items)
 
+    def test_a_refused_call_leaves_its_connection_usable(self):
+        gateway = self.servers.cluster()[0].gateway()
+        gateway.connection.putrequest("POST", "/v3/unknown")
+        gateway.connection.putheader("Content-Length", "2")
+        gateway.connection.endheaders()
+        time.sleep(0.2)
+        gateway.connection.send(b"{}")
+        self.assertEqual(json.load(gateway.connection.getresponse())["code"], 12)
+        self.assertGreater(gateway.put("key"), 0)
+
     def test_a_full_registry_recovers_by_itself(self):
         (node,) = self.servers.cluster()
         gateway = node.gateway()

@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
+use hyper::http::request::Parts;
 use hyper::{Method, Request, Response, StatusCode};
 use quorate_runtime_tokio::node::cluster::Read;
 use serde_json::json;
+use tokio::time::timeout;
 use tonic::Status;
 
 use crate::access::{self, Access};
@@ -18,6 +21,9 @@ use crate::call::{Call, Requests};
 use crate::proto::{AuthStatusResponse, Empty};
 use crate::reply::{Format, Reply, ReplyBody};
 use crate::{cluster, election, errors, kv, lease, watch};
+
+/// Maximum wait for the request of a call that is refused.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Handler = fn(Call) -> BoxFuture<'static, Result<Reply, Status>>;
 
@@ -137,6 +143,27 @@ async fn call(
     request: Request<Incoming>,
 ) -> Result<Reply, Status> {
     let (parts, body) = request.into_parts();
+    let mut requests = Requests::new(format, body);
+    match admit(&backend, format, &parts).await {
+        Ok((handler, access, requires_leader)) => {
+            handler(Call { backend, access, format, requires_leader, requests }).await
+        }
+        Err(status) => {
+            // HTTP/1 closes a connection with an unread request, which the client may already be reusing.
+            if format == Format::Json {
+                let _ = timeout(DRAIN_TIMEOUT, requests.next::<Empty>()).await;
+            }
+            Err(status)
+        }
+    }
+}
+
+/// Returns a call's handler, its sender's rights, and whether it requires a leader.
+async fn admit(
+    backend: &Backend,
+    format: Format,
+    parts: &Parts,
+) -> Result<(Handler, Access, bool), Status> {
     let path = parts.uri.path();
     let short =
         ["/v3/", "/v3beta/", "/v3alpha/"].into_iter().find_map(|prefix| path.strip_prefix(prefix));
@@ -155,16 +182,9 @@ async fn call(
     let access = if *method == AUTHENTICATE {
         Access::Anonymous
     } else {
-        Access::of(&backend, &parts.headers).await?
+        Access::of(backend, &parts.headers).await?
     };
-    handler(Call {
-        backend,
-        access,
-        format,
-        requires_leader,
-        requests: Requests::new(format, body),
-    })
-    .await
+    Ok((*handler, access, requires_leader))
 }
 
 /// Serves the version and the health checks, which need no token.
