@@ -274,7 +274,7 @@ impl Log {
         self.forgotten = up_to;
     }
 
-    /// Makes this node, as the leader, tell idle followers of each commit. Followers that answer
+    /// Makes this node, as the leader, notify idle followers of commits. Followers that answer
     /// clients from their own state would otherwise wait for the next heartbeat.
     pub(crate) fn set_announces_commits(&mut self, announces: bool) {
         self.announces_commits = announces;

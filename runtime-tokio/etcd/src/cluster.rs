@@ -21,7 +21,7 @@ use crate::proto::{
     MemberListResponse, MoveLeaderRequest, RevisionRequest, StatusResponse,
 };
 
-/// The version that clients are told. Kubernetes needs 3.5.13 or later for progress requests, and
+/// The reported etcd version. Kubernetes needs 3.5.13 or later for progress requests, and
 /// Go clients may refuse a server that is two minor versions behind them.
 pub(crate) const VERSION: &str = "3.6.0";
 

@@ -47,7 +47,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 pub struct Config {
     /// The address to listen on.
     pub address: String,
-    /// The URL that clients are told. By default it has the node's advertised host.
+    /// The advertised client URL. By default it has the node's advertised host.
     pub url: Option<String>,
     /// The certificates. Without one of its own the listener does not use TLS.
     pub tls: TlsFiles,
@@ -125,7 +125,7 @@ impl Server {
         Ok(Server { address, stop, tasks })
     }
 
-    /// Tells the other members that this node has no listener, if it once had one.
+    /// Removes this node's client URL from the registry, if an earlier run advertised one.
     pub async fn withdraw(node: quorate_runtime_tokio::Node) {
         if let Err(error) = cluster::withdraw(node.cluster(), node.id()).await {
             debug!(%error, "cannot check whether this node is listed for etcd clients");

@@ -93,7 +93,7 @@ pub(super) struct Follower {
     sent: Time,
     /// When a snapshot chunk was last sent to the follower.
     chunk_sent_at: Option<Time>,
-    /// The highest commit index that the follower has been told of, apart from heartbeats.
+    /// The highest commit index sent to the follower, excluding heartbeats.
     commit_sent: u64,
 }
 

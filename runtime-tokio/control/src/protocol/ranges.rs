@@ -119,7 +119,7 @@ impl From<Usage> for UsageDoc {
 /// This node's listener for etcd clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EtcdDoc {
-    /// The URL that clients are told of.
+    /// The advertised client URL.
     pub url: String,
     pub connections: u64,
     pub watches: u64,
