@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 /// Source directories included in the fingerprint.
-const SOURCES: [&str; 15] = [
+const SOURCES: [&str; 16] = [
     "core/machine/src",
     "core/store/src",
     "core/mesh/src",
@@ -17,6 +17,7 @@ const SOURCES: [&str; 15] = [
     "core/node/src",
     "core/replication/src",
     "core/supervisor/src",
+    "core/etcd/src",
     "core/src",
     "sim/src",
     "scenarios/src",

@@ -7,6 +7,7 @@
 pub use quorate_apps as apps;
 pub use quorate_cluster::{client, cluster, hooks, log, registry};
 pub use quorate_content as content;
+pub use quorate_etcd_backend as etcd;
 pub use quorate_machine as machine;
 pub use quorate_machine::cow;
 pub use quorate_mesh::{

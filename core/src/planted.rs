@@ -15,6 +15,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
         quorate_replication::planted::ALL,
         quorate_content::planted::ALL,
         quorate_supervisor::planted::ALL,
+        quorate_etcd_backend::planted::ALL,
     ];
     packages.into_iter().flatten()
 }

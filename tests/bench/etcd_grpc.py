@@ -142,33 +142,43 @@ def leader(servers: list[Server]) -> Server:
     return eventually(lambda: next(filter(Server.leads, servers), None))
 
 
+def quorate(server: Server, *arguments: str) -> str:
+    return eventually(lambda: [run(*server.command[:3], *arguments)])[0].strip()
+
+
+def start_quorate(binary: str, server: Server) -> None:
+    flags = f"up --listen {server.peer} --http off --etcd {server.address}"
+    server.command = [binary, "--data", str(server.data), *flags.split()]
+    server.start()
+
+
+def join(first: Server, server: Server, *role: str) -> None:
+    node = quorate(server, "id")
+    quorate(server, "join", quorate(first, "invite", node))
+    quorate(first, "cluster", "add", node, *role)
+
+
 @contextmanager
 def cluster(system: str, size: int, options: argparse.Namespace) -> Iterator[list[Server]]:
-    def quorate(server: Server, *arguments: str) -> str:
-        return eventually(lambda: [run(options.binary, "--data", server.data, *arguments)])[0].strip()
-
     quota_mb = 2048 + 3 * options.state_mb
     with tempfile.TemporaryDirectory() as root, ExitStack() as stack:
         first, *others = servers = [Server(Path(root, f"node{number}")) for number in range(size)]
         peers = ",".join(f"{it.data.name}=http://{it.peer}" for it in servers)
         for it in servers:
             if system == "quorate":
-                flags = f"up --listen {it.peer} --http off --etcd {it.address}"
-                it.command = [options.binary, "--data", str(it.data), *flags.split()]
+                start_quorate(options.binary, it)
             else:
                 flags = f"""--name {it.data.name} --initial-cluster {peers} --quota-backend-bytes {quota_mb << 20}
                     --listen-client-urls http://{it.address} --advertise-client-urls http://{it.address}
                     --listen-peer-urls http://{it.peer} --initial-advertise-peer-urls http://{it.peer}"""
                 it.command = [options.etcd, "--data-dir", str(it.data), *flags.split()]
-            it.start()
+                it.start()
             stack.callback(it.kill)
             eventually(lambda: socket.create_connection(("127.0.0.1", it.port))).close()  # noqa: B023
         if system == "quorate":
             quorate(first, "cluster", "init")
             for it in others:
-                node = quorate(it, "id")
-                quorate(it, "join", quorate(first, "invite", node))
-                quorate(first, "cluster", "add", node)
+                join(first, it)
             quorate(first, "cluster", "upgrade")
             quorate(first, "reg", "limits", "--quota", f"{quota_mb}MiB")
         for it in servers:
@@ -234,7 +244,9 @@ def item(number: int) -> dict[str, str]:
     return {"key": b64(key), "value": b64(random.randbytes(ITEM_BYTES - len(key)))}
 
 
-def steady_writes(server: Server, keys: int, done: Callable[[float], bool]) -> tuple[list[float], float]:
+def steady_writes(
+    server: Server, keys: int, done: Callable[[float], bool], times: dict[str, float] | None = None
+) -> tuple[list[float], float]:
     """Overwrites random keys until `done(seconds)`. Returns the sorted latencies in ms, and the duration."""
     began, turns, stop = time.monotonic(), itertools.count(), False
     latencies: list[float] = []
@@ -245,6 +257,8 @@ def steady_writes(server: Server, keys: int, done: Callable[[float], bool]) -> t
                 request = item(random.randrange(keys))
                 time.sleep(max(0, began + next(turns) / WRITES_PER_S - time.monotonic()))
                 sent = time.monotonic()
+                if times is not None:
+                    times[request["value"]] = sent
                 post(connection, "kv/put", **request)
                 latencies.append((time.monotonic() - sent) * 1000)
 
@@ -309,7 +323,41 @@ def state(system: str, size: int, seconds: float, options: argparse.Namespace) -
         eventually(server.read)
         result["restart after kill -9, s"] = time.monotonic() - began
         assert int(server.call("kv/range", **page)["count"]) == keys
+        if system == "quorate" and size > 1:
+            result["a new member, s"] = new_member(leader(servers), options.binary)
         return result
+
+
+def new_member(first: Server, binary: str) -> float:
+    """Returns the seconds until a new learner serves a linearizable read."""
+    server, began = Server(first.data.with_name("new")), time.monotonic()
+    start_quorate(binary, server)
+    try:
+        eventually(lambda: socket.create_connection(("127.0.0.1", server.port))).close()
+        join(first, server, "--learner")
+        eventually(server.read)
+        return time.monotonic() - began
+    finally:
+        server.kill()
+
+
+def watch_latency(system: str, size: int, options: argparse.Namespace) -> float:
+    """Returns the 99th percentile from sending a write to receiving its event, in ms. Each key has one watch."""
+    sent: dict[str, float] = {}
+    latencies: list[float] = []
+    with cluster(system, size, options) as servers, leader(servers).connect() as connection:
+        requests = (json.dumps({"create_request": {"key": item(it)["key"]}}) for it in range(options.watches))
+        connection.request("POST", "/v3/watch", "".join(requests).encode())
+        results = (json.loads(line)["result"] for line in connection.getresponse())
+        assert all(it["created"] for it in itertools.islice(results, options.watches))
+        with ThreadPoolExecutor(1) as pool:
+            writes = pool.submit(steady_writes, leader(servers), options.watches, lambda at: at > options.seconds, sent)
+            for event in (event for result in results for event in result.get("events", [])):
+                latencies.append((time.monotonic() - sent[event["kv"]["value"]]) * 1000)
+                if len(latencies) >= WRITES_PER_S * options.seconds // 2:
+                    break
+        writes.result()
+    return p99(sorted(latencies))
 
 
 def main() -> None:
@@ -322,7 +370,8 @@ def main() -> None:
     parser.add_argument("--kills", type=int, default=5)
     parser.add_argument("--state-mb", type=int, default=0, help="fill this much state, in items of 2 KB")
     parser.add_argument("--snapshots", type=int, default=3, help="write until Quorate has started this many snapshots")
-    parser.add_argument("--no-etcd", action="store_true", help="with --state-mb, measure only Quorate")
+    parser.add_argument("--watches", type=int, default=0, help="measure the latency of events with this many watches")
+    parser.add_argument("--no-etcd", action="store_true", help="with --state-mb or --watches, measure only Quorate")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     options.etcd = options.etcd or shutil.which(
@@ -331,6 +380,13 @@ def main() -> None:
     print(run(options.binary, "--version").strip(), "and", run(options.etcd, "--version").splitlines()[0])
     print(f"{os.cpu_count()} cores, load average {os.getloadavg()[0]:.1f}")
     for size in options.nodes:
+        if options.watches:
+            systems = ["quorate"] if options.no_etcd else ["quorate", "etcd"]
+            print(
+                f"nodes: {size}, p99 to a watcher:",
+                *(f"{it} {watch_latency(it, size, options):.1f} ms" for it in systems),
+            )
+            continue
         if not options.state_mb:
             throughput(size, options)
             continue
@@ -338,7 +394,7 @@ def main() -> None:
         theirs = {} if options.no_etcd else state("etcd", size, ours["steady writes, s"], options)
         print(f"\n{f'nodes: {size}':28}    quorate{'       etcd' if theirs else ''}")
         for name in ours:
-            print(f"{name:28}", *(f"{round(it[name], 2):10}" for it in (ours, theirs) if it))
+            print(f"{name:28}", *(f"{round(it[name], 2):10}" for it in (ours, theirs) if name in it))
 
 
 if __name__ == "__main__":

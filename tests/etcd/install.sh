@@ -3,7 +3,7 @@
 #
 #     tests/etcd/install.sh [all]
 #
-# Without `all` that is only etcd 3.5 and etcdctl, from Debian 13. With it, also kube-apiserver, kubectl and Traefik
+# Without `all` that is only etcd 3.5 and etcdctl, from Debian 13. With it, also kube-apiserver, kubectl, Traefik and protoc
 # from conda-forge, Patroni and a Python client from PyPI, and a Node client from npm. PostgreSQL comes from
 # conda-forge unless Debian's server package is installed.
 set -euo pipefail
@@ -26,6 +26,7 @@ postgres=$(printf '%s\n' /usr/lib/postgresql/*/bin/postgres | sort -V | tail -n 
     if [ "${1:-}" = all ]; then
         [ -d conda ] || micromamba create --yes --quiet --prefix "$out/conda" --channel conda-forge \
             kubernetes-server=1.34.3 kubernetes-client=1.34.3 traefik=3.7.1
+        [ -d protobuf ] || micromamba create --yes --quiet --prefix "$out/protobuf" --channel conda-forge libprotobuf
         [ -x "$postgres" ] || micromamba create --yes --quiet --prefix "$out/postgres" --channel conda-forge postgresql=17
         [ -x venv/bin/patroni ] || {
             # Prefer the system's Python: Patroni may run as `nobody`, who cannot read one in a home directory.

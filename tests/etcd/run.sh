@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Tests the listener for etcd clients against real etcd and real clients, on loopback.
+# Tests the listener for etcd clients, and a registry in etcd, against real etcd and real clients, on loopback.
 #
-#     tests/etcd/run.sh BINARY            the API, etcdctl, an import, and 3,000 random operations beside etcd
-#     tests/etcd/run.sh BINARY all        also Kubernetes, Patroni, Traefik, client libraries, and 100,000 operations
+#     tests/etcd/run.sh BINARY            the API, etcdctl, an import, a registry in etcd, and 3,000 random operations
+#     tests/etcd/run.sh BINARY all        also Kubernetes, Patroni, Traefik, client libraries, 100,000 operations,
+#                                         and the tests of locks and applications on etcd
 #     tests/etcd/run.sh BINARY TEST...    these tests, such as test_kubernetes
 #
 # Patroni's test needs PostgreSQL's server programs.
@@ -12,7 +13,7 @@ shift
 cd "$(dirname "$0")"
 PATH=$(./install.sh ${1:+all})
 case ${1:-} in
-'') set -- test_api test_etcdctl test_import test_differential ;;
+'') set -- test_api test_etcdctl test_import test_differential test_backend.Backend ;;
 all) export OPERATIONS=100000 && set -- discover ;;
 esac
 QUORATE=$QUORATE PYTHONDONTWRITEBYTECODE=1 exec python3 -m unittest -v "$@"

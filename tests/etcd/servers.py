@@ -54,6 +54,15 @@ def run(*command, **options):
     return done.stdout
 
 
+def certificate(directory, name, authority=None):
+    """Writes NAME.pem and NAME.key, for 127.0.0.1 if an authority signs them."""
+    flags = f"-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key -subj /CN={name} -out {name}.pem"
+    if authority:
+        flags += f" -CA {authority}.pem -CAkey {authority}.key"
+        flags += " -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1"
+    run("openssl", "req", "-x509", *flags.split(), cwd=directory)
+
+
 def b64(data):
     return base64.b64encode(data.encode() if isinstance(data, str) else data).decode()
 
@@ -232,3 +241,9 @@ class Case(unittest.TestCase):
             call(*arguments, **options)
         self.assertEqual(raised.exception.args[0], code, raised.exception)
         self.assertIn(message, raised.exception.args[1])
+
+    def fails(self, code, message, node, *arguments):
+        with self.assertRaises(subprocess.CalledProcessError) as raised:
+            node.run(*arguments)
+        self.assertEqual(raised.exception.returncode, code, raised.exception.stderr)
+        self.assertIn(message, raised.exception.stderr)

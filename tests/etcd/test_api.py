@@ -3,6 +3,7 @@
 import http.client
 import json
 import os
+import random
 import signal
 import socket
 import subprocess
@@ -10,7 +11,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from servers import BINARY, Case, EtcdError, Node, b64, eventually, kill_leader, leader, run, text
+from servers import BINARY, Case, EtcdError, Node, b64, certificate, eventually, kill_leader, leader, run, text
 
 
 def events(responses):
@@ -171,6 +172,40 @@ class Limits(Case):
         gateway.headers["Origin"] = "https://example.org"
         self.refused(7, "web page", gateway.items)
 
+    def test_websocket_is_refused_by_name(self):
+        connection = self.servers.cluster()[0].gateway().connection
+        connection.request("GET", "/v3/watch", headers={"Upgrade": "websocket", "Connection": "Upgrade"})
+        self.assertIn("WebSocket", json.load(connection.getresponse())["message"])
+
+    def test_a_cancelled_watch_says_so(self):
+        (node,) = self.servers.cluster()
+        requests = {"create_request": {"key": b64("key"), "watch_id": 7}}, {"cancel_request": {"watch_id": 7}}
+        _, last = (it for _, it in zip(range(2), node.gateway().stream("watch", *requests)))
+        self.assertEqual((last["watch_id"], last["canceled"]), ("7", True))
+
+    def test_extreme_fields_are_answered(self):
+        (node,), rng = self.servers.cluster(), random.Random(1)
+        gateway = node.gateway()
+        numbers = [0, 1, 2, -1, 5, 2**31 - 1, 2**63 - 1, -(2**63)]
+        fields = dict.fromkeys(["key", "range_end", "value"], ("", "AA==", "YQ==", "/w=="))
+        fields |= dict.fromkeys(["limit", "revision", "lease", "ID", "TTL", "version", "max_mod_revision"], numbers)
+        fields |= dict.fromkeys(["sort_order", "sort_target", "result", "target"], numbers[:6])
+        fields |= dict.fromkeys(["count_only", "prev_kv", "ignore_value", "ignore_lease", "keys"], (True, False))
+
+        def message(depth):
+            request = {name: rng.choice(fields[name]) for name in ["key", *rng.sample(sorted(fields), 4)]}
+            for branch in ("success", "failure") if depth else ():
+                kinds = rng.sample(["range", "put", "delete_range", "txn"], 2)
+                request[branch] = [{f"request_{kind}": message(depth - 1)} for kind in kinds]
+            return request | {"compare": [message(0)] if depth else []}
+
+        paths = "kv/range kv/put kv/txn kv/deleterange kv/compaction lease/grant lease/revoke lease/timetolive"
+        for _ in range(1_000):
+            try:
+                gateway.call(rng.choice([*paths.split(), "maintenance/hashkv"]), **message(rng.randrange(3)))
+            except EtcdError as error:
+                self.assertNotIn(error.args[0], (13, 14), error)
+
     def test_a_refused_call_leaves_its_connection_usable(self):
         gateway = self.servers.cluster()[0].gateway()
         gateway.connection.putrequest("POST", "/v3/unknown")
@@ -249,17 +284,29 @@ class Access(Case):
         node.run("token", "revoke", secret.split("_")[1])
         self.refused(16, "invalid auth token", next, watch)
 
-    def test_client_certificates(self):
-        def certificate(name, *flags):
-            key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", f"{name}.key"]
-            run("openssl", "req", "-x509", *key, "-subj", f"/CN={name}", "-out", f"{name}.pem", *flags, cwd=root)
+    def test_a_token_cannot_use_the_lease_of_another_prefix(self):
+        (node,) = self.servers.cluster(flags=["--etcd-auth", "token"])
 
+        def user(name):
+            words = node.run("token", "create", name, "--prefix", f"{name}/").split()
+            secret = next(word for word in words if word.startswith("qrt_"))
+            return node.gateway(node.gateway().call("auth/authenticate", name=name, password=secret)["token"])
+
+        owner, other = user("owner"), user("other")
+        lease = owner.call("lease/grant", TTL=600)["ID"]
+        owner.put("owner/key", lease=lease)
+        put = {"request_put": {"key": b64("other/key"), "lease": lease}}
+        self.refused(7, "permission denied", other.put, "other/key", lease=lease)
+        self.refused(7, "permission denied", other.call, "kv/txn", success=[{"request_txn": {"success": [put]}}])
+        self.refused(7, "permission denied", other.call, "lock/lock", name=b64("other/lock"), lease=lease)
+        self.refused(7, "permission denied", next, other.stream("lease/keepalive", {"ID": lease}))
+        self.refused(7, "permission denied", other.call, "lease/revoke", ID=lease)
+        owner.call("lease/revoke", ID=lease)
+
+    def test_client_certificates(self):
         root = self.servers.root
-        signed = ["-CA", "ca.pem", "-CAkey", "ca.key", "-addext", "basicConstraints=CA:FALSE"]
-        certificate("ca")
-        certificate("stranger")
-        certificate("client", *signed)
-        certificate("server", *signed, "-addext", "subjectAltName=IP:127.0.0.1")
+        for name, authority in (("ca", None), ("stranger", None), ("client", "ca"), ("server", "ca")):
+            certificate(root, name, authority)
         files = ["--etcd-certificate", root / "server.pem", "--etcd-key", root / "server.key"]
         (node,) = self.servers.cluster(flags=[*files, "--etcd-client-ca", root / "ca.pem"])
         put = ["etcdctl", "--endpoints", f"https://127.0.0.1:{node.port}", "--cacert", "ca.pem", "put", "key", "v"]
@@ -304,6 +351,17 @@ class Commands(Case):
             keys("--revision", first[1])
         self.assertEqual(raised.exception.returncode, 8)
         self.assertRaises(subprocess.CalledProcessError, node.run, "reg", "delete-range")
+
+    def test_nested_transactions(self):
+        (node,) = self.servers.cluster()
+        inner = "if 'absent a' then 'put b 2' then 'get a' else 'delete a'"
+        done = node.json("reg", "txn", "--if", "absent a", "--then", "put a 1", "--else", inner)
+        self.assertEqual(done["outcomes"], [{"put": {"version": 1}}])
+        self.assertIn("conditions failed\n    deleted", node.run("reg", "txn", "--then", inner))
+        (nested,) = node.json("reg", "txn", "--then", inner)["outcomes"]
+        self.assertEqual(nested, {"txn": {"held": True, "outcomes": [{"put": {"version": 1}}, {"got": None}]}})
+        self.fails(2, "swap the branches", node, "reg", "txn", "--then", "if 'value a != 1' then 'get a'")
+        self.fails(4, "reserved", node, "reg", "txn", "--then", "if 'absent a' then 'put .quorate/x 1'")
 
     def test_a_backup_with_large_values_is_restored(self):
         (node,) = self.servers.cluster()

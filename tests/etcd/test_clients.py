@@ -1,8 +1,9 @@
-"""Traefik, and the `etcd3` libraries for Python and Node."""
+"""Traefik, the `etcd3` libraries for Python and Node, and `etcd-client` for Rust."""
 
 import http.client
 import os
 import shutil
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -120,6 +121,12 @@ class Libraries(Case):
         self.assertEqual((first.is_acquired(), second.is_acquired()), (False, True))
         self.assertEqual(len(list(client.members)), 3)
         self.assertIsNotNone(client.status().leader)
+
+    def test_rust(self):
+        tools, manifest = Path(shutil.which("traefik")).parents[2], Path(__file__).parent / "rust/Cargo.toml"
+        cargo = ["cargo", "run", "--quiet", "--manifest-path", manifest, "--target-dir", tools / "rust"]
+        protoc = {"PROTOC": str(tools / "protobuf/bin/protoc")}
+        subprocess.run([*cargo, self.follower.url], env=os.environ | protoc, check=True)
 
     def test_node(self):
         modules = Path(shutil.which("traefik")).parents[2] / "node/node_modules"

@@ -74,6 +74,12 @@ class Import(Case):
         self.node.run("reg", "import", "--from", self.url, "--once", "--replace")
         self.assertEqual(self.node.gateway().items(), self.source.items())
 
+    def test_a_value_above_the_limit_is_named(self):
+        self.etcd.stop()
+        self.etcd.start("--max-request-bytes=4000000")
+        eventually(lambda: self.source.put("huge", "x" * 2_000_000))
+        self.fails(4, "`huge` is 2000000 bytes", self.node, "reg", "import", "--from", self.url, "--once")
+
     def test_refusals_change_nothing(self):
         self.etcd.stop()
         for source in (self.url, "127.0.0.1", "etcd://"):

@@ -116,7 +116,7 @@ impl Observer {
         while life.changed().await.is_ok() {
             let view = life.borrow();
             // The time before this node joined a cluster is no outage.
-            let has_leader = view.leader.is_some() || view.cluster.is_none();
+            let has_leader = view.has_leader() || view.cluster.is_none();
             self.timeline.send_modify(|timeline| timeline.observe_leader(has_leader, wall()));
         }
     }

@@ -17,7 +17,8 @@ use super::audit;
 use super::hosted::{Hosted, Replies, send};
 use super::nodes::{is_member, resolve_strictly, resolve_target};
 use super::protocol::cluster::{
-    Answer, Ask, ChangeDoc, ClusterDoc, FenceDoc, GivenDoc, KeyDoc, ReadDoc, TargetDoc, TxnDoc,
+    Answer, Ask, ChangeDoc, ClusterDoc, FenceDoc, GivenDoc, KeyDoc, OpDoc, ReadDoc, TargetDoc,
+    TxnDoc,
 };
 use super::protocol::properties::KeyChange;
 use super::protocol::{Blob, Code, Failure, Reply};
@@ -25,7 +26,9 @@ use super::refusals::{failure, recovery_warning};
 use super::token::is_reserved;
 
 pub(crate) mod capacity;
+pub(crate) mod external;
 mod leadership;
+mod nested;
 mod ranges;
 pub mod split;
 mod upgrade;
@@ -74,6 +77,7 @@ pub(super) async fn stream(
 ) -> Result<(), Failure> {
     let timeout = Duration::from_millis(timeout_ms);
     let cluster = hosted.node.cluster().with_timeout(timeout);
+    external::admit(&cluster, &request)?;
     let stream = Stream { cluster, me: hosted.node.id(), replies };
     match request {
         Ask::List { limit: Some(0), .. } => {
@@ -140,6 +144,7 @@ async fn execute_unchecked(
 ) -> Result<Answer, Failure> {
     let cluster = hosted.node.cluster().with_timeout(timeout);
     let me = hosted.node.id();
+    external::admit(&cluster, &operation)?;
     let (subject, fence) = (subject(&operation), fence(&operation).cloned());
     let failed = |error: ClusterError| failure(me, &subject, fence.as_ref(), &error);
     match operation {
@@ -210,6 +215,7 @@ async fn execute_unchecked(
             let holder = cluster.wait_for_leader(name.0, timeout).await.map_err(failed)?;
             Ok(Answer::Leader(holder.into()))
         }
+        Ask::Txn(txn) if txn.is_nested() => nested::execute(&cluster, me, txn).await,
         Ask::Compact { revision } => {
             ranges::execute(&cluster, me, kv::Command::Compact(revision)).await
         }
@@ -245,6 +251,7 @@ async fn status(hosted: &Hosted) -> Result<ClusterDoc, ClusterError> {
     doc.split = split::describe(hosted).await;
     doc.usage = cluster.usage().await?.map(Into::into);
     doc.etcd = hosted.etcd.report();
+    doc.external = cluster.external().map(external::describe);
     Ok(doc)
 }
 
@@ -273,8 +280,8 @@ fn request(request: Ask) -> Request {
         }
         Ask::Txn(TxnDoc { compare, then, otherwise, fence }) => Command::Txn {
             compare: compare.into_iter().map(Into::into).collect(),
-            then: then.into_iter().map(Into::into).collect(),
-            otherwise: otherwise.into_iter().map(Into::into).collect(),
+            then: then.into_iter().filter_map(OpDoc::into_plain).collect(),
+            otherwise: otherwise.into_iter().filter_map(OpDoc::into_plain).collect(),
             fence: fence.map(Into::into),
         },
         // The node replaces this placeholder with its own id as the lease's owner.

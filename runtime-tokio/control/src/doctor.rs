@@ -69,8 +69,10 @@ pub(super) async fn examine(
     bug!(doctor_overlooks_stores => let secondary = Vec::new());
     checks.extend(stores::summary(&secondary, &untrusted));
     if hosted.running && status.in_cluster {
-        checks.extend(crate::cluster::examine(hosted).await);
-        checks.push(crate::cluster::split::examine(hosted).await);
+        if !hosted.node.cluster().is_external() {
+            checks.extend(crate::cluster::examine(hosted).await);
+            checks.push(crate::cluster::split::examine(hosted).await);
+        }
         checks.extend(crate::cluster::capacity::examine(hosted).await);
         checks.extend(app::examine(hosted).await);
         checks.extend(zone::examine(hosted).await);
@@ -150,7 +152,9 @@ async fn node_checks(
     checks.extend(key_problem(hosted).map(|finding| CheckDoc::fail("key", finding)));
     let (ok, finding) = journal(hosted, status);
     checks.push(check("journal", ok, finding));
-    if status.in_cluster {
+    if let Some(external) = hosted.node.cluster().external() {
+        checks.push(crate::cluster::external::check(external));
+    } else if status.in_cluster {
         checks.push(check("cluster", status.cut_off.is_empty(), voters(&status.cut_off)));
         if hosted.running && status.stands_aside.is_none() {
             checks.push(quorum(hosted, status, names).await);
@@ -362,6 +366,11 @@ fn directory(status: &Status) -> (bool, String) {
 fn journal(hosted: &Hosted, status: &Status) -> (bool, String) {
     let next = match status.stands_aside {
         None => return (true, "this node's consensus state is intact".into()),
+        Some(_) if hosted.node.cluster().is_external() => {
+            let finding = "may be an old copy: stop this node, and start it with an empty data directory. If no newer \
+ data exists, run: quorate doctor --trust-disk";
+            return (false, finding.into());
+        }
         Some(SuspensionState::Unheard) if !status.in_cluster && !expects_cluster(hosted) => {
             let finding = "may be an old copy, and records no cluster; if this node has since joined one, \
                  have a member remove it and add it again before the cluster relies on it";

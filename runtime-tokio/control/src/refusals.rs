@@ -36,6 +36,9 @@ pub(super) fn failure(
                     "this node is the leader, but a quorum did not respond in time".to_owned()
                 }
                 Some(leader) => format!("the leader, {}, did not respond in time", leader.short()),
+                None if *reach == Reach::default() => {
+                    "the registry did not answer in time".to_owned()
+                }
                 None => "the cluster has no leader".to_owned(),
             };
             unreachable_failure(me, &leads, reach)
@@ -203,13 +206,18 @@ fn unreachable_failure(me: NodeId, problem: &str, reach: &Reach) -> Failure {
         if names.is_empty() { "none".to_owned() } else { names.join(", ") }
     };
     let all = reachable.len() + unreachable.len();
-    let message = format!(
-        "{problem}; of {all} voters, this node can reach {} ({}) and cannot reach {} ({})",
-        reachable.len(),
-        named(reachable),
-        unreachable.len(),
-        named(unreachable),
-    );
+    // A registry in etcd has no voters.
+    let message = if all == 0 {
+        format!("{problem}; see `quorate cluster status`")
+    } else {
+        format!(
+            "{problem}; of {all} voters, this node can reach {} ({}) and cannot reach {} ({})",
+            reachable.len(),
+            named(reachable),
+            unreachable.len(),
+            named(unreachable),
+        )
+    };
     let ids = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>();
     Failure::new(Code::Unreachable, message)
         .with("leader", leader.map(|leader| leader.to_string()))

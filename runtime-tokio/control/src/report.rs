@@ -35,7 +35,7 @@ pub(super) const REMOVED: Disconnect = Disconnect::RefusedBy(Reason::Removed);
 pub const UNKEPT: &str = "tells of entries and does not send them";
 
 pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
-    let no_quorum = no_quorum(&status).filter(|_| hosted.running);
+    let no_quorum = no_quorum(hosted, &status).filter(|_| hosted.running);
     let (node, host) = (status.node, status.host);
     let me = hosted.node.id();
     let traffic = host.peers.values().chain([&host.other_peers]);
@@ -106,7 +106,10 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
     }
 }
 
-fn no_quorum(status: &Status) -> Option<String> {
+fn no_quorum(hosted: &Hosted, status: &Status) -> Option<String> {
+    if let Some(external) = hosted.node.cluster().external() {
+        return crate::cluster::external::describe(external).outage();
+    }
     let (voters, reached) = status.voters;
     (status.in_cluster && reached <= voters / 2).then(|| {
         format!(

@@ -57,7 +57,7 @@ pub async fn known(hosted: &Hosted) -> Result<Known, Failure> {
     let status = hosted.node.cluster().status().await;
     let failed = |error: &ClusterError| failure(hosted.node.id(), "", None, error);
     let status = status.map_err(|error| failed(&error))?;
-    if status.cluster.is_none() {
+    if status.cluster.is_none() && !hosted.node.cluster().is_external() {
         return Err(failed(&Error::NoCluster.into()));
     }
     let is_known =

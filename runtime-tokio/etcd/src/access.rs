@@ -1,11 +1,13 @@
 //! Who may do what. An etcd user is an access token: its name, with the token as the password.
 
+use std::collections::BTreeSet;
+
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, ORIGIN};
 use quorate_control::protocol::token::TokenDoc;
 use quorate_control::protocol::{Code, Failure};
 use quorate_control::token;
-use quorate_runtime_tokio::node::cluster::kv;
+use quorate_runtime_tokio::node::cluster::{Read, kv};
 use tonic::Status;
 
 use crate::backend::Backend;
@@ -43,9 +45,12 @@ impl Access {
         let Some(presented) = presented.and_then(|it| it.to_str().ok()) else {
             return Ok(Access::Anonymous);
         };
-        let token =
-            token::check(&backend.hosted.node, tokens, presented.trim_start_matches("Bearer "))
-                .await;
+        let token = Box::pin(token::check(
+            &backend.hosted.node,
+            tokens,
+            presented.trim_start_matches("Bearer "),
+        ))
+        .await;
         match token.map_err(|why| invalid_token(&why))? {
             TokenDoc { rate: Some(_), .. } => Err(Status::permission_denied(
                 "quorate: a token with a rate limit works only on the HTTP API",
@@ -85,6 +90,29 @@ impl Access {
 
     pub(crate) fn writes(&self, keys: &kv::Keys) -> Result<(), Status> {
         self.check(|token| !token.read_only && keys.common_prefix().starts_with(&token.prefix.0))
+    }
+
+    /// Checks that the sender may write every key of these leases. Otherwise it could end another
+    /// user's lease, or attach a key that keeps its owner from ending it.
+    pub(crate) async fn uses_leases(
+        &self,
+        backend: &Backend,
+        leases: impl IntoIterator<Item = u64>,
+    ) -> Result<(), Status> {
+        let is_confined = matches!(self, Access::Token(token) if !token.prefix.0.is_empty());
+        let leases: BTreeSet<u64> = leases.into_iter().filter(|_| is_confined).collect();
+        if leases.is_empty() {
+            return Ok(());
+        }
+        let state = Box::pin(backend.read(Read::Linearizable)).await?;
+        leases.into_iter().try_for_each(|lease| {
+            // The keys are sorted, so all have a prefix if the first and the last do.
+            let mut keys = state.registry().lease_keys(lease);
+            [keys.next(), keys.next_back()]
+                .into_iter()
+                .flatten()
+                .try_for_each(|key| self.writes(&kv::Keys::One(key.clone())))
+        })
     }
 
     /// Checks every branch of a transaction, whichever will run.

@@ -109,7 +109,7 @@ impl Client {
         Err(last)
     }
 
-    async fn connect_to(target: &Target, member: &str) -> Result<Client, Status> {
+    pub(crate) async fn connect_to(target: &Target, member: &str) -> Result<Client, Status> {
         let invalid = |why: &dyn std::fmt::Display| Status::invalid_argument(why.to_string());
         let scheme = if target.tls.is_some() { "https" } else { "http" };
         let origin: Uri =

@@ -1,13 +1,10 @@
-//! The Election and Lock services.
-//!
-//! They use the recipe that Go clients run themselves, so that both kinds of client exclude each
-//! other: a candidate creates the key `NAME/LEASE`, and the oldest such key leads.
+//! The Election and Lock services. [`kv::Rank`] decides who leads.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
-use quorate_runtime_tokio::node::cluster::{Item, Read, RegistrySnapshot, Relation, kv};
+use quorate_runtime_tokio::node::cluster::{Read, RegistrySnapshot, Relation, kv};
 use tonic::Status;
 
 use crate::access::Access;
@@ -23,27 +20,6 @@ use crate::reply::Reply;
 
 /// The TTL of the lease that a candidate without one is given, in seconds.
 const DEFAULT_TTL_S: i64 = 60;
-
-fn candidates(name: &[u8]) -> kv::Keys {
-    kv::Keys::prefix([name, b"/"].concat())
-}
-
-/// Returns the oldest candidate, or the newest one that was created before `before`.
-fn find(state: &RegistrySnapshot, name: &[u8], before: Option<u64>) -> Option<Item> {
-    let (created, descending) = (0..=before.map_or(u64::MAX, |it| it - 1), before.is_some());
-    let select = kv::Select {
-        limit: Some(1),
-        sort_by: kv::SortBy::Created,
-        descending,
-        created,
-        ..kv::Select::new(candidates(name))
-    };
-    state.registry().select(select).ok()?.run().next()
-}
-
-fn get(state: &RegistrySnapshot, key: &Bytes) -> Option<Item> {
-    state.registry().select(kv::Select::new(kv::Keys::One(key.clone()))).ok()?.run().next()
-}
 
 /// Returns a transaction that runs `op` if the key of `leader` has not been deleted.
 fn while_candidate(leader: &LeaderKey, op: kv::Op) -> kv::Txn {
@@ -103,13 +79,16 @@ async fn enlist(
     request: CampaignRequest,
 ) -> Result<Waiting, Status> {
     let CampaignRequest { name, mut lease, value } = request;
-    access.reads(&candidates(&name)).and_then(|()| access.writes(&candidates(&name)))?;
+    access
+        .reads(&kv::Keys::candidates(&name))
+        .and_then(|()| access.writes(&kv::Keys::candidates(&name)))?;
     if lease == 0 {
         lease =
             crate::lease::grant(backend, access, LeaseGrantRequest { ttl: DEFAULT_TTL_S, id: 0 })
                 .await?
                 .id;
     }
+    access.uses_leases(backend, [lease_id(lease)]).await?;
     let key = Bytes::from([&name[..], format!("/{lease:x}").as_bytes()].concat());
     let put = kv::Put {
         key: key.clone(),
@@ -141,18 +120,16 @@ pub(crate) async fn campaign(
     let (created, mut read) = (leader.rev.cast_unsigned(), Read::Local);
     loop {
         let state = backend.read(read).await?;
-        // The candidate's own lease may have expired while it waited.
-        if get(&state, &leader.key).is_none_or(|own| own.create_revision != created) {
-            return Err(Status::unknown("mutex: session is expired"));
-        }
-        read = match find(&state, &leader.name, Some(created)) {
-            Some(ahead) => {
-                changed(backend, &state, [ahead.key, leader.key.clone()].map(kv::Keys::One).into())
+        read = match state.registry().rank(&leader.name, &leader.key, created) {
+            kv::Rank::Gone => return Err(Status::unknown("mutex: session is expired")),
+            kv::Rank::Behind(ahead) => {
+                changed(backend, &state, [ahead, leader.key.clone()].map(kv::Keys::One).into())
                     .await?;
                 Read::Local
             }
-            None if read == Read::Local => Read::Linearizable,
-            None => {
+            // This node's copy may not show yet that the lease has expired.
+            kv::Rank::First if read == Read::Local => Read::Linearizable,
+            kv::Rank::First => {
                 waiting.0 = None;
                 return Ok(CampaignResponse {
                     header: Some(backend.header(state.revision())),
@@ -228,10 +205,12 @@ pub(crate) async fn leader(
     access: &Access,
     request: LeaderRequest,
 ) -> Result<LeaderResponse, Status> {
-    access.reads(&candidates(&request.name))?;
+    access.reads(&kv::Keys::candidates(&request.name))?;
     let state = backend.read(Read::Linearizable).await?;
-    let leader =
-        find(&state, &request.name, None).ok_or_else(|| Status::unknown("election: no leader"))?;
+    let leader = state
+        .registry()
+        .first_candidate(&request.name)
+        .ok_or_else(|| Status::unknown("election: no leader"))?;
     Ok(LeaderResponse {
         header: Some(backend.header(state.revision())),
         kv: Some(key_value(leader)),
@@ -241,7 +220,7 @@ pub(crate) async fn leader(
 /// Streams the leader's key whenever it has changed. A slow client may miss some of its values.
 pub(crate) async fn observe(mut call: Call) -> Result<Reply, Status> {
     let LeaderRequest { name } = call.request().await?;
-    call.access.reads(&candidates(&name))?;
+    call.access.reads(&kv::Keys::candidates(&name))?;
     call.backend.read(Read::Linearizable).await?;
     let Call { backend, access, format, requires_leader, .. } = call;
     let responses = stream::try_unfold(None, move |reported| {
@@ -250,8 +229,10 @@ pub(crate) async fn observe(mut call: Call) -> Result<Reply, Status> {
             loop {
                 access.revalidate(&backend).await?;
                 let state = backend.read(Read::Local).await?;
-                if let Some(leader) =
-                    find(&state, &name, None).filter(|it| Some(it) != reported.as_ref())
+                if let Some(leader) = state
+                    .registry()
+                    .first_candidate(&name)
+                    .filter(|it| Some(it) != reported.as_ref())
                 {
                     let (header, kv) =
                         (Some(backend.header(state.revision())), Some(key_value(leader.clone())));
@@ -262,7 +243,7 @@ pub(crate) async fn observe(mut call: Call) -> Result<Reply, Status> {
                 }
                 tokio::select! {
                     status = leader_lost(&backend, requires_leader) => return Err(status),
-                    result = changed(&backend, &state, vec![candidates(&name)]) => result?,
+                    result = changed(&backend, &state, vec![kv::Keys::candidates(&name)]) => result?,
                 }
             }
         }

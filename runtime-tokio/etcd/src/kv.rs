@@ -225,10 +225,15 @@ pub(crate) async fn txn(
     let is_read_only = txn.is_read_only();
     let reply = if is_read_only {
         let read = if is_serializable(&request) { Read::Local } else { Read::Linearizable };
-        backend.read(read).await?.registry().read_txn(&txn).map_err(status)?
+        Box::pin(backend.read(read)).await?.registry().read_txn(&txn).map_err(status)?
     } else if request.encoded_len() > MAX_REQUEST_BYTES {
         return Err(errors::too_large());
     } else {
+        let leases: Vec<u64> = txn
+            .ops()
+            .filter_map(|op| if let kv::Op::Put(put) = op { put.lease } else { None })
+            .collect();
+        access.uses_leases(backend, leases).await?;
         backend.execute(kv::Command::Txn(txn)).await?
     };
     let is_slow = reply
@@ -271,7 +276,8 @@ pub(crate) async fn put(
         && !request.ignore_lease
     {
         access.is_known()?;
-        let (state, lease) = (backend.read(Read::Linearizable).await?, lease_id(request.lease));
+        let (state, lease) =
+            (Box::pin(backend.read(Read::Linearizable)).await?, lease_id(request.lease));
         state.registry().query(&Query::Lease { lease }).map_err(|_| errors::lease_not_found())?;
     }
     let (header, op) =

@@ -61,13 +61,9 @@ pub(crate) async fn revoke(
     request: LeaseId,
 ) -> Result<HeaderResponse, Status> {
     access.is_writer()?;
-    // The read also checks the feature level.
-    let read = if matches!(access, Access::All) { Read::Local } else { Read::Linearizable };
-    let state = backend.read(read).await?;
-    state
-        .registry()
-        .lease_keys(lease_id(request.id))
-        .try_for_each(|key| access.writes(&kv::Keys::One(key.clone())))?;
+    // The read checks the feature level.
+    backend.read(Read::Local).await?;
+    access.uses_leases(backend, [lease_id(request.id)]).await?;
     let revoke = quorate_core::registry::Command::Revoke { lease: lease_id(request.id) };
     let done = backend
         .cluster
@@ -133,6 +129,7 @@ pub(crate) async fn list(
 /// An expired lease is answered with a TTL of 0, not with an error.
 async fn renew(backend: Arc<Backend>, access: Access, id: i64) -> Result<LeaseResponse, Status> {
     access.revalidate(&backend).await?;
+    access.uses_leases(&backend, [lease_id(id)]).await?;
     let ttl = match backend.cluster.keep_alive(lease_id(id)).await {
         Ok(renewed) => renewed.ttl.as_secs().cast_signed(),
         Err(error) if is_unknown_lease(&error) => 0,

@@ -7,7 +7,7 @@
 //! - `backend`: what all calls share. `access`: who may do what.
 //! - The services: `kv`, `watch`, `lease`, `election` (with locks) and `cluster`.
 //! - `routes`, `tls` and `listener`: the server.
-//! - [`client`]: the other direction, for importing from etcd.
+//! - [`client`]: the other direction, for imports and for `registry`, which keeps the registry in etcd.
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
@@ -25,10 +25,12 @@ mod kv;
 mod lease;
 mod listener;
 pub mod proto;
+mod registry;
 mod reply;
 mod routes;
 mod tls;
 mod watch;
 
 pub use listener::{Config, Server};
+pub use registry::Driver;
 pub use tls::TlsFiles;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -200,8 +201,7 @@ async fn serve_calls(
     backend: Arc<Backend>,
 ) -> Served {
     let service = service_fn(move |request| {
-        let response = routes::respond(Arc::clone(&backend), request);
-        async { Ok::<_, Infallible>(response.await) }
+        routes::respond(Arc::clone(&backend), request).map(Ok::<_, Infallible>).boxed()
     });
     let mut builder = Builder::new(TokioExecutor::new());
     builder

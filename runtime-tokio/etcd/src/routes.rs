@@ -123,7 +123,8 @@ pub(crate) async fn respond(
     request: Request<Incoming>,
 ) -> Response<ReplyBody> {
     if matches!(*request.method(), Method::GET | Method::HEAD) {
-        return probe(&backend, &request).await;
+        // Each call copies this future several times, so its rare parts are boxed.
+        return Box::pin(probe(&backend, &request)).await;
     }
     let is_grpc = request
         .headers()
@@ -151,7 +152,7 @@ async fn call(
         Err(status) => {
             // HTTP/1 closes a connection with an unread request, which the client may already be reusing.
             if format == Format::Json {
-                let _ = timeout(DRAIN_TIMEOUT, requests.next::<Empty>()).await;
+                let _ = Box::pin(timeout(DRAIN_TIMEOUT, requests.next::<Empty>())).await;
             }
             Err(status)
         }
@@ -201,6 +202,10 @@ async fn probe(backend: &Backend, request: &Request<Incoming>) -> Response<Reply
                 json!({ "health": reason.is_none().to_string(), "reason": reason.as_deref().unwrap_or("") }),
                 reason.is_none(),
             )
+        }
+        path if path.starts_with("/v3") => {
+            let message = "quorate: the JSON gateway needs POST, and WebSocket is not implemented";
+            return Format::Json.respond(Err(Status::unimplemented(message)));
         }
         "/metrics" => {
             return Format::Json.respond(Err(Status::not_found(

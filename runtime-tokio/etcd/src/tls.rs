@@ -95,6 +95,15 @@ impl TlsFiles {
         Ok(Arc::new(config).into())
     }
 
+    /// Checks that a client can use these files.
+    ///
+    /// # Errors
+    ///
+    /// Returns which file is unusable, and why.
+    pub fn check_client(&self) -> Result<(), String> {
+        self.connector().map(drop)
+    }
+
     fn modified(&self) -> [Option<SystemTime>; 3] {
         [&self.certificate, &self.key, &self.authorities]
             .map(|path| path.as_ref()?.metadata().ok()?.modified().ok())

@@ -12,6 +12,7 @@ use quorate_control::stores::{self, Writability};
 use quorate_core::membership::State as Standing;
 
 use quorate_runtime_tokio::node::cluster::SuspensionState;
+use quorate_runtime_tokio::node::status::Status;
 
 use super::Front;
 
@@ -27,6 +28,25 @@ pub(super) async fn livez(State(state): State<Front>) -> Response {
     }
 }
 
+/// Returns whether the registry, if there is one, can be used, and the finding.
+async fn quorum(shared: &Front, status: &Status) -> (bool, String) {
+    if let Some(external) = shared.hosted.node.cluster().external() {
+        return match external.report.problem {
+            None => (true, "the registry is in etcd, which answers".into()),
+            Some(_) => {
+                (false, "the registry is in etcd, which cannot be used: see quorate doctor".into())
+            }
+        };
+    }
+    let (voters, reached) = status.voters;
+    let (has_quorum, reachable) =
+        (2 * reached > voters, format!("{reached} of {voters} voters are reachable"));
+    if has_quorum && status.in_cluster && !has_leader(&shared.hosted, LEADER_TIMEOUT).await {
+        return (false, reachable + ", but no leader answers: see quorate doctor");
+    }
+    (has_quorum || !status.in_cluster, reachable)
+}
+
 /// Reports whether this node should receive requests: every store accepts writes and, in a cluster,
 /// a leader answers. `?verbose` lists every check, and `?exclude=NAME` skips one.
 pub(super) async fn readyz(State(shared): State<Front>, RawQuery(query): RawQuery) -> Response {
@@ -36,13 +56,7 @@ pub(super) async fn readyz(State(shared): State<Front>, RawQuery(query): RawQuer
             return (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response();
         }
     };
-    let (voters, reached) = status.voters;
-    let mut quorum = !status.in_cluster || 2 * reached > voters;
-    let mut reachable = format!("{reached} of {voters} voters are reachable");
-    if quorum && status.in_cluster && !has_leader(&shared.hosted, LEADER_TIMEOUT).await {
-        quorum = false;
-        reachable.push_str(", but no leader answers: see quorate doctor");
-    }
+    let (quorum, reachable) = quorum(&shared, &status).await;
     let me = shared.hosted.node.id();
     let own = status.members.iter().find(|member| member.node == me);
     let removed = own.is_some_and(|own| matches!(own.state, Standing::Removed));

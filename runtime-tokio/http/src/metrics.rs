@@ -480,7 +480,7 @@ fn of_cluster(out: &mut Exposition, status: &cluster::Status) {
         (
             "quorate_cluster_has_leader",
             "Whether this node knows of a cluster leader",
-            u64::from(status.leader.is_some()),
+            u64::from(status.has_leader()),
         ),
         ("quorate_cluster_voters", "Voting members of the cluster", voters().count() as u64),
         (

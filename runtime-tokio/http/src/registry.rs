@@ -201,8 +201,8 @@ pub(super) async fn txn(
     body: Body,
 ) -> Result<Response, Problem> {
     let txn: TxnDoc = document(body).await?;
-    if txn.then.iter().chain(&txn.otherwise).any(|step| matches!(step, OpDoc::Get { .. }))
-        || txn.compare.iter().any(|compare| matches!(compare.subject, SubjectDoc::Value(_)))
+    if txn.ops().any(|step| matches!(step, OpDoc::Get { .. }))
+        || txn.conditions().any(|compare| matches!(compare.subject, SubjectDoc::Value(_)))
     {
         caller.check_reads()?;
     }
@@ -301,11 +301,12 @@ fn referenced_keys_and_leases<'a>(
             keys.push(key);
             keys.extend(given.fence.iter().map(|fence| &fence.name).filter(is_foreign));
         }
-        Ask::Txn(TxnDoc { compare, then, otherwise, fence }) => {
-            keys.extend(compare.iter().map(|compare| &compare.key));
-            keys.extend(fence.iter().map(|fence| &fence.name).filter(is_foreign));
-            for step in then.iter().chain(otherwise) {
+        Ask::Txn(txn) => {
+            keys.extend(txn.conditions().map(|compare| &compare.key));
+            keys.extend(txn.fence.iter().map(|fence| &fence.name).filter(is_foreign));
+            for step in txn.ops() {
                 match step {
+                    OpDoc::Txn(_) => {}
                     OpDoc::Delete { key } | OpDoc::Get { key } => keys.push(key),
                     OpDoc::Put { key, lease, .. } => {
                         keys.push(key);

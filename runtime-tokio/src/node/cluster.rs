@@ -18,9 +18,11 @@
 //! request completes by its deadline. [`ClusterError::Refused`] with [`Error::Unknown`] is the only
 //! response of the cluster that leaves the outcome undetermined.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_core::cluster::Command;
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_core::node::Node as Machine;
@@ -34,12 +36,15 @@ use crate::host::handle::{Handle, Stopped};
 use crate::trace::{self, Span};
 
 mod backup;
+pub(super) mod external;
 mod ranges;
 mod survey;
 mod upgrade;
 
 pub use super::requests::ClusterView;
 pub use backup::RestoreError;
+use external::External;
+pub use external::{ExternalStatus, Responder, Transport};
 pub use quorate_core::cluster::{
     ClusterId, Error, ForeignPeer, Halt, Health, InvalidState, Levels, LocalState, MemberStatus,
     Reach, Read, Request, Role, Seat, State as RegistrySnapshot, Status, SuspensionState, WatchEnd,
@@ -71,6 +76,8 @@ pub struct Cluster {
     pub(super) handle: Handle<NodeEdge>,
     pub(super) me: NodeId,
     timeout: Duration,
+    /// Set if the registry is in an external etcd cluster.
+    external: Option<Arc<External>>,
 }
 
 /// Why a cluster request failed.
@@ -195,7 +202,8 @@ impl Node {
     /// Returns a client for this node's cluster. The node need not be in a cluster yet.
     #[must_use]
     pub fn cluster(&self) -> Cluster {
-        Cluster { handle: self.handle.clone(), me: self.id(), timeout: DEFAULT_TIMEOUT }
+        let external = self.about.external.get().cloned();
+        Cluster { handle: self.handle.clone(), me: self.id(), timeout: DEFAULT_TIMEOUT, external }
     }
 }
 
@@ -224,11 +232,17 @@ impl Cluster {
         let (sender, receiver) = oneshot::channel();
         let span = trace::child(span_name(&request));
         let context = span.as_ref().map(Span::context);
-        let enqueue = move |edge: &mut NodeEdge, _: &mut Actions<'_, _>| {
-            let ticket = edge.requests().enqueue(request, timeout_ms, sender);
-            edge.trace_request(ticket, context);
-        };
-        self.handle.tell_edge(enqueue).await?;
+        if let Some(external) = &self.external {
+            external.submit(|requests| {
+                (requests.enqueue(request, timeout_ms, sender), requests.gathered())
+            })?;
+        } else {
+            let enqueue = move |edge: &mut NodeEdge, _: &mut Actions<'_, _>| {
+                let ticket = edge.requests().enqueue(request, timeout_ms, sender);
+                edge.trace_request(ticket, context);
+            };
+            self.handle.tell_edge(enqueue).await?;
+        }
         let result = receiver.await.map_err(|_| ClusterError::Stopped)?;
         if let (Some(span), Err(error)) = (span, &result) {
             span.error(span_error(error)).end();
@@ -242,6 +256,7 @@ impl Cluster {
     ///
     /// Returns [`Error::InCluster`] if the node is already in a cluster.
     pub async fn init(&self) -> Result<ClusterId, ClusterError> {
+        self.require_own()?;
         let (sender, receiver) = oneshot::channel();
         let init =
             move |edge: &mut NodeEdge, actions: &mut Actions<'_, _>| edge.init(sender, actions);
@@ -310,6 +325,7 @@ impl Cluster {
         without: impl IntoIterator<Item = NodeId>,
     ) -> Result<ClusterId, ClusterError> {
         let (sender, receiver) = oneshot::channel();
+        self.require_own()?;
         let without = without.into_iter().collect();
         let recover = move |edge: &mut NodeEdge, actions: &mut Actions<'_, _>| {
             edge.recover(without, sender, actions);
@@ -343,7 +359,10 @@ impl Cluster {
     ///
     /// Returns [`ClusterError::Stopped`] if the node has stopped.
     pub async fn status(&self) -> Result<Status, ClusterError> {
-        Ok(self.handle.query(|machine, _| machine.cluster().status()).await?)
+        match self.external() {
+            Some(external) => self.external_status(external.report).await,
+            None => Ok(self.handle.query(|machine, _| machine.cluster().status()).await?),
+        }
     }
 
     /// Returns the voters that were removed from the mesh. They are unreachable but still count
@@ -363,7 +382,10 @@ impl Cluster {
     ///
     /// Returns [`ClusterError::Stopped`] if the node has stopped.
     pub async fn life(&self) -> Result<watch::Receiver<ClusterView>, ClusterError> {
-        Ok(self.handle.with_edge(|edge, _| edge.requests().life()).await?)
+        match &self.external {
+            Some(external) => external.submit(|requests| (requests.life(), None)),
+            None => Ok(self.handle.with_edge(|edge, _| edge.requests().life()).await?),
+        }
     }
 }
 
@@ -492,11 +514,18 @@ impl Cluster {
         target: Target,
         from: Option<u64>,
     ) -> Result<ClusterWatch, ClusterError> {
-        let begin = move |edge: &mut NodeEdge, actions: &mut Actions<'_, _>| {
-            edge.watch_cluster(target, from, actions)
+        let (watch, updates) = match &self.external {
+            Some(external) => external.submit(|requests| {
+                let (watch, updates, command) = requests.watch(target, from);
+                ((watch, updates), Some(command))
+            })?,
+            None => {
+                self.handle
+                    .with_edge(move |edge, actions| edge.watch_cluster(target, from, actions))
+                    .await?
+            }
         };
-        let (watch, updates) = self.handle.with_edge(begin).await?;
-        Ok(ClusterWatch { handle: self.handle.clone(), watch, updates, taken: 0 })
+        Ok(ClusterWatch { cluster: self.clone(), watch, updates, taken: 0 })
     }
 
     /// Grants a new lease to this node and returns its ID. Renew it at intervals of one third of
@@ -592,7 +621,7 @@ impl Cluster {
 /// A watch on the registry. Dropping it cancels the watch.
 #[derive(Debug)]
 pub struct ClusterWatch {
-    handle: Handle<NodeEdge>,
+    cluster: Cluster,
     watch: u64,
     updates: mpsc::Receiver<WatchUpdate>,
     taken: usize,
@@ -610,7 +639,12 @@ impl ClusterWatch {
             let taken = move |_: &mut NodeEdge, actions: &mut Actions<'_, _>| {
                 actions.command(super::requests::taken(watch, count));
             };
-            self.handle.tell_edge(taken).await?;
+            match &self.cluster.external {
+                Some(external) => {
+                    external.submit(|_| ((), Some(Command::Taken { watch, count })))?;
+                }
+                None => self.cluster.handle.tell_edge(taken).await?,
+            }
             // Reset only after the await: if the future is dropped earlier, no acknowledgement was
             // sent.
             self.taken = 0;
@@ -623,8 +657,10 @@ impl ClusterWatch {
 
 impl Drop for ClusterWatch {
     fn drop(&mut self) {
-        let (handle, watch) = (self.handle.clone(), self.watch);
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        let (handle, watch) = (self.cluster.handle.clone(), self.watch);
+        if let Some(external) = &self.cluster.external {
+            drop(external.submit(|requests| ((), requests.unwatch(watch))));
+        } else if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             drop(runtime.spawn(async move {
                 let end =
                     handle.tell_edge(move |edge, actions| edge.unwatch_cluster(watch, actions));

@@ -102,6 +102,7 @@ impl Node {
             shelf: Some(shelf),
             keys,
             provider_ttl: std::sync::OnceLock::new(),
+            external: std::sync::OnceLock::new(),
             keeping: crate::node::content::BlobRetention::default(),
             blob_cache: crate::node::content::Cache::default(),
             connections: WeakConnections::default(),

@@ -1,6 +1,6 @@
 //! Mesh membership: inviting, joining, removing members, and syncing with them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_core::cluster;
@@ -282,20 +282,35 @@ impl Node {
             before = self.same_counts(peer).await?.into_iter().map(|(peer, _)| (peer, 0)).collect();
         }
         self.handle.command(Command::Sync(peer)).await?;
-        let mut again = Instant::now() + SYNC_RETRY;
+        let (mut again, mut done) = (Instant::now() + SYNC_RETRY, BTreeSet::new());
         loop {
             let mut rung = std::pin::pin!(synced.notified());
             rung.as_mut().enable();
-            let now = self.same_counts(peer).await?;
+            let now: BTreeMap<NodeId, u64> = self.same_counts(peer).await?.into_iter().collect();
+            for (peer, same) in &mut before {
+                // The count of a new connection starts at zero.
+                if now.get(peer).is_none_or(|now| now < same) {
+                    *same = 0;
+                }
+                done.extend(now.get(peer).is_some_and(|now| now > same).then_some(*peer));
+            }
+            // A large mesh replaces its neighbours, and does not reconnect to the old ones.
+            let is_neighbour =
+                |(peer, _): &(NodeId, u64)| now.contains_key(peer) || done.contains(peer);
+            if !before.iter().all(is_neighbour) && !now.is_empty() && self.is_large().await? {
+                before.retain(is_neighbour);
+                if before.is_empty() {
+                    before.extend(now);
+                }
+            }
             let full = self.handle.query(|machine, _| machine.peers()).await?;
             let full = |peer: &NodeId| full.iter().any(|one| one.node == *peer && one.full);
-            let result: Vec<Synced> = before
-                .iter()
-                .map(|(peer, same)| {
-                    let in_sync = now.iter().any(|(id, now)| id == peer && now > same);
-                    Synced { peer: *peer, in_sync, full: full(peer) }
-                })
-                .collect();
+            let result = before.iter().map(|(peer, _)| Synced {
+                peer: *peer,
+                in_sync: done.contains(peer),
+                full: full(peer),
+            });
+            let result: Vec<Synced> = result.collect();
             let late = result.iter().filter(|one| !one.in_sync && !one.full).map(|one| one.peer);
             let late: Vec<NodeId> = late.collect();
             if late.is_empty() || Instant::now() >= until {

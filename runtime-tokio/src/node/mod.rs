@@ -96,6 +96,7 @@ struct NodeShared {
     /// The keys of the process, which all of its nodes share.
     keys: Arc<keys::SharedKeys>,
     provider_ttl: std::sync::OnceLock<std::time::Duration>,
+    external: std::sync::OnceLock<Arc<cluster::external::External>>,
     listens: Option<String>,
     addresses: Arc<Addresses>,
     /// Whether the record log was found to be rolled back or corrupt.

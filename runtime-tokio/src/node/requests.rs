@@ -36,6 +36,14 @@ pub struct ClusterView {
     pub health: Health,
 }
 
+impl ClusterView {
+    /// Returns whether this node knows of a leader, which may be that of an external etcd cluster.
+    #[must_use]
+    pub fn has_leader(&self) -> bool {
+        self.leader.is_some() || self.health == Health::Whole
+    }
+}
+
 /// The part of a node's edge that handles the cluster.
 #[derive(Debug)]
 pub(super) struct Requests {

@@ -285,6 +285,7 @@ impl Node {
             id,
             keys,
             provider_ttl: std::sync::OnceLock::new(),
+            external: std::sync::OnceLock::new(),
             listens,
             addresses,
             suspect: suspicion,

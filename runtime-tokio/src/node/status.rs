@@ -175,7 +175,7 @@ impl Node {
             corrupted: corrupted.max(damaged),
             suspect: self.was_suspect(),
             stands_aside,
-            in_cluster,
+            in_cluster: in_cluster || self.about.external.get().is_some(),
             voters,
             voters_away,
             writes_from: ahead.map(|ahead| WallTime(ahead.wall().0 - MAX_DRIFT_MS)),

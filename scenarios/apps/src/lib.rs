@@ -1,4 +1,4 @@
-//! Simulator scenarios for applications: placement, database replication, zones and pub/sub events.
+//! Simulator scenarios for applications: placement, database replication, zones, pub/sub events, and a registry in etcd.
 //!
 //! These scenarios need none of the mesh scenarios' code, so they form a separate package that compiles
 //! in parallel with the other scenarios. `quorate-scenarios` includes them in its catalogue.
@@ -7,6 +7,7 @@
 mod apps;
 mod databases;
 mod directories;
+mod etcd;
 mod events;
 mod fuzz;
 mod node;
@@ -21,7 +22,7 @@ pub use databases::{Act as DatabaseAct, Databases, Logs, Move as LogMove};
 pub use events::{Act as EventAct, Events};
 
 /// The scenario table of each system. To add a system, give it its own file with a similar table.
-pub static SYSTEMS: [&[Named]; 18] = [
+pub static SYSTEMS: [&[Named]; 19] = [
     &apps::activation::SCENARIOS,
     &apps::SCENARIOS,
     &apps::pairs::SCENARIOS,
@@ -40,4 +41,5 @@ pub static SYSTEMS: [&[Named]; 18] = [
     &fuzz::OF_ZONES,
     &events::SCENARIOS,
     &fuzz::OF_EVENTS,
+    &etcd::SCENARIOS,
 ];

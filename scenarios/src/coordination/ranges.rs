@@ -4,7 +4,7 @@
 //! Properties: the history is linearizable in the order of revisions. That is, every result equals
 //! that of a sequential store, and no request is ordered before one that finished before it began.
 //! A watch that moves between nodes reports every change once and in order, and its progress never
-//! overtakes a change. Only compacted revisions are refused. A node can always load its snapshot,
+//! overtakes a change. An election has one leader. Only compacted revisions are refused. A node can always load its snapshot,
 //! also after a forced recovery, and in the end has no files beyond it and the next one.
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use quorate_core::cluster::{
 use quorate_core::log::{Payload, Timing};
 use quorate_core::machine::Machine;
 use quorate_core::registry::kv::{self, Keys, Select, Update, Watch, Watches};
-use quorate_core::registry::{self, Act, Level, Proposal, Query, Registry, Reply};
+use quorate_core::registry::{self, Act, Item, Level, Proposal, Query, Registry, Reply};
 use quorate_sim::{Fault, HostCx, Loss, Plan, Rng, SimTime, System, View, mismatch, ms, secs};
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +29,7 @@ use process::{Disk, HostCommand, PIECE_BYTES, Process};
 
 pub(crate) static SCENARIOS: [Named; 2] = scenarios! { "cluster", Ranges;
     cluster_ranges "ranges, transactions and watches are linearizable while snapshot files are written and transferred"
-        ["comparison held", "range deleted", "past revision read", "read compacted", "watch event", "watch progress", "increment written", "restarted from files", "disk full"];
+        ["comparison held", "range deleted", "past revision read", "read compacted", "watch event", "watch progress", "election won", "increment written", "restarted from files", "disk full"];
     cluster_files_recovery "a cluster with snapshot files is recovered by force, restarts and gains a member"
         ["recovered", "restarted from files"];
 };
@@ -177,6 +177,7 @@ impl Ranges {
     fn check_read(&self, cx: &mut HostCx<'_, Self>) -> Result<(), String> {
         let copy = self.copies[cx.node()].as_ref().filter(|it| it.level() >= Level::V3);
         let Some(copy) = copy.filter(|_| !self.is_recovered) else { return Ok(()) };
+        self.check_election(copy, cx)?;
         let (keys, limit) = (model::any_range(cx.rng(), 20), 1 + cx.rng().below(10));
         let at = copy.revision().saturating_sub(cx.rng().below(60));
         let select = Select { revision: Some(at), limit: Some(limit), ..Select::new(keys.clone()) };
@@ -190,6 +191,21 @@ impl Ranges {
         items.truncate(limit as usize);
         let found = (selection.count, selection.more, selection.collect());
         require("a range must be the sequential store's", &(count, more, items), &found)
+    }
+
+    /// Of the keys that existed a little earlier, only the oldest one that still exists may lead.
+    fn check_election(&self, copy: &Registry, cx: &HostCx<'_, Self>) -> Result<(), String> {
+        let [earlier, now] = [20, 0]
+            .map(|age| self.model.items(&Keys::prefix(""), copy.revision().saturating_sub(age)));
+        let oldest = now.iter().min_by_key(|item| item.create_revision);
+        earlier.iter().try_for_each(|Item { key, create_revision, .. }| {
+            let leads = copy.rank(model::ELECTION, key, *create_revision) == kv::Rank::First;
+            if leads {
+                cx.mark("election won");
+            }
+            let is_oldest = oldest.is_some_and(|it| it.create_revision == *create_revision);
+            require("only the oldest candidate must lead", &is_oldest, &leads)
+        })
     }
 
     fn check_compacted(&self, revision: u64) -> Result<(), String> {

@@ -264,7 +264,7 @@ scenarios! {
     activation apps app_places app_moves app_cut_off app_outage app_drain app_broken app_mended app_recovers app_address app_returns app_window
     ring ring_data ring_heirs ring_moves services service_moves service_deaths app_ill app_bad_version app_breaks_late app_stays app_prefers app_grows
     databases database_flapping database_lagging database_returns database_damaged database_restarts
-    database_log database_log_emptied events events_many events_announced
+    etcd_backend database_log database_log_emptied events events_many events_announced
     node_cluster node_zones node_witness node_federation node_stores node_updates database_restores directory_captures
     witness_swarm witness_owner_lost witness_one_away witness_last_moment
     app_pairs app_flaws app_definitions service_catalog witness_pairs event_pairs event_subjects

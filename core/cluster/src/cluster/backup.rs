@@ -76,6 +76,18 @@ impl InitialState {
 }
 
 impl State {
+    /// Builds a registry at `revision` from the `items` that have no lease.
+    ///
+    /// # Errors
+    ///
+    /// `revision` is below that of an item, a key occurs twice, or a limit is exceeded.
+    pub fn from_items(
+        items: impl IntoIterator<Item = Item>,
+        revision: u64,
+    ) -> Result<State, InvalidState> {
+        Registry::from_items(items, revision).map(State).map_err(InvalidState)
+    }
+
     /// The revision of this copy.
     #[must_use]
     pub fn revision(&self) -> u64 {

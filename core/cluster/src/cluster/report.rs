@@ -54,6 +54,14 @@ pub struct Status {
     pub counters: Counters,
 }
 
+impl Status {
+    /// Returns whether this node knows of a leader, which may be that of an external etcd cluster.
+    #[must_use]
+    pub fn has_leader(&self) -> bool {
+        self.leader.is_some() || self.health == Health::Whole
+    }
+}
+
 /// A node's registry with its whole log applied, committed or not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

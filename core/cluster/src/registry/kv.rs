@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::keys::Value;
 use super::{ApplyContext, Item, Refusal, Registry};
 
+mod election;
 mod select;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ pub use super::command::ranges::{Keys, RESERVED_PREFIX};
 pub use super::level::v3::{
     CHOSEN_LEASES, MAX_KEY_BYTES, MAX_KEYS, MAX_LEASES, MAX_TTL_MS, MAX_VALUE_BYTES,
 };
+pub use election::Rank;
 pub use select::{PendingRead, Selection};
 pub use txn::Outcome;
 pub use watches::{KeyEvent, MAX_WATCHES, Update, Watch, WatchError, Watches};

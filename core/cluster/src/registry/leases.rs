@@ -133,7 +133,7 @@ impl Registry {
     }
 
     /// Iterates over the keys that are attached to a lease.
-    pub fn lease_keys(&self, id: u64) -> impl Iterator<Item = &Bytes> {
+    pub fn lease_keys(&self, id: u64) -> impl DoubleEndedIterator<Item = &Bytes> {
         self.leases.get(&id).into_iter().flat_map(|lease| lease.keys.keys())
     }
 

@@ -1,4 +1,4 @@
-//! The listener for etcd clients, and `quorate reg import`. Both need the feature `etcd`.
+//! The listener for etcd clients, a registry in etcd, and `quorate reg import`. All need the feature `etcd`.
 #![cfg_attr(not(feature = "etcd"), allow(dead_code, clippy::unused_async, clippy::unused_self))]
 
 use std::net::SocketAddr;
@@ -11,9 +11,28 @@ use super::cluster::args::Import;
 
 #[cfg(feature = "etcd")]
 mod import;
+#[cfg(feature = "etcd")]
+mod registry;
+mod url;
 
 #[cfg(feature = "etcd")]
 pub(super) use import::run as import;
+#[cfg(feature = "etcd")]
+pub(super) use registry::connect;
+pub(super) use url::EtcdUrl;
+
+/// The settings of a registry in etcd.
+#[derive(Clone, Debug)]
+pub(super) struct Registry {
+    /// The URL as it was given.
+    pub(super) text: String,
+    pub(super) url: EtcdUrl,
+    pub(super) ca: Option<PathBuf>,
+    pub(super) certificate: Option<PathBuf>,
+    pub(super) key: Option<PathBuf>,
+    /// A user's name, and the file with its password.
+    pub(super) user: Option<(String, PathBuf)>,
+}
 
 /// The settings of the listener.
 #[derive(Clone, Debug)]
@@ -81,6 +100,15 @@ pub(super) async fn import(
     _: Import,
     _: &mut super::output::Output,
 ) -> Result<(), Failure> {
+    Err(missing())
+}
+
+#[cfg(not(feature = "etcd"))]
+pub(super) async fn connect(
+    _: &quorate_runtime_tokio::Node,
+    _: &std::path::Path,
+    _: Registry,
+) -> Result<tokio_util::task::AbortOnDropHandle<()>, Failure> {
     Err(missing())
 }
 

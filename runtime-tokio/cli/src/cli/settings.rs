@@ -33,6 +33,7 @@ mod etcd;
 pub(super) mod flags;
 mod joining;
 pub(super) mod mirror;
+mod registry;
 
 /// The name of the settings file in the data directory.
 const FILE: &str = "quorate.toml";
@@ -270,6 +271,8 @@ pub(super) struct Settings {
     pub(super) mirror: Option<Terms>,
     pub(super) mirror_bucket: Option<String>,
     pub(super) provider_ttl: Option<Duration>,
+    /// The etcd cluster that keeps the registry, if any.
+    pub(super) registry: Option<super::etcd::Registry>,
     origins: Vec<(&'static str, String, Origin)>,
 }
 
@@ -327,6 +330,12 @@ struct File {
     etcd_key: Option<Spanned<toml::Value>>,
     etcd_client_ca: Option<Spanned<toml::Value>>,
     etcd_auth: Option<Spanned<toml::Value>>,
+    registry: Option<Spanned<toml::Value>>,
+    registry_ca: Option<Spanned<toml::Value>>,
+    registry_certificate: Option<Spanned<toml::Value>>,
+    registry_key: Option<Spanned<toml::Value>>,
+    registry_user: Option<Spanned<toml::Value>>,
+    registry_password_file: Option<Spanned<toml::Value>>,
 }
 
 fn certificate(
@@ -400,6 +409,7 @@ impl Settings {
             mirror: mirror::terms(&mut found, up.mirror.as_ref(), &whole)?,
             mirror_bucket: mirror::bucket(&mut found, up.mirror.as_ref(), &whole)?,
             provider_ttl: provider_ttl(&mut found, up, &whole)?,
+            registry: registry::external(&mut found, up, &whole, &discovery)?,
             listen,
             advertise,
             peers,

@@ -185,6 +185,8 @@ struct Daemon {
     joining: Joining,
     provers: Provers,
     etcd: Arc<EtcdStats>,
+    /// The client of a registry in etcd.
+    _registry: Option<AbortOnDropHandle<()>>,
 }
 
 impl StartConfig<'_> {
@@ -206,6 +208,10 @@ impl StartConfig<'_> {
         drop(telling);
         let (node, running) = started.map_err(node_failure)?;
         leaving.abort();
+        let registry = match set.registry.clone() {
+            Some(registry) => Some(super::etcd::connect(&node, data, registry).await?),
+            None => None,
+        };
         if let Some(ttl) = set.provider_ttl {
             node.set_provider_ttl(ttl).await.map_err(node_failure)?;
         }
@@ -255,6 +261,7 @@ impl StartConfig<'_> {
             joining,
             provers: Provers::default(),
             etcd: Arc::default(),
+            _registry: registry,
         };
         Ok(whole)
     }

@@ -4,7 +4,7 @@
 use std::io::{BufRead, BufReader, Lines, Read};
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Stdio};
 
-use crate::process::{TestNode, quorate};
+use crate::process::{TestNode, external_registry, quorate};
 use serde_json::{Value as Json, json};
 
 /// Script that prints its lock name, fencing token and lease, then runs until stdin closes. A
@@ -27,6 +27,10 @@ pub(crate) fn joined([ada, ben, cai]: [TestNode; 3]) -> [TestNode; 3] {
     let made = ada.json(&["cluster", "init"]);
     assert!(made["cluster"].is_string(), "{made}");
     for other in [&ben, &cai] {
+        if external_registry().is_some() {
+            ada.run(&["cluster", "add", &other.id]).ok();
+            continue;
+        }
         let seated = ada.json(&["cluster", "add", &other.id[..12]]);
         assert_eq!((&seated["node"], &seated["seat"]), (&json!(other.id), &json!("voter")));
     }
@@ -95,7 +99,7 @@ async fn leadership_is_transferred_from_any_node_and_only_to_a_running_voter() {
 
 /// Waits until the cluster has a leader and moves that node to index 0.
 async fn leader_first(nodes: &mut [TestNode; 3]) {
-    loop {
+    while external_registry().is_none() {
         let status = nodes[0].json(&["cluster", "status"]);
         if let Some(at) = nodes.iter().position(|node| status["leader"] == json!(node.id)) {
             nodes.swap(0, at);
@@ -234,9 +238,11 @@ fn registry_writes_are_visible_everywhere_and_conditions_are_enforced() {
     assert_eq!((&seen[0]["revision"], &seen[0]["value"]), (&json!(second), &json!("red")));
 
     // A watch from an earlier revision replays the history.
+    // With etcd, the history begins when the node starts.
+    let from = if external_registry().is_some() { first.to_string() } else { "1".into() };
     let mut again = BackgroundCommand::start(
         &ben,
-        &["reg", "watch", "--key", "colour", "--json", "--from", "1"],
+        &["reg", "watch", "--key", "colour", "--json", "--from", &from],
     );
     assert_eq!(again.document()["event"], "live");
     assert_eq!(again.document()["revision"], first);

@@ -1,6 +1,7 @@
 //! Runs real `quorate` processes in temporary directories, on ports assigned by the OS.
 #![allow(dead_code, reason = "each test file uses a part")]
 
+use std::cell::Cell;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -16,6 +17,24 @@ use tokio::net::TcpSocket;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Polling interval.
 const LOOK: Duration = Duration::from_millis(10);
+
+thread_local! {
+    /// The number of registries that this test has begun.
+    static REGISTRIES: Cell<u32> = const { Cell::new(0) };
+}
+
+/// Returns the registry of this test's next nodes, if `QUORATE_TEST_ETCD` names an etcd server for
+/// them: see `tests/etcd/test_backend.py`.
+pub(crate) fn external_registry() -> Option<String> {
+    let (server, test) = (std::env::var("QUORATE_TEST_ETCD").ok()?, std::thread::current());
+    Some(format!("etcd://{server}/{}/{}", test.name()?, REGISTRIES.get()))
+}
+
+/// Starts a node that is not in the cluster of the earlier ones. Later nodes are in its cluster.
+pub(crate) fn founder() -> TestNode {
+    REGISTRIES.set(REGISTRIES.get() + 1);
+    TestNode::up()
+}
 
 /// Builds a `quorate` command that is isolated from the caller's environment.
 pub(crate) fn quorate<S: AsRef<OsStr>>(data: &Path, args: &[S]) -> Command {
@@ -102,6 +121,7 @@ pub(crate) struct TestNode {
     pub(crate) id: String,
     up: Option<RunningNode>,
     home: tempfile::TempDir,
+    registry: Option<String>,
 }
 
 #[derive(Debug)]
@@ -142,7 +162,7 @@ impl TestNode {
         let data = home.path().join("data");
         let made = Done::of(&quorate(&data, &["id"]).output().unwrap());
         let id = made.ok().trim().to_owned();
-        TestNode { data, id, up: None, home }
+        TestNode { data, id, up: None, home, registry: external_registry() }
     }
 
     /// Creates and starts a node.
@@ -158,7 +178,7 @@ impl TestNode {
         let data = home.path().join("data");
         let done = Command::new("cp").arg("-a").arg(&self.data).arg(&data).status().unwrap();
         assert!(done.success());
-        TestNode { data, id: self.id.clone(), up: None, home }
+        TestNode { data, id: self.id.clone(), up: None, home, registry: self.registry.clone() }
     }
 
     /// Starts the node, on its previous port if it has run before.
@@ -180,6 +200,7 @@ impl TestNode {
         let listen = self.up.take().map_or("127.0.0.1:0".to_owned(), |up| up.listens.clone());
         let mut child =
             made(asked(heeding(binary()), &self.data, &["up", "--json", "--listen", &listen]))
+                .envs(self.registry.iter().map(|url| ("QUORATE_REGISTRY", url)))
                 .stdout(Stdio::piped())
                 .stderr(File::create(self.log_file()).unwrap())
                 .spawn()
@@ -245,7 +266,30 @@ impl TestNode {
 
     /// Runs a command on this node's data directory.
     pub(crate) fn run<S: AsRef<OsStr>>(&self, args: &[S]) -> Done {
-        Done::of(&quorate(&self.data, args).output().unwrap())
+        let words: Vec<&str> = args.iter().filter_map(|word| word.as_ref().to_str()).collect();
+        // With etcd, a node joins by starting.
+        match words[..] {
+            ["cluster", "init", ..] if self.registry.is_some() => self.await_member(&self.id),
+            ["cluster", "add", .., id] if self.registry.is_some() => self.await_member(id),
+            _ => Done::of(&quorate(&self.data, args).output().unwrap()),
+        }
+    }
+
+    fn await_member(&self, id: &str) -> Done {
+        let until = Instant::now() + PATIENCE;
+        loop {
+            let status = self.run(&["cluster", "status", "--json"]);
+            let members = serde_json::from_str::<Json>(&status.out).unwrap()["members"].take();
+            if members
+                .as_array()
+                .unwrap()
+                .iter()
+                .any(|it| it["node"].as_str().unwrap().starts_with(id) && it["reachable"] == true)
+            {
+                return status;
+            }
+            assert!(Instant::now() < until, "{id} did not register: {status:?}");
+        }
     }
 
     /// Runs a command with `input` on stdin.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value as Json;
 
 use crate::databases::{TABLE, WAL, definition, python, until};
-use crate::process::TestNode;
+use crate::process::{TestNode, founder};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -20,7 +20,7 @@ print(*(row for row, in sqlite3.connect(sys.argv[1]).execute('SELECT number FROM
 
 /// Starts a two-node cluster.
 fn zone() -> [TestNode; 2] {
-    let nodes = [TestNode::up(), TestNode::up()];
+    let nodes = [founder(), TestNode::up()];
     nodes[0].run(&["cluster", "init"]).ok();
     nodes[0].admit(&nodes[1]);
     nodes[0].run(&["cluster", "add", &nodes[1].id]).ok();
@@ -227,7 +227,7 @@ async fn a_returning_zone_becomes_a_standby_and_quarantines_its_database() {
 #[tokio::test]
 async fn a_clean_shutdown_replicates_every_commit_to_the_standby_zone() {
     let home = tempfile::tempdir().unwrap();
-    let (mut nodes, notes) = ([TestNode::up(), TestNode::up()], home.path().join("notes"));
+    let (mut nodes, notes) = ([founder(), founder()], home.path().join("notes"));
     nodes.iter().for_each(|node| drop(node.run(&["cluster", "init"]).ok()));
     let files = nodes[0].data.join("apps/shop/files");
     fs::create_dir_all(&files).unwrap();
@@ -297,8 +297,7 @@ async fn a_clean_shutdown_replicates_every_commit_to_the_standby_zone() {
 #[tokio::test]
 async fn a_witness_fails_over_automatically_without_split_brain() {
     let home = tempfile::tempdir().unwrap();
-    let (mut nodes, notes) =
-        ([TestNode::up(), TestNode::up(), TestNode::up()], home.path().join("notes"));
+    let (mut nodes, notes) = ([founder(), founder(), founder()], home.path().join("notes"));
     nodes.iter().for_each(|member| drop(member.run(&["cluster", "init"]).ok()));
     let files = nodes[0].data.join("apps/shop/files");
     fs::create_dir_all(&files).unwrap();
@@ -371,7 +370,7 @@ async fn a_primary_zone_without_a_quorum_confirms_nothing() {
 #[tokio::test]
 async fn an_application_without_a_database_moves_and_is_not_taken_back_unproven() {
     let home = tempfile::tempdir().unwrap();
-    let nodes = [TestNode::up(), TestNode::up()];
+    let nodes = [founder(), founder()];
     nodes.iter().for_each(|node| drop(node.run(&["cluster", "init"]).ok()));
     let file = home.path().join("shop.toml");
     fs::write(&file, "name = \"shop\"\nrun = [\"sleep\", \"600\"]\n").unwrap();

@@ -252,7 +252,7 @@ pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
 
 async fn applications(hosted: &Hosted) -> Option<CheckDoc> {
     let cluster = hosted.node.cluster();
-    let has_leader = cluster.status().await.is_ok_and(|status| status.leader.is_some());
+    let has_leader = cluster.status().await.is_ok_and(|status| status.has_leader());
     let view = match Registry::new(cluster).heard().await {
         Ok(view) => view,
         Err(error) => {

@@ -49,7 +49,7 @@ impl Overview {
         }
         let newer = view.unread().filter(|name| view.app(name).is_none());
         apps.extend(newer.map(|name| (unreadable_app_status(name), Totals::default())));
-        let is_current = cluster.status().await.is_ok_and(|status| status.leader.is_some());
+        let is_current = cluster.status().await.is_ok_and(|status| status.has_leader());
         let has_zones = view.apps().any(|(_, app)| app.zone.is_some());
         let nodes = nodes::documents(&view, &members);
         Overview { is_current, apps, nodes, aliases: names.0, has_zones }

@@ -57,6 +57,10 @@ pub(super) async fn check(
             "the restore of the backup from {when} is unfinished: repeat that restore (`quorate \
              backup list` shows its --id), or start with an empty data directory"
         ))),
+        (Err(Refusal::InCluster), _) if hosted.node.cluster().is_external() => Err(refused(
+            "this node's registry is in etcd, whose revisions a restore cannot raise above the old fencing tokens. \
+             Restore on a node without the setting `registry`, or choose one part with --store or --app",
+        )),
         (Err(Refusal::InCluster), _) => Err(refused(format!(
             "this node is already in a cluster, and a restore creates a new one. {advice}"
         ))),

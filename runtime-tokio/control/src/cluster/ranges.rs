@@ -23,7 +23,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The smallest quota and history. Less would be a mistyped unit.
 const MIN_LIMIT_BYTES: u64 = 1 << 20;
 
-fn failed(me: NodeId, fence: Option<&FenceDoc>, error: impl Into<KvError>) -> Failure {
+pub(super) fn failed(me: NodeId, fence: Option<&FenceDoc>, error: impl Into<KvError>) -> Failure {
     let error = error.into();
     let code = match &error {
         KvError::Cluster(ClusterError::Refused(Error::WrongSeat(_))) => {

@@ -141,6 +141,7 @@ impl Admission {
 
     async fn enroll(&self, peer: NodeId, role: JoinRole) -> Result<Response<String>, Failure> {
         let seat = match role {
+            _ if self.hosted.node.cluster().is_external() => return Ok(Response::Enrolled),
             JoinRole::Voter => Seat::Voter,
             JoinRole::Learner => Seat::Learner,
             JoinRole::None => return Ok(Response::Enrolled),

@@ -32,9 +32,11 @@ pub async fn open(
 pub(super) async fn read(node: &Node, data: &Path) -> Result<Stage, Failure> {
     let status = node.quick_status().await.map_err(node_failure)?;
     let has_joined = status.founding.is_some_and(|founding| founding.founder != node.id());
+    // An external registry does not show that this node has founded anything.
+    let has_founded = status.in_cluster && !node.cluster().is_external();
     Ok(match has_joined {
         true if is_enrolling(data) => Stage::Enrolling,
-        false if !status.in_cluster && status.members.len() <= 1 => Stage::Alone,
+        false if !has_founded && status.members.len() <= 1 => Stage::Alone,
         _ => Stage::Done,
     })
 }

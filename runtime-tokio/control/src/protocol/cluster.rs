@@ -3,12 +3,8 @@
 //! Every request except those that list or watch keys has exactly one reply, so requests may be pipelined on
 //! one connection: they run concurrently and are answered in order.
 
-use std::collections::BTreeMap;
-use std::ops::Not;
-
 use bytes::Bytes;
-use quorate_core::cluster::{Halt, Levels, LocalState, Read, Role, Seat, Status};
-use quorate_core::machine::NodeId;
+use quorate_core::cluster::Read;
 use quorate_core::registry::{
     Change, Compare, Fence, Holder, Item, Op, Outcome, Relation, Subject, Target,
 };
@@ -16,8 +12,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
-use super::ranges::{EtcdDoc, KeysDoc, LimitsDoc, SelectDoc, UsageDoc};
+use super::ranges::{KeysDoc, LimitsDoc, SelectDoc, UsageDoc};
 use super::tagged::tagged;
+
+mod status;
+
+pub use status::{ClusterDoc, LocalStateDoc, SeatDoc, SeatedDoc};
 
 /// A request about the cluster or its registry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -167,35 +167,6 @@ impl Ask {
     }
 }
 
-/// A cluster member's role.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum SeatDoc {
-    Voter,
-    Witness,
-    Learner,
-}
-
-impl From<Seat> for SeatDoc {
-    fn from(seat: Seat) -> SeatDoc {
-        match seat {
-            Seat::Voter => SeatDoc::Voter,
-            Seat::Witness => SeatDoc::Witness,
-            Seat::Learner => SeatDoc::Learner,
-        }
-    }
-}
-
-impl From<SeatDoc> for Seat {
-    fn from(seat: SeatDoc) -> Seat {
-        match seat {
-            SeatDoc::Voter => Seat::Voter,
-            SeatDoc::Witness => Seat::Witness,
-            SeatDoc::Learner => Seat::Learner,
-        }
-    }
-}
-
 /// The consistency level of a registry read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -303,20 +274,59 @@ impl From<CompareDoc> for Compare {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum OpDoc {
-    Put { key: Blob, value: Blob, lease: Option<u64> },
-    Delete { key: Blob },
-    Get { key: Blob },
+    Put {
+        key: Blob,
+        value: Blob,
+        lease: Option<u64>,
+    },
+    Delete {
+        key: Blob,
+    },
+    Get {
+        key: Blob,
+    },
+    /// A nested transaction, which needs feature level 3. Its conditions see the state before the
+    /// outermost one.
+    Txn(Box<TxnDoc>),
 }
 
-impl From<OpDoc> for Op {
-    fn from(op: OpDoc) -> Op {
-        match op {
+impl OpDoc {
+    /// Returns the registry's operation, or `None` for a nested transaction.
+    pub fn into_plain(self) -> Option<Op> {
+        Some(match self {
             OpDoc::Put { key, value, lease } => {
                 Op::Put { key: key.0.into(), value: value.0.into(), lease }
             }
             OpDoc::Delete { key } => Op::Delete { key: key.0.into() },
             OpDoc::Get { key } => Op::Get { key: key.0.into() },
-        }
+            OpDoc::Txn(_) => return None,
+        })
+    }
+}
+
+impl TxnDoc {
+    /// Returns whether this transaction contains another one.
+    pub fn is_nested(&self) -> bool {
+        self.levels().len() > 1
+    }
+
+    /// Returns this transaction and all that it contains.
+    pub fn levels(&self) -> Vec<&TxnDoc> {
+        let nested = self.then.iter().chain(&self.otherwise).flat_map(|op| match op {
+            OpDoc::Txn(nested) => nested.levels(),
+            _ => Vec::new(),
+        });
+        [self].into_iter().chain(nested).collect()
+    }
+
+    /// Iterates over the conditions of all levels.
+    pub fn conditions(&self) -> impl Iterator<Item = &CompareDoc> {
+        self.levels().into_iter().flat_map(|txn| &txn.compare)
+    }
+
+    /// Iterates over the operations in both branches of all levels.
+    pub fn ops(&self) -> impl Iterator<Item = &OpDoc> {
+        self.levels().into_iter().flat_map(|txn| txn.then.iter().chain(&txn.otherwise))
     }
 }
 
@@ -494,6 +504,7 @@ pub enum OutcomeDoc {
     Put { version: u64 },
     Deleted { existed: bool },
     Got(Option<KeyDoc>),
+    Txn { held: bool, outcomes: Vec<OutcomeDoc> },
 }
 
 impl From<Outcome> for OutcomeDoc {
@@ -567,172 +578,6 @@ impl From<Holder> for HolderDoc {
             priority,
             value: blob(&value),
             stepping_down: stepping_down.is_some(),
-        }
-    }
-}
-
-/// The cluster's status, as seen by one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ClusterDoc {
-    pub cluster: Option<String>,
-    pub node: String,
-    /// This node's role. `aside` means that its journal may be an old copy, so it does not
-    /// participate.
-    pub role: String,
-    pub health: String,
-    pub leader: Option<String>,
-    pub epoch: u64,
-    pub revision: u64,
-    pub oldest_revision: u64,
-    pub commit: u64,
-    pub last: u64,
-    pub entries: u64,
-    pub clock_ms: u64,
-    pub keys: u64,
-    pub bytes: u64,
-    pub leases: u64,
-    pub names: u64,
-    pub watches: u64,
-    pub pending: u64,
-    pub members: Vec<SeatedDoc>,
-    /// Event counters since the node started.
-    pub counters: BTreeMap<String, u64>,
-    /// The cluster's feature level.
-    #[serde(default = "first_level")]
-    pub feature_level: u8,
-    /// The highest feature level that this node supports.
-    #[serde(default = "first_level")]
-    pub supported_level: u8,
-    /// The reason why this node has halted, if it cannot apply the consensus log.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub halted: Option<String>,
-    /// What `cluster recover` would retain on this node. Present only while there is no leader.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub local: Option<LocalStateDoc>,
-    /// The connected peers that are in a cluster of which this node is not a member.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub foreign_peers: Vec<String>,
-    /// The problem and its remedy, if a connected peer is in a diverged cluster.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub split: Option<String>,
-    /// The registry's limits and their use, from feature level 3.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub usage: Option<UsageDoc>,
-    /// The listener for etcd clients, if this node has one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub etcd: Option<EtcdDoc>,
-}
-
-/// A node's registry with its whole log applied, committed or not.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct LocalStateDoc {
-    pub revision: u64,
-    /// The epoch of the last log entry.
-    pub epoch: u64,
-    pub keys: u64,
-    pub bytes: u64,
-}
-
-impl From<LocalState> for LocalStateDoc {
-    fn from(LocalState { revision, epoch, keys, bytes, .. }: LocalState) -> LocalStateDoc {
-        LocalStateDoc { revision, epoch, keys: keys as u64, bytes }
-    }
-}
-
-/// A member of a cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct SeatedDoc {
-    pub node: String,
-    pub seat: SeatDoc,
-    /// Whether the member will be promoted to voter as soon as it has caught up.
-    pub aspires: bool,
-    pub reachable: bool,
-    /// Whether the member is a voter that was removed from the mesh.
-    #[serde(default, skip_serializing_if = "Not::not")]
-    pub cut_off: bool,
-    /// The highest log index replicated to the member. Known only to the leader.
-    pub matched: Option<u64>,
-    /// The highest feature level that the member supports, capped at this node's own. `None` if the
-    /// member is not connected.
-    #[serde(default)]
-    pub supported_level: Option<u8>,
-}
-
-/// Returns the default feature level, for nodes that predate feature levels and report none.
-fn first_level() -> u8 {
-    1
-}
-
-impl ClusterDoc {
-    pub fn of(
-        node: String,
-        status: &Status,
-        cut_off: &[NodeId],
-        levels: &Levels,
-        halted: Option<Halt>,
-    ) -> ClusterDoc {
-        let role = match status.role {
-            _ if status.stands_aside.is_some() => "aside",
-            Role::Outside => "outside",
-            Role::Leader => "leader",
-            Role::Follower => "follower",
-            Role::Witness => "witness",
-            Role::Learner => "learner",
-        };
-        let counters = status.counters;
-        let members = status.members.iter().map(|member| SeatedDoc {
-            node: member.node.to_string(),
-            seat: member.seat.into(),
-            aspires: member.aspires,
-            reachable: member.reachable,
-            cut_off: cut_off.contains(&member.node),
-            matched: member.matched,
-            supported_level: levels
-                .members
-                .iter()
-                .find(|(node, _)| *node == member.node)
-                .and_then(|(_, level)| *level),
-        });
-        ClusterDoc {
-            cluster: status.cluster.map(|id| id.to_string()),
-            node,
-            role: role.into(),
-            health: format!("{:?}", status.health).to_lowercase(),
-            leader: status.leader.map(|leader| leader.to_string()),
-            epoch: status.ballot.number,
-            revision: status.applied,
-            oldest_revision: status.oldest_revision,
-            commit: status.commit,
-            last: status.last,
-            entries: status.entries as u64,
-            clock_ms: status.clock_ms,
-            keys: status.keys as u64,
-            bytes: status.bytes,
-            leases: status.leases as u64,
-            names: status.names as u64,
-            watches: status.watches as u64,
-            pending: status.pending as u64,
-            members: members.collect(),
-            feature_level: levels.cluster,
-            supported_level: levels.supported,
-            halted: halted.map(|reason| reason.to_string()),
-            local: None,
-            foreign_peers: Vec::new(),
-            split: None,
-            usage: None,
-            etcd: None,
-            counters: [
-                ("asked", counters.asked),
-                ("forwarded", counters.forwarded),
-                ("retried", counters.retried),
-                ("unavailable", counters.unavailable),
-                ("unknown", counters.unknown),
-                ("led", counters.led),
-                ("leader_changes", counters.leader_changes),
-                ("compactions", counters.compactions),
-            ]
-            .map(|(name, count)| (name.to_owned(), count))
-            .into(),
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use super::app::{AppAsk, NodeChange};
 use super::backup::{BackupAsk, RestoreScope};
-use super::cluster::{Ask, OpDoc, TxnDoc};
+use super::cluster::{Ask, OpDoc};
 use super::event::EventAsk;
 use super::joining::JoinTokenAsk;
 use super::key::KeyAsk;
@@ -264,11 +264,11 @@ impl Ask {
             }
             Ask::Put { key, .. } | Ask::Cas { key, .. } => change().of_key(key, KeyChange::Set),
             Ask::Delete { key, .. } => change().of_key(key, KeyChange::Clear),
-            Ask::Txn(TxnDoc { then, otherwise, .. }) => {
-                let changes = then.iter().chain(otherwise).filter_map(|op| match op {
+            Ask::Txn(txn) => {
+                let changes = txn.ops().filter_map(|op| match op {
                     OpDoc::Put { key, .. } => Some((key, KeyChange::Set)),
                     OpDoc::Delete { key } => Some((key, KeyChange::Clear)),
-                    OpDoc::Get { .. } => None,
+                    OpDoc::Get { .. } | OpDoc::Txn(_) => None,
                 });
                 Properties { registry_changes: changes.collect(), ..change() }
             }

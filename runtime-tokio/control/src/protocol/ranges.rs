@@ -128,3 +128,27 @@ pub struct EtcdDoc {
     /// The number of those that failed.
     pub failures: u64,
 }
+
+/// An external etcd cluster that keeps the registry.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ExternalDoc {
+    /// The setting `registry`.
+    pub url: String,
+    /// The address of the member that this node uses, or tries next.
+    pub member: String,
+    /// Why etcd cannot be used, if it cannot.
+    pub problem: Option<String>,
+    /// The number of connections that this node has given up since it started.
+    pub reconnects: u64,
+}
+
+impl ExternalDoc {
+    /// Describes the problem and its consequence, if there is one.
+    #[must_use]
+    pub fn outage(&self) -> Option<String> {
+        let problem = self.problem.as_ref()?;
+        Some(format!(
+            "the registry, locks and singletons are unavailable, because etcd cannot be used: {problem}"
+        ))
+    }
+}

@@ -58,7 +58,7 @@ impl Leaderless {
             let Ok(mut life) = cluster.life().await else { return };
             drop(cluster);
             loop {
-                let has_leader = life.borrow_and_update().leader.is_some();
+                let has_leader = life.borrow_and_update().has_leader();
                 tx.send_modify(|since| {
                     *since = (!has_leader).then(|| since.unwrap_or_else(Instant::now));
                 });

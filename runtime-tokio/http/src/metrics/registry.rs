@@ -25,6 +25,13 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
             out.gauge(name, help).sample(&[], value);
         }
     }
+    if let Some(external) = state.hosted.node.cluster().external() {
+        out.counter(
+            "quorate_registry_reconnects_total",
+            "Connections to the external etcd cluster that were given up",
+        )
+        .sample(&[], external.report.reconnects);
+    }
     if let Some(etcd) = state.hosted.etcd.report() {
         out.gauge("quorate_etcd_connections", "Open connections of etcd clients")
             .sample(&[], etcd.connections);

@@ -299,6 +299,15 @@ fn put(html: &mut Html, store: &str) {
 }
 
 fn registry(html: &mut Html, view: &View) {
+    if let Some((cluster, external)) =
+        view.cluster.as_ref().and_then(|it| Some((it, it.external.as_ref()?)))
+    {
+        html.raw("<section id=\"registry\"><h2>Registry</h2><p>")
+            .text(grouped(cluster.keys))
+            .raw(" keys, ")
+            .text(size(cluster.bytes));
+        html.raw(", in etcd at <code>").text(&external.url).raw("</code>.</p></section>");
+    }
     let Some((cluster, usage)) = view.cluster.as_ref().and_then(|it| Some((it, it.usage?))) else {
         return;
     };

@@ -8,7 +8,9 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use super::{Cluster, ClusterError, ClusterId, Error, InvalidState, Item, Read, RegistrySnapshot};
+use super::{
+    Cluster, ClusterError, ClusterId, Error, InvalidState, Item, Read, RegistrySnapshot, Txn,
+};
 
 /// How often a follower checks whether it has applied the revision of a read barrier.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -37,9 +39,16 @@ impl Cluster {
     /// timeout.
     pub async fn snapshot(&self) -> Result<RegistrySnapshot, ClusterError> {
         let deadline = Instant::now() + self.timeout;
-        let (barrier, _) = self.get("any", Read::Linearizable).await?;
+        // The local copy of an external registry reaches only revisions that changed it.
+        let barrier = match self.external {
+            Some(_) => self.txn(Txn::default()).await?.revision,
+            None => self.get("any", Read::Linearizable).await?.0,
+        };
         loop {
-            let snapshot = self.handle.query(|machine, _| machine.cluster().export()).await??;
+            let snapshot = match &self.external {
+                Some(external) => external.snapshot()?,
+                None => self.handle.query(|machine, _| machine.cluster().export()).await??,
+            };
             if snapshot.revision() >= barrier {
                 return Ok(snapshot);
             }
@@ -58,7 +67,12 @@ impl Cluster {
     ///
     /// Fails if this node is not in a cluster, is not participating in it, or stores no data.
     pub async fn local_snapshot(&self) -> Result<RegistrySnapshot, ClusterError> {
-        Ok(self.handle.query(|machine, _| machine.cluster().export_uncommitted()).await??)
+        match &self.external {
+            Some(external) => external.snapshot(),
+            None => {
+                Ok(self.handle.query(|machine, _| machine.cluster().export_uncommitted()).await??)
+            }
+        }
     }
 
     /// Creates a cluster with this node as its only voter and `items` as its registry, and returns
@@ -78,6 +92,7 @@ impl Cluster {
         items: Vec<Item>,
         first_revision: u64,
     ) -> Result<ClusterId, RestoreError> {
+        self.require_own()?;
         let encoded = spawn_blocking(move || InitialState::new(items, first_revision)).await;
         let state = encoded.map_err(|_| ClusterError::Stopped)??;
         Ok(self.found_from(state).await?)

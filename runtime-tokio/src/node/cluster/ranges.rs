@@ -72,6 +72,7 @@ impl Cluster {
     ///
     /// Returns the registry's refusal, or the cluster's error.
     pub async fn execute(&self, command: kv::Command) -> Result<kv::Reply, KvError> {
+        self.require_own()?;
         let (request, timeout_ms) =
             (Request::Change(Change::Kv(Box::new(command))), millis(self.timeout));
         let ((sender, receiver), span) = (oneshot::channel(), trace::child("registry write"));
@@ -95,6 +96,7 @@ impl Cluster {
     ///
     /// Returns [`ClusterError::Stopped`] if the node has stopped.
     pub async fn replica(&self) -> Result<Replica, ClusterError> {
+        self.require_own()?;
         self.handle.with_edge(|edge, _| drop(edge.requests().replica())).await?;
         self.handle.command(NodeCommand::Cluster(Command::Publish)).await?;
         let states = self.handle.with_edge(|edge, _| edge.requests().replica()).await?;

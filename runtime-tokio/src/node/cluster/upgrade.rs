@@ -33,7 +33,14 @@ impl Cluster {
     ///
     /// Returns [`ClusterError::Stopped`] if the node has stopped.
     pub async fn levels(&self) -> Result<Levels, ClusterError> {
-        Ok(self.handle.query(|machine, _| machine.cluster().levels()).await?)
+        let mut levels = self.handle.query(|machine, _| machine.cluster().levels()).await?;
+        if self.is_external() {
+            // An external registry has the features of the first level.
+            let members = self.status().await?.members.into_iter();
+            levels.members = members.map(|it| (it.node, it.reachable.then_some(1))).collect();
+            (levels.cluster, levels.supported) = (1, 1);
+        }
+        Ok(levels)
     }
 
     /// Returns the reason why this node has stopped participating in the cluster, if it has.

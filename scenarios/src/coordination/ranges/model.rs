@@ -11,6 +11,8 @@ use quorate_sim::Rng;
 
 /// The number of distinct keys.
 const KEYS: u8 = 20;
+/// All keys are also candidates for this election.
+pub(super) const ELECTION: &[u8] = b"e";
 
 /// A transaction: if no key in `guard` was modified since `seen`, put `key` and read `range`.
 /// Otherwise delete `range` in a nested transaction.
@@ -29,7 +31,7 @@ pub(super) type Returned = (bool, Vec<Item>);
 pub(super) type KeyChange = (u64, Bytes, Option<Item>, Option<Item>);
 
 fn key(number: u64) -> Bytes {
-    Bytes::from(vec![b'a' + number as u8])
+    Bytes::from([ELECTION, b"/", &[b'a' + number as u8]].concat())
 }
 
 pub(super) fn any_range(rng: &mut Rng, widest: u64) -> Keys {

@@ -10,7 +10,7 @@ use quorate_control::protocol::cluster::{
     Answer, ChangeDoc, ClusterDoc, HolderDoc, KeyDoc, OutcomeDoc, SeatDoc, SeatedDoc,
 };
 
-use quorate_control::protocol::ranges::{EtcdDoc, UsageDoc};
+use quorate_control::protocol::ranges::{EtcdDoc, ExternalDoc, UsageDoc};
 
 pub(super) use crate::cli::text::{line, short as short_id};
 
@@ -66,7 +66,10 @@ impl Show for Answer {
                  are lost\nNodes that return leave the old cluster; then add them: \
                  quorate cluster add NODE-ID"
             ),
-            Answer::Standing(status) => print_status(out, status),
+            Answer::Standing(status) => match &status.external {
+                Some(external) => table(out, &external_rows(status, external)),
+                None => print_status(out, status),
+            },
             Answer::Item(item) => row(out, item),
             Answer::Written { revision, .. }
             | Answer::Deleted { revision }
@@ -74,7 +77,7 @@ impl Show for Answer {
             Answer::Txn { revision, held: verdict, outcomes } => {
                 let verdict = if *verdict { "succeeded" } else { "conditions failed" };
                 writeln!(out, "{verdict}, revision {revision}")?;
-                outcomes.iter().try_for_each(|of| outcome(out, of))
+                outcomes.iter().try_for_each(|of| outcome(out, of, 1))
             }
             Answer::Change(change) => changed(out, change),
             Answer::Granted { lease, .. } if !out.is_terminal() => writeln!(out, "{lease}"),
@@ -174,8 +177,13 @@ fn row(out: &mut Output, item: &KeyDoc) -> io::Result<()> {
     writeln!(out, "{key:<KEY_COLUMN$} {mod_revision:>8} {version:>7}  {value}{lease}")
 }
 
-fn outcome(out: &mut impl Write, outcome: &OutcomeDoc) -> io::Result<()> {
-    match outcome {
+fn outcome(out: &mut impl Write, result: &OutcomeDoc, depth: usize) -> io::Result<()> {
+    write!(out, "{}", "  ".repeat(depth - 1))?;
+    match result {
+        OutcomeDoc::Txn { held, outcomes } => {
+            writeln!(out, "  {}", if *held { "succeeded" } else { "conditions failed" })?;
+            outcomes.iter().try_for_each(|nested| outcome(out, nested, depth + 1))
+        }
         OutcomeDoc::Put { version } => writeln!(out, "  put, version {version}"),
         OutcomeDoc::Deleted { existed: true } => writeln!(out, "  deleted"),
         OutcomeDoc::Deleted { existed: false } => writeln!(out, "  delete: key not found"),
@@ -230,6 +238,7 @@ fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
     if let Some(reason) = &status.halted {
         row("halted", format!("{reason}. See quorate doctor"));
     }
+
     let Some(cluster) = &status.cluster else {
         row("node", status.node.clone());
         row(
@@ -289,6 +298,36 @@ fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
     row("watches", format!("{} on this node", status.watches));
     status.etcd.iter().for_each(|etcd| row("etcd", describe_listener(etcd)));
     table(out, &rows)
+}
+
+/// Formats the status of a registry in etcd.
+fn external_rows(status: &ClusterDoc, external: &ExternalDoc) -> Vec<(&'static str, String)> {
+    let health =
+        external.outage().unwrap_or_else(|| format!("healthy, through {}", external.member));
+    let mut rows =
+        vec![("registry", external.url.clone()), ("node", status.node.clone()), ("health", health)];
+    if status.revision > 0 {
+        rows.extend(status.cluster.clone().map(|id| ("cluster", id)));
+        rows.extend([
+            ("revision", status.revision.to_string()),
+            ("members", status.members.len().to_string()),
+        ]);
+        rows.extend(status.members.iter().map(|member| {
+            let note = match () {
+                () if member.node == status.node => "  this node",
+                () if !member.reachable => "  unreachable",
+                () => "",
+            };
+            ("", format!("{}{note}", short_id(&member.node)))
+        }));
+        rows.extend([
+            ("keys", format!("{}, {}", status.keys, size(status.bytes))),
+            ("leases", status.leases.to_string()),
+            ("locks", status.names.to_string()),
+            ("watches", format!("{} on this node", status.watches)),
+        ]);
+    }
+    rows
 }
 
 /// Formats the feature level and whether it can be raised.

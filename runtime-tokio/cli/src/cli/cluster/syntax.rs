@@ -4,7 +4,9 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use crate::cli::quoting::split;
-use quorate_control::protocol::cluster::{CompareDoc, FenceDoc, OpDoc, RelationDoc, SubjectDoc};
+use quorate_control::protocol::cluster::{
+    CompareDoc, FenceDoc, OpDoc, RelationDoc, SubjectDoc, TxnDoc,
+};
 use quorate_control::protocol::{Blob, Code, Failure};
 
 pub(super) const TXN_HELP: &str = "\
@@ -20,6 +22,8 @@ Steps:
   put KEY VALUE [LEASE]   set a key, optionally attached to a lease
   delete KEY              delete a key
   get KEY                 print a key's value
+  if CONDITION [then STEP] [else STEP]
+                          a nested transaction, at feature level 3. Each part may be repeated
 
 Conditions and steps are split into words as in a shell, so `put 'my key' ''` is a valid step. \
 The exit code is 8 if a condition fails.";
@@ -108,9 +112,24 @@ pub(super) fn step(text: OsString) -> Result<OpDoc, Failure> {
         ["put", key, value, lease] => lease.parse().ok().map(|lease| put(key, value, Some(lease))),
         ["delete", key] => Some(OpDoc::Delete { key: blob(key) }),
         ["get", key] => Some(OpDoc::Get { key: blob(key) }),
+        ["if", ..] => nested(&words)?.map(|txn| OpDoc::Txn(Box::new(txn))),
         _ => None,
     };
     read.ok_or_else(|| syntax_error("step", &text))
+}
+
+/// Parses pairs of a keyword and its quoted condition or step.
+fn nested(words: &[&str]) -> Result<Option<TxnDoc>, Failure> {
+    let mut txn = TxnDoc::default();
+    for pair in words.chunks(2) {
+        match *pair {
+            ["if", text] => txn.compare.push(condition(text.into())?),
+            ["then", text] => txn.then.push(step(text.into())?),
+            ["else", text] => txn.otherwise.push(step(text.into())?),
+            _ => return Ok(None),
+        }
+    }
+    Ok(Some(txn))
 }
 
 fn words(text: &OsString) -> Result<Vec<String>, Failure> {
@@ -161,7 +180,7 @@ mod tests {
         for bad in ["", "absent", "value a ~ b", "revision a = x", "created a"] {
             assert!(condition(bad.into()).is_err(), "{bad}");
         }
-        for bad in ["", "put a", "put a b c", "explode a"] {
+        for bad in ["", "put a", "put a b c", "explode a", "if absent a", "if 'absent a' then"] {
             assert!(step(bad.into()).is_err(), "{bad}");
         }
     }

@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 use quorate_control::protocol::cluster::{Answer, Ask, KeyDoc, ReadDoc};
 use quorate_control::protocol::ranges::{KeysDoc, SelectDoc};
 use quorate_control::protocol::{Blob, Code, Failure};
-use quorate_core::registry::kv::{CHOSEN_LEASES, RESERVED_PREFIX};
+use quorate_core::registry::kv::{CHOSEN_LEASES, MAX_KEY_BYTES, MAX_VALUE_BYTES, RESERVED_PREFIX};
 use quorate_etcd::client::Responses;
 use quorate_etcd::proto::{DELETE, KeyValue, WatchResponse};
 use serde_json::json;
@@ -33,6 +33,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of one write, in bytes, unless a single key is larger. A key counts `KEY_BYTES` more.
 const BATCH_BYTES: usize = 1 << 20;
 const KEY_BYTES: usize = 64;
+
+/// Maximum length of a key in an error message.
+const MAX_QUOTED_BYTES: usize = 200;
 
 /// Maximum time between checks of the leases, and of whether to stop.
 const TICK: Duration = Duration::from_millis(200);
@@ -124,11 +127,28 @@ async fn prepare(node: &mut NodeConnection, revision: u64, replace: bool) -> Res
     Ok(own)
 }
 
+fn check_size(KeyValue { key, value, .. }: &KeyValue) -> Result<(), Failure> {
+    let (what, bytes, limit) = match key.len() > MAX_KEY_BYTES {
+        true => ("length", key.len(), MAX_KEY_BYTES),
+        false => ("value", value.len(), MAX_VALUE_BYTES),
+    };
+    if bytes <= limit {
+        return Ok(());
+    }
+    let key = key[..key.len().min(MAX_QUOTED_BYTES)].escape_ascii();
+    let message = format!(
+        "the {what} of `{key}` is {bytes} bytes, above the limit of {limit}: shrink or delete that key in etcd"
+    );
+    Err(Failure::new(Code::Refused, message))
+}
+
 fn lease_id(id: i64) -> Result<u64, Failure> {
     let unusable = |_| {
         Failure::new(
             Code::Refused,
-            format!("etcd's lease {id} has a negative id, which cannot be copied"),
+            format!(
+                "etcd's lease {id} has a negative id, which cannot be copied: revoke it in etcd"
+            ),
         )
     };
     u64::try_from(id).map(|id| CHOSEN_LEASES + id).map_err(unusable)
@@ -223,6 +243,7 @@ impl Importer {
             note(&format!("skipped the reserved key `{}`", key.escape_ascii()));
             return Ok(());
         }
+        item.iter().try_for_each(check_size)?;
         let bytes = KEY_BYTES + key.len() + item.as_ref().map_or(0, |it| it.value.len());
         if self.batch_bytes + bytes > BATCH_BYTES {
             self.flush().await?;

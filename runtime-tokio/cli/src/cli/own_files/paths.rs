@@ -10,7 +10,7 @@ const MAX_LINKS: usize = 40;
 /// A directory that contains one of these files is a data directory.
 const MARKERS: [&str; 2] = ["identity.key", "log.redb"];
 /// The files and folders that Quorate keeps in a data directory. Users may keep others there.
-const NAMES: [&str; 24] = [
+const NAMES: [&str; 26] = [
     "address",
     "apps",
     "audit",
@@ -19,6 +19,8 @@ const NAMES: [&str; 24] = [
     "content",
     "control.sock",
     "enrolling",
+    "etcd-revision",
+    "etcd-revision.new",
     "identity.key",
     "identity.new",
     "instance",

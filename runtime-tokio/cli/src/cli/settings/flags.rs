@@ -95,6 +95,8 @@ pub(in crate::cli) struct Up {
     pub(in crate::cli) file_sd: Option<PathBuf>,
     #[command(flatten)]
     pub(in crate::cli) etcd: EtcdFlags,
+    #[command(flatten)]
+    pub(in crate::cli) registry: RegistryFlags,
     /// Take part in rollouts, with the settings in this file
     #[arg(long, value_name = "CONFIG")]
     pub(in crate::cli) rollout: Option<PathBuf>,
@@ -139,6 +141,30 @@ pub(in crate::cli) struct EtcdFlags {
     /// loopback or with --etcd-client-ca]
     #[arg(long, value_name = "MODE")]
     pub(super) etcd_auth: Option<String>,
+}
+
+/// The flags of a registry in an external etcd cluster.
+#[derive(Args, Clone, Debug, Default)]
+pub(in crate::cli) struct RegistryFlags {
+    /// Keep locks, services and applications in this etcd cluster instead of a Quorate cluster:
+    /// `etcd://HOST:PORT[,HOST:PORT...][/PREFIX]`, or `etcds://` for TLS
+    #[arg(long, value_name = "URL")]
+    pub(super) registry: Option<String>,
+    /// Verify the certificate of --registry with the authorities in this PEM file
+    #[arg(long, value_name = "FILE")]
+    pub(super) registry_ca: Option<PathBuf>,
+    /// Present the certificate chain in this PEM file to --registry
+    #[arg(long, value_name = "FILE")]
+    pub(super) registry_certificate: Option<PathBuf>,
+    /// The private key of --registry-certificate, if it is in another file
+    #[arg(long, value_name = "FILE")]
+    pub(super) registry_key: Option<PathBuf>,
+    /// Authenticate to --registry as this etcd user
+    #[arg(long, value_name = "NAME")]
+    pub(super) registry_user: Option<String>,
+    /// The file with the password of --registry-user
+    #[arg(long, value_name = "FILE")]
+    pub(super) registry_password_file: Option<PathBuf>,
 }
 
 /// The flags that `quorate mirror serve` has in addition.

@@ -12,7 +12,7 @@ use quorate_etcd::proto::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::cli::etcd::Import;
+use crate::cli::etcd::{EtcdUrl, Import};
 
 /// Time for which a read is repeated, and the delay before each attempt.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -45,25 +45,14 @@ fn failure(status: &Status) -> Failure {
 
 fn target(Import { from, ca, certificate, key, user, .. }: Import) -> Result<Target, Failure> {
     let usage = |message: String| Failure::new(Code::Usage, message);
-    let (mut members, mut is_secure) = (Vec::new(), ca.is_some() || certificate.is_some());
-    for (at, member) in from.split(',').map(str::trim).enumerate() {
-        let address = match member.split_once("://") {
-            Some((scheme @ ("etcd" | "etcds" | "http" | "https"), address)) => {
-                is_secure |= scheme.ends_with('s');
-                address
-            }
-            None if at > 0 => member,
-            _ => "",
-        };
-        let address = address.trim_end_matches('/');
-        if address.is_empty() || address.contains(['/', '@']) {
-            return Err(usage(
-                "`--from` must have the form etcd://HOST:PORT[,HOST:PORT...], or etcds:// for TLS"
-                    .into(),
-            ));
-        }
-        members.push(address.to_owned());
+    let EtcdUrl { members, is_secure, path } =
+        EtcdUrl::parse(&from).map_err(|why| usage(format!("--from: {why}")))?;
+    if !path.is_empty() {
+        return Err(usage(
+            "--from: an import copies all keys, so the URL must have no path".into(),
+        ));
     }
+    let is_secure = is_secure || ca.is_some() || certificate.is_some();
     let password = || {
         std::env::var(PASSWORD_VARIABLE)
             .map_err(|_| usage(format!("`--user` needs the password in {PASSWORD_VARIABLE}")))

@@ -1,0 +1,50 @@
+//! What differs when the registry is in an external etcd cluster.
+
+use quorate_runtime_tokio::node::cluster::{Cluster, ExternalStatus};
+
+use crate::protocol::cluster::Ask;
+use crate::protocol::ranges::ExternalDoc;
+use crate::protocol::{CheckDoc, Code, Failure};
+
+/// Refuses the requests that need Quorate's own consensus log.
+pub(super) fn admit(cluster: &Cluster, request: &Ask) -> Result<(), Failure> {
+    let instead = match request {
+        _ if !cluster.is_external() => return Ok(()),
+        Ask::Init | Ask::InitAbove { .. } | Ask::Add { .. } | Ask::Promote { .. } => {
+            "there is no cluster to create or to add a node to. Every node with the same setting `registry` takes part"
+        }
+        Ask::Dissolve
+        | Ask::Upgrade
+        | Ask::Recover { .. }
+        | Ask::TransferLeader { .. }
+        | Ask::Compact { .. }
+        | Ask::Limits(_) => "etcd's own tools manage its members, history and limits",
+        Ask::Range { .. } | Ask::DeleteRange { .. } | Ask::WatchRange { .. } => {
+            "ranges are not available. Use `reg list`, `reg txn` and `reg watch`"
+        }
+        Ask::Txn(txn) if txn.is_nested() => "nested transactions are not available",
+        Ask::RevokeChosen | Ask::GrantId { .. } | Ask::Import { .. } => {
+            "imports and chosen lease ids are not available"
+        }
+        _ => return Ok(()),
+    };
+    let message = format!("this node's registry is in etcd, so {instead}");
+    Err(Failure::new(Code::Refused, message).with("reason", "external_registry"))
+}
+
+pub(crate) fn describe(ExternalStatus { url, member, report, .. }: ExternalStatus) -> ExternalDoc {
+    let problem = report.problem.map(|problem| problem.to_string());
+    ExternalDoc { url, member, problem, reconnects: report.reconnects }
+}
+
+/// The `doctor` check, which replaces that of the quorum.
+pub(crate) fn check(status: ExternalStatus) -> CheckDoc {
+    let doc = describe(status);
+    match doc.outage() {
+        Some(finding) => CheckDoc::fail("registry", finding),
+        None => CheckDoc::pass(
+            "registry",
+            format!("the registry is in etcd, and {} answers", doc.member),
+        ),
+    }
+}
