@@ -87,7 +87,7 @@ class Backend(Case):
             member.stop()
         self.assertEqual(holder.wait(PATIENCE_S), 9)
         self.assertEqual(ben.run("reg", "get", "turn", "--local"), "3")
-        self.fails(5, "cluster status", ben, "reg", "get", "turn", "--timeout", "200ms")
+        self.fails(5, "etcd cannot be used", ben, "reg", "get", "turn", "--timeout", "200ms")
         self.assertIn("etcd cannot be used", ben.run("status"))
         for member in members[1:]:
             start(member)
@@ -133,6 +133,28 @@ class Backend(Case):
             node.start()
         self.assertEqual(etcd.gateway().items(), [])
 
+    def test_an_idle_watch_outlasts_a_compaction(self):
+        etcd = self.servers.etcd()
+        node, gateway = self.node(etcd), etcd.gateway()
+        watch = [BINARY, "--data", node.data, "--json", "reg", "watch", "key"]
+        watcher = self.enterContext(subprocess.Popen(watch, stdout=subprocess.PIPE))
+        self.addCleanup(watcher.kill)
+        watcher.stdout.readline()
+        revision = [gateway.put("another program's") for _ in range(5)][-1]
+        eventually(lambda: node.json("cluster", "status")["revision"] > revision)
+        gateway.call("kv/compaction", revision=revision)
+        etcd.stop(signal.SIGTERM)
+        etcd.start()
+        eventually(lambda: node.run("reg", "put", "key", "value"))
+        self.assertEqual(json.loads(watcher.stdout.readline())["value"], "value")
+
+    def test_an_application_runs(self):
+        node, file = self.node(self.servers.etcd(), flags=["--apps"]), self.servers.root / "web.toml"
+        file.write_text('name = "web"\nrun = ["sleep", "600"]\n')
+        node.run("app", "apply", file)
+        eventually(lambda: "ready" in node.run("--json", "app", "status", "web"))
+        node.stop(signal.SIGTERM)
+
     def test_other_users_of_etcd_are_left_alone(self):
         etcd = self.servers.etcd()
         ada, ben = self.node(etcd, path="/a"), self.node(etcd, path="/a2/")
@@ -163,8 +185,8 @@ class Backend(Case):
         flags += [f"--registry-key={root}/client.key", "--registry-user=app", "--registry-password-file"]
         node = self.node(etcd, scheme="etcds", flags=[*flags, root / "right"])
         node.run("lock", "jobs", "--", "true")
-        # This invalidates every token.
-        run(*etcdctl, "--user=root:r", "user", "passwd", "app", "--interactive=false", input="secret\n", cwd=root)
+        (root / "right").write_text("rotated")
+        run(*etcdctl, "--user=root:r", "user", "passwd", "app", "--interactive=false", input="rotated\n", cwd=root)
         node.run("reg", "put", "key", "value")
         refused = self.node(etcd, scheme="etcds", flags=[*flags, root / "wrong"], healthy=False)
         eventually(lambda: "authentication failed" in self.problem(refused))
@@ -203,7 +225,8 @@ class Backend(Case):
         node, gateway = self.node(etcd), etcd.gateway()
         node.run("reg", "put", "key", "kept")
         self.refused(8, "space exceeded", gateway.put, "large", "x" * 300_000)
-        self.fails(4, "full", node, "reg", "put", "key", "refused")
+        self.fails(4, "disarm its alarm", node, "reg", "put", "key", "refused")
+        self.assertIn("full", self.problem(node))
         self.assertEqual(node.run("reg", "get", "key"), "kept")
         run("etcdctl", "--endpoints", etcd.url, "alarm", "disarm")
         eventually(lambda: node.run("reg", "put", "key", "accepted"))

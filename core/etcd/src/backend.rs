@@ -29,6 +29,9 @@ use tasks::{Context, Tasks};
 
 /// Time within which the watch must deliver a write of this node, in milliseconds.
 const MIRROR_TIMEOUT_MS: u64 = 5_000;
+/// Time after which a mirror that other programs' writes have left behind is advanced, in milliseconds.
+/// Otherwise etcd could compact its revision, and a reconnection would end all watches.
+const ADVANCE_MS: u64 = 10_000;
 /// Delay before a session is requested again from an etcd that refused it, in milliseconds.
 const SESSION_RETRY_MS: u64 = 1_000;
 
@@ -42,6 +45,8 @@ pub struct Backend {
     mirror: Mirror,
     /// A revision that this node wrote and the mirror lacks, and when that is overdue.
     expected: Option<(u64, Time)>,
+    /// The mirror's revision, and when it last changed or was etcd's.
+    advanced: (u64, Time),
     watches: Watches,
     tasks: Tasks,
     handovers: Handovers,
@@ -61,6 +66,7 @@ impl Backend {
             refused: None,
             mirror: Mirror::default(),
             expected: None,
+            advanced: (0, Time::ZERO),
             watches: Watches::default(),
             tasks: Tasks::default(),
             handovers: Handovers::default(),
@@ -143,7 +149,9 @@ impl Backend {
         }
         let job = Job::new(request, cx)?;
         let growth = job.growth(&self.mirror.keyspace);
-        if growth > 0 && self.mirror.bytes + growth > MAX_BYTES {
+        let is_refused =
+            self.refused.is_some_and(|(why, _)| why == Refusal::Full) && job.needs_session();
+        if is_refused || (growth > 0 && self.mirror.bytes + growth > MAX_BYTES) {
             return Err(Refusal::Full.into());
         }
         if self.tasks.len() >= MAX_PENDING {
@@ -187,6 +195,11 @@ impl Backend {
                 }
             }
             Err(Failure::Lost(why)) => self.fail(cx, call, Problem::Failed(why.clone())),
+            // Requests for a new session then show when etcd has room again.
+            Err(Failure::Refused(Refusal::Full)) => {
+                self.refused.get_or_insert((Refusal::Full, None));
+                self.session.epoch = None;
+            }
             _ => {}
         }
         match result {
@@ -236,6 +249,16 @@ impl Backend {
         }
     }
 
+    fn advance_mirror(&mut self, now: Time) {
+        let revision = self.mirror.revision();
+        if revision != self.advanced.0 || revision >= self.connection.revision {
+            self.advanced = (revision, now);
+        } else if now >= self.advanced.1.after_ms(ADVANCE_MS) {
+            self.advanced.1 = now;
+            self.tasks.add(Job::barrier(), None, now.after_ms(ADVANCE_MS / 2));
+        }
+    }
+
     fn poll(&mut self, cx: &Cx) {
         self.expected.take_if(|(revision, _)| *revision <= self.mirror.revision());
         if self.expected.take_if(|(_, at)| *at <= cx.now).is_some()
@@ -253,6 +276,7 @@ impl Backend {
             self.session.call.take().inspect(|call| self.out.cancel(*call));
             self.with_tasks(cx, Tasks::interrupt);
         }
+        self.advance_mirror(cx.now);
         while let Some(job) = self.handovers.next(cx.now) {
             if self.tasks.len() < MAX_PENDING {
                 self.tasks.add(job, None, cx.now.after_ms(5 * HANDOVER_MS));

@@ -56,7 +56,7 @@ pub(crate) struct Connection {
     etcd: Option<u64>,
     term: u64,
     /// The highest revision that etcd has reported.
-    revision: u64,
+    pub(crate) revision: u64,
     /// Increases when calls in flight may never be answered: with a new member or a new leader.
     pub(crate) generation: u64,
 }

@@ -66,8 +66,13 @@ impl Job {
         Job::Lock(LockJob::hand_over(name, evicted))
     }
 
-    pub(crate) fn is_read_only(&self) -> bool {
-        matches!(self, Job::Query(_) | Job::Lease(LeaseJob::Renew { .. }))
+    /// Returns a job that writes only to take a revision.
+    pub(crate) fn barrier() -> Job {
+        Job::Keys(KeyWrite::barrier())
+    }
+
+    pub(crate) fn needs_session(&self) -> bool {
+        !matches!(self, Job::Query(_) | Job::Lease(LeaseJob::Renew { .. } | LeaseJob::Revoke(_)))
     }
 
     /// Returns whether the job starts again if a lease ends between two of its calls.

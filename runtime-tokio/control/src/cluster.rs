@@ -146,7 +146,9 @@ async fn execute_unchecked(
     let me = hosted.node.id();
     external::admit(&cluster, &operation)?;
     let (subject, fence) = (subject(&operation), fence(&operation).cloned());
-    let failed = |error: ClusterError| failure(me, &subject, fence.as_ref(), &error);
+    let failed = |error: ClusterError| {
+        external::explain(&cluster, failure(me, &subject, fence.as_ref(), &error))
+    };
     match operation {
         Ask::Init => {
             let cluster = cluster.init().await.map_err(failed)?;
@@ -396,7 +398,7 @@ impl Stream<'_> {
     }
 
     fn failed(&self, error: &ClusterError) -> Failure {
-        failure(self.me, "", None, error)
+        external::explain(&self.cluster, failure(self.me, "", None, error))
     }
 
     /// Sends at most `left` keys, and returns the revision of the first page.

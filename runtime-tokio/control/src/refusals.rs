@@ -7,6 +7,9 @@ use quorate_runtime_tokio::node::cluster::{ClusterError, Error, Reach, Refusal};
 use super::protocol::cluster::FenceDoc;
 use super::protocol::{Code, Failure};
 
+/// The end of a message about a registry that has no voters to list.
+pub(super) const SEE_STATUS: &str = "; see `quorate cluster status`";
+
 /// Converts a cluster error into a failure. `subject` is the key or lock name that the request
 /// referred to.
 pub(super) fn failure(
@@ -208,7 +211,7 @@ fn unreachable_failure(me: NodeId, problem: &str, reach: &Reach) -> Failure {
     let all = reachable.len() + unreachable.len();
     // A registry in etcd has no voters.
     let message = if all == 0 {
-        format!("{problem}; see `quorate cluster status`")
+        format!("{problem}{SEE_STATUS}")
     } else {
         format!(
             "{problem}; of {all} voters, this node can reach {} ({}) and cannot reach {} ({})",

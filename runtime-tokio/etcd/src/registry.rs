@@ -23,22 +23,32 @@ use translate::{Namespace, header};
 type Connecting = Shared<BoxFuture<'static, Result<Client, Status>>>;
 
 /// The calls in flight of one registry. Dropping it stops the registry.
-#[derive(Debug)]
 pub struct Driver {
     /// The registry's end, which also has its status.
     pub transport: Transport,
-    target: Arc<Target>,
+    target: Box<dyn Fn() -> Result<Target, String> + Send>,
     namespace: Namespace,
-    connection: Option<(usize, Connecting)>,
+    connection: Option<(Arc<str>, Connecting)>,
     tasks: JoinSet<u64>,
     calls: BTreeMap<u64, AbortHandle>,
 }
 
+impl std::fmt::Debug for Driver {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Driver").field("calls", &self.calls.len()).finish_non_exhaustive()
+    }
+}
+
 impl Driver {
-    /// Creates a driver for the keys below `prefix`.
+    /// Creates a driver for the keys below `prefix`. It calls `target` for each connection, so that
+    /// credentials can change.
     #[must_use]
-    pub fn new(transport: Transport, target: Target, prefix: &str) -> Driver {
-        let (target, namespace) = (Arc::new(target), Namespace(prefix.to_owned().into()));
+    pub fn new(
+        transport: Transport,
+        target: impl Fn() -> Result<Target, String> + Send + 'static,
+        prefix: &str,
+    ) -> Driver {
+        let (target, namespace) = (Box::new(target), Namespace(prefix.to_owned().into()));
         Driver {
             transport,
             target,
@@ -66,21 +76,25 @@ impl Driver {
     fn perform(&mut self, event: Event) {
         match event {
             Event::Connect(member) => {
-                let target = Arc::clone(&self.target);
-                let connect =
-                    async move { Client::connect_to(&target, &target.members[member]).await };
-                self.connection = Some((member, connect.boxed().shared()));
+                let target = (self.target)().map_err(Status::invalid_argument);
+                let address: Arc<str> =
+                    target.as_ref().map_or("settings", |it| &it.members[member]).into();
+                let connect = async move {
+                    let target = target?;
+                    Client::connect_to(&target, &target.members[member]).await
+                };
+                self.connection = Some((address, connect.boxed().shared()));
             }
             Event::Call(id, call) => {
                 let (member, connection) =
                     self.connection.clone().expect("a connection precedes its calls");
-                let (target, namespace) = (Arc::clone(&self.target), self.namespace.clone());
+                let namespace = self.namespace.clone();
                 let responder = self.transport.responder();
                 let task = self.tasks.spawn(async move {
                     let result = async {
                         make(&connection.await?, &namespace, call, (&responder, id)).await
                     };
-                    let failure = |status| failure(&target.members[member], &status);
+                    let failure = |status| failure(&member, &status);
                     responder.respond(id, result.await.map_err(failure));
                     id
                 });

@@ -73,7 +73,7 @@ const PAGE: u32 = 256;
 /// A client for the cluster of a [`Node`]. Clones refer to the same cluster.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    pub(super) handle: Handle<NodeEdge>,
+    handle: Handle<NodeEdge>,
     pub(super) me: NodeId,
     timeout: Duration,
     /// Set if the registry is in an external etcd cluster.
@@ -228,26 +228,33 @@ impl Cluster {
     ///
     /// Returns [`ClusterError::Refused`] with the cluster's error, or [`ClusterError::Stopped`].
     pub async fn request(&self, request: Request) -> Result<Reply, ClusterError> {
-        let timeout_ms = millis(self.timeout);
-        let (sender, receiver) = oneshot::channel();
         let span = trace::child(span_name(&request));
-        let context = span.as_ref().map(Span::context);
-        if let Some(external) = &self.external {
-            external.submit(|requests| {
-                (requests.enqueue(request, timeout_ms, sender), requests.gathered())
-            })?;
-        } else {
-            let enqueue = move |edge: &mut NodeEdge, _: &mut Actions<'_, _>| {
-                let ticket = edge.requests().enqueue(request, timeout_ms, sender);
-                edge.trace_request(ticket, context);
-            };
-            self.handle.tell_edge(enqueue).await?;
-        }
+        let receiver = self.enqueue(request, millis(self.timeout), span.as_ref()).await?;
         let result = receiver.await.map_err(|_| ClusterError::Stopped)?;
         if let (Some(span), Err(error)) = (span, &result) {
             span.error(span_error(error)).end();
         }
         Ok(result?)
+    }
+
+    /// Passes a request to this node's registry, and returns the channel of its response.
+    pub(super) async fn enqueue(
+        &self,
+        request: Request,
+        timeout_ms: u64,
+        span: Option<&Span>,
+    ) -> Result<oneshot::Receiver<Result<Reply, Error>>, ClusterError> {
+        let ((sender, receiver), context) = (oneshot::channel(), span.map(Span::context));
+        if let Some(external) = &self.external {
+            external.submit(|it| (it.enqueue(request, timeout_ms, sender), it.gathered()))?;
+            return Ok(receiver);
+        }
+        let enqueue = move |edge: &mut NodeEdge, _: &mut Actions<'_, _>| {
+            let ticket = edge.requests().enqueue(request, timeout_ms, sender);
+            edge.trace_request(ticket, context);
+        };
+        self.handle.tell_edge(enqueue).await?;
+        Ok(receiver)
     }
 
     /// Creates a cluster with this node as its only voter.

@@ -6,9 +6,7 @@ use quorate_core::client::{Call, Response};
 use quorate_core::cluster::{ClientRequest, WatchUpdate};
 use tokio::sync::{mpsc, oneshot};
 
-use super::NodeEdge;
 use super::cluster::{Cluster, ClusterWatch};
-use crate::host::edge::Actions;
 use crate::host::handle::Stopped;
 
 /// Maximum number of responses that wait for [`Calls::next`]. Beyond it, watches are paused.
@@ -77,11 +75,8 @@ async fn submit(
         let responses = responses.clone();
         match call {
             Call::Ask(ClientRequest { ticket, timeout_ms, request }) => {
-                let (sender, answer) = oneshot::channel();
-                let enqueue = move |edge: &mut NodeEdge, _: &mut Actions<'_, _>| {
-                    edge.requests().enqueue(request, timeout_ms, sender);
-                };
-                cluster.handle.tell_edge(enqueue).await?;
+                let answer =
+                    cluster.enqueue(request, timeout_ms, None).await.map_err(|_| Stopped)?;
                 drop(tokio::spawn(async move {
                     let answer = answer.await.map(|result| Response::Answer(ticket, result));
                     let _ = responses.send(answer.map_err(|_| Stopped)).await;

@@ -361,7 +361,11 @@ impl System for Etcd {
                 return;
             }
             Op::Elect(overlap_ms) => return self.server.elect(cx.now(), ms(overlap_ms)),
-            Op::Compact => return self.server.store.compacted = self.server.store.revision,
+            Op::Compact => {
+                // Another program has written outside the prefix.
+                self.server.store.revision += 1;
+                return self.server.store.compacted = self.server.store.revision;
+            }
         };
         self.ask(request, cx);
     }

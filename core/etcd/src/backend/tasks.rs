@@ -177,7 +177,7 @@ impl Task {
         match (&self.state, context.session.epoch) {
             (State::Done(_), _) => revision >= self.written_at,
             // Reads work without a session, which a full etcd refuses.
-            (State::New, None) => context.is_ready && self.job.is_read_only(),
+            (State::New, None) => context.is_ready && !self.job.needs_session(),
             (State::New, Some(_)) => context.is_ready && context.mirror.is_loaded(),
             (State::Fencing { epoch, .. }, Some(current)) => {
                 current > *epoch && revision >= current

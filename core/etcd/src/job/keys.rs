@@ -18,7 +18,7 @@ use crate::api::{Compare, Op, Outcome, Response, Txn};
 use crate::keyspace::{Keyspace, user_item};
 use crate::records::{BARRIER, HOLDERS, KEYS, key};
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct KeyWrite {
     fence: Option<Fence>,
     /// The key of a put or a delete, and the revision that it must have.
@@ -70,6 +70,11 @@ fn needs_negation(compare: &registry::Compare) -> bool {
 }
 
 impl KeyWrite {
+    /// Returns the empty transaction, which writes [`BARRIER`].
+    pub(super) fn barrier() -> KeyWrite {
+        KeyWrite { is_txn: true, ..KeyWrite::default() }
+    }
+
     pub(super) fn new(command: Command) -> Result<KeyWrite, Refusal> {
         let single = |key: &Bytes, op, previous: Option<u64>, fence| KeyWrite {
             fence,

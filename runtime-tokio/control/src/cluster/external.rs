@@ -1,10 +1,11 @@
 //! What differs when the registry is in an external etcd cluster.
 
-use quorate_runtime_tokio::node::cluster::{Cluster, ExternalStatus};
+use quorate_runtime_tokio::node::cluster::{Cluster, ExternalStatus, Refusal};
 
 use crate::protocol::cluster::Ask;
 use crate::protocol::ranges::ExternalDoc;
 use crate::protocol::{CheckDoc, Code, Failure};
+use crate::refusals::SEE_STATUS;
 
 /// Refuses the requests that need Quorate's own consensus log.
 pub(super) fn admit(cluster: &Cluster, request: &Ask) -> Result<(), Failure> {
@@ -30,6 +31,19 @@ pub(super) fn admit(cluster: &Cluster, request: &Ask) -> Result<(), Failure> {
     };
     let message = format!("this node's registry is in etcd, so {instead}");
     Err(Failure::new(Code::Refused, message).with("reason", "external_registry"))
+}
+
+/// Adds the reason to a failure that etcd has caused.
+pub(super) fn explain(cluster: &Cluster, failure: Failure) -> Failure {
+    let Some(problem) = cluster.external().and_then(|it| it.report.problem) else { return failure };
+    let message = match failure.message.strip_suffix(SEE_STATUS) {
+        Some(what) => format!("{what}; etcd cannot be used: {problem}"),
+        None if failure.message == Refusal::Full.to_string() => {
+            format!("etcd cannot be used: {problem}")
+        }
+        None => return failure,
+    };
+    Failure { message, ..failure }
 }
 
 pub(crate) fn describe(ExternalStatus { url, member, report, .. }: ExternalStatus) -> ExternalDoc {

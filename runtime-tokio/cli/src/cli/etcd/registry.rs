@@ -35,9 +35,13 @@ pub(in crate::cli) async fn connect(
     let is_secure = url.is_secure || ca.is_some() || certificate.is_some();
     let tls = is_secure.then_some(TlsFiles { certificate, key, authorities: ca });
     tls.iter().try_for_each(TlsFiles::check_client).map_err(usage)?;
-    let user = user.map(|(name, file)| read_password(&file).map(|password| (name, password)));
-    let target =
-        Target { members: url.members.clone(), tls, user: user.transpose().map_err(usage)? };
+    let members = url.members.clone();
+    let target = move || {
+        let user =
+            user.as_ref().map(|(name, file)| read_password(file).map(|it| (name.clone(), it)));
+        Ok(Target { members: members.clone(), tls: tls.clone(), user: user.transpose()? })
+    };
+    target().map_err(usage)?;
     let file = data.join(REVISION_FILE);
     let known =
         fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
