@@ -240,6 +240,7 @@ class ProcessTests(Case):
     # These test the members, the quorum or the journal of a Quorate cluster, or a node outside any cluster.
     SKIPPED = """
         leadership_is_transferred commands_explain_a_lost_quorum cluster_commands_explain a_copied_directory
+        a_node_that_leaves_the_cluster a_primary_zone_without_a_quorum
     """
 
     def test_locks_and_applications(self):

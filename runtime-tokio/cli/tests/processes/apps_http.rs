@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 
 use crate::cluster::joined;
 use crate::http::{Answer, request};
-use crate::process::TestNode;
+use crate::process::{TestNode, begin_registry, external_registry};
 
 const HTTP: [&str; 2] = ["--http", "127.0.0.1:0"];
 const STRANGER: &str = "X-Forwarded-For: 192.0.2.1";
@@ -19,6 +19,12 @@ fn node() -> TestNode {
     let mut node = TestNode::new();
     node.start_with(&HTTP);
     node
+}
+
+/// Starts a node for another cluster.
+fn separate_node() -> TestNode {
+    begin_registry();
+    node()
 }
 
 /// Starts a cluster of one node, on which `shop` is ready.
@@ -77,7 +83,9 @@ async fn the_routes_do_what_the_commands_do() {
     assert_eq!(cordoned("cordon")["cordoned"], true);
     assert_eq!(cordoned("uncordon")["cordoned"], false);
     let transferred = send(&node, "POST", &format!("/v1/nodes/{}/transfer-leader", node.id));
-    assert_eq!(transferred.json()["leader"], node.id.as_str());
+    if external_registry().is_none() {
+        assert_eq!(transferred.json()["leader"], node.id.as_str());
+    }
     for (verb, state) in [("stop", "stopped"), ("start", "ready")] {
         assert_eq!(send(&node, "POST", &format!("/v1/apps/shop/{verb}")).status, 200);
         until(&node, "/metrics", &format!("quorate_app_state{{app=\"shop\",state=\"{state}\"}} 1"))
@@ -189,7 +197,7 @@ async fn every_node_shows_the_same_moves_even_after_its_restart() {
 
 #[tokio::test]
 async fn a_promotion_needs_a_confirmation() {
-    let (primary, standby) = (node(), node());
+    let (primary, standby) = (node(), separate_node());
     let home = tempfile::tempdir().unwrap();
     let files = primary.data.join("apps/shop/files");
     std::fs::create_dir_all(&files).unwrap();

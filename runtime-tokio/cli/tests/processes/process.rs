@@ -30,9 +30,14 @@ pub(crate) fn external_registry() -> Option<String> {
     Some(format!("etcd://{server}/{}/{}", test.name()?, REGISTRIES.get()))
 }
 
-/// Starts a node that is not in the cluster of the earlier ones. Later nodes are in its cluster.
-pub(crate) fn founder() -> TestNode {
+/// Keeps the test's later nodes out of the cluster of the earlier ones.
+pub(crate) fn begin_registry() {
     REGISTRIES.set(REGISTRIES.get() + 1);
+}
+
+/// Starts the first node of a new cluster.
+pub(crate) fn founder() -> TestNode {
+    begin_registry();
     TestNode::up()
 }
 

@@ -11,7 +11,7 @@ use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, Question, RCODE, TYPE};
 
 use crate::http::request;
-use crate::process::TestNode;
+use crate::process::{TestNode, external_registry};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -285,7 +285,9 @@ fn services_are_found_and_registered_over_http() {
         let headers = if token.is_empty() { vec![] } else { vec![&bearer[..]] };
         request(&http, method, &format!("/v1/services{path}"), &headers, body)
     };
-    assert_eq!(send("GET", "", "", "").json()["code"], "refused");
+    if external_registry().is_none() {
+        assert_eq!(send("GET", "", "", "").json()["code"], "refused");
+    }
     node.run(&["cluster", "init"]).ok();
     assert_eq!(send("GET", "", "", "").json(), json!({ "services": [] }));
     let one = "/web/instances/one";

@@ -6,15 +6,14 @@ use serde_json::{Value as Json, json};
 
 use super::{Shop, WORK};
 use crate::cluster::three;
-use crate::process::TestNode;
+use crate::process::{TestNode, founder};
 
 fn sh(script: &str) -> Json {
     json!(["sh", "-c", script])
 }
 
 pub(super) fn alone() -> TestNode {
-    let mut node = TestNode::new();
-    node.start();
+    let node = founder();
     node.run(&["cluster", "init"]).ok();
     node
 }

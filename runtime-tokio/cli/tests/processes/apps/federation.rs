@@ -4,7 +4,7 @@ use std::fs::{self, File};
 
 use super::commands::alone;
 use super::{Shop, WORK, is_running};
-use crate::process::{TestNode, quorate};
+use crate::process::{TestNode, founder, quorate};
 
 fn linked(shop: &Shop, settings: &str) -> [TestNode; 2] {
     let [east, west] = [alone(), alone()];
@@ -16,7 +16,7 @@ fn linked(shop: &Shop, settings: &str) -> [TestNode; 2] {
 #[tokio::test]
 async fn shared_events_cross_zones_once_with_their_source() {
     let shop = Shop::new();
-    let ([east, west], member) = (linked(&shop, "zones.events = ['orders.>']"), TestNode::up());
+    let ([east, west], member) = (linked(&shop, "zones.events = ['orders.>']"), founder());
     east.admit(&member);
     let log = shop.notes().with_extension("events");
     let mut listen = quorate(&west.data, &["event", "listen", "--app", "shop"]);
