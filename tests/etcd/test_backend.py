@@ -148,6 +148,18 @@ class Backend(Case):
         eventually(lambda: node.run("reg", "put", "key", "value"))
         self.assertEqual(json.loads(watcher.stdout.readline())["value"], "value")
 
+    def test_unattended_joining_with_credentials_that_are_not_needed_yet(self):
+        etcd, nodes = self.servers.etcd(), [self.servers.add(Node, serves_etcd=False) for _ in range(3)]
+        secret, hosts = self.servers.root / "secret", ",".join(f"127.0.0.1:{it.peer_port}" for it in nodes)
+        secret.write_text("0123456789abcdef" * 4)
+        for node in nodes:
+            node.flags = ["--registry", etcd.url, "--bootstrap", "3", "--join", hosts, "--secret-file", secret]
+            node.flags += ["--registry-user", "app", "--registry-password-file", secret]
+            node.start()
+        for node in nodes:
+            eventually(lambda node=node: node.run("reg", "put", "key", "value"))
+            eventually(lambda node=node: len(node.json("status")["members"]) == 3)
+
     def test_an_application_runs(self):
         node, file = self.node(self.servers.etcd(), flags=["--apps"]), self.servers.root / "web.toml"
         file.write_text('name = "web"\nrun = ["sleep", "600"]\n')

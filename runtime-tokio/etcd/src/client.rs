@@ -135,8 +135,16 @@ impl Client {
         let mut client = Client { sender, origin, token: None };
         if let Some((name, password)) = target.user.clone() {
             let request = AuthenticateRequest { name, password };
-            let response: AuthenticateResponse =
-                client.call("/etcdserverpb.Auth/Authenticate", &request).await?;
+            let response: AuthenticateResponse = match client
+                .call("/etcdserverpb.Auth/Authenticate", &request)
+                .await
+            {
+                // Clients get their credentials before authentication is enabled.
+                Err(status) if status.message() == "etcdserver: authentication is not enabled" => {
+                    return Ok(client);
+                }
+                response => response?,
+            };
             client.token = Some(response.token.parse().map_err(|error| invalid(&error))?);
         }
         Ok(client)

@@ -83,7 +83,9 @@ async fn found(hosted: &Hosted, joining: &Joining) -> Result<(), Failure> {
     // The cluster comes first: it is the durable record that this node has founded the mesh.
     let failed = |error| Failure::new(Code::Failed, format!("cannot found a cluster: {error}"));
     state::set_enrolling(&hosted.data, true)?;
-    if !hosted.node.cluster().is_external() {
+    if hosted.node.cluster().is_external() {
+        state::set_founded(&hosted.data)?;
+    } else {
         hosted.node.cluster().init().await.map_err(failed)?;
     }
     info!("all hosts have started: founded the mesh and the cluster");

@@ -14,6 +14,8 @@ use crate::joining_state::{JoinConfig, Joining};
 use crate::protocol::{Code, Failure};
 
 const MARKER: &str = "enrolling";
+/// Takes the place of a cluster of its own for a founder whose registry is in etcd.
+const FOUNDED: &str = "founded";
 
 /// Reads how far the node on `data` has come.
 pub async fn open(
@@ -32,8 +34,8 @@ pub async fn open(
 pub(super) async fn read(node: &Node, data: &Path) -> Result<Stage, Failure> {
     let status = node.quick_status().await.map_err(node_failure)?;
     let has_joined = status.founding.is_some_and(|founding| founding.founder != node.id());
-    // An external registry does not show that this node has founded anything.
-    let has_founded = status.in_cluster && !node.cluster().is_external();
+    let has_founded =
+        if node.cluster().is_external() { data.join(FOUNDED).exists() } else { status.in_cluster };
     Ok(match has_joined {
         true if is_enrolling(data) => Stage::Enrolling,
         false if !has_founded && status.members.len() <= 1 => Stage::Alone,
@@ -45,10 +47,18 @@ pub(super) fn is_enrolling(data: &Path) -> bool {
     data.join(MARKER).exists()
 }
 
-/// Creates or removes the marker, durably.
 pub(super) fn set_enrolling(data: &Path, enrolling: bool) -> Result<(), Failure> {
-    let path = data.join(MARKER);
-    let changed = if enrolling { fs::write(&path, "") } else { fs::remove_file(&path) };
+    set_marker(data, MARKER, enrolling)
+}
+
+pub(super) fn set_founded(data: &Path) -> Result<(), Failure> {
+    set_marker(data, FOUNDED, true)
+}
+
+/// Creates or removes a marker, durably.
+fn set_marker(data: &Path, name: &str, exists: bool) -> Result<(), Failure> {
+    let path = data.join(name);
+    let changed = if exists { fs::write(&path, "") } else { fs::remove_file(&path) };
     let failed =
         |error: io::Error| Failure::new(Code::Storage, format!("{}: {error}", path.display()));
     changed.and_then(|()| File::open(data)?.sync_all()).map_err(failed)

@@ -210,6 +210,9 @@ fn role(view: &View, node: &str, info: &NodeRow<'_>) -> Option<&'static str> {
         _ if leads => Some("leader"),
         Some(SeatDoc::Voter) => Some("voter"),
         Some(SeatDoc::Witness) => Some("witness"),
+        Some(SeatDoc::Learner) if view.cluster.as_ref().is_some_and(|it| it.external.is_some()) => {
+            None
+        }
         Some(SeatDoc::Learner) => Some("learner"),
         None => info.member.filter(|member| member.state == "mirror").map(|_| "mirror"),
     }

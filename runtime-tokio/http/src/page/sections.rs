@@ -334,6 +334,11 @@ fn registry(html: &mut Html, view: &View) {
 
 fn names(html: &mut Html, view: &View) {
     html.raw("<section id=\"names\"><h2>Locks and leaders</h2>");
+    if view.cluster.as_ref().is_some_and(|it| it.health == "leaderless") {
+        html.raw(
+            "<p class=\"quiet\">The registry is unavailable, so this list may be outdated.</p>",
+        );
+    }
     if view.cluster.is_none() {
         html.raw("<p class=\"quiet\">Locks and leader elections require a cluster. <code>quorate cluster status</code> shows how to join or create one</p>");
     } else if view.names.is_empty() {

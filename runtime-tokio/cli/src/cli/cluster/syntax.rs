@@ -23,7 +23,7 @@ Steps:
   delete KEY              delete a key
   get KEY                 print a key's value
   if CONDITION [then STEP] [else STEP]
-                          a nested transaction, at feature level 3. Each part may be repeated
+                          a nested transaction; each part may repeat
 
 Conditions and steps are split into words as in a shell, so `put 'my key' ''` is a valid step. \
 The exit code is 8 if a condition fails.";

@@ -10,7 +10,7 @@ const MAX_LINKS: usize = 40;
 /// A directory that contains one of these files is a data directory.
 const MARKERS: [&str; 2] = ["identity.key", "log.redb"];
 /// The files and folders that Quorate keeps in a data directory. Users may keep others there.
-const NAMES: [&str; 26] = [
+const NAMES: [&str; 27] = [
     "address",
     "apps",
     "audit",
@@ -21,6 +21,7 @@ const NAMES: [&str; 26] = [
     "enrolling",
     "etcd-revision",
     "etcd-revision.new",
+    "founded",
     "identity.key",
     "identity.new",
     "instance",
