@@ -327,6 +327,9 @@ async fn a_leader_whose_node_is_killed_is_followed_by_the_next() {
     assert_eq!(ben.json(&["reg", "get", "after"])["value"], "the kill");
     let mut third =
         BackgroundCommand::start(ben, &["leader", "boss", "--ttl", TTL, "--run", "sh", "-c", WORK]);
+    let mut waiting = String::new();
+    third.errors.read_line(&mut waiting).unwrap();
+    assert!(waiting.contains("waiting for"), "{waiting}");
     let mut fourth =
         BackgroundCommand::start(ada, &["leader", "boss", "--priority", "9", "--json"]);
     assert_eq!(fourth.document()["event"], "waiting");

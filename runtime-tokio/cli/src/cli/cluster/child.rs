@@ -60,6 +60,8 @@ impl Job {
 async fn next_job_signal(job: &mut Option<Job>) -> Signal {
     let Some(job) = job else { return std::future::pending().await };
     tokio::select! {
+        // If both are pending, Ctrl-Z came after the shell resumed the job, and must not be undone.
+        biased;
         _ = job.resume.recv() => Signal::SIGCONT,
         () = next(&mut job.suspend) => Signal::SIGTSTP,
     }
