@@ -173,9 +173,9 @@ class Limits(Case):
         self.refused(7, "web page", gateway.items)
 
     def test_websocket_is_refused_by_name(self):
-        connection = self.servers.cluster()[0].gateway().connection
-        connection.request("GET", "/v3/watch", headers={"Upgrade": "websocket", "Connection": "Upgrade"})
-        self.assertIn("WebSocket", json.load(connection.getresponse())["message"])
+        gateway = self.servers.cluster()[0].gateway()
+        gateway.connection.request("GET", "/v3/watch", headers={"Upgrade": "websocket", "Connection": "Upgrade"})
+        self.assertIn("WebSocket", json.load(gateway.connection.getresponse())["message"])
 
     def test_a_cancelled_watch_says_so(self):
         (node,) = self.servers.cluster()
