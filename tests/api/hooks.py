@@ -25,15 +25,19 @@ INEXPRESSIBLE = {
     "(put|delete)RegistryKey.*": "`fence` must be",
     "witnessZone": "ttl must be|with a lag of",
     # Checksums, IPv6 addresses and points on a curve.
-    "join|followZone|witnessZone": "incomplete or mistyped",
+    "join|followZone|witnessZone|approveNodeKey": "incomplete or mistyped",
     "registerInstance": "not a valid `address`",
     "restoreBackup": "not a Quorate backup",
     "invite": "not an Ed25519 public key",
+    "forgetNodeKey": "is not a node id",
     # Rules that depend on the node's state.
     "markAway|markBack|invite|removeNode|leave": "this node",
+    "compactRegistry|.*RegistryRange": "does not exist yet",
     "distrustOwner|revokeMirrorTokens|remove.*|leave.*|recoverCluster": "too short for a destructive",
     # Rules that relate items or fields. A definition must parse, except for IP addresses and numbers inside strings.
-    "txn": "each key only once",
+    "txn": "each key only once|at most 128|swap the branches|only the outermost",
+    ".*RegistryRange": "name the keys to delete|a prefix or an end",
+    "setRegistryLimits": "at least 1MiB",
     "changeSet.*": "both added and removed",
     "labelNode": "only one value for the label",
     "applyApp": "^(?!the definition is not valid|the request body)",

@@ -276,6 +276,7 @@ pub(super) struct RangeRead {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RangeDeletion {
+    #[serde(deserialize_with = "KeysDoc::from_object")]
     pub(super) keys: KeysDoc,
     pub(super) fence: Option<FenceDoc>,
 }

@@ -144,8 +144,13 @@ fn of_data() -> Vec<Constraints> {
         ),
         ("TxnDoc", json!({ "compare": steps, "then": steps, "otherwise": steps }), Value::Null),
         (
+            "ChosenLease",
+            json!({ "lease": { "minimum": registry::kv::CHOSEN_LEASES + 1 } }),
+            Value::Null,
+        ),
+        (
             "Grant",
-            json!({ "ttl_ms": { "minimum": registry::MIN_TTL_MS, "maximum": registry::MAX_TTL_MS } }),
+            json!({ "ttl_ms": { "minimum": registry::MIN_TTL_MS, "maximum": registry::kv::MAX_TTL_MS } }),
             Value::Null,
         ),
     ]

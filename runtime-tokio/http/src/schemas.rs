@@ -258,7 +258,7 @@ impl Schemas {
             "txn" => self.variant::<Answer>("txn"),
             "grantLease" | "grantChosenLease" => self.variant::<Answer>("granted"),
             "readRegistryRange" => {
-                list(json!({ "anyOf": [self.of::<KeyDoc>(), self.variant::<Answer>("range")] }))
+                json!({ "anyOf": [self.of::<KeyDoc>(), self.variant::<Answer>("range")] })
             }
             "deleteRegistryRange" => self.variant::<Answer>("deleted_range"),
             "registryLimits" | "setRegistryLimits" => self.of::<UsageDoc>(),

@@ -265,9 +265,7 @@ async fn a_node_with_a_failed_application_shuts_down_cleanly() {
 async fn status_explains_why_an_application_is_not_running() {
     let (node, shop) = (TestNode::up(), Shop::new());
     let file = shop.file("echo no such luck >&2; exit 7", "");
-    if external_registry().is_none() {
-        node.run(&["app", "apply", &file]).refused(4);
-    }
+    _ = external_registry().is_none().then(|| node.run(&["app", "apply", &file]).refused(4));
     node.run(&["cluster", "init"]).ok();
     node.run(&["app", "apply", &file]).ok();
     let given_up = node.until_shop("given up", |shop| shop["state"] == "failed").await;

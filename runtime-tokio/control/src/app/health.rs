@@ -253,6 +253,10 @@ pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
 async fn applications(hosted: &Hosted) -> Option<CheckDoc> {
     let cluster = hosted.node.cluster();
     let has_leader = cluster.status().await.is_ok_and(|status| status.has_leader());
+    // The check `registry` says why etcd cannot be used.
+    if !has_leader && cluster.is_external() {
+        return None;
+    }
     let view = match Registry::new(cluster).heard().await {
         Ok(view) => view,
         Err(error) => {

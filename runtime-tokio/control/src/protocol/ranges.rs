@@ -3,7 +3,8 @@
 use quorate_core::registry::kv;
 use quorate_runtime_tokio::node::cluster::Usage;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{Blob, Code, Failure};
 
@@ -14,6 +15,15 @@ pub struct KeysDoc {
     pub prefix: Option<Blob>,
     pub start: Option<Blob>,
     pub end: Option<Blob>,
+}
+
+impl KeysDoc {
+    /// Deserializes only an object. serde would read the array `["a"]` as the prefix `a`, which is
+    /// dangerous where the caller meant a list of keys.
+    pub fn from_object<'de, D: Deserializer<'de>>(input: D) -> Result<KeysDoc, D::Error> {
+        serde_json::from_value(serde_json::Map::deserialize(input)?.into())
+            .map_err(D::Error::custom)
+    }
 }
 
 impl TryFrom<KeysDoc> for kv::Keys {
@@ -41,6 +51,7 @@ impl TryFrom<KeysDoc> for kv::Keys {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct SelectDoc {
+    #[serde(deserialize_with = "KeysDoc::from_object")]
     pub keys: KeysDoc,
     /// The revision to read; the newest by default.
     pub revision: Option<u64>,
