@@ -17,8 +17,7 @@ use super::audit;
 use super::hosted::{Hosted, Replies, send};
 use super::nodes::{is_member, resolve_strictly, resolve_target};
 use super::protocol::cluster::{
-    Answer, Ask, ChangeDoc, ClusterDoc, FenceDoc, GivenDoc, KeyDoc, OpDoc, ReadDoc, TargetDoc,
-    TxnDoc,
+    Answer, Ask, ChangeDoc, ClusterDoc, FenceDoc, GivenDoc, KeyDoc, ReadDoc, TargetDoc, TxnDoc,
 };
 use super::protocol::properties::KeyChange;
 use super::protocol::{Blob, Code, Failure, Reply};
@@ -282,8 +281,8 @@ fn request(request: Ask) -> Request {
         }
         Ask::Txn(TxnDoc { compare, then, otherwise, fence }) => Command::Txn {
             compare: compare.into_iter().map(Into::into).collect(),
-            then: then.into_iter().filter_map(OpDoc::into_plain).collect(),
-            otherwise: otherwise.into_iter().filter_map(OpDoc::into_plain).collect(),
+            then: then.into_iter().map(Into::into).collect(),
+            otherwise: otherwise.into_iter().map(Into::into).collect(),
             fence: fence.map(Into::into),
         },
         // The node replaces this placeholder with its own id as the lease's owner.

@@ -290,17 +290,18 @@ pub enum OpDoc {
     Txn(Box<TxnDoc>),
 }
 
-impl OpDoc {
-    /// Returns the registry's operation, or `None` for a nested transaction.
-    pub fn into_plain(self) -> Option<Op> {
-        Some(match self {
+impl From<OpDoc> for Op {
+    /// An [`Op`] cannot express a nested transaction, so that becomes a put that the registry
+    /// refuses. Check [`TxnDoc::is_nested`] first.
+    fn from(op: OpDoc) -> Op {
+        match op {
             OpDoc::Put { key, value, lease } => {
                 Op::Put { key: key.0.into(), value: value.0.into(), lease }
             }
             OpDoc::Delete { key } => Op::Delete { key: key.0.into() },
             OpDoc::Get { key } => Op::Get { key: key.0.into() },
-            OpDoc::Txn(_) => return None,
-        })
+            OpDoc::Txn(_) => Op::Put { key: Bytes::new(), value: Bytes::new(), lease: None },
+        }
     }
 }
 
