@@ -87,12 +87,23 @@ struct Child<K, V> {
     /// first child, which holds all keys below the second child's bound.
     low: K,
     node: Arc<Node<K, V>>,
+    /// The number of entries below `node`, so that a range is counted without visiting its leaves.
+    count: usize,
 }
 
 impl<K: Clone, V> Child<K, V> {
+    fn new(low: K, node: impl Into<Arc<Node<K, V>>>) -> Self {
+        let node = node.into();
+        let count = match &*node {
+            Node::Leaf(entries) => entries.len(),
+            Node::Branch(children) => children.iter().map(|child| child.count).sum(),
+        };
+        Self { low, node, count }
+    }
+
     /// Creates a leaf from `entries`, which must not be empty.
     fn leaf(entries: Vec<(K, V)>) -> Self {
-        Self { low: entries[0].0.clone(), node: Arc::new(Node::Leaf(entries)) }
+        Self::new(entries[0].0.clone(), Node::Leaf(entries))
     }
 }
 
@@ -136,7 +147,7 @@ impl<K, V> CowMap<K, V> {
             loop {
                 let branch: Vec<Child<K, V>> = children.by_ref().take(FANOUT).collect();
                 let Some(low) = branch.first().map(|first| first.low.clone()) else { break };
-                level.push(Child { low, node: Arc::new(Node::Branch(branch)) });
+                level.push(Child::new(low, Node::Branch(branch)));
             }
         }
         Self { root: level.pop().map(|root| root.node), len }
@@ -402,7 +413,7 @@ fn child_of<K: Borrow<Q>, V, Q: Ord + ?Sized>(children: &[Child<K, V>], key: &Q)
 }
 
 /// Returns the leaf for `key`, unshared, and the key's index in it (`Ok`) or its insertion point
-/// (`Err`). In the second case the leaf has room for the key.
+/// (`Err`). In the second case the leaf has room for the key, and the caller must insert it.
 fn leaf_for<'a, K: Ord + Clone, V: Clone>(
     root: &'a mut Option<Arc<Node<K, V>>>,
     key: &K,
@@ -411,35 +422,42 @@ fn leaf_for<'a, K: Ord + Clone, V: Clone>(
     if root.needs_split_for(key) {
         // The tree grows at the root, which keeps all leaves at the same depth. The first child's
         // bound is never read, so any key will do.
-        let child = Child { low: key.clone(), node: Arc::clone(root) };
+        let child = Child::new(key.clone(), Arc::clone(root));
         *root = Arc::new(Node::Branch(Vec::from([child])));
     }
-    let mut last_of_level = true;
-    let mut node = Arc::make_mut(root);
-    loop {
-        match node {
-            Node::Leaf(entries) => {
-                let at = find(entries, key);
-                return (entries, at);
-            }
-            Node::Branch(children) => {
-                let mut at = child_of(children, key);
-                last_of_level &= at + 1 == children.len();
-                if children[at].node.needs_split_for(key) {
-                    let right = split(&mut children[at].node, key, last_of_level);
-                    make_room(children);
-                    at += 1;
-                    let goes_right = right.low <= *key;
-                    children.insert(at, right);
-                    if !goes_right {
-                        at -= 1;
-                        last_of_level = false;
-                    }
-                }
-                node = Arc::make_mut(&mut children[at].node);
-            }
+    descend(root, key, true)
+}
+
+fn descend<'a, K: Ord + Clone, V: Clone>(
+    node: &'a mut Arc<Node<K, V>>,
+    key: &K,
+    mut last_of_level: bool,
+) -> (&'a mut Vec<(K, V)>, Result<usize, usize>) {
+    let children = match Arc::make_mut(node) {
+        Node::Leaf(entries) => {
+            let at = find(entries, key);
+            return (entries, at);
+        }
+        Node::Branch(children) => children,
+    };
+    let mut at = child_of(children, key);
+    last_of_level &= at + 1 == children.len();
+    if children[at].node.needs_split_for(key) {
+        let right = split(&mut children[at].node, key, last_of_level);
+        children[at].count -= right.count;
+        make_room(children);
+        at += 1;
+        let goes_right = right.low <= *key;
+        children.insert(at, right);
+        if !goes_right {
+            at -= 1;
+            last_of_level = false;
         }
     }
+    let Child { node, count, .. } = &mut children[at];
+    let (entries, at) = descend(node, key, last_of_level);
+    *count += usize::from(at.is_err());
+    (entries, at)
 }
 
 impl<K, V> Node<K, V> {
@@ -496,17 +514,17 @@ fn split<K: Ord + Clone, V: Clone>(
         Node::Leaf(entries) => {
             let ascending = last_of_level && entries.last().is_some_and(|(last, _)| last < key);
             if ascending {
-                return Child { low: key.clone(), node: Arc::new(Node::Leaf(Vec::new())) };
+                return Child::new(key.clone(), Node::Leaf(Vec::new()));
             }
             let right = entries.split_off(FANOUT / 2);
             entries.shrink_to_fit();
-            Child { low: right[0].0.clone(), node: Arc::new(Node::Leaf(right)) }
+            Child::leaf(right)
         }
         Node::Branch(children) => {
             let ascending = last_of_level && child_of(children, key) + 1 == children.len();
             let right = children.split_off(if ascending { FANOUT - 1 } else { FANOUT / 2 });
             children.shrink_to_fit();
-            Child { low: right[0].low.clone(), node: Arc::new(Node::Branch(right)) }
+            Child::new(right[0].low.clone(), Node::Branch(right))
         }
     }
 }
@@ -532,6 +550,7 @@ fn remove_from<K: Ord + Clone + Borrow<Q>, V: Clone, Q: Ord + ?Sized>(
         Node::Branch(children) => {
             let at = child_of(children, key);
             let value = remove_from(&mut children[at].node, key, found)?;
+            children[at].count -= 1;
             rebalance(children, at);
             Some(value)
         }
@@ -559,6 +578,7 @@ fn rebalance<K: Ord + Clone, V: Clone>(children: &mut Vec<Child<K, V>>, at: usiz
 /// Merges child `left` with its right neighbour.
 fn merge<K: Ord + Clone, V: Clone>(children: &mut Vec<Child<K, V>>, left: usize) {
     let right = children.remove(left + 1);
+    children[left].count += right.count;
     match (Arc::make_mut(&mut children[left].node), Arc::unwrap_or_clone(right.node)) {
         (Node::Leaf(entries), Node::Leaf(more)) => {
             entries.reserve_exact(more.len());

@@ -77,16 +77,10 @@ impl<'a, K, V> Iterator for Range<'a, K, V> {
         }
     }
 
-    /// Adds up the lengths of the leaves, without visiting their entries.
+    /// Takes logarithmic time.
     fn count(self) -> usize {
-        fn below<K, V>(children: &[Child<K, V>]) -> usize {
-            let count = |child: &Child<K, V>| match &*child.node {
-                Node::Leaf(entries) => entries.len(),
-                Node::Branch(children) => below(children),
-            };
-            children.iter().map(count).sum()
-        }
-        self.front.len() + self.rest.into_iter().map(below).sum::<usize>() + self.back.len()
+        let between: usize = self.rest.into_iter().flatten().map(|child| child.count).sum();
+        self.front.len() + between + self.back.len()
     }
 }
 

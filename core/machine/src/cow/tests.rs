@@ -59,7 +59,9 @@ fn check<K: Ord + fmt::Debug, V>(
             for (at, child) in children.iter().enumerate() {
                 let low = if at == 0 { low } else { Some(&child.low) };
                 let high = children.get(at + 1).map_or(high, |next| Some(&next.low));
+                let before = *len;
                 check(&child.node, low, high, depth + 1, leaves, len);
+                assert_eq!(child.count, *len - before);
             }
         }
     }
