@@ -178,7 +178,7 @@ pub struct Log {
     /// The position up to which this node had an earlier membership, whose acknowledged entries it
     /// has discarded.
     forgotten: Position,
-    /// Whether followers are notified of commits at once, rather than with the next append.
+    /// Whether followers are notified of commits even if no append follows.
     announces_commits: bool,
     started: bool,
 }
@@ -665,9 +665,7 @@ impl Machine for Log {
             // Link changes are ignored, because every reply has its own timeout.
             Input::Link { .. } => {}
         }
-        if self.announces_commits {
-            self.announce_commit(step);
-        }
+        self.announce_commit(step);
         self.emit_committed(step);
     }
 
@@ -677,7 +675,8 @@ impl Machine for Log {
             ElectionRole::Asking(asking) => Some(asking.until),
             ElectionRole::Preparing(preparing) => Some(preparing.until),
             ElectionRole::Leading(leading) => {
-                earliest(Some(leading.heartbeat_at), Some(leading.lease_until.after_us(1)))
+                let renewal = leading.heartbeat_at.min(leading.lease_until.after_us(1));
+                earliest(Some(renewal), leading.announce_at)
             }
         };
         earliest(of_role, self.step_down_deadline())

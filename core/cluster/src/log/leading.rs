@@ -24,6 +24,14 @@ const MAX_IN_FLIGHT: u32 = 2;
 /// returned.
 const MAX_AWAITED_LAG: u64 = 1_024;
 
+/// Time for which a commit waits for an append to carry it to the followers, in microseconds. A
+/// message of its own, and the reply, would double the traffic of a sequential writer.
+const ANNOUNCE_DELAY_US: u64 = 2_000;
+
+/// Time after a forwarded request for which that follower is notified of commits without the delay,
+/// in microseconds. Its clients wait until it has applied them.
+const PROMPT_US: u64 = 1_000_000;
+
 /// Maximum number of members for which quorum values are computed without allocating.
 const INLINE_MEMBERS: usize = 10;
 
@@ -51,6 +59,8 @@ pub(super) struct LeaderState {
     /// Since when the leader has been waiting for an fsync of its own entries.
     pub(super) unsynced: Option<Time>,
     pub(super) heartbeat_at: Time,
+    /// When idle followers are sent the commit index, if some lack it.
+    pub(super) announce_at: Option<Time>,
     /// When the leader's lease expires unless a quorum renews it.
     pub(super) lease_until: Time,
     /// Whether [`Event::LeaderState`] has been emitted to the parent.
@@ -95,6 +105,8 @@ pub(super) struct Follower {
     chunk_sent_at: Option<Time>,
     /// The highest commit index sent to the follower, excluding heartbeats.
     commit_sent: u64,
+    /// Until when the follower is notified of commits at once.
+    prompt_until: Time,
 }
 
 impl LeaderState {
@@ -117,6 +129,7 @@ impl LeaderState {
             durable: 0,
             unsynced: None,
             heartbeat_at: Time::ZERO,
+            announce_at: None,
             lease_until,
             announced: false,
             reads: VecDeque::new(),
@@ -244,6 +257,7 @@ impl Log {
                 sent: Time::ZERO,
                 chunk_sent_at: None,
                 commit_sent: 0,
+                prompt_until: Time::ZERO,
             };
             let votes = members.voters.contains(&id);
             let blank = members.witnesses.contains(&id);
@@ -298,14 +312,32 @@ impl Log {
         }
     }
 
+    /// Notes that `node` has forwarded a request of its clients.
+    pub(crate) fn note_forwarder(&mut self, node: NodeId, now: Time) {
+        let ElectionRole::Leading(leading) = &mut self.role else { return };
+        if let Some(follower) = leading.followers.iter_mut().find(|it| it.id == node) {
+            follower.prompt_until = now.after_us(PROMPT_US);
+        }
+    }
+
     /// Sends the commit index to the followers that no append is about to bring it to.
     pub(super) fn announce_commit(&mut self, step: &mut LogStep<'_>) {
         let ElectionRole::Leading(leading) = &mut self.role else { return };
+        let now = step.cx.now;
+        let due = leading.announce_at.take().unwrap_or(now.after_us(ANNOUNCE_DELAY_US));
+        if !self.announces_commits {
+            return;
+        }
         for follower in
             leading.followers.iter_mut().filter(|it| it.in_flight == 0 && !it.is_witness)
         {
             let (to, after, commit) = (follower.id, follower.matched, self.commit);
-            if commit.min(after) > follower.commit_sent {
+            if commit.min(after) <= follower.commit_sent {
+                continue;
+            }
+            if now < due && now >= follower.prompt_until {
+                leading.announce_at = Some(due);
+            } else {
                 follower.commit_sent = commit.min(after);
                 send_append(step, leading.ballot, &self.entries, to, after, Page::EMPTY, commit);
             }

@@ -11,7 +11,7 @@ use super::super::*;
 use super::put;
 use crate::registry::{self, Query, Reply};
 
-const LATENCY_US: u64 = 2_000;
+pub(super) const LATENCY_US: u64 = 2_000;
 
 pub(super) fn id(n: usize) -> NodeId {
     NodeId([n as u8 + 1; 32])

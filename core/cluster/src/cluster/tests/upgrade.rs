@@ -1,5 +1,6 @@
 //! Raising the feature level, and nodes that do not support it.
 
+use super::net::LATENCY_US;
 use super::*;
 use crate::registry::Level;
 
@@ -64,4 +65,23 @@ fn a_leader_that_commits_an_entry_it_cannot_decode_stops_leading() {
     assert_eq!(cluster.halted(), Some(Halt::Entry(last.index + 1)));
     assert_eq!((cluster.registry().revision(), cluster.leads(net.now)), (last.index, None));
     assert_eq!(cluster.status().health, Health::Leaderless);
+}
+
+#[test]
+fn level_3_followers_apply_commits_before_the_next_heartbeat() {
+    let mut net = Net::cluster(3);
+    (0..3).for_each(|node| advertise(&mut net, node, 3));
+    assert!(net.ask(0, 5_000, Request::Upgrade { level: 3 }).is_ok());
+    net.run_ms(2_000);
+    let (leader, follower) = (net.leader(), net.follower());
+    let revision = |net: &Net, node: usize| net.hosts[node].cluster.registry().revision();
+    for _ in 0..20 {
+        assert!(net.put(leader, "k").is_ok());
+        net.run_ms(2 + 2 * LATENCY_US.div_ceil(1_000));
+        assert_eq!(revision(&net, follower), revision(&net, leader));
+    }
+    for _ in 0..20 {
+        assert!(net.put(follower, "k").is_ok());
+        assert_eq!(revision(&net, follower), revision(&net, leader), "its clients must not wait");
+    }
 }
