@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use quorate_apps::agent::Office;
 use quorate_apps::zone::Zone;
 use quorate_cluster::client::{Campaign, Candidate, Port, Stage};
+use quorate_cluster::cluster::Loss;
 use quorate_cluster::hooks::PARTING_PERCENT;
 use quorate_machine::Time;
 
@@ -208,13 +209,15 @@ impl Election {
         let zone_lease = conditions.zone_lease;
         bug!(watchdog_ignores_the_zone_lease => let zone_lease = None);
         let guard = self.candidate.as_mut()?.guard()?;
-        let (until, is_lost) = (guard.valid_until(), guard.check(io.now()).is_err());
+        let loss = guard.check(io.now()).err();
+        // After a revocation the next holder may be running already, so there is no time to stop gracefully.
+        let until = if loss == Some(Loss::Taken) { io.now() } else { guard.valid_until() };
         let before = |time: Time, ms: u64| Time(time.0.saturating_sub(ms * 1_000));
         let parting_ms = self.campaign.ttl_ms * u64::from(PARTING_PERCENT) / 100;
         let deadline = zone_lease.map_or(until, |zone| zone.min(until));
         self.deadline = Some(deadline);
         let is_zone_ending = zone_lease.is_some_and(|zone| io.reached(before(zone, ZONE_GRACE_MS)));
-        if !is_lost && !is_zone_ending && !io.reached(before(until, parting_ms)) {
+        if loss.is_none() && !is_zone_ending && !io.reached(before(until, parting_ms)) {
             return None;
         }
         if is_zone_ending {

@@ -454,3 +454,22 @@ async fn a_drain_that_is_cancelled_fails() {
     assert_eq!(output.status.code(), Some(4), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("was cancelled"), "{output:?}");
 }
+
+#[tokio::test]
+async fn a_singleton_whose_lease_is_revoked_is_killed_at_once() {
+    if external_registry().is_some() {
+        return;
+    }
+    let (nodes, shop) = (three(), Shop::new());
+    // A graceful stop would outlast the test. The instances overlap briefly, so `WORK` would object.
+    let script =
+        r#"trap '' TERM; echo "$QUORATE_NODE" "$QUORATE_TOKEN" $$ >> "$NOTES"; sleep 1000"#;
+    let file = shop.file(script, "ttl = \"10m\"\nstop_within = \"5m\"");
+    nodes[0].run(&["app", "apply", &file]).ok();
+    let (_, token) = nodes[0].until_ready_beside(&shop, &[]).await;
+    let first = shop.runs()[0].2;
+    let lease = nodes[0].json(&["wait-leader", ".quorate/app/shop"])["lease"].to_string();
+    nodes[0].run(&["reg", "lease", "revoke", &lease]).ok();
+    let is_replaced = |_: &Json| !is_running(first) && shop.runs().iter().any(|run| run.1 > token);
+    nodes[0].until_shop("the first instance is replaced", is_replaced).await;
+}
