@@ -289,7 +289,8 @@ def state(system: str, size: int, seconds: float, options: argparse.Namespace) -
             # A snapshot counts from its start, so the last one needs time to finish.
             nonlocal seconds
             seen.update(snapshots())
-            if system == "quorate" and len(seen - old) < options.snapshots:
+            has_old_base = options.new_base and any(it.exists() for it in old)
+            if system == "quorate" and (has_old_base or len(seen - old) < options.snapshots):
                 seconds = elapsed + options.seconds
             return elapsed >= seconds
 
@@ -370,6 +371,7 @@ def main() -> None:
     parser.add_argument("--kills", type=int, default=5)
     parser.add_argument("--state-mb", type=int, default=0, help="fill this much state, in items of 2 KB")
     parser.add_argument("--snapshots", type=int, default=3, help="write until Quorate has started this many snapshots")
+    parser.add_argument("--new-base", action="store_true", help="also write until Quorate has replaced its base file")
     parser.add_argument("--watches", type=int, default=0, help="measure the latency of events with this many watches")
     parser.add_argument("--no-etcd", action="store_true", help="with --state-mb or --watches, measure only Quorate")
     options = parser.parse_args()

@@ -28,6 +28,17 @@ pub fn own_executable() -> &'static Path {
     if is_portable() { &PATH } else { Path::new(PROC_SELF_EXE) }
 }
 
+/// Makes the calling thread yield the processor to the others, for the rest of its life. Does nothing
+/// in the portable variant, where that would affect the whole process.
+pub fn lower_thread_priority() {
+    /// The thread still gets about a tenth of a busy processor.
+    const NICENESS: i32 = 10;
+    if !is_portable() {
+        // A failure costs only latency.
+        let _ = rustix::process::nice(NICENESS);
+    }
+}
+
 #[cfg(target_os = "linux")]
 use nix::sys::prctl;
 

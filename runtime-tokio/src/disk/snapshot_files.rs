@@ -4,11 +4,14 @@
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::panic::resume_unwind;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::thread;
 
-use quorate_core::cluster::files::{FileName, SnapshotDisk};
+use quorate_core::cluster::Command;
+use quorate_core::cluster::files::{BlockSink, FileJob, FileName, SnapshotDisk, read_blocks};
 use tracing::warn;
 
 use super::files;
@@ -19,6 +22,9 @@ const SUFFIX: &str = ".snapshot";
 /// system, the journal's fsync may have to wait for either.
 const SYNC_BYTES: u64 = 4 << 20;
 const TRUNCATE_BYTES: u64 = 32 << 20;
+
+/// Maximum number of blocks that are read before they are needed. Most have 1 MiB.
+const READ_AHEAD_BLOCKS: usize = 16;
 
 /// The snapshot files of one node. Clones share the cancellation.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +46,19 @@ impl SnapshotFiles {
     /// Makes all further operations fail.
     pub(crate) fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
+    }
+
+    /// Runs a job, and blocks until it has ended.
+    pub(crate) fn run(mut self, job: FileJob) -> Command {
+        if cfg!(madsim) || !job.is_compaction() {
+            return job.run(&mut self);
+        }
+        // A priority cannot be raised again, so the job gets a thread of its own.
+        let compaction = thread::spawn(move || {
+            quorate_platform::process::lower_thread_priority();
+            job.run(&mut self)
+        });
+        compaction.join().unwrap_or_else(|panic| resume_unwind(panic))
     }
 
     /// Runs an operation on a file, and logs its failure.
@@ -92,6 +111,19 @@ impl SnapshotDisk for SnapshotFiles {
         self.with_path("read", name, |path| {
             let mut bytes = vec![0; length];
             File::open(path)?.read_exact_at(&mut bytes, offset).map(|()| bytes)
+        })
+    }
+
+    fn scan(&mut self, name: FileName, bytes: u64, load: BlockSink<'_>) -> Option<()> {
+        if cfg!(madsim) {
+            return read_blocks(self, name, bytes, load);
+        }
+        thread::scope(|scope| {
+            let (sender, blocks) = mpsc::sync_channel(READ_AHEAD_BLOCKS);
+            let reader =
+                scope.spawn(move || read_blocks(self, name, bytes, &mut |it| sender.send(it).ok()));
+            let loaded = blocks.into_iter().try_for_each(load);
+            reader.join().unwrap_or_else(|panic| resume_unwind(panic)).and(loaded)
         })
     }
 

@@ -365,8 +365,8 @@ impl NodeEdge {
         }
         match event {
             cluster::Event::FileJob(job) => {
-                let mut files = self.snapshot_files.clone();
-                return actions.work(move || Command::Cluster(job.run(&mut files)));
+                let files = self.snapshot_files.clone();
+                return actions.work(move || Command::Cluster(files.run(*job)));
             }
             cluster::Event::StandsAside => self.set_journal_outdated(true),
             cluster::Event::TakesPart => self.set_journal_outdated(false),

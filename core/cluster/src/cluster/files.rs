@@ -31,7 +31,7 @@ mod jobs;
 mod writing;
 
 use download::Download;
-pub use jobs::SnapshotDisk;
+pub use jobs::{BlockSink, SnapshotDisk, read_blocks};
 
 use super::message::files::{Done, Job, MAX_FILES, Manifest, SnapshotFile};
 pub use super::message::files::{FileJob, FileJobDone, FileMessage, FileName};

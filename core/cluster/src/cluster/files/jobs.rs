@@ -26,7 +26,14 @@ pub trait SnapshotDisk {
     fn read(&mut self, name: FileName, offset: u64, length: usize) -> Option<Vec<u8>>;
     /// Deletes a file, if it exists.
     fn remove(&mut self, name: FileName);
+    /// Runs [`read_blocks`]. A host may read ahead on another thread while `load` runs.
+    fn scan(&mut self, name: FileName, bytes: u64, load: BlockSink<'_>) -> Option<()> {
+        read_blocks(self, name, bytes, load)
+    }
 }
+
+/// Takes a block, and returns `None` to stop the reader.
+pub type BlockSink<'a> = &'a mut dyn FnMut(Vec<u8>) -> Option<()>;
 
 /// A record of an increment.
 #[derive(Serialize, Deserialize)]
@@ -66,6 +73,12 @@ impl FileJob {
             }
         };
         Command::FileJobDone(Box::new(FileJobDone(done)))
+    }
+
+    /// Returns whether the job is a compaction. Nothing waits for one, so it may have a low priority.
+    #[must_use]
+    pub fn is_compaction(&self) -> bool {
+        matches!(self.0, Job::WriteBase { .. } | Job::WriteIncrement { .. })
     }
 
     /// Returns whether the journal's records must be durable first.
@@ -108,27 +121,29 @@ pub(super) fn load(
     for file in files {
         if file.after.is_none() {
             let mut loader = RecordLoader::default();
-            read_blocks(disk, file, |block| loader.load(block))?;
+            disk.scan(file.name, file.bytes, &mut |block| loader.load(&block).ok())?;
             state = Some(loader.finish().ok()?);
         } else {
             let registry = state.as_mut()?;
-            read_blocks(disk, file, |block| replay(registry, block))?;
+            disk.scan(file.name, file.bytes, &mut |block| replay(registry, &block).ok())?;
         }
         state = state.filter(|registry| registry.revision() >= file.revision);
     }
     state
 }
 
-fn read_blocks(
-    disk: &mut dyn SnapshotDisk,
-    file: &SnapshotFile,
-    mut load: impl FnMut(&[u8]) -> Result<(), SnapshotError>,
+/// Passes the blocks in the first `bytes` of a file to `load`, in order.
+pub fn read_blocks<D: SnapshotDisk + ?Sized>(
+    disk: &mut D,
+    name: FileName,
+    bytes: u64,
+    load: BlockSink<'_>,
 ) -> Option<()> {
     let mut offset = 0;
-    while offset < file.bytes {
-        let length = blocks::length(&disk.read(file.name, offset, HEADER_BYTES)?).ok()?;
-        let fits = length as u64 <= file.bytes - offset;
-        load(&fits.then(|| disk.read(file.name, offset, length))??).ok()?;
+    while offset < bytes {
+        let length = blocks::length(&disk.read(name, offset, HEADER_BYTES)?).ok()?;
+        let fits = length as u64 <= bytes - offset;
+        load(fits.then(|| disk.read(name, offset, length))??)?;
         offset += length as u64;
     }
     Some(())

@@ -1,8 +1,11 @@
 //! Compacts the log into snapshot files.
 //!
-//! The entries since the last snapshot become an increment. Once loading all files would be half as
+//! The entries since the last snapshot become an increment. Once loading all files would be about half as
 //! much work again as loading a new base, a base is written instead. The journal record that lists
 //! the files repeats all later entries, so after a slow write further increments first shorten those.
+//!
+//! Compaction is due on all members at the same entry, and slows a member's journal. They therefore
+//! take turns, so that the others can form a quorum in the meantime.
 
 use alloc::vec::Vec;
 
@@ -24,6 +27,32 @@ const KEY_COST: u64 = 256;
 /// The number of files that a compaction may add.
 const SPARE_FILES: usize = 16;
 
+/// Length of a member's turn to start a compaction, and of the pause after it, on the log clock.
+const TURN_MS: u64 = 1_000;
+
+/// A base is written once the files cost this percentage of a new one. Up to `BASE_STEPS` members
+/// have limits that are `BASE_STEP_PERCENT` apart, because a base takes longer than a turn.
+const BASE_PERCENT: u64 = 150;
+const BASE_STEP_PERCENT: u64 = 4;
+const BASE_STEPS: u64 = 5;
+
+/// A member's position among the voters. Learners are in no quorum, and share the first.
+#[derive(Clone, Copy)]
+struct Rank {
+    position: u64,
+    voters: u64,
+}
+
+impl Rank {
+    fn has_turn(self, clock_ms: u64) -> bool {
+        self.voters < 2 || clock_ms / TURN_MS % (2 * self.voters) == 2 * self.position
+    }
+
+    fn base_percent(self) -> u64 {
+        BASE_PERCENT - BASE_STEP_PERCENT * (self.position % BASE_STEPS)
+    }
+}
+
 impl Compaction {
     pub(super) fn names(&self) -> impl Iterator<Item = FileName> {
         self.files.iter().filter(|_| self.status != FileStatus::Failed).map(|file| file.name)
@@ -41,7 +70,15 @@ impl Cluster {
         if applied.saturating_sub(base) < due.max(1) && self.bytes < COMPACT_BYTES {
             return;
         }
-        match self.manifest().filter(|manifest| self.is_worth_extending(manifest)) {
+        let voters = &self.log.members().voters;
+        let position = voters.iter().position(|voter| *voter == step.cx.me).unwrap_or(0) as u64;
+        let rank = Rank { position, voters: voters.len() as u64 };
+        // A small compaction delays nothing, and an overdue one must not let the log grow.
+        let can_wait = (KEEP_BYTES..2 * COMPACT_BYTES).contains(&self.bytes);
+        if can_wait && !rank.has_turn(self.registry.clock_ms()) {
+            return;
+        }
+        match self.manifest().filter(|manifest| self.is_worth_extending(manifest, rank)) {
             Some(manifest) => self.write_increment(step, manifest.files, self.compactable()),
             None => {
                 let Some(name) = self.new_file_name(step) else { return };
@@ -59,13 +96,15 @@ impl Cluster {
         Some(self.files.as_mut()?.new_name(&mut step.cx.random("written snapshot file")))
     }
 
-    fn is_worth_extending(&self, Manifest { files, inline, .. }: &Manifest) -> bool {
+    fn is_worth_extending(&self, Manifest { files, inline, .. }: &Manifest, rank: Rank) -> bool {
         let entries =
             |file: &SnapshotFile| file.after.map_or(0, |after| file.revision.saturating_sub(after));
         let cost: u64 = files.iter().map(|file| file.bytes + ENTRY_COST * entries(file)).sum();
         let (keys, bytes) = self.registry.size();
         let base_cost = bytes + KEY_COST * keys as u64 + self.registry.history_bytes();
-        inline.is_empty() && files.len() + SPARE_FILES <= MAX_FILES && 2 * cost < 3 * base_cost
+        inline.is_empty()
+            && files.len() + SPARE_FILES <= MAX_FILES
+            && 100 * cost < rank.base_percent() * base_cost
     }
 
     /// Returns the index after which entries are retained for lagging followers, and the size of
@@ -143,5 +182,25 @@ impl Cluster {
         let manifest =
             Manifest { level: self.registry.level().number(), files, inline: Bytes::new() };
         self.compact(step, last.revision, replaced_bytes, manifest.encode().into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_voter_gets_turns_that_are_apart_from_the_others() {
+        for voters in 2..=7 {
+            let times = |position| {
+                let all = (0..3 * 2 * voters * TURN_MS).step_by(100);
+                all.filter(move |at_ms| Rank { position, voters }.has_turn(*at_ms))
+            };
+            for first in 0..voters {
+                assert_eq!(times(first).count(), 30);
+                let mut later = (first + 1..voters).flat_map(times);
+                assert!(later.all(|b| times(first).all(|a| a.abs_diff(b) >= TURN_MS)));
+            }
+        }
     }
 }
