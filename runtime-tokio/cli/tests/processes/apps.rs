@@ -464,7 +464,7 @@ async fn a_singleton_whose_lease_is_revoked_is_killed_at_once() {
     // A graceful stop would outlast the test. The instances overlap briefly, so `WORK` would object.
     let script =
         r#"trap '' TERM; echo "$QUORATE_NODE" "$QUORATE_TOKEN" $$ >> "$NOTES"; sleep 1000"#;
-    let file = shop.file(script, "ttl = \"10m\"\nstop_within = \"5m\"");
+    let file = shop.file(script, "ttl = \"5m\"\nstop_within = \"2m\"");
     nodes[0].run(&["app", "apply", &file]).ok();
     let (_, token) = nodes[0].until_ready_beside(&shop, &[]).await;
     let first = shop.runs()[0].2;

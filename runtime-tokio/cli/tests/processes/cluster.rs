@@ -39,7 +39,7 @@ pub(crate) fn joined([ada, ben, cai]: [TestNode; 3]) -> [TestNode; 3] {
 
 impl TestNode {
     /// Runs a command with `--json` and returns its output.
-    fn json(&self, args: &[&str]) -> Json {
+    pub(crate) fn json(&self, args: &[&str]) -> Json {
         let stdout = self.run(&[args, &["--json"]].concat()).ok();
         serde_json::from_str(&stdout).expect("one document")
     }
