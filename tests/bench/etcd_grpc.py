@@ -85,6 +85,18 @@ def post(connection: http.client.HTTPConnection, path: str, **request: object) -
     return json.load(response)
 
 
+def put_cheaply(connection: socket.socket, request: dict[str, str]) -> None:
+    """Like `post`, but without the header parsing that takes processor time from the servers."""
+    body = json.dumps(request).encode()
+    head = b"POST /v3/kv/put HTTP/1.1\r\nhost: localhost\r\ncontent-length: %d\r\n\r\n" % len(body)
+    connection.sendall(head + body)
+    response = b""
+    while not response.rstrip().endswith(b"}}"):
+        received = connection.recv(4096)
+        response += received
+        assert received and response.startswith(b"HTTP/1.1 200"), response
+
+
 class Server:
     process: subprocess.Popen[bytes]
 
@@ -252,14 +264,14 @@ def steady_writes(
     latencies: list[float] = []
 
     def write() -> None:
-        with server.connect() as connection:
+        with socket.create_connection(("127.0.0.1", server.port), PATIENCE_S) as connection:
             while not stop:
                 request = item(random.randrange(keys))
                 time.sleep(max(0, began + next(turns) / WRITES_PER_S - time.monotonic()))
                 sent = time.monotonic()
                 if times is not None:
                     times[request["value"]] = sent
-                post(connection, "kv/put", **request)
+                put_cheaply(connection, request)
                 latencies.append((time.monotonic() - sent) * 1000)
 
     with ThreadPoolExecutor(WRITERS) as pool:
