@@ -157,7 +157,9 @@ impl Registry {
         if let Act::Beat { renewals } = &proposal.act {
             renewals.iter().for_each(|lease| self.renew(*lease));
         }
-        if !self.has_versions() || matches!(proposal.act, Act::Beat { .. }) {
+        let (history_bytes, is_beat) =
+            (self.versions.bytes, matches!(proposal.act, Act::Beat { .. }));
+        if !self.has_versions() || is_beat {
             self.expire(turn);
         }
         let done = Ok(Reply::Done { revision: index });
@@ -174,7 +176,7 @@ impl Registry {
         let changes = core::mem::take(&mut turn.changes);
         if self.has_versions() {
             self.append_history(index, changes);
-            self.trim_history();
+            self.trim_history(self.versions.bytes.saturating_sub(history_bytes), is_beat);
         } else {
             self.history.push(index, changes);
         }

@@ -3,7 +3,8 @@
 //! Each change records the key's previous value, which shares its bytes with the history. A key's
 //! value at revision `r` is the previous value of its first change after `r`, or else its current one.
 //!
-//! Compaction only raises a floor. Memory is freed by later entries, a bounded amount by each.
+//! Compaction only raises a floor. Later entries free the memory: each about twice what it adds, and
+//! a beat somewhat more. Many entries are applied in one step, so a fixed share for each would stall the node.
 
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -20,7 +21,11 @@ use super::{Change, Item, MAX_HISTORY_BYTES, Registry, ensure};
 const CHANGE_BYTES: u64 = 320;
 
 /// Number of changes after which an entry stops dropping revisions.
-const TRIM_CHANGES: usize = 1_024;
+const MAX_TRIM_CHANGES: usize = 1_024;
+
+/// Number of changes that a beat drops, which takes a few milliseconds. The leader proposes one beat
+/// at a time until none are left.
+const BEAT_TRIM_CHANGES: usize = 128;
 
 /// Time between a compaction and the dropping of its revisions, in milliseconds. Watches that are
 /// running need it to deliver the last changes before the compaction.
@@ -153,10 +158,14 @@ impl Registry {
     }
 
     /// Drops some of the revisions that are compacted, too old or beyond the size limit.
-    pub(super) fn trim_history(&mut self) {
+    /// `added` is the number of bytes by which the current entry has grown the history.
+    pub(super) fn trim_history(&mut self, added: u64, is_beat: bool) {
         self.advance_trim_schedule();
+        let goal_bytes = self.versions.bytes.saturating_sub(2 * added);
+        let goal_changes = if is_beat { BEAT_TRIM_CHANGES } else { 0 };
         let mut dropped = 0;
-        while dropped < TRIM_CHANGES
+        while dropped < MAX_TRIM_CHANGES
+            && (self.versions.bytes > goal_bytes || dropped < goal_changes)
             && self.must_trim()
             && let Some((revision, changes)) = self.history.pop_oldest()
         {

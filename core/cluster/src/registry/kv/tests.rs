@@ -160,6 +160,27 @@ fn a_stream_that_is_not_read_ends_with_an_error_and_skips_nothing() {
 }
 
 /// kine#414.
+/// Dropping a thousand changes with each write stalled all members for longer than an election timeout.
+#[test]
+fn a_burst_of_writes_drops_few_compacted_revisions_and_beats_drop_the_rest() {
+    let mut store = Replicas::new();
+    let last = (0..600).map(|_| store.write(vec![put("a", "1")])).max().unwrap();
+    store.execute(Command::Compact(last)).unwrap();
+    store.now_ms += 1_000;
+    let before = store.registry.history_bytes();
+    for _ in 0..16 {
+        store.write(vec![put("a", "1")]);
+    }
+    assert!((before * 9 / 10..before).contains(&store.registry.history_bytes()));
+    let mut beats = 0;
+    while store.registry.next_deadline_ms().is_some() {
+        store.act(Act::Beat { renewals: Vec::new() });
+        beats += 1;
+        assert!(beats <= 10);
+    }
+    assert!(beats > 1 && store.registry.history_bytes() < before / 10);
+}
+
 #[test]
 fn a_refused_compaction_does_not_stop_later_ones() {
     let mut store = Replicas::new();
