@@ -34,6 +34,7 @@ ITEM_BYTES = 2048
 WRITES_PER_S = 1000
 WRITERS = 16
 PAGE = 500
+REVISIONS_BACK = 10_000
 # Below the ephemeral range, so that a port stays free while its server restarts.
 PORTS = itertools.count(21_000 + os.getpid() % 100 * 100)
 
@@ -299,14 +300,17 @@ def state(system: str, size: int, seconds: float, options: argparse.Namespace) -
 
         def done(elapsed: float) -> bool:
             # A snapshot counts from its start, so the last one needs time to finish.
-            nonlocal seconds
+            nonlocal seconds, compactions
+            if elapsed >= (compactions + 1) * options.compact_every:
+                compactions += 1
+                server.call("kv/compaction", revision=int(server.read()["header"]["revision"]) - 2 * REVISIONS_BACK)
             seen.update(snapshots())
             has_old_base = options.new_base and any(it.exists() for it in old)
             if system == "quorate" and (has_old_base or len(seen - old) < options.snapshots):
                 seconds = elapsed + options.seconds
             return elapsed >= seconds
 
-        first_term = server.term()
+        first_term, compactions = server.term(), 0
         with ThreadPoolExecutor(4) as pool:
             list(pool.map(fill, range(0, keys, 128)))
         result = {"keys": keys, "fill, s": time.monotonic() - began}
@@ -316,6 +320,7 @@ def state(system: str, size: int, seconds: float, options: argparse.Namespace) -
             "steady writes, s": duration,
             "writes a second": len(latencies) / duration,
             "snapshots meanwhile": len(seen - old),
+            "compactions meanwhile": compactions,
             "p99 write, ms": p99(latencies),
             "slowest write, ms": latencies[-1],
             "leader changes in the fill": filled_term - first_term,
@@ -324,7 +329,7 @@ def state(system: str, size: int, seconds: float, options: argparse.Namespace) -
             "peak memory, MB": max(it.memory_mb("VmHWM") for it in servers),
         }
         page = {"key": b64(b"state/"), "range_end": b64(b"state0"), "limit": PAGE}
-        past = int(server.read()["header"]["revision"]) - min(10_000, len(latencies))
+        past = int(server.read()["header"]["revision"]) - min(REVISIONS_BACK, len(latencies))
         for name, revision in (("page of 500 with count, ms", 0), ("10,000 revisions back, ms", past)):
             assert int(server.call("kv/range", **page, revision=revision)["count"]) == keys
             times, received = server.load("Range", grpc(b"state/", b"state0", PAGE, revision), "-n", 20)
@@ -384,6 +389,7 @@ def main() -> None:
     parser.add_argument("--state-mb", type=int, default=0, help="fill this much state, in items of 2 KB")
     parser.add_argument("--snapshots", type=int, default=3, help="write until Quorate has started this many snapshots")
     parser.add_argument("--new-base", action="store_true", help="also write until Quorate has replaced its base file")
+    parser.add_argument("--compact-every", type=int, default=300, help="seconds between compactions of the history")
     parser.add_argument("--watches", type=int, default=0, help="measure the latency of events with this many watches")
     parser.add_argument("--no-etcd", action="store_true", help="with --state-mb or --watches, measure only Quorate")
     options = parser.parse_args()
