@@ -290,7 +290,7 @@ def steady_writes(
 def state(system: str, size: int, seconds: float, options: argparse.Namespace) -> dict[str, float]:
     keys = options.state_mb * 10**6 // ITEM_BYTES
     with cluster(system, size, options) as servers:
-        server, began = leader(servers), time.monotonic()
+        server, began, compactions = leader(servers), time.monotonic(), 0
 
         def fill(start: int) -> None:
             server.call("kv/txn", success=[{"request_put": item(it)} for it in range(start, min(start + 128, keys))])
@@ -310,7 +310,7 @@ def state(system: str, size: int, seconds: float, options: argparse.Namespace) -
                 seconds = elapsed + options.seconds
             return elapsed >= seconds
 
-        first_term, compactions = server.term(), 0
+        first_term = server.term()
         with ThreadPoolExecutor(4) as pool:
             list(pool.map(fill, range(0, keys, 128)))
         result = {"keys": keys, "fill, s": time.monotonic() - began}
