@@ -88,6 +88,11 @@ class Faults(Case):
             for number in range(rounds):
                 self.revision = eventually(lambda n=number: gateway.put(f"key/{n % 70}", os.urandom(1 << 20)))
 
+        def snapshot_files():
+            # A member waits for its turn to compact, and only writes advance the log clock.
+            gateway.put("tick", "")
+            return nodes[0].json("cluster", "status")["usage"]["snapshot_files"]
+
         def digest(node):
             node.gateway().call("kv/range", key=b64("barrier"))
             return node.gateway().call("maintenance/hashkv", revision=past)["hash"]
@@ -95,9 +100,11 @@ class Faults(Case):
         fill(40)
         past = self.revision
         fill(40)
-        eventually(lambda: nodes[0].json("cluster", "status")["usage"]["snapshot_files"])
+        eventually(snapshot_files)
         nodes[1].stop()
+        old = set(nodes[0].data.glob("journal/*.snapshot"))
         fill(75)
+        eventually(lambda: snapshot_files() and set(nodes[0].data.glob("journal/*.snapshot")) - old)
         nodes[1].start()
         nodes.append(self.servers.join(nodes[0], "--learner"))
         expected = digest(nodes[0])
