@@ -89,8 +89,8 @@ class Faults(Case):
                 self.revision = eventually(lambda n=number: gateway.put(f"key/{n % 70}", os.urandom(1 << 20)))
 
         def snapshot_files():
-            # A member waits for its turn to compact, and only writes advance the log clock.
-            gateway.put("tick", "")
+            # A member waits for its turn to compact, and then for further entries.
+            gateway.put("filler", os.urandom(1 << 20))
             return nodes[0].json("cluster", "status")["usage"]["snapshot_files"]
 
         def digest(node):
@@ -113,8 +113,9 @@ class Faults(Case):
         self.assertEqual([eventually(lambda node=node: digest(node)) for node in nodes], [expected] * 3)
 
         nodes[2].stop()
-        with next(nodes[2].data.glob("journal/*.snapshot")).open("r+b") as file:
-            file.write(b"damage")
+        for path in nodes[2].data.glob("journal/*.snapshot"):
+            with path.open("r+b") as file:
+                file.write(b"damage")
         nodes[2].start()
         self.assertIn("snapshot file", nodes[2].json("cluster", "status")["halted"])
 

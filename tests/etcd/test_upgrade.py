@@ -99,9 +99,37 @@ class Upgrade(Case):
         check()
         downgrade(nodes[1])
         # The old binary must also refuse once a snapshot has replaced the start of the journal.
-        for _ in range(80):
-            eventually(lambda: first.gateway().put("filler", os.urandom(1 << 20)))
-        eventually(lambda: nodes[2].json("cluster", "status")["usage"]["snapshot_files"])
+        limit = eventually(lambda: first.gateway().put("filler")) + 1000
+        # A member waits for its turn to compact, and then for further entries.
+        while not nodes[2].json("cluster", "status")["usage"]["snapshot_files"]:
+            self.assertLess(eventually(lambda: first.gateway().put("filler", os.urandom(1 << 20))), limit)
+        expected["large"] = (b64("x" * 600_000), eventually(lambda: first.gateway().put("large", "x" * 600_000)))
+
+        def check():
+            lists = [eventually(lambda it=node: it.gateway().items(revision=expected["large"][1])) for node in nodes]
+            self.assertTrue(lists[0] == lists[1] == lists[2], "the registries differ")
+            stored = {text(it["key"]): (it.get("value"), int(it["mod_revision"])) for it in lists[0]}
+            self.assertEqual([key for key in expected if stored.get(key) != expected[key]], [])
+
+        def downgrade(node):
+            node.stop(signal.SIGTERM)
+            node.binary, offset = release, node.log.stat().st_size
+            node.launch()
+            self.assertGreater(node.process.wait(PATIENCE_S), 0)
+            self.assertIn("written by another version", node.log.read_bytes()[offset:].decode())
+            node.binary = BINARY
+            node.start()
+            eventually(lambda: node.gateway().put("after"))
+            check()
+
+        check()
+        downgrade(nodes[1])
+        # The old binary must also refuse once a snapshot has replaced the start of the journal.
+        limit = eventually(lambda: first.gateway().put("filler")) + 1000
+        # A member waits for its turn to compact, and only writes advance the log clock.
+        eventually(
+            lambda: first.gateway().put("tick") and nodes[2].json("cluster", "status")["usage"]["snapshot_files"]
+        )
         expected["large"] = (b64("x"), eventually(lambda: first.gateway().put("large", "x")))
         downgrade(nodes[2])
         print(f"\n{release}: {len(expected)} acknowledged writes")
