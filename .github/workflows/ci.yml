@@ -55,8 +55,8 @@ jobs:
         run: |
           as_root() { sudo env "PATH=$PATH" "CARGO_HOME=$HOME/.cargo" "RUSTUP_HOME=$HOME/.rustup" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" "$@"; }
           sudo git config --system --add safe.directory '*'
-          as_root tests/packaging/emulated.sh target/aarch64-unknown-linux-gnu/release/quorate
-          as_root tests/packaging/run.sh target/x86_64-unknown-linux-gnu/release/quorate
+          as_root tests/e2e/packaging/emulated.sh target/aarch64-unknown-linux-gnu/release/quorate
+          as_root tests/e2e/packaging/run.sh target/x86_64-unknown-linux-gnu/release/quorate
       - uses: actions/upload-artifact@v4
         with:
           name: binaries

@@ -381,7 +381,7 @@ def watch_latency(system: str, size: int, options: argparse.Namespace) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary")
-    parser.add_argument("--etcd", help="etcd's binary (default: from tests/etcd/install.sh)")
+    parser.add_argument("--etcd", help="etcd's binary (default: from tests/interop/etcd/install.sh)")
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3], help="cluster sizes")
     parser.add_argument("--clients", type=int, nargs="+", default=[1, 16, 256])
     parser.add_argument("--seconds", type=int, default=5, help="duration of each load, and after the last snapshot")
@@ -395,7 +395,7 @@ def main() -> None:
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     options.etcd = options.etcd or shutil.which(
-        "etcd", path=run(Path(__file__).resolve().parents[1] / "etcd/install.sh").strip()
+        "etcd", path=run(Path(__file__).resolve().parents[1] / "interop/etcd/install.sh").strip()
     )
     print(run(options.binary, "--version").strip(), "and", run(options.etcd, "--version").splitlines()[0])
     print(f"{os.cpu_count()} cores, load average {os.getloadavg()[0]:.1f}")

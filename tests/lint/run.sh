@@ -15,7 +15,7 @@ mapfile -t sources < <(git ls-files '*.py')
 "$tools/bin/ruff" check --line-length 120 "${sources[@]}"
 "$tools/bin/ruff" format --check --line-length 120 "${sources[@]}"
 # These tests have no type annotations.
-mapfile -t typed < <(git ls-files '*.py' ':!tests/mount' ':!tests/etcd')
+mapfile -t typed < <(git ls-files '*.py' ':!tests/e2e/mount' ':!tests/interop/etcd')
 "$tools/bin/mypy" --strict "${typed[@]}"
 python3 tests/lint/circles.py
 if git grep -nE '\bbug!\([a-z_0-9]+\)' -- core runtime-tokio ':!core/machine'; then
@@ -26,5 +26,5 @@ fi
 [ -x "$tools/node_modules/.bin/tsc" ] || npm install --silent --prefix "$tools" typescript@5.9
 "$tools/node_modules/.bin/tsc" --noEmit --allowJs --checkJs --strict --target es2022 --module nodenext \
     --lib es2022,dom,dom.iterable,dom.asynciterable --moduleDetection force \
-    runtime-tokio/http/src/page/page.js
+    runtime-tokio/api/http/src/page/page.js
 "$tools/node_modules/.bin/tsc" --project runtime-tokio/clients/javascript --outDir "$tools/cache/types"

@@ -1,7 +1,7 @@
 //! Sync between two in-memory nodes: bytes, round trips and CPU time.
 //!
 //! `cargo bench -p quorate-bench --bench sync`. For a comparison with iroh-docs, see
-//! `tests/compare/`.
+//! `tests/bench/compare/`.
 
 use std::time::Duration;
 

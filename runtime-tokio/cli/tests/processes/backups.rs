@@ -1,4 +1,4 @@
-//! `quorate backup` on real nodes. The drill in `tests/backup` adds applications, load and S3.
+//! `quorate backup` on real nodes. The drill in `tests/e2e/backup` adds applications, load and S3.
 
 use std::fs;
 use std::path::Path;

@@ -24,7 +24,7 @@ thread_local! {
 }
 
 /// Returns the registry of this test's next nodes, if `QUORATE_TEST_ETCD` names an etcd server for
-/// them: see `tests/etcd/test_backend.py`.
+/// them: see `tests/interop/etcd/test_backend.py`.
 pub(crate) fn external_registry() -> Option<String> {
     let (server, test) = (std::env::var("QUORATE_TEST_ETCD").ok()?, std::thread::current());
     Some(format!("etcd://{server}/{}/{}", test.name()?, REGISTRIES.get()))

@@ -1,0 +1,133 @@
+"""Clusters whose machines each boot a real systemd, which starts the node.
+
+A machine's root is this system's, with changes in memory. Only its volumes survive a kill. All of its processes,
+including systemd and containers, are in its network namespace, so the faults of a `Lan` reach them.
+"""
+
+import shutil
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from cluster import Cluster
+from machines import ip_of, run
+
+sys.path.append(str(Path(__file__).resolve().parents[3] / "interop/deployment"))
+from installed import BOOT, ROOT
+
+DATA = Path("/var/lib/quorate")
+UNITS = "etc/systemd/system"
+# These would change the shared kernel, or start maintenance jobs.
+MASKED = ("systemd-sysctl.service", "systemd-binfmt.service", "systemd-modules-load.service", "timers.target")
+POWER_ON = """set -e
+echo 0 >"$2/cgroup.procs"
+mount -t tmpfs none "$1/memory"
+mkdir "$1/memory/work" "$1/memory/root"
+cp -a "$1/files" "$1/memory/upper"
+exec unshare --pid --fork --kill-child --uts --ipc --cgroup sh -c "$3" sh "$1/memory"
+"""
+# The unit that `BOOT` starts.
+FIRST_UNIT = """[Unit]
+Wants=quorate.service
+[Service]
+ExecStart=journalctl --follow --lines=all --output=short-precise
+StandardOutput=append:/test/journal
+"""
+# From "Virtual IP" in docs/guides/applications.md.
+VIRTUAL_IP = """[Service]
+PrivateUsers=no
+AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW
+CapabilityBoundingSet=CAP_NET_ADMIN CAP_NET_RAW
+RestrictAddressFamilies=AF_PACKET
+"""
+NODE_AS_ROOT = f"""[Unit]
+Wants=podman.socket
+[Service]
+Type=notify
+ExecStart=/usr/bin/quorate up
+Environment=QUORATE_DATA={DATA} QUORATE_CONFIG=/etc/quorate/quorate.toml
+KillMode=mixed
+"""
+
+
+class Booted(Cluster):
+    """Subclasses provide `quorate.service`."""
+
+    def files(self, machine: int) -> dict[str, str]:
+        """Returns the files to add to a machine's root."""
+        return {
+            "etc/quorate/quorate.toml": f'apps = true\nlisten = "{ip_of(machine)}:4470"\n',
+            "test/quorate-test.service": FIRST_UNIT,
+        }
+
+    def volumes(self, machine: int) -> dict[str, Path]:
+        """Returns a machine's mount points and their sources."""
+        self.data(machine).mkdir(mode=0o700, exist_ok=True)
+        journal = self.lan.log(machine, "journal")
+        journal.touch()
+        return {"var/lib/quorate": self.data(machine), "usr/bin/quorate": self._binary, "test/journal": journal}
+
+    def command(self, machine: int) -> list[str | Path]:
+        folder = self.lan.home / f"machine{machine}"
+        shutil.rmtree(folder, ignore_errors=True)
+        (folder / "memory").mkdir(parents=True)
+        volumes = self.volumes(machine).items()
+        files = self.files(machine) | {place: "" for place, source in volumes if source.is_file()}
+        files["test/fstab"] = "".join(f"{source} /{place} none bind,X-mount.mkdir\n" for place, source in volumes)
+        # An empty unit file masks the unit.
+        for name, text in (files | {f"{UNITS}/{unit}": "" for unit in MASKED}).items():
+            (folder / "files" / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / "files" / name).write_text(text)
+        return ["unshare", "--mount", "sh", "-c", POWER_ON, "sh", folder, self.lan.new_cgroup(), BOOT]
+
+    def execute(self, machine: int, *words: str | Path) -> str:
+        """Runs a command on a machine, as root."""
+        parent = self._nodes[machine].pid
+        systemd = Path(f"/proc/{parent}/task/{parent}/children").read_text().strip()
+        return run("nsenter", "--all", "--target", systemd, *words)
+
+    def stop_nodes(self) -> None:
+        for machine in self.lan.machines:
+            self.execute(machine, "systemctl", "stop", "quorate")
+
+
+class Packaged(Booted):
+    """Nodes run under the packaged unit, as its user."""
+
+    def files(self, machine: int) -> dict[str, str]:
+        return super().files(machine) | {
+            f"{UNITS}/quorate.service": (ROOT / "runtime-tokio/packaging/quorate.service").read_text(),
+            f"{UNITS}/quorate.service.d/override.conf": VIRTUAL_IP,
+            "etc/sysusers.d/quorate.conf": f"u quorate - - {DATA}\n",
+        }
+
+    def apply(self, program: Sequence[str | Path], lines: Sequence[str]) -> None:
+        # Root has prepared the program's first files.
+        self.execute(1, "chown", "-R", "quorate:", DATA / "apps")
+        super().apply(program, lines)
+
+
+class Podman(Booted):
+    """Nodes run as root, and the program in a container. Its image is made of the directory `image` in the home."""
+
+    def files(self, machine: int) -> dict[str, str]:
+        return super().files(machine) | {
+            f"{UNITS}/quorate.service": NODE_AS_ROOT,
+            # The host may have no cgroup v2 controllers to delegate.
+            "etc/containers/containers.conf": '[engine]\ncgroup_manager = "cgroupfs"\n'
+            '[containers]\ncgroups = "disabled"\n',
+        }
+
+    def volumes(self, machine: int) -> dict[str, Path]:
+        storage, image = self.lan.home / f"containers{machine}", self.lan.home / "image"
+        storage.mkdir(exist_ok=True)
+        image.mkdir(exist_ok=True)
+        return super().volumes(machine) | {"var/lib/containers": storage, "test/image": image}
+
+    def workload(self, words: str) -> str:
+        return f'image = "shop:1"\nargs = {words}'
+
+    def apply(self, program: Sequence[str | Path], lines: Sequence[str]) -> None:
+        for machine in self.lan.machines:
+            self.execute(machine, "sh", "-c", "tar --create --directory /test/image . | podman import - shop:1")
+        super().apply(program, lines)

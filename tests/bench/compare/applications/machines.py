@@ -1,0 +1,277 @@
+"""Simulated machines on a switch, and their faults. Each machine is a network namespace, which requires root.
+
+Imported by `programs.py` and `targets.py`. The namespaces are anonymous and isolated, and exist while this process
+holds them or another process runs in them. All machines share one disk and one clock.
+"""
+
+import ctypes
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from datetime import datetime
+from pathlib import Path
+from typing import TypeVar
+
+# Avoid the system's temporary directory, which may be in memory, where fsync is free.
+FOLDER = Path(__file__).resolve().parents[4] / "target" / "compare-applications"
+# The virtual IP.
+ADDRESS = "10.77.0.100"
+SWITCH, CLIENT = 0, 254
+NOBODY = "02:00:00:00:00:00"
+CLONE_NEWNET = 0x40000000
+OWN_NETWORK = "/proc/thread-self/ns/net"
+ENDINGS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+LIBC = ctypes.CDLL(None, use_errno=True)
+
+Found = TypeVar("Found")
+
+
+class Failure(Exception):
+    """An error that aborts a run."""
+
+
+def until(what: str, look: Callable[[], Found | None], within: float = 60, every: float = 0.05) -> Found:
+    """Polls `look` and returns its first truthy result."""
+    end = time.monotonic() + within
+    while time.monotonic() < end:
+        if found := look():
+            return found
+        time.sleep(every)
+    raise Failure(f"not within {within:g} s: {what}")
+
+
+def run(*words: str | Path, env: Mapping[str, str] | None = None, within: float = 600) -> str:
+    """Runs a command to its end, in the network of this thread, and returns what it has printed."""
+    command = " ".join(map(str, words))
+    try:
+        done = subprocess.run(
+            words,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            env={**os.environ, **(env or {})},
+            timeout=within,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise Failure(f"`{command}`: {error}") from error
+    if done.returncode != 0:
+        raise Failure(f"`{command}` ended with {done.returncode}: {done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def say(text: str) -> None:
+    """Prints a progress message, separately from the results."""
+    print(text, file=sys.stderr, flush=True)
+
+
+def prepare() -> None:
+    """Requires root, and makes termination signals clean up like Ctrl-C."""
+    if os.geteuid() != 0:
+        sys.exit("only root may make network namespaces")
+    for ending in ENDINGS:
+        signal.signal(ending, lambda number, _: sys.exit(128 + number))
+    FOLDER.mkdir(parents=True, exist_ok=True)
+
+
+def ip_of(machine: int) -> str:
+    return f"10.77.0.{machine}"
+
+
+def _succeeded(result: int) -> None:
+    if result != 0:
+        raise Failure(f"no network namespace: {os.strerror(ctypes.get_errno())}")
+
+
+@contextmanager
+def _returning() -> Iterator[None]:
+    """Restores this thread's network namespace on exit."""
+    before = os.open(OWN_NETWORK, os.O_RDONLY)
+    try:
+        yield
+    finally:
+        _succeeded(LIBC.setns(before, CLONE_NEWNET))
+        os.close(before)
+
+
+class Lan:
+    """Machines 1, 2, … and `CLIENT`, each with a cable to `SWITCH`. `lan` makes one."""
+
+    def __init__(self, count: int, home: Path) -> None:
+        self.machines = range(1, count + 1)
+        self.home = home
+        self._networks: dict[int, int] = {}
+        self._children: list[subprocess.Popen[bytes]] = []
+        self._monitors: set[int] = set()
+        self._cgroups: list[str] = []
+
+    def build(self) -> None:
+        for machine in (SWITCH, CLIENT, *self.machines):
+            with _returning():
+                _succeeded(LIBC.unshare(CLONE_NEWNET))
+                self._networks[machine] = os.open(OWN_NETWORK, os.O_RDONLY)
+        self.ip(SWITCH, "link add br0 type bridge", "link set br0 up")
+        for machine in (CLIENT, *self.machines):
+            network = f"/proc/{os.getpid()}/fd/{self._networks[machine]}"
+            self.ip(SWITCH, f"link add v{machine} type veth peer name eth0 netns {network}")
+            self.ip(SWITCH, f"link set v{machine} master br0 up")
+            self.ip(machine, f"address add {ip_of(machine)}/24 dev eth0", "link set lo up", "link set eth0 up")
+        for machine in self.machines:
+            self._monitors.add(self.start(machine, "addresses", ["ip", "-ts", "monitor", "address"]).pid)
+
+    @contextmanager
+    def inside(self, machine: int) -> Iterator[None]:
+        """Enters a machine's network namespace for the sockets, threads and processes that this thread creates."""
+        with _returning():
+            _succeeded(LIBC.setns(self._networks[machine], CLONE_NEWNET))
+            yield
+
+    def ip(self, machine: int, *commands: str) -> None:
+        with self.inside(machine):
+            for command in commands:
+                run("ip", *command.split())
+
+    def log(self, machine: int, name: str) -> Path:
+        return self.home / f"{name}-{machine}.log"
+
+    def start(self, machine: int, name: str, words: Sequence[str | Path]) -> subprocess.Popen[bytes]:
+        """Starts a background process on a machine, with its output redirected to a log."""
+        with self.inside(machine), self.log(machine, name).open("ab") as log:
+            child = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+            self._children.append(child)
+        return child
+
+    def new_cgroup(self) -> str:
+        """Returns the path of an empty cgroup, which `close` removes."""
+        root = run("findmnt", "--types", "cgroup2", "--first-only", "--noheadings", "--output", "TARGET").strip()
+        self._cgroups.append(tempfile.mkdtemp(prefix="quorate-machine-", dir=root))
+        os.chmod(self._cgroups[-1], 0o755)
+        return self._cgroups[-1]
+
+    def processes(self, machine: int) -> set[int]:
+        """Returns the pids of all processes on a machine, except this process and the address monitor."""
+        network, found = os.fstat(self._networks[machine]), set()
+        for name in filter(str.isdigit, os.listdir("/proc")):
+            with suppress(OSError):
+                if os.path.samestat(os.stat(f"/proc/{name}/ns/net"), network):
+                    found.add(int(name))
+        return found - self._monitors - {os.getpid()}
+
+    def _signal(self, machine: int, number: signal.Signals) -> None:
+        told: set[int] = set()
+        # Repeat to catch processes that were started in the meantime.
+        for _ in range(100):
+            new = self.processes(machine) - told
+            if not new:
+                return
+            for process in new:
+                with suppress(ProcessLookupError):
+                    os.kill(process, number)
+            told |= new
+
+    def pause(self, machine: int) -> None:
+        self._signal(machine, signal.SIGSTOP)
+
+    def resume(self, machine: int) -> None:
+        self._signal(machine, signal.SIGCONT)
+
+    def kill(self, machine: int) -> None:
+        # Suspend all processes first, so that none observes another's death.
+        self.pause(machine)
+        self._signal(machine, signal.SIGKILL)
+        until(f"the processes of machine {machine} end", lambda: not self.processes(machine), every=0.005)
+
+    def pull_cable(self, machine: int) -> None:
+        """Disconnects a machine at the switch. Its link stays up, so it is not notified."""
+        self.ip(SWITCH, f"link set v{machine} nomaster")
+
+    def plug_cable(self, machine: int) -> None:
+        self.ip(SWITCH, f"link set v{machine} master br0")
+
+    def _pairs(self, machine: int) -> list[tuple[int, int]]:
+        others = [other for other in self.machines if other != machine]
+        return [(machine, other) for other in others] + [(other, machine) for other in others]
+
+    def split(self, machine: int) -> None:
+        """Partitions a machine from the other machines, but not from the client."""
+        for sender, receiver in self._pairs(machine):
+            self.ip(sender, f"neighbour replace {ip_of(receiver)} lladdr {NOBODY} nud permanent dev eth0")
+
+    def heal(self, machine: int) -> None:
+        for sender, receiver in self._pairs(machine):
+            self.ip(sender, f"neighbour del {ip_of(receiver)} dev eth0")
+
+    def bytes_over_cable(self, machine: int) -> int:
+        """Returns a machine's network traffic in both directions, including headers."""
+        with self.inside(machine):
+            lines = Path("/proc/thread-self/net/dev").read_text().splitlines()
+        counters = next(line for line in lines if "eth0:" in line).split(":")[1].split()
+        return int(counters[0]) + int(counters[8])
+
+    def _address_changes(self) -> list[tuple[float, int, bool]]:
+        """Returns each addition and removal of `ADDRESS` that the monitors logged, with time and machine."""
+        return sorted(
+            (datetime.fromisoformat(line[1 : line.index("]")]).timestamp(), machine, "Deleted" not in line)
+            for machine in self.machines
+            for line in self.log(machine, "addresses").read_text().splitlines()
+            if f" {ADDRESS}/" in line
+        )
+
+    def last_with_address(self) -> int:
+        got = [machine for _, machine, has in self._address_changes() if has]
+        if not got:
+            raise Failure("no machine has had the address")
+        return got[-1]
+
+    def seconds_with_two_holders(self) -> float:
+        """Returns the total seconds during which more than one machine had `ADDRESS`."""
+        # Fail if the monitors recorded no event, because the result would be meaningless.
+        self.last_with_address()
+        holders: set[int] = set()
+        total = before = 0.0
+        for at, machine, has in [*self._address_changes(), (time.time(), SWITCH, False)]:
+            if len(holders) > 1:
+                total += at - before
+            holders = holders | {machine} if has else holders - {machine}
+            before = at
+        return total
+
+    def close(self) -> None:
+        self._monitors.clear()
+        for machine in self._networks:
+            self.kill(machine)
+        for child in self._children:
+            child.wait(10)
+        for network in self._networks.values():
+            os.close(network)
+        events = [Path(cgroup, "cgroup.events") for cgroup in self._cgroups]
+        until("the cgroups are empty", lambda: all("populated 0" in file.read_text() for file in events))
+        for cgroup in self._cgroups:
+            run("find", cgroup, "-type", "d", "-delete")
+
+
+@contextmanager
+def lan(name: str, count: int = 3) -> Iterator[Lan]:
+    """A `Lan` in which this thread is the client. Afterwards only its logs are left, in `FOLDER/logs/NAME`."""
+    made = Lan(count, Path(tempfile.mkdtemp(prefix="", dir=FOLDER)))
+    try:
+        made.build()
+        with made.inside(CLIENT):
+            yield made
+    finally:
+        handlers = {ending: signal.signal(ending, signal.SIG_IGN) for ending in ENDINGS}
+        made.close()
+        logs = FOLDER / "logs" / name
+        shutil.rmtree(logs, ignore_errors=True)
+        logs.mkdir(parents=True)
+        for log in made.home.glob("*.log"):
+            log.rename(logs / log.name)
+        shutil.rmtree(made.home)
+        for ending, handler in handlers.items():
+            signal.signal(ending, handler)

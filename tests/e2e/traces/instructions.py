@@ -1,0 +1,61 @@
+#!/usr/bin/env python3
+"""Counts the instructions that one node executes for a registry write and read over HTTP, under callgrind.
+
+tests/e2e/traces/instructions.py BINARY [BINARY_WITHOUT_TRACING]
+"""
+
+import http.client
+import json
+import re
+import subprocess
+import sys
+import time
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from trace_nodes import ENVIRONMENT, collector
+
+PAIRS = 1500
+
+
+def request(connection: http.client.HTTPConnection, pairs: int) -> None:
+    for method, body in [("PUT", b"x" * 100), ("GET", None)] * pairs:
+        connection.request(method, "/v1/registry/keys/k", body)
+        response = connection.getresponse()
+        content = response.read()
+        assert response.status < 300, content
+
+
+def count(binary: str, variables: dict[str, str]) -> int:
+    with TemporaryDirectory() as directory:
+        quorate = [binary, "--data", f"{directory}/node", "--json"]
+        tool = ["valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", f"--callgrind-out-file={directory}/out"]
+        command = [*tool, *quorate, "up", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]
+        node = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, env=ENVIRONMENT | variables)
+        try:
+            assert node.stdout
+            connection = http.client.HTTPConnection(json.loads(node.stdout.readline())["http"])
+            subprocess.run([*quorate, "cluster", "init"], capture_output=True, check=True)
+            time.sleep(1)
+            request(connection, 50)
+            subprocess.run(["callgrind_control", "-i", "on", str(node.pid)], capture_output=True, check=True)
+            request(connection, PAIRS)
+            time.sleep(0.4)
+            subprocess.run(["callgrind_control", "-d", str(node.pid)], capture_output=True, check=True)
+            time.sleep(0.5)
+        finally:
+            node.kill()
+            node.wait()
+        return int(re.findall(r"totals: (\d+)", Path(directory, "out.1").read_text())[0]) // PAIRS
+
+
+with collector(lambda *_: None) as url:
+    sampled = {
+        "OTEL_EXPORTER_OTLP_ENDPOINT": url,
+        "OTEL_TRACES_SAMPLER": "parentbased_traceidratio",
+        "OTEL_TRACES_SAMPLER_ARG": "0.01",
+    }
+    print("off", count(sys.argv[1], {}), flush=True)
+    print("1 % sampled", count(sys.argv[1], sampled), flush=True)
+    for earlier in sys.argv[2:]:
+        print("before", count(earlier, {}))
