@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorate_core::machine::Time;
+use quorate_machine::Time;
 use tokio::time::{Instant, sleep};
 
 /// Maximum interval between clock checks while waiting. Timers do not advance while the machine is

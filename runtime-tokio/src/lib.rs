@@ -1,4 +1,4 @@
-//! A thin host that runs any [`Machine`](quorate_core::machine::Machine) on real sockets and a real
+//! A thin host that runs any [`Machine`](quorate_machine::Machine) on real sockets and a real
 //! disk. The crates below this one do not use tokio, sockets or files.
 //!
 //! - [`host`]: one task that owns a state machine, and holds back its effects until the records

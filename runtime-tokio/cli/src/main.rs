@@ -1,9 +1,5 @@
 //! The `quorate` binary: runs a node, and provides the commands that operate it.
 #![forbid(unsafe_code)]
-// `println!` and `eprintln!` panic if the output is closed. Use `cli::output` instead.
-#![warn(clippy::print_stderr, clippy::print_stdout)]
-
-mod cli;
 
 use std::process::ExitCode;
 
@@ -14,5 +10,5 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     // Application watchdogs run this same binary. Dispatch to them first, to keep their memory use
     // small.
-    quorate_app_host::guard::run_if_asked().unwrap_or_else(cli::main)
+    quorate_app_host::guard::run_if_asked().unwrap_or_else(quorate::main)
 }

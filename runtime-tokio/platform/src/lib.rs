@@ -19,6 +19,8 @@ pub mod limits;
 pub mod process;
 #[cfg(unix)]
 pub mod socket;
+#[doc(hidden)]
+pub mod sys;
 #[cfg(unix)]
 mod tool;
 

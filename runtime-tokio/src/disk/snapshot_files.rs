@@ -1,4 +1,4 @@
-//! The [files of the registry's snapshots](quorate_core::cluster::files). They are in the journal's
+//! The [files of the registry's snapshots](quorate_cluster::cluster::files). They are in the journal's
 //! directory, so whatever copies or quarantines the journal takes them along.
 
 use std::fs::{self, File, OpenOptions};
@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
-use quorate_core::cluster::Command;
-use quorate_core::cluster::files::{BlockSink, FileJob, FileName, SnapshotDisk, read_blocks};
+use quorate_cluster::cluster::Command;
+use quorate_cluster::cluster::files::{BlockSink, FileJob, FileName, SnapshotDisk, read_blocks};
 use tracing::warn;
 
 use super::files;

@@ -3,7 +3,7 @@
 //! I/O that a state machine cannot perform.
 
 use bytes::Bytes;
-use quorate_core::machine::{Machine, NodeId};
+use quorate_machine::{Machine, NodeId};
 
 use crate::disk::storage::Corrupted;
 use crate::host::observer::Observer;

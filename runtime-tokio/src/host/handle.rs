@@ -3,7 +3,7 @@
 use std::{fmt, io};
 
 use quorate_capsule::Capture;
-use quorate_core::machine::Machine;
+use quorate_machine::Machine;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 

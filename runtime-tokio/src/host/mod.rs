@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_core::machine::{Cx, Input, Machine, WallTime, earliest};
+use quorate_machine::{Cx, Input, Machine, WallTime, earliest};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::sleep;

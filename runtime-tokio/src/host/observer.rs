@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_core::machine::{Cx, Input, Machine, NodeId};
+use quorate_machine::{Cx, Input, Machine, NodeId};
 
 use crate::net::frame::Lane;
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use quorate_core::machine::{Effects, Input, Machine, NodeId};
+use quorate_machine::{Effects, Input, Machine, NodeId};
 use tracing::{debug, info, warn};
 
 use crate::clock::Clock;

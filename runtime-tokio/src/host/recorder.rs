@@ -6,7 +6,7 @@ use std::panic::resume_unwind;
 use std::path::PathBuf;
 
 use quorate_capsule::{Capture, Panicked, Recorder};
-use quorate_core::machine::{self, Cx, Effects, Input, Machine, Time};
+use quorate_machine::{self, Cx, Effects, Input, Machine, Time};
 use tracing::error;
 
 use crate::disk::files;

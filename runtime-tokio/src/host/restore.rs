@@ -1,7 +1,7 @@
 //! Restores a state machine by replaying its persisted records in order: first the record log, then
 //! the journal.
 
-use quorate_core::machine::Machine;
+use quorate_machine::Machine;
 use tracing::{debug, error, warn};
 
 use crate::disk::journal::Journal;

@@ -18,9 +18,9 @@ use std::path::{Path, PathBuf};
 
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
-use quorate_core::identity::Identity;
-use quorate_core::machine::{NodeId, WallTime};
-use quorate_core::ticket;
+use quorate_machine::{NodeId, WallTime};
+use quorate_mesh::ticket;
+use quorate_store::identity::Identity;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 

@@ -8,9 +8,9 @@ pub mod protection;
 
 use std::io;
 
-use quorate_core::keys::{KeyChain, MAX_ROTATIONS};
-use quorate_core::machine::NodeId;
-use quorate_core::ticket;
+use quorate_machine::NodeId;
+use quorate_mesh::ticket;
+use quorate_store::keys::{KeyChain, MAX_ROTATIONS};
 use zeroize::Zeroizing;
 
 use protection::Protection;
@@ -109,7 +109,7 @@ pub fn from_request(text: &str) -> Option<KeyChain> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::identity::Identity;
+    use quorate_store::identity::Identity;
 
     use super::*;
 

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use quorate_core::machine::NodeId;
-use quorate_core::ticket;
+use quorate_machine::NodeId;
+use quorate_mesh::ticket;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -37,7 +37,7 @@ pub enum Protection {
     Tpm,
     /// The user's keychain: the Secret Service on Linux, the login keychain on macOS.
     Keychain,
-    /// A [`Signer`](quorate_core::identity::Signer) of the program that embeds the node.
+    /// A [`Signer`](quorate_store::identity::Signer) of the program that embeds the node.
     External,
 }
 

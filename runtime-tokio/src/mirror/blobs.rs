@@ -1,4 +1,4 @@
-//! The blobs of one mirrored store: fetches those that its [inventory](quorate_core::mirror::inventory)
+//! The blobs of one mirrored store: fetches those that its [inventory](quorate_mirror::inventory)
 //! lists as far as the quota allows, moves them to the bucket if there is one, and serves them.
 //!
 //! ```text
@@ -15,13 +15,13 @@ use std::time::Duration;
 use std::{fs, io};
 
 use bytes::Bytes;
-use quorate_core::content::Command as Content;
-use quorate_core::content::shape::{Part, Shape};
-use quorate_core::hash::Hash;
-use quorate_core::mirror::Command;
-use quorate_core::mirror::inventory::{Inventory, Item, Update};
-use quorate_core::node::Command as NodeCommand;
-use quorate_core::node::blob_collector::Collector;
+use quorate_content::Command as Content;
+use quorate_content::shape::{Part, Shape};
+use quorate_mirror::Command;
+use quorate_mirror::inventory::{Inventory, Item, Update};
+use quorate_node::Command as NodeCommand;
+use quorate_node::blob_collector::Collector;
+use quorate_store::hash::Hash;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::task::{JoinSet, spawn_blocking};

@@ -22,8 +22,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::hash::Hash;
-use quorate_core::machine::NodeId;
+use quorate_machine::NodeId;
+use quorate_store::hash::Hash;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::warn;

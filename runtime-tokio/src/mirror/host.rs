@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use quorate_core::hash::Hash;
-use quorate_core::machine::NodeId;
-use quorate_core::mirror::{Event, Eviction, Message, Mirror, MirrorNotification, Record};
-use quorate_core::node::Contact;
-use quorate_core::store::Founding;
+use quorate_machine::NodeId;
+use quorate_mirror::{Event, Eviction, Message, Mirror, MirrorNotification, Record};
+use quorate_node::Contact;
+use quorate_store::hash::Hash;
+use quorate_store::store::Founding;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
@@ -251,7 +251,7 @@ fn log_notice(news: &MirrorNotification) {
             info!(mirror = %mirror.short(), "a mirror deleted its copy of this store");
         }
         MirrorNotification::Audited { mirror, verdict } => {
-            use quorate_core::mirror::audit::Verdict;
+            use quorate_mirror::audit::Verdict;
             let mirror = mirror.short();
             match verdict {
                 Verdict::Failed => {

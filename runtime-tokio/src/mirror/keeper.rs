@@ -29,12 +29,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_core::hash::Hash;
+use quorate_store::hash::Hash;
 
-use quorate_core::machine::NodeId;
-use quorate_core::mirror::{Command, Event};
-use quorate_core::node::{Contact, Node as Machine};
-use quorate_core::store::Founding;
+use quorate_machine::NodeId;
+use quorate_mirror::{Command, Event};
+use quorate_node::{Contact, Node as Machine};
+use quorate_store::store::Founding;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval};

@@ -1,6 +1,6 @@
 //! Mirroring on a node: holding stores for other owners, and having its own store held by mirrors.
 //!
-//! The state machine in [`quorate_core::mirror`] is the control plane (the "reception"). It decides
+//! The state machine in [`quorate_mirror`] is the control plane (the "reception"). It decides
 //! which owners may have a store mirrored, for how long, and which stores to evict. The modules
 //! around it are:
 //!
@@ -34,13 +34,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use quorate_core::hash::Hash;
-use quorate_core::identity::verify;
-use quorate_core::machine::{NodeId, WallTime};
-use quorate_core::mirror::books::Terms;
-use quorate_core::mirror::statement::{Signed, Statement, Token};
-use quorate_core::mirror::tokens::Tokens;
-use quorate_core::mirror::{AUDIT_EVERY_MS, Command, Config, Event, Mirror as Machine};
+use quorate_machine::{NodeId, WallTime};
+use quorate_mirror::books::Terms;
+use quorate_mirror::statement::{Signed, Statement, Token};
+use quorate_mirror::tokens::Tokens;
+use quorate_mirror::{AUDIT_EVERY_MS, Command, Config, Event, Mirror as Machine};
+use quorate_store::hash::Hash;
+use quorate_store::identity::verify;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_core::hash::Hash;
-use quorate_core::machine::NodeId;
-use quorate_core::membership::State;
-use quorate_core::mirror::audit::EntryPosition;
-use quorate_core::mirror::{Command, Event, Selection};
-use quorate_core::node::{Contact, Node as Machine};
-use quorate_core::store::{Founding, WriteError};
-use quorate_core::ticket::MAX_TICKET_CONTACTS;
+use quorate_machine::NodeId;
+use quorate_mesh::ticket::MAX_TICKET_CONTACTS;
+use quorate_mirror::audit::EntryPosition;
+use quorate_mirror::{Command, Event, Selection};
+use quorate_node::{Contact, Node as Machine};
+use quorate_store::hash::Hash;
+use quorate_store::membership::State;
+use quorate_store::store::{Founding, WriteError};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -208,7 +208,7 @@ impl Owner {
         admitted: &BTreeSet<NodeId>,
     ) -> Result<(), Stopped> {
         let (open, admitted) = (self.open_stores(), admitted.clone());
-        let choose = move |machine: &quorate_core::mirror::Mirror, _: &mut MirrorEdge| {
+        let choose = move |machine: &quorate_mirror::Mirror, _: &mut MirrorEdge| {
             let used = machine.sides().map(|side| &side.using);
             let used = used.filter(|it| admitted.contains(&it.mirror) && !it.leaving);
             used.map(|it| (it.mirror, (it.address.clone(), machine.selection(&it.mirror))))

@@ -5,8 +5,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_core::mirror::Command;
-use quorate_core::mirror::tokens::{MAX_TOKENS, Tokens};
+use quorate_mirror::Command;
+use quorate_mirror::tokens::{MAX_TOKENS, Tokens};
 use tokio::sync::Mutex;
 
 use super::host::MirrorEdge;

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate_core::hash::Hash;
+use quorate_store::hash::Hash;
 use redb::StorageBackend;
 use redb::backends::FileBackend;
 use tokio::sync::Notify;

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use quorate_core::machine::{NodeId, Time};
+use quorate_machine::{NodeId, Time};
 
 use crate::net::metrics::Unreached;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{io, mem};
 
 use bytes::{Buf, Bytes, BytesMut};
-use quorate_core::machine::Machine;
+use quorate_machine::Machine;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, BufReader};

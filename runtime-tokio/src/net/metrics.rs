@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::machine::NodeId;
+use quorate_machine::NodeId;
 
 use crate::durations::Durations;
 use crate::net::closing::CloseReason;
@@ -112,7 +112,7 @@ impl Traffic {
 }
 
 /// Totals for all connections between this process and one peer. Per-class arrays are in the order
-/// of [`Class::ALL`](quorate_core::mux::Class::ALL). A peer without stream multiplexing does not
+/// of [`Class::ALL`](quorate_mesh::mux::Class::ALL). A peer without stream multiplexing does not
 /// mark priorities, so its traffic counts as updates unless the whole stream is a bulk stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConnectionMetrics {

@@ -1,5 +1,5 @@
 //! Multiplexing: one connection per peer carries all streams between two nodes. [`quorate_core`'s
-//! multiplexer](quorate_core::mux) schedules the streams and does flow control.
+//! multiplexer](quorate_mesh::mux) schedules the streams and does flow control.
 //!
 //! One task per connection moves bytes in both directions. It ends when the peer closes the
 //! connection, when the idle timeout expires, when the connection has had no streams for a while,
@@ -20,9 +20,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::task::Waker;
 use std::time::Duration;
 
-use quorate_core::machine::NodeId;
-use quorate_core::mux::upload::Turn;
-use quorate_core::mux::{Change, Mux, StreamId, Violation};
+use quorate_machine::NodeId;
+use quorate_mesh::mux::upload::Turn;
+use quorate_mesh::mux::{Change, Mux, StreamId, Violation};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout};

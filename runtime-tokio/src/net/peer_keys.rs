@@ -6,9 +6,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
-use quorate_core::identity::pins::KeyTable;
-use quorate_core::keys::{KeyChain, KeyRefusal, KnownKey};
-use quorate_core::machine::{NodeId, WallTime};
+use quorate_machine::{NodeId, WallTime};
+use quorate_store::identity::pins::KeyTable;
+use quorate_store::keys::{KeyChain, KeyRefusal, KnownKey};
 use tokio::sync::watch;
 use tracing::warn;
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use quorate_core::machine::NodeId;
+use quorate_machine::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsStream;
 use tracing::debug;

@@ -28,7 +28,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_core::machine::{NodeId, bug};
+use quorate_machine::{NodeId, bug};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy_bidirectional};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;

@@ -6,7 +6,7 @@
 
 use std::io;
 
-use quorate_core::machine::NodeId;
+use quorate_machine::NodeId;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;

@@ -5,8 +5,8 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_core::machine::NodeId;
-use quorate_core::mux::{Carried, Class};
+use quorate_machine::NodeId;
+use quorate_mesh::mux::{Carried, Class};
 use tracing::warn;
 
 use crate::net::metrics::{ConnectionMetrics, MAX_PAST_PEERS, Offence};

@@ -5,7 +5,7 @@
 //! private key. There is no authority, name or expiry to check. Higher layers decide by ID which
 //! nodes may be peers. Session resumption is disabled, so every connection proves its key.
 //!
-//! A node that has [rotated](quorate_core::keys) its key appends its key chain to the
+//! A node that has [rotated](quorate_store::keys) its key appends its key chain to the
 //! SubjectPublicKeyInfo, which gives its ID. A connection ends when either key is replaced or revoked.
 
 use std::fmt;
@@ -14,9 +14,9 @@ use std::pin::Pin;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_core::identity::Identity as NodeIdentity;
-use quorate_core::keys::KeyChain;
-use quorate_core::machine::{NodeId, WallTime};
+use quorate_machine::{NodeId, WallTime};
+use quorate_store::identity::Identity as NodeIdentity;
+use quorate_store::keys::KeyChain;
 use rustls::client::AlwaysResolvesClientRawPublicKeys;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
@@ -37,7 +37,7 @@ use crate::net::peer_keys::PeerKeys;
 
 /// The ALPN protocol name that both ends must negotiate.
 pub const ALPN: &[u8] = b"quorate/1";
-/// The ALPN protocol name for a [multiplexed](quorate_core::mux) connection.
+/// The ALPN protocol name for a [multiplexed](quorate_mesh::mux) connection.
 const ALPN_SHARED: &[u8] = b"quorate/1 shared";
 
 /// Maximum size of a TLS record, in bytes. A record is unreadable until all of it has arrived, so

@@ -1,5 +1,5 @@
 //! The process-wide upload rate limiter. Every connection waits here for its turn to write. A
-//! [state machine](quorate_core::mux::upload) decides which connection goes next and how much it
+//! [state machine](quorate_mesh::mux::upload) decides which connection goes next and how much it
 //! may write.
 
 use std::collections::BTreeMap;
@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use quorate_core::machine::{NodeId, Time};
-use quorate_core::mux::upload::{self, LineId, Turn};
+use quorate_machine::{NodeId, Time};
+use quorate_mesh::mux::upload::{self, LineId, Turn};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;

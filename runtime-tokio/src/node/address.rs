@@ -6,8 +6,8 @@ use std::iter::successors;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use quorate_core::contact::is_loopback;
-use quorate_core::node::Command;
+use quorate_mesh::contact::is_loopback;
+use quorate_node::Command;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_core::node::{Command, Node as Machine};
-use quorate_core::store::{Change, Store};
+use quorate_node::{Command, Node as Machine};
+use quorate_store::store::{Change, Store};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};

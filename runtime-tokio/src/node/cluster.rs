@@ -22,11 +22,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::cluster::Command;
-use quorate_core::machine::NodeId;
-use quorate_core::membership::State;
-use quorate_core::node::Node as Machine;
-use quorate_core::registry::{Command as Change, Reply};
+use quorate_cluster::cluster::Command;
+use quorate_cluster::registry::{Command as Change, Reply};
+use quorate_machine::NodeId;
+use quorate_node::Node as Machine;
+use quorate_store::membership::State;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -45,13 +45,13 @@ pub use super::requests::ClusterView;
 pub use backup::RestoreError;
 use external::External;
 pub use external::{ExternalStatus, Responder, Transport};
-pub use quorate_core::cluster::{
+pub use quorate_cluster::cluster::{
     ClusterId, Error, ForeignPeer, Halt, Health, InvalidState, Levels, LocalState, MemberStatus,
     Reach, Read, Request, Role, Seat, State as RegistrySnapshot, Status, SuspensionState, WatchEnd,
     WatchUpdate, first_revision_after_restore,
 };
-pub use quorate_core::registry::kv;
-pub use quorate_core::registry::{
+pub use quorate_cluster::registry::kv;
+pub use quorate_cluster::registry::{
     Candidate, Change as Happened, Compare, Fence, Holder, Item, LeaseView, NameView, Op, Outcome,
     Query, Refusal, Relation, Subject, Target,
 };
@@ -65,7 +65,7 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 const ADD_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Number of consumed watch updates that are acknowledged to the state machine in one batch.
-const ACK_BATCH: usize = quorate_core::cluster::WINDOW / 4;
+const ACK_BATCH: usize = quorate_cluster::cluster::WINDOW / 4;
 
 /// Page size for listing all locks or leases.
 const PAGE: u32 = 256;

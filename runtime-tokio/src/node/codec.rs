@@ -5,8 +5,8 @@
 //! except by a node that records traces: they are the trace context.
 
 use bytes::Bytes;
-use quorate_core::machine::WallTime;
-use quorate_core::node::{Body, Event, Message, Node, Record, StoreRecord};
+use quorate_machine::WallTime;
+use quorate_node::{Body, Event, Message, Node, Record, StoreRecord};
 
 use crate::net::class::Class;
 use crate::net::frame::{Codec, Lane, WireError, decode, encode};
@@ -16,7 +16,7 @@ use crate::trace;
 /// or joined before anything else is recorded.
 const FIRST_RECORDS: u64 = 8;
 
-/// The codec of [`quorate_core::node::Node`].
+/// The codec of [`quorate_node::Node`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NodeCodec;
 
@@ -112,8 +112,8 @@ fn recorded_entry(bytes: &Bytes) -> Option<StoreRecord> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::machine::NodeId;
-    use quorate_core::node::Contact;
+    use quorate_machine::NodeId;
+    use quorate_node::Contact;
 
     fn message() -> Message {
         let contact = |n| Contact { node: NodeId([n; 32]), address: format!("node{n}:4470") };

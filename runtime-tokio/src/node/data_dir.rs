@@ -56,8 +56,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
-use quorate_core::identity::Identity;
-use quorate_core::machine::NodeId;
+use quorate_machine::NodeId;
+use quorate_store::identity::Identity;
 use tracing::{info, warn};
 
 use super::Node;

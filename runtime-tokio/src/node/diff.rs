@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_core::dag::SlotName;
-use quorate_core::hash::Hash;
+use quorate_store::dag::SlotName;
+use quorate_store::hash::Hash;
 
 use super::read::Snapshot;
 use super::{Node, NodeError};

@@ -7,17 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::checkpoint::{LoadError, Part, PruneError};
-use quorate_core::cluster;
-use quorate_core::content as machine;
-use quorate_core::entry::Link;
-use quorate_core::hash::Hash;
-use quorate_core::machine::NodeId;
-use quorate_core::node::{
-    Command, Contact, Event, JoinError, Node, Notice, Plan, Record, WatchUpdate,
-};
-use quorate_core::store::WriteError;
-use quorate_core::watch::WINDOW;
+use quorate_cluster::cluster;
+use quorate_content as machine;
+use quorate_machine::NodeId;
+use quorate_node::{Command, Contact, Event, JoinError, Node, Notice, Plan, Record, WatchUpdate};
+use quorate_store::checkpoint::{LoadError, Part, PruneError};
+use quorate_store::entry::Link;
+use quorate_store::hash::Hash;
+use quorate_store::store::WriteError;
+use quorate_store::watch::WINDOW;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tracing::{debug, info, warn};
 
@@ -166,7 +164,7 @@ impl NodeEdge {
     /// Submits a write to the state machine. The result is sent to `answer`.
     pub(super) fn write(
         &mut self,
-        changes: Vec<quorate_core::store::Change>,
+        changes: Vec<quorate_store::store::Change>,
         span: Option<SpanContext>,
         answer: WriteAnswer,
         actions: &mut Actions<'_, Node>,
@@ -189,11 +187,11 @@ impl NodeEdge {
     /// Submits a request to join a store. The result is sent to `answer`.
     pub(super) fn join(
         &mut self,
-        ticket: quorate_core::ticket::Ticket,
+        ticket: quorate_mesh::ticket::Ticket,
         answer: JoinAnswer,
         actions: &mut Actions<'_, Node>,
     ) {
-        let quorate_core::ticket::Ticket { founding, contacts, invitation } = ticket;
+        let quorate_mesh::ticket::Ticket { founding, contacts, invitation } = ticket;
         let ticket = self.ticket();
         self.joins.insert(ticket, answer);
         actions.command(Command::Join { ticket, founding, contacts, invitation });
@@ -234,7 +232,7 @@ impl NodeEdge {
     /// Starts a watch. Returns its ID and the receiver of its updates.
     pub(super) fn watch(
         &mut self,
-        pattern: quorate_core::watch::Pattern,
+        pattern: quorate_store::watch::Pattern,
         actions: &mut Actions<'_, Node>,
     ) -> (u64, mpsc::Receiver<WatchUpdate>) {
         let watch = self.ticket();
@@ -285,10 +283,10 @@ impl NodeEdge {
     /// Starts a watch on the registry. Returns its ID and the receiver of its updates.
     pub(super) fn watch_cluster(
         &mut self,
-        target: quorate_core::registry::Target,
+        target: quorate_cluster::registry::Target,
         from: Option<u64>,
         actions: &mut Actions<'_, Node>,
-    ) -> (u64, mpsc::Receiver<quorate_core::cluster::WatchUpdate>) {
+    ) -> (u64, mpsc::Receiver<quorate_cluster::cluster::WatchUpdate>) {
         let (watch, updates, command) = self.requests.watch(target, from);
         actions.command(Command::Cluster(command));
         (watch, updates)

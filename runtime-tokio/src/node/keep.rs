@@ -6,15 +6,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::entry::Link;
-use quorate_core::hash::Hash;
-use quorate_core::identity::verify;
-use quorate_core::invitation::Invitation;
-use quorate_core::machine::NodeId;
-use quorate_core::mirror::audit::EntryPosition;
-use quorate_core::node::{Command, Config, Contact, Node as Machine};
-use quorate_core::store::{Change, Founding, Store};
-use quorate_core::ticket::Ticket;
+use quorate_machine::NodeId;
+use quorate_mesh::ticket::Ticket;
+use quorate_mirror::audit::EntryPosition;
+use quorate_node::{Command, Config, Contact, Node as Machine};
+use quorate_store::entry::Link;
+use quorate_store::hash::Hash;
+use quorate_store::identity::verify;
+use quorate_store::invitation::Invitation;
+use quorate_store::store::{Change, Founding, Store};
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -185,9 +185,9 @@ impl Node {
     /// `member` is not an active member.
     pub(crate) async fn tips(&self, member: NodeId) -> Result<(Vec<Link>, u64), NodeError> {
         let read = |store: &Store| {
-            let tips = store.chains().iter().map(quorate_core::sigchain::Chain::tip);
+            let tips = store.chains().iter().map(quorate_store::sigchain::Chain::tip);
             let tips = tips.filter(|tip| tip.height > 0);
-            let link = |tip: quorate_core::frontier::Tip| Link {
+            let link = |tip: quorate_store::frontier::Tip| Link {
                 author: tip.author,
                 seq: tip.height,
                 hash: tip.hash,

@@ -1,5 +1,5 @@
 //! Rotating a running node's key, and revoking and approving other members' keys. The rules are in
-//! [`quorate_core::membership::NodeKeys`].
+//! [`quorate_store::membership::NodeKeys`].
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::entry::{Entry, Op};
-use quorate_core::identity::Identity;
-use quorate_core::keys::{KeyChain, KnownKey};
-use quorate_core::machine::{NodeId, WallTime};
-use quorate_core::membership::{Membership, State};
-use quorate_core::mirror::audit::EntryPosition;
-use quorate_core::node::{Command, Node as Machine};
-use quorate_core::sigchain::ForkProof;
-use quorate_core::store::{Change, Store, WriteError};
+use quorate_machine::{NodeId, WallTime};
+use quorate_mirror::audit::EntryPosition;
+use quorate_node::{Command, Node as Machine};
+use quorate_store::entry::{Entry, Op};
+use quorate_store::identity::Identity;
+use quorate_store::keys::{KeyChain, KnownKey};
+use quorate_store::membership::{Membership, State};
+use quorate_store::sigchain::ForkProof;
+use quorate_store::store::{Change, Store, WriteError};
 use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_blocking;
 

@@ -18,7 +18,7 @@
 //! ```
 //!
 //! Each leadership has its own lease, which a background task renews. The guard does not rely on
-//! that task. It checks this process's own clock ([`quorate_core::cluster::Guard`]), so it expires
+//! that task. It checks this process's own clock ([`quorate_cluster::cluster::Guard`]), so it expires
 //! in time even if no message arrives, the process was paused, or the machine was suspended: the
 //! clock [includes suspended time](crate::clock). That still cannot stop an operation that has
 //! already started. Writes that carry the [fencing token](Guard::token) are safe even then: the
@@ -32,10 +32,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::client::{self, Candidate, Port, Response, Stage};
-use quorate_core::cluster;
-use quorate_core::machine::Time;
-use quorate_core::registry::Reply;
+use quorate_cluster::client::{self, Candidate, Port, Response, Stage};
+use quorate_cluster::cluster;
+use quorate_cluster::registry::Reply;
+use quorate_machine::Time;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
@@ -45,7 +45,7 @@ use super::port::Calls;
 use crate::clock::Clock;
 use crate::host::handle::Stopped;
 
-pub use quorate_core::cluster::Loss;
+pub use quorate_cluster::cluster::Loss;
 
 /// An effectively unlimited timeout (one year), for waiting indefinitely for leadership.
 pub const FOREVER: Duration = Duration::from_secs(365 * 24 * 3_600);
@@ -443,7 +443,7 @@ mod tests {
     async fn work_under_a_lock_stops_when_its_lease_expires() {
         let (clock, ttl) = (Clock::start(), Duration::from_secs(2));
         let mut candidate = Candidate::new(client::Campaign::new("n".into(), millis(ttl)));
-        let mut port = Port::new(quorate_core::machine::NodeId([1; 32]), 0);
+        let mut port = Port::new(quorate_machine::NodeId([1; 32]), 0);
         port.step(clock.now(), None, |port| candidate.poll(port));
         for reply in [Reply::Granted { lease: 1, ttl_ms: millis(ttl) }, Reply::Held { token: 2 }] {
             let Some(client::Call::Ask(asked)) = port.take_calls().pop() else { panic!() };

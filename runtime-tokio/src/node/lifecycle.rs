@@ -2,7 +2,7 @@
 //! lifecycle hooks are called in order and with timeouts, and each kind of failure has a defined
 //! outcome.
 //!
-//! The state machine [`quorate_core::hooks`] defines the order and the outcomes. This module
+//! The state machine [`quorate_cluster::hooks`] defines the order and the outcomes. This module
 //! supplies its clock, runs the election, and calls the application's code. In short: *became
 //! passive* takes priority and cancels any running hook, and leadership is released only after it
 //! has finished. If lease renewals fail, it starts while the lease is still valid, and the
@@ -12,8 +12,8 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use quorate_core::hooks::{Command, Event, Hook, Hooks};
-use quorate_core::machine::{Cx, Events, Input, Machine, NodeId, WallTime};
+use quorate_cluster::hooks::{Command, Event, Hook, Hooks};
+use quorate_machine::{Cx, Events, Input, Machine, NodeId, WallTime};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -25,8 +25,8 @@ use super::observe::Observer;
 use super::observe::RETRY;
 use crate::clock::Clock;
 
-use quorate_core::hooks::PARTING_PERCENT;
-pub use quorate_core::hooks::{Outcome, Timeouts};
+use quorate_cluster::hooks::PARTING_PERCENT;
+pub use quorate_cluster::hooks::{Outcome, Timeouts};
 
 /// The result of a hook. An error message is logged.
 pub type Result = std::result::Result<(), String>;

@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_core::cluster;
-use quorate_core::contact::is_loopback;
-use quorate_core::entry::{Entry, Op};
-use quorate_core::hash::Hash;
-use quorate_core::invitation::Invitation;
-use quorate_core::machine::NodeId;
-use quorate_core::membership::State;
-use quorate_core::node::{Command, Contact, Node as Machine};
-use quorate_core::store::{Change, WriteError};
-use quorate_core::sync::OFFER_GAP_MS;
-use quorate_core::ticket::{MAX_TICKET_CONTACTS, Ticket};
+use quorate_cluster::cluster;
+use quorate_machine::NodeId;
+use quorate_mesh::contact::is_loopback;
+use quorate_mesh::sync::OFFER_GAP_MS;
+use quorate_mesh::ticket::{MAX_TICKET_CONTACTS, Ticket};
+use quorate_node::{Command, Contact, Node as Machine};
+use quorate_store::entry::{Entry, Op};
+use quorate_store::hash::Hash;
+use quorate_store::invitation::Invitation;
+use quorate_store::membership::State;
+use quorate_store::store::{Change, WriteError};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -190,7 +190,7 @@ impl Node {
     pub async fn set_provider_ttl(&self, ttl: Duration) -> Result<(), NodeError> {
         let _ = self.about.provider_ttl.set(ttl);
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        Ok(self.command(Command::Providers(quorate_core::providers::Command::Ttl(ttl_ms))).await?)
+        Ok(self.command(Command::Providers(quorate_mesh::providers::Command::Ttl(ttl_ms))).await?)
     }
 
     pub(crate) fn provider_ttl(&self) -> Option<Duration> {
@@ -203,7 +203,7 @@ impl Node {
     ///
     /// Returns [`NodeError::Stopped`] if the node has stopped.
     pub async fn announce(&self, subjects: Vec<String>) -> Result<(), NodeError> {
-        let command = quorate_core::providers::Command::Says(subjects);
+        let command = quorate_mesh::providers::Command::Says(subjects);
         Ok(self.handle.command(Command::Providers(command)).await?)
     }
 
@@ -215,7 +215,7 @@ impl Node {
     /// Returns [`NodeError::Stopped`] if the node has stopped.
     pub async fn speakers(
         &self,
-    ) -> Result<Option<Vec<(quorate_core::node::Contact, Vec<String>)>>, NodeError> {
+    ) -> Result<Option<Vec<(quorate_node::Contact, Vec<String>)>>, NodeError> {
         let speakers = |machine: &Machine| {
             let others = machine.announcements().filter(|it| it.node != machine.id());
             let all = others.filter(|it| it.subjects().next().is_some());
@@ -245,7 +245,7 @@ impl Node {
     ///
     /// Fails if the write is refused. Returns [`NodeError::Votes`] if the node cannot be removed
     /// from the cluster.
-    pub async fn remove(&self, node: NodeId) -> Result<quorate_core::entry::Link, NodeError> {
+    pub async fn remove(&self, node: NodeId) -> Result<quorate_store::entry::Link, NodeError> {
         let me = self.id();
         let votes = move |machine: &Machine| {
             let may =

@@ -1,4 +1,4 @@
-//! An embedded node: the state machine [`quorate_core::node::Node`] running on a host in this
+//! An embedded node: the state machine [`quorate_node::Node`] running on a host in this
 //! process, with an async API.
 //!
 //! ```no_run
@@ -57,12 +57,12 @@ pub mod watch;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::checkpoint::{LoadError, PruneError};
-use quorate_core::entry::Link;
-use quorate_core::machine::NodeId;
-use quorate_core::node::JoinError;
-use quorate_core::store::{Change, TooMuch, WriteError};
-use quorate_core::watch::Pattern;
+use quorate_machine::NodeId;
+use quorate_node::JoinError;
+use quorate_store::checkpoint::{LoadError, PruneError};
+use quorate_store::entry::Link;
+use quorate_store::store::{Change, TooMuch, WriteError};
+use quorate_store::watch::Pattern;
 use tokio::sync::oneshot;
 
 use crate::host::HostError;
@@ -178,7 +178,7 @@ pub enum NodeError {
     )]
     NoAddress,
     /// The advertised address is too long.
-    #[error("an address must not exceed {} bytes", quorate_core::handshake::MAX_ADDRESS)]
+    #[error("an address must not exceed {} bytes", quorate_mesh::handshake::MAX_ADDRESS)]
     AddressTooLong,
     /// The node's key cannot be used for TLS.
     #[error(transparent)]
@@ -227,7 +227,7 @@ impl Node {
     /// # Errors
     ///
     /// Returns [`NodeError::Stopped`] if the node has stopped.
-    pub async fn contacts(&self) -> Result<Vec<quorate_core::node::Contact>, NodeError> {
+    pub async fn contacts(&self) -> Result<Vec<quorate_node::Contact>, NodeError> {
         Ok(self.query(|machine| machine.contacts().cloned().collect()).await?)
     }
 
@@ -291,7 +291,7 @@ impl Node {
     /// Waits until a mirror of the store has sent its entries, after startup or a long network
     /// partition. Every read and watch does this automatically. Returns immediately if there is no
     /// mirror, and waits at most
-    /// [`CATCH_UP_WAIT_MAX_MS`](quorate_core::node::CATCH_UP_WAIT_MAX_MS).
+    /// [`CATCH_UP_WAIT_MAX_MS`](quorate_node::CATCH_UP_WAIT_MAX_MS).
     ///
     /// # Errors
     ///

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::machine::NodeId;
-use quorate_core::registry::{Command as Change, Reply};
+use quorate_cluster::registry::{Command as Change, Reply};
+use quorate_machine::NodeId;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::{

@@ -1,9 +1,9 @@
-//! Performs the calls of the [lease clients](quorate_core::client) on an embedded node.
+//! Performs the calls of the [lease clients](quorate_cluster::client) on an embedded node.
 
 use std::collections::BTreeMap;
 
-use quorate_core::client::{Call, Response};
-use quorate_core::cluster::{ClientRequest, WatchUpdate};
+use quorate_cluster::client::{Call, Response};
+use quorate_cluster::cluster::{ClientRequest, WatchUpdate};
 use tokio::sync::{mpsc, oneshot};
 
 use super::cluster::{Cluster, ClusterWatch};
@@ -14,7 +14,7 @@ const MAX_RESPONSES: usize = 16;
 
 type Responses = mpsc::Sender<Result<Response, Stopped>>;
 
-/// The calls in flight of one [`Port`](quorate_core::client::Port). Dropping it cancels
+/// The calls in flight of one [`Port`](quorate_cluster::client::Port). Dropping it cancels
 /// its watches. Requests that were already performed are still sent.
 #[derive(Debug)]
 pub struct Calls {

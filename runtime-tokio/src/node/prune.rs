@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_core::machine::WallTime;
-use quorate_core::node::{Plan, Proposal};
-use quorate_core::store::{Readers, Store};
+use quorate_machine::WallTime;
+use quorate_node::{Plan, Proposal};
+use quorate_store::store::{Readers, Store};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};

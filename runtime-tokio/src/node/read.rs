@@ -10,15 +10,15 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::dag::{Dag, Kind, SlotName, Write};
-use quorate_core::entry::{Entry, Op};
-use quorate_core::hash::Hash;
-use quorate_core::machine::{NodeId, WallTime};
-use quorate_core::node::Node as Machine;
-use quorate_core::seal::{Keyring, Plain};
-use quorate_core::sigchain::{Chains, Meta};
-use quorate_core::store::Store;
-use quorate_core::value::{Found, read, standing};
+use quorate_machine::{NodeId, WallTime};
+use quorate_node::Node as Machine;
+use quorate_store::dag::{Dag, Kind, SlotName, Write};
+use quorate_store::entry::{Entry, Op};
+use quorate_store::hash::Hash;
+use quorate_store::seal::{Keyring, Plain};
+use quorate_store::sigchain::{Chains, Meta};
+use quorate_store::store::Store;
+use quorate_store::value::{Found, read, standing};
 use tokio::sync::oneshot;
 
 use super::edge::entry_of;

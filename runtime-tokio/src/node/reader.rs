@@ -16,11 +16,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::bookmark::{Bookmark, Change, Lost, ReadPosition, changes, changes_since};
-use quorate_core::hash::Hash;
-use quorate_core::store::Store;
-use quorate_core::value::{Found, read};
-use quorate_core::watch::Pattern;
+use quorate_store::bookmark::{Bookmark, Change, Lost, ReadPosition, changes, changes_since};
+use quorate_store::hash::Hash;
+use quorate_store::store::Store;
+use quorate_store::value::{Found, read};
+use quorate_store::watch::Pattern;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout_at};

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_core::node::Node as Machine;
+use quorate_node::Node as Machine;
 
 use crate::host::FlightRecorder;
 

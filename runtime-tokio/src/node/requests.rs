@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_core::cluster::ClusterId;
-use quorate_core::cluster::{
+use quorate_cluster::cluster::ClusterId;
+use quorate_cluster::cluster::{
     ClientRequest, Command, Error, Event, Health, InitialState, Record, Request, State, WINDOW,
     WatchUpdate,
 };
-use quorate_core::log::Ballot;
-use quorate_core::machine::NodeId;
-use quorate_core::registry::{Executed, Reply, Target};
+use quorate_cluster::log::Ballot;
+use quorate_cluster::registry::{Executed, Reply, Target};
+use quorate_machine::NodeId;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Capacity of a watcher's update queue: the state machine's window, plus space for control
@@ -227,8 +227,8 @@ impl Requests {
 }
 
 /// Returns the command that acknowledges `count` consumed updates of a watch.
-pub(super) fn taken(watch: u64, count: usize) -> quorate_core::node::Command {
-    quorate_core::node::Command::Cluster(Command::Taken { watch, count })
+pub(super) fn taken(watch: u64, count: usize) -> quorate_node::Command {
+    quorate_node::Command::Cluster(Command::Taken { watch, count })
 }
 
 /// A follow-up action after a cluster event.

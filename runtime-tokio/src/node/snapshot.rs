@@ -3,9 +3,9 @@
 
 use std::vec;
 
-use quorate_core::checkpoint::{Certificate, Page, Part};
-use quorate_core::node::next_page;
-use quorate_core::store::Store;
+use quorate_node::next_page;
+use quorate_store::checkpoint::{Certificate, Page, Part};
+use quorate_store::store::Store;
 use tokio::sync::oneshot;
 
 use super::{Node, NodeError};

@@ -5,10 +5,10 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_core::cluster;
-use quorate_core::handshake::feature;
-use quorate_core::identity::verify;
-use quorate_core::node::{Command, Config, Node as Machine};
+use quorate_cluster::cluster;
+use quorate_mesh::handshake::feature;
+use quorate_node::{Command, Config, Node as Machine};
+use quorate_store::identity::verify;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
@@ -234,7 +234,7 @@ impl Node {
         let everywhere = everywhere.and_then(|listens| Some((net.outward(&listens)?, listens)));
         let address =
             advertised_address(advertise, everywhere.as_ref(), room.as_ref(), listens.as_deref());
-        if address.as_ref().is_some_and(|addr| addr.len() > quorate_core::handshake::MAX_ADDRESS) {
+        if address.as_ref().is_some_and(|addr| addr.len() > quorate_mesh::handshake::MAX_ADDRESS) {
             return Err(NodeError::AddressTooLong);
         }
         settings.listen.clone_from(&listens);

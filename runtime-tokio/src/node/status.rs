@@ -1,14 +1,14 @@
 //! Status reports about a node and its peers.
 
 use bytes::Bytes;
-use quorate_core::cluster::{self, SuspensionState};
-use quorate_core::hash::Hash;
-use quorate_core::hlc::MAX_DRIFT_MS;
-use quorate_core::machine::{NodeId, WallTime};
-use quorate_core::membership::State;
-use quorate_core::node as core;
-use quorate_core::sigchain::{Fork, ForkProof};
-use quorate_core::store::{Change, Founding, Sealing, Store};
+use quorate_cluster::cluster::{self, SuspensionState};
+use quorate_machine::{NodeId, WallTime};
+use quorate_node as core;
+use quorate_store::hash::Hash;
+use quorate_store::hlc::MAX_DRIFT_MS;
+use quorate_store::membership::State;
+use quorate_store::sigchain::{Fork, ForkProof};
+use quorate_store::store::{Change, Founding, Sealing, Store};
 
 use super::cluster::cut_off_voters;
 use super::prune::Replaced;
@@ -147,7 +147,7 @@ impl Node {
         let ahead = latest.filter(|latest| latest.is_future(wall()));
         let host = self.handle.metrics().await?;
         let members = |store: &Store| {
-            let member = |(node, member): (&NodeId, &quorate_core::membership::Member)| Member {
+            let member = |(node, member): (&NodeId, &quorate_store::membership::Member)| Member {
                 node: *node,
                 invited_by: member.invited_by,
                 state: member.state,

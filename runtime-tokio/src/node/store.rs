@@ -14,9 +14,9 @@
 
 use std::time::Duration;
 
-use quorate_core::machine::NodeId;
-use quorate_core::ticket::Ticket;
-use quorate_core::watch::Pattern;
+use quorate_machine::NodeId;
+use quorate_mesh::ticket::Ticket;
+use quorate_store::watch::Pattern;
 
 use crate::node::read::{Item, Keys};
 use crate::node::watch::Watcher;

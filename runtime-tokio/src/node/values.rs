@@ -10,14 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorate_core::dag::{Kind, SlotName};
-use quorate_core::entry::{Entry, Op};
-use quorate_core::hash::Hash;
-use quorate_core::mirror::inventory::Item as InventoryItem;
-use quorate_core::reference::Reference;
-use quorate_core::seal::Plain;
-use quorate_core::sigchain::ChainPosition;
-use quorate_core::value::{Found, Reading, Scan, read_all};
+use quorate_mirror::inventory::Item as InventoryItem;
+use quorate_store::dag::{Kind, SlotName};
+use quorate_store::entry::{Entry, Op};
+use quorate_store::hash::Hash;
+use quorate_store::reference::Reference;
+use quorate_store::seal::Plain;
+use quorate_store::sigchain::ChainPosition;
+use quorate_store::value::{Found, Reading, Scan, read_all};
 
 use super::NodeError;
 use super::read::{Item, Keys, Snapshot, Value, start_after};

@@ -1,7 +1,7 @@
 //! The client side of a store watch: updates with their values, delivered at the consumer's pace.
 
-use quorate_core::node::{Command, Holds, Shown, WatchUpdate};
-use quorate_core::watch::{MAX_WATCHES, Pattern, WINDOW};
+use quorate_node::{Command, Holds, Shown, WatchUpdate};
+use quorate_store::watch::{MAX_WATCHES, Pattern, WINDOW};
 use tokio::sync::mpsc;
 
 use super::read::{Item, Value};

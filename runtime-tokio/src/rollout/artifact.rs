@@ -25,7 +25,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use quorate_core::quorum::signal::{Artifact, ProposalId};
+use quorate_quorum::signal::{Artifact, ProposalId};
 use sha2::{Digest, Sha256};
 
 use super::attributes::Attributes;

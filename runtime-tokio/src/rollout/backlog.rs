@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_core::quorum::Command;
+use quorate_quorum::Command;
 use tokio::sync::Mutex;
 
 use super::host::RolloutEdge;

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
-use quorate_core::quorum::RunError;
 use quorate_platform::process::{parent, with_variable};
+use quorate_quorum::RunError;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 use tokio::task::spawn_blocking;

@@ -21,9 +21,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::machine::NodeId;
-use quorate_core::quorum::signal::{Artifact, Genesis, Proposal, ProposalId};
-use quorate_core::quorum::{Certificate, Command, RunError};
+use quorate_machine::NodeId;
+use quorate_quorum::signal::{Artifact, Genesis, Proposal, ProposalId};
+use quorate_quorum::{Certificate, Command, RunError};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};

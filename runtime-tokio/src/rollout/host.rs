@@ -7,10 +7,10 @@
 //! previous job has reported back. Of the reports, only the newest needs to be published.
 
 use bytes::Bytes;
-use quorate_core::machine::Never;
-use quorate_core::quorum::report::Publication;
-use quorate_core::quorum::signal::{Artifact, Proposal, ProposalId, Signal};
-use quorate_core::quorum::{Certificate, Event, Outcome, Quorum, Record};
+use quorate_machine::Never;
+use quorate_quorum::report::Publication;
+use quorate_quorum::signal::{Artifact, Proposal, ProposalId, Signal};
+use quorate_quorum::{Certificate, Event, Outcome, Quorum, Record};
 use tokio::sync::{broadcast, watch};
 use tracing::{info, warn};
 

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 use bech32::primitives::decode::CheckedHrpstring;
 use bech32::{Bech32, Hrp};
-use quorate_core::hash::Hash;
-use quorate_core::quorum::nostr::PublicKey;
-pub use quorate_core::quorum::nostr::SecretKey;
+use quorate_quorum::nostr::PublicKey;
+pub use quorate_quorum::nostr::SecretKey;
+use quorate_store::hash::Hash;
 
 use crate::disk::files;
 

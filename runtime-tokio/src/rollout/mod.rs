@@ -1,4 +1,4 @@
-//! Rollouts on a node: the state machine of [`quorate_core::quorum`] on a host, and the tasks that
+//! Rollouts on a node: the state machine of [`quorate_quorum`] on a host, and the tasks that
 //! perform its I/O.
 //!
 //! The state machine decides which votes are valid, when they form a signature quorum, and which
@@ -12,7 +12,7 @@
 //! - [`keys`]: the maintainers' keys, and the keys that nodes use with Nostr relays.
 //! - `executor`: fetches, runs and rolls back releases, using [`artifact`], `http` and [`command`].
 //!
-//! **A separate host.** The state machine is not part of [`quorate_core::node`]. It shares only the
+//! **A separate host.** The state machine is not part of [`quorate_node`]. It shares only the
 //! key with the node, exchanges no peer messages, and receives votes from the store through the
 //! same interface as from a Nostr relay. It therefore runs on its own instance of the generic host,
 //! with a record log in its own directory. Production runs exactly the code that the simulated
@@ -46,12 +46,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quorate_core::identity::{self, Identity};
-use quorate_core::machine::NodeId;
-use quorate_core::quorum::nostr;
-use quorate_core::quorum::report::Publication;
-use quorate_core::quorum::signal::ProposalId;
-use quorate_core::quorum::{Command, Config, Quorum};
+use quorate_machine::NodeId;
+use quorate_quorum::nostr;
+use quorate_quorum::report::Publication;
+use quorate_quorum::signal::ProposalId;
+use quorate_quorum::{Command, Config, Quorum};
+use quorate_store::identity::{self, Identity};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;

@@ -9,9 +9,9 @@
 //! permanently. For relays, a report gets a new timestamp each time its age has grown eightfold, at
 //! a different moment on each node ([`dated_s`]).
 
-use quorate_core::machine::NodeId;
-use quorate_core::quorum::nostr::{Event, SecretKey};
-use quorate_core::quorum::report::{Publication, Report};
+use quorate_machine::NodeId;
+use quorate_quorum::nostr::{Event, SecretKey};
+use quorate_quorum::report::{Publication, Report};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use quorate_core::quorum::Command;
-use quorate_core::quorum::nostr::{PublicKey, SecretKey};
-use quorate_core::quorum::report::Publication;
+use quorate_quorum::Command;
+use quorate_quorum::nostr::{PublicKey, SecretKey};
+use quorate_quorum::report::Publication;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};

@@ -22,11 +22,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_core::machine::NodeId;
-use quorate_core::quorum::Maintainers;
-use quorate_core::quorum::nostr::PublicKey;
-use quorate_core::quorum::signal::{Artifact, MAX_NAME_BYTES, Version};
-use quorate_core::quorum::waves::{Cluster, MAX_NODES, Policy};
+use quorate_machine::NodeId;
+use quorate_quorum::Maintainers;
+use quorate_quorum::nostr::PublicKey;
+use quorate_quorum::signal::{Artifact, MAX_NAME_BYTES, Version};
+use quorate_quorum::waves::{Cluster, MAX_NODES, Policy};
 
 use super::keys::{self, SecretKey};
 
@@ -221,7 +221,7 @@ fn maintainers(
     (at_follow, at_quorum): (usize, usize),
     quorum: u32,
 ) -> Result<Maintainers, ParseError> {
-    use quorate_core::quorum::maintainers::BadMaintainers;
+    use quorate_quorum::maintainers::BadMaintainers;
     let mut seen = BTreeMap::new();
     for (at, key) in &follow {
         if seen.insert(*key, *at).is_some() {

@@ -19,12 +19,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::hash::Hash;
-use quorate_core::quorum::nostr::{Event, PublicKey};
-use quorate_core::quorum::report::SignedReport;
-use quorate_core::quorum::signal::Signal;
-use quorate_core::quorum::{Command, Succession};
-use quorate_core::watch::Pattern;
+use quorate_quorum::nostr::{Event, PublicKey};
+use quorate_quorum::report::SignedReport;
+use quorate_quorum::signal::Signal;
+use quorate_quorum::{Command, Succession};
+use quorate_store::hash::Hash;
+use quorate_store::watch::Pattern;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;

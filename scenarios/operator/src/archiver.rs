@@ -87,7 +87,7 @@ pub fn serve(seed: &str) {
 fn suspend(why: &Answer) {
     answer(why);
     if receive::<Request>().is_none() {
-        std::real::process::exit(0);
+        std::process::exit(0);
     }
 }
 

@@ -218,7 +218,7 @@ pub fn arguments(line: &str) -> impl Iterator<Item = String> {
 
 /// Returns the commands that no list has, and the lines that the binary cannot parse.
 pub fn gaps() -> Vec<String> {
-    let (root, mut commands) = (crate::cli::commands(), BTreeSet::new());
+    let (root, mut commands) = (quorate::commands(), BTreeSet::new());
     collect(&root, "", &mut commands);
     let is_prefix = |prefix: &str, of: &str| format!("{of} ").starts_with(&format!("{prefix} "));
     commands.retain(|command| {

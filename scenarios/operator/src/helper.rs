@@ -43,7 +43,7 @@ impl Drop for Helper {
 
 /// In the child process: returns the next request, or `None` at the end of the input.
 pub fn receive<T: DeserializeOwned>() -> Option<T> {
-    let line = std::real::io::stdin().lines().next()?.ok()?;
+    let line = std::io::stdin().lines().next()?.ok()?;
     Some(serde_json::from_str(&line).expect("the request is valid"))
 }
 

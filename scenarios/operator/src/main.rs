@@ -1,6 +1,5 @@
 //! A simulated operator, who types commands into the real program: see `docs/operator.md`.
 
-extern crate quorate_madsim_std as std;
 extern crate quorate_madsim_tokio as tokio;
 extern crate quorate_madsim_tokio as tokio_util;
 
@@ -9,9 +8,6 @@ mod archiver;
 mod audit;
 mod campaign;
 mod catalogue;
-#[path = "../../../runtime-tokio/cli/src/cli/mod.rs"]
-#[expect(dead_code, unused_imports, reason = "the simulation has its own `main` and `std`")]
-mod cli;
 mod cluster;
 mod confinement;
 mod disks;

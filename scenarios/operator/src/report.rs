@@ -33,7 +33,7 @@ pub fn say(line: impl Display) {
 /// Ends the run.
 pub fn fail(property: Property, why: impl Display) -> ! {
     println!("{FAILED}{property:?}: {why}");
-    std::real::process::exit(1)
+    std::process::exit(1)
 }
 
 /// Ends the run unless a condition holds.

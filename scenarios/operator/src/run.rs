@@ -54,7 +54,7 @@ pub fn simulate(plan: Plan) {
             snapshots::check_restore(&world).await;
         }
         // The nodes are still running, and cannot be dropped outside the simulation.
-        std::real::process::exit(0);
+        std::process::exit(0);
     });
 }
 

@@ -130,7 +130,7 @@ impl World {
             features: plan.features,
             hosts,
             stores,
-            parser: RefCell::new(crate::cli::commands()),
+            parser: RefCell::new(quorate::commands()),
             ..World::default()
         }
     }
@@ -155,7 +155,7 @@ impl World {
         }
         let matches = self.parser.borrow_mut().try_get_matches_from_mut(arguments(&line));
         let matches = matches.unwrap_or_else(|error| panic!("`{line}`: {error}"));
-        Process::start(HOSTS[host], address(host), crate::cli::simulate(matches))
+        Process::start(HOSTS[host], address(host), quorate::simulate(matches))
     }
 
     /// Runs a command without showing it in the transcript.

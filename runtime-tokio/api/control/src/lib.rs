@@ -6,8 +6,6 @@
 
 // The simulated operator runs this package on simulated sockets, threads and processes.
 #[cfg(madsim)]
-extern crate quorate_madsim_std as std;
-#[cfg(madsim)]
 extern crate quorate_madsim_tokio as tokio;
 #[cfg(madsim)]
 extern crate quorate_madsim_tokio as tokio_util;

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_platform::sys;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::disk::storage::{FILE_NAME, StorageError};
 use quorate_runtime_tokio::node::data_dir::{DataDir, DataDirError, distrust_log};
@@ -318,7 +319,7 @@ fn print_startup_progress(times: u32, percent: u64) {
     let is_due = times == 2 || times.is_multiple_of(10);
     if is_due && !std::env::args_os().any(|arg| arg == "--json") {
         let _ = writeln!(
-            io::stderr(),
+            sys::stderr(),
             "waiting for the node to start: it has read {percent} % of its log"
         );
     }

@@ -1,6 +1,6 @@
 //! `quorate put KEY -` and `quorate get KEY`, which stream values of any size (blobs).
 
-use std::io::{Cursor, Read, stdin};
+use std::io::{Cursor, Read};
 use std::path::Path;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use quorate_control::protocol::{Blob, Code, Failure, ItemDoc, Reply, Request, Va
 use quorate_control::session::Session;
 use quorate_core::entry::MAX_BODY_BYTES;
 use quorate_core::reference::Reference;
+use quorate_platform::sys;
 use tokio::time::timeout;
 
 use super::ask::{ask, show};
@@ -52,13 +53,13 @@ pub(super) fn part(text: &str) -> Result<ByteRange, String> {
 /// Stores standard input under `key`, as a blob if it is too large for an entry.
 pub(super) async fn put(data: &Path, key: Blob, output: &mut Output) -> Result<(), Failure> {
     let mut start = Vec::new();
-    let read = stdin().take(MAX_BODY_BYTES as u64 + 1).read_to_end(&mut start);
+    let read = sys::stdin().take(MAX_BODY_BYTES as u64 + 1).read_to_end(&mut start);
     read.map_err(|error| Failure::new(Code::Failed, format!("standard input: {error}")))?;
     if start.len() <= MAX_BODY_BYTES {
         return ask(data, Request::Put { key, value: Blob(start) }, output).await;
     }
     let mut session = Session::open_soon(data, false).await?;
-    let mut pieces = pieces_of(Cursor::new(start).chain(stdin()));
+    let mut pieces = pieces_of(Cursor::new(start).chain(sys::stdin()));
     let put = session.put_long(key, &mut pieces).await;
     let result = match put {
         Ok(written) => output.reply(&written).and_then(|_| output.end()),

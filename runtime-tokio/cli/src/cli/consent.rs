@@ -3,7 +3,7 @@
 //! A script that passes full node ids is not prompted, even at a terminal, because full ids are
 //! unlikely to be typos.
 
-use std::io::{self, BufRead, IsTerminal, Write};
+use std::io::{BufRead, Write};
 
 use nix::unistd::{getpgrp, getpid};
 
@@ -14,6 +14,7 @@ use quorate_control::protocol::properties::Confirmation;
 use quorate_control::protocol::zone::{ZoneAnswer, ZoneAsk};
 use quorate_control::protocol::{Code, Failure, Reply, Request};
 use quorate_control::session::Session;
+use quorate_platform::sys::{self, IsTerminal};
 
 /// Number of hex digits in a full node id.
 const FULL_ID_DIGITS: usize = 64;
@@ -21,7 +22,7 @@ const FULL_ID_DIGITS: usize = 64;
 /// Asks for confirmation if `request` is irreversible and comes from an interactive user.
 pub(super) async fn consent(session: &mut Session, request: &mut Request) -> Result<(), Failure> {
     let Some(confirmation) = request.properties().confirmation else { return Ok(()) };
-    let at_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
+    let at_terminal = sys::stdin().is_terminal() && sys::stderr().is_terminal();
     let question = match confirmation {
         Confirmation::Preview => {
             return match request {
@@ -81,7 +82,7 @@ async fn confirm_promotion(session: &mut Session, request: &mut Request) -> Resu
 
 /// Prints the description of an operation and asks for confirmation. Without a terminal, fails with a hint to pass `--yes`.
 pub(super) fn require_confirmation(message: &str) -> Result<(), Failure> {
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+    if !sys::stdin().is_terminal() || !sys::stderr().is_terminal() {
         return Err(Failure::new(Code::Refused, format!("{message} Pass `--yes` to proceed")));
     }
     if prompt_yes_no(&format!("{message} Continue?")) {
@@ -98,10 +99,10 @@ fn was_typed() -> bool {
 }
 
 fn prompt_yes_no(question: &str) -> bool {
-    let mut err = io::stderr();
+    let mut err = sys::stderr();
     let prompted = write!(err, "{question} [y/N] ").and_then(|()| err.flush());
     let mut answer = String::new();
-    let read = prompted.and_then(|()| io::stdin().lock().read_line(&mut answer));
+    let read = prompted.and_then(|()| sys::stdin().lock().read_line(&mut answer));
     read.is_ok() && matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")
 }
 

@@ -1,9 +1,10 @@
 //! `quorate demo`: a narrated run of three local nodes that are partitioned, diverge and converge
 //! again.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::time::{Duration, Instant};
 
+use quorate_platform::sys;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::data_dir::DataDir;
 use quorate_runtime_tokio::node::read::Item;
@@ -42,7 +43,7 @@ impl Narrator {
     fn show(self, document: serde_json::Value, words: &str) {
         let line = if self.json { document.to_string() } else { words.to_owned() };
         // Ignore a closed stdout, and finish the demo.
-        let _ = writeln!(io::stdout(), "{line}");
+        let _ = writeln!(sys::stdout(), "{line}");
     }
 }
 

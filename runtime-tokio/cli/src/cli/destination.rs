@@ -10,6 +10,8 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
+use quorate_platform::sys;
+
 use super::own_files;
 
 /// Maximum number of symbolic links to follow.
@@ -57,7 +59,7 @@ impl Drop for TempFile {
 impl Destination {
     /// Opens `path` for writing.
     pub(super) fn open(path: &Path, readers: Readers) -> io::Result<Destination> {
-        let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        let stdout = File::from(sys::stdout().as_fd().try_clone_to_owned()?);
         if path == Path::new("-") {
             return Ok(Destination { file: stdout, temp: None, is_stdout: true });
         }

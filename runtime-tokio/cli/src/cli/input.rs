@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
 use quorate_control::protocol::{Blob, Code, Failure};
+use quorate_platform::sys;
 
 /// Returns the raw bytes of an argument.
 pub(super) fn blob(text: OsString) -> Blob {
@@ -20,7 +21,7 @@ pub(super) fn value_or_stdin(value: OsString, most: usize) -> Result<Blob, Failu
         return Ok(blob(value));
     }
     let mut bytes = Vec::new();
-    let read = io::stdin().take(most as u64 + 1).read_to_end(&mut bytes);
+    let read = sys::stdin().take(most as u64 + 1).read_to_end(&mut bytes);
     read.map_err(|error| Failure::new(Code::Failed, format!("standard input: {error}")))?;
     if bytes.len() > most {
         let message = format!("standard input exceeds the maximum value size of {most} bytes");
@@ -32,7 +33,7 @@ pub(super) fn value_or_stdin(value: OsString, most: usize) -> Result<Blob, Failu
 /// Opens a file, or standard input for `-`. Also returns the length of a regular file.
 pub(super) fn open(path: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Failure> {
     if path == Path::new("-") {
-        return Ok((Box::new(io::stdin()), None));
+        return Ok((Box::new(sys::stdin()), None));
     }
     let unreadable = |error| unreadable(path, &error);
     let file = File::open(path).map_err(unreadable)?;

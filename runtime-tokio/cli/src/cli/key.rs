@@ -10,6 +10,7 @@ use quorate_control::keys::{file_failure, parse_node_id};
 use quorate_control::protocol::key::{DecisionDoc, KeyAnswer, KeyAsk, KeyDoc, KeysDoc, RotatedDoc};
 use quorate_control::protocol::{Blob, Failure, Request};
 use quorate_core::machine::NodeId;
+use quorate_platform::sys;
 use quorate_runtime_tokio::keys::protection::Protection;
 use quorate_runtime_tokio::keys::{file, to_did};
 use quorate_runtime_tokio::node::data_dir::{DataDir, DataDirError, node_id};
@@ -134,7 +135,7 @@ fn protect(
     // Not through `output`, which takes a closed pipe for success.
     let save = |code: &str| {
         let line = if is_json { document(Some(code)).to_string() } else { code.to_owned() };
-        writeln!(io::stdout(), "{line}").and_then(|()| io::stdout().flush())
+        writeln!(sys::stdout(), "{line}").and_then(|()| sys::stdout().flush())
     };
     file::protect(data, protection, code.as_deref(), save).map_err(|error| file_failure(&error))?;
     match (protection, is_json) {

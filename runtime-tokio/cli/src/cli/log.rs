@@ -5,11 +5,12 @@
 //! cannot forge a log line.
 
 use std::fmt::{self, Debug};
-use std::io::{self, IsTerminal, Write};
+use std::io::Write;
 use std::str::FromStr;
 use std::sync::OnceLock;
 
 use quorate_core::machine::NodeId;
+use quorate_platform::sys::{self, IsTerminal};
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
@@ -84,9 +85,9 @@ pub(super) fn start(wanted: LogConfig) -> Result<(), Failure> {
         ]),
     };
     let for_people = (format == Format::Text).then(|| {
-        let ansi = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+        let ansi = sys::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
         tracing_subscriber::fmt::layer()
-            .with_writer(io::stderr)
+            .with_writer(sys::stderr)
             // The layer would report its own errors on stderr, and panic if stderr is closed.
             .log_internal_errors(false)
             .with_ansi(ansi)
@@ -135,7 +136,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for JsonLines {
         event.record(&mut fields);
         let line = line(fields, &event.metadata().level().to_string(), &within.join(":"));
         // Ignore the error: stderr may be closed.
-        let _ = io::stderr().lock().write_all(line.as_bytes());
+        let _ = sys::stderr().lock().write_all(line.as_bytes());
     }
 }
 

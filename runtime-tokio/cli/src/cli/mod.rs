@@ -62,13 +62,13 @@ mod up;
 mod zones;
 
 use std::ffi::OsString;
-use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
+use quorate_platform::sys::{self, IsTerminal};
 use quorate_runtime_tokio::node::stores::{self, FIRST};
 
 use args::{Cli, Command, ConfigCommand, CounterCommand, Global, SetCommand, usage};
@@ -80,7 +80,7 @@ use output::{Output, note, print_failure};
 use quorate_control::protocol::{Code, Failure, NameAsk, Pattern, Request};
 
 /// Parses the process's arguments and runs the command.
-pub(crate) fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     let cli = match help::parse(Cli::command, &args) {
         Ok(cli) => cli,
@@ -122,7 +122,7 @@ pub(crate) fn main() -> ExitCode {
 
 /// Runs a parsed command line in a simulated process, and returns its exit code.
 #[cfg(madsim)]
-pub(crate) async fn simulate(matches: clap::ArgMatches) -> u8 {
+pub async fn simulate(matches: clap::ArgMatches) -> u8 {
     let cli: Cli = clap::FromArgMatches::from_arg_matches(&matches).expect("the line is valid");
     let json = cli.global.json;
     let code = Box::pin(run(cli)).await.unwrap_or_else(|failure| exit(&failure, json));
@@ -131,7 +131,7 @@ pub(crate) async fn simulate(matches: clap::ArgMatches) -> u8 {
 
 /// Returns the description of all commands.
 #[cfg(madsim)]
-pub(crate) fn commands() -> clap::Command {
+pub fn commands() -> clap::Command {
     Cli::command()
 }
 
@@ -144,7 +144,7 @@ fn exit(failure: &Failure, json: bool) -> ExitCode {
 fn report_parse_error(error: &clap::Error) -> ExitCode {
     if !error.use_stderr() || !std::env::args_os().any(|arg| arg == "--json") {
         let _ = error.print();
-        if is_missing_put_value(error) && !std::io::stdin().is_terminal() {
+        if is_missing_put_value(error) && !sys::stdin().is_terminal() {
             note("\n  tip: `-` as the value reads standard input");
         }
         return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Code::Usage as u8));

@@ -4,7 +4,7 @@
 //! failure, such as a full disk, is. Notes and diagnostics go to stderr, where write failures are
 //! ignored.
 
-use std::io::{self, BufWriter, IsTerminal, Write};
+use std::io::{self, BufWriter, Write};
 use std::os::fd::AsFd;
 
 use nix::errno::Errno;
@@ -23,6 +23,7 @@ use quorate_control::protocol::service::{ServiceAnswer, ServiceAsk, ServiceChang
 use quorate_control::protocol::token::TokenAsk;
 use quorate_control::protocol::zone::ZoneAsk;
 use quorate_control::protocol::{Code, Failure, Reply, Request, UpdateDoc, VersionDoc};
+use quorate_platform::sys::{self, IsTerminal};
 
 /// A reply that has a human-readable form.
 pub(super) trait Show {
@@ -34,7 +35,7 @@ pub(super) trait Show {
 /// Prints replies to stdout, as text or JSON, and tracks whether they imply a failure.
 #[derive(Debug)]
 pub(super) struct Output {
-    out: BufWriter<io::Stdout>,
+    out: BufWriter<sys::Stdout>,
     json: bool,
     tty: bool,
     /// Whether to append a newline to a value that does not end with one.
@@ -71,8 +72,8 @@ pub(super) enum OutputKind {
 
 impl Output {
     pub(super) fn new(json: bool) -> Output {
-        let tty = io::stdout().is_terminal();
-        let out = BufWriter::new(io::stdout());
+        let tty = sys::stdout().is_terminal();
+        let out = BufWriter::new(sys::stdout());
         Output {
             out,
             json,
@@ -326,7 +327,7 @@ impl Write for Output {
 
 /// Prints a line on stdout, with the same error handling as [`Output`].
 pub(super) fn print_line(line: &str) -> Result<(), Failure> {
-    let mut out = io::stdout();
+    let mut out = sys::stdout();
     let write_result = out.write_all(format!("{line}\n").as_bytes()).and_then(|()| out.flush());
     write_result.or_else(ignore_broken_pipe).map_err(cannot_print)
 }
@@ -335,7 +336,7 @@ pub(super) fn print_line(line: &str) -> Result<(), Failure> {
 /// cannot be polled.
 pub(super) async fn stdout_closed() {
     let closed = || {
-        let out = io::stdout();
+        let out = sys::stdout();
         loop {
             // With no events requested, `poll` returns only on an error or when the other end is
             // closed.
@@ -346,7 +347,7 @@ pub(super) async fn stdout_closed() {
         }
     };
     // Closing a terminal sends SIGHUP, which ends the process anyway.
-    if io::stdout().is_terminal() || !spawn_blocking(closed).await.unwrap_or(false) {
+    if sys::stdout().is_terminal() || !spawn_blocking(closed).await.unwrap_or(false) {
         std::future::pending::<()>().await;
     }
 }
@@ -354,7 +355,7 @@ pub(super) async fn stdout_closed() {
 /// Prints a line on stderr.
 pub(super) fn note(line: &str) {
     // Ignore the error: a closed stderr must not affect the result.
-    let _ = io::stderr().write_all(format!("{line}\n").as_bytes());
+    let _ = sys::stderr().write_all(format!("{line}\n").as_bytes());
 }
 
 /// Prints a failure on stderr, as one line or as a JSON document. An empty message means that the

@@ -1,12 +1,11 @@
 //! Progress bars for long-running commands.
 
-use std::io::{self, IsTerminal};
-
 use indicatif::{ProgressBar, ProgressStyle};
+use quorate_platform::sys::{self, IsTerminal};
 
 /// Returns a progress bar on stderr, hidden if stderr is not a terminal.
 pub(super) fn bar(bytes: Option<u64>) -> ProgressBar {
-    if !io::stderr().is_terminal() {
+    if !sys::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
     let (bar, template) = match bytes {

@@ -1,7 +1,6 @@
 //! `quorate shell`: runs commands interactively, with history and completion.
 
 use std::ffi::OsString;
-use std::io::IsTerminal;
 use std::path::Path;
 use std::pin::Pin;
 use std::process::ExitCode;
@@ -20,6 +19,7 @@ use super::help;
 use super::output::{print_failure, print_line};
 use super::quoting::split;
 use quorate_control::protocol::{Code, Failure};
+use quorate_platform::sys::{self, IsTerminal};
 
 const HISTORY_FILE: &str = "shell_history";
 
@@ -36,7 +36,7 @@ pub(super) async fn shell(data: &Path, global: &Global, run: Run) -> Result<Exit
     let history = data.join(HISTORY_FILE);
     // The history file does not exist on first use.
     let _ = editor.load_history(&history);
-    let interactive = std::io::stdin().is_terminal();
+    let interactive = sys::stdin().is_terminal();
     if interactive {
         print_line(
             "Enter commands without the leading `quorate`. `help` lists them, and Ctrl-D exits.",

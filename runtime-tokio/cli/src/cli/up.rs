@@ -12,6 +12,7 @@ use quorate_app_host::guard::OWN;
 use quorate_app_host::logs::Logs;
 use quorate_app_host::services::{RunningServices, Services};
 use quorate_app_host::{Host, RunningApps};
+use quorate_platform::sys;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::disk::open_files;
 use quorate_runtime_tokio::host::HostError;
@@ -433,7 +434,7 @@ impl StopSignals {
 /// needed.
 async fn exit_on_signal(mut signals: StopSignals) {
     signals.recv().await;
-    std::process::exit(0);
+    sys::exit(0);
 }
 
 /// Waits for a stop signal, or until the node, its rollout task or its mirror task ends. Returns

@@ -31,8 +31,6 @@
 
 // The simulated operator runs this package on simulated sockets, threads and processes.
 #[cfg(madsim)]
-extern crate quorate_madsim_std as std;
-#[cfg(madsim)]
 extern crate quorate_madsim_tokio as hyper_util;
 #[cfg(madsim)]
 extern crate quorate_madsim_tokio as tokio;

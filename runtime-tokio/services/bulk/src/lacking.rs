@@ -5,12 +5,12 @@
 use std::slice;
 
 use bytes::Bytes;
-use quorate_core::store::{Change, WriteError};
-use quorate_core::value::Type;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::read::Value;
 use quorate_runtime_tokio::node::values::{Row as There, RowValue, Rows};
+use quorate_store::store::{Change, WriteError};
+use quorate_store::value::Type;
 use tokio::task::yield_now;
 
 use crate::page::Row;

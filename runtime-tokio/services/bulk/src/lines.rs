@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use quorate_core::reference::Reference;
 use quorate_runtime_tokio::node::values::{Row, RowValue};
+use quorate_store::reference::Reference;
 
 /// Minimum width of the key column in human-readable output.
 pub const KEY_COLUMN: usize = 24;

@@ -16,7 +16,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use postcard::ser_flavors::Flavor;
-use quorate_core::machine::{NodeId, Time, WallTime};
+use quorate_machine::{NodeId, Time, WallTime};
 use serde::{Deserialize, Serialize};
 
 /// The first bytes of a capsule.

@@ -15,7 +15,7 @@ mod node;
 mod player;
 mod recorder;
 
-use quorate_core::node::Node;
+use quorate_node::Node;
 
 pub use format::{Capsule, CapsuleError, Ending, Header, MAGIC, VERSION};
 pub use machine::Recordable;

@@ -6,9 +6,9 @@ use std::fmt::Debug;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_core::identity::Tape;
-use quorate_core::machine::hasher::TraceHasher;
-use quorate_core::machine::{Effects, Machine, NodeId};
+use quorate_machine::hasher::TraceHasher;
+use quorate_machine::{Effects, Machine, NodeId};
+use quorate_store::identity::Tape;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

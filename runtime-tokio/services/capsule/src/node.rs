@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_core::identity::Tape;
-use quorate_core::node::Node;
+use quorate_node::Node;
+use quorate_store::identity::Tape;
 
 use crate::machine::Recordable;
 

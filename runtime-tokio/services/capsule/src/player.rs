@@ -4,8 +4,8 @@ use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use quorate_core::identity::Tape;
-use quorate_core::machine::{self, Cx, Effects, Input, NodeId};
+use quorate_machine::{self, Cx, Effects, Input, NodeId};
+use quorate_store::identity::Tape;
 
 use crate::format::{Capsule, CapsuleError, Ending, StepHead, StepTail, append, fingerprint, take};
 use crate::machine::{Digest, KeyResults, Recordable, panic_message};

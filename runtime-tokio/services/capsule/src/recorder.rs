@@ -10,8 +10,8 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use quorate_core::identity::Tape;
-use quorate_core::machine::{self, Cx, Effects, Input, Machine, NodeId};
+use quorate_machine::{self, Cx, Effects, Input, Machine, NodeId};
+use quorate_store::identity::Tape;
 
 use crate::format::{self, Ending, Header, RELEASE, StepHead, StepTail, append};
 use crate::machine::{Digest, KeyResults, Recordable, panic_message};

@@ -1,9 +1,9 @@
 //! Converts a store's values into those of a proof.
 
-use quorate_core::reference::Reference;
 use quorate_proof::{Hash, Item, MAX_PROOF_BYTES, Query, RESERVED_PREFIX, Value};
 use quorate_runtime_tokio::node::read::{Keys, Snapshot};
 use quorate_runtime_tokio::node::values::{Row, RowValue, Rows};
+use quorate_store::reference::Reference;
 
 use crate::error::ProverError;
 

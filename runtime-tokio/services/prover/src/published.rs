@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use quorate_core::machine::NodeId;
+use quorate_machine::NodeId;
 use quorate_proof::{MAX_SIGNATURES, Root, RootSignature, SignedRoot, text};
 use quorate_runtime_tokio::node::read::{Keys, Snapshot};
 use quorate_runtime_tokio::node::values::{Row, RowValue};
@@ -63,7 +63,7 @@ pub(crate) fn matching(published: &[(Root, RootSignature)], root: &Root) -> Vec<
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::identity::Identity;
+    use quorate_store::identity::Identity;
 
     use super::*;
 

@@ -5,12 +5,12 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::content::shape::{
+use quorate_content::shape::{
     BLOCK_GROUPS, GROUP_BYTES, MAX_CONTENT_BYTES, Part, RUN_GROUPS, Shape, hashes,
 };
-use quorate_core::hash::Hash;
-use quorate_core::mirror::bucket::SharedBlobs;
-use quorate_core::mirror::inventory::Item;
+use quorate_mirror::bucket::SharedBlobs;
+use quorate_mirror::inventory::Item;
+use quorate_store::hash::Hash;
 use tokio::task::spawn_blocking;
 
 use super::{Bucket, Fetched, decode};

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use bytes::Bytes;
-use quorate_core::hash::Hash;
-use quorate_core::mirror::bucket::{LogExtent, Upload, UploadedLog};
-use quorate_core::node::Node as Machine;
-use quorate_core::store::Founding;
+use quorate_mirror::bucket::{LogExtent, Upload, UploadedLog};
+use quorate_node::Node as Machine;
+use quorate_store::hash::Hash;
+use quorate_store::store::Founding;
 use redb::backends::FileBackend;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;

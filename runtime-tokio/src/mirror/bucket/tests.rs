@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use quorate_core::mirror::inventory::Item;
+use quorate_mirror::inventory::Item;
 
 use super::*;
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_core::hash::Hash;
-use quorate_core::machine::NodeId;
-use quorate_core::node::Node as Machine;
-use quorate_core::store::Founding;
+use quorate_machine::NodeId;
+use quorate_node::Node as Machine;
+use quorate_store::hash::Hash;
+use quorate_store::store::Founding;
 use tokio::net::TcpStream;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout, timeout_at};

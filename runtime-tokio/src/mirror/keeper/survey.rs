@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
-use quorate_core::mirror::survey::{Contents, Directory, Verdict};
-use quorate_core::mirror::{Command, Mirror};
-use quorate_core::store::Founding;
+use quorate_mirror::survey::{Contents, Directory, Verdict};
+use quorate_mirror::{Command, Mirror};
+use quorate_store::store::Founding;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 

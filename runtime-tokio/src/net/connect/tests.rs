@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_core::machine::NodeId;
-use quorate_core::mux::Class;
+use quorate_machine::NodeId;
+use quorate_mesh::mux::Class;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex, split};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -245,7 +245,7 @@ async fn simultaneous_dials_leave_one_connection_and_lose_no_data() {
 #[tokio::test(start_paused = true)]
 #[should_panic(expected = "ConnectionAborted")]
 async fn planted_bug_both_hang_up_is_detected() {
-    quorate_core::machine::planted::plant(Some(&crate::planted::both_hang_up));
+    quorate_machine::planted::plant(Some(&crate::planted::both_hang_up));
     cross().await;
 }
 

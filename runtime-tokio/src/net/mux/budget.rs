@@ -8,7 +8,7 @@
 
 use std::sync::{Arc, Weak};
 
-use quorate_core::mux::{FIRST_BYTES, Mux};
+use quorate_mesh::mux::{FIRST_BYTES, Mux};
 use tracing::warn;
 
 use super::{Connection, ConnectionState, Table, lock};

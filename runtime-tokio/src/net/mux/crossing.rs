@@ -18,7 +18,7 @@
 
 use std::time::Duration;
 
-use quorate_core::machine::bug;
+use quorate_machine::bug;
 use tokio::time::timeout;
 
 use super::{Connection, ConnectionInfo, Connections, MuxStream, lock};

@@ -5,8 +5,8 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use quorate_core::machine::NodeId;
-use quorate_core::mux::{Carried, Class};
+use quorate_machine::NodeId;
+use quorate_mesh::mux::{Carried, Class};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::{Context, Poll};
 
-use quorate_core::machine::NodeId;
-use quorate_core::mux::{Class, Read, StreamId};
+use quorate_machine::NodeId;
+use quorate_mesh::mux::{Class, Read, StreamId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{Connection, lock};

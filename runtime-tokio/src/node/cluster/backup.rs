@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_core::cluster::InitialState;
-use quorate_core::node::Command;
+use quorate_cluster::cluster::InitialState;
+use quorate_node::Command;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};

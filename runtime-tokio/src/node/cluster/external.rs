@@ -1,12 +1,12 @@
-//! Hosts the [backend](quorate_core::etcd) of a registry that is kept in an external etcd cluster.
+//! Hosts the [backend](quorate_etcd_backend) of a registry that is kept in an external etcd cluster.
 //! A [`Transport`]'s owner makes the calls to etcd.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate_core::client::{Call, Response};
-use quorate_core::cluster::{Command as ClusterCommand, Event as ClusterEvent};
-use quorate_core::etcd::{Backend, Command, Config, Event, Report, api};
-use quorate_core::machine::{Cx, Events, Input, NodeId, step};
+use quorate_cluster::client::{Call, Response};
+use quorate_cluster::cluster::{Command as ClusterCommand, Event as ClusterEvent};
+use quorate_etcd_backend::{Backend, Command, Config, Event, Report, api};
+use quorate_machine::{Cx, Events, Input, NodeId, step};
 use tokio::sync::{Notify, mpsc};
 
 use super::{
@@ -183,7 +183,7 @@ impl Transport {
     /// Returns the next [`Event::Connect`], [`Event::Call`] or [`Event::Cancel`], and runs the
     /// backend's timers meanwhile. Cancel safe.
     pub async fn next(&mut self) -> Event {
-        use quorate_core::machine::Machine;
+        use quorate_machine::Machine;
         let registry = &self.registry;
         loop {
             let deadline = registry.with(|state| state.backend.deadline()).ok().flatten();
@@ -211,7 +211,7 @@ impl Transport {
 
     /// Returns why etcd cannot be used, if it cannot.
     #[must_use]
-    pub fn problem(&self) -> Option<quorate_core::etcd::Problem> {
+    pub fn problem(&self) -> Option<quorate_etcd_backend::Problem> {
         self.registry.with(|state| state.backend.problem()).ok()?
     }
 }
@@ -257,7 +257,7 @@ impl Cluster {
 
     /// Describes an external registry as a cluster in which every node is a learner.
     pub(super) async fn external_status(&self, report: Report) -> Result<Status, ClusterError> {
-        let read = |machine: &quorate_core::node::Node, _: &mut _| {
+        let read = |machine: &quorate_node::Node, _: &mut _| {
             (machine.cluster().status(), machine.peers(), machine.status().large)
         };
         let (own, peers, is_large) = self.handle.query(read).await?;

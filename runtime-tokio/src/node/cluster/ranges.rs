@@ -13,9 +13,9 @@
 
 use std::sync::Arc;
 
-use quorate_core::cluster::Command;
-use quorate_core::node::Command as NodeCommand;
-use quorate_core::registry::{Command as Change, Level, kv};
+use quorate_cluster::cluster::Command;
+use quorate_cluster::registry::{Command as Change, Level, kv};
+use quorate_node::Command as NodeCommand;
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;

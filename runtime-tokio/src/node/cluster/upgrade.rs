@@ -1,6 +1,6 @@
 //! Reading and raising the cluster's feature level.
 
-use quorate_core::machine::NodeId;
+use quorate_machine::NodeId;
 
 use super::{Cluster, ClusterError, Error, Halt, Levels, Request};
 

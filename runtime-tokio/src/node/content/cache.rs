@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::content::shape::Part;
-use quorate_core::hash::Hash;
+use quorate_content::shape::Part;
+use quorate_store::hash::Hash;
 use tokio::time::{Instant, sleep};
 
 /// Capacity of the cache, in bytes.

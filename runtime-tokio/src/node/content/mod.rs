@@ -10,10 +10,10 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::content::Why;
-use quorate_core::content::shape::{GROUP_BYTES, Part};
-pub use quorate_core::reference::Reference;
-use quorate_core::store::Change;
+use quorate_content::Why;
+use quorate_content::shape::{GROUP_BYTES, Part};
+pub use quorate_store::reference::Reference;
+use quorate_store::store::Change;
 
 use crate::host::handle::Stopped;
 pub(crate) use cache::Cache;
@@ -49,7 +49,7 @@ pub enum ContentError {
     #[error("not enough free disk space for the value: nothing was written")]
     Full,
     /// The value exceeds the maximum blob size.
-    #[error("a value must not exceed {} GB", quorate_core::reference::MAX_CONTENT_BYTES >> 30)]
+    #[error("a value must not exceed {} GB", quorate_store::reference::MAX_CONTENT_BYTES >> 30)]
     TooLong,
     /// A disk operation failed.
     #[error("disk error: {0}")]

@@ -20,13 +20,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use quorate_core::content::shape::{
-    BLOCK_GROUPS, GROUP_BYTES, MAX_CONTENT_BYTES, Part, Shape, hashes,
-};
-use quorate_core::hash::Hash;
-use quorate_core::machine::NodeId;
-use quorate_core::reference::Reference;
-use quorate_core::tree;
+use quorate_content::shape::{BLOCK_GROUPS, GROUP_BYTES, MAX_CONTENT_BYTES, Part, Shape, hashes};
+use quorate_machine::NodeId;
+use quorate_store::hash::Hash;
+use quorate_store::reference::Reference;
+use quorate_store::tree;
 use tokio::sync::mpsc;
 use tracing::warn;
 

@@ -136,7 +136,7 @@ mod tests {
     use crate::node::data_dir::trust_log;
 
     fn keys() -> Unlocked {
-        (quorate_core::identity::Identity::from_seed([1; 32]), [1; 32])
+        (quorate_store::identity::Identity::from_seed([1; 32]), [1; 32])
     }
 
     fn node_with_store() -> (tempfile::TempDir, PathBuf) {

@@ -20,7 +20,7 @@ fn a_new_directory_is_private_and_keeps_its_key() {
     let again = DataDir::open(&path, false).unwrap();
     assert_eq!((again.seed, again.suspect), (seed, false));
     let id = node_id(&path).unwrap();
-    assert_eq!(id, quorate_core::identity::Identity::from_seed(seed).id());
+    assert_eq!(id, quorate_store::identity::Identity::from_seed(seed).id());
 }
 
 #[test]

@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::time::{Duration, SystemTime};
 
-use quorate_core::cluster::{self, Body};
-use quorate_core::handshake::{self, feature};
-use quorate_core::log::{self, Page, Payload};
-use quorate_core::machine::{Cx, Input, NodeId, Time};
-use quorate_core::node::{Command, Message, Node, Record};
-use quorate_core::registry::Origin;
+use quorate_cluster::cluster::{self, Body};
+use quorate_cluster::log::{self, Page, Payload};
+use quorate_cluster::registry::Origin;
+use quorate_machine::{Cx, Input, NodeId, Time};
+use quorate_mesh::handshake::{self, feature};
+use quorate_node::{Command, Message, Node, Record};
 use serde::{Deserialize, Serialize};
 
 use crate::host::observer::Observer;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::content::Command as Ask;
-use quorate_core::content::reading::Reading;
-use quorate_core::content::shape::{Part, Shape};
-use quorate_core::hash::Hash;
-use quorate_core::node::Command;
+use quorate_content::Command as Ask;
+use quorate_content::reading::Reading;
+use quorate_content::shape::{Part, Shape};
+use quorate_node::Command;
+use quorate_store::hash::Hash;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 

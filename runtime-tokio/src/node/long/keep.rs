@@ -11,12 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::content::Command as Tell;
-use quorate_core::content::shape::Shape;
-use quorate_core::hash::Hash;
-use quorate_core::node::blob_collector::{Collector, sees_all_references};
-use quorate_core::node::{Command, Node as Machine};
-use quorate_core::reference::Reference;
+use quorate_content::Command as Tell;
+use quorate_content::shape::Shape;
+use quorate_node::blob_collector::{Collector, sees_all_references};
+use quorate_node::{Command, Node as Machine};
+use quorate_store::hash::Hash;
+use quorate_store::reference::Reference;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

@@ -1,7 +1,7 @@
 //! Blobs: values of any length. A value that is too large for an entry is stored outside the record
 //! log and fetched from any node that provides it.
 //!
-//! The entry contains a [`Reference`] to the blob. The state machine [`quorate_core::content`]
+//! The entry contains a [`Reference`] to the blob. The state machine [`quorate_content`]
 //! decides which part to request from which peer, and the [blob store](crate::node::content::shelf)
 //! defines the layout on disk. This module provides uploads and downloads, and automatic fetching
 //! and garbage collection (`keep`).
@@ -25,11 +25,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorate_core::content::shape::{GROUP_BYTES, Part, RUN_GROUPS, Shape};
-use quorate_core::entry::{Link, MAX_BODY_BYTES};
-use quorate_core::node::Command;
-use quorate_core::providers;
-use quorate_core::store::Change;
+use quorate_content::shape::{GROUP_BYTES, Part, RUN_GROUPS, Shape};
+use quorate_mesh::providers;
+use quorate_node::Command;
+use quorate_store::entry::{Link, MAX_BODY_BYTES};
+use quorate_store::store::Change;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -304,7 +304,7 @@ impl Node {
         let (reference, source) = match Reference::read(value) {
             Some(reference) => (reference, Source::Unknown),
             None => {
-                let (content, bytes) = (quorate_core::hash::Hash::ZERO, value.len() as u64);
+                let (content, bytes) = (quorate_store::hash::Hash::ZERO, value.len() as u64);
                 (Reference { content, bytes, key: None }, Source::Entry(value.clone()))
             }
         };

@@ -10,13 +10,13 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::dag::SlotName;
-use quorate_core::hash::Hash;
-use quorate_core::machine::NodeId;
-use quorate_core::node::secondary::declaration::assign_names;
-pub use quorate_core::node::secondary::declaration::{Declared, MAX_NAME_BYTES, is_name};
-use quorate_core::node::secondary::members::chain_end;
-use quorate_core::store::Store;
+use quorate_machine::NodeId;
+use quorate_node::secondary::declaration::assign_names;
+pub use quorate_node::secondary::declaration::{Declared, MAX_NAME_BYTES, is_name};
+use quorate_node::secondary::members::chain_end;
+use quorate_store::dag::SlotName;
+use quorate_store::hash::Hash;
+use quorate_store::store::Store;
 use tracing::warn;
 
 use crate::node::read::ENDS;

@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::hash::Hash;
-use quorate_core::invitation::Invitation;
-use quorate_core::membership::State;
-use quorate_core::node::secondary::members::{Action, Mesh, Reconciler};
-use quorate_core::node::secondary::{Opening, is_kept};
-use quorate_core::node::{Contact, Node as Machine};
-use quorate_core::store::Change;
-use quorate_core::ticket::{MAX_TICKET_CONTACTS, Ticket};
+use quorate_mesh::ticket::{MAX_TICKET_CONTACTS, Ticket};
+use quorate_node::secondary::members::{Action, Mesh, Reconciler};
+use quorate_node::secondary::{Opening, is_kept};
+use quorate_node::{Contact, Node as Machine};
+use quorate_store::hash::Hash;
+use quorate_store::invitation::Invitation;
+use quorate_store::membership::State;
+use quorate_store::store::Change;
 use tokio::sync::{Mutex, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout};
@@ -279,7 +279,7 @@ impl StoreReconciler {
         let (before, alone) = (self.read, self.declared.is_empty());
         let read_state = move |machine: &Machine| {
             let store = machine.store();
-            let applied = store.map(quorate_core::store::Store::applied);
+            let applied = store.map(quorate_store::store::Store::applied);
             if alone && before.is_some() && applied == before.map(|before| before.0) {
                 return None;
             }

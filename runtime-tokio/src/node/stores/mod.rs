@@ -20,10 +20,10 @@
 //! its stores by the store's creator or, if that node is offline, by any other member. A node that
 //! is removed from the mesh is *expelled* from them. The main store records the sequence number at
 //! which its chain ends in each store, so that all members agree, and that applies to any member
-//! ([`quorate_core::membership`]).
+//! ([`quorate_store::membership`]).
 //!
 //! **A restored node recovers every store** before it writes to it: see
-//! [`quorate_core::node::secondary`].
+//! [`quorate_node::secondary`].
 //!
 //! **An archived store** is closed on all nodes, and its files remain unchanged on every disk.
 //!
@@ -43,9 +43,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::hash::Hash;
-use quorate_core::machine::NodeId;
-use quorate_core::store::Founding;
+use quorate_machine::NodeId;
+use quorate_store::hash::Hash;
+use quorate_store::store::Founding;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -2,8 +2,8 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use quorate_core::machine::Time;
-use quorate_core::quorum::nostr::PublicKey;
+use quorate_machine::Time;
+use quorate_quorum::nostr::PublicKey;
 use serde::Serialize;
 
 use super::conversation::RelayStats;

@@ -19,9 +19,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::machine::Time;
-use quorate_core::quorum::nostr::{Event, EventId, MAX_EVENT_BYTES, PublicKey, SecretKey, Verify};
-use quorate_core::quorum::{report, signal};
+use quorate_machine::Time;
+use quorate_quorum::nostr::{Event, EventId, MAX_EVENT_BYTES, PublicKey, SecretKey, Verify};
+use quorate_quorum::{report, signal};
 
 use super::Outcome;
 use super::frames::{self, RelayMessage};

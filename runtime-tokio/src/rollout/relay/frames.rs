@@ -4,8 +4,8 @@
 //! An event stays in its original text form. This module parses only the fields needed for routing;
 //! the state machine validates the rest.
 
-use quorate_core::quorum::nostr::{Draft, Event, EventId, PublicKey, SecretKey};
-use quorate_core::quorum::{report, signal};
+use quorate_quorum::nostr::{Draft, Event, EventId, PublicKey, SecretKey};
+use quorate_quorum::{report, signal};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};

@@ -12,8 +12,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::machine::Time;
-use quorate_core::quorum::nostr::{Event, PublicKey};
+use quorate_machine::Time;
+use quorate_quorum::nostr::{Event, PublicKey};
 use rustls::ClientConfig;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};

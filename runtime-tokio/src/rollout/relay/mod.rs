@@ -1,7 +1,7 @@
 //! The Nostr transport, which uses several relays at once and trusts none of them.
 //!
 //! Votes (signals) are events of kind 33321 and reports are events of kind 3333, the same events
-//! that a store carries ([`quorate_core::quorum::nostr`]). A [`Pool`] maintains a connection to
+//! that a store carries ([`quorate_quorum::nostr`]). A [`Pool`] maintains a connection to
 //! each relay, subscribes to the followed maintainers' votes and to the reports on them, and passes
 //! events to the host unmodified. The state machine decides whether an event is correctly signed,
 //! newer, for this network, or a duplicate, since relays get each of these wrong, by accident or on
@@ -35,8 +35,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::quorum::maintainers::MAX_MAINTAINERS;
-use quorate_core::quorum::nostr::{Event, PublicKey, SecretKey, verify};
+use quorate_quorum::maintainers::MAX_MAINTAINERS;
+use quorate_quorum::nostr::{Event, PublicKey, SecretKey, verify};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -377,7 +377,7 @@ mod tests {
         let (events, _incoming) = mpsc::channel(1);
         let pool = Pool::start(settings(&[&url]), events).unwrap();
         let key = SecretKey::from_bytes(&[1; 32]).unwrap();
-        let draft = quorate_core::quorum::nostr::Draft {
+        let draft = quorate_quorum::nostr::Draft {
             created_at: 1,
             kind: 1,
             tags: vec![],

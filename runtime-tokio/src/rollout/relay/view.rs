@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use quorate_core::machine::Time;
-use quorate_core::quorum::nostr::{EventId, PublicKey};
+use quorate_machine::Time;
+use quorate_quorum::nostr::{EventId, PublicKey};
 use serde::Serialize;
 
 /// Time for which a vote must have been known before its absence counts against a relay, in

@@ -4,10 +4,10 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_core::machine::NodeId;
-use quorate_core::quorum::nostr::PublicKey;
-use quorate_core::quorum::signal::{Artifact, Version};
-use quorate_core::quorum::waves::{MAX_WAVES, Policy};
+use quorate_machine::NodeId;
+use quorate_quorum::nostr::PublicKey;
+use quorate_quorum::signal::{Artifact, Version};
+use quorate_quorum::waves::{MAX_WAVES, Policy};
 use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 use toml::Spanned;

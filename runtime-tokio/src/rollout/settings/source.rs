@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_core::quorum::signal::Proposal;
+use quorate_quorum::signal::Proposal;
 
 /// The location from which artifacts are fetched. `{version}`, `{hash}`, `{network}` and `{action}`
 /// are replaced with the proposal's values.

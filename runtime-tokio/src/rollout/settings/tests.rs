@@ -1,6 +1,6 @@
 use super::*;
 use crate::rollout::keys::npub;
-use quorate_core::quorum::nostr::SecretKey;
+use quorate_quorum::nostr::SecretKey;
 
 fn key(n: u8) -> String {
     npub(&SecretKey::from_bytes(&[n; 32]).unwrap().public())
@@ -197,7 +197,7 @@ fn an_error_names_the_file_and_the_line() {
 
 #[test]
 fn a_source_is_filled_in() {
-    use quorate_core::quorum::signal::{Action, Proposal};
+    use quorate_quorum::signal::{Action, Proposal};
     let source =
         Source::parse("https://a.example/{network}/{action}/{version}-{hash}", Path::new("/"));
     let proposal = Proposal {

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use quorate_core::machine::NodeId;
 use quorate_core::replication::local::{ReplicaCommand, ReplicaMachine, ReplicaProgress};
 use quorate_core::replication::{Command, InSync, Registered};
+use quorate_platform::sys::Sender;
 use quorate_runtime_tokio::host::edge::Actions;
 use quorate_runtime_tokio::host::handle::Handle;
 use quorate_runtime_tokio::net::streams::Streams;

@@ -4,7 +4,6 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use quorate_core::machine::Time;
@@ -12,6 +11,7 @@ use quorate_core::replication::Record;
 use quorate_core::replication::local::{
     AppliedMark, FileStatus, Host, Notice, ReplicaCommand, ReplicaFile, ReplicaLog, ReplicaMachine,
 };
+use quorate_platform::sys::{Receiver, RecvTimeoutError};
 use quorate_runtime_tokio::host::edge::Actions;
 use quorate_runtime_tokio::host::handle::Handle;
 use tokio::sync::watch;

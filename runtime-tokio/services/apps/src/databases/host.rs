@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::Sender;
 
 use bytes::Bytes;
 use quorate_core::machine::NodeId;
@@ -12,6 +11,7 @@ use quorate_core::replication::local::{
     FileStatus, ReplicaEvent, ReplicaLog, ReplicaMachine, ReplicaProgress, Status,
 };
 use quorate_core::replication::{Event, Message, Record};
+use quorate_platform::sys::Sender;
 use quorate_runtime_tokio::host::edge::{Actions, Edge};
 use quorate_runtime_tokio::net::frame::{Codec, Lane, WireError, decode, encode};
 use tokio::sync::watch;

@@ -44,7 +44,6 @@ pub(crate) mod snapshot;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -58,6 +57,7 @@ use quorate_core::replication::local::{
     Lag, Operation, ReplicaMachine, ReplicaProgress, Status, Step, Wait,
 };
 use quorate_platform::clock::boot_ns;
+use quorate_platform::sys::Sender;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::host::handle::{Handle, Stopped};
 use quorate_runtime_tokio::net::rooms::Rooms;

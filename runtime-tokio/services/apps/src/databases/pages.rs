@@ -5,12 +5,12 @@
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Write};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::Sender;
 
 use bytes::Bytes;
 use nix::sys::statvfs::statvfs;
 use quorate_core::replication::{Change, History};
 use quorate_database::{Gathered, Pages, ltx, replica};
+use quorate_platform::sys::Sender;
 use quorate_runtime_tokio::net::frame::{decode, encode};
 use quorate_runtime_tokio::net::streams::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

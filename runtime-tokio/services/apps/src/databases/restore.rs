@@ -11,7 +11,6 @@
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -20,6 +19,7 @@ use quorate_core::apps::replicas::better_node_for_restore;
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::replication::local;
 use quorate_database::{Folder, To, copy_backup};
+use quorate_platform::sys::Sender;
 use quorate_runtime_tokio::node::cluster::WriteOptions;
 use quorate_runtime_tokio::node::leadership::{Campaign, Guard};
 use tokio::sync::oneshot;

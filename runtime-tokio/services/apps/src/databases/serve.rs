@@ -6,7 +6,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use quorate_core::apps::record::{CopyReport, encode};
@@ -15,6 +14,7 @@ use quorate_core::replication::local::{
     self, Disk, Loaded, ReplicaCommand, ReplicaFile, ReplicaProgress, StateFile, Status,
 };
 use quorate_core::replication::{Config, Registered};
+use quorate_platform::sys::{channel, spawn_thread};
 use quorate_runtime_tokio::disk::storage::{Storage, StorageError};
 use quorate_runtime_tokio::host::{Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
@@ -300,7 +300,7 @@ fn spawn_locked<T: Send + 'static>(
         let _lock = lock;
         let _ = end.send(work());
     };
-    std::thread::Builder::new().name("database".to_owned()).spawn(run).map_err(error_text)?;
+    spawn_thread("database", run).map_err(error_text)?;
     Ok(ended)
 }
 

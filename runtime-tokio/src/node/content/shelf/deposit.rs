@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_core::content::shape::{BLOCK_GROUPS, GROUP_BYTES, MAX_CONTENT_BYTES};
-use quorate_core::hash::Hash;
-use quorate_core::reference::{Reference, encrypt};
-use quorate_core::tree;
+use quorate_content::shape::{BLOCK_GROUPS, GROUP_BYTES, MAX_CONTENT_BYTES};
+use quorate_store::hash::Hash;
+use quorate_store::reference::{Reference, encrypt};
+use quorate_store::tree;
 
 use super::{BlobStore, GROUPS, NEW, Pin, SPACE_CHECK_GROUPS};
 use crate::disk::files;

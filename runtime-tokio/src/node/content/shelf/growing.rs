@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use quorate_core::content::shape::{BLOCK_GROUPS, GROUP_BYTES, Part, Shape};
-use quorate_core::hash::Hash;
+use quorate_content::shape::{BLOCK_GROUPS, GROUP_BYTES, Part, Shape};
+use quorate_store::hash::Hash;
 
 use super::{BlobStore, GROUPS, PART};
 

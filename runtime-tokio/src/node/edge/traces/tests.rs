@@ -1,9 +1,9 @@
 use bytes::Bytes;
-use quorate_core::cluster::{ClusterId, Forwarded, Request};
-use quorate_core::hash::Hash;
-use quorate_core::log::{Ballot, Position, RelativePosition};
-use quorate_core::machine::WallTime;
-use quorate_core::registry::{Act, Proposal};
+use quorate_cluster::cluster::{ClusterId, Forwarded, Request};
+use quorate_cluster::log::{Ballot, Position, RelativePosition};
+use quorate_cluster::registry::{Act, Proposal};
+use quorate_machine::WallTime;
+use quorate_store::hash::Hash;
 
 use super::*;
 use crate::trace::testing::Collector;

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use quorate_core::cluster;
-use quorate_core::node::Command;
-use quorate_core::node::secondary::{Directory, Facts, Opening, knows_all_declarations};
+use quorate_cluster::cluster;
+use quorate_node::Command;
+use quorate_node::secondary::{Directory, Facts, Opening, knows_all_declarations};
 use tracing::warn;
 
 use super::{StoreReconciler, blocking};

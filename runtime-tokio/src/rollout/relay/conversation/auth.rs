@@ -1,8 +1,8 @@
 //! Authentication to a relay (NIP-42) on one connection: a challenge, a signed response, and the
 //! relay's verdict.
 
-use quorate_core::machine::Time;
-use quorate_core::quorum::nostr::{EventId, SecretKey};
+use quorate_machine::Time;
+use quorate_quorum::nostr::{EventId, SecretKey};
 
 use super::Now;
 use crate::rollout::relay::frames;

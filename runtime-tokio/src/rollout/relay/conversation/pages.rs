@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::quorum::nostr::EventId;
+use quorate_quorum::nostr::EventId;
 
 use crate::rollout::relay::frames::PAGE;
 

@@ -1,8 +1,8 @@
 //! Tests of the relay protocol. Each behaviour here was observed in a real relay or is allowed by
 //! the protocol.
 
-use quorate_core::quorum::nostr::{Draft, verify};
-use quorate_core::quorum::signal::{Action, Artifact, Proposal, Signal, Version};
+use quorate_quorum::nostr::{Draft, verify};
+use quorate_quorum::signal::{Action, Artifact, Proposal, Signal, Version};
 
 use super::auth::AUTH_WAIT_MS;
 use super::*;

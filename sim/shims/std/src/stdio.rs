@@ -1,8 +1,9 @@
 //! The standard streams of the simulated process. Only its output is a terminal, so it never prompts.
 
-pub use ::std::io::*;
-use ::std::os::fd::{AsFd, BorrowedFd};
-use ::std::sync::LazyLock;
+use std::fs::File;
+use std::io::{BufRead, Read, Result, Write};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::LazyLock;
 
 use quorate_madsim_tokio::os::Process;
 
@@ -11,8 +12,7 @@ pub trait IsTerminal {
 }
 
 /// The descriptor of all three streams.
-static NULL: LazyLock<::std::fs::File> =
-    LazyLock::new(|| ::std::fs::File::open("/dev/null").expect("/dev/null exists"));
+static NULL: LazyLock<File> = LazyLock::new(|| File::open("/dev/null").expect("/dev/null exists"));
 
 macro_rules! streams {
     ($($kind:ident $name:ident $is_terminal:literal,)*) => {$(

@@ -1,0 +1,18 @@
+//! The commands of the `quorate` binary. This is a library so that the simulated operator can run
+//! them, and is not part of the supported API.
+#![doc(hidden)]
+#![forbid(unsafe_code)]
+// `println!` and `eprintln!` panic if the output is closed. Use `cli::output` instead.
+#![warn(clippy::print_stderr, clippy::print_stdout)]
+
+// The simulated operator runs this package on simulated sockets and processes.
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio;
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio_util;
+
+mod cli;
+
+pub use cli::main;
+#[cfg(madsim)]
+pub use cli::{commands, simulate};
