@@ -26,6 +26,9 @@
 //! **Composition.** A parent machine owns its children. It wraps their messages, records and events
 //! in its own enums with [`Lift`], and drains the bus of child events before it returns. A resource
 //! that several children use, such as a connection or the clock, has a single owner.
+//!
+//! **Unit tests.** [`Recorded::step`] runs one step and returns its records, messages and events.
+//! A `Vec` of [`Effect`] records them in one sequence, and [`on_effect`] passes each to a closure.
 
 #![no_std]
 #![deny(missing_docs, clippy::missing_errors_doc)]
@@ -35,6 +38,7 @@
 extern crate alloc;
 
 pub mod cow;
+mod effects;
 pub mod hasher;
 pub mod mutant;
 pub mod planted;
@@ -47,6 +51,8 @@ use core::fmt;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 use serde::{Deserialize, Serialize};
+
+pub use effects::{Effect, Recorded, discard, on_effect};
 
 /// A protocol implemented as a state machine. See the [module documentation](self) for the
 /// contract.
@@ -127,6 +133,29 @@ pub enum Input<M: Machine> {
     },
     /// `cx.now` has reached [`Machine::deadline`].
     Tick,
+}
+
+impl<M: Machine> Input<M> {
+    /// Converts the input for a machine with the same messages and commands, such as one that `M`
+    /// wraps.
+    pub fn cast<C: Machine<Message = M::Message, Command = M::Command>>(self) -> Input<C> {
+        self.try_cast().unwrap_or_else(Input::Command)
+    }
+
+    /// Converts the input for a machine with the same messages, but other commands.
+    ///
+    /// # Errors
+    ///
+    /// If the input is a command, returns it for the caller to handle or convert.
+    pub fn try_cast<C: Machine<Message = M::Message>>(self) -> Result<Input<C>, M::Command> {
+        match self {
+            Input::Start => Ok(Input::Start),
+            Input::Message { from, message } => Ok(Input::Message { from, message }),
+            Input::Command(command) => Err(command),
+            Input::Link { peer, up } => Ok(Input::Link { peer, up }),
+            Input::Tick => Ok(Input::Tick),
+        }
+    }
 }
 
 /// The context of a step: all that a machine knows about the outside world.
