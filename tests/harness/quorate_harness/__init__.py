@@ -1,0 +1,28 @@
+"""Runs real nodes on loopback, for the Python test suites and benchmarks. `cargo xtask` puts it on PYTHONPATH."""
+
+from .etcd import Etcd
+from .node import DevCluster, Node, form_cluster, form_mesh
+from .paths import ROOT, TARGET
+from .ports import accepts_connections, free_address, free_port
+from .process import CommandError, Process, run
+from .waiting import TIMEOUT_S, Failure, retry, until
+
+__all__ = [
+    "ROOT",
+    "TARGET",
+    "TIMEOUT_S",
+    "CommandError",
+    "DevCluster",
+    "Etcd",
+    "Failure",
+    "Node",
+    "Process",
+    "accepts_connections",
+    "form_cluster",
+    "form_mesh",
+    "free_address",
+    "free_port",
+    "retry",
+    "run",
+    "until",
+]
