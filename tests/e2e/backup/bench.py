@@ -1,4 +1,6 @@
-"""Time and memory of backup and restore: bench.py QUORATE [KEYS MEGABYTES]...
+"""Time and memory of backup and restore.
+
+    cargo xtask python tests/e2e/backup/bench.py QUORATE [KEYS MEGABYTES]...
 
 For each size, one node with that many keys and an application database is backed up into a folder, backed up again after
 a small change, verified, and restored on an empty node. A copy of the database with fsync is timed for comparison.
@@ -14,7 +16,7 @@ import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from nodes import Node, until
+from quorate_harness import Node, until
 
 
 def megabytes(pid: int, field: str) -> int:
@@ -23,7 +25,6 @@ def megabytes(pid: int, field: str) -> int:
 
 
 def measure(label: str, node: Node, *args: str) -> None:
-    assert node.process
     # Resets the peak resident size.
     Path(f"/proc/{node.process.pid}/clear_refs").write_text("5")
     before, start, peak = megabytes(node.process.pid, "VmRSS"), time.monotonic(), 0
@@ -42,14 +43,12 @@ def measure(label: str, node: Node, *args: str) -> None:
 
 
 def run(binary: Path, keys: int, size_mb: int, root: Path, cleanup: ExitStack) -> None:
-    old, new = Node(binary, root / "old"), Node(binary, root / "new")
-    for node in [old, new]:
-        cleanup.callback(node.stop)
-        node.up("--apps")
+    old = cleanup.enter_context(Node(binary, root / "old", "--apps")).start()
+    new = cleanup.enter_context(Node(binary, root / "new", "--apps")).start()
     with open(root / "rows", "w") as rows:
         for n in range(keys):
             print(f'{{"key":"row/{n:08}","type":"register","value":"{os.urandom(50).hex()}"}}', file=rows)
-    old.run("import", str(root / "rows"))
+    old.run("import", root / "rows", timeout=None)
     file = old.data / "apps/shop/files/shop.db"
     file.parent.mkdir(parents=True)
     with closing(sqlite3.connect(file)) as db:
@@ -63,7 +62,7 @@ def run(binary: Path, keys: int, size_mb: int, root: Path, cleanup: ExitStack) -
     (root / "shop.toml").write_text(definition)
     old.run("cluster", "init")
     old.run("app", "apply", str(root / "shop.toml"))
-    until("the application runs", lambda: not old.attempt("app", "status").returncode, 300)
+    until("the application runs", lambda: old.succeeds("app", "status"), 300)
     folder = f"{root}/backups/"
     measure("backup", old, "create", folder)
     old.run("put", f"row/{keys // 2:08}", "changed")

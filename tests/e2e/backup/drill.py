@@ -16,9 +16,10 @@ import urllib.request
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from nodes import Node, serve_s3, until
+from quorate_harness import ROOT, Node, form_cluster, until
+from s3 import serve_s3
 
-GUIDE = Path(__file__).parents[3] / "docs/guides/backups.md"
+GUIDE = ROOT / "docs/guides/backups.md"
 NAMES = ["alpha", "beta", "gamma"]
 # The keys that the load writes, which differ between the backup and the end of the old cluster.
 LOAD = "load/"
@@ -57,24 +58,21 @@ def build(root: Path, nodes: dict[str, Node]) -> str:
     """Sets up the old cluster, and returns an access token."""
     alpha, beta, gamma = nodes.values()
     for node in nodes.values():
-        node.up("--apps")
-    alpha.run("cluster", "init")
+        node.start("--apps")
+    form_cluster([alpha, beta, gamma])
     for name, node in nodes.items():
-        if node is not alpha:
-            node.run("join", alpha.text("invite", node.text("id")))
-            alpha.run("cluster", "add", node.text("id"))
-        alpha.run("name", node.text("id"), name)
+        alpha.run("name", node.id, name)
     for args in [["orders"], ["vault"], ["pair", "--for", "beta"], ["old"]]:
         alpha.run("store", "create", *args)
-    until("the stores are open", lambda: not gamma.attempt("--store", "old", "put", "k", "archived").returncode)
-    until("all is in sync", lambda: not gamma.attempt("sync").returncode)
+    until("the stores are open", lambda: gamma.succeeds("--store", "old", "put", "k", "archived"))
+    until("all is in sync", lambda: gamma.succeeds("sync"))
     alpha.run("store", "archive", "old")
     alpha.run("--store", "vault", "store", "seal", "--newcomers-read", "from-now")
     rows = "".join(json.dumps({"key": f"row/{n}", "type": "register", "value": f"v{n}"}) + "\n" for n in range(20_000))
-    beta.run("--store", "orders", "import", "-", stdin=rows.encode())
+    beta.run("--store", "orders", "import", "-", input=rows.encode())
     for store in ["main", "orders", "vault", "pair"]:
-        alpha.run("--store", store, "put", "blob", "-", stdin=os.urandom(1_500_000))
-        alpha.run("--store", store, "put", "binary", "-", stdin=b"\0\xff\n")
+        alpha.run("--store", store, "put", "blob", "-", input=os.urandom(1_500_000))
+        alpha.run("--store", store, "put", "binary", "-", input=b"\0\xff\n")
         alpha.run("--store", store, "counter", "add", "visits", "3")
         alpha.run("--store", store, "set", "add", "tags", "ü")
     alpha.run("put", "deleted", "1")
@@ -101,7 +99,7 @@ def build(root: Path, nodes: dict[str, Node]) -> str:
         alpha.run("app", "apply", str(root / "app.toml"))
     alpha.run("app", "stop", "idle")
     until("the shop commits", lambda: len(commits(root)) > 20)
-    until("all is in sync", lambda: not alpha.attempt("sync").returncode)
+    until("all is in sync", lambda: alpha.succeeds("sync"))
     return str(alpha.json("--store", "orders", "token", "create", "reader")["token"])
 
 
@@ -114,12 +112,12 @@ def contents(nodes: dict[str, Node], token: str) -> dict[str, object]:
 
     seen: dict[str, object] = {}
     for name, node in nodes.items():
-        stores = [json.loads(line) for line in node.run("--json", "store", "list").splitlines()]
+        stores = node.documents("store", "list")
         seen[f"stores on {name}"] = sorted((store["name"].split("~")[0], store["archived"]) for store in stores)
         for store in [store["name"] for store in stores if not store["archived"]]:
             lines = node.text("--store", store, "export").splitlines()
             seen[f"{store} on {name}"] = [line for line in lines if LOAD not in line and '"blob"' not in line]
-            seen[f"blob of {store} on {name}"] = node.run("--store", store, "get", "blob")
+            seen[f"blob of {store} on {name}"] = node.output("--store", store, "get", "blob")
             seen[f"encryption of {store} on {name}"] = bool(node.json("--store", store, "store", "status")["sealing"])
         seen[f"registry on {name}"] = node.text("--json", "reg", "list", "config/")
         seen[f"names on {name}"] = sorted(named(node.text("name")).splitlines())
@@ -145,7 +143,7 @@ def follow_guide(nodes: dict[str, Node], location: str) -> None:
     for name, line in steps:
         args = [values.get(word, word) for word in line.split()]
         if args[0] == "up":
-            nodes[name].up(*args[1:-1])
+            nodes[name].start(*args[1:-1])
         else:
             output = nodes[name].text(*args)
             values[{"id": f"{name.upper()}-ID", "invite": "TICKET"}.get(args[0], "unused")] = output
@@ -161,13 +159,11 @@ def drill(binary: Path, rclone: str | None, root: Path, cleanup: ExitStack) -> N
         locations.append("s3://backups/prod")
     else:
         print("NOT RUN: S3, which needs rclone 1.65 or later")
-    nodes = {name: Node(binary, root / name) for name in NAMES}
-    for node in nodes.values():
-        cleanup.callback(node.stop)
+    nodes = {name: cleanup.enter_context(Node(binary, root / name)) for name in NAMES}
     alpha, beta, _ = nodes.values()
     token = build(root, nodes)
-    until("the applications run", lambda: not alpha.attempt("app", "status").returncode)
-    until("all is in sync", lambda: not alpha.attempt("sync").returncode)
+    until("the applications run", lambda: alpha.succeeds("app", "status"))
+    until("all is in sync", lambda: alpha.succeeds("sync"))
     before = contents(nodes, token)
 
     written, stop = [0], threading.Event()
@@ -201,20 +197,23 @@ def drill(binary: Path, rclone: str | None, root: Path, cleanup: ExitStack) -> N
     (root / "acknowledged").write_text("")
 
     follow_guide(nodes, locations[-1])
-    until("the applications run again", lambda: not alpha.attempt("app", "status").returncode and commits(root))
-    until("all is in sync", lambda: all(not node.attempt("sync").returncode for node in nodes.values()))
+    until("the applications run again", lambda: alpha.succeeds("app", "status") and commits(root))
+    until("all is in sync", lambda: all(node.succeeds("sync") for node in nodes.values()))
     after = contents(nodes, token)
     differences = sorted(what for what in before.keys() | after.keys() if before.get(what) != after.get(what))
     check(not differences, f"all {len(before)} readings are the same {differences or ''}")
     for where, listing in [("store", ["--store", "orders", "list", LOAD]), ("registry", ["reg", "list", LOAD])]:
         keys = re.findall(f"{LOAD}([0-9]+)", beta.text(*listing))
-        whole = [int(key) for key in keys] == list(range(len(keys)))
-        check(whole and len(keys) >= acknowledged[0], f"the {where} has every write from before the backup, and no gap")
+        has_no_gap = [int(key) for key in keys] == list(range(len(keys)))
+        check(
+            has_no_gap and len(keys) >= acknowledged[0],
+            f"the {where} has every write from before the backup, and no gap",
+        )
     row, new_token = commits(root)[0]
     check(row > acknowledged[1], "the database has every commit from before the backup")
     check(new_token > old_token, "fencing tokens continue above the old ones")
     check(alpha.json("reg", "put", "config/new", "1")["revision"] > old_revision, "so do revisions")
-    until("doctor is content", lambda: all(not n.attempt("doctor", "--strict").returncode for n in nodes.values()))
+    until("doctor is content", lambda: all(n.succeeds("doctor", "--strict") for n in nodes.values()))
 
     alpha.run("backup", "restore", locations[-1], "--app", "shop", "--yes", "--stopped")
     with closing(sqlite3.connect(f"file:{database(alpha)}?mode=ro", uri=True)) as db:
@@ -229,12 +228,7 @@ def drill(binary: Path, rclone: str | None, root: Path, cleanup: ExitStack) -> N
 
 def main() -> None:
     with tempfile.TemporaryDirectory() as root, ExitStack() as cleanup:
-        try:
-            drill(Path(sys.argv[1]).resolve(), sys.argv[2] if len(sys.argv) > 2 else None, Path(root), cleanup)
-        except SystemExit:
-            for log in Path(root).glob("*.log"):
-                print(f"--- {log.name}", *log.read_text().splitlines()[-15:], sep="\n")
-            raise
+        drill(Path(sys.argv[1]).resolve(), sys.argv[2] if len(sys.argv) > 2 else None, Path(root), cleanup)
 
 
 if __name__ == "__main__":

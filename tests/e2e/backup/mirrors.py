@@ -19,10 +19,11 @@ from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from nodes import Node, serve_s3, until
+from quorate_harness import TIMEOUT_S, Node, free_address, until
+from s3 import serve_s3
 
 BLOB_MB = int(os.environ.get("BLOB_MB", "24"))
-PATIENCE_S = 90 + BLOB_MB
+TRANSFER_TIMEOUT_S = TIMEOUT_S + BLOB_MB
 MARKER = b"attack-at-dawn"
 STORES = ["main", "orders", "photos"]
 TERMS = ["--quota", "8GB", "--owner-quota", "4GB"]
@@ -82,7 +83,7 @@ class Drill:
         self.digests: dict[tuple[str, str], str] = {}
         root.mkdir(exist_ok=True)
         self.owner = self.node("owner")
-        self.owner.up()
+        self.owner.start()
         self.owner.run("store", "seal", "--newcomers-read", "all")
         for store in STORES[1:]:
             self.owner.run("store", "create", store)
@@ -94,25 +95,25 @@ class Drill:
         self.put("photos", "film", (MARKER + os.urandom(1_000_000 - len(MARKER))) * BLOB_MB)
 
     def node(self, name: str) -> Node:
-        node = Node(self.binary, self.root / name)
-        self.cleanup.callback(node.stop)
-        return node
+        node = Node(self.binary, self.root / name, listen=free_address())
+        node.timeout_s = TRANSFER_TIMEOUT_S
+        return self.cleanup.enter_context(node)
 
     def put(self, store: str, key: str, value: bytes) -> None:
-        self.owner.run("--store", store, "put", key, "-", stdin=value)
+        self.owner.run("--store", store, "put", key, "-", input=value)
         self.digests[store, key] = hashlib.sha256(value).hexdigest()
 
     def use(self, name: str, *flags: str) -> Node:
         mirror = self.node(name)
-        mirror.up(*TERMS, *flags, start="mirror serve")
+        mirror.start(*TERMS, *flags, subcommand="mirror serve")
         mirror.run("mirror", "trust", self.owner.id)
-        self.owner.run("mirror", "use", f"{mirror.id}@{mirror.listens}", "--all-stores")
+        self.owner.run("mirror", "use", f"{mirror.id}@{mirror.address}", "--all-stores")
         return mirror
 
     def until_mirrored(self, mirror: Node) -> None:
         def has_everything() -> bool:
             self.owner.run("mirror", "renew")
-            lines = self.owner.lines("mirror", "list")
+            lines = self.owner.documents("mirror", "list")
             side = next(side for side in lines if side["mirror"] == mirror.id)
             copies = {"main": side} | {store["name"]: store for store in side.get("stores", [])}
             return all(
@@ -122,7 +123,7 @@ class Drill:
                 for store in STORES
             )
 
-        until("the mirror has every store and blob", has_everything, PATIENCE_S)
+        until("the mirror has every store and blob", has_everything, TRANSFER_TIMEOUT_S)
 
     def invite(self, name: str) -> tuple[Node, str]:
         newcomer = self.node(name)
@@ -137,7 +138,7 @@ class Drill:
     def read_everything(self, newcomer: Node) -> None:
         until(
             "each store arrives",
-            lambda: not any(newcomer.attempt("--store", s, "get", "note").returncode for s in STORES),
+            lambda: all(newcomer.succeeds("--store", s, "get", "note") for s in STORES),
         )
         started = time.monotonic()
         for (store, key), digest in self.digests.items():
@@ -161,8 +162,8 @@ def on_disk(drill: Drill) -> None:
     assert audits.count("last audit: passed") == len(STORES), audits
     drill.owner.stop()
     mirror.stop()
-    mirror.up(*TERMS, start="mirror serve", listen=mirror.listens)
-    newcomer.up()
+    mirror.start(*TERMS, subcommand="mirror serve")
+    newcomer.start()
     newcomer.run("join", ticket)
     drill.read_everything(newcomer)
     assert_no_plaintext(mirror.data, BLOB_MB * 1_000_000)
@@ -176,7 +177,7 @@ def in_a_bucket(drill: Drill, bucket: Path) -> None:
     assert FaultyProxy.injected, "no request was throttled"
 
     def bucket_status() -> dict[str, object]:
-        return dict(next(line["bucket"] for line in mirror.lines("mirror", "status") if "bucket" in line))
+        return dict(next(line["bucket"] for line in mirror.documents("mirror", "status") if "bucket" in line))
 
     FaultyProxy.fault = "down"
     drill.put("orders", "during the outage", b"kept")
@@ -184,7 +185,7 @@ def in_a_bucket(drill: Drill, bucket: Path) -> None:
     assert b"bucket" in mirror.attempt("doctor").stdout
     mirror.stop()
     (mirror.data / "mirrored/adopted").unlink()  # As if the bucket had just been added.
-    mirror.up(*TERMS, *flags, start="mirror serve", listen=mirror.listens)
+    mirror.start(*TERMS, *flags, subcommand="mirror serve")
     # The mirror must notice that its logs have left the bucket.
     subprocess.run(
         [
@@ -214,8 +215,8 @@ def in_a_bucket(drill: Drill, bucket: Path) -> None:
     (mirror.data / "identity.key").touch(mode=0o600)
     (mirror.data / "identity.key").write_bytes(key)
     FaultyProxy.fault = "damage"
-    mirror.up(*TERMS, *flags, start="mirror serve", listen=mirror.listens)
-    newcomer.up()
+    mirror.start(*TERMS, *flags, subcommand="mirror serve")
+    newcomer.start()
     newcomer.run("join", ticket)
     until("the damage is reported", lambda: bucket_status()["damaged"])
     FaultyProxy.fault = ""

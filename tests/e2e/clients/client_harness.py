@@ -3,40 +3,27 @@
 import asyncio
 import inspect
 import os
-import random
 import select
 import socket
 import ssl
-import subprocess
 import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
-from pathlib import Path
 from typing import Any, TypeVar
 
 import pytest
 from quorate import QuorateError
+from quorate_harness import CommandError, DevCluster, until
 
 BINARY = os.environ.get("QUORATE_BINARY", "quorate")
-PATIENCE_S = 90.0
-"""Limit for things that must happen eventually. It is reached only if a test fails."""
 
 T = TypeVar("T")
 
 
 def eventually(condition: Callable[[], T | None]) -> T:
     """Returns the first true result of `condition`. Errors of a cluster that is not ready count as false."""
-    deadline, last = time.monotonic() + PATIENCE_S, None
-    while time.monotonic() < deadline:
-        try:
-            if result := condition():
-                return result
-        except (QuorateError, subprocess.CalledProcessError) as error:
-            last = error
-        time.sleep(0.05)
-    raise AssertionError(f"the condition never held; last error: {last}")
+    return until("the condition holds", condition, tolerate=(QuorateError, CommandError))
 
 
 @contextmanager
@@ -46,40 +33,9 @@ def fails(code: str, outcome: str | None = None, match: str | None = None) -> It
     assert (caught.value.code, caught.value.outcome) == (code, outcome), caught.value
 
 
-def free_port_range() -> int:
-    """Returns a base port for `quorate dev`, below the ports that the kernel assigns."""
-    while True:
-        base = random.randrange(10_000, 30_000, 20)
-        with suppress(OSError), ExitStack() as bound:
-            for port in range(base, base + 20):
-                bound.enter_context(socket.create_server(("127.0.0.1", port)))
-            return base
-
-
-class Cluster:
-    """Three nodes under `quorate dev`."""
-
-    def __init__(self, directory: Path) -> None:
-        self.port = free_port_range()
-        self._command = [BINARY, "dev", "--dir", str(directory / "dev"), "--port", str(self.port)]
-        self.urls = [f"http://127.0.0.1:{self.port + 10 + n}" for n in (1, 2, 3)]
-        with (directory / "dev.log").open("w") as log:
-            self._process = subprocess.Popen(self._command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        self.token = ""
-
-    def dev(self, *arguments: str) -> str:
-        done = subprocess.run(
-            [*self._command, *arguments], capture_output=True, text=True, check=True, timeout=PATIENCE_S
-        )
-        return done.stdout.strip()
-
-    def wait_until_ready(self) -> None:
-        for node in ("n1", "n2", "n3"):
-            eventually(partial(self.dev, node, "reg", "put", "ready", "yes"))
-
-    def stop(self) -> None:
-        self._process.terminate()
-        self._process.wait()
+class Cluster(DevCluster):
+    token = ""
+    """An access token for all nodes."""
 
 
 class Proxy:

@@ -12,7 +12,7 @@ from typing import Any, cast
 import pytest
 import quorate
 import quorate.aio
-from client_harness import Blocking, Cluster, Proxy, eventually
+from client_harness import BINARY, Blocking, Cluster, Proxy, eventually
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -26,16 +26,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path_factory.mktemp("cluster"))
-    try:
-        cluster.wait_until_ready()
+    with Cluster(BINARY, tmp_path_factory.mktemp("cluster")) as cluster:
+        cluster.start()
         cluster.token = cluster.dev("n1", "token", "create", "tests")
         for url in cluster.urls:
             with quorate.Client(url, token=cluster.token) as client:
                 eventually(lambda: client.registry.get("ready"))
         yield cluster
-    finally:
-        cluster.stop()
 
 
 @pytest.fixture

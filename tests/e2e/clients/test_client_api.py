@@ -9,8 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 
 import pytest
-from client_harness import PATIENCE_S, Cluster, Proxy, eventually, fails
+from client_harness import Cluster, Proxy, eventually, fails
 from quorate import Change, Client, Compare, Delete, Entry, Event, Fence, Get, Item, LongValue, LostError, Put
+from quorate_harness import TIMEOUT_S
 
 Connect = Callable[..., Client]
 AWKWARD = ["a b+c", "/a//b/", "../..", "%2F%", "?x=1&y#z", "a:1", "Zoë\u00a0\u2028🙂", "a\r\nX-Header: 1", "\0"]
@@ -171,7 +172,7 @@ def test_election_and_stepping_down(cluster: Cluster, client: Client, connect: C
             assert (leader := next(leaders)) and (leader.value, leader.token) == (b"ada", ada.token)
             successor = pool.submit(connect().campaign, "scheduler", "ben")
             stepdown = pool.submit(cluster.dev, "n2", "stepdown", "scheduler")
-            assert ada.wait_lost(PATIENCE_S) and not successor.done()
+            assert ada.wait_lost(TIMEOUT_S) and not successor.done()
         assert successor.result().token > ada.token
         stepdown.result()
     assert next(leader for leader in leaders if leader).value == b"ben"

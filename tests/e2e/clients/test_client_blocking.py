@@ -6,25 +6,25 @@ import os
 import pickle
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 import quorate
-from client_harness import PATIENCE_S, Cluster, Proxy, eventually, fails
+from client_harness import Cluster, Proxy, eventually, fails
+from quorate_harness import ROOT, TIMEOUT_S
 
 
 def run_program(source: str, **environment: str) -> str:
     """Runs a program that can import only the standard library and the client."""
     command = [sys.executable, "-S", "-c", f"import os, sys, time, quorate\n{source}"]
     done = subprocess.run(
-        command, env=os.environ | environment, capture_output=True, text=True, timeout=PATIENCE_S, check=False
+        command, env=os.environ | environment, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
     )
     assert (done.returncode, done.stderr) == (0, "")
     return done.stdout
 
 
 def test_the_standalone_store(faulty: Cluster) -> None:
-    source = (Path(__file__).parents[3] / "runtime-tokio/clients/python/test_quorate.py").read_text()
+    source = (ROOT / "runtime-tokio/clients/python/test_quorate.py").read_text()
     # Its last check of `owner` expects a mesh without a cluster.
     source = source.replace("error.status == 409", "error.status == 404")
     command = [sys.executable, "-S", "-c", source, *faulty.urls[:2]]
@@ -35,7 +35,7 @@ def test_the_standalone_store(faulty: Cluster) -> None:
             eventually(lambda: survivor.get("a/new"))
             faulty.dev("kill", "n1")
             survivor.delete("a/new")
-            assert program.communicate(timeout=PATIENCE_S)[0] == "done\n"
+            assert program.communicate(timeout=TIMEOUT_S)[0] == "done\n"
         finally:
             program.kill()
 

@@ -13,8 +13,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import islice
 
 import pytest
-from client_harness import PATIENCE_S, Cluster, Proxy, eventually, fails
+from client_harness import Cluster, Proxy, eventually, fails
 from quorate import Client, Event, Put, _locks, _streams, _wire
+from quorate_harness import TIMEOUT_S
 
 Connect = Callable[..., Client]
 TTL_S = 4.0
@@ -167,7 +168,7 @@ def test_a_holder_notices_when_others_end_its_lock(cluster: Cluster, client: Cli
         urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request).close()
     for lock, reason in ((revoked, "was revoked|another client"), (released, "another client")):
         with fails("lost", match=reason), lock:
-            lock.wait_lost(PATIENCE_S)
+            lock.wait_lost(TIMEOUT_S)
 
 
 def test_a_waiter_replaces_its_expired_lease(client: Client, connect: Connect, proxy: Proxy) -> None:
@@ -179,7 +180,7 @@ def test_a_waiter_replaces_its_expired_lease(client: Client, connect: Connect, p
             proxy.cut()
             time.sleep(2)
         proxy.drops_answer_to = None
-        lock = waiter.result(PATIENCE_S)
+        lock = waiter.result(TIMEOUT_S)
     assert client.registry.put("queue", "mine", fence=lock)
 
 

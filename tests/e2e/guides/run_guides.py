@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the commands in the documentation, and checks the links between its pages.
 
-    tests/e2e/guides/run_guides.py [-v] [--jobs N] BINARY [PAGE...]
+    cargo xtask python tests/e2e/guides/run_guides.py [-v] [--jobs N] BINARY [PAGE...]
 
 BINARY is the `quorate` executable. Without PAGE, every Markdown file in the repository is tested.
 `-v` prints each page's commands with their real output, which is useful for updating the samples.

@@ -1,6 +1,5 @@
-"""Measures a mount beside the disk: QUORATE=BINARY python3 tests/e2e/mount/measure.py [GIGABYTES]"""
+"""Measures a mount beside the disk: QUORATE=BINARY cargo xtask python tests/e2e/mount/measure.py [GIGABYTES]"""
 
-import json
 import os
 import shutil
 import sys
@@ -8,6 +7,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from quorate_harness import TARGET
 from test_mount import Node, eventually
 
 
@@ -20,17 +20,17 @@ def evict(root):
 
 
 def read_rate(path):
-    began, size = time.monotonic(), 0
+    started, size = time.monotonic(), 0
     with path.open("rb", buffering=0) as file:
         while piece := file.read(1 << 20):
             size += len(piece)
-    return f"{size / 1e6 / (time.monotonic() - began):.0f} MB/s"
+    return f"{size / 1e6 / (time.monotonic() - started):.0f} MB/s"
 
 
 def timed(work):
-    began = time.monotonic()
+    started = time.monotonic()
     work()
-    return time.monotonic() - began
+    return time.monotonic() - started
 
 
 def measure(root, one, two):
@@ -46,19 +46,19 @@ def measure(root, one, two):
     (one.files / "large").unlink()
     print(f"1,000 small files: {timed(lambda: [(one.files / str(n)).write_text('x') for n in range(1000)]):.1f} s")
 
-    two.run("join", json.loads(one.run("--json", "invite", two.id))["ticket"])
+    two.join(one)
     eventually((two.files / "999").stat)
     delays = []
     for size in range(2, 52):
         (one.files / "999").write_bytes(bytes(size))
-        began = time.monotonic()
+        started = time.monotonic()
         while (two.files / "999").stat().st_size != size:
             time.sleep(0.005)
-        delays.append(time.monotonic() - began)
+        delays.append(time.monotonic() - started)
     print(f"a change is visible to `stat` on another node after at most {max(delays):.2f} s")
 
 
-with tempfile.TemporaryDirectory(dir="target") as directory:
+with tempfile.TemporaryDirectory(dir=TARGET) as directory:
     nodes = [Node(Path(directory, name).resolve()) for name in ("one", "two")]
     try:
         measure(Path(directory), *nodes)

@@ -1,7 +1,6 @@
 """Two nodes on loopback, each with a mount. What is written through one must be read through the other."""
 
 import errno
-import json
 import mmap
 import os
 import random
@@ -15,23 +14,18 @@ import time
 import unittest
 from pathlib import Path
 
+import quorate_harness
+from quorate_harness import TIMEOUT_S, free_address, retry
+
 BINARY = os.environ["QUORATE"]
-PATIENCE_S = 60
 
 
 def eventually(check):
-    deadline = time.monotonic() + PATIENCE_S
-    while True:
-        try:
-            return check()
-        except (AssertionError, OSError, subprocess.CalledProcessError):
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(0.05)
+    return retry(check, tolerate=(OSError,))
 
 
 def sh(*command, **options):
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, timeout=5 * PATIENCE_S, **options).stdout
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, timeout=5 * TIMEOUT_S, **options).stdout
 
 
 def describe(root, *, times=False):
@@ -65,46 +59,29 @@ def make_tree(root):
     (root / "dangling").symlink_to("nowhere")
 
 
-class Node:
+class Node(quorate_harness.Node):
+    """A running node with a mount at `files`."""
+
     def __init__(self, directory):
-        self.data, self.files, self.log = directory / "data", directory / "files", directory / "log"
+        super().__init__(BINARY, directory / "data", listen=free_address())
+        self.files = directory / "files"
         self.files.mkdir(parents=True)
-        self.listen = "127.0.0.1:0"
         self.start()
         self.mounting = self.mount(self.files)
 
-    def command(self, *arguments):
-        return [BINARY, "--data", self.data, *arguments]
-
-    def run(self, *arguments, **options):
-        return sh(*self.command(*arguments), **options)
-
-    def start(self):
-        command = self.command("--json", "up", "--listen", self.listen, "--http", "127.0.0.1:0")
-        with self.log.open("a") as log:
-            self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log)
-        banner = json.loads(self.process.stdout.readline())
-        self.id, self.listen = banner["node"], banner["listens"]
-
-    def stop(self, how=signal.SIGTERM):
-        self.process.send_signal(how)
-        self.process.communicate()
-
     def mount(self, at, *flags):
-        with self.log.open("a") as log:
-            process = subprocess.Popen(self.command("mount", at, *flags), stderr=log)
+        mounting = quorate_harness.Process(self.log).spawn(*self.command("mount", at, *flags))
 
         def is_mounted():
-            assert at.is_mount(), self.log.read_text()
+            assert at.is_mount(), self.log_tail()
 
         eventually(is_mounted)
-        return process
+        return mounting
 
     def close(self):
-        self.mounting.terminate()
-        code = self.mounting.wait(PATIENCE_S)
+        self.mounting.stop()
         self.stop()
-        assert code == 0 and not self.files.is_mount(), self.log.read_text()
+        assert self.mounting.process.returncode == 0 and not self.files.is_mount(), self.log_tail()
 
 
 class MountTest(unittest.TestCase):
@@ -114,7 +91,7 @@ class MountTest(unittest.TestCase):
         cls.one, cls.two = Node(cls.root / "one"), Node(cls.root / "two")
         cls.addClassCleanup(cls.one.close)
         cls.addClassCleanup(cls.two.close)
-        cls.two.run("join", json.loads(cls.one.run("--json", "invite", cls.two.id))["ticket"])
+        cls.two.join(cls.one)
         cls.tree = cls.root / "tree"
         make_tree(cls.tree)
 
@@ -138,10 +115,10 @@ class MountTest(unittest.TestCase):
         self.assertEqual(found[1], found[0])
         self.assertEqual(sh(self.there / "run.sh"), b"needle\n")
         self.assertEqual(
-            self.two.run("get", f"{self.key}/src/3000001.bin"), (self.tree / "src/3000001.bin").read_bytes()
+            self.two.output("get", f"{self.key}/src/3000001.bin"), (self.tree / "src/3000001.bin").read_bytes()
         )
         sh("rm", "-r", self.there)
-        self.arrives(lambda: self.one.run("--json", "list", self.key), b"")
+        self.arrives(lambda: self.one.output("--json", "list", self.key), b"")
 
     def test_rsync_has_nothing_left_to_do_on_the_other_node(self):
         sh("rsync", "-a", f"{self.tree}/", self.here)
@@ -251,7 +228,7 @@ class MountTest(unittest.TestCase):
             self.arrives((self.there / "later").exists, True)
             self.assertEqual((self.there / "file").read_text(), "old")
             os.fsync(file.fileno())
-            self.assertEqual(self.one.run("get", f"{self.key}/file").strip(), b"new")
+            self.assertEqual(self.one.output("get", f"{self.key}/file").strip(), b"new")
             with mmap.mmap(file.fileno(), 3) as memory:
                 memory[:] = b"map"
         self.arrives((self.there / "file").read_text, "map")
@@ -279,11 +256,11 @@ class MountTest(unittest.TestCase):
         deep.mkdir(parents=True)
         self.fails(errno.ENAMETOOLONG, (deep / ("f" * 250)).touch)
         shutil.rmtree(self.here)
-        self.assertEqual(self.one.run("--json", "list", self.key), b"")
+        self.assertEqual(self.one.output("--json", "list", self.key), b"")
 
     def test_a_file_that_looks_like_a_reference_keeps_its_bytes(self):
         shutil.copy(self.tree / "src/3000001.bin", self.here / "blob")
-        reference = json.loads(self.one.run("--json", "get", f"{self.key}/blob"))["value"]
+        reference = self.one.json("get", f"{self.key}/blob")["value"]
         (self.here / "text").write_text(reference)
         self.arrives((self.there / "text").read_text, reference)
 
@@ -407,7 +384,7 @@ class MountTest(unittest.TestCase):
         spanning, failing = ((self.here / name).open("wb", buffering=0) for name in ("spanning", "failing"))
         spanning.write(b"saved later")
         failing.write(b"kept aside")
-        self.one.stop(signal.SIGKILL)
+        self.one.kill()
         self.fails(errno.EIO, failing.close)
         self.fails(errno.EIO, os.listdir, self.here)
         self.arrives(lambda: [it.read_text() for it in (self.one.data / "unsaved").iterdir()], ["kept aside"])
@@ -426,23 +403,21 @@ class MountTest(unittest.TestCase):
         at = self.root / "orders"
         at.mkdir()
         mounting = self.one.mount(at, "--store", "orders", "--read-only")
-        self.addCleanup(mounting.terminate)
+        self.addCleanup(mounting.stop)
         self.assertEqual((at / "2026/17").read_text(), "paid")
         self.assertTrue(stat.S_ISDIR((at / "2026").stat().st_mode))
-        self.assertEqual(json.loads(self.one.run("--store", "orders", "status", "--json"))["mounts"], [str(at)])
+        self.assertEqual(self.one.json("--store", "orders", "status")["mounts"], [str(at)])
         self.fails(errno.EROFS, (at / "new").touch)
         sh("umount" if os.geteuid() == 0 else "fusermount3", *([] if os.geteuid() == 0 else ["-u"]), at)
-        self.assertEqual(mounting.wait(PATIENCE_S), 0)
+        self.assertEqual(mounting.process.wait(TIMEOUT_S), 0)
 
     def test_doctor_finds_a_mount_whose_process_has_died(self):
         at = self.root / "dead mount"
         at.mkdir()
-        mounting = self.one.mount(at)
-        mounting.kill()
-        mounting.wait()
-        doctor = subprocess.run(self.one.command("doctor"), capture_output=True, text=True, check=False)
+        self.one.mount(at).kill()
+        doctor = self.one.attempt("doctor")
         sh("umount" if os.geteuid() == 0 else "fusermount3", *([] if os.geteuid() == 0 else ["-u"]), at)
-        self.assertIn(f"the process of {at} has died", doctor.stdout)
+        self.assertIn(f"the process of {at} has died", doctor.stdout.decode())
 
     def test_unsuitable_mount_points(self):
         (self.one.data / "inside").mkdir()
@@ -452,8 +427,8 @@ class MountTest(unittest.TestCase):
             "data directory": self.one.data / "inside",
         }
         for message, at in cases.items():
-            done = subprocess.run(self.one.command("mount", at), capture_output=True, text=True, check=False)
-            self.assertIn(message, done.stderr)
+            done = self.one.attempt("mount", at)
+            self.assertIn(message, done.stderr.decode())
             self.assertNotEqual(done.returncode, 0)
 
 

@@ -1,19 +1,18 @@
 #!/usr/bin/env python3
 """Counts the instructions that one node executes for a registry write and read over HTTP, under callgrind.
 
-tests/e2e/traces/instructions.py BINARY [BINARY_WITHOUT_TRACING]
+cargo xtask python tests/e2e/traces/instructions.py BINARY [BINARY_WITHOUT_TRACING]
 """
 
 import http.client
-import json
 import re
-import subprocess
 import sys
 import time
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from trace_nodes import ENVIRONMENT, collector
+from quorate_harness import run
+from trace_nodes import ENVIRONMENT, Node, collector
 
 PAIRS = 1500
 
@@ -28,24 +27,18 @@ def request(connection: http.client.HTTPConnection, pairs: int) -> None:
 
 def count(binary: str, variables: dict[str, str]) -> int:
     with TemporaryDirectory() as directory:
-        quorate = [binary, "--data", f"{directory}/node", "--json"]
         tool = ["valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", f"--callgrind-out-file={directory}/out"]
-        command = [*tool, *quorate, "up", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]
-        node = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, env=ENVIRONMENT | variables)
-        try:
-            assert node.stdout
-            connection = http.client.HTTPConnection(json.loads(node.stdout.readline())["http"])
-            subprocess.run([*quorate, "cluster", "init"], capture_output=True, check=True)
+        with Node(binary, Path(directory, "node")).start(wrapper=tool, env=ENVIRONMENT | variables) as node:
+            connection = node.connect()
+            node.run("cluster", "init")
             time.sleep(1)
             request(connection, 50)
-            subprocess.run(["callgrind_control", "-i", "on", str(node.pid)], capture_output=True, check=True)
+            run("callgrind_control", "-i", "on", node.process.pid)
             request(connection, PAIRS)
             time.sleep(0.4)
-            subprocess.run(["callgrind_control", "-d", str(node.pid)], capture_output=True, check=True)
+            run("callgrind_control", "-d", node.process.pid)
             time.sleep(0.5)
-        finally:
             node.kill()
-            node.wait()
         return int(re.findall(r"totals: (\d+)", Path(directory, "out.1").read_text())[0]) // PAIRS
 
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the cost of tracing: the CPU time that three nodes spend on a request over HTTP.
 
-    tests/e2e/traces/overhead.py BINARY [--before BINARY] [--rounds N] [--requests N] [--restarts N]
+    cargo xtask python tests/e2e/traces/overhead.py BINARY [--before BINARY] [--rounds N] [--requests N] [--restarts N]
 
 One cluster runs for each variant, and the variants take turns in short rounds, so that a change in the machine's load
 affects all alike. `off again` differs from `off` only by noise. `--before` adds a binary without tracing. Requests go
@@ -18,7 +18,8 @@ from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
-from trace_nodes import Node, cluster, collector, eventually
+from quorate_harness import CommandError, retry
+from trace_nodes import Node, cluster, collector
 
 CLIENTS = 16
 WORKLOADS = {
@@ -62,14 +63,14 @@ def measure_undisturbed(name: str, nodes: list[Node], workload: str, requests: i
     def attempt() -> float:
         try:
             result = measure(nodes, workload, requests)
-            assert nodes[0].run("cluster", "status")[0]["role"] == "leader", "the leader has changed"
-        except AssertionError as error:
+            assert nodes[0].json("cluster", "status")["role"] == "leader", "the leader has changed"
+        except (AssertionError, CommandError) as error:
             print(f"repeating a round of `{name}`: {str(error)[:100]}", file=sys.stderr)
             nodes[0].retry("cluster", "transfer-leader", nodes[0].id)
             raise
         return result
 
-    return eventually(attempt)
+    return retry(attempt)
 
 
 def report(samples: dict[tuple[str, str], list[float]]) -> None:
@@ -114,7 +115,7 @@ def main() -> None:
                     for _ in range(options.rounds):
                         for name, nodes in random.sample(list(clusters.items()), len(clusters)):
                             samples[workload, name].append(measure_undisturbed(name, nodes, workload, options.requests))
-                status = clusters["1 % sampled"][1].run("status")[0]["traces"]
+                status = clusters["1 % sampled"][1].json("status")["traces"]
                 assert status["exported"] > 0 and status["dropped"] == 0, status
     report(samples)
 

@@ -1,4 +1,4 @@
-"""Checks the traces that real nodes send to an OTLP receiver. See run.sh."""
+"""Checks the traces that real nodes send to an OTLP receiver. Run by `cargo xtask test traces`."""
 
 import gzip
 import json
@@ -19,7 +19,8 @@ from tempfile import NamedTemporaryFile, TemporaryDirectory
 from typing import Any
 
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2  # type: ignore[import-not-found]
-from trace_nodes import Node, cluster, collector, eventually
+from quorate_harness import free_port, retry
+from trace_nodes import ENVIRONMENT, Node, cluster, collector
 
 CLIENT_SPAN = "00f067aa0ba902b7"
 SECRET = "confidential"
@@ -92,7 +93,7 @@ class Receiver:
             found = sorted(span.node for its, span in paths if its == path)
             assert found == expected, (path, [(its, span.node[:8]) for its, span in paths])
 
-        eventually(check)
+        retry(check)
 
     def show(self, trace: str) -> None:
         for path, span in self.paths(trace):
@@ -131,7 +132,7 @@ def check_writes(receiver: Receiver, nodes: list[Node]) -> None:
 
     follower.run("store", "create", "other")
     for node in nodes:
-        eventually(partial(put, node, "/v1/stores/other/keys/"))
+        retry(partial(put, node, "/v1/stores/other/keys/"))
 
     def check_secondary_store() -> None:
         trace = put(follower, "/v1/stores/other/keys/")
@@ -139,18 +140,18 @@ def check_writes(receiver: Receiver, nodes: list[Node]) -> None:
         assert {span.node for span in receiver.named("fsync", trace)} == {node.id for node in nodes}
 
     # The store's own links may come up after the first writes.
-    eventually(check_secondary_store)
+    retry(check_secondary_store)
 
     trace, parent = new_trace()
     follower.request("GET", f"{REGISTRY}ready", traceparent=parent)
     receiver.expect(trace, f"GET {REGISTRY}{{*key}} > registry read > forward > serve", [leader])
 
     trace, parent = new_trace()
-    follower.run("reg", "put", SECRET, SECRET, TRACEPARENT=parent)
+    follower.run("reg", "put", SECRET, SECRET, env=ENVIRONMENT | {"TRACEPARENT": parent})
     receiver.expect(trace, "command > registry write > forward > serve > commit > persist > fsync", nodes)
 
     follower.request("GET", "/v1/services", traceparent="invalid")
-    assert eventually(lambda: receiver.named("GET /v1/services"))[0].parent == ""
+    assert retry(lambda: receiver.named("GET /v1/services"))[0].parent == ""
 
 
 def check_concurrent_writes(receiver: Receiver, nodes: list[Node]) -> None:
@@ -164,14 +165,13 @@ def check_concurrent_writes(receiver: Receiver, nodes: list[Node]) -> None:
     with ThreadPoolExecutor(24) as pool:
         writes = list(pool.map(write, range(240)))
     for trace, revision in writes[1::2]:
-        [commit] = eventually(partial(receiver.named, "commit", trace))
+        [commit] = retry(partial(receiver.named, "commit", trace))
         assert commit.attributes["quorate.revision"] == revision
     assert not {trace for trace, _ in writes[::2]} & {span.trace for span in receiver.spans}
 
 
 def apply_program(node: Node) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    port = free_port()
     run = [sys.executable, str(Path(__file__).resolve().with_name("trace_program.py")), str(port)]
     with NamedTemporaryFile("w", suffix=".toml") as file:
         file.write(f'name = "shop"\nrun = {json.dumps(run)}\nready = "tcp:{port}"\n')
@@ -201,8 +201,8 @@ def check_failover(receiver: Receiver, nodes: list[Node], primary: Node) -> None
     if primary is not nodes[0]:
         primary.retry("cluster", "transfer-leader", primary.id)
     before = len(receiver.spans)
-    primary.process.kill()
-    [root] = eventually(lambda: receiver.named("failover"))
+    primary.kill()
+    [root] = retry(lambda: receiver.named("failover"))
     assert (root.attributes["quorate.app"], root.attributes["quorate.from"]) == ("shop", primary.id)
     successor = [node for node in nodes if node.id == root.attributes["quorate.to"]]
     for step in ("detect failure and elect", "take over database", "start program", "await readiness"):
@@ -213,7 +213,7 @@ def check_failover(receiver: Receiver, nodes: list[Node], primary: Node) -> None
     def check_election() -> None:
         assert any(span.name == "elect leader" for span in receiver.spans[before:])
 
-    eventually(check_election)
+    retry(check_election)
 
 
 def check_three_nodes(binary: str) -> None:
@@ -225,11 +225,11 @@ def check_three_nodes(binary: str) -> None:
             check_concurrent_writes(receiver, nodes)
             assert [receiver.resources[node.id]["service.name"] for node in nodes] == ["quorate", "quorate", "edge"]
             assert receiver.resources[nodes[2].id]["site"] == "a b"
-            status = nodes[0].run("status")[0]["traces"]
+            status = nodes[0].json("status")["traces"]
             assert status["exported"] > 0 and status["dropped"] == 0 and "error" not in status, status
             assert b"\nquorate_trace_spans_dropped_total 0\n" in nodes[0].request("GET", "/metrics")
             apply_program(nodes[0])
-            primary = eventually(lambda: receiver.named("start"))[0].node
+            primary = retry(lambda: receiver.named("start"))[0].node
             check_call_and_event(receiver, nodes)
             check_failover(receiver, nodes, next(node for node in nodes if node.id == primary))
     assert not any(SECRET.encode() in body for body in receiver.bodies)
@@ -244,15 +244,15 @@ def check_mixed_cluster(binary: str, other: str) -> None:
             *tracing, plain = nodes
             receiver.expect(put(tracing[1], REGISTRY), f"{WRITE} > forward > serve > commit > persist", tracing)
             trace = put(tracing[1], STORE)
-            assert plain.retry("get", f"{SECRET}-{trace}")[0]["value"] == SECRET
-            plain.run("reg", "put", "key", "value", TRACEPARENT=new_trace()[1])
+            assert plain.retry("get", f"{SECRET}-{trace}")["value"] == SECRET
+            plain.run("reg", "put", "key", "value", env=ENVIRONMENT | {"TRACEPARENT": new_trace()[1]})
             if plain.http:
                 check_untraced_subscriber(tracing[0], plain)
             tracing[0].run("cluster", "transfer-leader", plain.id)
-            receiver.expect(eventually(lambda: put(tracing[1], REGISTRY)), f"{WRITE} > forward", tracing[1:])
+            receiver.expect(retry(lambda: put(tracing[1], REGISTRY)), f"{WRITE} > forward", tracing[1:])
             for node in nodes:
-                assert not node.run("status")[0]["closed"].get("undecodable")
-            assert "traces" not in plain.run("status")[0]
+                assert not node.json("status")["closed"].get("undecodable")
+            assert "traces" not in plain.json("status")
 
 
 def check_untraced_subscriber(publisher: Node, subscriber: Node) -> None:
@@ -266,7 +266,7 @@ def check_untraced_subscriber(publisher: Node, subscriber: Node) -> None:
 
 
 def warning(node: Node) -> str:
-    [check] = [check for check in node.run("doctor") if check.get("check") == "traces"]
+    [check] = [check for check in node.documents("doctor") if check.get("check") == "traces"]
     assert check.get("warning"), check
     return str(check["finding"])
 
@@ -283,7 +283,7 @@ def check_stalled_collector(binary: str) -> None:
         with cluster((binary, variables)) as [node]:
             for _ in range(100):
                 put(node, REGISTRY)
-            status = node.run("status")[0]["traces"]
+            status = node.json("status")["traces"]
             assert status["exported"] == 0 and status["dropped"] >= 400, status
         assert node.process.returncode == 0, "a stalled collector should not prevent a shutdown"
         release.set()
@@ -295,7 +295,7 @@ def check_problems_are_reported(binary: str) -> None:
         url = f"http://user:{SECRET}@127.0.0.1:{closed.getsockname()[1]}"
         with cluster((binary, exporting(url))) as [node]:
             put(node, REGISTRY)
-            finding = eventually(lambda: warning(node))
+            finding = retry(lambda: warning(node))
             assert "refused" in finding and SECRET not in finding + node.log.read_text(), finding
             print(f"    {finding}")
         with cluster((binary, exporting(url, EXPORTER_OTLP_PROTOCOL="grpc"))) as [node]:
@@ -319,7 +319,7 @@ def check_mutual_tls(binary: str) -> None:
             variables = exporting(url, EXPORTER_OTLP_CLIENT_CERTIFICATE=certificate, EXPORTER_OTLP_CLIENT_KEY=key)
             with cluster((binary, variables)) as [node]:
                 put(node, REGISTRY)
-                assert "certificate" in eventually(lambda: warning(node)).lower()
+                assert "certificate" in retry(lambda: warning(node)).lower()
             # Only the shutdown exports these spans.
             variables |= {"OTEL_EXPORTER_OTLP_CERTIFICATE": certificate, "OTEL_BSP_SCHEDULE_DELAY": "3600000"}
             with cluster((binary, variables)) as [node]:

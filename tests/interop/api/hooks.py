@@ -4,7 +4,7 @@ import importlib
 import re
 from typing import Any
 
-# Only the virtualenv of `run.sh` has it, and the type checker does not.
+# Only the suite's virtualenv has it, and the type checker does not.
 schemathesis = importlib.import_module("schemathesis")
 
 # Groups of query parameters of which a request may have at most one.
@@ -70,7 +70,7 @@ def consistent(query: dict[str, Any], known: set[str]) -> dict[str, Any]:
 
 
 def before_call(_: Any, case: Any, _options: Any) -> None:
-    """Makes a valid request consistent, and directs some reads at the objects that `run.sh` has created."""
+    """Makes a valid request consistent, and directs some reads at the objects that the suite has created."""
     if case.meta is None or not case.meta.generation.mode.is_positive:
         return
     query = consistent(case.query or {}, {parameter.name for parameter in case.operation.query})

@@ -1,4 +1,4 @@
-"""The tutorial, done with a client that was generated from the OpenAPI document. `run.sh` starts it.
+"""The tutorial, done with a client that was generated from the OpenAPI document. `cargo xtask test api` starts it.
 
 Usage: tutorial.py URL-OF-A URL-OF-B
 """

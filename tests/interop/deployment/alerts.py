@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Provokes each alert of the group `quorate-subsystems` on real nodes, and waits for Prometheus to fire it.
 
-Usage: alerts.py BINARY [SCENARIO...]
+Usage: cargo xtask python tests/interop/deployment/alerts.py BINARY [SCENARIO...]
 
 The rules are the shipped ones, with each `for` shortened to a second and each five-minute rate to ten seconds.
 """
@@ -13,7 +13,6 @@ import re
 import shutil
 import signal
 import socket
-import subprocess
 import sys
 import tempfile
 import time
@@ -24,16 +23,16 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-from browser import PATIENCE_S
-from check import HERE, Node, Prometheus, until
+from check import Prometheus
+from quorate_harness import ROOT, TIMEOUT_S, Node, form_mesh, free_address, until
 
-RULES = (HERE / "docs/monitoring/alerts.yml").read_text()
+RULES = (ROOT / "docs/monitoring/alerts.yml").read_text()
 FIRST_ROW = "Services, rollouts, mirrors and backups"
 
 
 def panel_queries() -> set[str]:
     """Returns the dashboard's queries about the subsystems, with its variables filled in."""
-    panels = json.loads((HERE / "docs/monitoring/dashboard.json").read_text())["panels"]
+    panels = json.loads((ROOT / "docs/monitoring/dashboard.json").read_text())["panels"]
     first = [panel["title"] for panel in panels].index(FIRST_ROW)
     queries = (target["expr"] for panel in panels[first:] for target in panel.get("targets", []))
     return {query.replace("$instance", ".*").replace("$__rate_interval", "1m") for query in queries}
@@ -51,23 +50,15 @@ class Lab:
         self.fired: set[str] = set()
 
     def start(self, name: str, *arguments: str | Path) -> Node:
-        """Starts a node."""
-        node = Node(self.program, self.home / name, arguments)
-        self.stack.callback(node.stop, signal.SIGKILL)
+        """Starts a node, which Prometheus finds at the same address after a restart."""
+        node = self.stack.enter_context(Node(self.program, self.home / name, *arguments, http=free_address()))
+        self.stack.callback(node.kill)
         self.nodes.append(node)
-        return node
+        return node.start()
 
-    def command(self, name: str, *arguments: str | Path) -> str:
+    def run(self, name: str, *arguments: str | Path) -> str:
         """Runs a command on the data directory of a node that need not be running."""
-        command = [self.program, "--data", self.home / name, *arguments]
-        return subprocess.run(command, check=True, capture_output=True, text=True, timeout=PATIENCE_S).stdout.strip()
-
-    def mesh(self) -> None:
-        """Joins all nodes to the first one's mesh."""
-        for node in self.nodes[1:]:
-            node.command("join", self.nodes[0].command("invite", node.id).strip())
-        active = f"{len(self.nodes)} active"
-        until("all are members", lambda: all(active in node.command("status") for node in self.nodes))
+        return Node(self.program, self.home / name).text(*arguments)
 
     def monitor(self) -> None:
         """Starts Prometheus, and waits until it has scraped every node twice."""
@@ -83,7 +74,7 @@ class Lab:
 
     def query(self, query: str) -> list[object]:
         """Returns the series that a query finds."""
-        return list(self.prometheus.ask(f"query?query={urllib.parse.quote(query)}")["result"])
+        return list(self.prometheus.get(f"query?query={urllib.parse.quote(query)}")["result"])
 
     def expect(self, query: str) -> None:
         """Waits until a query finds a series."""
@@ -93,7 +84,7 @@ class Lab:
         """Checks that `alert` is inactive, causes `fault`, and waits until the alert fires with `labels`."""
         selector = ",".join(f'{name}="{value}"' for name, value in {"alertname": alert, **labels}.items())
         until(f"{alert} is inactive", lambda: not self.query(f"ALERTS{{{selector}}}"))
-        began = time.monotonic()
+        started = time.monotonic()
         fault()
 
         def fires() -> bool:
@@ -105,24 +96,24 @@ class Lab:
 
         until(f"{alert} fires", fires)
         self.fired.add(alert)
-        print(f"{alert} fired after {time.monotonic() - began:.0f} s", flush=True)
+        print(f"{alert} fired after {time.monotonic() - started:.0f} s", flush=True)
 
 
 def cluster(lab: Lab) -> None:
     """A service dies, the leader keeps changing, and a node keeps freezing."""
     ada, ben, cai = (lab.start(name) for name in ["ada", "ben", "cai"])
-    lab.mesh()
-    ada.command("cluster", "init")
+    form_mesh(lab.nodes)
+    ada.run("cluster", "init")
     for node in [ben, cai]:
-        ada.command("cluster", "add", node.id)
+        ada.run("cluster", "add", node.id)
     service = lab.stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-    ada.command("service", "register", "web", "--port", str(service.getsockname()[1]))
+    ada.run("service", "register", "web", "--port", str(service.getsockname()[1]))
     lab.monitor()
 
     leaders = itertools.cycle([ben, ada])
 
     def elect() -> None:
-        ada.command("cluster", "transfer-leader", next(leaders).id)
+        ada.run("cluster", "transfer-leader", next(leaders).id)
         # The rule counts the changes between scrapes.
         time.sleep(2)
 
@@ -143,19 +134,19 @@ def cluster(lab: Lab) -> None:
 def throttling(lab: Lab) -> None:
     """A client exceeds its token's rate, and a large value exceeds the upload limit."""
     ada, ben = lab.start("ada", "--upload", "200kB"), lab.start("ben")
-    lab.mesh()
-    token = ada.command("token", "create", "slow", "--rate", "1/m").strip()
+    form_mesh(lab.nodes)
+    token = ada.text("token", "create", "slow", "--rate", "1/m")
     lab.monitor()
 
     def read() -> None:
         url, headers = f"http://{ada.http}/v1/stores/main/keys", {"Authorization": f"Bearer {token}"}
         try:
-            urllib.request.urlopen(urllib.request.Request(url, headers=headers), timeout=PATIENCE_S).close()
+            urllib.request.urlopen(urllib.request.Request(url, headers=headers), timeout=TIMEOUT_S).close()
         except urllib.error.HTTPError as error:
             assert error.code == 429, error
 
     lab.provoke("QuorateClientsThrottled", read, repeat=True, instance=ada.http)
-    ada.command("put", "small", "1")
+    ada.run("put", "small", "1")
     lab.expect(f'quorate_gossip_messages_total{{instance="{ben.http}",kind="push",direction="in"}} > 0')
     lab.provoke("QuorateUploadSaturated", lambda: put(ada, "large", os.urandom(20_000_000)), instance=ada.http)
 
@@ -163,7 +154,7 @@ def throttling(lab: Lab) -> None:
 def put(node: Node, key: str, value: bytes) -> None:
     """Writes a value of any size."""
     url = f"http://{node.http}/v1/stores/main/keys/{key}"
-    urllib.request.urlopen(urllib.request.Request(url, value, method="PUT"), timeout=PATIENCE_S).close()
+    urllib.request.urlopen(urllib.request.Request(url, value, method="PUT"), timeout=TIMEOUT_S).close()
 
 
 def disks(lab: Lab) -> None:
@@ -171,10 +162,10 @@ def disks(lab: Lab) -> None:
     backups = lab.home / "disk/backups"
     backups.mkdir(parents=True)
     ada = lab.start("ada", "--backup", backups, "--backup-every", "5s")
-    ada.command("put", "key", "value")
+    ada.run("put", "key", "value")
     marker = os.urandom(200).hex()
     ben = lab.start("ben")
-    ben.command("put", "key", marker)
+    ben.run("put", "key", marker)
     lab.monitor()
     lab.expect("quorate_backup_last_success_time_seconds > 0")
 
@@ -188,9 +179,8 @@ def disks(lab: Lab) -> None:
         ben.stop()
         for path in ben.data.glob("log*"):
             path.write_bytes(path.read_bytes().replace(marker[:32].encode(), b"x" * 32))
-        # Prometheus must find the node at the same address.
-        ben.start(ben.http)
-        subprocess.run([lab.program, "--data", ben.data, "get", "key"], check=False, capture_output=True)
+        ben.start()
+        ben.attempt("get", "key")
 
     lab.provoke("QuorateVerificationFailed", damage, instance=ben.http, reason="record_checksum")
 
@@ -199,9 +189,9 @@ def rollouts(lab: Lab) -> None:
     """A release fails on the canary, and two maintainers then sign different artifacts as one version."""
     keys = [lab.home / name for name in ["one.nsec", "two.nsec"]]
     for key in keys:
-        lab.command("ada", "rollout", "keys", "new", "--key", key)
-    follow = [lab.command("ada", "rollout", "keys", "show", "--key", key) for key in keys]
-    clusters = [[lab.command(name, "id")] for name in ["ada", "ben"]]
+        lab.run("ada", "rollout", "keys", "new", "--key", key)
+    follow = [lab.run("ada", "rollout", "keys", "show", "--key", key) for key in keys]
+    clusters = [[lab.run(name, "id")] for name in ["ada", "ben"]]
     for name in ["ada", "ben"]:
         (lab.home / f"{name}.toml").write_text(
             f'network = "lab"\nfollow = {json.dumps(follow)}\nquorum = 2\ncheck_interval = "1s"\n'
@@ -209,7 +199,7 @@ def rollouts(lab: Lab) -> None:
             f"waves = {{ clusters = {json.dumps(clusters)}, failures_max = 0 }}\n"
         )
     ada, _ = (lab.start(name, "--rollout", lab.home / f"{name}.toml") for name in ["ada", "ben"])
-    lab.mesh()
+    form_mesh(lab.nodes)
     lab.monitor()
 
     def sign(version: str, contents: list[str]) -> None:
@@ -217,7 +207,7 @@ def rollouts(lab: Lab) -> None:
         for key, content in zip(keys, contents, strict=True):
             artifact.write_text(content)
             release = ["--version", version, "--artifact", str(artifact), "--network", "lab"]
-            ada.command("rollout", "sign", "upgrade", *release, "--key", str(key))
+            ada.run("rollout", "sign", "upgrade", *release, "--key", str(key))
 
     lab.provoke("QuorateRolloutHalted", lambda: sign("1.0.0", ["broken", "broken"]))
     lab.expect("quorate_rollout_quorum_checks_total > 0")
@@ -228,17 +218,17 @@ def mirrors(lab: Lab) -> None:
     """One owner reserves a mirror's whole quota and fills it. The mirror's operator then deletes the store."""
     (lab.home / "mirror.toml").write_text('mirror = true\nmirror_quota = "32MB"\nmirror_grace = "1s"\n')
     mirror, ada = lab.start("mirror", "--config", lab.home / "mirror.toml"), lab.start("ada")
-    token = mirror.command("mirror", "token", ada.id, "--quota", "32MB").strip()
+    token = mirror.text("mirror", "token", ada.id, "--quota", "32MB")
     lab.monitor()
-    lab.provoke("QuorateMirrorFullyReserved", lambda: ada.command("mirror", "use", token))
+    lab.provoke("QuorateMirrorFullyReserved", lambda: ada.run("mirror", "use", token))
 
     def write() -> None:
         for _ in range(10):
             put(ada, os.urandom(8).hex(), os.urandom(100_000))
 
     lab.provoke("QuorateMirrorNearlyFull", write, repeat=True)
-    mirror.command("mirror", "token", ada.id, "--revoke")
-    mirror.command("mirror", "delete", json.loads(ada.command("--json", "status"))["store"])
+    mirror.run("mirror", "token", ada.id, "--revoke")
+    mirror.run("mirror", "delete", ada.json("status")["store"])
     lab.expect("increase(quorate_mirror_evictions_total[1m]) > 0")
 
 

@@ -2,7 +2,6 @@
 """Watches a failover in a cluster of three with a browser and with Prometheus."""
 
 import json
-import signal
 import sqlite3
 import subprocess
 import sys
@@ -13,8 +12,9 @@ from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 
-from browser import PATIENCE_S, Browser
-from check import HERE, Node, Prometheus, until
+from browser import Browser
+from check import Prometheus
+from quorate_harness import ROOT, TIMEOUT_S, Node, form_cluster, until
 
 SCREENS = [("desktop", 1280, False), ("desktop-dark", 1280, True), ("phone", 390, False), ("phone-dark", 390, True)]
 DEFINITIONS = {
@@ -27,12 +27,9 @@ DEFINITIONS = {
 def deploy(nodes: dict[str, Node], home: Path) -> None:
     """Forms the cluster and applies the definitions. The database of `shop` starts on `cai`."""
     first = nodes["ada"]
-    first.command("cluster", "init")
+    form_cluster(list(nodes.values()))
     for name, node in nodes.items():
-        if node is not first:
-            node.command("join", first.command("invite", node.id).strip())
-            first.command("cluster", "add", node.id)
-        first.command("name", node.id, name)
+        first.run("name", node.id, name)
     files = nodes["cai"].data / "apps/shop/files"
     files.mkdir(parents=True)
     with closing(sqlite3.connect(files / "main.db")) as database:
@@ -41,13 +38,13 @@ def deploy(nodes: dict[str, Node], home: Path) -> None:
     for name, template in DEFINITIONS.items():
         text = template.replace("SNAPSHOTS", str(home / "snapshots"))
         (home / "app.toml").write_text(f'name = "{name}"\n{text}\n')
-        first.command("app", "apply", str(home / "app.toml"))
+        first.run("app", "apply", str(home / "app.toml"))
     until("shop is replicated", lambda: 'in_sync{app="shop",database="main"} 3' in metrics(first))
 
 
 def metrics(node: Node) -> str:
     """Returns the node's metrics."""
-    with urllib.request.urlopen(f"http://{node.http}/metrics", timeout=PATIENCE_S) as answer:
+    with urllib.request.urlopen(f"http://{node.http}/metrics", timeout=TIMEOUT_S) as answer:
         text: str = answer.read().decode()
         return text
 
@@ -55,7 +52,7 @@ def metrics(node: Node) -> str:
 def watch(nodes: dict[str, Node], browser: Browser, pictures: Path) -> None:
     """The page shows the failover without a reload, and fits every screen."""
 
-    def look(moment: str, condition: str) -> None:
+    def capture(moment: str, condition: str) -> None:
         browser.until(condition)
         for name, width, dark in SCREENS:
             browser.emulate(width, 844, dark)
@@ -66,23 +63,23 @@ def watch(nodes: dict[str, Node], browser: Browser, pictures: Path) -> None:
     failovers = "moves.innerText.split('shop failed over from cai').length"
     browser.open(f"http://{nodes['ada'].http}/")
     browser.until("document.querySelector('#apps .problem h3')?.innerText === 'worker'")
-    nodes["ada"].command("app", "move", "shop", "cai")
-    look("before", f"{shop}.querySelector('.serves')?.innerText === 'cai ready'")
+    nodes["ada"].run("app", "move", "shop", "cai")
+    capture("before", f"{shop}.querySelector('.serves')?.innerText === 'cai ready'")
     before = browser.value(failovers)
-    nodes["cai"].stop(signal.SIGKILL)
-    look("during", f"/cai (unreachable|down)/.test({shop}.innerText)")
-    look("after", f"{failovers} > {before}")
+    nodes["cai"].kill()
+    capture("during", f"/cai (unreachable|down)/.test({shop}.innerText)")
+    capture("after", f"{failovers} > {before}")
 
 
 def check_queries(prometheus: Prometheus) -> None:
     """The alerts fire, and every panel about applications has data."""
 
     def has_data(query: str) -> bool:
-        return bool(prometheus.ask(f"query?query={urllib.parse.quote(query)}")["result"])
+        return bool(prometheus.get(f"query?query={urllib.parse.quote(query)}")["result"])
 
     until("the failover is reported", lambda: has_data('ALERTS{alertname="QuorateAppFailedOver",app="shop"}'))
     until("the worker is reported", lambda: has_data('ALERTS{alertname="QuorateAppDown",app="worker"}'))
-    panels = json.loads((HERE / "docs/monitoring/dashboard.json").read_text())["panels"]
+    panels = json.loads((ROOT / "docs/monitoring/dashboard.json").read_text())["panels"]
     for query in (target["expr"] for panel in panels for target in panel.get("targets", [])):
         if "quorate_app_" in query or "quorate_database_" in query:
             until(query, partial(has_data, query.replace("$instance", ".*")))
@@ -93,20 +90,19 @@ def main() -> None:
     target = Path(sys.argv[1]).absolute()
     pictures = target / "operators"
     pictures.mkdir(exist_ok=True)
-    subprocess.run(["promtool", "test", "rules", HERE / "tests/interop/deployment/alerts.test.yml"], check=True)
+    subprocess.run(["promtool", "test", "rules", ROOT / "tests/interop/deployment/alerts.test.yml"], check=True)
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
         home = Path(folder)
         # A starting browser can starve the nodes on a small machine, so it starts first.
         browser = stack.enter_context(Browser(home / "browser", 1280, 844))
         nodes: dict[str, Node] = {}
         for name in ["ada", "ben", "cai"]:
-            nodes[name] = Node(target / "debug/quorate", home / name, ["--apps"])
-            stack.callback(nodes[name].stop)
+            nodes[name] = stack.enter_context(Node(target / "debug/quorate", home / name, "--apps")).start()
         deploy(nodes, home)
-        token = nodes["ada"].command("token", "create", "prometheus", "--read-only").strip()
+        token = nodes["ada"].text("token", "create", "prometheus", "--read-only")
         config = (
             "global: { scrape_interval: 1s, scrape_timeout: 1s, evaluation_interval: 1s }\n"
-            f"rule_files: [{HERE}/docs/monitoring/alerts.yml]\n"
+            f"rule_files: [{ROOT}/docs/monitoring/alerts.yml]\n"
             f"scrape_configs: [{{ job_name: quorate, authorization: {{ credentials: {token} }},"
             f" static_configs: [{{ targets: {json.dumps([node.http for node in nodes.values()])} }}] }}]\n"
         )

@@ -10,9 +10,10 @@ import tempfile
 import time
 from pathlib import Path
 
+from quorate_harness import ROOT
+
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
-PATIENCE_S = 300
+TIMEOUT_S = 300
 # Exit code of the script if the test system cannot be started.
 NOT_RUN = 75
 SERVICE = """[Unit]
@@ -21,8 +22,8 @@ DefaultDependencies=no
 Type=oneshot
 ExecStart=/test/installed.sh /test/one.deb /test/newer.deb
 ExecStopPost=/bin/sh -c 'echo "$SERVICE_RESULT" >/test/result'
-StandardOutput=append:/test/said
-StandardError=append:/test/said
+StandardOutput=append:/test/output
+StandardError=append:/test/output
 TimeoutStartSec=infinity
 """
 # In a mount namespace of its own: the machine's files, and a group for its processes.
@@ -40,10 +41,10 @@ until [ -e "$1/upper/test/result" ] || ! kill -0 $! 2>/dev/null; do
     sleep 0.2
     turns=$((turns + 1))
     # It begins with the first step at once, if it can be the first process here at all.
-    [ -e "$1/upper/test/said" ] || [ "$turns" -lt 300 ] || break
+    [ -e "$1/upper/test/output" ] || [ "$turns" -lt 300 ] || break
 done
-if [ -e "$1/upper/test/said" ]; then
-    cat "$1/upper/test/said"
+if [ -e "$1/upper/test/output" ]; then
+    cat "$1/upper/test/output"
     result=$(cat "$1/upper/test/result" 2>/dev/null) || result="systemd ended before the test"
 else
     echo "NOT RUN: systemd does not start in namespaces here: $(cat "$1/boot")"
@@ -110,42 +111,34 @@ def packages(binary: Path, out: Path) -> tuple[Path, Path]:
     return one, out / "newer.deb"
 
 
+def run_isolated(out: Path, service: str) -> bool:
+    """Runs a unit in a system of its own, with `out` as `/test`. Returns false if no such system can start here."""
+    (out / "quorate-test.service").write_text(service)
+    machine = out.with_name("machine")
+    machine.mkdir()
+    command: list[str | Path] = ["unshare", "--mount", "--propagation", "private", "sh", "-c", BEGIN, "sh"]
+    code = subprocess.run([*command, machine, out, BOOT], check=False, timeout=TIMEOUT_S).returncode
+    if code not in (0, NOT_RUN):
+        sys.exit(1)
+    return code == 0
+
+
 def main() -> None:
     """Builds and lints the package, then tests its installation, upgrade and removal."""
     binary = Path(sys.argv[1]).absolute()
-    begun = time.monotonic()
+    started = time.monotonic()
     with tempfile.TemporaryDirectory() as folder:
         out = Path(folder) / "test"
         out.mkdir()
         one, _ = packages(binary, out)
         if shutil.which("lintian"):
             # Releases are statically linked, but the test binary may not be.
-            apart = "missing-dependency-on-libc"
-            lintian: list[str | Path] = ["lintian", "--allow-root", "--fail-on", "error", "--suppress-tags", apart, one]
-            subprocess.run(lintian, check=True)
+            suppressed = "--suppress-tags=missing-dependency-on-libc"
+            subprocess.run(["lintian", "--allow-root", "--fail-on", "error", suppressed, one], check=True)
         shutil.copy(HERE / "installed.sh", out)
-        (out / "quorate-test.service").write_text(SERVICE)
-        machine = Path(folder) / "machine"
-        machine.mkdir()
-        command: list[str | Path] = [
-            "unshare",
-            "--mount",
-            "--propagation",
-            "private",
-            "sh",
-            "-c",
-            BEGIN,
-            "sh",
-            machine,
-            out,
-            BOOT,
-        ]
-        ended = subprocess.run(command, check=False, timeout=PATIENCE_S).returncode
-    if ended == NOT_RUN:
-        return
-    if ended != 0:
-        sys.exit(1)
-    print(f"the package was installed, upgraded, removed and purged in {time.monotonic() - begun:.0f} s")
+        if not run_isolated(out, SERVICE):
+            return
+    print(f"the package was installed, upgraded, removed and purged in {time.monotonic() - started:.0f} s")
 
 
 if __name__ == "__main__":

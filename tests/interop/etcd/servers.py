@@ -4,54 +4,24 @@ import base64
 import http.client
 import json
 import os
-import signal
-import socket
 import subprocess
+import sys
 import tempfile
 import time
 import unittest
 from contextlib import ExitStack
 from pathlib import Path
 
+import quorate_harness
+from quorate_harness import TIMEOUT_S, CommandError, Process, free_port, run, until
+
 BINARY = os.environ["QUORATE"]
-PATIENCE_S = int(os.environ.get("PATIENCE_S", "90"))
 
 
-def eventually(check, patience=PATIENCE_S):
+def eventually(check, timeout_s=TIMEOUT_S):
     """Repeats `check` until it returns something true."""
-    deadline = time.monotonic() + patience
-    while True:
-        try:
-            if result := check():
-                return result
-            assert time.monotonic() < deadline, f"still {result!r}"
-        except (OSError, subprocess.CalledProcessError, http.client.HTTPException, EtcdError):
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(0.05)
-
-
-def free_port():
-    """Returns a port below the ephemeral range, so that it stays free while its server restarts."""
-    while True:
-        free_port.last += 1
-        try:
-            socket.create_server(("127.0.0.1", free_port.last)).close()
-            return free_port.last
-        except OSError:
-            continue
-
-
-free_port.last = 10_000 + os.getpid() % 100 * 100
-
-
-def run(*command, **options):
-    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False, **options)
-    if done.returncode:
-        error = subprocess.CalledProcessError(done.returncode, command, done.stdout, done.stderr)
-        error.add_note(done.stderr)
-        raise error
-    return done.stdout
+    errors = (OSError, CommandError, http.client.HTTPException, EtcdError)
+    return until("the condition holds", check, timeout_s, tolerate=errors)
 
 
 def certificate(directory, name, authority=None):
@@ -78,7 +48,7 @@ class EtcdError(Exception):
 class Gateway:
     def __init__(self, port, token=None):
         self.port, self.headers = port, {"Authorization": token} if token else {}
-        self.connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
+        self.connection = http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)
 
     def __del__(self):
         self.connection.close()
@@ -103,7 +73,7 @@ class Gateway:
 
     def stream(self, path, *requests):
         """Yields the results of a streaming call."""
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=PATIENCE_S)
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=TIMEOUT_S)
         try:
             connection.request("POST", f"/v3/{path}", "".join(map(json.dumps, requests)).encode(), self.headers)
             with connection.getresponse() as response:
@@ -119,112 +89,87 @@ class Gateway:
         return self.stream("watch", {"create_request": {"key": b64("\0"), "range_end": b64("\0")} | request})
 
 
-class Process:
-    """A server that logs to a file."""
-
-    process = None
-
-    def spawn(self, *command, **options):
-        with self.log.open("a") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log, **options)
-
-    def stop(self, how=signal.SIGKILL):
-        if self.process and self.process.poll() is None:
-            self.process.send_signal(how)
-            self.process.wait(PATIENCE_S)
-
-    def memory(self, field="VmRSS"):
-        lines = Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
-        return next(int(line.split()[1]) << 10 for line in lines if line.startswith(field))
-
-
 class Server(Process):
+    """An outside program, with a directory and two ports."""
+
     def __init__(self, directory):
-        self.data, self.log = directory, directory.with_suffix(".log")
-        self.port, self.peer_port = free_port(), free_port()
+        super().__init__(directory.with_suffix(".log"))
+        self.data = directory
+        self.port = free_port()
+        self.peer_port = free_port()
+
+
+class Node(quorate_harness.Node):
+    serves_etcd = True
+
+    def __init__(self, directory):
+        self.port = free_port()
+        self.peer_port = free_port()
         self.url = f"http://127.0.0.1:{self.port}"
+        super().__init__(BINARY, directory, listen=f"127.0.0.1:{self.peer_port}", http="off")
+
+    def up_command(self, subcommand="up"):
+        etcd = ["--etcd", f"127.0.0.1:{self.port}"] if self.serves_etcd else []
+        return [*super().up_command(subcommand), *etcd]
 
     def gateway(self, token=None):
         return Gateway(self.port, token)
 
 
-class Node(Server):
-    binary, flags, serves_etcd = BINARY, (), True
-
-    def run(self, *arguments, **options):
-        return run(self.binary, "--data", self.data, *map(str, arguments), **options)
-
-    def json(self, *arguments):
-        return json.loads(self.run("--json", *arguments).splitlines()[-1])
-
-    def start(self):
-        etcd = ["--etcd", f"127.0.0.1:{self.port}"] if self.serves_etcd else []
-        listen = ["--listen", f"127.0.0.1:{self.peer_port}", "--http", "off"]
-        self.spawn(self.binary, "--data", self.data, "up", *listen, *etcd, *self.flags)
-        ready = self.port if self.serves_etcd else self.peer_port
-        eventually(lambda: socket.create_connection(("127.0.0.1", ready)).close() is None)
-
-
-class Etcd(Server):
-    def start(self, *flags):
-        peer = f"http://127.0.0.1:{self.peer_port}"
-        urls = [f"--{kind}-client-urls={self.url}" for kind in ("listen", "advertise")]
-        urls += [f"--{kind}-peer-urls={peer}" for kind in ("listen", "initial-advertise")]
-        self.spawn("etcd", "--data-dir", self.data, *urls, f"--initial-cluster=default={peer}", *flags)
+class Etcd(quorate_harness.Etcd):
+    def gateway(self):
+        return Gateway(self.port)
 
 
 class Servers(ExitStack):
-    """Starts servers in a temporary directory, and stops them on exit."""
+    """Starts servers in a temporary directory, and kills them on exit."""
 
     def __init__(self):
         super().__init__()
-        self.root, self.count = Path(os.environ.get("KEEP") or self.enter_context(tempfile.TemporaryDirectory())), 0
+        self.root = Path(os.environ.get("KEEP") or self.enter_context(tempfile.TemporaryDirectory()))
+        self.added = []
 
     def add(self, kind, **attributes):
-        self.count += 1
-        server = kind(self.root / f"{kind.__name__.lower()}{self.count}")
+        server = kind(self.root / f"{kind.__name__.lower()}{len(self.added) + 1}")
+        self.added.append(server)
         vars(server).update(attributes)
-        self.callback(server.stop)
+        self.callback(server.kill)
         return server
 
     def etcd(self):
-        etcd = self.add(Etcd)
-        etcd.start("--unsafe-no-fsync")
+        etcd = self.add(Etcd).start("--unsafe-no-fsync")
         eventually(lambda: etcd.gateway().items() is not None)
         return etcd
 
     def join(self, first, *role, **attributes):
-        node = self.add(Node, **attributes)
-        node.start()
-        node_id = node.run("id").strip()
-        node.run("join", first.run("invite", node_id).strip())
-        eventually(lambda: first.run("cluster", "add", node_id, *role))
+        node = self.add(Node, **attributes).start()
+        node.join(first)
+        first.retry("cluster", "add", node.id, *role)
         return node
 
     def cluster(self, voters=1, witnesses=0, upgrade=True, **attributes):
         """Returns the voters."""
-        first = self.add(Node, **attributes)
-        first.start()
+        first = self.add(Node, **attributes).start()
         first.run("cluster", "init")
         nodes = [first] + [self.join(first, **attributes) for _ in range(voters - 1)]
         for _ in range(witnesses):
             self.join(first, "--witness", serves_etcd=False)
         if upgrade:
-            eventually(lambda: first.run("cluster", "upgrade"))
+            first.retry("cluster", "upgrade")
             for node in nodes:
-                eventually(lambda node=node: node.run("reg", "limits"))
+                node.retry("reg", "limits")
         return nodes
 
 
 def leader(nodes):
-    running = [node for node in nodes if node.process.poll() is None]
+    running = [node for node in nodes if node.is_running()]
     return eventually(lambda: next((it for it in running if it.json("cluster", "status")["role"] == "leader"), None))
 
 
 def kill_leader(nodes, outage_s=1.0):
     """Kills the leader, restarts it, and waits until it has caught up."""
     victim = leader(nodes)
-    victim.stop()
+    victim.kill()
     time.sleep(outage_s)
     victim.start()
     eventually(lambda: victim.gateway().call("kv/range", key=b64("probe")))
@@ -233,8 +178,17 @@ def kill_leader(nodes, outage_s=1.0):
 class Case(unittest.TestCase):
     maxDiff = None
 
+    def run(self, result):
+        self.problems = lambda: len(result.errors) + len(result.failures)
+        return super().run(result)
+
     def setUp(self):
         self.servers = self.enterContext(Servers())
+        self.addCleanup(self.show_logs_after_failure, self.problems())
+
+    def show_logs_after_failure(self, earlier_problems):
+        if self.problems() > earlier_problems:
+            print(*(server.log_tail() for server in self.servers.added), sep="\n", file=sys.stderr)
 
     def refused(self, code, message, call, *arguments, **options):
         with self.assertRaises(EtcdError) as raised:

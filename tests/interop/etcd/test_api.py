@@ -11,7 +11,8 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from servers import BINARY, Case, EtcdError, Node, b64, certificate, eventually, kill_leader, leader, run, text
+from quorate_harness import run
+from servers import BINARY, Case, EtcdError, Node, b64, certificate, eventually, kill_leader, leader, text
 
 
 def events(responses):
@@ -75,7 +76,7 @@ class Faults(Case):
         gateway.headers["Grpc-Metadata-hasleader"] = "true"
         watch = gateway.watch()
         next(watch)
-        nodes[1].stop()
+        nodes[1].kill()
         self.refused(14, "etcdserver: no leader", next, watch)
         self.refused(14, "etcdserver: no leader", gateway.put, "key")
         self.assertEqual(nodes[0].gateway().items(serializable=True), [])
@@ -101,18 +102,18 @@ class Faults(Case):
         past = self.revision
         fill(40)
         eventually(snapshot_files)
-        nodes[1].stop()
+        nodes[1].kill()
         old = set(nodes[0].data.glob("journal/*.snapshot"))
         fill(75)
         eventually(lambda: snapshot_files() and set(nodes[0].data.glob("journal/*.snapshot")) - old)
         nodes[1].start()
         nodes.append(self.servers.join(nodes[0], "--learner"))
         expected = digest(nodes[0])
-        nodes[0].stop()
+        nodes[0].kill()
         nodes[0].start()
         self.assertEqual([eventually(lambda node=node: digest(node)) for node in nodes], [expected] * 3)
 
-        nodes[2].stop()
+        nodes[2].kill()
         for path in nodes[2].data.glob("journal/*.snapshot"):
             with path.open("r+b") as file:
                 file.write(b"damage")
@@ -263,14 +264,14 @@ class Shutdown(Case):
             node = self.servers.add(Node, serves_etcd=serves_etcd)
             node.start()
             eventually(lambda node=node: node.run("cluster", "status"))
-            node.stop(signal.SIGTERM)
+            node.stop()
             self.assertEqual(node.process.returncode, 0)
 
     def test_a_node_with_a_watch_stops(self):
         (node,) = self.servers.cluster()
         watch = node.gateway().watch()
         self.assertTrue(next(watch)["created"])
-        node.stop(signal.SIGTERM)
+        node.stop()
         self.assertEqual(node.process.returncode, 0)
 
 

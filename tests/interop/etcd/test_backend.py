@@ -7,11 +7,9 @@ import shutil
 import signal
 import subprocess
 import time
-from pathlib import Path
 
-from servers import BINARY, PATIENCE_S, Case, Etcd, Node, b64, certificate, eventually, run, text
-
-ROOT = Path(__file__).parents[3]
+from quorate_harness import ROOT, TIMEOUT_S, run
+from servers import Case, Etcd, Node, b64, certificate, eventually, text
 
 
 class Backend(Case):
@@ -26,7 +24,7 @@ class Backend(Case):
         return node.json("cluster", "status").get("external", {"problem": "starting"})["problem"]
 
     def lock(self, node, *flags):
-        command = [BINARY, "--data", node.data, "lock", "jobs", *flags, "--", "sh", "-c", "echo $QUORATE_TOKEN; cat"]
+        command = node.command("lock", "jobs", *flags, "--", "sh", "-c", "echo $QUORATE_TOKEN; cat")
         holder = self.enterContext(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
         self.addCleanup(holder.kill)
         return holder
@@ -60,13 +58,8 @@ class Backend(Case):
 
     def test_a_holder_keeps_its_lock_while_members_fail(self):
         members = [self.servers.add(Etcd) for _ in range(3)]
-        peers = ",".join(f"{it.data.name}=http://127.0.0.1:{it.peer_port}" for it in members)
-
-        def start(member):
-            member.start(f"--name={member.data.name}", f"--initial-cluster={peers}")
-
         for member in members:
-            start(member)
+            member.start(members=members)
         ada, ben = self.node(*members), self.node(*members)
         holder = self.lock(ada, "--ttl", "10s")
         token = int(holder.stdout.readline())
@@ -77,20 +70,20 @@ class Backend(Case):
             victim.process.send_signal(signal.SIGSTOP if turn % 2 else signal.SIGKILL)
             written = ada.json("reg", "put", "turn", turn, "--fence", f"jobs:{token}", "--timeout", "30s")
             self.assertEqual(written["version"], turn + 1)
-            victim.stop()
-            start(victim)
+            victim.kill()
+            victim.start(members=members)
             eventually(lambda victim=victim: victim.gateway().items())
         self.assertIsNone(holder.poll())
 
         # Without a quorum the holder stops, and local reads continue.
         for member in members[1:]:
-            member.stop()
-        self.assertEqual(holder.wait(PATIENCE_S), 9)
+            member.kill()
+        self.assertEqual(holder.wait(TIMEOUT_S), 9)
         self.assertEqual(ben.run("reg", "get", "turn", "--local"), "3")
         self.fails(5, "etcd cannot be used", ben, "reg", "get", "turn", "--timeout", "200ms")
         self.assertIn("etcd cannot be used", ben.run("status"))
         for member in members[1:]:
-            start(member)
+            member.start(members=members)
         self.assertGreater(int(waiter.stdout.readline()), token)
 
     def test_a_holder_that_ignores_a_request_to_step_down_is_evicted(self):
@@ -102,11 +95,11 @@ class Backend(Case):
         eventually(lambda: any("/queues/" in text(it["key"]) for it in etcd.gateway().items()))
         lease = ada.json("wait-leader", "jobs")["lease"]
         holder.send_signal(signal.SIGSTOP)
-        began = time.monotonic()
-        with subprocess.Popen([BINARY, "--data", ben.data, "stepdown", "jobs"], stdout=subprocess.DEVNULL) as request:
+        started = time.monotonic()
+        with subprocess.Popen(ben.command("stepdown", "jobs"), stdout=subprocess.DEVNULL) as request:
             eventually(lambda: ada.run("reg", "lease", "keep-alive", lease) and request.poll() is not None)
         self.assertEqual(request.returncode, 0)
-        self.assertGreater(time.monotonic() - began, 3)
+        self.assertGreater(time.monotonic() - started, 3)
         self.assertGreater(int(waiter.stdout.readline()), token)
         self.fails(11, "stale", ada, "reg", "put", "k", "v", "--fence", f"jobs:{token}")
 
@@ -114,7 +107,7 @@ class Backend(Case):
         etcd = self.servers.etcd()
         node, gateway = self.node(etcd), etcd.gateway()
         node.process.send_signal(signal.SIGSTOP)
-        etcd.stop(signal.SIGTERM)
+        etcd.stop()
         etcd.start()
         eventually(gateway.items)
         revisions = [gateway.put(f"/quorate/keys/{number:03}", "v") for number in range(300)]
@@ -123,27 +116,26 @@ class Backend(Case):
         eventually(lambda: len(node.run("--json", "reg", "list", "--local").splitlines()) == 300)
         eventually(lambda: int((node.data / "etcd-revision").read_text()) >= revisions[-1])
 
-        etcd.stop()
+        etcd.kill()
         etcd.data = etcd.data.with_name("empty")
         etcd.start()
         for _ in range(2):
             eventually(lambda: "went back" in (self.problem(node) or ""))
             self.fails(5, "", node, "lock", "jobs", "--wait", "0s", "--", "true")
-            node.stop()
-            node.start()
+            node.restart(signal.SIGKILL)
         self.assertEqual(etcd.gateway().items(), [])
 
     def test_an_idle_watch_outlasts_a_compaction(self):
         etcd = self.servers.etcd()
         node, gateway = self.node(etcd), etcd.gateway()
-        watch = [BINARY, "--data", node.data, "--json", "reg", "watch", "key"]
+        watch = node.command("--json", "reg", "watch", "key")
         watcher = self.enterContext(subprocess.Popen(watch, stdout=subprocess.PIPE))
         self.addCleanup(watcher.kill)
         watcher.stdout.readline()
         revision = [gateway.put("another program's") for _ in range(5)][-1]
         eventually(lambda: node.json("cluster", "status")["revision"] > revision)
         gateway.call("kv/compaction", revision=revision)
-        etcd.stop(signal.SIGTERM)
+        etcd.stop()
         etcd.start()
         eventually(lambda: node.run("reg", "put", "key", "value"))
         self.assertEqual(json.loads(watcher.stdout.readline())["value"], "value")
@@ -165,7 +157,7 @@ class Backend(Case):
         file.write_text('name = "web"\nrun = ["sleep", "600"]\n')
         node.run("app", "apply", file)
         eventually(lambda: "ready" in node.run("--json", "app", "status", "web"))
-        node.stop(signal.SIGTERM)
+        node.stop()
 
     def test_other_users_of_etcd_are_left_alone(self):
         etcd = self.servers.etcd()
@@ -207,7 +199,7 @@ class Backend(Case):
 
     def test_bad_settings(self):
         (node,) = self.servers.cluster(serves_etcd=False, upgrade=False)
-        node.stop()
+        node.kill()
         up = ["up", "--listen", "127.0.0.1:0", "--http", "off"]
         url = f"etcd://127.0.0.1:{self.servers.add(Etcd).port}"
         for message, flags in {
@@ -224,7 +216,7 @@ class Backend(Case):
         node = self.node(self.servers.etcd())
         node.run("cluster", "remove", node.run("id").strip())
         eventually(lambda: node.json("cluster", "status")["members"])
-        node.stop()
+        node.kill()
         node.data = shutil.copytree(node.data, self.servers.root / "copy", ignore=shutil.ignore_patterns("*.sock"))
         self.fails(4, "--trust-disk", node, "up", "--listen", "127.0.0.1:0", "--http", "off", *node.flags)
         node.run("doctor", "--trust-disk")

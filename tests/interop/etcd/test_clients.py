@@ -12,7 +12,8 @@ from pathlib import Path
 from unittest import mock
 
 import etcd3
-from servers import PATIENCE_S, Case, Server, b64, eventually, leader, run
+from quorate_harness import TIMEOUT_S, run
+from servers import Case, Server, b64, eventually, leader
 
 
 class Backend(BaseHTTPRequestHandler):
@@ -45,7 +46,7 @@ class Traefik(Case):
             return 200, str(port)
 
         def get(path):
-            with closing(http.client.HTTPConnection("127.0.0.1", traefik.port, timeout=PATIENCE_S)) as connection:
+            with closing(http.client.HTTPConnection("127.0.0.1", traefik.port, timeout=TIMEOUT_S)) as connection:
                 connection.request("GET", path)
                 response = connection.getresponse()
                 return response.status, response.read().decode()
@@ -63,7 +64,7 @@ class Traefik(Case):
         self.assertEqual(get("/one")[0], 404)
         # Whichever node serves the watch is restarted.
         for node in nodes:
-            node.stop()
+            node.kill()
             node.start()
             expected = route()
             eventually(lambda expected=expected: get("/two") == expected)
@@ -82,7 +83,7 @@ class Libraries(Case):
         # This library has no elections. Its watch thread ends with an exception when the client is closed.
         self.enterContext(mock.patch("threading.excepthook"))
         self.addCleanup(lambda: [it.join(10) for it in threading.enumerate() if it.name.startswith("etcd3_watch")])
-        client = self.enterContext(etcd3.client("127.0.0.1", self.follower.port, timeout=PATIENCE_S))
+        client = self.enterContext(etcd3.client("127.0.0.1", self.follower.port, timeout=TIMEOUT_S))
         events, cancel = client.watch_prefix("a/", prev_kv=True)
         revision = client.put("a/1", b"\0\xff").header.revision
         value, item = client.get("a/1")
@@ -115,7 +116,7 @@ class Libraries(Case):
         self.assertTrue(first.acquire())
         self.assertFalse(second.acquire(timeout=1))
         with ThreadPoolExecutor(1) as pool:
-            waiter = pool.submit(second.acquire, timeout=PATIENCE_S // 3)
+            waiter = pool.submit(second.acquire, timeout=TIMEOUT_S // 3)
             self.assertTrue(first.release())
             self.assertTrue(waiter.result())
         self.assertEqual((first.is_acquired(), second.is_acquired()), (False, True))

@@ -24,8 +24,8 @@ def renumbered(document, convert):
         return [renumbered(it, convert) for it in document]
     if not isinstance(document, dict):
         return document
-    kept = ((name, value) for name, value in document.items() if name not in IGNORED)
-    return {name: convert(int(value)) if name in REVISIONS else renumbered(value, convert) for name, value in kept}
+    fields = ((name, value) for name, value in document.items() if name not in IGNORED)
+    return {name: convert(int(value)) if name in REVISIONS else renumbered(value, convert) for name, value in fields}
 
 
 class Generator(random.Random):

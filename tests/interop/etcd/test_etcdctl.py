@@ -4,7 +4,8 @@ import json
 import re
 import subprocess
 
-from servers import PATIENCE_S, Case, run
+from quorate_harness import TIMEOUT_S, run
+from servers import Case
 
 TXN = 'value("{}") = "{}"\n\nput result yes\nget a\ndel missing\n\nput result no\nget result\n\n'
 COMMANDS = [
@@ -72,7 +73,7 @@ def transcript(url):
     for command in COMMANDS:
         line, stdin = command if isinstance(command, tuple) else (command, "")
         words = ["etcdctl", "--endpoints", url, *line.format(**values).split()]
-        done = subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+        done = subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
         if line == "put a 1":
             values["first"] = revision_of("a")
         elif line == "put last v":

@@ -4,11 +4,11 @@ import re
 import signal
 import subprocess
 import threading
-from pathlib import Path
 
-from servers import BINARY, Case, Node, b64, eventually
+from quorate_harness import ROOT
+from servers import Case, Node, b64, eventually
 
-GUIDE = Path(__file__).parents[3] / "docs/guides/etcd.md"
+GUIDE = ROOT / "docs/guides/etcd.md"
 
 
 class Import(Case):
@@ -39,7 +39,7 @@ class Import(Case):
         writer.start()
         self.addCleanup(stop.set)
         words = re.search(r"^quorate (reg import --from) etcd://\S+", GUIDE.read_text(), re.MULTILINE)[1].split()
-        with subprocess.Popen([BINARY, "--data", self.node.data, *words, self.url], stdout=subprocess.PIPE) as importer:
+        with subprocess.Popen(self.node.command(*words, self.url), stdout=subprocess.PIPE) as importer:
             self.addCleanup(importer.kill)
             self.assertIn(b"copied", importer.stdout.readline())
             second = self.servers.join(self.node)
@@ -75,13 +75,13 @@ class Import(Case):
         self.assertEqual(self.node.gateway().items(), self.source.items())
 
     def test_a_value_above_the_limit_is_named(self):
-        self.etcd.stop()
+        self.etcd.kill()
         self.etcd.start("--max-request-bytes=4000000")
         eventually(lambda: self.source.put("huge", "x" * 2_000_000))
         self.fails(4, "`huge` is 2000000 bytes", self.node, "reg", "import", "--from", self.url, "--once")
 
     def test_refusals_change_nothing(self):
-        self.etcd.stop()
+        self.etcd.kill()
         for source in (self.url, "127.0.0.1", "etcd://"):
             self.assertRaises(subprocess.CalledProcessError, self.node.run, "reg", "import", "--from", source)
         self.assertIsNone(self.node.json("cluster", "status")["cluster"])

@@ -13,7 +13,8 @@ from contextlib import closing, suppress
 from itertools import pairwise
 from pathlib import Path
 
-from servers import PATIENCE_S, Case, Server, eventually, free_port, kill_leader, run
+from quorate_harness import TIMEOUT_S, free_port, run
+from servers import Case, Server, eventually, kill_leader
 
 KILLS = int(os.environ.get("KILLS", "20"))
 MAPS = "/api/v1/namespaces/default/configmaps"
@@ -35,11 +36,11 @@ class ApiServer(Server):
             --service-account-issuer=https://127.0.0.1:{self.port}
             --service-account-key-file=key --service-account-signing-key-file=key"""
         self.spawn("kube-apiserver", *flags.split(), cwd=self.data)
-        eventually(lambda: self.call("GET", "/api/v1/namespaces/default")[0] == 200, 2 * PATIENCE_S)
+        eventually(lambda: self.call("GET", "/api/v1/namespaces/default")[0] == 200, 2 * TIMEOUT_S)
 
     def lines(self, method, path, body=None):
         """Yields the status, then each line of the response."""
-        with closing(http.client.HTTPSConnection("127.0.0.1", self.port, timeout=PATIENCE_S, context=self.tls)) as link:
+        with closing(http.client.HTTPSConnection("127.0.0.1", self.port, timeout=TIMEOUT_S, context=self.tls)) as link:
             headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
             link.request(method, path, body and json.dumps(body), headers)
             with link.getresponse() as response:
@@ -105,7 +106,7 @@ class Kubernetes(Case):
                         else:
                             self.assertGreaterEqual(event["object"].get("code", 0), 500, event)
                 if stop.is_set() and len(seen) == before:
-                    self.assertLess(time.monotonic(), times[-1] + PATIENCE_S, f"the watch is stuck: {status}")
+                    self.assertLess(time.monotonic(), times[-1] + TIMEOUT_S, f"the watch is stuck: {status}")
 
         def progress():
             goal = len(acknowledged) + 10

@@ -5,7 +5,8 @@ import http.client
 import json
 import socket
 
-from servers import PATIENCE_S, Case, b64
+from quorate_harness import TIMEOUT_S
+from servers import Case, b64
 
 MB = 1 << 20
 
@@ -17,7 +18,7 @@ class Memory(Case):
 
     def test_a_million_watches(self):
         before, outcomes = self.node.memory(), collections.Counter()
-        stream = self.enterContext(socket.create_connection(("127.0.0.1", self.node.port), PATIENCE_S))
+        stream = self.enterContext(socket.create_connection(("127.0.0.1", self.node.port), TIMEOUT_S))
         stream.sendall(b"POST /v3/watch HTTP/1.1\r\nHost: node\r\nTransfer-Encoding: chunked\r\n\r\n")
         response = http.client.HTTPResponse(stream)
         for first in range(0, 1_000_000, 500):
@@ -38,7 +39,7 @@ class Memory(Case):
             gateway.put(f"k{number}", "x" * 100_000)
         before, request = self.node.memory(), json.dumps({"key": b64("k"), "range_end": b64("l")})
         for _ in range(50):
-            connection = http.client.HTTPConnection("127.0.0.1", self.node.port, timeout=PATIENCE_S)
+            connection = http.client.HTTPConnection("127.0.0.1", self.node.port, timeout=TIMEOUT_S)
             self.addCleanup(connection.close)
             connection.request("POST", "/v3/kv/range", request)
             response = connection.getresponse()

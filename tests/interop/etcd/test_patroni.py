@@ -12,7 +12,8 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 import psycopg2
-from servers import Case, Server, b64, eventually, free_port, kill_leader, run, text
+from quorate_harness import free_port, run
+from servers import Case, Server, b64, eventually, kill_leader, text
 
 KILLS = int(os.environ.get("KILLS", "20"))
 # Patroni accepts no shorter time to live. It must be at least `loop_wait + 2 * retry_timeout`.
@@ -82,9 +83,9 @@ class Patroni(Server):
         environment = {"PATH": os.environ["PATH"], "HOME": str(self.data), "LC_ALL": "C"}
         self.spawn(shutil.which("patroni"), self.config, cwd=self.data, env=environment, **self.user)
 
-    def stop(self):
+    def kill(self):
         """Stops Patroni and PostgreSQL without warning, so that the leader key must expire."""
-        super().stop()
+        super().kill()
         with suppress(FileNotFoundError, ProcessLookupError):
             pid_file = self.data / "postgres/postmaster.pid"
             os.kill(int(pid_file.read_text().split()[0]), signal.SIGQUIT)
@@ -135,7 +136,7 @@ class Failover(Case):
 
     def test_bootstrap_switchover_and_failover(self):
         first, second = self.pair()
-        began = time.monotonic()
+        started = time.monotonic()
         run(
             "patronictl",
             "-c",
@@ -148,12 +149,12 @@ class Failover(Case):
             "--force",
         )
         eventually(second.write)
-        print(f"\nswitchover: {time.monotonic() - began:.1f} s")
+        print(f"\nswitchover: {time.monotonic() - started:.1f} s")
         first.follows(second)
-        second.stop()
-        began = time.monotonic()
+        second.kill()
+        started = time.monotonic()
         eventually(first.write)
-        print(f"failover with a time to live of {TIMES['ttl']} s: {time.monotonic() - began:.1f} s")
+        print(f"failover with a time to live of {TIMES['ttl']} s: {time.monotonic() - started:.1f} s")
         self.assertEqual(text(first.record("leader")["value"]), first.name)
         second.start()
         second.follows(first)
@@ -182,12 +183,12 @@ class Failover(Case):
         for proxy in proxies:
             self.servers.callback(proxy.listener.shutdown, socket.SHUT_RDWR)
         old, new = self.pair([proxy.port for proxy in proxies], use_proxies=True)
-        writes, began = {old: [], new: []}, time.monotonic()
+        writes, started = {old: [], new: []}, time.monotonic()
 
         def write_to_both():
             for server in (new, old):
                 if server.write():
-                    writes[server].append(time.monotonic() - began)
+                    writes[server].append(time.monotonic() - started)
             return len(writes[new]) >= 20
 
         write_to_both()

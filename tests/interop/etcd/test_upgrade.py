@@ -1,29 +1,22 @@
 """Rolling upgrades under write load from each released binary in RELEASED, a colon-separated list of paths."""
 
 import os
-import signal
-import socket
 import subprocess
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-from servers import BINARY, PATIENCE_S, Case, Node, b64, eventually, run, text
+from quorate_harness import TIMEOUT_S
+from servers import BINARY, Case, Node, b64, eventually, text
 
 RELEASED = [path for path in os.environ.get("RELEASED", "").split(":") if path]
 
 
 class Member(Node):
-    def start(self):
-        if self.binary == BINARY:
-            return super().start()
-        self.launch()
-        eventually(lambda: socket.create_connection(("127.0.0.1", self.peer_port)).close() is None)
-
-    def launch(self):
-        http = ["--http", "off"] if "--http" in run(self.binary, "up", "--help") else []
-        self.spawn(self.binary, "--data", self.data, "up", "--listen", f"127.0.0.1:{self.peer_port}", *http)
+    @property
+    def serves_etcd(self):
+        return self.binary == BINARY
 
 
 @unittest.skipUnless(RELEASED, "set RELEASED to a colon-separated list of released quorate binaries")
@@ -39,9 +32,8 @@ class Upgrade(Case):
             node.start()
         first.run("cluster", "init")
         for node in others:
-            node_id = node.run("id").strip()
-            node.run("join", first.run("invite", node_id).strip())
-            eventually(lambda node_id=node_id: first.run("cluster", "add", node_id))
+            node.join(first)
+            first.retry("cluster", "add", node.id)
         written, stop = {node: {} for node in nodes}, threading.Event()
 
         def write(node):
@@ -65,7 +57,7 @@ class Upgrade(Case):
                         with self.assertRaises(subprocess.CalledProcessError) as raised:
                             first.run("cluster", "upgrade")
                         self.assertRegex(raised.exception.stderr, f"older version: [^.]*{node.run('id')[:8]}")
-                    node.stop(signal.SIGTERM)
+                    node.stop()
                     node.binary = BINARY
                     node.start()
                     progress()
@@ -86,10 +78,10 @@ class Upgrade(Case):
             self.assertEqual([key for key in expected if stored.get(key) != expected[key]], [])
 
         def downgrade(node):
-            node.stop(signal.SIGTERM)
+            node.stop()
             node.binary, offset = release, node.log.stat().st_size
-            node.launch()
-            self.assertGreater(node.process.wait(PATIENCE_S), 0)
+            node.spawn(*node.up_command())
+            self.assertGreater(node.process.wait(TIMEOUT_S), 0)
             self.assertIn("written by another version", node.log.read_bytes()[offset:].decode())
             node.binary = BINARY
             node.start()
@@ -105,23 +97,6 @@ class Upgrade(Case):
             self.assertLess(eventually(lambda: first.gateway().put("filler", os.urandom(1 << 20))), limit)
         expected["large"] = (b64("x" * 600_000), eventually(lambda: first.gateway().put("large", "x" * 600_000)))
 
-        def check():
-            lists = [eventually(lambda it=node: it.gateway().items(revision=expected["large"][1])) for node in nodes]
-            self.assertTrue(lists[0] == lists[1] == lists[2], "the registries differ")
-            stored = {text(it["key"]): (it.get("value"), int(it["mod_revision"])) for it in lists[0]}
-            self.assertEqual([key for key in expected if stored.get(key) != expected[key]], [])
-
-        def downgrade(node):
-            node.stop(signal.SIGTERM)
-            node.binary, offset = release, node.log.stat().st_size
-            node.launch()
-            self.assertGreater(node.process.wait(PATIENCE_S), 0)
-            self.assertIn("written by another version", node.log.read_bytes()[offset:].decode())
-            node.binary = BINARY
-            node.start()
-            eventually(lambda: node.gateway().put("after"))
-            check()
-
         check()
         downgrade(nodes[1])
         # The old binary must also refuse once a snapshot has replaced the start of the journal.
@@ -134,4 +109,4 @@ class Upgrade(Case):
         downgrade(nodes[2])
         print(f"\n{release}: {len(expected)} acknowledged writes")
         for node in nodes:
-            node.stop()
+            node.kill()
