@@ -1,6 +1,8 @@
 #!/usr/bin/env python3
 """Measures Quorate's etcd listener beside etcd 3.5 in the same run, both with fsync. Linux only; needs h2load.
 
+    cargo xtask python tests/bench/etcd_grpc.py BINARY [OPTION...]
+
 By default: puts and linearizable reads of one 100-byte value, sent to the leader over gRPC with one connection per
 client, and the pause in writes after `kill -9` of the leader. With `--state-mb`: a large registry under steady writes,
 which go through the JSON gateway because h2load cannot vary the key. Data goes under TMPDIR.
@@ -15,50 +17,37 @@ import os
 import random
 import re
 import shutil
-import signal
 import socket
 import statistics
-import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
+import quorate_harness
+from quorate_harness import ROOT, CommandError, Etcd, Node, Process, free_address, free_port, until
+
 T = TypeVar("T")
-PATIENCE_S = 300
+TIMEOUT_S = 300
 # 2,048 MB of state is a million keys.
 ITEM_BYTES = 2048
 WRITES_PER_S = 1000
 WRITERS = 16
 PAGE = 500
 REVISIONS_BACK = 10_000
-# Below the ephemeral range, so that a port stays free while its server restarts.
-PORTS = itertools.count(21_000 + os.getpid() % 100 * 100)
 
 
 def eventually(check: Callable[[], T | None]) -> T:
-    deadline = time.monotonic() + PATIENCE_S
-    while True:
-        try:
-            if result := check():
-                return result
-            assert time.monotonic() < deadline, "timed out"
-        except (OSError, http.client.HTTPException, subprocess.CalledProcessError):
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(0.01)
+    errors = (OSError, http.client.HTTPException, CommandError)
+    return until("the condition holds", check, TIMEOUT_S, interval_s=0.01, tolerate=errors)
 
 
 def run(*command: object) -> str:
-    return subprocess.run([*map(str, command)], capture_output=True, text=True, check=True, timeout=PATIENCE_S).stdout
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        return next(port for port in PORTS if probe.connect_ex(("127.0.0.1", port)))
+    return quorate_harness.run(*command, timeout=TIMEOUT_S)
 
 
 def b64(data: bytes) -> str:
@@ -98,24 +87,15 @@ def put_cheaply(connection: socket.socket, request: dict[str, str]) -> None:
         assert received and response.startswith(b"HTTP/1.1 200"), response
 
 
-class Server:
-    process: subprocess.Popen[bytes]
+class Server(Process):
+    """A member of either system, which serves etcd's protocol at `port`."""
 
-    def __init__(self, data: Path) -> None:
-        self.data, self.port, self.peer = data, free_port(), f"127.0.0.1:{free_port()}"
-        self.address = f"127.0.0.1:{self.port}"
-        self.command: list[str] = []
-
-    def start(self) -> None:
-        with self.data.with_suffix(".log").open("a") as log:
-            self.process = subprocess.Popen(self.command, stdout=log, stderr=log)
-
-    def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
+    data: Path
+    port: int
+    launch: Callable[[], object]
 
     def connect(self) -> closing[http.client.HTTPConnection]:
-        return closing(http.client.HTTPConnection(self.address, timeout=PATIENCE_S))
+        return closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=TIMEOUT_S))
 
     def call(self, path: str, **request: object) -> Any:
         with self.connect() as connection:
@@ -134,16 +114,13 @@ class Server:
         status = self.call("maintenance/status")
         return bool(status.get("leader") == status["header"]["member_id"])
 
-    def memory_mb(self, field: str) -> float:
-        return int(re.findall(rf"{field}:\s*(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[0]) / 976.5625
-
     def load(self, method: str, body: bytes, *flags: object) -> tuple[list[float], int]:
         """Returns the sorted latencies in ms, and the total size of the replies. A failed call has an empty reply."""
         request, log = self.data.with_suffix(".request"), self.data.with_suffix(".latencies")
         request.write_bytes(body)
         log.write_text("")
         headers = ["-H", "content-type: application/grpc", "-H", "te: trailers"]
-        url = f"http://{self.address}/etcdserverpb.KV/{method}"
+        url = f"http://127.0.0.1:{self.port}/etcdserverpb.KV/{method}"
         report = run("h2load", *headers, "-d", request, "--log-file", log, *flags, url)
         assert " 0 failed, 0 errored, 0 timeout" in report, report
         latencies = sorted(int(line.split()[2]) / 1000 for line in log.read_text().splitlines())
@@ -151,49 +128,62 @@ class Server:
         return latencies, int(re.findall(r"\((\d+)\) data", report)[0])
 
 
-def leader(servers: list[Server]) -> Server:
+class QuorateServer(Node, Server):
+    timeout_s = TIMEOUT_S
+
+    def __init__(self, binary: str, data: Path) -> None:
+        self.port = free_port()
+        self.launch = self.start
+        super().__init__(binary, data, "--etcd", f"127.0.0.1:{self.port}", listen=free_address(), http="off")
+
+
+class EtcdServer(Etcd, Server):
+    pass
+
+
+def leader(servers: Sequence[Server]) -> Server:
     return eventually(lambda: next(filter(Server.leads, servers), None))
 
 
-def quorate(server: Server, *arguments: str) -> str:
-    return eventually(lambda: [run(*server.command[:3], *arguments)])[0].strip()
+def quorate(node: Node, *arguments: str) -> str:
+    return eventually(lambda: [node.text(*arguments)])[0]
 
 
-def start_quorate(binary: str, server: Server) -> None:
-    flags = f"up --listen {server.peer} --http off --etcd {server.address}"
-    server.command = [binary, "--data", str(server.data), *flags.split()]
-    server.start()
+def join(first: Node, node: Node, *role: str) -> None:
+    quorate(node, "join", quorate(first, "invite", node.id))
+    quorate(first, "cluster", "add", node.id, *role)
 
 
-def join(first: Server, server: Server, *role: str) -> None:
-    node = quorate(server, "id")
-    quorate(server, "join", quorate(first, "invite", node))
-    quorate(first, "cluster", "add", node, *role)
+def start_quorate(binary: str, directories: list[Path], quota_mb: int, stack: ExitStack) -> Sequence[Server]:
+    nodes = [QuorateServer(binary, data) for data in directories]
+    for node in nodes:
+        stack.callback(node.start().kill)
+    quorate(nodes[0], "cluster", "init")
+    for node in nodes[1:]:
+        join(nodes[0], node)
+    quorate(nodes[0], "cluster", "upgrade")
+    quorate(nodes[0], "reg", "limits", "--quota", f"{quota_mb}MiB")
+    return nodes
+
+
+def start_etcd(binary: str, directories: list[Path], quota_mb: int, stack: ExitStack) -> Sequence[Server]:
+    members = [EtcdServer(data, binary) for data in directories]
+    for member in members:
+        member.launch = partial(member.start, "--quota-backend-bytes", quota_mb << 20, members=members)
+        member.launch()
+        stack.callback(member.kill)
+    return members
 
 
 @contextmanager
-def cluster(system: str, size: int, options: argparse.Namespace) -> Iterator[list[Server]]:
+def cluster(system: str, size: int, options: argparse.Namespace) -> Iterator[Sequence[Server]]:
     quota_mb = 2048 + 3 * options.state_mb
     with tempfile.TemporaryDirectory() as root, ExitStack() as stack:
-        first, *others = servers = [Server(Path(root, f"node{number}")) for number in range(size)]
-        peers = ",".join(f"{it.data.name}=http://{it.peer}" for it in servers)
-        for it in servers:
-            if system == "quorate":
-                start_quorate(options.binary, it)
-            else:
-                flags = f"""--name {it.data.name} --initial-cluster {peers} --quota-backend-bytes {quota_mb << 20}
-                    --listen-client-urls http://{it.address} --advertise-client-urls http://{it.address}
-                    --listen-peer-urls http://{it.peer} --initial-advertise-peer-urls http://{it.peer}"""
-                it.command = [options.etcd, "--data-dir", str(it.data), *flags.split()]
-                it.start()
-            stack.callback(it.kill)
-            eventually(lambda: socket.create_connection(("127.0.0.1", it.port))).close()  # noqa: B023
+        directories = [Path(root, f"node{number}") for number in range(size)]
         if system == "quorate":
-            quorate(first, "cluster", "init")
-            for it in others:
-                join(first, it)
-            quorate(first, "cluster", "upgrade")
-            quorate(first, "reg", "limits", "--quota", f"{quota_mb}MiB")
+            servers = start_quorate(options.binary, directories, quota_mb, stack)
+        else:
+            servers = start_etcd(options.etcd, directories, quota_mb, stack)
         for it in servers:
             eventually(it.read)
         yield servers
@@ -217,7 +207,7 @@ def rate(server: Server, method: str, clients: int, seconds: int) -> tuple[float
     return len(latencies) / seconds, p99(latencies)
 
 
-def pause_ms(servers: list[Server]) -> float:
+def pause_ms(servers: Sequence[Server]) -> float:
     """Kills the leader, and starts a put every 10 ms until one succeeds. Earlier ones may hang."""
     victim = leader(servers)
     survivor = next(it for it in servers if it is not victim)
@@ -228,13 +218,13 @@ def pause_ms(servers: list[Server]) -> float:
         finished.append(time.monotonic())
 
     with ThreadPoolExecutor(1000) as pool:
-        began = time.monotonic()
+        started = time.monotonic()
         victim.kill()
         eventually(lambda: finished or not pool.submit(put))
-    victim.start()
+    victim.launch()
     eventually(victim.read)
     time.sleep(1)
-    return (min(finished) - began) * 1000
+    return (min(finished) - started) * 1000
 
 
 def throughput(size: int, options: argparse.Namespace) -> None:
@@ -261,14 +251,14 @@ def steady_writes(
     server: Server, keys: int, done: Callable[[float], bool], times: dict[str, float] | None = None
 ) -> tuple[list[float], float]:
     """Overwrites random keys until `done(seconds)`. Returns the sorted latencies in ms, and the duration."""
-    began, turns, stop = time.monotonic(), itertools.count(), False
+    started, turns, stop = time.monotonic(), itertools.count(), False
     latencies: list[float] = []
 
     def write() -> None:
-        with socket.create_connection(("127.0.0.1", server.port), PATIENCE_S) as connection:
+        with socket.create_connection(("127.0.0.1", server.port), TIMEOUT_S) as connection:
             while not stop:
                 request = item(random.randrange(keys))
-                time.sleep(max(0, began + next(turns) / WRITES_PER_S - time.monotonic()))
+                time.sleep(max(0, started + next(turns) / WRITES_PER_S - time.monotonic()))
                 sent = time.monotonic()
                 if times is not None:
                     times[request["value"]] = sent
@@ -278,19 +268,19 @@ def steady_writes(
     with ThreadPoolExecutor(WRITERS) as pool:
         writers = [pool.submit(write) for _ in range(WRITERS)]
         try:
-            while not done(time.monotonic() - began) and not any(it.done() for it in writers):
+            while not done(time.monotonic() - started) and not any(it.done() for it in writers):
                 time.sleep(0.1)
         finally:
             stop = True
     for writer in writers:
         writer.result()
-    return sorted(latencies), time.monotonic() - began
+    return sorted(latencies), time.monotonic() - started
 
 
 def state(system: str, size: int, seconds: float, options: argparse.Namespace) -> dict[str, float]:
     keys = options.state_mb * 10**6 // ITEM_BYTES
     with cluster(system, size, options) as servers:
-        server, began, compactions = leader(servers), time.monotonic(), 0
+        server, started, compactions = leader(servers), time.monotonic(), 0
 
         def fill(start: int) -> None:
             server.call("kv/txn", success=[{"request_put": item(it)} for it in range(start, min(start + 128, keys))])
@@ -313,7 +303,7 @@ def state(system: str, size: int, seconds: float, options: argparse.Namespace) -
         first_term = server.term()
         with ThreadPoolExecutor(4) as pool:
             list(pool.map(fill, range(0, keys, 128)))
-        result = {"keys": keys, "fill, s": time.monotonic() - began}
+        result = {"keys": keys, "fill, s": time.monotonic() - started}
         filled_term, old, seen = server.term(), snapshots(), set[Path]()
         latencies, duration = steady_writes(server, keys, done)
         result |= {
@@ -325,8 +315,8 @@ def state(system: str, size: int, seconds: float, options: argparse.Namespace) -
             "slowest write, ms": latencies[-1],
             "leader changes in the fill": filled_term - first_term,
             "leader changes afterwards": server.term() - filled_term,
-            "resident memory, MB": max(it.memory_mb("VmRSS") for it in servers),
-            "peak memory, MB": max(it.memory_mb("VmHWM") for it in servers),
+            "resident memory, MB": max(it.memory("VmRSS") for it in servers) / 1e6,
+            "peak memory, MB": max(it.memory("VmHWM") for it in servers) / 1e6,
         }
         page = {"key": b64(b"state/"), "range_end": b64(b"state0"), "limit": PAGE}
         past = int(server.read()["header"]["revision"]) - min(REVISIONS_BACK, len(latencies))
@@ -336,10 +326,10 @@ def state(system: str, size: int, seconds: float, options: argparse.Namespace) -
             assert received > 20 * min(PAGE, keys) * ITEM_BYTES, "some pages failed"
             result[name] = statistics.median(times)
         server.kill()
-        began = time.monotonic()
-        server.start()
+        started = time.monotonic()
+        server.launch()
         eventually(server.read)
-        result["restart after kill -9, s"] = time.monotonic() - began
+        result["restart after kill -9, s"] = time.monotonic() - started
         assert int(server.call("kv/range", **page)["count"]) == keys
         if system == "quorate" and size > 1:
             result["a new member, s"] = new_member(leader(servers), options.binary)
@@ -348,15 +338,13 @@ def state(system: str, size: int, seconds: float, options: argparse.Namespace) -
 
 def new_member(first: Server, binary: str) -> float:
     """Returns the seconds until a new learner serves a linearizable read."""
-    server, began = Server(first.data.with_name("new")), time.monotonic()
-    start_quorate(binary, server)
-    try:
-        eventually(lambda: socket.create_connection(("127.0.0.1", server.port))).close()
+    assert isinstance(first, QuorateServer)
+    server = QuorateServer(binary, first.data.with_name("new"))
+    started = time.monotonic()
+    with server.start():
         join(first, server, "--learner")
         eventually(server.read)
-        return time.monotonic() - began
-    finally:
-        server.kill()
+        return time.monotonic() - started
 
 
 def watch_latency(system: str, size: int, options: argparse.Namespace) -> float:
@@ -381,7 +369,7 @@ def watch_latency(system: str, size: int, options: argparse.Namespace) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary")
-    parser.add_argument("--etcd", help="etcd's binary (default: from tests/interop/etcd/install.sh)")
+    parser.add_argument("--etcd", help="etcd's binary (default: from `cargo xtask tools etcd`)")
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3], help="cluster sizes")
     parser.add_argument("--clients", type=int, nargs="+", default=[1, 16, 256])
     parser.add_argument("--seconds", type=int, default=5, help="duration of each load, and after the last snapshot")
@@ -393,10 +381,9 @@ def main() -> None:
     parser.add_argument("--watches", type=int, default=0, help="measure the latency of events with this many watches")
     parser.add_argument("--no-etcd", action="store_true", help="with --state-mb or --watches, measure only Quorate")
     options = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    options.etcd = options.etcd or shutil.which(
-        "etcd", path=run(Path(__file__).resolve().parents[1] / "interop/etcd/install.sh").strip()
-    )
+    if not options.etcd:
+        path = quorate_harness.run("cargo", "xtask", "tools", "etcd", cwd=ROOT, timeout=None)
+        options.etcd = shutil.which("etcd", path=path.strip())
     print(run(options.binary, "--version").strip(), "and", run(options.etcd, "--version").splitlines()[0])
     print(f"{os.cpu_count()} cores, load average {os.getloadavg()[0]:.1f}")
     for size in options.nodes:

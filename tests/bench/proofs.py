@@ -1,13 +1,12 @@
 #!/usr/bin/env python3
 """Measures what a Merkle root adds to an import, and the latency of proofs over HTTP. Linux only.
 
-tests/bench/proofs.py BINARY [KEYS]
+cargo xtask python tests/bench/proofs.py BINARY [KEYS]
 """
 
 import http.client
 import json
 import os
-import socket
 import statistics
 import subprocess
 import sys
@@ -15,6 +14,8 @@ import tempfile
 import time
 from pathlib import Path
 from typing import Any
+
+from quorate_harness import Node
 
 ROUNDS = 3
 SAMPLES = 500
@@ -25,11 +26,10 @@ def key(number: int) -> str:
     return f"{number * 0x9E3779B97F4A7C15 % 2**64:016x}"
 
 
-def cpu_seconds(node: subprocess.Popen[bytes]) -> float:
+def cpu_seconds(node: Node) -> float:
     """Returns the CPU time of the node and of all finished commands."""
-    fields = Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()
     own = os.times()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK") + own.children_user + own.children_system
+    return node.cpu_seconds() + own.children_user + own.children_system
 
 
 def get(connection: http.client.HTTPConnection, path: str) -> Any:
@@ -39,15 +39,10 @@ def get(connection: http.client.HTTPConnection, path: str) -> Any:
     return json.load(response)
 
 
-def connect(port: int) -> http.client.HTTPConnection:
-    for _ in range(200):
-        try:
-            connection = http.client.HTTPConnection("127.0.0.1", port)
-            get(connection, "keys")
-            return connection
-        except ConnectionError:
-            time.sleep(0.05)
-    sys.exit("the node did not start")
+def connect(node: Node) -> http.client.HTTPConnection:
+    connection = http.client.HTTPConnection(node.http)
+    get(connection, "keys")
+    return connection
 
 
 def latency(connection: http.client.HTTPConnection, route: str, count: int) -> float:
@@ -60,33 +55,24 @@ def latency(connection: http.client.HTTPConnection, route: str, count: int) -> f
 
 
 def measure(binary: str, rows: Path, count: int, mode: str) -> dict[str, float]:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
-    with tempfile.TemporaryDirectory() as data:
-        quorate = [binary, "--data", data]
-        quiet: dict[str, Any] = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
-        node = subprocess.Popen([*quorate, "up", "--listen", "127.0.0.1:0", "--http", f"127.0.0.1:{port}"], **quiet)
-        try:
-            connection = connect(port)
-            if mode != "no tree":
-                get(connection, "root")
-            start = cpu_seconds(node)
-            importer = subprocess.Popen([*quorate, "import", str(rows)], **quiet)
-            while mode == "polled" and importer.poll() is None:
-                get(connection, "root")
-                time.sleep(POLL_SECONDS)
-            assert importer.wait() == 0
-            result = {"import CPU s": cpu_seconds(node) - start}
-            if mode != "no tree":
-                connection = connect(port)
-                assert get(connection, "root")["keys"] == count
-                result["with the last root"] = cpu_seconds(node) - start
-                result["proof ms"] = latency(connection, "proofs", count)
-                result["get ms"] = latency(connection, "keys", count)
-            return result
-        finally:
-            node.terminate()
-            node.wait()
+    with tempfile.TemporaryDirectory() as home, Node(binary, Path(home, "node")).start() as node:
+        connection = connect(node)
+        if mode != "no tree":
+            get(connection, "root")
+        start = cpu_seconds(node)
+        importer = subprocess.Popen(node.command("import", rows), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        while mode == "polled" and importer.poll() is None:
+            get(connection, "root")
+            time.sleep(POLL_SECONDS)
+        assert importer.wait() == 0
+        result = {"import CPU s": cpu_seconds(node) - start}
+        if mode != "no tree":
+            connection = connect(node)
+            assert get(connection, "root")["keys"] == count
+            result["with the last root"] = cpu_seconds(node) - start
+            result["proof ms"] = latency(connection, "proofs", count)
+            result["get ms"] = latency(connection, "keys", count)
+        return result
 
 
 def main() -> None:

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
 """Measures what replication costs a program, beside the same program without Quorate.
 
-    tests/bench/sqlite_cost.py BINARY [--turns N] [--max-lag 1s]
+    cargo xtask python tests/bench/sqlite_cost.py BINARY [--turns N] [--max-lag 1s]
 
 Two nodes on loopback keep two copies. The two programs take turns, so that the machine's other load affects both.
-It prints a table in Markdown. Take a release build and a quiet machine.
+It prints a table in Markdown. Take a `dist` build and a quiet machine.
 """
 
 import argparse
@@ -13,13 +13,14 @@ import os
 import socket
 import sqlite3
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
+
+from quorate_harness import ROOT, Node, Process, form_cluster
 
 ROWS = 1_000
 FILL = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?) "
@@ -49,9 +50,9 @@ def measure(database: sqlite3.Connection, request: str) -> list[float]:
     action, repetitions, operations = actions[kind]
     took = []
     for _ in range(repetitions):
-        began = time.perf_counter()
+        started = time.perf_counter()
         action()
-        took.append((time.perf_counter() - began) / operations)
+        took.append((time.perf_counter() - started) / operations)
         # Lets the replica's background work finish, which shares this machine.
         time.sleep(0.002)
     return took
@@ -69,25 +70,6 @@ def program(address: str, path: str) -> None:
         link.sendall(json.dumps(measure(database, request)).encode() + b"\n")
 
 
-def start_cluster(stack: ExitStack, binary: Path, home: Path) -> Callable[..., str]:
-    """Starts two nodes, and returns a function that runs a command on one of them."""
-
-    def quorate(node: str, *words: str | Path) -> str:
-        command = [binary, "--data", home / node, *words]
-        return subprocess.run(command, check=True, text=True, capture_output=True).stdout.strip()
-
-    for node in "ab":
-        up = [str(binary), "--data", str(home / node), "up", "--apps", "--listen", "127.0.0.1:0", "--http", "off"]
-        process = subprocess.Popen(up, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-        stack.enter_context(process)
-        stack.callback(process.terminate)
-        assert process.stdout and process.stdout.readline(), "a node does not start"
-    quorate("b", "join", quorate("a", "invite", quorate("b", "id")))
-    quorate("a", "cluster", "init")
-    quorate("a", "cluster", "add", quorate("b", "id"))
-    return quorate
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=Path, help="quorate")
@@ -98,14 +80,18 @@ def main() -> None:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         server = stack.enter_context(socket.create_server(str(home / "socket"), family=socket.AF_UNIX))
         server.settimeout(60)
-        quorate = start_cluster(stack, arguments.binary.resolve(), home)
-        run = [sys.executable, str(Path(__file__).resolve()), "--program", str(home / "socket")]
+        nodes = [Node(arguments.binary.resolve(), home / name, "--apps", http="off") for name in "ab"]
+        form_cluster([stack.enter_context(node).start() for node in nodes])
+        # The program is this script, so it too must find the harness.
+        python = ["env", f"PYTHONPATH={ROOT}/tests/harness", sys.executable]
+        run = [*python, str(Path(__file__).resolve()), "--program", str(home / "socket")]
         lag = f'max_lag = "{arguments.max_lag}"' if arguments.max_lag else ""
         definition = f'name = "shop"\nrun = {json.dumps(run)}\nttl = "60s"\ndatabase.main.path = "main.db"\n{lag}'
         (home / "shop.toml").write_text(definition)
-        quorate("a", "app", "apply", home / "shop.toml")
+        nodes[0].run("app", "apply", home / "shop.toml")
         replicated = server.accept()[0].makefile("rw")
-        stack.callback(subprocess.Popen(run, env=os.environ | {"QUORATE_DATABASE_MAIN": str(home / "alone.db")}).kill)
+        environment = os.environ | {"QUORATE_DATABASE_MAIN": str(home / "alone.db")}
+        stack.enter_context(Process(home / "alone.log")).spawn(*run, env=environment)
         alone = server.accept()[0].makefile("rw")
         took: dict[tuple[str, bool], list[float]] = {}
         for _ in range(arguments.turns):

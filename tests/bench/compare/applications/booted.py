@@ -11,9 +11,10 @@ from pathlib import Path
 
 from cluster import Cluster
 from machines import ip_of, run
+from quorate_harness import ROOT
 
-sys.path.append(str(Path(__file__).resolve().parents[3] / "interop/deployment"))
-from installed import BOOT, ROOT
+sys.path.append(str(ROOT / "tests/interop/deployment"))
+from installed import BOOT
 
 DATA = Path("/var/lib/quorate")
 UNITS = "etc/systemd/system"

@@ -12,7 +12,8 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 
 from cluster import PORT
-from machines import ADDRESS, Failure, until
+from machines import ADDRESS
+from quorate_harness import Failure, until
 
 # Seconds to wait for a write before sending the next. This is the resolution of outage measurements.
 PATIENCE = 0.05
@@ -27,11 +28,11 @@ def request(
     headers: Mapping[str, str] | None = None,
     host: str = ADDRESS,
     port: int = PORT,
-    within: float = 3,
+    timeout_s: float = 3,
 ) -> str:
     """Sends a request on a new connection and returns the response. Raises `Failure` unless it succeeds."""
     try:
-        with closing(http.client.HTTPConnection(host, port, timeout=within)) as connection:
+        with closing(http.client.HTTPConnection(host, port, timeout=timeout_s)) as connection:
             connection.request(method, path, body, headers or {})
             response = connection.getresponse()
             answer = response.read().decode(errors="replace")

@@ -12,7 +12,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from machines import ADDRESS, Failure, Lan, ip_of, run, until
+from machines import ADDRESS, Lan, ip_of, run
+from quorate_harness import Failure, until
 
 NAME = "shop"
 # The program's port and the node's HTTP port.
@@ -40,12 +41,12 @@ class Cluster:
         self._nodes: dict[int, subprocess.Popen[bytes]] = {}
         for machine in lan.machines:
             self.start(machine)
-        self.ids = {machine: self.ask(machine, "id").strip() for machine in lan.machines}
+        self.ids = {machine: self.run(machine, "id").strip() for machine in lan.machines}
         for machine in lan.machines[1:]:
-            self.ask(machine, "join", self.ask(1, "invite", self.ids[machine]).strip())
-        self.ask(1, "cluster", "init")
+            self.run(machine, "join", self.run(1, "invite", self.ids[machine]).strip())
+        self.run(1, "cluster", "init")
         for machine in lan.machines[1:]:
-            self.ask(1, "cluster", "add", self.ids[machine])
+            self.run(1, "cluster", "add", self.ids[machine])
 
     def data(self, machine: int) -> Path:
         return self.lan.home / f"n{machine}"
@@ -70,11 +71,11 @@ class Cluster:
             with self.lan.inside(machine), socket.socket() as probe:
                 return probe.connect_ex(("127.0.0.1", HTTP)) == 0
 
-        until(f"the node of machine {machine} runs", answers, within=120)
+        until(f"the node of machine {machine} runs", answers, timeout_s=120)
 
-    def ask(self, machine: int, *words: str | Path) -> str:
+    def run(self, machine: int, *words: str | Path) -> str:
         with self.lan.inside(machine):
-            return run(self._binary, "--data", self.data(machine), *words, within=120)
+            return run(self._binary, "--data", self.data(machine), *words, timeout_s=120)
 
     def _status(self, machine: int, *options: str) -> str:
         """Returns the output of `app status`, ignoring the exit code."""
@@ -98,7 +99,7 @@ class Cluster:
     def leader(self) -> int:
         """Returns the machine that is the cluster leader."""
         return self.machine_of(
-            until("a leader", lambda: json.loads(self.ask(1, "--json", "cluster", "status"))["leader"])
+            until("a leader", lambda: json.loads(self.run(1, "--json", "cluster", "status"))["leader"])
         )
 
     def workload(self, words: str) -> str:
@@ -109,26 +110,26 @@ class Cluster:
         file = self.lan.home / f"{NAME}.toml"
         words = json.dumps(list(map(str, program)), ensure_ascii=False)
         file.write_text("\n".join([f'name = "{NAME}"', self.workload(words), *lines, ""]))
-        self.ask(1, "app", "apply", file)
+        self.run(1, "app", "apply", file)
 
-    def settled(self, asked: int = 1, standbys: int = 2, within: float = 60) -> int:
+    def settled(self, machine: int = 1, standbys: int = 2, timeout_s: float = 60) -> int:
         """Waits until the singleton is ready and all standbys are in sync. Returns the machine that runs it."""
 
         def holder() -> int | None:
-            status = self.status(asked)
+            status = self.status(machine)
             ready = [one["node"] for one in status.get("instances", []) if one["state"] == "ready"]
             waiting = [one for one in status.get("instances", []) if one["state"] == "standing_by"]
-            whole = {sum(copy["state"] == "in_sync" for copy in it["copies"]) for it in status.get("databases", [])}
-            return self.machine_of(ready[0]) if len(ready) == 1 and {len(waiting), *whole} == {standbys} else None
+            in_sync = {sum(copy["state"] == "in_sync" for copy in it["copies"]) for it in status.get("databases", [])}
+            return self.machine_of(ready[0]) if len(ready) == 1 and {len(waiting), *in_sync} == {standbys} else None
 
         try:
-            return until("the program is ready, and all copies have every commit", holder, within, every=0.1)
+            return until("the program is ready, and all copies have every commit", holder, timeout_s, interval_s=0.1)
         except Failure as failure:
-            raise Failure(f"{failure}\n{self.status_text(asked)}") from failure
+            raise Failure(f"{failure}\n{self.status_text(machine)}") from failure
 
     def stop(self) -> None:
         """Ends the program and then all nodes, in order, so that their files can be opened."""
-        self.ask(1, "app", "stop", NAME)
+        self.run(1, "app", "stop", NAME)
         until("the program has stopped", lambda: self.status(1).get("state") == "stopped")
         self.stop_nodes()
 

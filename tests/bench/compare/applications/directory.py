@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures a replicated directory on two machines: its first copy, a changed file, a restart, and two moves.
 
-    tests/bench/compare/applications/directory.py BINARY [--files N] [--bytes N]
+    cargo xtask python tests/bench/compare/applications/directory.py BINARY [--files N] [--bytes N]
 
 Needs root, and four times the directory's size on the disk. The data is incompressible, and has no history.
 """
@@ -20,7 +20,8 @@ from pathlib import Path
 
 from client import request
 from cluster import NAME, PORT, Cluster
-from machines import ip_of, lan, prepare, run, until
+from machines import ip_of, lan, prepare, run
+from quorate_harness import until
 
 # Commits on each request. For `/file` it first changes one.
 PROGRAM = f"""
@@ -29,11 +30,11 @@ db = sqlite3.connect(os.environ["QUORATE_DATABASE_MAIN"], isolation_level=None)
 db.execute("CREATE TABLE IF NOT EXISTS t (x)")
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
-        began, file = time.monotonic(), pathlib.Path(os.environ["QUORATE_FILES_1"], "0/0")
+        started, file = time.monotonic(), pathlib.Path(os.environ["QUORATE_FILES_1"], "0/0")
         if self.path == "/file":
             file.write_bytes(os.urandom(file.stat().st_size))
         db.execute("INSERT INTO t VALUES (1)")
-        self.wfile.write(b"HTTP/1.0 200 OK\\r\\n\\r\\n%f" % (time.monotonic() - began))
+        self.wfile.write(b"HTTP/1.0 200 OK\\r\\n\\r\\n%f" % (time.monotonic() - started))
 socketserver.TCPServer.allow_reuse_address = True
 socketserver.TCPServer(("", {PORT}), Handler).serve_forever()
 """
@@ -51,16 +52,16 @@ def peak_mb(cluster: Cluster, machine: int) -> int:
 
 def measure(cluster: Cluster, title: str, machine: int, act: Callable[[], object]) -> None:
     """Prints the time from `act` until the program is ready on `machine`."""
-    began = time.time()
+    started = time.time()
 
     def is_ready() -> bool:
         own = [it for it in cluster.status(1).get("instances", []) if it["node"] == cluster.ids[machine]]
-        return any(it["state"] == "ready" and it["since_ms"] > began * 1000 for it in own)
+        return any(it["state"] == "ready" and it["since_ms"] > started * 1000 for it in own)
 
     act()
-    until(title, is_ready, within=3600, every=0.25)
-    print(f"| {title} | {time.time() - began:.1f} s | {peak_mb(cluster, machine)} MB |", flush=True)
-    cluster.settled(standbys=1, within=600)
+    until(title, is_ready, timeout_s=3600, interval_s=0.25)
+    print(f"| {title} | {time.time() - started:.1f} s | {peak_mb(cluster, machine)} MB |", flush=True)
+    cluster.settled(standbys=1, timeout_s=600)
 
 
 def main() -> int:
@@ -78,21 +79,21 @@ def main() -> int:
             (first / name).parent.mkdir(parents=True, exist_ok=True)
             (first / name).write_bytes(os.urandom(arguments.bytes))
         os.sync()
-        began = time.time()
+        started = time.time()
         run("cp", "-a", first, second)
         os.sync()
-        print(f"| | time | peak memory |\n|---|---|---|\n| `cp -a` and `sync` | {time.time() - began:.1f} s | |")
+        print(f"| | time | peak memory |\n|---|---|---|\n| `cp -a` and `sync` | {time.time() - started:.1f} s | |")
         shutil.rmtree(second)
         lines = ['files = ["data"]', 'database.main = { path = "main.db", keep = "0s" }', f'ready = "tcp:{PORT}"']
         measure(cluster, "first copy", 1, lambda: cluster.apply([sys.executable, "-c", PROGRAM], lines))
         for title, path in (("a commit", "/"), ("one changed file and a commit", "/file")):
             sent = machines.bytes_over_cable(1)
-            times = [float(request("POST", path, host=ip_of(1), within=60)) for _ in range(COMMITS)]
+            times = [float(request("POST", path, host=ip_of(1), timeout_s=60)) for _ in range(COMMITS)]
             sent = (machines.bytes_over_cable(1) - sent) // COMMITS
             print(f"| {title}, {sent // 1000} kB of traffic | {statistics.median(times) * 1000:.1f} ms | |")
-        measure(cluster, "restart", 1, lambda: cluster.ask(1, "app", "restart", NAME))
-        measure(cluster, "first move to a node", 2, lambda: cluster.ask(1, "app", "move", NAME, cluster.ids[2]))
-        measure(cluster, "move back", 1, lambda: cluster.ask(1, "app", "move", NAME, cluster.ids[1]))
+        measure(cluster, "restart", 1, lambda: cluster.run(1, "app", "restart", NAME))
+        measure(cluster, "first move to a node", 2, lambda: cluster.run(1, "app", "move", NAME, cluster.ids[2]))
+        measure(cluster, "move back", 1, lambda: cluster.run(1, "app", "move", NAME, cluster.ids[1]))
         return int(filecmp.cmpfiles(first, second, names, shallow=False)[0] != names)
 
 

@@ -15,15 +15,16 @@ from functools import partial
 
 from client import request
 from cluster import HTTP, Cluster
-from machines import Failure, lan, until
+from machines import lan
 from measurement import Row, Rows, Settings, percentile, spread
+from quorate_harness import Failure, until
 
 HERE, DNS, CONSUL = "127.0.0.1", 4453, 8500
 # One instance is permanent, and the other is added and removed. Neither receives connections.
 STAYING, CHANGING = "10.77.0.201", "10.77.0.202"
 CHANGES = 40
 # Polling interval in seconds, for interfaces without blocking queries.
-LOOK = 0.002
+POLL_INTERVAL_S = 0.002
 
 # Returns whether a machine lists the changing instance. Runs in that machine's network namespace.
 Way = Callable[[Cluster, int], bool]
@@ -56,9 +57,14 @@ def shows(answer: bytes, written: Callable[[str], bytes] = str.encode) -> bool:
     return written(CHANGING) in answer
 
 
-def looking(way: Way, cluster: Cluster, machine: int, wanted: bool) -> float:
+def polling(way: Way, cluster: Cluster, machine: int, wanted: bool) -> float:
     with cluster.lan.inside(machine):
-        until(f"machine {machine} shows the change", lambda: way(cluster, machine) == wanted, 10, LOOK)
+        until(
+            f"machine {machine} shows the change",
+            lambda: way(cluster, machine) == wanted,
+            10,
+            interval_s=POLL_INTERVAL_S,
+        )
     return time.monotonic()
 
 
@@ -76,10 +82,10 @@ def blocking(cluster: Cluster, machine: int, wanted: bool) -> float:
 
 
 WAYS: dict[str, Callable[[Cluster, int, bool], float]] = {
-    "DNS": partial(looking, by_dns),
+    "DNS": partial(polling, by_dns),
     "Consul's blocking path": blocking,
-    "`file_sd`": partial(looking, by_file),
-    "`http_sd`, asked all the time": partial(looking, by_http),
+    "`file_sd`": partial(polling, by_file),
+    "`http_sd`, asked all the time": partial(polling, by_http),
 }
 
 
@@ -110,8 +116,8 @@ def services(settings: Settings) -> Rows:
                 seen = [threads.submit(way, cluster, machine, there) for machine in machines.machines]
                 # Let all observers start polling or blocking.
                 time.sleep(0.1)
-                began = time.monotonic()
+                started = time.monotonic()
                 change(cluster, machines.machines[turn // 2 % len(machines.machines)], CHANGING, there)
-                took.append(max(at.result() for at in seen) - began)
+                took.append(max(at.result() for at in seen) - started)
             what = f"a service's change until all three nodes show it, by {name}"
             yield Row(what, spread(took), "100 ms", percentile(took, 99) <= 0.1)

@@ -12,14 +12,15 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
-from typing import TypeVar
+
+from quorate_harness import TARGET, Failure, until
 
 # Avoid the system's temporary directory, which may be in memory, where fsync is free.
-FOLDER = Path(__file__).resolve().parents[4] / "target" / "compare-applications"
+FOLDER = TARGET / "compare-applications"
 # The virtual IP.
 ADDRESS = "10.77.0.100"
 SWITCH, CLIENT = 0, 254
@@ -29,24 +30,8 @@ OWN_NETWORK = "/proc/thread-self/ns/net"
 ENDINGS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 LIBC = ctypes.CDLL(None, use_errno=True)
 
-Found = TypeVar("Found")
 
-
-class Failure(Exception):
-    """An error that aborts a run."""
-
-
-def until(what: str, look: Callable[[], Found | None], within: float = 60, every: float = 0.05) -> Found:
-    """Polls `look` and returns its first truthy result."""
-    end = time.monotonic() + within
-    while time.monotonic() < end:
-        if found := look():
-            return found
-        time.sleep(every)
-    raise Failure(f"not within {within:g} s: {what}")
-
-
-def run(*words: str | Path, env: Mapping[str, str] | None = None, within: float = 600) -> str:
+def run(*words: str | Path, env: Mapping[str, str] | None = None, timeout_s: float = 600) -> str:
     """Runs a command to its end, in the network of this thread, and returns what it has printed."""
     command = " ".join(map(str, words))
     try:
@@ -56,7 +41,7 @@ def run(*words: str | Path, env: Mapping[str, str] | None = None, within: float 
             capture_output=True,
             text=True,
             env={**os.environ, **(env or {})},
-            timeout=within,
+            timeout=timeout_s,
             check=False,
         )
     except (OSError, subprocess.TimeoutExpired) as error:
@@ -66,7 +51,7 @@ def run(*words: str | Path, env: Mapping[str, str] | None = None, within: float 
     return done.stdout
 
 
-def say(text: str) -> None:
+def progress(text: str) -> None:
     """Prints a progress message, separately from the results."""
     print(text, file=sys.stderr, flush=True)
 
@@ -164,16 +149,16 @@ class Lan:
         return found - self._monitors - {os.getpid()}
 
     def _signal(self, machine: int, number: signal.Signals) -> None:
-        told: set[int] = set()
+        signalled: set[int] = set()
         # Repeat to catch processes that were started in the meantime.
         for _ in range(100):
-            new = self.processes(machine) - told
+            new = self.processes(machine) - signalled
             if not new:
                 return
             for process in new:
                 with suppress(ProcessLookupError):
                     os.kill(process, number)
-            told |= new
+            signalled |= new
 
     def pause(self, machine: int) -> None:
         self._signal(machine, signal.SIGSTOP)
@@ -185,7 +170,7 @@ class Lan:
         # Suspend all processes first, so that none observes another's death.
         self.pause(machine)
         self._signal(machine, signal.SIGKILL)
-        until(f"the processes of machine {machine} end", lambda: not self.processes(machine), every=0.005)
+        until(f"the processes of machine {machine} end", lambda: not self.processes(machine), interval_s=0.005)
 
     def pull_cable(self, machine: int) -> None:
         """Disconnects a machine at the switch. Its link stays up, so it is not notified."""

@@ -12,7 +12,8 @@ from pathlib import Path
 import workload
 from client import request
 from cluster import Cluster, singleton
-from machines import Failure, Lan, ip_of, until
+from machines import Lan, ip_of
+from quorate_harness import Failure, until
 
 WORKLOAD = [sys.executable, "-I", "-S", workload.__file__]
 
@@ -65,15 +66,15 @@ def make_database(path: Path, megabytes: int = 0) -> Path:
     return path
 
 
-def ask(machine: int, path: str, within: float = 3) -> str:
+def get(machine: int, path: str, timeout_s: float = 3) -> str:
     """Sends a request to the workload on a machine and returns the response."""
-    return request("GET", path, host=ip_of(machine), within=within)
+    return request("GET", path, host=ip_of(machine), timeout_s=timeout_s)
 
 
 def count_at(machine: int) -> str | None:
     """Returns the workload's counter on a machine, or `None` if it does not respond."""
     with suppress(Failure):
-        return ask(machine, "/read")
+        return get(machine, "/read")
     return None
 
 
@@ -81,7 +82,7 @@ def serve_alone(lan: Lan, machine: int, database: Path, synchronous: str = "FULL
     """Starts the workload without Quorate, and waits until it answers."""
     words = ["env", f"--chdir={lan.home}", *WORKLOAD, "serve", synchronous, str(database)]
     server = lan.start(machine, "workload", words)
-    until("the workload answers", lambda: count_at(machine), every=0.002)
+    until("the workload answers", lambda: count_at(machine), interval_s=0.002)
     return server
 
 

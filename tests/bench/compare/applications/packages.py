@@ -8,7 +8,7 @@ import shutil
 import sys
 from pathlib import Path
 
-from machines import FOLDER, run, say
+from machines import FOLDER, progress, run
 
 PACKAGES = FOLDER / "packages"
 
@@ -17,7 +17,7 @@ def from_pypi(name: str, version: str) -> Path:
     """Installs a PyPI package and returns the directory of its commands."""
     folder = PACKAGES / f"{name}-{version}"
     if not (folder / "complete").exists():
-        say(f"installing {name} {version}")
+        progress(f"installing {name} {version}")
         run(sys.executable, "-m", "venv", "--clear", folder)
         run(folder / "bin" / "pip", "install", "--quiet", "--disable-pip-version-check", f"{name}=={version}")
         (folder / "complete").touch()
@@ -28,7 +28,7 @@ def from_conda_forge(name: str, version: str) -> Path:
     """Installs a conda-forge package with `micromamba`, and returns the directory of its commands."""
     folder = PACKAGES / f"{name}-{version}"
     if not (folder / "complete").exists():
-        say(f"installing {name} {version}")
+        progress(f"installing {name} {version}")
         run("micromamba", "create", "--yes", "--quiet", "--prefix", folder, "-c", "conda-forge", f"{name}={version}")
         (folder / "complete").touch()
     return folder / "bin"
@@ -38,10 +38,10 @@ def from_npm(name: str, version: str, overrides: dict[str, str]) -> Path:
     """Installs an npm package with these versions of its dependencies, and returns the directory of its commands."""
     folder = PACKAGES / f"{name}-{version}"
     if not (folder / "complete").exists():
-        say(f"installing {name} {version}")
+        progress(f"installing {name} {version}")
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "package.json").write_text(json.dumps({"dependencies": {name: version}, "overrides": overrides}))
-        run("npm", "install", "--prefix", folder, within=1800)
+        run("npm", "install", "--prefix", folder, timeout_s=1800)
         (folder / "complete").touch()
     return folder / "node_modules" / ".bin"
 
@@ -50,7 +50,7 @@ def from_debian(*names: str) -> Path:
     """Unpacks Debian packages and their missing dependencies, and returns the root directory."""
     folder = PACKAGES / names[0]
     if not (folder / "complete").exists():
-        say(f"installing {' '.join(names)}")
+        progress(f"installing {' '.join(names)}")
         shutil.rmtree(folder, ignore_errors=True)
         archives = folder / "archives"
         (archives / "partial").mkdir(parents=True)

@@ -9,8 +9,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from cluster import Cluster
-from machines import lan, until
+from machines import lan
 from measurement import WORKLOAD, Row, Rows, Settings, ms, percentile, spread
+from quorate_harness import until
 
 MACHINES, PARTITIONS, TTL = 4, 256, 3
 # Timeout in seconds. A joining node gets its partitions after half a minute without changes.
@@ -18,7 +19,7 @@ SETTLING = 120
 
 
 @dataclass(frozen=True, order=True)
-class Told:
+class Change:
     at: float
     machine: int
     owns: bool
@@ -39,34 +40,34 @@ class Story:
 class Ring:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._deaths: list[Told] = []
+        self._deaths: list[Change] = []
 
-    def _told(self) -> Iterator[Told]:
+    def _changes(self) -> Iterator[Change]:
         for machine, node in self._cluster.ids.items():
             file = self._cluster.lan.home / f"ring-{node}.log"
             for line in file.read_text().split("\n")[:-1] if file.exists() else []:
                 at, verb, partition = line.split()
-                yield Told(float(at), machine, verb == "own", int(partition))
+                yield Change(float(at), machine, verb == "own", int(partition))
 
     def story(self) -> Story:
         story, free_since = Story({}, [], 0), {}
-        for told in sorted([*self._told(), *self._deaths]):
-            owner = story.owners.get(told.partition)
-            if not told.owns and owner == told.machine:
-                del story.owners[told.partition]
-                free_since[told.partition] = told.at
-            elif told.owns and owner != told.machine:
+        for change in sorted([*self._changes(), *self._deaths]):
+            owner = story.owners.get(change.partition)
+            if not change.owns and owner == change.machine:
+                del story.owners[change.partition]
+                free_since[change.partition] = change.at
+            elif change.owns and owner != change.machine:
                 story.twice += owner is not None
-                story.owners[told.partition] = told.machine
-                if told.partition in free_since:
-                    story.moves.append((told.at, told.at - free_since.pop(told.partition)))
+                story.owners[change.partition] = change.machine
+                if change.partition in free_since:
+                    story.moves.append((change.at, change.at - free_since.pop(change.partition)))
         return story
 
     def kill(self, machine: int) -> None:
         now = time.monotonic()
         self._cluster.lan.pull_cable(machine)
         self._cluster.lan.kill(machine)
-        self._deaths += [Told(now, machine, False, partition) for partition in range(PARTITIONS)]
+        self._deaths += [Change(now, machine, False, partition) for partition in range(PARTITIONS)]
 
     def level(self, nodes: int) -> Counter[int]:
         """Waits until the partitions are stably and evenly distributed over `nodes` nodes."""
@@ -79,7 +80,7 @@ class Ring:
             time.sleep(2)
             return counts if self.story().owners == owners else None
 
-        return until(f"{nodes} nodes share the partitions", shares, SETTLING, every=0.5)
+        return until(f"{nodes} nodes share the partitions", shares, SETTLING, interval_s=0.5)
 
     def rows(self, change: str, since: float, least: int, aim: float) -> Rows:
         moves = [move for move in self.story().moves if move[0] > since]
@@ -97,19 +98,19 @@ def ring(settings: Settings) -> Rows:
         watched, last = Ring(cluster), MACHINES
         share = watched.level(MACHINES)[last]
 
-        began = time.monotonic()
-        cluster.ask(1, "node", "drain", cluster.ids[last])
+        started = time.monotonic()
+        cluster.run(1, "node", "drain", cluster.ids[last])
         watched.level(MACHINES - 1)
-        yield from watched.rows(f"one of {MACHINES} nodes is drained", began, share, 0.1)
+        yield from watched.rows(f"one of {MACHINES} nodes is drained", started, share, 0.1)
 
-        began = time.monotonic()
-        cluster.ask(1, "node", "uncordon", cluster.ids[last])
+        started = time.monotonic()
+        cluster.run(1, "node", "uncordon", cluster.ids[last])
         share = watched.level(MACHINES)[last]
-        yield from watched.rows("it comes again", began, PARTITIONS // MACHINES, 0.1)
+        yield from watched.rows("it comes again", started, PARTITIONS // MACHINES, 0.1)
 
-        began = time.monotonic()
+        started = time.monotonic()
         watched.kill(last)
         watched.level(MACHINES - 1)
-        yield from watched.rows(f"it dies, `ttl` {TTL} s", began, share, TTL + 1)
+        yield from watched.rows(f"it dies, `ttl` {TTL} s", started, share, TTL + 1)
         twice = watched.story().twice
         yield Row("partitions that had two owners", str(twice), "0", twice == 0)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs third-party SQLite programs under load while their machine is killed, partitioned and paused.
 
-    tests/bench/compare/applications/programs.py BINARY [--rounds N] [--only NAME]
+    cargo xtask python tests/bench/compare/applications/programs.py BINARY [--rounds N] [--only NAME]
 
 Each runs as a singleton with a database (`copies = 2`), an address and `ttl = "3s"` on three machines, which are
 network namespaces. A round has each fault once, at the machine that has the program then, and takes some 40 seconds for
@@ -40,7 +40,8 @@ from pathlib import Path
 
 from client import Writer, median_and_longest, writing
 from cluster import NAME, WITH_ADDRESS, Cluster, singleton, wait_at_random
-from machines import Failure, lan, prepare, say, until
+from machines import lan, prepare, progress
+from quorate_harness import Failure, until
 from real_programs import Datasette, Fossil, FossilInContainer, Isso, PowerDns, Program, Soul
 from uploads import Filepond, FilepondInService, Gitea
 
@@ -106,13 +107,13 @@ def suffer(fault: str, cluster: Cluster, holder: int, writer: Writer) -> float:
         "split off": ([machines.split], [machines.heal]),
         "paused": ([machines.pause], [machines.resume]),
     }[fault]
-    began = time.monotonic()
+    started = time.monotonic()
     for strike in strikes:
         strike(holder)
     until("another machine has the address", lambda: machines.last_with_address() != holder)
     writer.first_after(time.monotonic())
-    outage = end_of_silence(writer, began) - began
-    time.sleep(max(0, began + TTL + 1 - time.monotonic()))
+    outage = end_of_silence(writer, started) - started
+    time.sleep(max(0, started + TTL + 1 - time.monotonic()))
     for mend in mends:
         mend(holder)
     return outage
@@ -143,7 +144,7 @@ def try_out(name: str, program: Program, binary: Path, rounds: int, pause: float
                     outcome.outages.append(suffer(fault, cluster, holder, writer))
                     before, holder = holder, cluster.settled(cluster.other_than(holder))
                     outcome.lost |= missing(program.read, writer)
-                    say(
+                    progress(
                         f"{name}: machine {before} {fault}, {holder} resumes after {outcome.outages[-1]:.2f} s; "
                         f"{len(outcome.lost)} of {len(writer.acknowledged)} writes are lost"
                     )
@@ -205,7 +206,7 @@ def main() -> int:
         problems += [f"{name}: {broken}" for broken in broken_promises(outcome)]
     print("\n".join(lines), flush=True)
     for problem in problems:
-        say(problem)
+        progress(problem)
     return 1 if problems else 0
 
 

@@ -16,8 +16,9 @@ from urllib.parse import urlencode
 from booted import Podman
 from client import request
 from cluster import PORT, Cluster
-from machines import ADDRESS, Failure, run
+from machines import ADDRESS, run
 from packages import debian_version, from_debian, from_npm, from_pypi, library_path
+from quorate_harness import Failure
 
 JSON = {"Content-Type": "application/json"}
 PASSWORD = "for-this-run"
@@ -106,7 +107,7 @@ class PowerDns(Program):
 
     def begin(self) -> None:
         zone = {"name": self.ZONE, "kind": "Native", "nameservers": [f"ns.{self.ZONE}"]}
-        request("POST", self.ZONES, json.dumps(zone), self.headers, within=READING)
+        request("POST", self.ZONES, json.dumps(zone), self.headers, timeout_s=READING)
 
     def write(self, mark: str) -> str:
         records = [{"content": "192.0.2.1", "disabled": False}]
@@ -114,7 +115,7 @@ class PowerDns(Program):
         return request("PATCH", f"{self.ZONES}/{self.ZONE}", json.dumps({"rrsets": [change]}), self.headers)
 
     def read(self) -> str:
-        return request("GET", f"{self.ZONES}/{self.ZONE}", headers=self.headers, within=READING)
+        return request("GET", f"{self.ZONES}/{self.ZONE}", headers=self.headers, timeout_s=READING)
 
 
 class Isso(Program):
@@ -139,7 +140,7 @@ class Isso(Program):
         return request("POST", "/new?uri=/page", json.dumps({"text": mark, "title": "A page"}), JSON)
 
     def read(self) -> str:
-        return request("GET", "/?uri=/page&plain=1", within=READING)
+        return request("GET", "/?uri=/page&plain=1", timeout_s=READING)
 
 
 class Datasette(Program):
@@ -164,7 +165,7 @@ class Datasette(Program):
 
     def read(self) -> str:
         query = urlencode({"sql": "SELECT group_concat(text, ' ') FROM notes"})
-        return request("GET", f"/main/-/query.json?{query}", within=READING)
+        return request("GET", f"/main/-/query.json?{query}", timeout_s=READING)
 
 
 class Fossil(Program):
@@ -197,7 +198,7 @@ class Fossil(Program):
         return answer
 
     def read(self) -> str:
-        return request("GET", "/wikiajax/list", headers=self.headers, within=READING)
+        return request("GET", "/wikiajax/list", headers=self.headers, timeout_s=READING)
 
 
 class FossilInContainer(Fossil):
@@ -239,4 +240,4 @@ class Soul(Program):
         return request("POST", "/api/tables/notes/rows", json.dumps({"fields": {"text": mark}}), JSON)
 
     def read(self) -> str:
-        return request("GET", "/api/tables/notes/rows?_limit=1000000", within=READING)
+        return request("GET", "/api/tables/notes/rows?_limit=1000000", timeout_s=READING)

@@ -11,8 +11,9 @@ from itertools import pairwise
 
 from client import Writer, request, writing
 from cluster import NAME, WITH_ADDRESS, Cluster, wait_at_random
-from machines import ADDRESS, Failure, Lan, ip_of, lan, say
+from machines import ADDRESS, Lan, ip_of, lan, progress
 from measurement import Row, Rows, Settings, make_database, ms, percentile, serve_alone, serve_in_cluster, spread
+from quorate_harness import Failure
 
 KEEPALIVED = """\
 vrrp_instance shop {{
@@ -35,7 +36,7 @@ def write_at_address(_: int) -> str:
 
 def write_at_each_in_turn(number: int) -> str:
     """Without an address a client has to try the machines."""
-    return request("GET", "/write", host=ip_of(number % 3 + 1), within=1)
+    return request("GET", "/write", host=ip_of(number % 3 + 1), timeout_s=1)
 
 
 def lost(writer: Writer) -> int:
@@ -46,10 +47,10 @@ def lost(writer: Writer) -> int:
 
 def die(machines: Lan, machine: int, writer: Writer) -> float:
     """Kills a machine and returns the seconds until a write is acknowledged."""
-    began = time.monotonic()
+    started = time.monotonic()
     machines.pull_cable(machine)
     machines.kill(machine)
-    return writer.first_after(time.monotonic()).answered - began
+    return writer.first_after(time.monotonic()).answered - started
 
 
 def deaths(cluster: Cluster, write: Callable[[int], str], rounds: int) -> tuple[dict[bool, list[float]], int]:
@@ -65,7 +66,7 @@ def deaths(cluster: Cluster, write: Callable[[int], str], rounds: int) -> tuple[
             wait_at_random()
             led = holder == cluster.leader()
             outages[led].append(die(cluster.lan, holder, writer))
-            say(f"machine {holder}{', which led the log,' if led else ''} died: {ms(outages[led][-1])}")
+            progress(f"machine {holder}{', which led the log,' if led else ''} died: {ms(outages[led][-1])}")
             cluster.lan.plug_cable(holder)
             cluster.start(holder)
             holder = cluster.settled(cluster.other_than(holder))
@@ -73,7 +74,7 @@ def deaths(cluster: Cluster, write: Callable[[int], str], rounds: int) -> tuple[
 
 
 def move(cluster: Cluster, to: int) -> int:
-    cluster.ask(1, "app", "move", NAME, cluster.ids[to])
+    cluster.run(1, "app", "move", NAME, cluster.ids[to])
     for _ in range(300):
         if cluster.settled() == to:
             return to
@@ -109,12 +110,12 @@ def resume(settings: Settings) -> Rows:
                 machines.pause(holder)
                 writer.first_after(time.monotonic())
                 wait_at_random()
-                began = time.monotonic()
+                started = time.monotonic()
                 machines.resume(holder)
-                writer.first_after(began + 1)
-                times = [began, *sorted(it.answered for it in writer.acknowledged if it.answered > began)]
+                writer.first_after(started + 1)
+                times = [started, *sorted(it.answered for it in writer.acknowledged if it.answered > started)]
                 silences.append(max(later - earlier for earlier, later in pairwise(times)))
-                say(f"machine {holder} resumes: no answer for {ms(silences[-1])}")
+                progress(f"machine {holder} resumes: no answer for {ms(silences[-1])}")
                 holder = cluster.settled(cluster.other_than(holder))
         yield Row("longest outage of the address when its former holder resumes after a pause", spread(silences))
 
@@ -150,7 +151,7 @@ def keepalived(settings: Settings) -> Rows:
                 wait_at_random()
                 holder = machines.last_with_address()
                 took.append(die(machines, holder, writer))
-                say(f"machine {holder} died: {ms(took[-1])}")
+                progress(f"machine {holder} died: {ms(took[-1])}")
                 # A killed keepalived does not remove its address.
                 machines.ip(holder, f"address del {ADDRESS}/32 dev eth0")
                 machines.plug_cable(holder)
@@ -163,11 +164,11 @@ def own_stop_and_start(machines: Lan, rounds: int) -> float:
     database, took = make_database(machines.home / "alone.db"), []
     server = serve_alone(machines, 1, database)
     for _ in range(rounds):
-        began = time.monotonic()
+        started = time.monotonic()
         server.terminate()
         server.wait()
         server = serve_alone(machines, 1, database)
-        took.append(time.monotonic() - began)
+        took.append(time.monotonic() - started)
     machines.kill(1)
     return statistics.median(took)
 
@@ -176,21 +177,21 @@ def planned_move(settings: Settings) -> Rows:
     with lan("move") as machines:
         own = own_stop_and_start(machines, settings.rounds)
         cluster = serve_in_cluster(machines, settings.binary, [WITH_ADDRESS])
-        holder, gaps, whole = cluster.settled(), [], []
+        holder, gaps, totals = cluster.settled(), [], []
         with writing(write_at_address, pause=0.005) as writer:
             for _ in range(settings.rounds):
                 writer.first_after(time.monotonic())
                 wait_at_random()
-                before, to, began = cluster.ids[holder], cluster.other_than(holder), time.monotonic()
-                cluster.ask(1, "app", "move", NAME, cluster.ids[to])
-                first = writer.first_after(began, by=cluster.ids[to]).answered
+                before, to, started = cluster.ids[holder], cluster.other_than(holder), time.monotonic()
+                cluster.run(1, "app", "move", NAME, cluster.ids[to])
+                first = writer.first_after(started, by=cluster.ids[to]).answered
                 last = max(it.answered for it in writer.acknowledged if it.answer.startswith(before))
                 gaps.append(first - last - own)
-                whole.append(first - began)
-                say(f"from machine {holder} to {to}: no answer for {ms(first - last)}")
+                totals.append(first - started)
+                progress(f"from machine {holder} to {to}: no answer for {ms(first - last)}")
                 holder = cluster.settled()
         what = "planned move: no answer at the address, less the program's own stop and start"
         yield Row(what, spread(gaps), "300 ms", percentile(gaps, 99) <= 0.3)
         yield Row("the program's own stop and start, p50", ms(own))
-        yield Row("from `app move` to the first commit on the other machine", spread(whole))
+        yield Row("from `app move` to the first commit on the other machine", spread(totals))
         yield Row("acknowledged commits lost by these moves", str(lost(writer)), "0", lost(writer) == 0)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures applications against their performance targets, and against keepalived and Litestream.
 
-    tests/bench/compare/applications/targets.py BINARY [--only NAME] [--rounds N] [--megabytes N]
+    cargo xtask python tests/bench/compare/applications/targets.py BINARY [--only NAME] [--rounds N] [--megabytes N]
 
 | NAME | measures |
 |---|---|
@@ -15,7 +15,7 @@
 | services | a service's change until every node shows it |
 
 It prints a table in Markdown. It ends with 1 if something could not be measured; an aim that is missed is only marked.
-The p99 of fewer than a hundred times is the longest of them. Take a release build and a quiet machine.
+The p99 of fewer than a hundred times is the longest of them. Take a `dist` build and a quiet machine.
 
 Machines are network namespaces on a bridge, so it needs root and `ip`. They share the cores and one disk, of which
 `rejoin` takes about ten times the database. Litestream is installed into `target/compare-applications`, where the logs
@@ -31,9 +31,10 @@ from pathlib import Path
 
 from copies import commit, lag, litestream, rejoin
 from discovery import services
-from machines import Failure, prepare, say
+from machines import prepare, progress
 from measurement import Rows, Settings
 from partitions import ring
+from quorate_harness import Failure
 from takeovers import death, keepalived, planned_move, resume
 
 MEASUREMENTS: dict[str, Callable[[Settings], Rows]] = {
@@ -65,7 +66,7 @@ def main() -> int:
     lines, failed = ["| what | measured | aim | reached |", "|---|---|---|---|"], False
     try:
         for name in arguments.only or MEASUREMENTS:
-            began = time.monotonic()
+            started = time.monotonic()
             try:
                 # Close the generator even on Ctrl-C, because that tears down its machines.
                 with closing(MEASUREMENTS[name](settings)) as rows:
@@ -73,9 +74,9 @@ def main() -> int:
                         lines.append(f"| {row.what} | {row.measured} | {row.aim} | {VERDICTS[row.met]} |")
             except Failure as failure:
                 failed = True
-                say(f"{name}: {failure}")
+                progress(f"{name}: {failure}")
                 lines.append(f"| {name} | could not be measured | | {VERDICTS[False]} |")
-            say(f"{name} took {time.monotonic() - began:.0f} s")
+            progress(f"{name} took {time.monotonic() - started:.0f} s")
     finally:
         print("\n".join(lines))
     return 1 if failed else 0

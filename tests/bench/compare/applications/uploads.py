@@ -11,8 +11,9 @@ from urllib.parse import urlencode
 from booted import DATA, Packaged
 from client import request
 from cluster import NAME, PORT
-from machines import ADDRESS, Failure, run
+from machines import ADDRESS, run
 from packages import from_conda_forge, from_pypi
+from quorate_harness import Failure
 from real_programs import JSON, PASSWORD, READING, Program
 
 
@@ -40,7 +41,7 @@ class Uploads(Program):
     def read(self) -> str:
         for mark, url in list(self.urls.items()):
             with suppress(Failure):
-                if mark in self._intact or request("GET", url, None, self.headers, within=READING) == contents(mark):
+                if mark in self._intact or request("GET", url, None, self.headers, timeout_s=READING) == contents(mark):
                     self._intact.add(mark)
         return " ".join(self._intact)
 
@@ -126,19 +127,19 @@ class Gitea(Uploads):
         # It answers with a redirection.
         with suppress(Failure):
             kind = {"Content-Type": "application/x-www-form-urlencoded"}
-            request("POST", "/user/sign_up", urlencode(form), kind, within=READING)
+            request("POST", "/user/sign_up", urlencode(form), kind, timeout_s=READING)
         login = {**JSON, "Authorization": f"Basic {base64.b64encode(f'owner:{PASSWORD}'.encode()).decode()}"}
         scopes = json.dumps({"name": "test", "scopes": ["all"]})
-        token = json.loads(request("POST", "/api/v1/users/owner/tokens", scopes, login, within=READING))["sha1"]
-        request("POST", "/api/v1/user/repos", json.dumps({"name": "shop", "auto_init": True}), login, within=READING)
-        request("POST", self.ISSUES, json.dumps({"title": "Attachments"}), login, within=READING)
+        token = json.loads(request("POST", "/api/v1/users/owner/tokens", scopes, login, timeout_s=READING))["sha1"]
+        request("POST", "/api/v1/user/repos", json.dumps({"name": "shop", "auto_init": True}), login, timeout_s=READING)
+        request("POST", self.ISSUES, json.dumps({"title": "Attachments"}), login, timeout_s=READING)
         self.headers["Authorization"] = f"token {token}"
         self.remote = f"http://owner:{token}@{ADDRESS}:{PORT}/owner/shop.git"
         self.git("clone", "--bare", self.remote, "client")
 
     def git(self, *words: str) -> str:
         options = ["-c", "user.name=owner", "-c", "user.email=owner@shop.test", "-c", "http.proxy="]
-        return run("git", "-C", self.home, *options, *words, within=READING).strip()
+        return run("git", "-C", self.home, *options, *words, timeout_s=READING).strip()
 
     def write(self, mark: str) -> str:
         if mark.endswith("0end"):

@@ -52,18 +52,18 @@ class Shop:
         """Returns each commit's duration in seconds. A pause between commits keeps them independent."""
         took = []
         for _ in range(int(count)):
-            began = time.monotonic()
+            started = time.monotonic()
             self._commit()
-            took.append(time.monotonic() - began)
+            took.append(time.monotonic() - started)
             time.sleep(0.002)
         return " ".join(map(str, took))
 
     def load(self, rate: str, seconds: str, name: str) -> str:
         """Commits at this rate. Each that has returned is a line, `COUNT TIME`, of this file in the current folder."""
-        began = time.monotonic()
+        started = time.monotonic()
         with open(name, "w", buffering=1) as acknowledged:
             for turn in range(int(rate) * int(seconds)):
-                time.sleep(max(0, began + turn / int(rate) - time.monotonic()))
+                time.sleep(max(0, started + turn / int(rate) - time.monotonic()))
                 self._commit()
                 acknowledged.write(f"{self._count} {time.monotonic()}\n")
         return ""
@@ -117,10 +117,10 @@ def ping(host: str, count: str) -> None:
     server = socket.create_connection((host, ECHO_PORT))
     server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     for _ in range(int(count)):
-        began = time.monotonic()
+        started = time.monotonic()
         server.sendall(bytes(PAGE))
         server.recv(PAGE, socket.MSG_WAITALL)
-        print(time.monotonic() - began)
+        print(time.monotonic() - started)
         time.sleep(0.002)
 
 

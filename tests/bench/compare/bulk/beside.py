@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Commits and elections of a cluster while its nodes send each other a large import over the same lines.
 
-    tests/bench/compare/bulk/beside.py [--rounds N] [--mbit N] BINARY...
+    cargo xtask python tests/bench/compare/bulk/beside.py [--rounds N] [--mbit N] BINARY...
 
 Three nodes listen behind lines of 20 Mbit/s each way. One client writes to the registry, one key after the other: first
 with nothing else to do, then while the leader's import of 16 MB goes to the others. Then another node imports, and the
@@ -14,13 +14,15 @@ import json
 import random
 import socket
 import statistics
-import subprocess
 import tempfile
 import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+import quorate_harness
+from quorate_harness import until
 
 PACKET_BYTES = 4096
 # Bytes buffered before the sender blocks, like a router's queue.
@@ -62,33 +64,22 @@ class Line(threading.Thread):
             sink.close()
 
 
-class Node:
+class Node(quorate_harness.Node):
     """A node behind a rate-limited proxy."""
 
     def __init__(self, binary: str, data: Path, mbit: float) -> None:
-        self.binary, self.data, line = binary, data, Line(mbit)
-        args = [binary, "up", "--data", str(data), "--listen", "127.0.0.1:0", "--advertise", line.address]
-        self.process = subprocess.Popen(args, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        while not (data / "control.sock").exists():
-            time.sleep(0.05)
-        status = self.json("status")
-        self.id: str = status["node"]
-        line.port = int(status["listens"].rsplit(":", 1)[1])
+        line = Line(mbit)
+        super().__init__(binary, data, "--advertise", line.address)
+        self.start()
+        line.port = int(self.address.rpartition(":")[2])
         line.start()
         self.control = socket.socket(socket.AF_UNIX)
         self.control.connect(str(data / "control.sock"))
         self.answers = self.control.makefile()
 
-    def run(self, *args: str) -> str:
-        command = [self.binary, *args, "--data", str(self.data)]
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
-
-    def json(self, *args: str) -> Any:
-        return json.loads(self.run(*args, "--json"))
-
     def commits(self) -> float:
         """Retries a registry write until it succeeds, and returns the elapsed milliseconds."""
-        begun = time.monotonic()
+        started = time.monotonic()
         put: dict[str, Any] = {"key": "k", "value": "v" * 100, "lease": None, "given": {}}
         request = {"request": "cluster", "timeout_ms": 5000, "ask": {"put": put}}
         while True:
@@ -97,12 +88,12 @@ class Node:
             while replies[-1] not in ("end", "failure"):
                 replies.append(json.loads(self.answers.readline())["reply"])
             if replies[-1] == "end":
-                return (time.monotonic() - begun) * 1000
+                return (time.monotonic() - started) * 1000
 
     def imports(self, name: str) -> None:
         """Imports incompressible rows."""
-        chance, file = random.Random(name), self.data.with_suffix(".jsonl")
-        values = (base64.b64encode(chance.randbytes(ROW_BYTES)).decode() for _ in range(ROWS))
+        rng, file = random.Random(name), self.data.with_suffix(".jsonl")
+        values = (base64.b64encode(rng.randbytes(ROW_BYTES)).decode() for _ in range(ROWS))
         file.write_text("".join(json.dumps({"key": f"{name}/{n}", "value": it}) + "\n" for n, it in enumerate(values)))
         self.run("import", str(file))
 
@@ -114,10 +105,10 @@ def narrow() -> socket.socket:
     return end
 
 
-def commits_while(node: Node, goes_on: Callable[[], bool]) -> tuple[float, float]:
+def commits_while(node: Node, continues: Callable[[], bool]) -> tuple[float, float]:
     """Returns the median and maximum wait of a client that arrives at a random moment."""
     waits = []
-    while goes_on():
+    while continues():
         waits.append(node.commits())
         time.sleep(0.005)
     # Weight each wait by its duration, to correct for coordinated omission.
@@ -127,15 +118,15 @@ def commits_while(node: Node, goes_on: Callable[[], bool]) -> tuple[float, float
 def measure(nodes: list[Node]) -> dict[str, float]:
     first, *others = nodes
     for other in others:
-        other.run("join", first.run("invite", other.id).strip())
+        other.join(first)
         other.run("sync")
     first.run("cluster", "init")
     for other in others:
         first.run("cluster", "add", other.id)
-    until = time.monotonic() + 3
-    idle = commits_while(first, lambda: time.monotonic() < until)
+    deadline = time.monotonic() + 3
+    idle = commits_while(first, lambda: time.monotonic() < deadline)
     epoch = first.json("cluster", "status")["epoch"]
-    begun = time.monotonic()
+    started = time.monotonic()
 
     def until_all_have_it() -> None:
         first.imports("one")
@@ -146,14 +137,12 @@ def measure(nodes: list[Node]) -> dict[str, float]:
     transfer = threading.Thread(target=until_all_have_it)
     transfer.start()
     busy = commits_while(first, transfer.is_alive)
-    took, after = time.monotonic() - begun, first.json("cluster", "status")
+    took, after = time.monotonic() - started, first.json("cluster", "status")
     next(node for node in nodes if node.id != after["leader"]).imports("other")
     time.sleep(2)
-    while (leads := first.json("cluster", "status")["leader"]) is None:
-        time.sleep(0.05)
+    leads = until("there is a leader", lambda: first.json("cluster", "status")["leader"])
     leader, writer, _ = sorted(nodes, key=lambda node: node.id != leads)
-    leader.process.kill()
-    leader.process.wait()
+    leader.kill()
     return {
         "a commit, p50, ms": idle[0],
         "a commit, longest, ms": idle[1],
@@ -179,8 +168,7 @@ def main() -> None:
                 results[binary].append(measure(nodes))
             finally:
                 for node in nodes:
-                    node.process.kill()
-                    node.process.wait()
+                    node.kill()
     print("| |", " | ".join(Path(binary).name for binary in results), "|")
     print("|---" * (len(results) + 1) + "|")
     for what in results[args.binaries[0]][0]:

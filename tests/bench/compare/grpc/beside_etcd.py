@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Three Quorate nodes beside three etcd 3.5 nodes: puts and linearizable reads per second, and their latency.
 
-    tests/bench/compare/grpc/beside_etcd.py QUORATE ETCD [--rounds N] [--seconds N]
+    cargo xtask python tests/bench/compare/grpc/beside_etcd.py QUORATE ETCD [--rounds N] [--seconds N]
 
-QUORATE is a release binary. h2load (Debian's nghttp2-client) sends one request at a time per connection to each
+QUORATE is a `dist` build. h2load (Debian's nghttp2-client) sends one request at a time per connection to each
 cluster's leader: gRPC to etcd, and HTTP/1.1 with an access token to Quorate. Both write one key with 100 bytes to the
 same disk. The systems take turns, and each figure is the median of its rounds.
 """
@@ -13,41 +13,22 @@ import json
 import os
 import re
 import statistics
-import subprocess
 import sys
 import tempfile
-import time
 import urllib.request
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
+from quorate_harness import DevCluster, Etcd, run, until
+
 CLIENTS = (1, 16, 256)
 KEY, VALUE = b"key", b"x" * 100
-QUORATE_PORT, ETCD_PORT = 14470, 14570
-
-
-def start(command: Sequence[str], cleanup: ExitStack) -> None:
-    process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    cleanup.callback(process.wait)
-    cleanup.callback(process.terminate)
-
-
-def output(*command: str) -> str:
-    return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
 
 
 def leader(leads: Callable[[int], bool]) -> int:
     """Waits for a leader, and returns its number from 1 to 3."""
-    for _ in range(300):
-        for node in (1, 2, 3):
-            try:
-                if leads(node):
-                    return node
-            except OSError:
-                pass
-        time.sleep(0.1)
-    sys.exit("no leader was elected")
+    return until("a leader is elected", lambda: next(filter(leads, (1, 2, 3)), None), tolerate=(OSError,))
 
 
 def metric_is_set(url: str, name: str) -> bool:
@@ -57,17 +38,17 @@ def metric_is_set(url: str, name: str) -> bool:
 
 def start_quorate(binary: str, home: Path, cleanup: ExitStack) -> Callable[[str], list[str]]:
     """Starts the cluster. Returns a function from an operation to the arguments of h2load."""
-    dev = (binary, "dev", "--dir", str(home / "quorate"))
-    start([*dev, "--port", str(QUORATE_PORT)], cleanup)
-    token = output(*dev, "n1", "token", "create", "load")
-    output(*dev, "n1", "sync")
+    cluster = cleanup.enter_context(DevCluster(binary, home))
+    cluster.start()
+    token = cluster.dev("n1", "token", "create", "load")
+    cluster.dev("n1", "sync")
     (home / "value").write_bytes(VALUE)
 
     def leads(node: int) -> bool:
-        return bool(json.loads(output(*dev, f"n{node}", "cluster", "status", "--json"))["role"] == "leader")
+        return bool(json.loads(cluster.dev(f"n{node}", "cluster", "status", "--json"))["role"] == "leader")
 
     def arguments(operation: str) -> list[str]:
-        url = f"http://127.0.0.1:{QUORATE_PORT + 10 + leader(leads)}/v1/registry/keys/{KEY.decode()}"
+        url = f"{cluster.urls[leader(leads) - 1]}/v1/registry/keys/{KEY.decode()}"
         body = ["-d", str(home / "value"), "-H", ":method: PUT"] if operation == "put" else []
         return ["--h1", "-H", f"authorization: Bearer {token}", *body, url]
 
@@ -76,13 +57,10 @@ def start_quorate(binary: str, home: Path, cleanup: ExitStack) -> Callable[[str]
 
 def start_etcd(binary: str, home: Path, cleanup: ExitStack) -> Callable[[str], list[str]]:
     """Starts the cluster. Returns a function from an operation to the arguments of h2load."""
-    peers = {node: f"http://127.0.0.1:{ETCD_PORT + node}" for node in (1, 2, 3)}
-    urls = {node: f"http://127.0.0.1:{ETCD_PORT + 10 + node}" for node in peers}
-    members = ",".join(f"n{node}={url}" for node, url in peers.items())
-    for node, peer in peers.items():
-        flags = ["--name", f"n{node}", "--data-dir", str(home / f"etcd{node}"), "--initial-cluster", members]
-        flags += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--log-level", "error"]
-        start([binary, *flags, "--listen-client-urls", urls[node], "--advertise-client-urls", urls[node]], cleanup)
+    members = [cleanup.enter_context(Etcd(home / f"etcd{node}", binary)) for node in (1, 2, 3)]
+    urls = {node: member.url for node, member in enumerate(members, 1)}
+    for member in members:
+        member.start("--log-level=error", members=members)
     key = b"\x0a" + bytes([len(KEY)]) + KEY
     for operation, message in (("put", key + b"\x12" + bytes([len(VALUE)]) + VALUE), ("read", key)):
         (home / operation).write_bytes(b"\0" + len(message).to_bytes(4) + message)
@@ -100,7 +78,7 @@ def load(arguments: list[str], clients: int, seconds: int, log: Path) -> tuple[f
     """Returns requests per second, and the 99th percentile in milliseconds."""
     log.unlink(missing_ok=True)
     timing = ("-D", str(seconds), "--warm-up-time", "300ms", "--log-file", str(log))
-    report = output("h2load", "-c", str(clients), *timing, *arguments)
+    report = run("h2load", "-c", clients, *timing, *arguments, timeout=None)
     requests = [line.split("\t") for line in log.read_text().splitlines()]
     # A gRPC error has the status 200 too, but no body.
     body = re.search(r"\((\d+)\) data", report)
@@ -117,7 +95,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=2, help="length of one round")
     options = parser.parse_args()
-    print(output(options.etcd, "--version").splitlines()[0], f"; load average {os.getloadavg()[0]:.1f}")
+    print(run(options.etcd, "--version").splitlines()[0], f"; load average {os.getloadavg()[0]:.1f}")
     print("| clients | request | Quorate | etcd | ratio |\n|---|---|---|---|---|")
     with tempfile.TemporaryDirectory(dir=".") as folder, ExitStack() as cleanup:
         home = Path(folder).resolve()

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """One node of Quorate and one of etcd, over HTTP, from the same load generator: requests a second and their latency.
 
-    tests/bench/compare/http/run.py [--seconds N]
+    cargo xtask python tests/bench/compare/http/run.py [--seconds N]
 
 Both write to this disk before they answer. Needs `wrk` and `etcd`, which Debian has (`wrk`, `etcd-server`). Each count
 of clients is measured many times in turns, for a second each, and the median counts: now and then any disk takes tens of
@@ -10,19 +10,19 @@ milliseconds, which would decide the 99th percentile of one long run.
 
 import argparse
 import base64
-import json
 import re
 import shutil
 import statistics
 import subprocess
 import sys
 import tempfile
-import time
 import urllib.request
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[4]
+from quorate_harness import ROOT, TARGET, Etcd, Node, until
+
 CLIENTS = (1, 16, 256)
 ROUNDS = 9
 KEYS = [f"key{n:03}" for n in range(1_000)]
@@ -55,18 +55,18 @@ def encoded(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-def script(whom: str, method: str, token: str) -> str:
+def script(system: str, method: str, token: str) -> str:
     """Returns a `wrk` script that reads or writes all keys."""
-    if whom == "etcd":
+    if system == "etcd":
         keys = [encoded(key) for key in KEYS]
-        does, rest = ("put", f',"value":"{encoded(VALUE)}"') if method == "PUT" else ("range", "")
+        call, rest = ("put", f',"value":"{encoded(VALUE)}"') if method == "PUT" else ("range", "")
         # In its long brackets Lua takes quotes as they are.
-        request = f'"POST", "/v3/kv/{does}", nil, ([[{{"key":"%s"{rest}}}]]):format(key)'
+        request = f'"POST", "/v3/kv/{call}", nil, ([[{{"key":"%s"{rest}}}]]):format(key)'
     else:
         keys = KEYS
-        place = "registry" if whom == "registry" else "stores/main"
-        allowed = f'{{ ["Authorization"] = "Bearer {token}" }}'
-        request = f'"{method}", "/v1/{place}/keys/" .. key, {allowed}' + (f', "{VALUE}"' if method == "PUT" else "")
+        route = "registry" if system == "registry" else "stores/main"
+        headers = f'{{ ["Authorization"] = "Bearer {token}" }}'
+        request = f'"{method}", "/v1/{route}/keys/" .. key, {headers}' + (f', "{VALUE}"' if method == "PUT" else "")
     return SCRIPT % (", ".join(f'"{key}"' for key in keys), request)
 
 
@@ -83,22 +83,16 @@ def load(script: Path, address: str, clients: int, seconds: int) -> Load:
     threads = min(clients, 2)
     command: list[str | Path] = ["wrk", f"-t{threads}", f"-c{clients}", f"-d{seconds}s", "--latency", "-s", script]
     command.append(f"http://{address}")
-    said = subprocess.run(command, check=True, capture_output=True, text=True).stdout
-    assert "Non-2xx" not in said and "Socket errors" not in said, said
-    rate, p99 = re.search(r"Requests/sec:\s+([0-9.]+)", said), re.search(r"\n\s+99%\s+([0-9.]+[a-z]+)", said)
-    assert rate is not None and p99 is not None, said
+    report = subprocess.run(command, check=True, capture_output=True, text=True).stdout
+    assert "Non-2xx" not in report and "Socket errors" not in report, report
+    rate, p99 = re.search(r"Requests/sec:\s+([0-9.]+)", report), re.search(r"\n\s+99%\s+([0-9.]+[a-z]+)", report)
+    assert rate is not None and p99 is not None, report
     return Load(float(rate[1]), milliseconds(p99[1]))
 
 
-def answers(address: str, path: str) -> None:
-    """Waits until the server at `address` responds."""
-    for _ in range(600):
-        try:
-            with urllib.request.urlopen(f"http://{address}{path}", timeout=1):
-                return
-        except OSError:
-            time.sleep(0.1)
-    sys.exit(f"{address} does not answer")
+def is_healthy(etcd: Etcd) -> bool:
+    with urllib.request.urlopen(f"{etcd.url}/health", timeout=1):
+        return True
 
 
 def main() -> None:
@@ -108,61 +102,32 @@ def main() -> None:
     options = parser.parse_args()
     if missing := [tool for tool in ("wrk", "etcd") if not shutil.which(tool)]:
         sys.exit(f"missing: {', '.join(missing)}")
-    subprocess.run(["cargo", "build", "--quiet", "--release", "-p", "quorate"], check=True, cwd=ROOT)
-    target = json.loads(
-        subprocess.run(
-            ["cargo", "metadata", "--format-version=1", "--no-deps"], check=True, cwd=ROOT, capture_output=True
-        ).stdout
-    )["target_directory"]
-    quorate = Path(target) / "release/quorate"
-    with tempfile.TemporaryDirectory(dir=target) as folder:
+    subprocess.run(["cargo", "build", "--quiet", "--profile", "dist", "-p", "quorate"], check=True, cwd=ROOT)
+    with tempfile.TemporaryDirectory(dir=TARGET) as folder, ExitStack() as stack:
         home = Path(folder)
-        data: list[str | Path] = ["--data", home / "quorate"]
-        up = [quorate, *data, "--json", "up", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]
-        node = subprocess.Popen(up, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-        assert node.stdout is not None
-        ours = json.loads(node.stdout.readline())["http"]
-        theirs = "127.0.0.1:14479"
-        peer = "http://127.0.0.1:14478"
-        flags: list[str | Path] = [
-            "--data-dir",
-            home / "etcd",
-            "--log-level",
-            "error",
-            "--initial-cluster",
-            f"default={peer}",
-        ]
-        flags += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-        flags += ["--listen-client-urls", f"http://{theirs}", "--advertise-client-urls", f"http://{theirs}"]
-        etcd = subprocess.Popen(["etcd", *flags], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        try:
-            subprocess.run([quorate, *data, "cluster", "init"], check=True, stdout=subprocess.DEVNULL)
-            token = subprocess.run(
-                [quorate, *data, "token", "create", "load"], check=True, capture_output=True, text=True
-            ).stdout.strip()
-            answers(theirs, "/health")
-            scripts = {}
-            for whom in ("registry", "store", "etcd"):
-                for method in ("PUT", "GET"):
-                    scripts[whom, method] = home / f"{whom}-{method}.lua"
-                    scripts[whom, method].write_text(script(whom, method, token))
-            print("| clients | request | registry | store | etcd | registry to etcd |\n|---|---|---|---|---|---|")
-            for clients in CLIENTS:
-                for method in ("PUT", "GET"):
-                    runs: dict[str, list[Load]] = {"registry": [], "store": [], "etcd": []}
-                    for _ in range(ROUNDS):
-                        for whom, seen in runs.items():
-                            address = theirs if whom == "etcd" else ours
-                            seen.append(load(scripts[whom, method], address, clients, options.seconds))
-                    rates = {whom: statistics.median(one.rate for one in seen) for whom, seen in runs.items()}
-                    p99s = {whom: statistics.median(one.p99_ms for one in seen) for whom, seen in runs.items()}
-                    cells = (f"{rates[whom]:,.0f}/s, p99 {p99s[whom]:.2f} ms" for whom in runs)
-                    ratio = rates["registry"] / rates["etcd"]
-                    print(f"| {clients} | {method} | {' | '.join(cells)} | {ratio:.2f} |", flush=True)
-        finally:
-            for process in (node, etcd):
-                process.terminate()
-                process.wait()
+        node = stack.enter_context(Node(TARGET / "dist/quorate", home / "quorate")).start()
+        etcd = stack.enter_context(Etcd(home / "etcd")).start("--log-level=error")
+        node.run("cluster", "init")
+        token = node.text("token", "create", "load")
+        until("etcd is healthy", lambda: is_healthy(etcd), tolerate=(OSError,))
+        scripts = {}
+        for system in ("registry", "store", "etcd"):
+            for method in ("PUT", "GET"):
+                scripts[system, method] = home / f"{system}-{method}.lua"
+                scripts[system, method].write_text(script(system, method, token))
+        print("| clients | request | registry | store | etcd | registry to etcd |\n|---|---|---|---|---|---|")
+        for clients in CLIENTS:
+            for method in ("PUT", "GET"):
+                runs: dict[str, list[Load]] = {"registry": [], "store": [], "etcd": []}
+                for _ in range(ROUNDS):
+                    for system, seen in runs.items():
+                        address = f"127.0.0.1:{etcd.port}" if system == "etcd" else node.http
+                        seen.append(load(scripts[system, method], address, clients, options.seconds))
+                rates = {system: statistics.median(one.rate for one in seen) for system, seen in runs.items()}
+                p99s = {system: statistics.median(one.p99_ms for one in seen) for system, seen in runs.items()}
+                cells = (f"{rates[system]:,.0f}/s, p99 {p99s[system]:.2f} ms" for system in runs)
+                ratio = rates["registry"] / rates["etcd"]
+                print(f"| {clients} | {method} | {' | '.join(cells)} | {ratio:.2f} |", flush=True)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Benchmarks a store with many keys, for one or more Quorate binaries and other systems.
 
-    tests/bench/compare/stores/big.py [--lines N] [--others] BINARY...
+    cargo xtask python tests/bench/compare/stores/big.py [--lines N] [--others] BINARY...
 
 Each imports the same JSON lines, with a file's path, size, owner and time each, while another client writes, and once
 more; lists and exports them, gives them to a peer, is stopped and killed, and starts again. Seconds are processor time, of
@@ -13,7 +13,6 @@ import argparse
 import base64
 import http.client
 import json
-import os
 import resource
 import signal
 import socket
@@ -25,7 +24,9 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-TICKS = os.sysconf("SC_CLK_TCK")
+import quorate_harness
+from quorate_harness import Etcd, accepts_connections, until
+
 OWNERS = ("root", "www-data", "postgres", "alice", "bob")
 
 
@@ -42,44 +43,24 @@ def write_lines(path: Path, count: int) -> None:
             file.write(json.dumps(line) + "\n")
 
 
-def seconds_of(pid: int) -> float:
-    """Returns a process's CPU time in seconds."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / TICKS
+def children_seconds() -> float:
+    """Returns the CPU time of all finished commands."""
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
 
 
-class Node:
-    """A node that runs on a data directory."""
+class Node(quorate_harness.Node):
+    timeout_s = 3600
 
     def __init__(self, binary: str, data: Path) -> None:
-        self.binary, self.data = binary, data
-        args = [binary, "up", "--data", str(data), "--listen", "127.0.0.1:0"]
-        known = subprocess.run([binary, "up", "--help"], capture_output=True, text=True, check=True).stdout
-        if "--http <" in known:
-            args += ["--http", "off"]
-        self.process = subprocess.Popen(args, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        super().__init__(binary, data, http="off")
 
-    def seconds(self) -> float:
-        """Returns the node's CPU time in seconds."""
-        return seconds_of(self.process.pid)
-
-    def resident_mb(self) -> float:
-        status = Path(f"/proc/{self.process.pid}/status").read_text()
-        return int(status.split("VmRSS:")[1].split()[0]) / 1_000
-
-    def run(self, *args: str) -> tuple[float, float, bytes]:
+    def timed(self, *args: str) -> tuple[float, float, bytes]:
         """Processor time of the node and of the command, and what that prints."""
-        before, children = self.seconds(), resource.getrusage(resource.RUSAGE_CHILDREN)
-        done = subprocess.run([self.binary, *args, "--data", str(self.data)], capture_output=True, check=False)
-        if done.returncode != 0:
-            sys.exit(f"{self.binary} {args[0]}: {done.stderr.decode()}")
-        after = resource.getrusage(resource.RUSAGE_CHILDREN)
-        client = after.ru_utime + after.ru_stime - children.ru_utime - children.ru_stime
-        return self.seconds() - before, client, done.stdout
-
-    def end(self, how: signal.Signals) -> None:
-        self.process.send_signal(how)
-        self.process.wait()
+        node_before = self.cpu_seconds()
+        children_before = children_seconds()
+        output = self.output(*args)
+        return self.cpu_seconds() - node_before, children_seconds() - children_before, output
 
 
 class Writer(threading.Thread):
@@ -98,11 +79,11 @@ class Writer(threading.Thread):
             if self.ended.is_set():
                 return
             request = {"request": "put", "key": f"beside-{n % 100}", "value": str(n)}
-            begun = time.monotonic()
+            started = time.monotonic()
             self.control.sendall(json.dumps(request).encode() + b"\n")
             while '"end"' not in answers.readline():
                 pass
-            self.waited_ms.append((time.monotonic() - begun) * 1000)
+            self.waited_ms.append((time.monotonic() - started) * 1000)
             time.sleep(0.005)
 
     def p99(self) -> str:
@@ -113,24 +94,21 @@ class Writer(threading.Thread):
         return f"{waited[len(waited) * 99 // 100]:.1f} ms of {len(waited)}"
 
 
-def size_mb(place: Path) -> float:
-    files = place.rglob("*") if place.is_dir() else [place]
+def size_mb(path: Path) -> float:
+    files = path.rglob("*") if path.is_dir() else [path]
     return sum(file.stat().st_blocks * 512 for file in files if file.is_file()) / 1e6
 
 
 def joined(binary: str, node: Node, data: Path) -> str:
     """Processor time of a new peer until it has everything."""
-    made = subprocess.run([binary, "id", "--data", str(data)], capture_output=True, text=True, check=True)
-    peer = Node(binary, data)
-    while not (data / "control.sock").exists():
-        time.sleep(0.02)
-    ticket = node.run("invite", made.stdout.strip())[2].decode().strip()
-    before, begun = peer.seconds(), time.monotonic()
+    peer = Node(binary, data).start()
+    ticket = node.text("invite", peer.id)
+    before = peer.cpu_seconds()
+    started = time.monotonic()
     peer.run("join", ticket)
-    while subprocess.run([binary, "sync", "--data", str(data)], capture_output=True, check=False).returncode != 0:
-        time.sleep(0.2)
-    found = f"{peer.seconds() - before:.2f} s (wall {time.monotonic() - begun:.1f})"
-    peer.end(signal.SIGTERM)
+    until("the peer has everything", lambda: peer.succeeds("sync"), peer.timeout_s, interval_s=0.2)
+    found = f"{peer.cpu_seconds() - before:.2f} s (wall {time.monotonic() - started:.1f})"
+    peer.stop()
     return found
 
 
@@ -139,26 +117,22 @@ def measure(binary: str, lines: Path, key: str) -> tuple[dict[str, str], dict[st
     printed: dict[str, bytes] = {}
     with tempfile.TemporaryDirectory(dir=lines.parent) as home:
         data = Path(home) / "data"
-        node = Node(binary, data)
-        while not (data / "control.sock").exists():
-            time.sleep(0.02)
+        node = Node(binary, data).start()
         idle = Writer(data)
         idle.start()
         time.sleep(2)
         found["put, p99"] = idle.p99()
         elsewhere = Path(home) / "elsewhere"
-        other = Node(binary, elsewhere)
-        while not (elsewhere / "control.sock").exists():
-            time.sleep(0.02)
+        other = Node(binary, elsewhere).start()
         beside, apart = Writer(data), Writer(elsewhere)
         beside.start()
         apart.start()
-        of_node, of_command, _ = node.run("import", str(lines))
+        of_node, of_command, _ = node.timed("import", str(lines))
         found["import, and puts"] = f"{of_node + of_command:.2f} s (node {of_node:.2f})"
         found["put meanwhile, p99"] = beside.p99()
         # Baseline: the import's effect on writes to an unrelated node on the same machine.
         found["put to another node, p99"] = apart.p99()
-        other.end(signal.SIGKILL)
+        other.kill()
         found["disk"] = f"{size_mb(data):.0f} MB"
         for name, args in (
             ("import again", ("import", str(lines))),
@@ -166,35 +140,29 @@ def measure(binary: str, lines: Path, key: str) -> tuple[dict[str, str], dict[st
             ("export", ("export",)),
             ("status", ("status",)),
         ):
-            of_node, of_command, printed[name] = node.run(*args)
+            of_node, of_command, printed[name] = node.timed(*args)
             found[name] = f"{of_node + of_command:.2f} s (node {of_node:.2f})"
-        found["memory"] = f"{node.resident_mb():.0f} MB"
+        found["memory"] = f"{node.memory() / 1e6:.0f} MB"
         found["peer takes it in"] = joined(binary, node, Path(home) / "peer")
         for name, how in (("stop", signal.SIGTERM), ("kill", signal.SIGKILL)):
-            node.end(how)
+            node.stop(how)
             found[f"disk after {name}"] = f"{size_mb(data):.0f} MB"
-            node = Node(binary, data)
-            while not (data / "control.sock").exists():
-                time.sleep(0.02)
-            begun = time.monotonic()
+            started = time.monotonic()
+            node.start()
             node.run("get", key)
-            took = time.monotonic() - begun
-            found[f"first get after {name}"] = f"{node.seconds():.2f} s (wall {took:.2f})"
-            found[f"memory after {name}"] = f"{node.resident_mb():.0f} MB"
-        node.end(signal.SIGTERM)
-        before = resource.getrusage(resource.RUSAGE_CHILDREN)
-        subprocess.run([binary, "get", key, "--data", str(data)], capture_output=True, check=True)
-        after = resource.getrusage(resource.RUSAGE_CHILDREN)
-        found["get without a node"] = f"{after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime:.2f} s"
+            took = time.monotonic() - started
+            found[f"first get after {name}"] = f"{node.cpu_seconds():.2f} s (wall {took:.2f})"
+            found[f"memory after {name}"] = f"{node.memory() / 1e6:.0f} MB"
+        node.stop()
+        found["get without a node"] = spent(node.command("get", key))
     return found, printed
 
 
 def spent(command: Sequence[str | Path], **rest: object) -> str:
     """Processor time of a command."""
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    before = children_seconds()
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL, **rest)  # type: ignore[call-overload]
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return f"{after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime:.2f} s"
+    return f"{children_seconds() - before:.2f} s"
 
 
 def redb(lines: Path, home: Path) -> dict[str, str]:
@@ -231,31 +199,10 @@ def sqlite(lines: Path, home: Path) -> dict[str, str]:
 
 def etcd(lines: Path, home: Path) -> dict[str, str]:
     """One node of etcd, which takes 128 keys at once."""
-    urls = [f"http://127.0.0.1:{port}" for port in (14_488, 14_489)]
-    flags = ["--listen-peer-urls", urls[0], "--initial-advertise-peer-urls", urls[0]]
-    flags += [
-        "--initial-cluster",
-        f"default={urls[0]}",
-        "--listen-client-urls",
-        urls[1],
-        "--advertise-client-urls",
-        urls[1],
-    ]
-    command: list[str | Path] = [
-        "etcd",
-        "--data-dir",
-        home / "etcd",
-        "--log-level",
-        "error",
-        "--quota-backend-bytes",
-        str(8 << 30),
-        *flags,
-    ]
-    process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    try:
-        client = http.client.HTTPConnection("127.0.0.1", 14_489, timeout=60)
+    with Etcd(home / "etcd").start("--log-level=error", "--quota-backend-bytes", 8 << 30) as server:
+        client = http.client.HTTPConnection("127.0.0.1", server.port, timeout=60)
 
-        def ask(path: str, body: object) -> dict[str, object]:
+        def call(path: str, body: object) -> dict[str, object]:
             client.request("POST", f"/v3/kv/{path}", json.dumps(body))
             answer: dict[str, object] = json.loads(client.getresponse().read())
             assert "error" not in answer, answer
@@ -264,31 +211,23 @@ def etcd(lines: Path, home: Path) -> dict[str, str]:
         def text(of: str) -> str:
             return base64.b64encode(of.encode()).decode()
 
-        for _ in range(200):
-            try:
-                ask("range", {"key": text("k")})
-                break
-            except OSError:
-                client.close()
-                time.sleep(0.1)
-        before = seconds_of(process.pid)
+        until("etcd listens", lambda: accepts_connections(server.port))
+        call("range", {"key": text("k")})
+        before = server.cpu_seconds()
         all_lines = lines.read_text(encoding="utf-8").splitlines()
         for start in range(0, len(all_lines), 128):
             some = all_lines[start : start + 128]
             puts = [{"requestPut": {"key": text(json.loads(line)["key"]), "value": text(line)}} for line in some]
-            ask("txn", {"success": puts})
-        found = {"import, and puts": f"{seconds_of(process.pid) - before:.2f} s"}
-        before, key = seconds_of(process.pid), "/"
+            call("txn", {"success": puts})
+        found = {"import, and puts": f"{server.cpu_seconds() - before:.2f} s"}
+        before, key = server.cpu_seconds(), "/"
         while True:
-            page = ask("range", {"key": text(key), "range_end": text("0"), "limit": 4096})
+            page = call("range", {"key": text(key), "range_end": text("0"), "limit": 4096})
             keys = [base64.b64decode(one["key"]).decode() for one in page.get("kvs", [])]  # type: ignore[attr-defined]
             if not keys:
                 break
             key = keys[-1] + "\0"
-        found["list"] = f"{seconds_of(process.pid) - before:.2f} s"
-    finally:
-        process.terminate()
-        process.wait()
+        found["list"] = f"{server.cpu_seconds() - before:.2f} s"
     return found | {"disk after stop": f"{size_mb(home / 'etcd'):.0f} MB"}
 
 
@@ -298,16 +237,16 @@ def main(args: Sequence[str]) -> None:
     parser.add_argument("--dir", type=Path, help="where the data goes; by default the system's folder for such files")
     parser.add_argument("--others", action="store_true", help="measure redb, SQLite and etcd as well")
     parser.add_argument("binaries", nargs="+", metavar="BINARY")
-    asked = parser.parse_args(args)
-    with tempfile.TemporaryDirectory(dir=asked.dir) as home:
+    options = parser.parse_args(args)
+    with tempfile.TemporaryDirectory(dir=options.dir) as home:
         lines = Path(home) / "files.jsonl"
-        write_lines(lines, asked.lines)
+        write_lines(lines, options.lines)
         key = json.loads(lines.open(encoding="utf-8").readline())["key"]
-        print(f"{asked.lines} lines, {lines.stat().st_size / 1e6:.0f} MB")
-        results = [measure(binary, lines, key) for binary in asked.binaries]
+        print(f"{options.lines} lines, {lines.stat().st_size / 1e6:.0f} MB")
+        results = [measure(binary, lines, key) for binary in options.binaries]
         found = [seen for seen, _ in results]
-        names = [Path(binary).name for binary in asked.binaries]
-        for other in (redb, sqlite, etcd) if asked.others else ():
+        names = [Path(binary).name for binary in options.binaries]
+        for other in (redb, sqlite, etcd) if options.others else ():
             with tempfile.TemporaryDirectory(dir=home) as folder:
                 names.append(other.__name__)
                 found.append(other(lines, Path(folder)))
