@@ -22,18 +22,30 @@ defaults:
     shell: bash
 
 jobs:
+  # Together, these are `.ci/run`. The table in tests/xtask/src/table.rs assigns the suites to the jobs.
   checks:
+    name: ${{ matrix.job }}
+    strategy:
+      fail-fast: false
+      matrix:
+        job: [readme, static, tests, timing]
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
         with:
+          # `cargo install --git` cannot fetch from a shallow clone.
+          fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - name: Allow the user namespaces that the tests create
-        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - run: .ci/run
+      - uses: ./.github/actions/setup
+        with:
+          cache: ${{ matrix.job }}
+      - if: matrix.job == 'readme'
+        run: |
+          cargo run -- --version
+          cargo test
+      - if: matrix.job != 'readme'
+        run: cargo xtask ci ${{ matrix.job }}
 
   packages:
     runs-on: ubuntu-24.04
@@ -50,17 +62,21 @@ jobs:
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target aarch64-unknown-linux-gnu
           sudo apt-get update
           sudo apt-get install --yes gcc-aarch64-linux-gnu
+      - uses: Swatinem/rust-cache@v2
+        # A release is built from nothing.
+        if: github.ref_type != 'tag'
       - run: runtime-tokio/packaging/make.py --arch amd64 arm64 --only archive sbom
       - name: Test the binaries and their packages
         run: |
           as_root() { sudo env "PATH=$PATH" "CARGO_HOME=$HOME/.cargo" "RUSTUP_HOME=$HOME/.rustup" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" "$@"; }
           sudo git config --system --add safe.directory '*'
-          as_root tests/e2e/packaging/emulated.sh target/aarch64-unknown-linux-gnu/release/quorate
-          as_root tests/e2e/packaging/run.sh target/x86_64-unknown-linux-gnu/release/quorate
+          as_root tests/e2e/packaging/emulated.sh target/aarch64-unknown-linux-gnu/dist/quorate
+          as_root cargo xtask test packaging --binary target/x86_64-unknown-linux-gnu/dist/quorate
+          sudo chown -R "$USER" target ~/.cargo
       - uses: actions/upload-artifact@v4
         with:
           name: binaries
-          path: target/*-unknown-linux-gnu/release/quorate
+          path: target/*-unknown-linux-gnu/dist/quorate
 
   release:
     if: github.ref_type == 'tag'
@@ -91,8 +107,8 @@ jobs:
           sudo apt-get install --yes apt-utils buildah createrepo-c rpm
       - name: Check that the tag is the binary's version
         run: |
-          chmod +x binaries/*/release/quorate
-          test "$(binaries/x86_64-unknown-linux-gnu/release/quorate --version)" = "quorate ${GITHUB_REF_NAME#v}"
+          chmod +x binaries/*/dist/quorate
+          test "$(binaries/x86_64-unknown-linux-gnu/dist/quorate --version)" = "quorate ${GITHUB_REF_NAME#v}"
       - name: Import the signing key
         env:
           SIGNING_KEY: ${{ secrets.SIGNING_KEY }}
@@ -119,7 +135,7 @@ jobs:
           runtime-tokio/packaging/make.py --out site --url "$URL" --image "ghcr.io/${GITHUB_REPOSITORY,,}" \
             --maintainer "${MAINTAINER:?set the repository variable MAINTAINER}" \
             --sign "$(gpg --list-secret-keys --with-colons | awk -F : '$1 == "fpr" { print $10; exit }')" \
-            --binary binaries/x86_64-*/release/quorate --binary binaries/aarch64-*/release/quorate
+            --binary binaries/x86_64-*/dist/quorate --binary binaries/aarch64-*/dist/quorate
           rm -r site/image
       - name: Push the image
         run: |

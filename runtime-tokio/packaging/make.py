@@ -101,9 +101,9 @@ def build(architecture: str) -> Path:
     if machine != platform.machine():
         environment[f"{prefix}_LINKER"] = os.environ.get(f"{prefix}_LINKER", f"{machine}-linux-gnu-gcc")
     selection = ["-p", "quorate", "--features", "mount", "--target", target]
-    run("cargo", "build", "--release", "--locked", *selection, cwd=ROOT, **environment)
+    run("cargo", "build", "--profile", "dist", "--locked", *selection, cwd=ROOT, **environment)
     folder = json.loads(run("cargo", "metadata", "--format-version=1", "--no-deps"))["target_directory"]
-    return Path(folder) / target / "release/quorate"
+    return Path(folder) / target / "dist/quorate"
 
 
 def architecture_of(binary: Path) -> str:

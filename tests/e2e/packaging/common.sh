@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Helpers for the checks, which run.sh starts in new namespaces. Host N has the address 10.77.0.N.
+# Helpers for the checks, which `cargo xtask test packaging` starts in new namespaces. Host N has the address 10.77.0.N.
 set -eEuo pipefail
 trap 'echo "FAIL: ${BASH_SOURCE[0]}:$LINENO: $BASH_COMMAND" >&2' ERR
 # shellcheck source=tests/e2e/packaging/tools.sh

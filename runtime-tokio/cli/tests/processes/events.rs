@@ -269,7 +269,7 @@ async fn readers_miss_nothing_through_cuts_a_crash_and_a_pruning() {
 }
 
 #[tokio::test]
-#[ignore = "needs nginx; tests/interop/deployment/run.sh has it"]
+#[ignore = "needs nginx; `cargo xtask test deployment` runs it"]
 async fn readers_miss_nothing_through_a_proxy_that_buffers_and_cuts() {
     miss_nothing(true).await;
 }

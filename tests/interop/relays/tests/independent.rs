@@ -1,4 +1,4 @@
-//! Tests against a third-party Nostr relay in a separate process, selected by `independent.sh`.
+//! Tests against a third-party Nostr relay in a separate process, selected by `QUORATE_RELAY`.
 
 mod support;
 
@@ -34,7 +34,7 @@ impl Drop for Relay {
 /// supports that.
 async fn start(demands: bool) -> Relay {
     let home = tempfile::tempdir().unwrap();
-    match &*std::env::var("QUORATE_RELAY").expect("independent.sh names a relay") {
+    match &*std::env::var("QUORATE_RELAY").expect("QUORATE_RELAY names a relay") {
         "nostr-rs-relay" => {
             let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
             let config = format!(
@@ -73,7 +73,7 @@ async fn publish(pool: &Pool, event: &Event) {
 }
 
 #[tokio::test]
-#[ignore = "wants a relay: see independent.sh"]
+#[ignore = "needs a relay; `cargo xtask test relays` runs it"]
 async fn the_newest_signals_reach_the_machine_and_make_a_quorum() {
     let relay = start(false).await;
     let publisher = publisher(&[&relay.url], None);
@@ -91,7 +91,7 @@ async fn the_newest_signals_reach_the_machine_and_make_a_quorum() {
 }
 
 #[tokio::test]
-#[ignore = "wants a relay: see independent.sh"]
+#[ignore = "needs a relay; `cargo xtask test relays` runs it"]
 async fn of_one_second_the_lowest_id_stands_whatever_the_relay_keeps() {
     let relay = start(false).await;
     let publisher = publisher(&[&relay.url], None);
@@ -115,7 +115,7 @@ async fn of_one_second_the_lowest_id_stands_whatever_the_relay_keeps() {
 }
 
 #[tokio::test]
-#[ignore = "wants a relay: see independent.sh"]
+#[ignore = "needs a relay; `cargo xtask test relays` runs it"]
 async fn more_reports_than_it_shows_at_once_are_all_read() {
     let relay = start(false).await;
     let publisher = publisher(&[&relay.url], None);
@@ -137,7 +137,7 @@ async fn more_reports_than_it_shows_at_once_are_all_read() {
 }
 
 #[tokio::test]
-#[ignore = "wants a relay: see independent.sh"]
+#[ignore = "needs a relay; `cargo xtask test relays` runs it"]
 async fn authentication_is_demanded_and_given() {
     let relay = start(true).await;
     let event = signal(1, &release("1.0.0", 7), now_s());

@@ -1,7 +1,8 @@
 //! Random SQL workloads under replication: gate, capture and replica, wired as in a node.
 //!
 //! A seed chooses the schema, the statements of each worker, and the faults; the scheduler chooses how the workers interleave.
-//! `SEEDS=FIRST..END` selects the seeds, and `SQLITE_LIBRARY` the SQLite. `tests/sqlite/run.sh` runs several versions.
+//! `SEEDS=FIRST..END` selects the seeds, and `SQLITE_LIBRARY` the SQLite.
+//! `cargo xtask test sqlite` runs several versions.
 #![cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 
 use std::io::{BufRead, BufReader, Write};

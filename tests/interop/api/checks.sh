@@ -1,30 +1,11 @@
-#!/usr/bin/env bash
-# Tests the OpenAPI document with outside tools, installed into `target/api`: a validator, a generated client that does
-# the tutorial, and schemathesis.
-#
-#     tests/interop/api/run.sh [BINARY [EXAMPLES]]      the number of random requests per operation; `SEED` varies them
-#
-# Random requests contain addresses, so the nodes run in a network namespace that has only loopback.
+# shellcheck shell=bash
+# Tests the OpenAPI document with a validator, a generated client that does the tutorial, and schemathesis.
+# `cargo xtask test api` starts it in a network namespace, with BINARY and the number of random requests per
+# operation. `SEED` varies them.
 set -euo pipefail
-cd "$(dirname "$0")/../../.."
-tools=$PWD/target/api
+: "${work:?}"
+quorate=$1 examples=$2 here=$(realpath "$(dirname "$0")")
 
-if [ -z "${work:-}" ]; then
-    [ $# -gt 0 ] || cargo build --quiet -p quorate
-    [ -x "$tools/bin/schemathesis" ] || {
-        python3 -m venv "$tools"
-        "$tools/bin/pip" install --quiet --disable-pip-version-check \
-            schemathesis==4.32.5 openapi-python-client==0.29.1 openapi-spec-validator==0.9.0
-    }
-    work=$(mktemp -d)
-    trap 'rm -rf "$work"' EXIT
-    work=$work unshare --map-root-user --net --pid --fork --kill-child --mount-proc \
-        tests/interop/api/run.sh "$(realpath "${1:-target/debug/quorate}")" "${2:-10}"
-    exit
-fi
-
-quorate=$1 examples=$2 here=$PWD/tests/interop/api
-PATH=$tools/bin:$PATH
 ip link set lo up
 cd "$work"
 # start NAME PORT
@@ -41,7 +22,7 @@ echo 'post_hooks: []' >generator.yml
 openapi-python-client generate --path openapi.json --config generator.yml --meta none --output-path generated >generator.log 2>&1
 # The generator only warns about a schema that it cannot use.
 if grep -A3 'Unable to process' generator.log; then exit 1; fi
-PYTHONPATH=$work python3 "$here/tutorial.py" http://127.0.0.1:4481 http://127.0.0.1:4482
+PYTHONPATH=$work:$PYTHONPATH python3 "$here/tutorial.py" http://127.0.0.1:4481 http://127.0.0.1:4482
 
 # The node under test is a mirror, takes part in rollouts and has a backup schedule, so that those routes do their work.
 # It runs no applications, because random definitions are random commands.

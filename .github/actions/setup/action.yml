@@ -1,0 +1,28 @@
+name: Set up
+description: Installs Rust and micromamba, and restores the compiled dependencies and the suites' tools
+
+inputs:
+  cache:
+    description: Jobs with the same value share a cache
+    required: true
+
+runs:
+  using: composite
+  steps:
+    - uses: mamba-org/setup-micromamba@v2
+    - shell: bash
+      run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+    - name: Allow the user namespaces that the tests create
+      shell: bash
+      run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+    - uses: Swatinem/rust-cache@v2
+      with:
+        shared-key: ${{ inputs.cache }}
+        cache-on-failure: true
+    # Second, so that it is saved before the action above prunes `target`.
+    - uses: actions/cache@v4
+      with:
+        path: |
+          target/tools
+          target/etcd
+        key: tools-${{ inputs.cache }}-${{ hashFiles('tests/xtask/src/**') }}

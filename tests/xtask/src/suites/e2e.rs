@@ -1,0 +1,101 @@
+//! Suites whose scripts drive the binary.
+
+use std::path::Path;
+
+use xshell::cmd;
+
+use crate::context::{Context, root};
+use crate::error::{Error, Result};
+use crate::tools;
+
+pub(crate) fn guides(cx: &Context) -> Result {
+    let binary = cx.binary()?;
+    let pages = &cx.input.args;
+    Ok(cmd!(cx.sh, "python3 tests/e2e/guides/run_guides.py {binary} {pages...}").run()?)
+}
+
+/// The disaster drills. Without an S3 server, they report that part as not run.
+pub(crate) fn backup(cx: &Context) -> Result {
+    let binary = cx.binary()?;
+    let rclone = if tools::succeeds(cmd!(cx.sh, "rclone serve --help"))
+        && cmd!(cx.sh, "rclone serve --help").read()?.split_whitespace().any(|word| word == "s3")
+    {
+        Some("rclone".into())
+    } else {
+        match tools::conda(cx, "s3", "rclone") {
+            Err(Error::Unavailable(_)) => None,
+            prefix => Some(prefix?.join("bin/rclone")),
+        }
+    };
+    for script in ["drill", "mirrors"] {
+        cmd!(cx.sh, "python3 tests/e2e/backup/{script}.py {binary}").args(&rclone).run()?;
+    }
+    Ok(())
+}
+
+pub(crate) fn traces(cx: &Context) -> Result {
+    let bin = tools::pip(cx, "traces", "python3", "opentelemetry-proto==1.46.2")?;
+    let binary = cx.binary()?;
+    let earlier = &cx.input.args;
+    Ok(cmd!(cx.sh, "{bin}/python tests/e2e/traces/trace_checks.py {binary} {earlier...}").run()?)
+}
+
+pub(crate) fn mount(cx: &Context) -> Result {
+    tools::require(Path::new("/dev/fuse").exists(), "/dev/fuse is missing")?;
+    tools::programs(cx, &["rsync", "vi"], "rsync vim-tiny")?;
+    if cx.input.binary.is_none() {
+        cmd!(cx.sh, "cargo build --bin quorate --features quorate/mount").run()?;
+        cmd!(cx.sh, "cargo test -p quorate-mount").run()?;
+    }
+    let binary = cx.input.binary.clone().unwrap_or_else(|| cx.target.join("debug/quorate"));
+    let tests = cmd!(cx.sh, "python3 tests/e2e/mount/test_mount.py").args(&cx.input.args);
+    Ok(tests.env("QUORATE", binary).run()?)
+}
+
+/// Random requests contain addresses, so the nodes get a network that has only loopback.
+pub(crate) fn api(cx: &Context) -> Result {
+    tools::programs(cx, &["curl", "ip"], "curl iproute2")?;
+    let isolated =
+        || cmd!(cx.sh, "unshare --map-root-user --net --pid --fork --kill-child --mount-proc");
+    tools::require(tools::succeeds(isolated().arg("true")), "user namespaces are not allowed")?;
+    let packages =
+        "schemathesis==4.32.5 openapi-python-client==0.29.1 openapi-spec-validator==0.9.0";
+    let bin = tools::pip(cx, "api", "python3", packages)?;
+    let checks = isolated().args(["bash", "tests/interop/api/checks.sh"]).arg(cx.binary()?);
+    let checks = checks.args(cx.args_or(&["10"])).env("work", &cx.scratch);
+    Ok(checks.env("PATH", format!("{}:{}", bin.display(), cx.sh.var("PATH")?)).run()?)
+}
+
+pub(crate) fn etcd(cx: &Context) -> Result {
+    let basic =
+        ["test_api", "test_etcdctl", "test_import", "test_differential", "test_backend.Backend"];
+    etcd_tests(cx, !cx.input.args.is_empty(), &cx.args_or(&basic))
+}
+
+pub(crate) fn etcd_all(cx: &Context) -> Result {
+    if cx.sh.var("RELEASED").unwrap_or_default().is_empty() {
+        crate::results::not_run("upgrades, which need the paths of released binaries in RELEASED");
+    }
+    cx.sh.set_var("OPERATIONS", "100000");
+    etcd_tests(cx, true, &["discover"])
+}
+
+fn etcd_tests(cx: &Context, all_tools: bool, tests: &[&str]) -> Result {
+    cx.sh.set_var("QUORATE", cx.binary()?);
+    cx.sh.set_var("PATH", tools::etcd(cx, all_tools)?);
+    cx.sh.change_dir("tests/interop/etcd");
+    Ok(cmd!(cx.sh, "python3 -m unittest -v {tests...}").run()?)
+}
+
+/// A benchmark of three nodes against three of etcd.
+pub(crate) fn compare_etcd(cx: &Context) -> Result {
+    if !tools::has("etcd") {
+        cx.sh.set_var("PATH", tools::etcd(cx, false)?);
+    }
+    if cx.input.binary.is_none() {
+        cmd!(cx.sh, "cargo build --profile dist -p quorate").run()?;
+    }
+    let binary = cx.input.binary.clone().unwrap_or_else(|| cx.target.join("dist/quorate"));
+    cx.sh.change_dir(root().join("tests/bench/compare/etcd"));
+    Ok(cmd!(cx.sh, "cargo run --release --").args(&cx.input.args).env("QUORATE", binary).run()?)
+}

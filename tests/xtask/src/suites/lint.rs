@@ -1,0 +1,50 @@
+//! Formatting and lints.
+
+use xshell::cmd;
+
+use crate::context::Context;
+use crate::error::{Result, ensure};
+use crate::tools;
+
+pub(crate) fn format(cx: &Context) -> Result {
+    Ok(cmd!(cx.sh, "cargo fmt --all --check").run()?)
+}
+
+pub(crate) fn clippy(cx: &Context) -> Result {
+    cmd!(cx.sh, "cargo clippy --all-targets -- -D warnings").run()?;
+    // `--all-targets` skips the tests with `test = false`, and overrides `--test`.
+    cmd!(cx.sh, "cargo clippy --test '*' -- -D warnings").run()?;
+    Ok(cmd!(cx.sh, "cargo clippy -p xtask --all-targets -- -D warnings").run()?)
+}
+
+/// Python, JavaScript, cycles between Rust modules, and the form of planted bugs.
+pub(crate) fn scripts(cx: &Context) -> Result {
+    let sh = &cx.sh;
+    let cache = cx.target.join("lint");
+    // The Python client and its tests import h11 and pytest.
+    let bin = tools::pip(cx, "lint", "python3", "ruff==0.17.8 mypy h11 pytest")?;
+    sh.set_var("RUFF_CACHE_DIR", cache.join("ruff"));
+    let all = cmd!(sh, "git ls-files '*.py'").read()?;
+    cmd!(sh, "{bin}/ruff check --line-length 120").args(all.lines()).quiet().run()?;
+    cmd!(sh, "{bin}/ruff format --check --line-length 120").args(all.lines()).quiet().run()?;
+    // These tests have no type annotations.
+    let typed = cmd!(sh, "git ls-files '*.py' :!tests/e2e/mount :!tests/interop/etcd").read()?;
+    cmd!(sh, "{bin}/mypy --strict --cache-dir {cache}/mypy").args(typed.lines()).quiet().run()?;
+    cmd!(sh, "python3 tests/lint/circles.py").run()?;
+
+    let expression = r"\bbug!\([a-z_0-9]+\)";
+    let search = cmd!(sh, "git grep -nE {expression} -- core runtime-tokio :!core/machine");
+    let found = search.ignore_status().read()?;
+    let advice = "write each planted bug as a statement of its own: bug!(name => wrong);";
+    ensure(found.is_empty(), format!("{advice}\n{found}"))?;
+
+    let tsc = tools::typescript(cx)?.join(".bin/tsc");
+    cmd!(
+        sh,
+        "{tsc} --noEmit --allowJs --checkJs --strict --target es2022 --module nodenext
+              --lib es2022,dom,dom.iterable,dom.asynciterable --moduleDetection force
+              runtime-tokio/api/http/src/page/page.js"
+    )
+    .run()?;
+    Ok(cmd!(sh, "{tsc} --project runtime-tokio/clients/javascript --outDir {cache}/types").run()?)
+}

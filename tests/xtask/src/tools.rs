@@ -1,0 +1,183 @@
+//! Installs outside programs, or names what is missing.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs, io};
+
+use xshell::{Cmd, cmd};
+
+use crate::context::{Context, root};
+use crate::error::{Error, Result, ensure};
+
+pub(crate) fn has(program: &str) -> bool {
+    let path = env::var_os("PATH").unwrap_or_default();
+    env::split_paths(&path).any(|folder| folder.join(program).is_file())
+}
+
+pub(crate) fn require(available: bool, otherwise: &str) -> Result {
+    if available { Ok(()) } else { Err(Error::Unavailable(otherwise.into())) }
+}
+
+pub(crate) fn need(programs: &[&str]) -> Result {
+    programs
+        .iter()
+        .try_for_each(|name| require(has(name), &format!("{name} is missing: install it")))
+}
+
+pub(crate) fn succeeds(command: Cmd<'_>) -> bool {
+    command.output().is_ok()
+}
+
+pub(crate) fn is_root(cx: &Context) -> bool {
+    cmd!(cx.sh, "id -u").read().is_ok_and(|id| id == "0")
+}
+
+/// Runs an installer with its output on stderr, because `cargo xtask tools` owns stdout.
+fn installer(command: Cmd<'_>) -> Result {
+    let text = command.to_string();
+    eprintln!("$ {text}");
+    let status = Command::from(command).stdout(io::stderr()).status()?;
+    ensure(status.success(), format!("`{text}` failed"))
+}
+
+/// Fills `target/tools/NAME`, unless an earlier call with the same recipe has finished. A name may
+/// also be an absolute path.
+pub(crate) fn once(
+    name: impl AsRef<Path>,
+    recipe: &str,
+    install: impl FnOnce(&Path) -> Result,
+) -> Result<PathBuf> {
+    let folder = root().join("target/tools").join(name);
+    fs::create_dir_all(folder.parent().expect("the folder is below `target`"))?;
+    let lock = fs::File::create(folder.with_added_extension("lock"))?;
+    lock.lock()?;
+    let stamp = folder.join(".installed");
+    if fs::read_to_string(&stamp).ok().as_deref() != Some(recipe) {
+        if folder.exists() {
+            fs::remove_dir_all(&folder)?;
+        }
+        install(&folder)?;
+        fs::write(stamp, recipe)?;
+    }
+    Ok(folder)
+}
+
+/// Installs from conda-forge, and returns the prefix. Packages are separated by spaces.
+pub(crate) fn conda(cx: &Context, name: impl AsRef<Path>, packages: &str) -> Result<PathBuf> {
+    once(name, packages, |prefix| {
+        require(has("micromamba"), &format!("micromamba is missing: it installs {packages}"))?;
+        let packages = packages.split_whitespace();
+        let create = cmd!(cx.sh, "micromamba create --yes --quiet --prefix {prefix}");
+        installer(create.args(["--override-channels", "--channel", "conda-forge"]).args(packages))
+    })
+}
+
+/// Creates a virtual environment, and returns its `bin`.
+pub(crate) fn pip(
+    cx: &Context,
+    name: impl AsRef<Path>,
+    python: &str,
+    packages: &str,
+) -> Result<PathBuf> {
+    let folder = once(name, &format!("{python} {packages}"), |venv| {
+        need(&[python])?;
+        installer(cmd!(cx.sh, "{python} -m venv {venv}"))?;
+        let install = cmd!(cx.sh, "{venv}/bin/pip install --quiet --disable-pip-version-check");
+        installer(install.args(packages.split_whitespace()))
+    })?;
+    Ok(folder.join("bin"))
+}
+
+/// Installs from npm, and returns `node_modules`.
+pub(crate) fn npm(cx: &Context, name: impl AsRef<Path>, packages: &str) -> Result<PathBuf> {
+    let folder = once(name, packages, |prefix| {
+        need(&["npm"])?;
+        let install = cmd!(cx.sh, "npm install --loglevel error --no-audit --prefix {prefix}");
+        installer(install.args(packages.split_whitespace()))
+    })?;
+    Ok(folder.join("node_modules"))
+}
+
+pub(crate) fn typescript(cx: &Context) -> Result<PathBuf> {
+    npm(cx, "typescript", "typescript@5.9 @types/node@20")
+}
+
+/// Installs Debian packages system-wide if any is missing, which needs root.
+pub(crate) fn debian(cx: &Context, packages: &str) -> Result {
+    let list: &Vec<&str> = &packages.split_whitespace().collect();
+    let format = "--showformat=${db:Status-Status}\n";
+    let states = cmd!(cx.sh, "dpkg-query --show {format} {list...}").ignore_stderr().read();
+    if states.is_ok_and(|states| states.lines().all(|state| state == "installed")) {
+        return Ok(());
+    }
+    let advice = format!("packages are missing: apt-get install {}", list.join(" "));
+    require(has("apt-get") && is_root(cx), &advice)?;
+    installer(cmd!(cx.sh, "apt-get update -qq"))?;
+    let install = cmd!(cx.sh, "apt-get install -qq --no-install-recommends {list...}");
+    installer(install.env("DEBIAN_FRONTEND", "noninteractive"))
+}
+
+/// Like `debian`, but content with these programs from any source.
+pub(crate) fn programs(cx: &Context, programs: &[&str], packages: &str) -> Result {
+    if programs.iter().all(|program| has(program)) { Ok(()) } else { debian(cx, packages) }
+}
+
+/// Installs etcd 3.5 into `target/etcd`, and with `all` the programs that use it. Returns a `PATH`.
+pub(crate) fn etcd(cx: &Context, all: bool) -> Result<String> {
+    let out = root().join("target/etcd");
+    let version = cmd!(cx.sh, "etcd --version").ignore_stderr().read().unwrap_or_default();
+    if !version.contains(" 3.5.") && !out.join("server/usr/bin/etcdctl").exists() {
+        once(out.join("server"), "etcd of Debian 13", |server| unpack_etcd(cx, server))?;
+    }
+    let mut servers = cx.sh.read_dir("/usr/lib/postgresql").unwrap_or_default();
+    servers.retain(|server| server.join("bin/postgres").exists());
+    let system = servers.pop();
+    if all {
+        let packages = "kubernetes-server=1.34.3 kubernetes-client=1.34.3 traefik=3.7.1";
+        conda(cx, out.join("conda"), packages)?;
+        conda(cx, out.join("protobuf"), "libprotobuf")?;
+        if system.is_none() {
+            conda(cx, out.join("postgres"), "postgresql=17")?;
+        }
+        // Patroni may run as `nobody`, who cannot read a Python in a home directory.
+        let python = if has("/usr/bin/python3") { "/usr/bin/python3" } else { "python3" };
+        // The etcd3 package does not work with later versions of protobuf or tenacity.
+        let packages =
+            "patroni[etcd3]==4.1.5 psycopg2-binary etcd3==0.12.0 protobuf<3.21 tenacity<7";
+        pip(cx, out.join("venv"), python, packages)?;
+        npm(cx, out.join("node"), "etcd3@1.1.2")?;
+    }
+    let postgres = system.unwrap_or_else(|| out.join("postgres"));
+    let path = cx.sh.var("PATH")?;
+    let out = out.display();
+    Ok(format!(
+        "{out}/venv/bin:{out}/server/usr/bin:{out}/conda/bin:{path}:{}/bin",
+        postgres.display()
+    ))
+}
+
+/// Uses package lists of its own, so that the system's apt is not changed.
+fn unpack_etcd(cx: &Context, server: &Path) -> Result {
+    const SOURCE: &str = "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] \
+                          http://deb.debian.org/debian trixie main\n";
+    require(has("apt-get"), "etcd 3.5 is missing: install it and etcdctl")?;
+    let sh = &cx.sh;
+    let apt = sh.create_dir(server.join("apt"))?;
+    let _inside = sh.push_dir(&apt);
+    sh.create_dir("lists/partial")?;
+    sh.create_dir("cache/archives/partial")?;
+    sh.write_file("sources.list", SOURCE)?;
+    let apt_get = || {
+        cmd!(
+            sh,
+            "apt-get -qq -o Dir::Etc::sourcelist={apt}/sources.list -o Dir::Etc::sourceparts=-
+                  -o Dir::State::lists={apt}/lists -o Dir::Cache={apt}/cache"
+        )
+    };
+    installer(apt_get().arg("update"))?;
+    installer(apt_get().args(["download", "etcd-server", "etcd-client"]))?;
+    for package in cx.files(".", "deb")? {
+        installer(cmd!(sh, "dpkg-deb -x {package} {server}"))?;
+    }
+    Ok(())
+}
