@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
 
+use quorate_units::parse_size;
 use serde::{Deserialize, Serialize};
 
 use crate::words::{Wrong, as_text};
@@ -62,8 +63,8 @@ impl FromStr for StopSignal {
     }
 }
 
-/// An amount of memory, written as `512M` or `2G`. The units are powers of 1,024, as in systemd and
-/// Docker.
+/// An amount of memory, such as `512M`, `512MB` or `1.5GiB`. It is rounded up to whole MiB and
+/// stored with `M`, `G` or `T`, because released versions read nothing else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Memory(u64);
@@ -88,18 +89,17 @@ impl FromStr for Memory {
     type Err = Wrong;
 
     fn from_str(text: &str) -> Result<Memory, Wrong> {
-        let in_unit = |(unit, bytes): &(&str, u64)| {
-            text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(*bytes)
-        };
-        let bytes = MEMORY_UNITS.iter().find_map(in_unit);
-        let bytes = bytes.filter(|bytes| (MIN_MEMORY_BYTES..=MAX_MEMORY_BYTES).contains(bytes));
-        bytes.map(Memory).ok_or_else(|| {
-            let (least, most) = (Memory(MIN_MEMORY_BYTES), Memory(MAX_MEMORY_BYTES));
-            Wrong(format!(
-                "`{}` is not a valid memory limit: it looks like `512M` or `2G`, from {least} to {most}",
-                text.escape_debug()
-            ))
-        })
+        let bytes = parse_size(text).map_err(|error| Wrong(error.to_string()))?;
+        let bytes = bytes.next_multiple_of(1 << 20);
+        if (MIN_MEMORY_BYTES..=MAX_MEMORY_BYTES).contains(&bytes) {
+            return Ok(Memory(bytes));
+        }
+        Err(Wrong(format!(
+            "`{}` is not a valid memory limit: it looks like `512M` or `1.5GiB`, from {} to {}",
+            text.escape_debug(),
+            Memory(MIN_MEMORY_BYTES),
+            Memory(MAX_MEMORY_BYTES)
+        )))
     }
 }
 
@@ -154,5 +154,25 @@ impl Limits {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Limits::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_is_stored_in_the_form_that_released_versions_read() {
+        for (text, stored) in [
+            ("512M", "512M"),
+            ("2048MiB", "2G"),
+            ("1.5GiB", "1536M"),
+            ("512MB", "489M"),
+            ("1024T", "1024T"),
+        ] {
+            let memory: Memory = text.parse().unwrap();
+            assert_eq!(memory.to_string(), stored);
+            assert_eq!(stored.parse(), Ok(memory));
+        }
     }
 }

@@ -30,7 +30,7 @@ macro_rules! strings {
 
 strings! {
     Name { "pattern": "^[a-z0-9]([a-z0-9-]*[a-z0-9])?$", "maxLength": 63 }
-    Span { "pattern": "^[0-9]+(ms|s|m|h|d)$" }
+    Span { "pattern": r"^([0-9]+(ms|(\.[0-9]{1,3})?[smhd]))+$", "examples": ["30s"] }
     Id { "pattern": "^[0-9a-f]{64}$" }
     Mode { "enum": ["singleton", "pool", "ring"] }
     Label {
@@ -61,6 +61,9 @@ strings! {
     StopSignal {
         "enum": ["SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP", "SIGUSR1", "SIGUSR2", "SIGWINCH"]
     }
-    Memory { "pattern": "^[0-9]{1,10}[MGT]$", "examples": ["512M"] }
+    Memory {
+        "pattern": r"^[0-9]+(\.[0-9]+)? ?([KMGTkmgt]([Ii]?[Bb])?|[Bb])?$",
+        "examples": ["512M", "1.5GiB"]
+    }
     Cpu { "pattern": "^[0-9]{1,6}%$", "examples": ["150%"] }
 }

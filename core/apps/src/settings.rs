@@ -201,7 +201,7 @@ mod tests {
             (PROCESS, r#""stop_signal":"SIGKILL""#, "one of SIGTERM"),
             (PROCESS, r#""limits":{"memory":"5M"}"#, "from 6M"),
             (PROCESS, r#""limits":{"memory":"512"}"#, "`512M`"),
-            (PROCESS, r#""limits":{"memory":"99999999999T"}"#, "memory limit"),
+            (PROCESS, r#""limits":{"memory":"1025T"}"#, "memory limit"),
             (PROCESS, r#""limits":{"cpu":"0%"}"#, "CPU limit"),
             (PROCESS, r#""network":"a""#, "only to containers"),
             (CONTAINER, r#""network":"container:a""#, "not a valid name"),

@@ -7,6 +7,7 @@ use core::fmt;
 use core::str::FromStr;
 
 use quorate_machine::NodeId;
+use quorate_units::{format_millis_exact, parse_millis};
 use serde::{Deserialize, Serialize};
 
 /// Maximum length of an application's name in bytes, so that it fits in a DNS label.
@@ -129,18 +130,15 @@ impl FromStr for Label {
     }
 }
 
-/// A duration in milliseconds, written as `500ms`, `3s`, `2m` or `1h`.
+/// A duration in milliseconds, such as `500ms`, `1.5s` or `1h30m`. It is stored as a whole
+/// number of one unit, which every released version reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Span(pub u64);
 
-const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
-
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let whole = |(_, ms): &&(&str, u64)| self.0.max(1).is_multiple_of(*ms);
-        let (unit, ms) = UNITS.iter().find(whole).unwrap_or(&UNITS[3]);
-        write!(f, "{}{unit}", self.0 / ms)
+        f.write_str(&format_millis_exact(self.0))
     }
 }
 
@@ -148,15 +146,7 @@ impl FromStr for Span {
     type Err = Wrong;
 
     fn from_str(text: &str) -> Result<Span, Wrong> {
-        let digits = text.find(|char: char| !char.is_ascii_digit()).unwrap_or(text.len());
-        let (number, unit) = text.split_at(digits);
-        // Days are written as hours, which earlier versions can read.
-        let unit = UNITS.iter().chain(&[("d", 86_400_000)]).find(|(name, _)| *name == unit);
-        let ms = unit.and_then(|(_, ms)| number.parse::<u64>().ok()?.checked_mul(*ms));
-        ms.map(Span).ok_or_else(|| {
-            let text = text.escape_debug();
-            Wrong(format!("`{text}` is not a valid duration: a duration looks like `500ms`, `3s`, `2m` or `1h`"))
-        })
+        parse_millis(text).map(Span).map_err(|error| Wrong(error.to_string()))
     }
 }
 
@@ -284,13 +274,13 @@ impl FromStr for Id {
     type Err = Wrong;
 
     fn from_str(text: &str) -> Result<Id, Wrong> {
-        let wrong = || Wrong(format!("`{}` is not a valid node ID", text.escape_debug()));
+        let invalid = || Wrong(format!("`{}` is not a valid node ID", text.escape_debug()));
         let mut id = [0; 32];
         if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(wrong());
+            return Err(invalid());
         }
         for (at, byte) in id.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| wrong())?;
+            *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| invalid())?;
         }
         Ok(Id(NodeId(id)))
     }
@@ -306,8 +296,9 @@ impl Span {
         if range.contains(&self.0) {
             return Ok(());
         }
-        let (least, most) = (Span(*range.start()), Span(*range.end()));
-        Err(Wrong(format!("`{key}` must be between {least} and {most}, not {self}")))
+        let min = Span(*range.start());
+        let max = Span(*range.end());
+        Err(Wrong(format!("`{key}` must be between {min} and {max}, not {self}")))
     }
 }
 
@@ -348,6 +339,9 @@ mod tests {
         for (text, ms) in [("500ms", 500), ("3s", 3_000), ("2m", 120_000), ("1h", 3_600_000)] {
             assert_eq!(text.parse::<Span>(), Ok(Span(ms)));
             assert_eq!(Span(ms).to_string(), text);
+        }
+        for (text, stored) in [("1.5s", "1500ms"), ("1h30m", "90m"), ("7d", "168h")] {
+            assert_eq!(text.parse::<Span>().unwrap().to_string(), stored);
         }
         let id = Id(NodeId([0xa7; 32]));
         assert_eq!(id.to_string().parse(), Ok(id));

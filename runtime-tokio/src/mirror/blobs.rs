@@ -99,7 +99,7 @@ pub(super) struct MirroredBlobs {
     store: Hash,
     dir: PathBuf,
     node: Node,
-    shelf: Arc<BlobStore>,
+    blob_store: Arc<BlobStore>,
     bucket: Option<Arc<Bucket>>,
     state: Mutex<State>,
     cache: tokio::sync::Mutex<BlockCache>,
@@ -123,7 +123,7 @@ impl MirroredBlobs {
     pub(super) async fn open(
         (store, dir): (Hash, PathBuf),
         node: Node,
-        shelf: Arc<BlobStore>,
+        blob_store: Arc<BlobStore>,
         bucket: Option<Arc<Bucket>>,
     ) -> Arc<MirroredBlobs> {
         let items: Option<Vec<Item>> = fs::read(dir.join(INVENTORY_FILE)).ok().and_then(decode);
@@ -131,11 +131,21 @@ impl MirroredBlobs {
         state.inventory.apply(&Update { add: items.unwrap_or_default(), remove: Vec::new() });
         // Offer the listed blobs before the bucket has been listed, since a reader may be waiting.
         state.remote = if bucket.is_some() { state.inventory.blobs() } else { BTreeMap::new() };
-        for content in shelf.kept().keys().chain(state.remote.keys()) {
+        for content in blob_store.kept().keys().chain(state.remote.keys()) {
             set_served(&node.handle, *content, true).await;
         }
         let (state, (cache, changed, reads)) = (Mutex::new(state), Default::default());
-        Arc::new(MirroredBlobs { store, dir, node, shelf, bucket, state, cache, changed, reads })
+        Arc::new(MirroredBlobs {
+            store,
+            dir,
+            node,
+            blob_store,
+            bucket,
+            state,
+            cache,
+            changed,
+            reads,
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -165,7 +175,7 @@ impl MirroredBlobs {
 
     /// Returns the length of each intact blob on this disk or in the bucket.
     fn stored(&self) -> BTreeMap<Hash, u64> {
-        let (state, mut all) = (self.state(), self.shelf.kept());
+        let (state, mut all) = (self.state(), self.blob_store.kept());
         all.extend(&state.remote);
         all.retain(|content, _| !state.damaged.contains(content));
         all
@@ -173,15 +183,15 @@ impl MirroredBlobs {
 
     pub(super) async fn read(&self, content: Hash, part: Part) -> ReadOutcome {
         let remote = self.state().remote.get(&content).map(|bytes| Shape::new(*bytes));
-        let is_local = self.shelf.has(&content);
+        let is_local = self.blob_store.has(&content);
         let bytes = self.inventory(|it| it.length(&content));
         if bytes.and_then(|bytes| Shape::new(bytes).length(part)).is_none() {
             return ReadOutcome::NotStored;
         }
         if is_local {
-            let shelf = Arc::clone(&self.shelf);
+            let blob_store = Arc::clone(&self.blob_store);
             if let Ok(Some(bytes)) =
-                spawn_blocking(move || read_for_peer(&shelf, &content, part)).await
+                spawn_blocking(move || read_for_peer(&blob_store, &content, part)).await
             {
                 return ReadOutcome::Part(bytes);
             }
@@ -208,7 +218,7 @@ impl MirroredBlobs {
 
     /// Answers the reads of peers until the future is dropped.
     pub(super) fn serve_reads(self: Arc<MirroredBlobs>) -> impl Future<Output = ()> {
-        let mut reads = self.shelf.take_over_reads();
+        let mut reads = self.blob_store.take_over_reads();
         async move {
             let mut next = reads.recv().await;
             while let Some((peer, content, part)) = next {
@@ -297,8 +307,13 @@ impl Reconciler {
         self.charge(self.charged_bytes(&listed), false).await?;
         in_bucket?;
         let is_done = listed.keys().all(|content| stored.contains_key(content));
-        let has_garbage =
-            self.blobs.shelf.kept().keys().chain(stored.keys()).any(|it| !listed.contains_key(it));
+        let has_garbage = self
+            .blobs
+            .blob_store
+            .kept()
+            .keys()
+            .chain(stored.keys())
+            .any(|it| !listed.contains_key(it));
         Ok(match (has_fetched, is_done && !has_garbage) {
             (true, _) => Duration::ZERO,
             (false, false) => RETRY,
@@ -341,18 +356,20 @@ impl Reconciler {
             let before = blobs.state().remote.clone();
             remote
                 .retain(|content, _| listed.contains_key(content) || before.contains_key(content));
-            for content in before.keys().chain(remote.keys()).filter(|it| !blobs.shelf.has(it)) {
+            for content in before.keys().chain(remote.keys()).filter(|it| !blobs.blob_store.has(it))
+            {
                 set_served(&blobs.node.handle, *content, remote.contains_key(content)).await;
             }
             (blobs.state().remote, self.listed_at) = (remote, Some(Instant::now()));
         }
         for (content, bytes) in
-            blobs.shelf.kept().into_iter().filter(|(it, _)| listed.contains_key(it))
+            blobs.blob_store.kept().into_iter().filter(|(it, _)| listed.contains_key(it))
         {
             self.behind.get_or_insert_with(|| bucket.fall_behind());
-            let shelf = Arc::clone(&blobs.shelf);
-            let blob =
-                spawn_blocking(move || shelf.find(&content)).await.map_err(io::Error::other)?;
+            let blob_store = Arc::clone(&blobs.blob_store);
+            let blob = spawn_blocking(move || blob_store.find(&content))
+                .await
+                .map_err(io::Error::other)?;
             let uploaded = match blob {
                 Ok(Some(blob)) => bucket.upload_blob(&blobs.store, &content, blob).await,
                 other => other.map(drop),
@@ -362,7 +379,7 @@ impl Reconciler {
                 Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
                 Err(error) => warn!(%content, %error, "a blob is corrupt: fetching it again"),
             }
-            blobs.shelf.remove(&content)?;
+            blobs.blob_store.remove(&content)?;
         }
         Ok(())
     }
@@ -373,7 +390,7 @@ impl Reconciler {
         if !blobs.state().is_complete {
             return Ok(());
         }
-        let mut all = blobs.shelf.kept();
+        let mut all = blobs.blob_store.kept();
         all.extend(&blobs.state().remote);
         let is_listed = |content: &Hash| listed.contains_key(content);
         let garbage =
@@ -388,12 +405,12 @@ impl Reconciler {
             if let Some((bucket, _)) = shared.as_ref().filter(|(_, it)| it.may_delete(&content)) {
                 bucket.delete_blob(&blobs.store, &content, all[&content]).await?;
             }
-            blobs.shelf.remove(&content)?;
+            blobs.blob_store.remove(&content)?;
             let mut state = blobs.state();
             state.remote.remove(&content);
             state.damaged.remove(&content);
         }
-        blobs.shelf.remove_parts(is_listed)
+        blobs.blob_store.remove_parts(is_listed)
     }
 
     /// Fetches some missing blobs that fit, the smallest first. Returns whether it got any.
@@ -421,9 +438,9 @@ impl Reconciler {
             if fetches.len() >= MAX_FETCHES {
                 has_fetched |= self.finish(fetches.join_next().await.and_then(Result::ok)).await;
             }
-            let (handle, shelf) = (blobs.node.handle.clone(), Arc::clone(&blobs.shelf));
+            let (handle, blob_store) = (blobs.node.handle.clone(), Arc::clone(&blobs.blob_store));
             fetches.spawn(async move {
-                (content, fetch(handle, shelf, (content, Shape::new(bytes)), false).await)
+                (content, fetch(handle, blob_store, (content, Shape::new(bytes)), false).await)
             });
         }
         if has_peers {
@@ -453,7 +470,7 @@ impl Reconciler {
 
     /// Returns the size of the blobs on this disk, and of the listed ones in the bucket.
     fn charged_bytes(&self, listed: &BTreeMap<Hash, u64>) -> u64 {
-        let mut all = self.blobs.shelf.kept();
+        let mut all = self.blobs.blob_store.kept();
         all.extend(self.blobs.state().remote.iter().filter(|(it, _)| listed.contains_key(it)));
         all.values().sum()
     }

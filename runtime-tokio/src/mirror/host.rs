@@ -57,7 +57,7 @@ pub(super) enum DesiredState {
     /// Change only its size limit.
     Limit(u64),
     /// Stop serving it, but retain its files for the grace period.
-    Shelve,
+    Retire,
     /// Delete it.
     Remove,
 }
@@ -83,7 +83,7 @@ impl DesiredStates {
         let mut open = self.open();
         let PendingChanges { staying, going } = &mut *open;
         match (desired, staying.get_mut(&store)) {
-            (desired @ (DesiredState::Shelve | DesiredState::Remove), _) => {
+            (desired @ (DesiredState::Retire | DesiredState::Remove), _) => {
                 staying.remove(&store);
                 going.insert(store, desired);
             }
@@ -185,7 +185,7 @@ impl Edge for MirrorEdge {
             Event::Limit { store, limit_bytes } => {
                 self.wishes.set(store, DesiredState::Limit(limit_bytes));
             }
-            Event::Shelve(store) => self.wishes.set(store, DesiredState::Shelve),
+            Event::Shelve(store) => self.wishes.set(store, DesiredState::Retire),
             Event::Remove(store) => self.wishes.set(store, DesiredState::Remove),
             Event::Release(mirror) => {
                 actions.undial(mirror);

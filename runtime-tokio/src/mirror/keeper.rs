@@ -244,7 +244,7 @@ impl MirrorReconciler {
                 }
                 return self.enforce_quota(&store).await;
             }
-            DesiredState::Shelve | DesiredState::Remove => {
+            DesiredState::Retire | DesiredState::Remove => {
                 let started_at = Instant::now();
                 self.stop(&store).await;
                 if desired == DesiredState::Remove {
@@ -252,8 +252,8 @@ impl MirrorReconciler {
                 }
                 let (store_dir, retired_dir) = (self.store_dir(&store), self.retired_dir(&store));
                 let done = in_thread(move || match desired {
-                    DesiredState::Shelve if store_dir.exists() => rename(&store_dir, &retired_dir),
-                    DesiredState::Shelve => Ok(()),
+                    DesiredState::Retire if store_dir.exists() => rename(&store_dir, &retired_dir),
+                    DesiredState::Retire => Ok(()),
                     _ => remove(&store_dir, &retired_dir),
                 });
                 let done = done.await;

@@ -2,15 +2,15 @@
 //!
 //! ```no_run
 //! # async fn run(node: quorate_runtime_tokio::Node) -> Result<(), Box<dyn std::error::Error>> {
-//! use quorate_runtime_tokio::node::cluster::{Given, Read};
+//! use quorate_runtime_tokio::node::cluster::{Read, WriteOptions};
 //!
 //! let cluster = node.cluster();
-//! let written = cluster.put("colour", "green", Given::default()).await?;
+//! let written = cluster.put("colour", "green", WriteOptions::default()).await?;
 //! let (_, item) = cluster.get("colour", Read::Linearizable).await?;
 //! assert_eq!(item.unwrap().value, "green");
 //! // Succeeds only if the key has not changed since that write.
-//! let given = Given { previous: Some(written.revision), ..Given::default() };
-//! cluster.put("colour", "blue", given).await?;
+//! let options = WriteOptions { previous: Some(written.revision), ..WriteOptions::default() };
+//! cluster.put("colour", "blue", options).await?;
 //! # Ok(()) }
 //! ```
 //!
@@ -460,7 +460,7 @@ impl Cluster {
         }
     }
 
-    /// Sets the value of `key` if the preconditions in `given` are met.
+    /// Sets the value of `key` if the preconditions in `options` are met.
     ///
     /// # Errors
     ///
@@ -470,9 +470,9 @@ impl Cluster {
         &self,
         key: impl Into<Bytes>,
         value: impl Into<Bytes>,
-        given: WriteOptions,
+        options: WriteOptions,
     ) -> Result<Written, ClusterError> {
-        let WriteOptions { lease, previous, fence } = given;
+        let WriteOptions { lease, previous, fence } = options;
         let (key, value) = (key.into(), value.into());
         match self.change(Change::Put { key, value, lease, previous, fence }).await? {
             Reply::Written { revision, version } => Ok(Written { revision, version }),
@@ -480,7 +480,7 @@ impl Cluster {
         }
     }
 
-    /// Deletes `key` if the preconditions in `given` are met.
+    /// Deletes `key` if the preconditions in `options` are met.
     ///
     /// # Errors
     ///
@@ -488,9 +488,9 @@ impl Cluster {
     pub async fn delete(
         &self,
         key: impl Into<Bytes>,
-        given: WriteOptions,
+        options: WriteOptions,
     ) -> Result<Deleted, ClusterError> {
-        let WriteOptions { lease: _, previous, fence } = given;
+        let WriteOptions { lease: _, previous, fence } = options;
         match self.change(Change::Delete { key: key.into(), previous, fence }).await? {
             Reply::Deleted { revision, existed } => Ok(Deleted { revision, existed }),
             _ => Err(ClusterError::BadReply),

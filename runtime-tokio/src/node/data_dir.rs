@@ -235,8 +235,9 @@ impl DataDir {
             Instance::Trusted => outdate_copies(path),
             Instance::Distrusted => {}
         }
-        let (suspect, shelf) = (instance != Instance::Trusted, Some(open_blob_store(path)?));
-        Ok(DataDir { seed, storage, journal, suspect, old_journal, shelf })
+        let suspect = instance != Instance::Trusted;
+        let blob_store = Some(open_blob_store(path)?);
+        Ok(DataDir { seed, storage, journal, suspect, old_journal, shelf: blob_store })
     }
 
     /// Creates a data directory at `path`. The key is written last, so a directory with a key is
@@ -256,8 +257,8 @@ impl DataDir {
         restrict(&path.join(FILE_NAME), 0o600)?;
         trust_log(path)?;
         key()?;
-        let shelf = Some(open_blob_store(path)?);
-        Ok(DataDir { seed, storage, journal, suspect: false, old_journal, shelf })
+        let blob_store = Some(open_blob_store(path)?);
+        Ok(DataDir { seed, storage, journal, suspect: false, old_journal, shelf: blob_store })
     }
 }
 

@@ -41,7 +41,7 @@ const WATCH_QUEUE: usize = 2 * WINDOW + 8;
 /// The local readers of remote blobs, and the blob store from which peers are served.
 #[derive(Debug, Default)]
 struct BlobReaders {
-    shelf: Option<Arc<BlobStore>>,
+    blob_store: Option<Arc<BlobStore>>,
     readers: BTreeMap<u64, mpsc::UnboundedSender<content::FetchResponse>>,
 }
 
@@ -49,12 +49,16 @@ impl BlobReaders {
     fn event(&mut self, event: machine::Event, actions: &mut Actions<'_, Node>) {
         match event {
             machine::Event::Read { peer, content, part } => {
-                let shelf = self.shelf.clone();
-                if shelf.as_ref().is_some_and(|shelf| shelf.delegate((peer, content, part))) {
+                let blob_store = self.blob_store.clone();
+                if blob_store
+                    .as_ref()
+                    .is_some_and(|blob_store| blob_store.delegate((peer, content, part)))
+                {
                     return;
                 }
                 actions.work(move || {
-                    let bytes = shelf.and_then(|shelf| read_for_peer(&shelf, &content, part));
+                    let bytes = blob_store
+                        .and_then(|blob_store| read_for_peer(&blob_store, &content, part));
                     Command::Content(machine::Command::Read { peer, content, part, bytes })
                 });
             }
@@ -128,13 +132,13 @@ pub struct NodeEdge {
 
 impl NodeEdge {
     /// Creates the edge. `old_journal` and `suspect` indicate whether the journal and the record
-    /// log may have been rolled back. Blobs in `shelf` are served to peers.
+    /// log may have been rolled back. Blobs in `blob_store` are served to peers.
     pub(super) fn new(
         old_journal: OldJournal,
         suspect: Arc<watch::Sender<bool>>,
-        shelf: Option<Arc<BlobStore>>,
+        blob_store: Option<Arc<BlobStore>>,
     ) -> NodeEdge {
-        let contents = BlobReaders { shelf, ..BlobReaders::default() };
+        let contents = BlobReaders { blob_store, ..BlobReaders::default() };
         let traces = trace::tracer().map(|tracer| Box::new(Traces::new(tracer)));
         let snapshot_files = SnapshotFiles::new(old_journal.journal_dir());
         NodeEdge { old_journal, snapshot_files, suspect, contents, traces, ..NodeEdge::default() }

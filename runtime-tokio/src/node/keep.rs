@@ -39,7 +39,7 @@ pub(crate) struct MirroredStoreSetup<N: Net> {
     pub(crate) net: N,
     pub(crate) rooms: Rooms<N::Stream>,
     pub(crate) keys: Arc<SharedKeys>,
-    pub(crate) shelf: Arc<BlobStore>,
+    pub(crate) blob_store: Arc<BlobStore>,
     pub(crate) storage: Storage,
     /// The advertised address of the process's listener, which may change.
     pub(crate) listener: Arc<Addresses>,
@@ -58,7 +58,7 @@ impl Node {
     pub(crate) async fn start_mirrored<N: Net>(
         store_setup: MirroredStoreSetup<N>,
     ) -> Result<(Node, RunningNode), NodeError> {
-        let MirroredStoreSetup { net, rooms, keys, shelf, storage, listener, founding } =
+        let MirroredStoreSetup { net, rooms, keys, blob_store, storage, listener, founding } =
             store_setup;
         let room = endpoint_of(&founding.store());
         let address = listener.now().map(|address| format!("{address}/{room}"));
@@ -68,8 +68,11 @@ impl Node {
         let mut machine = Machine::new(config);
         let suspect = Arc::default();
         machine.keep_only();
-        let edge =
-            NodeEdge::new(OldJournal::default(), Arc::clone(&suspect), Some(Arc::clone(&shelf)));
+        let edge = NodeEdge::new(
+            OldJournal::default(),
+            Arc::clone(&suspect),
+            Some(Arc::clone(&blob_store)),
+        );
         let (catching_up, moves) = (edge.catching_up(), edge.subscribe_changes());
         let setup = Setup {
             machine,
@@ -99,11 +102,11 @@ impl Node {
             moments,
             keep_history: None,
             recorder_limit: None,
-            shelf: Some(shelf),
+            blob_store: Some(blob_store),
             keys,
             provider_ttl: std::sync::OnceLock::new(),
             external: std::sync::OnceLock::new(),
-            keeping: crate::node::content::BlobRetention::default(),
+            blob_retention: crate::node::content::BlobRetention::default(),
             blob_cache: crate::node::content::Cache::default(),
             connections: WeakConnections::default(),
             capacity,

@@ -111,8 +111,8 @@ struct NodeShared {
     /// The memory limit for all stores of this process.
     capacity: Arc<capacity::Capacity>,
     /// The blob store.
-    shelf: Option<Arc<BlobStore>>,
-    keeping: BlobRetention,
+    blob_store: Option<Arc<BlobStore>>,
+    blob_retention: BlobRetention,
     /// Cache of recently read parts of blobs that are not stored locally.
     blob_cache: Cache,
     /// The process's peer connections.
@@ -260,12 +260,12 @@ impl Node {
     /// Returns the node's blob store, or `None` if it cannot store blobs.
     #[must_use]
     pub fn shelf(&self) -> Option<Arc<BlobStore>> {
-        self.about.shelf.clone()
+        self.about.blob_store.clone()
     }
 
     /// Returns the node's retention policy for blobs.
     pub(crate) fn blob_retention(&self) -> BlobRetention {
-        self.about.keeping
+        self.about.blob_retention
     }
 
     /// Returns the node's advertised address, in a form that can be watched for changes.

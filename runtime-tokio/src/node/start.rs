@@ -104,7 +104,7 @@ pub(crate) struct SharedListener {
     /// The history retention period of the node that owns the listener.
     pub(crate) keep_history: Option<Duration>,
     /// The blob retention policy of the node that owns the listener.
-    pub(crate) keeping: BlobRetention,
+    pub(crate) blob_retention: BlobRetention,
     /// The memory limit for all stores of the process.
     pub(crate) capacity: Arc<Capacity>,
     /// The keys of the node that owns the listener.
@@ -209,9 +209,12 @@ impl Node {
         room: SharedListener,
         data: DataDir,
     ) -> Result<(Node, RunningNode), NodeError> {
-        let (rooms, keep_history, retention) =
-            (room.rooms.clone(), room.keep_history, room.keeping);
-        let options = Options { rooms, keep_history, keeping: retention, ..Options::offline() };
+        let options = Options {
+            rooms: room.rooms.clone(),
+            keep_history: room.keep_history,
+            keeping: room.blob_retention,
+            ..Options::offline()
+        };
         // The future holds the whole machine, and every caller would keep copies of it on the stack.
         Box::pin(Node::begin(data, options, Progress::default(), Some(room), None)).await
     }
@@ -224,9 +227,9 @@ impl Node {
         room: Option<SharedListener>,
         recorder: Option<RecorderSettings>,
     ) -> Result<(Node, RunningNode), NodeError> {
-        let DataDir { seed, storage, journal, suspect, old_journal, shelf } = data;
+        let DataDir { seed, storage, journal, suspect, old_journal, shelf: blob_store } = data;
         let Options { net, rooms, listen, advertise, peers, .. } = options;
-        let Options { keep_history, keeping, mut settings, cluster, .. } = options;
+        let Options { keep_history, keeping: blob_retention, mut settings, cluster, .. } = options;
         let alone = listen.is_none() && peers.is_empty() && room.is_none();
         let outside = net.clone();
         let (net, listens) = PreboundNet::new(net, listen.as_deref(), !alone).await?;
@@ -246,13 +249,14 @@ impl Node {
         let (memory_bytes, identity, is_main) =
             (settings.memory_bytes, keys.identity(), room.is_none());
         let id = identity.id();
-        let (suspicion, shelf) = (Arc::new(watch::Sender::new(suspect)), shelf.map(Arc::new));
+        let (suspicion, blob_store) =
+            (Arc::new(watch::Sender::new(suspect)), blob_store.map(Arc::new));
         let config = Config { identity, verify, address: address.clone(), suspect };
         let machine = machine(config, cluster, room.is_some(), &old_journal);
         if room.is_some() {
             settings.keepalive = settings.keepalive.max(ROOM_KEEPALIVE);
         }
-        let edge = NodeEdge::new(old_journal, Arc::clone(&suspicion), shelf.clone());
+        let edge = NodeEdge::new(old_journal, Arc::clone(&suspicion), blob_store.clone());
         let edge = edge.with_progress(progress, storage.next_position());
         let (catching_up, moves) = (edge.catching_up(), edge.subscribe_changes());
         let identity = keys.tls.clone();
@@ -295,8 +299,8 @@ impl Node {
             keep_history,
             recorder_limit,
             capacity,
-            shelf,
-            keeping,
+            blob_store,
+            blob_retention,
             blob_cache: Cache::default(),
             connections,
         });
@@ -313,9 +317,10 @@ impl Node {
     /// Spawns the tasks that follow the store's changes to track its index size and its blobs.
     fn spawn_store_tasks(&self) {
         tokio::spawn(capacity::follow(Arc::clone(&self.about), self.handle.clone()));
-        if let Some(shelf) = self.shelf() {
-            let (retention, moves) = (self.about.keeping, self.about.moves.clone());
-            tokio::spawn(reconcile_blobs(self.clone(), shelf, retention, moves));
+        if let Some(blob_store) = self.shelf() {
+            let retention = self.blob_retention();
+            let moves = self.about.moves.clone();
+            tokio::spawn(reconcile_blobs(self.clone(), blob_store, retention, moves));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A minimal HTTP/1.1 client for fetching artifacts: a single streaming GET, with or without TLS.
+//! Downloads an artifact with hyper: a single streaming GET over HTTP/1.1, with or without TLS.
 //!
 //! A limited number of redirects are followed, but never from `https` to `http`. This module does
 //! not verify the body; the caller hashes it.
@@ -7,17 +7,17 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use hyper::body::Body;
 use hyper::client::conn::http1::handshake;
 use hyper::header::{ACCEPT_ENCODING, HOST, HeaderValue, LOCATION, USER_AGENT};
 use hyper::{Request, Response, StatusCode, Uri};
+use hyper_util::rt::TokioIo;
 use iri_string::types::{UriAbsoluteString, UriReferenceStr};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
@@ -28,9 +28,7 @@ use crate::net;
 /// Maximum number of consecutive redirects.
 const MAX_REDIRECTS: usize = 5;
 /// Time without data from the server after which a request fails.
-const SILENCE: Duration = Duration::from_secs(30);
-/// Size of the read buffer, in bytes.
-const READ_BYTES: usize = 16 << 10;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a download failed or was incomplete.
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +67,7 @@ pub enum HttpError {
         error: hyper::Error,
     },
     /// The server sent no data within the timeout, before or during its response.
-    #[error("{0} said nothing for {SILENCE:?}")]
+    #[error("{0} said nothing for {IDLE_TIMEOUT:?}")]
     Silent(String),
     /// The trusted root certificates cannot be read.
     #[error(transparent)]
@@ -84,8 +82,9 @@ pub(super) async fn get<E: From<HttpError>>(
 ) -> Result<(), E> {
     let mut uri = parse(url)?;
     for _ in 0..=MAX_REDIRECTS {
-        let silent = |_| HttpError::Silent(uri.to_string());
-        let (response, _connection) = timeout(SILENCE, send_get(&uri)).await.map_err(silent)??;
+        let timed_out = |_| HttpError::Silent(uri.to_string());
+        let (response, _connection) =
+            timeout(IDLE_TIMEOUT, send_get(&uri)).await.map_err(timed_out)??;
         if let Some(next) = redirect(&uri, &response)? {
             uri = next;
             continue;
@@ -97,11 +96,12 @@ pub(super) async fn get<E: From<HttpError>>(
         }
         let mut body = response.into_body();
         loop {
-            let frame = timeout(SILENCE, poll_fn(|cx| Pin::new(&mut body).poll_frame(cx))).await;
-            let Some(frame) = frame.map_err(silent)? else { return Ok(()) };
+            let frame =
+                timeout(IDLE_TIMEOUT, poll_fn(|cx| Pin::new(&mut body).poll_frame(cx))).await;
+            let Some(frame) = frame.map_err(timed_out)? else { return Ok(()) };
             let frame = frame.map_err(|error| broken(&uri, error))?;
-            if let Some(piece) = frame.data_ref() {
-                on_chunk(piece)?;
+            if let Some(chunk) = frame.data_ref() {
+                on_chunk(chunk)?;
             }
         }
     }
@@ -110,11 +110,11 @@ pub(super) async fn get<E: From<HttpError>>(
 
 /// Parses `url` and checks that it is supported.
 pub(super) fn parse(url: &str) -> Result<Uri, HttpError> {
-    let wrong = || HttpError::Url(url.to_owned());
-    let uri: Uri = url.parse().map_err(|_| wrong())?;
+    let invalid = || HttpError::Url(url.to_owned());
+    let uri: Uri = url.parse().map_err(|_| invalid())?;
     let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
     let plain = uri.authority().is_some_and(|authority| !authority.as_str().contains('@'));
-    if is_http && plain { Ok(uri) } else { Err(wrong()) }
+    if is_http && plain { Ok(uri) } else { Err(invalid()) }
 }
 
 /// Returns the redirect target of the response to a request for `from`, if it is a redirect.
@@ -123,7 +123,7 @@ fn redirect<B>(from: &Uri, response: &Response<B>) -> Result<Option<Uri>, HttpEr
         return Ok(None);
     }
     let to = response.headers().get(LOCATION).and_then(|to| to.to_str().ok()).unwrap_or_default();
-    let to = parse(&resolved(from, to).ok_or_else(|| HttpError::Url(to.to_owned()))?)?;
+    let to = parse(&resolve(from, to).ok_or_else(|| HttpError::Url(to.to_owned()))?)?;
     if from.scheme_str() == Some("https") && to.scheme_str() != Some("https") {
         return Err(HttpError::Downgrade(to.to_string()));
     }
@@ -131,7 +131,7 @@ fn redirect<B>(from: &Uri, response: &Response<B>) -> Result<Option<Uri>, HttpEr
 }
 
 /// Resolves the reference `to` against the URL `from` (RFC 9110, 10.2.2).
-fn resolved(from: &Uri, to: &str) -> Option<String> {
+fn resolve(from: &Uri, to: &str) -> Option<String> {
     let from = UriAbsoluteString::try_from(from.to_string()).ok()?;
     let to = UriReferenceStr::new(to).ok().filter(|to| !to.as_str().is_empty())?;
     Some(to.resolve_against(&from).to_string())
@@ -142,7 +142,7 @@ fn resolved(from: &Uri, to: &str) -> Option<String> {
 async fn send_get(
     uri: &Uri,
 ) -> Result<(Response<hyper::body::Incoming>, AbortOnDropHandle<()>), HttpError> {
-    let stream = Io(connect(uri).await?);
+    let stream = TokioIo::new(connect(uri).await?);
     let (mut sender, connection) =
         handshake::<_, String>(stream).await.map_err(|error| broken(uri, error))?;
     let connection = AbortOnDropHandle::new(tokio::spawn(async {
@@ -185,42 +185,6 @@ async fn connect(uri: &Uri) -> Result<Box<dyn HttpStream>, HttpError> {
 trait HttpStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> HttpStream for S {}
 
-/// Adapts a tokio stream to hyper's I/O traits.
-struct Io(Box<dyn HttpStream>);
-
-impl hyper::rt::Read for Io {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        mut into: hyper::rt::ReadBufCursor<'_>,
-    ) -> Poll<io::Result<()>> {
-        let mut bytes = [0; READ_BYTES];
-        let room = into.remaining().min(READ_BYTES);
-        let mut read = ReadBuf::new(&mut bytes[..room]);
-        ready!(Pin::new(&mut self.0).poll_read(cx, &mut read))?;
-        into.put_slice(read.filled());
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl hyper::rt::Write for Io {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -228,27 +192,27 @@ mod tests {
 
     use super::*;
 
-    /// Starts a server that sends the next of `answers` on each connection. Returns its address.
-    async fn server(answers: Vec<String>) -> String {
+    /// Starts a server that sends the next of `responses` on each connection. Returns its address.
+    async fn server(responses: Vec<String>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         tokio::spawn(async move {
-            for answer in answers {
+            for response in responses {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut request = Vec::new();
                 while !request.ends_with(b"\r\n\r\n") {
                     request.push(stream.read_u8().await.unwrap());
                 }
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                stream.write_all(response.as_bytes()).await.unwrap();
             }
         });
         addr
     }
 
-    async fn got(url: &str) -> Result<Vec<u8>, HttpError> {
+    async fn download(url: &str) -> Result<Vec<u8>, HttpError> {
         let mut all = Vec::new();
-        get(url, |piece| {
-            all.extend_from_slice(piece);
+        get(url, |chunk| {
+            all.extend_from_slice(chunk);
             Ok(())
         })
         .await
@@ -262,12 +226,12 @@ mod tests {
         let chunked = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n\
                        2\r\nhe\r\n3\r\nllo\r\n0\r\n\r\n";
         let closed = "HTTP/1.0 200 OK\r\n\r\nhello";
-        for answer in [HELLO, chunked, closed] {
-            let addr = server(vec![answer.to_owned()]).await;
-            assert_eq!(got(&format!("http://{addr}/app")).await.unwrap(), b"hello");
+        for response in [HELLO, chunked, closed] {
+            let addr = server(vec![response.to_owned()]).await;
+            assert_eq!(download(&format!("http://{addr}/app")).await.unwrap(), b"hello");
         }
         let addr = server(vec!["HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhello".into()]).await;
-        assert!(matches!(got(&format!("http://{addr}")).await, Err(HttpError::Broken { .. })));
+        assert!(matches!(download(&format!("http://{addr}")).await, Err(HttpError::Broken { .. })));
     }
 
     /// Time is paused, and advances only to the next timer.
@@ -276,14 +240,14 @@ mod tests {
         for half in ["", "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhel"] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("http://{}/", listener.local_addr().unwrap());
-            let mute = async {
+            let stall = async {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 stream.write_all(half.as_bytes()).await.unwrap();
                 std::future::pending::<()>().await;
             };
             tokio::select! {
-                result = got(&url) => assert!(matches!(result, Err(HttpError::Silent(_)))),
-                () = mute => {}
+                result = download(&url) => assert!(matches!(result, Err(HttpError::Silent(_)))),
+                () = stall => {}
             }
         }
     }
@@ -292,9 +256,9 @@ mod tests {
     async fn redirects_are_followed_a_few_times() {
         let to = |location: &str| format!("HTTP/1.1 302 Found\r\nLocation: {location}\r\n\r\n");
         let addr = server(vec![to("/b?c=d"), HELLO.to_owned()]).await;
-        assert_eq!(got(&format!("http://{addr}/a")).await.unwrap(), b"hello");
+        assert_eq!(download(&format!("http://{addr}/a")).await.unwrap(), b"hello");
         let addr = server(vec![to("/a"); MAX_REDIRECTS + 1]).await;
-        assert!(matches!(got(&format!("http://{addr}/a")).await, Err(HttpError::Redirects)));
+        assert!(matches!(download(&format!("http://{addr}/a")).await, Err(HttpError::Redirects)));
         let from: Uri = "https://a.example/v1/app/x?y".parse().unwrap();
         for (to, location) in [
             ("z", "https://a.example/v1/app/z"),
@@ -304,9 +268,9 @@ mod tests {
             ("//b.example/z", "https://b.example/z"),
             ("http://c.example", "http://c.example"),
         ] {
-            assert_eq!(resolved(&from, to).as_deref(), Some(location));
+            assert_eq!(resolve(&from, to).as_deref(), Some(location));
         }
-        assert_eq!(resolved(&from, ""), None);
+        assert_eq!(resolve(&from, ""), None);
         let secure: Uri = "https://a.example/x".parse().unwrap();
         let mut response = Response::new(());
         *response.status_mut() = StatusCode::FOUND;
@@ -317,15 +281,15 @@ mod tests {
     #[tokio::test]
     async fn other_responses_give_descriptive_errors() {
         let addr = server(vec!["HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n".into()]).await;
-        let missing = got(&format!("http://{addr}/app")).await.unwrap_err().to_string();
+        let missing = download(&format!("http://{addr}/app")).await.unwrap_err().to_string();
         assert_eq!(missing, format!("http://{addr}/app answered 404 Not Found"));
         let addr = server(vec!["what?\r\n\r\n".into()]).await;
-        assert!(matches!(got(&format!("http://{addr}")).await, Err(HttpError::Broken { .. })));
+        assert!(matches!(download(&format!("http://{addr}")).await, Err(HttpError::Broken { .. })));
         for url in ["ftp://a.example", "http://", "http://user:pass@a.example/", "app"] {
-            assert!(matches!(got(url).await, Err(HttpError::Url(_))), "{url}");
+            assert!(matches!(download(url).await, Err(HttpError::Url(_))), "{url}");
         }
         let dead_addr = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-        let unreachable = got(&format!("http://{dead_addr}/")).await;
+        let unreachable = download(&format!("http://{dead_addr}/")).await;
         assert!(matches!(unreachable, Err(HttpError::Unreachable { .. })));
     }
 }

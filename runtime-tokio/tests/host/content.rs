@@ -17,8 +17,10 @@ struct TestNode {
 
 async fn home(limit_bytes: u64) -> TestNode {
     let dir = tempfile::tempdir().unwrap();
-    let retention = BlobRetention { limit_bytes, linger: Duration::ZERO };
-    let options = Options { keeping: retention, ..Options::listening("127.0.0.1:0") };
+    let options = Options {
+        keeping: BlobRetention { limit_bytes, linger: Duration::ZERO },
+        ..Options::listening("127.0.0.1:0")
+    };
     let data = DataDir::open(dir.path(), true).unwrap();
     let (node, running) = Node::start(data, options).await.unwrap();
     TestNode { node, running, _dir: dir }
@@ -27,9 +29,9 @@ async fn home(limit_bytes: u64) -> TestNode {
 impl TestNode {
     /// Waits until the node's blobs total exactly `bytes` bytes.
     async fn wait_for_blob_bytes(&self, bytes: u64) {
-        let shelf = self.node.shelf().unwrap();
+        let blob_store = self.node.shelf().unwrap();
         let wait = async {
-            while shelf.total().1 != bytes {
+            while blob_store.total().1 != bytes {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };

@@ -45,21 +45,11 @@ pub struct RunArgs {
     jobs: u16,
 }
 
-/// Parses a duration such as `60s`, `5m` or `2h`.
+/// Parses a positive duration such as `60s`, `5m` or `2h`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let unit_s = match unit {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3_600,
-        _ => return Err("expected a number and a unit, such as 60s, 5m or 2h".to_owned()),
-    };
-    let number = number.parse::<u64>().ok();
-    match number.and_then(|number| number.checked_mul(unit_s)) {
-        Some(0) => Err("the duration must be greater than zero".to_owned()),
-        Some(seconds) => Ok(Duration::from_secs(seconds)),
-        None => Err("the number is missing or too large".to_owned()),
+    match quorate_units::parse_millis(text)? {
+        0 => Err("the duration must be greater than zero".to_owned()),
+        ms => Ok(Duration::from_millis(ms)),
     }
 }
 
@@ -288,7 +278,8 @@ mod tests {
     fn times_have_a_unit() {
         assert_eq!(duration("60s"), Ok(Duration::from_secs(60)));
         assert_eq!(duration("2h"), Ok(Duration::from_secs(7_200)));
-        for wrong in ["", "60", "s", "0s", "1.5m", "99999999999999999999s", "18446744073709551615h"]
+        for wrong in
+            ["", "60", "s", "0s", "0.5ms", "99999999999999999999s", "18446744073709551615h"]
         {
             assert!(duration(wrong).is_err(), "{wrong}");
         }

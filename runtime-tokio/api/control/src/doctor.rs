@@ -13,6 +13,7 @@ use quorate_core::node::PeerStatus;
 use quorate_runtime_tokio::node::content::shelf::MIN_FREE_BYTES;
 use quorate_runtime_tokio::node::data_dir::{DataDirError, IDENTITY_FILE, disk, node_id};
 use quorate_runtime_tokio::node::status::Status;
+use quorate_units::{format_millis, format_size};
 
 use super::date::utc;
 use super::failures::{lost_entries_message, node_failure};
@@ -122,8 +123,9 @@ async fn store_checks(
 /// Returns the finding about `count` blobs that no peer provides, with their keys.
 async fn missing_blobs(hosted: &Hosted, count: u64) -> Result<String, Failure> {
     let snapshot = hosted.node.snapshot().await.map_err(node_failure)?;
-    let is_missing =
-        |content: &_| hosted.node.shelf().is_some_and(|shelf| shelf.is_unavailable(content));
+    let is_missing = |content: &_| {
+        hosted.node.shelf().is_some_and(|blob_store| blob_store.is_unavailable(content))
+    };
     let keys = snapshot.keys_of_blobs(is_missing).await.map_err(node_failure)?;
     let keys = listed(keys.iter().map(|key| format!("`{}`", String::from_utf8_lossy(key))));
     Ok(format!(
@@ -140,7 +142,7 @@ async fn node_checks(
 ) -> Vec<CheckDoc> {
     let mut checks = Vec::new();
     if let Some(free) = disk(&hosted.data).ok().and_then(|disk| disk.free_bytes) {
-        let finding = format!("{} MB free", free / 1_000_000);
+        let finding = format!("{} free", format_size(free));
         checks.push(match free < MIN_FREE_BYTES {
             true => CheckDoc::warn(
                 "disk",
@@ -196,14 +198,14 @@ fn check(name: &str, ok: bool, finding: String) -> CheckDoc {
 
 /// Reports how much superseded history could be pruned. This check always passes.
 fn history(ReplacedDoc { entries, bytes, kept_ms }: &ReplacedDoc) -> CheckDoc {
-    let what = format!("{entries} entries ({:.1} MB) were superseded", *bytes as f64 / 1e6);
+    let what = format!("{entries} entries ({}) were superseded", format_size(*bytes));
     let finding = match (entries, kept_ms) {
         (0, _) => "nothing to prune: every entry still contains live data".to_owned(),
         (_, None) => format!("{what}: `quorate store prune` removes them"),
         (_, Some(ms)) => {
-            let days = *ms as f64 / 86_400_000.0;
+            let age = format_millis(*ms);
             format!(
-                "{what} more than {days:.1} days ago: they are pruned once every member has confirmed the checkpoint"
+                "{what} more than {age} ago: they are pruned once every member has confirmed the checkpoint"
             )
         }
     };

@@ -136,7 +136,7 @@ async fn missing_values(node: &Node, rows: &[Row]) -> Result<(BTreeSet<u64>, Vec
     for (number, (key, value)) in (0..).zip(rows) {
         let Value::Register(text) = value else { continue };
         let Some(reference) = Reference::read(text) else { continue };
-        pins.extend(node.shelf().map(|shelf| shelf.pin(reference.content)));
+        pins.extend(node.shelf().map(|blob_store| blob_store.pin(reference.content)));
         let item = Item { key: key.to_vec(), value: value.clone(), conflict: false };
         // Probe the last byte, which a partial download does not have.
         let mut download = node

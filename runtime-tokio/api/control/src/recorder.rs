@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use quorate_runtime_tokio::node::recorder::PANIC_FILE;
+use quorate_units::format_size;
 
 use super::failures::node_failure;
 use super::hosted::{Hosted, Replies, send};
@@ -34,8 +35,8 @@ pub fn panic_capsule(hosted: &Hosted) -> Option<PathBuf> {
 pub(super) fn examine(hosted: &Hosted) -> impl Iterator<Item = CheckDoc> {
     let recording = hosted.node.recorder_limit().map(|limit| {
         let finding = format!(
-            "recording up to {:.1} MB of recent inputs: `quorate debug capture` saves them",
-            limit as f64 / 1e6
+            "recording up to {} of recent inputs: `quorate debug capture` saves them",
+            format_size(limit)
         );
         CheckDoc::pass("recorder", finding)
     });

@@ -276,8 +276,8 @@ fn carried(connection: &ConnectionMetrics) -> CarriedDoc {
 
 /// Returns the node's blob statistics, or `None` if it has no blobs.
 pub(super) fn long_values(node: &Node) -> Option<LongValuesDoc> {
-    let shelf = node.shelf()?;
-    let ((here, bytes), elsewhere) = (shelf.total(), shelf.lacking());
-    let (here, nowhere) = (here as u64, shelf.in_vain());
+    let blob_store = node.shelf()?;
+    let ((here, bytes), elsewhere) = (blob_store.total(), blob_store.lacking());
+    let (here, nowhere) = (here as u64, blob_store.in_vain());
     (here + elsewhere > 0).then_some(LongValuesDoc { here, bytes, elsewhere, nowhere })
 }

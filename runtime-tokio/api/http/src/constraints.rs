@@ -19,6 +19,8 @@ const ID: &str = "^[0-9a-fA-F]{64}$";
 const SEMVER: &str = r"^[vV]?(0|[1-9][0-9]{0,18})\.(0|[1-9][0-9]{0,18})\.(0|[1-9][0-9]{0,18})(-(0|[1-9][0-9]*|[0-9]*[A-Za-z-][0-9A-Za-z-]*)(\.(0|[1-9][0-9]*|[0-9]*[A-Za-z-][0-9A-Za-z-]*))*)?(\+[0-9A-Za-z-]+(\.[0-9A-Za-z-]+)*)?$";
 const STORE_NAME: &str = "^[a-z0-9][a-z0-9_.-]*$";
 const HEX: &str = "^([0-9a-fA-F]{2})*$";
+const POSITIVE_DURATION: &str =
+    r"^(0*[1-9][0-9]*(ms|(\.[0-9]{1,3})?[smhd])|0\.[1-9][0-9]{0,2}[smhd])+$";
 
 fn matching(pattern: &str) -> Value {
     json!({ "type": "string", "pattern": pattern })
@@ -65,7 +67,7 @@ pub(super) fn query_parameter(id: &str, name: &str) -> Value {
         (_, "fence") => matching(r"^[\s\S]+:[0-9]{1,20}$"),
         (_, "meta") => json!({ "type": "array", "items": matching("=") }),
         (_, "version") => version(),
-        ("createJoinToken", "expires") => matching("^0*[1-9][0-9]*(ms|s|m|h|d)$"),
+        ("createJoinToken", "expires") => matching(POSITIVE_DURATION),
         ("moveApp", "node") => json!({ "type": "string", "minLength": 1 }),
         _ if name.ends_with("_hex") => matching(HEX),
         _ => json!({ "type": "string" }),

@@ -14,7 +14,6 @@ use serde::de::DeserializeOwned;
 use toml::Spanned;
 
 use super::discovery::DiscoveryConfig;
-use super::input::parse_size;
 use super::log;
 use super::output::Output;
 use quorate_control::backup_state::Schedule;
@@ -25,6 +24,7 @@ use quorate_core::mirror::books::Terms;
 use quorate_core::mux::upload::LEAST_BYTES_PER_S;
 use quorate_http::{Auth, Certificate, Origins};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
+use quorate_units::parse_size;
 
 use flags::{Up, age, host_and_optional_port, host_and_port, host_and_port_or_off};
 
@@ -153,7 +153,7 @@ const LONG_VALUES: Setting = Setting {
     variable: "QUORATE_LONG_VALUES",
     flag: "--long-values",
     default: Some("10GiB"),
-    check: |size| parse_size(size).map(|_| size.to_owned()),
+    check: |size| parse_size(size).map(|_| size.to_owned()).map_err(String::from),
 };
 const UPLOAD: Setting = Setting {
     name: "upload",
@@ -376,7 +376,7 @@ impl Settings {
         let peers = peers.map(|peers| (peers.span().start, peers.into_inner()));
         let peers = found.all(&PEERS, up.peers.clone(), peers)?;
         let http = found.one(&HTTP, up.http.clone(), one(http))?;
-        let http_asked_for = found.last_is_set();
+        let http_is_explicit = found.last_is_set();
         let certificate = certificate(&mut found, up, &whole)?;
         let http_auth = found.one(&HTTP_AUTH, up.http_auth.clone(), one(file.http_auth))?;
         let http_auth =
@@ -414,7 +414,7 @@ impl Settings {
             advertise,
             peers,
             http: http.expect("the setting has a default"),
-            http_is_explicit: http_asked_for,
+            http_is_explicit,
             http_auth,
             http_origins: Origins::parse(&origins).unwrap_or_default(),
             certificate,
@@ -488,16 +488,16 @@ pub(super) fn init(data: &Path, named: Option<&Path>, output: &mut Output) -> Re
 /// explicitly.
 fn read(data: &Path, named: Option<&Path>) -> Result<(PathBuf, String), Failure> {
     let path = named.map_or_else(|| data.join(FILE), Path::to_path_buf);
-    let wrong = |why: &dyn fmt::Display| {
+    let invalid = |why: &dyn fmt::Display| {
         Failure::new(Code::Usage, format!("the settings file {}: {why}", path.display()))
     };
     let text = match fs::metadata(&path) {
         Ok(file) if file.len() > MAX_FILE_BYTES => {
-            return Err(wrong(&format_args!("the file is larger than {MAX_FILE_BYTES} bytes")));
+            return Err(invalid(&format_args!("the file is larger than {MAX_FILE_BYTES} bytes")));
         }
-        Ok(_) => fs::read_to_string(&path).map_err(|error| wrong(&error))?,
+        Ok(_) => fs::read_to_string(&path).map_err(|error| invalid(&error))?,
         Err(error) if error.kind() == io::ErrorKind::NotFound && named.is_none() => String::new(),
-        Err(error) => return Err(wrong(&error)),
+        Err(error) => return Err(invalid(&error)),
     };
     let path = std::path::absolute(&path).unwrap_or(path);
     Ok((path, text))
@@ -553,8 +553,8 @@ fn recorder_limit(text: &str) -> Result<Option<u64>, String> {
 }
 
 fn yes_or_no(text: &str) -> Result<String, String> {
-    let wrong = |_| "expected `true` or `false`".to_owned();
-    text.parse::<bool>().map(|_| text.to_owned()).map_err(wrong)
+    let invalid = |_| "expected `true` or `false`".to_owned();
+    text.parse::<bool>().map(|_| text.to_owned()).map_err(invalid)
 }
 
 /// Returns the offset and the text of a value in the settings file, whatever its type.

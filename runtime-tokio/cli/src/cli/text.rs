@@ -91,18 +91,6 @@ pub(super) fn line(bytes: &Blob) -> String {
     lines::line(&bytes.0).into_owned()
 }
 
-/// Formats a duration in milliseconds using its two largest units.
-pub(super) fn span(ms: u64) -> String {
-    let seconds = ms / 1_000;
-    match (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60) {
-        (0, 0, 0, seconds) => format!("{seconds} s"),
-        (0, 0, minutes, seconds) => format!("{minutes} min {seconds} s"),
-        (0, hours, minutes, _) => format!("{hours} h {minutes} min"),
-        (1, hours, ..) => format!("{} h", 24 + hours),
-        (days, hours, ..) => format!("{days} days {hours} h"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

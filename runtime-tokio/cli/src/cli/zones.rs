@@ -10,12 +10,13 @@ use quorate_core::apps::zone::witness::Terms;
 
 use super::app::definition;
 use super::output::{Output, Show};
-use super::text::{column, line, span, utc};
+use super::text::{column, line, utc};
 use quorate_control::date::now_ms;
 use quorate_control::protocol::zone::{
     FollowedDoc, PromoteDoc, WitnessDoc, ZoneAnswer, ZoneAsk, ZoneDoc,
 };
 use quorate_control::protocol::{Blob, Failure, Request};
+use quorate_units::format_millis;
 
 /// Number of digits in an abbreviated zone id.
 const SHORT: usize = 10;
@@ -182,7 +183,7 @@ pub(super) fn describe_promotion(doc: &PromoteDoc) -> String {
 }
 
 fn moment(ms: u64) -> String {
-    format!("{}, {} ago", utc(ms), span(now_ms().saturating_sub(ms)))
+    format!("{}, {} ago", utc(ms), format_millis(now_ms().saturating_sub(ms)))
 }
 
 impl Show for ZoneDoc {
@@ -264,7 +265,7 @@ impl Show for FollowedDoc {
             Some(lag) if self.current => {
                 format!(
                     "has change {changes}, at most {} behind",
-                    span(lag.next_multiple_of(1_000))
+                    format_millis(lag.next_multiple_of(1_000))
                 )
             }
             _ if *at_ms == 0 => "has a replica of unknown age".to_owned(),

@@ -37,14 +37,14 @@ impl Engine {
         });
     }
 
-    fn shelf(&self) -> MutexGuard<'_, EngineState> {
+    fn state(&self) -> MutexGuard<'_, EngineState> {
         self.0.0.lock().unwrap()
     }
 
     /// Waits until the container has been removed.
     fn wait_for_end(&self, name: &str) {
-        let exists = |shelf: &mut EngineState| shelf.containers.contains_key(name);
-        drop(self.0.1.wait_while(self.shelf(), exists).unwrap());
+        let exists = |state: &mut EngineState| state.containers.contains_key(name);
+        drop(self.0.1.wait_while(self.state(), exists).unwrap());
     }
 
     fn serve(&self, stream: UnixStream) -> Option<()> {
@@ -81,27 +81,27 @@ impl Engine {
         let (route, query) = path.split_once('?').unwrap_or((path, ""));
         let parts: Vec<&str> = route.split('/').skip(2).collect();
         if method != "GET" && !path.ends_with("/wait") {
-            self.shelf().requests.push(format!("{method} {path}"));
+            self.state().requests.push(format!("{method} {path}"));
         }
         match (method, &parts[..]) {
             ("GET", ["json"]) => {
-                let shelf = self.shelf();
-                let all = shelf.containers.iter();
+                let state = self.state();
+                let all = state.containers.iter();
                 (200, all.map(|(name, of)| json!({ "Id": name, "Image": of["Image"] })).collect())
             }
             ("POST", ["create"]) => {
-                let (mut shelf, made) =
-                    (self.shelf(), serde_json::from_slice::<Json>(body).unwrap());
-                if !shelf.images.iter().any(|image| made["Image"] == json!(image)) {
+                let (mut state, made) =
+                    (self.state(), serde_json::from_slice::<Json>(body).unwrap());
+                if !state.images.iter().any(|image| made["Image"] == json!(image)) {
                     return (404, json!({ "message": "No such image" }));
                 }
                 let name = query.strip_prefix("name=").unwrap();
-                shelf.containers.insert(name.to_owned(), made);
+                state.containers.insert(name.to_owned(), made);
                 (201, json!({ "Id": name }))
             }
-            (_, [name, ..]) if !self.shelf().containers.contains_key(*name) => (404, json!({})),
+            (_, [name, ..]) if !self.state().containers.contains_key(*name) => (404, json!({})),
             ("GET", [name, "json"]) => {
-                let mut found = self.shelf().containers[*name].clone();
+                let mut found = self.state().containers[*name].clone();
                 found["Name"] = json!(format!("/{name}"));
                 (200, found)
             }
@@ -120,7 +120,7 @@ impl Engine {
             }
             ("POST", [_, "start" | "kill" | "stop"]) => (204, json!({})),
             ("DELETE", [name]) => {
-                self.shelf().containers.remove(*name);
+                self.state().containers.remove(*name);
                 self.0.1.notify_all();
                 (200, json!({}))
             }
@@ -177,20 +177,20 @@ async fn a_container_runs_and_ends_as_a_program_does() {
 
     // Another container of the same image has a restart policy.
     let other = json!({ "Image": "localhost/shop:7", "HostConfig": { "RestartPolicy": { "Name": "always" } } });
-    engine.shelf().containers.insert("old".to_owned(), other);
+    engine.state().containers.insert("old".to_owned(), other);
     engine.listen(&socket);
     node.run(&["app", "restart", "shop"]).ok();
     node.until_shop("another starts by itself", why("`docker rm -f old`")).await;
-    engine.shelf().containers.clear();
+    engine.state().containers.clear();
     node.run(&["app", "restart", "shop"]).ok();
     let status = node.until_shop("there is no image", why("no image `shop:7`")).await;
     assert!(status["why"].as_str().unwrap().contains(": there is no image"), "{status}");
 
-    engine.shelf().images.push("shop:7".to_owned());
+    engine.state().images.push("shop:7".to_owned());
     node.run(&["app", "restart", "shop"]).ok();
     let shop = node.until_shop("ready", |shop| shop["state"] == "ready").await;
     let name = format!("quorate-shop-{}", &node.id[..10]);
-    let made = engine.shelf().containers[&name].clone();
+    let made = engine.state().containers[&name].clone();
     assert_eq!(
         (&made["Cmd"], &made["HostConfig"]["Binds"]),
         (&json!(["--fast"]), &json!(["/srv:/data:ro"]))
@@ -208,7 +208,7 @@ async fn a_container_runs_and_ends_as_a_program_does() {
     let stand_ins = processes("shop", guarding.first().copied());
     assert!(guarding.len() == 1 && stand_ins.len() == 1, "{guarding:?} {stand_ins:?}");
     for killed in ["guard", "stand-in"] {
-        engine.shelf().requests.clear();
+        engine.state().requests.clear();
         let guarding = guards(&node);
         let victim =
             if killed == "guard" { guarding[0] } else { processes("shop", Some(guarding[0]))[0] };
@@ -216,19 +216,19 @@ async fn a_container_runs_and_ends_as_a_program_does() {
             Command::new("kill").args(["-KILL", &victim.to_string()]).status().unwrap().success()
         );
         let again = |shop: &Json| {
-            let requests = engine.shelf().requests.join("\n");
+            let requests = engine.state().requests.join("\n");
             let (kill, start) = (requests.find("/kill?signal=KILL"), requests.rfind("/start"));
             shop["state"] == "ready" && kill.is_some() && kill < start
         };
         node.until_shop(killed, again).await;
     }
-    engine.shelf().requests.clear();
+    engine.state().requests.clear();
     node.run(&["app", "stop", "shop"]).ok();
     node.until_shop("stopped", |shop| shop["state"] == "stopped").await;
-    let shelf = engine.shelf();
+    let state = engine.state();
     assert!(
-        shelf.requests[0].ends_with("/stop?t=7") && shelf.containers.is_empty(),
+        state.requests[0].ends_with("/stop?t=7") && state.containers.is_empty(),
         "{:?}",
-        shelf.requests
+        state.requests
     );
 }

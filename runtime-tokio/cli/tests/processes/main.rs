@@ -51,5 +51,6 @@ mod stores;
 mod subjects;
 mod terminal;
 mod tokens;
+mod units;
 mod upgrade;
 mod zones;

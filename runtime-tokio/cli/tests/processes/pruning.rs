@@ -12,7 +12,11 @@ async fn superseded_entries_are_pruned_automatically() {
     assert!(young.contains("old enough"), "{young}");
     let status = node.status();
     assert_eq!((&status["entries"], &status["replaced"]["entries"]), (&8.into(), &7.into()));
-    assert!(node.run(&["doctor"]).out.contains("7 entries (0.0 MB) were superseded"));
+    let findings = node.run(&["doctor"]).out;
+    assert!(
+        findings.contains("7 entries (") && findings.contains("B) were superseded"),
+        "{findings}"
+    );
     std::fs::write(node.data.join("quorate.toml"), "prune = \"1s\"\n").unwrap();
     node.start();
     let status = node.until("forgotten", |status| status["entries"] == 1).await;

@@ -24,7 +24,7 @@ const LOOPBACK: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6A
 /// The health check of one program.
 #[derive(Clone, Debug)]
 pub(crate) struct Probe {
-    how: Ready,
+    readiness: Ready,
     /// The hosts under which the program is published. Only those that belong to this machine are
     /// ever contacted.
     published: Vec<String>,
@@ -41,7 +41,7 @@ impl Probe {
     /// there.
     pub(crate) fn new(readiness: Ready, published: Vec<String>) -> Probe {
         Probe {
-            how: readiness,
+            readiness,
             published,
             needs_published: false,
             is_container_port: false,
@@ -68,7 +68,7 @@ impl Probe {
     /// always passes.
     pub(crate) async fn check(&mut self, within: Duration) -> Result<(), String> {
         let deadline = Instant::now() + within;
-        let result = match self.how.clone() {
+        let result = match self.readiness.clone() {
             Ready::Started | Ready::Notify => Ok(()),
             Ready::Tcp(port) => self.tcp(port, deadline, FORWARDING.min(within / 2)).await,
             Ready::Http { address, path } => {
@@ -167,7 +167,10 @@ impl Probe {
     }
 }
 
-/// Reads a response to its end, so that the server does not see a broken connection. Sets `status` as soon as it is known.
+/// Reads a response to its end, so that the server does not see a broken connection. Sets `status`
+/// as soon as it is known.
+///
+/// hyper would fail checks that are served by a script, which may print only a status line.
 async fn read_response(stream: TcpStream, status: &mut Option<u16>) -> io::Result<()> {
     let mut response = BufReader::new(stream.take(MAX_RESPONSE_BYTES));
     let (mut line, mut length) = (Vec::new(), MAX_RESPONSE_BYTES);

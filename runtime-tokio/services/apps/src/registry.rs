@@ -169,8 +169,8 @@ impl Registry {
     /// Fails if the application has changed since `previous`, or the cluster returns an error.
     pub async fn put_app(&self, app: &App, previous: u64) -> Result<(), ClusterError> {
         let key = Key::App(app.definition.name.clone()).text();
-        let given = WriteOptions { previous: Some(previous), ..WriteOptions::default() };
-        self.cluster.put(key, encode(app), given).await.map(drop)
+        let options = WriteOptions { previous: Some(previous), ..WriteOptions::default() };
+        self.cluster.put(key, encode(app), options).await.map(drop)
     }
 
     /// Removes an application. Returns whether it existed.
@@ -252,8 +252,8 @@ impl Registry {
         }
         let mut card = view.card(node).cloned().unwrap_or_default();
         change(&mut card);
-        let given = WriteOptions { previous: Some(previous), ..WriteOptions::default() };
-        self.cluster.put(key, encode(&card), given).await?;
+        let options = WriteOptions { previous: Some(previous), ..WriteOptions::default() };
+        self.cluster.put(key, encode(&card), options).await?;
         Ok(card)
     }
 }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use quorate_runtime_tokio::node::values::{Row, RowValue};
 use quorate_store::reference::Reference;
+pub use quorate_units::format_size as size;
 
 /// Minimum width of the key column in human-readable output.
 pub const KEY_COLUMN: usize = 24;
@@ -131,17 +132,6 @@ pub fn register(value: &[u8]) -> Cow<'_, str> {
             format!("({})", size(value.len() as u64)).into()
         }
         None => line(value),
-    }
-}
-
-/// Formats a number of bytes in human-readable units.
-#[must_use]
-pub fn size(bytes: u64) -> String {
-    match bytes {
-        0..10_000 => format!("{bytes} B"),
-        10_000..10_000_000 => format!("{:.1} kB", bytes as f64 / 1e3),
-        10_000_000..10_000_000_000 => format!("{:.1} MB", bytes as f64 / 1e6),
-        _ => format!("{:.1} GB", bytes as f64 / 1e9),
     }
 }
 

@@ -116,15 +116,15 @@ impl MirrorReconciler {
         self.restore(&store).await?;
         let (store_dir, quota) = (self.store_dir(&store), Arc::clone(&wall));
         let open = move || (quota.open(&store_dir), BlobStore::open(&store_dir));
-        let (storage, shelf) = spawn_blocking(open).await.map_err(io::Error::other)?;
-        let (storage, shelf) = (storage?, shelf?);
-        let (loose, shelf) = (storage.compactable_flag(), Arc::new(shelf));
+        let (storage, blob_store) = spawn_blocking(open).await.map_err(io::Error::other)?;
+        let (storage, blob_store) = (storage?, blob_store?);
+        let (loose, blob_store) = (storage.compactable_flag(), Arc::new(blob_store));
         let MirrorContext { rooms, keys, addresses: listener, bucket, .. } = self.context.clone();
         let setup = MirroredStoreSetup {
             net: TokioNet,
             rooms,
             keys,
-            shelf: Arc::clone(&shelf),
+            blob_store: Arc::clone(&blob_store),
             storage,
             listener,
             founding,
@@ -133,7 +133,7 @@ impl MirrorReconciler {
         let blobs = MirroredBlobs::open(
             (store, self.store_dir(&store)),
             node.clone(),
-            shelf,
+            blob_store,
             bucket.clone(),
         )
         .await;

@@ -87,7 +87,7 @@ impl BlobStore {
     /// Fails if the directory cannot be read.
     pub fn open(home: &Path) -> io::Result<BlobStore> {
         let dir = home.join(DIR);
-        let mut inside = BlobIndex::default();
+        let mut index = BlobIndex::default();
         let found = match fs::read_dir(&dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             found => Some(found?),
@@ -98,12 +98,12 @@ impl BlobStore {
             if name.starts_with(NEW) {
                 files::remove(&file.path())?;
             } else if let Some(content) = parse_hash(&name) {
-                inside.stored.insert(content, file.metadata()?.len());
+                index.stored.insert(content, file.metadata()?.len());
             }
         }
         Ok(BlobStore {
             dir,
-            index: Mutex::new(inside),
+            index: Mutex::new(index),
             next_new: AtomicU64::new(0),
             lacking: AtomicU64::new(0),
             unavailable: Mutex::default(),
@@ -141,8 +141,8 @@ impl BlobStore {
     /// Returns the number of complete blobs and their total size in bytes.
     #[must_use]
     pub fn total(&self) -> (usize, u64) {
-        let inside = self.index();
-        (inside.stored.len(), inside.stored.values().sum())
+        let index = self.index();
+        (index.stored.len(), index.stored.values().sum())
     }
 
     /// Returns the number of blobs that the store refers to but that are missing locally, as of the
@@ -176,8 +176,8 @@ impl BlobStore {
     /// Returns whether no blob is stored or being fetched.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        let inside = self.index();
-        inside.stored.is_empty() && inside.growing.is_empty()
+        let index = self.index();
+        index.stored.is_empty() && index.growing.is_empty()
     }
 
     /// Returns whether the complete blob is stored locally.
@@ -189,30 +189,30 @@ impl BlobStore {
     /// Prevents the blob from being deleted until the returned pin is dropped, even if nothing
     /// refers to it.
     pub fn pin(self: &Arc<BlobStore>, content: Hash) -> Pin {
-        let mut inside = self.index();
-        *inside.pinned.entry(content).or_default() += 1;
-        inside.collectable.remove(&content);
-        Pin { shelf: Arc::clone(self), content }
+        let mut index = self.index();
+        *index.pinned.entry(content).or_default() += 1;
+        index.collectable.remove(&content);
+        Pin { blob_store: Arc::clone(self), content }
     }
 
     /// Returns the blobs that are not pinned, and may therefore be deleted if nothing refers to
     /// them.
     #[must_use]
     pub fn unpinned(&self) -> Vec<Hash> {
-        let inside = &mut *self.index();
-        let unpinned = inside.stored.keys().filter(|content| !inside.pinned.contains_key(content));
-        inside.collectable = unpinned.copied().collect();
-        inside.collectable.iter().copied().collect()
+        let index = &mut *self.index();
+        let unpinned = index.stored.keys().filter(|content| !index.pinned.contains_key(content));
+        index.collectable = unpinned.copied().collect();
+        index.collectable.iter().copied().collect()
     }
 
     /// Deletes a blob unless it was pinned after the last call of [`unpinned`](Self::unpinned), in
     /// which case a new entry may refer to it. Returns whether it was deleted.
     pub(crate) fn collect(&self, content: &Hash) -> io::Result<bool> {
-        let mut inside = self.index();
-        if !inside.collectable.remove(content) {
+        let mut index = self.index();
+        if !index.collectable.remove(content) {
             return Ok(false);
         }
-        self.remove_from(&mut inside, content).map(|()| true)
+        self.remove_from(&mut index, content).map(|()| true)
     }
 
     /// Deletes a blob. Readers that have it open can continue reading.
@@ -224,9 +224,9 @@ impl BlobStore {
         self.remove_from(&mut self.index(), content)
     }
 
-    fn remove_from(&self, inside: &mut BlobIndex, content: &Hash) -> io::Result<()> {
-        inside.stored.remove(content);
-        inside.open.retain(|(open, _)| open != content);
+    fn remove_from(&self, index: &mut BlobIndex, content: &Hash) -> io::Result<()> {
+        index.stored.remove(content);
+        index.open.retain(|(open, _)| open != content);
         files::remove(&self.dir.join(content.to_string()))?;
         files::remove(&self.path(content, GROUPS))
     }
@@ -245,9 +245,9 @@ impl BlobStore {
             let path = file?.path();
             let name = path.file_stem().and_then(|name| name.to_str()).and_then(parse_hash);
             let Some(content) = name.filter(|_| path.extension().is_some()) else { continue };
-            let inside = self.index();
+            let index = self.index();
             let is_used =
-                inside.stored.contains_key(&content) || inside.growing.contains_key(&content);
+                index.stored.contains_key(&content) || index.growing.contains_key(&content);
             if !is_used && !wanted(&content) {
                 files::remove(&path)?;
             }
@@ -261,21 +261,21 @@ impl BlobStore {
     ///
     /// Fails on a disk error, or if the blob's stored hashes are corrupt.
     pub fn find(&self, content: &Hash) -> io::Result<Option<Arc<StoredBlob>>> {
-        let mut inside = self.index();
-        let Some(bytes) = inside.stored.get(content).copied() else { return Ok(None) };
-        let found = match inside.open.iter().position(|(open, _)| open == content) {
-            Some(at) => inside.open.remove(at).1,
+        let mut index = self.index();
+        let Some(bytes) = index.stored.get(content).copied() else { return Ok(None) };
+        let found = match index.open.iter().position(|(open, _)| open == content) {
+            Some(at) => index.open.remove(at).1,
             None => {
-                drop(inside);
+                drop(index);
                 let blob = Arc::new(StoredBlob::open(self, content, bytes)?);
-                inside = self.index();
+                index = self.index();
                 blob
             }
         };
-        if inside.open.len() >= MAX_OPEN {
-            inside.open.remove(0);
+        if index.open.len() >= MAX_OPEN {
+            index.open.remove(0);
         }
-        inside.open.push((*content, Arc::clone(&found)));
+        index.open.push((*content, Arc::clone(&found)));
         Ok(Some(found))
     }
 
@@ -304,14 +304,14 @@ impl BlobStore {
 
     /// Renames a blob's two durable files to their final names.
     fn install(&self, (file, groups): (&Path, &Path), content: Hash, bytes: u64) -> io::Result<()> {
-        let mut inside = self.index();
+        let mut index = self.index();
         fs::rename(groups, self.path(&content, GROUPS))?;
         fs::rename(file, self.dir.join(content.to_string()))?;
         files::sync_dir(&self.dir)?;
-        inside.stored.insert(content, bytes);
-        inside.growing.remove(&content);
+        index.stored.insert(content, bytes);
+        index.growing.remove(&content);
         // The files may have replaced a corrupt copy.
-        inside.open.retain(|(open, _)| *open != content);
+        index.open.retain(|(open, _)| *open != content);
         Ok(())
     }
 }
@@ -325,17 +325,17 @@ pub(crate) fn parse_hash(name: &str) -> Option<Hash> {
 /// A guard that prevents a blob from being deleted.
 #[derive(Debug)]
 pub struct Pin {
-    shelf: Arc<BlobStore>,
+    blob_store: Arc<BlobStore>,
     content: Hash,
 }
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let mut inside = self.shelf.index();
-        if let Some(pins) = inside.pinned.get_mut(&self.content) {
+        let mut index = self.blob_store.index();
+        if let Some(pins) = index.pinned.get_mut(&self.content) {
             *pins -= 1;
             if *pins == 0 {
-                inside.pinned.remove(&self.content);
+                index.pinned.remove(&self.content);
             }
         }
     }
@@ -351,13 +351,13 @@ pub struct StoredBlob {
 }
 
 impl StoredBlob {
-    fn open(shelf: &BlobStore, content: &Hash, bytes: u64) -> io::Result<StoredBlob> {
+    fn open(blob_store: &BlobStore, content: &Hash, bytes: u64) -> io::Result<StoredBlob> {
         if !(1..=MAX_CONTENT_BYTES).contains(&bytes) {
             return Err(damaged());
         }
         let shape = Shape::new(bytes);
-        let file = File::open(shelf.dir.join(content.to_string()))?;
-        let groups = File::open(shelf.path(content, GROUPS))?;
+        let file = File::open(blob_store.dir.join(content.to_string()))?;
+        let groups = File::open(blob_store.path(content, GROUPS))?;
         let mut blob = StoredBlob { shape, file, groups, blocks: Vec::new() };
         for block in 0..shape.blocks() {
             let groups = blob.hashes(shape.groups_of(block))?;
@@ -414,8 +414,8 @@ fn damaged() -> io::Error {
 
 /// Reads a part to send to a peer. A corrupt part is reported as missing, so that the peer can try
 /// another provider.
-pub(crate) fn read_for_peer(shelf: &BlobStore, content: &Hash, part: Part) -> Option<Bytes> {
-    match shelf.find(content).and_then(|blob| blob.map(|blob| blob.read(part)).transpose()) {
+pub(crate) fn read_for_peer(blob_store: &BlobStore, content: &Hash, part: Part) -> Option<Bytes> {
+    match blob_store.find(content).and_then(|blob| blob.map(|blob| blob.read(part)).transpose()) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => None,
         Err(error) => {
@@ -443,8 +443,8 @@ mod tests {
         (0..count as u64).map(|at| (at.wrapping_mul(0x9e37_79b9) >> 13) as u8).collect()
     }
 
-    fn put(shelf: &Arc<BlobStore>, bytes: &[u8], key: Option<[u8; 32]>) -> (Reference, Pin) {
-        let mut deposit = Deposit::begin(Arc::clone(shelf), key).unwrap();
+    fn put(blob_store: &Arc<BlobStore>, bytes: &[u8], key: Option<[u8; 32]>) -> (Reference, Pin) {
+        let mut deposit = Deposit::begin(Arc::clone(blob_store), key).unwrap();
         bytes.chunks(100_001).for_each(|some| deposit.write(some).unwrap());
         deposit.finish().unwrap()
     }
@@ -452,22 +452,22 @@ mod tests {
     #[test]
     fn only_finished_blobs_survive_a_restart() {
         let home = tempfile::tempdir().unwrap();
-        let shelf = Arc::new(BlobStore::open(home.path()).unwrap());
+        let blob_store = Arc::new(BlobStore::open(home.path()).unwrap());
         for length in [1, 16_384, 16_385, 16 << 20, (16 << 20) + 1, 20_000_000] {
             let bytes = some_bytes(length);
-            let (reference, _) = put(&shelf, &bytes, None);
+            let (reference, _) = put(&blob_store, &bytes, None);
             assert_eq!((reference.content, reference.bytes), (Hash::of(&bytes), length as u64));
-            let blob = shelf.find(&reference.content).unwrap().unwrap();
+            let blob = blob_store.find(&reference.content).unwrap().unwrap();
             let last = blob.shape().groups() - 1;
             let part = blob.read(Part::Bytes { first: last, count: 1 }).unwrap();
             assert_eq!(part, bytes[last as usize * 16_384..]);
             blob.read(Part::Blocks).unwrap();
         }
-        drop(Deposit::begin(Arc::clone(&shelf), None).unwrap());
+        drop(Deposit::begin(Arc::clone(&blob_store), None).unwrap());
         // Simulate a process that was killed while writing a blob.
         fs::write(home.path().join(DIR).join("new-7"), "half").unwrap();
         let reopened = BlobStore::open(home.path()).unwrap();
-        assert_eq!(reopened.kept(), shelf.kept());
+        assert_eq!(reopened.kept(), blob_store.kept());
         let files = fs::read_dir(home.path().join(DIR)).unwrap().count();
         assert_eq!(files, 2 * reopened.kept().len());
     }
@@ -475,11 +475,11 @@ mod tests {
     #[test]
     fn an_encrypted_blob_is_readable_only_with_its_reference() {
         let home = tempfile::tempdir().unwrap();
-        let shelf = Arc::new(BlobStore::open(home.path()).unwrap());
+        let blob_store = Arc::new(BlobStore::open(home.path()).unwrap());
         let bytes = some_bytes(300_000);
-        let (reference, _pin) = put(&shelf, &bytes, Some([7; 32]));
+        let (reference, _pin) = put(&blob_store, &bytes, Some([7; 32]));
         assert_ne!(reference.content, Hash::of(&bytes));
-        let blob = shelf.find(&reference.content).unwrap().unwrap();
+        let blob = blob_store.find(&reference.content).unwrap().unwrap();
         let mut part = blob.read(Part::Bytes { first: 3, count: 2 }).unwrap().to_vec();
         assert_ne!(part, bytes[3 * 16_384..5 * 16_384]);
         reference.cipher(3, &mut part);
@@ -489,13 +489,13 @@ mod tests {
     #[test]
     fn disk_corruption_is_detected() {
         let home = tempfile::tempdir().unwrap();
-        let shelf = Arc::new(BlobStore::open(home.path()).unwrap());
-        let (reference, _pin) = put(&shelf, &some_bytes(300_000), None);
+        let blob_store = Arc::new(BlobStore::open(home.path()).unwrap());
+        let (reference, _pin) = put(&blob_store, &some_bytes(300_000), None);
         let path = home.path().join(DIR).join(reference.content.to_string());
         let file = OpenOptions::new().write(true).open(path).unwrap();
         file.write_all_at(b"other", 100_000).unwrap();
         let read =
-            |first| read_for_peer(&shelf, &reference.content, Part::Bytes { first, count: 1 });
+            |first| read_for_peer(&blob_store, &reference.content, Part::Bytes { first, count: 1 });
         assert!(read(0).is_some());
         assert_eq!(read(6), None);
     }

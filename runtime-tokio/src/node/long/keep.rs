@@ -58,7 +58,7 @@ pub(crate) async fn set_served(handle: &Handle<NodeEdge>, content: Hash, keeps: 
 struct BlobReconciler {
     node: Node,
     handle: Handle<NodeEdge>,
-    shelf: Arc<BlobStore>,
+    blob_store: Arc<BlobStore>,
     retention: BlobRetention,
     fetches: JoinSet<(Hash, Result<(), ContentError>)>,
     under_way: BTreeMap<Hash, tokio::task::AbortHandle>,
@@ -72,7 +72,7 @@ struct BlobReconciler {
 /// Fetches and garbage-collects a store's blobs until its node stops.
 pub(crate) async fn reconcile_blobs(
     node: Node,
-    shelf: Arc<BlobStore>,
+    blob_store: Arc<BlobStore>,
     retention: BlobRetention,
     mut moves: watch::Receiver<u64>,
 ) {
@@ -81,7 +81,7 @@ pub(crate) async fn reconcile_blobs(
     let mut reconciler = BlobReconciler {
         node,
         handle,
-        shelf,
+        blob_store,
         retention,
         fetches: JoinSet::new(),
         under_way: BTreeMap::new(),
@@ -90,7 +90,7 @@ pub(crate) async fn reconcile_blobs(
         clock: Clock::start(),
         reported_full: false,
     };
-    for content in reconciler.shelf.kept().into_keys() {
+    for content in reconciler.blob_store.kept().into_keys() {
         set_served(&reconciler.handle, content, true).await;
     }
     loop {
@@ -123,15 +123,15 @@ impl BlobReconciler {
     async fn scan(&mut self) -> Result<bool, NodeError> {
         let refers =
             |machine: &Machine| machine.store().is_some_and(|store| store.dag().has_references());
-        if !self.handle.peek(refers).await? && self.shelf.is_empty() {
-            self.shelf.set_missing(0, BTreeSet::new());
+        if !self.handle.peek(refers).await? && self.blob_store.is_empty() {
+            self.blob_store.set_missing(0, BTreeSet::new());
             return Ok(false);
         }
         while let Some(ended) = self.fetches.try_join_next() {
             self.ended(ended.ok()).await;
         }
         // The order matters: a new blob is pinned until its entry is visible in a snapshot.
-        let unpinned = self.shelf.unpinned();
+        let unpinned = self.blob_store.unpinned();
         let whole = self.handle.query(|machine, _| sees_all_references(machine)).await?;
         let snapshot = self.node.snapshot().await?;
         let wanted = snapshot.references().await?;
@@ -158,16 +158,16 @@ impl BlobReconciler {
         let is_referenced = |content: &Hash| wanted.contains_key(content);
         for content in self.collector.collect(self.clock.now(), unpinned, is_referenced) {
             set_served(&self.handle, content, false).await;
-            let shelf = Arc::clone(&self.shelf);
-            match blocking(move || shelf.collect(&content)).await {
+            let blob_store = Arc::clone(&self.blob_store);
+            match blocking(move || blob_store.collect(&content)).await {
                 Ok(true) => info!(%content, "deleted an unreferenced blob"),
                 Ok(false) => set_served(&self.handle, content, true).await,
                 Err(error) => warn!(%content, %error, "cannot delete a blob"),
             }
         }
-        let (shelf, wanted) =
-            (Arc::clone(&self.shelf), wanted.keys().copied().collect::<BTreeSet<Hash>>());
-        let removed = blocking(move || shelf.remove_parts(|content| wanted.contains(content)));
+        let (blob_store, wanted) =
+            (Arc::clone(&self.blob_store), wanted.keys().copied().collect::<BTreeSet<Hash>>());
+        let removed = blocking(move || blob_store.remove_parts(|content| wanted.contains(content)));
         if let Err(error) = removed.await {
             warn!(%error, "cannot delete partial blob downloads");
         }
@@ -175,12 +175,12 @@ impl BlobReconciler {
 
     /// Starts fetching missing blobs, smallest first so that as many as possible fit.
     fn begin(&mut self, wanted: BTreeMap<Hash, Reference>, members: u64) {
-        let stored = self.shelf.kept();
+        let stored = self.blob_store.kept();
         // A blob that no peer has may have been written again on this node.
         self.retries
             .retain(|content, _| wanted.contains_key(content) && !stored.contains_key(content));
         let lacking = wanted.keys().filter(|content| !stored.contains_key(content)).count();
-        self.shelf.set_missing(lacking, self.retries.keys().copied().collect());
+        self.blob_store.set_missing(lacking, self.retries.keys().copied().collect());
         let fetched = self.under_way.keys().filter_map(|content| wanted.get(content));
         let mut taken = stored.values().sum::<u64>() + fetched.map(|one| one.bytes).sum::<u64>();
         let lacking = wanted.into_values().filter(|one| {
@@ -206,12 +206,12 @@ impl BlobReconciler {
             if is_full || self.under_way.len() >= MAX_FETCHES {
                 return;
             }
-            let (handle, shelf) = (self.handle.clone(), Arc::clone(&self.shelf));
+            let (handle, blob_store) = (self.handle.clone(), Arc::clone(&self.blob_store));
             let tries = self.retries.get(&content).map_or(0, |(_, tries)| *tries);
             let is_due = tries > 0 && (tries <= SCOUTING.0 || tries.is_multiple_of(SCOUTING.1));
             let afar = is_due && random_u64() % members.max(1) < SCOUTS;
             let fetch = async move {
-                (content, fetch(handle, shelf, (content, Shape::new(bytes)), afar).await)
+                (content, fetch(handle, blob_store, (content, Shape::new(bytes)), afar).await)
             };
             self.under_way.insert(content, self.fetches.spawn(fetch));
         }
@@ -251,11 +251,11 @@ impl Drop for PauseOnDrop {
 /// Fetches a whole blob into the blob store.
 pub(crate) async fn fetch(
     handle: Handle<NodeEdge>,
-    shelf: Arc<BlobStore>,
+    blob_store: Arc<BlobStore>,
     (content, shape): (Hash, Shape),
     afar: bool,
 ) -> Result<(), ContentError> {
-    let growing = PauseOnDrop(blocking(move || Growing::begin(shelf, content, shape)).await?);
+    let growing = PauseOnDrop(blocking(move || Growing::begin(blob_store, content, shape)).await?);
     let before = Some(Arc::clone(&growing.0));
     let mut fetching = BlobFetch::begin(handle, (content, shape), 0..shape.bytes(), before, None)
         .await?

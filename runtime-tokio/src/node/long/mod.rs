@@ -68,10 +68,10 @@ pub struct Upload {
 }
 
 impl Upload {
-    fn begin(node: Node, shelf: Arc<BlobStore>, key: Option<[u8; 32]>) -> Upload {
+    fn begin(node: Node, blob_store: Arc<BlobStore>, key: Option<[u8; 32]>) -> Upload {
         let (pieces, mut receiver) = mpsc::channel::<Bytes>(UPLOAD_QUEUE);
         let writes = spawn_blocking(move || {
-            let mut deposit = Deposit::begin(shelf, key)?;
+            let mut deposit = Deposit::begin(blob_store, key)?;
             while let Some(piece) = tokio::runtime::Handle::current().block_on(receiver.recv()) {
                 deposit.write(&piece)?;
             }
@@ -199,9 +199,9 @@ impl Download {
     }
 
     async fn find_source(&self) -> Result<Source, ContentError> {
-        let (content, shelf) = (self.reference.content, self.node.shelf());
-        if let Some(shelf) = shelf {
-            match blocking(move || shelf.find(&content)).await {
+        let (content, blob_store) = (self.reference.content, self.node.shelf());
+        if let Some(blob_store) = blob_store {
+            match blocking(move || blob_store.find(&content)).await {
                 Ok(Some(blob)) if blob.shape().bytes() == self.reference.bytes => {
                     return Ok(Source::Here(blob));
                 }
@@ -214,7 +214,7 @@ impl Download {
 
     async fn fetch(&self) -> Result<BlobFetch, ContentError> {
         let Reference { content, bytes, .. } = self.reference;
-        let before = self.node.shelf().and_then(|shelf| shelf.growing(&content));
+        let before = self.node.shelf().and_then(|blob_store| blob_store.growing(&content));
         let (shape, cache) = (Shape::new(bytes), Some(self.node.blob_cache()));
         let handle = self.node.handle.clone();
         Ok(BlobFetch::begin(handle, (content, shape), self.left.clone(), before, cache)
@@ -248,14 +248,14 @@ impl Node {
     ///
     /// Fails if the node has stopped or has no blob store.
     pub async fn upload(&self) -> Result<Upload, NodeError> {
-        let shelf = self.shelf().ok_or(ContentError::Nowhere)?;
+        let blob_store = self.shelf().ok_or(ContentError::Nowhere)?;
         let key = self.sealing().await?.map(|_| {
             let mut key = [0; 32];
             getrandom::fill(&mut key)
                 .expect("the operating system's random number generator failed");
             key
         });
-        Ok(Upload::begin(self.clone(), shelf, key))
+        Ok(Upload::begin(self.clone(), blob_store, key))
     }
 
     /// Sets the register at `key` to the entire contents of `source`, which may be of any length.

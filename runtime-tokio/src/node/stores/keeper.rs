@@ -379,7 +379,7 @@ impl StoreReconciler {
             name,
             listener,
             keep_history,
-            keeping: retention,
+            blob_retention: retention,
             capacity,
             keys: self.node.shared_keys(),
         };

@@ -8,6 +8,7 @@ use quorate_machine::NodeId;
 use quorate_quorum::nostr::PublicKey;
 use quorate_quorum::signal::{Artifact, Version};
 use quorate_quorum::waves::{MAX_WAVES, Policy};
+use quorate_units::{parse_millis, parse_size};
 use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 use toml::Spanned;
@@ -53,7 +54,7 @@ enum Carrier {
 struct ArtifactTable {
     source: Spanned<String>,
     place: Option<Spanned<String>>,
-    max_bytes: Option<Spanned<u64>>,
+    max_bytes: Option<Spanned<toml::Value>>,
     timeout: Option<Parsed<Duration>>,
 }
 
@@ -138,19 +139,27 @@ impl ArtifactTable {
     fn check(self, folder: &Path) -> Result<ArtifactSettings, ParseError> {
         let at = self.source.span().start;
         let source = Source::parse(self.source.get_ref(), folder);
-        let max_bytes = match self.max_bytes {
-            Some(most) if *most.get_ref() == 0 => {
-                return Err(ParseError::new(most.span().start, "`max_bytes` must be at least 1"));
-            }
-            Some(most) => most.into_inner(),
-            None => MAX_ARTIFACT_BYTES,
-        };
+        let max_bytes = self.max_bytes.as_ref().map_or(Ok(MAX_ARTIFACT_BYTES), size_limit)?;
         Ok(ArtifactSettings {
             source: source.map_err(|message| ParseError::new(at, message))?,
             place: self.place.map(|named| place(named, folder)).transpose()?,
             max_bytes,
             timeout: or_default(self.timeout, TIMEOUT),
         })
+    }
+}
+
+/// Parses `max_bytes`, which is an integer or a size with a unit.
+fn size_limit(value: &Spanned<toml::Value>) -> Result<u64, ParseError> {
+    let at = value.span().start;
+    let bytes = match value.get_ref() {
+        toml::Value::Integer(bytes) => Ok(u64::try_from(*bytes).unwrap_or(0)),
+        toml::Value::String(text) => parse_size(text),
+        other => parse_size(&other.to_string()),
+    };
+    match bytes.map_err(|error| ParseError::new(at, error.to_string()))? {
+        0 => Err(ParseError::new(at, "`max_bytes` must be at least 1")),
+        bytes => Ok(bytes),
     }
 }
 
@@ -304,8 +313,8 @@ trait FromSetting: Sized {
 
 impl<'de, T: FromSetting> Deserialize<'de> for Parsed<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Parsed<T>, D::Error> {
-        struct Words<T>(std::marker::PhantomData<T>);
-        impl<T: FromSetting> Visitor<'_> for Words<T> {
+        struct StringVisitor<T>(std::marker::PhantomData<T>);
+        impl<T: FromSetting> Visitor<'_> for StringVisitor<T> {
             type Value = Parsed<T>;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a string")
@@ -317,7 +326,7 @@ impl<'de, T: FromSetting> Deserialize<'de> for Parsed<T> {
                 Err(E::invalid_type(Unexpected::Signed(number), &self))
             }
         }
-        from.deserialize_str(Words(std::marker::PhantomData))
+        from.deserialize_str(StringVisitor(std::marker::PhantomData))
     }
 }
 
@@ -339,15 +348,15 @@ impl FromSetting for NodeId {
 
 impl FromSetting for Artifact {
     fn from_setting(text: &str) -> Result<Artifact, String> {
-        let wrong = || format!("`{text}` is not a SHA-256 hash: expected 64 hexadecimal digits");
-        Artifact::from_hex(text).ok_or_else(wrong)
+        let invalid = || format!("`{text}` is not a SHA-256 hash: expected 64 hexadecimal digits");
+        Artifact::from_hex(text).ok_or_else(invalid)
     }
 }
 
 impl FromSetting for Version {
     fn from_setting(text: &str) -> Result<Version, String> {
-        let wrong = |_| format!("`{text}` is not a semantic version such as 1.2.0");
-        Version::parse(text).map_err(wrong)
+        let invalid = |_| format!("`{text}` is not a semantic version such as 1.2.0");
+        Version::parse(text).map_err(invalid)
     }
 }
 
@@ -357,30 +366,17 @@ impl FromSetting for Duration {
     }
 }
 
-/// Parses a positive duration with a unit, such as `500ms`, `30s`, `10m`, `2h` or `14d`.
+/// Parses a positive duration with a unit, such as `500ms`, `1.5s`, `1h30m` or `14d`.
 ///
 /// # Errors
 ///
 /// Returns the reason why the text is not a valid duration.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(end);
-    let unit_ms: Option<u64> = match unit {
-        "ms" => Some(1),
-        "s" => Some(1_000),
-        "m" => Some(60_000),
-        "h" => Some(3_600_000),
-        "d" => Some(86_400_000),
-        _ => None,
-    };
-    if unit_ms.is_some() && number.bytes().all(|digit| digit == b'0') && !number.is_empty() {
-        return Err(format!("`{text}` is too short: the minimum duration is 1ms"));
-    }
-    let millis = number.parse::<u64>().ok().zip(unit_ms);
-    let millis = millis.and_then(|(number, unit)| number.checked_mul(unit));
     // A limit of a century is effectively infinite, and prevents overflow in later sums.
-    let fits = |millis: &u64| (1..=100 * 365 * 86_400_000).contains(millis);
-    millis.filter(fits).map(Duration::from_millis).ok_or_else(|| {
-        format!("`{text}` is not a duration: expected a number and a unit, as in 500ms, 30s, 10m, 2h or 14d")
-    })
+    const MAX_MS: u64 = 36_500 * 86_400_000;
+    match parse_millis(text)? {
+        0 => Err(format!("`{text}` is too short: the minimum duration is 1ms")),
+        ms @ 1..=MAX_MS => Ok(Duration::from_millis(ms)),
+        _ => Err(format!("`{text}` is too long: the maximum duration is 36500d")),
+    }
 }

@@ -66,6 +66,12 @@ fn parsed(text: &str) -> Result<Settings, (usize, String)> {
 }
 
 #[test]
+fn the_size_limit_may_have_a_unit() {
+    let text = full_settings().join("\n").replace("max_bytes = 1000", "max_bytes = '1.5GiB'");
+    assert_eq!(parsed(&text).unwrap().artifact.max_bytes, 3 << 29);
+}
+
+#[test]
 fn every_setting_is_parsed() {
     let settings = parsed(&full_settings().join("\n")).unwrap();
     assert_eq!(settings.network, "hqz");
@@ -139,14 +145,17 @@ fn each_invalid_setting_gives_one_error_with_its_line() {
         (7, "relays = [\"http://relay.example\"]", "invalid relay URL `http://relay.example`: "),
         (7, "relays = [\"ws://a.example\", \"ws://a.example\"]", "is listed twice"),
         (9, "check_interval = \"500ms\"", "must be at least 1s"),
-        (9, "check_interval = \"5\"", "`5` is not a duration"),
+        (9, "check_interval = \"5\"", "`5` is not a valid duration"),
         (9, "check_interval = 5", "invalid type: integer `5`, expected a string"),
         (10, "lifetime = \"0d\"", "`0d` is too short"),
-        (11, "frozen_after = \"99999999999999999999d\"", "is not a duration"),
+        (10, "lifetime = \"36501d\"", "`36501d` is too long"),
+        (11, "frozen_after = \"99999999999999999999d\"", "is not a valid duration"),
         (14, "source = \"ftp://a.example/app\"", "a path, or an http"),
         (14, "source = \"app-{arch}\"", "`{arch}` is not a known placeholder"),
         (14, "source = \"app-{version\"", "a `{` without its `}`"),
         (16, "max_bytes = 0", "must be at least 1"),
+        (16, "max_bytes = -1", "must be at least 1"),
+        (16, "max_bytes = \"lots\"", "`lots` is not a valid size"),
         (20, "run = []", "the program first"),
         (20, "run = \"restart\"", "expected a sequence"),
         (25, "colour = 1", "unknown field `colour`"),
@@ -158,7 +167,7 @@ fn each_invalid_setting_gives_one_error_with_its_line() {
         (30, "until_percent = [50, 40, 100]", "must be increasing"),
         (31, "enough_percent = 101", "at most 100"),
         (33, "at_a_time = 0", "`at_a_time` must be at least 1"),
-        (34, "soak = \"10 minutes\"", "`10 minutes` is not a duration"),
+        (34, "soak = \"10 minutes\"", "`10 minutes` is not a valid duration"),
     ] {
         let mut lines = full_settings();
         lines[line - 1] = instead.to_owned();

@@ -145,7 +145,8 @@ async fn capture(store: Store) -> Result<Capture, Failure> {
         true => BTreeMap::new(),
         false => blobs,
     });
-    let pins = node.shelf().map(|shelf| blobs.keys().map(|hash| shelf.pin(*hash)).collect());
+    let pins =
+        node.shelf().map(|blob_store| blobs.keys().map(|hash| blob_store.pin(*hash)).collect());
     let sealing = status.node.sealing;
     let unreadable = sealing.map_or(0, |sealing| sealing.sealed + sealing.opening);
     let is_member = status.members.iter().any(|member| member.node == node.id());

@@ -32,6 +32,7 @@ use quorate_control::cluster::page;
 use quorate_control::protocol::cluster::ReadDoc;
 use quorate_control::protocol::{Code, Failure};
 use quorate_control::service::known;
+use quorate_units::parse_go_duration;
 
 /// The name of the only datacenter.
 pub(super) const DATACENTER: &str = "quorate";
@@ -97,13 +98,13 @@ impl Parameters {
                 "consistent" => read.consistent = true,
                 _ if value.is_empty() => {}
                 "index" => {
-                    let wrong =
+                    let invalid =
                         |_| Problem::usage("`index` must be a number from `X-Consul-Index`");
-                    read.index = value.parse().map_err(wrong)?;
+                    read.index = value.parse().map_err(invalid)?;
                 }
                 "wait" => {
-                    let wrong = || Problem::usage("`wait` must be a duration such as 30s or 1m30s");
-                    let wait = go_duration(&value).ok_or_else(wrong)?;
+                    let invalid = |error| Problem::usage(format!("`wait`: {error}"));
+                    let wait = parse_go_duration(&value).map_err(invalid)?;
                     read.wait = if wait.is_zero() { DEFAULT_WAIT } else { wait.min(MAX_WAIT) };
                 }
                 "tag" => read.tags.push(value),
@@ -139,31 +140,6 @@ impl Parameters {
             && self.tags.iter().all(has)
             && (!self.passing || found.instance.state == Health::Passing)
     }
-}
-
-/// Parses a duration in Go's syntax, such as `1m30s` or `1.5h`.
-fn go_duration(mut text: &str) -> Option<Duration> {
-    let is_number = |char: char| char.is_ascii_digit() || char == '.';
-    let mut seconds = 0.0;
-    if text == "0" {
-        return Some(Duration::ZERO);
-    }
-    while !text.is_empty() {
-        let (number, rest) = text.split_at(text.find(|char| !is_number(char))?);
-        let (unit, rest) = rest.split_at(rest.find(is_number).unwrap_or(rest.len()));
-        let unit = match unit {
-            "h" => 3_600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 1e-3,
-            "us" | "\u{b5}s" | "\u{3bc}s" => 1e-6,
-            "ns" => 1e-9,
-            _ => return None,
-        };
-        seconds += number.parse::<f64>().ok()? * unit;
-        text = rest;
-    }
-    Duration::try_from_secs_f64(seconds).ok()
 }
 
 /// A request for a part of the catalog.

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use quorate_core::apps::record::State;
 use quorate_core::apps::timeline::{Move, MoveKind, Totals};
+use quorate_units::format_millis;
 
 use super::html::{Html, grouped};
 use super::view::View;
@@ -200,7 +201,9 @@ fn zone_summary(zone: &ZoneDoc) -> String {
         _ => "is taking over from",
     };
     let lag = match zone.copies.iter().filter_map(|copy| copy.lag_ms).min() {
-        Some(lag_ms) => format!(", at most {} behind", duration(lag_ms.next_multiple_of(1_000))),
+        Some(lag_ms) => {
+            format!(", at most {} behind", format_millis(lag_ms.next_multiple_of(1_000)))
+        }
         None => String::new(),
     };
     format!("This zone {role} zone {primary}{lag}")
@@ -242,17 +245,7 @@ fn timeline_entry(html: &mut Html, view: &View, app: &AppDoc, it: &Move) {
             html.text(format_args!("{verb} from {from} to {to}"))
         }
     };
-    html.raw(" <small>in ").text(duration(it.duration_ms)).raw("</small></span></li>");
-}
-
-fn duration(ms: u64) -> String {
-    match ms / 1_000 {
-        _ if ms < 1_000 => format!("{ms} ms"),
-        ..60 if !ms.is_multiple_of(1_000) => format!("{:.1} s", ms as f64 / 1e3),
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ ..7_200 => format!("{} min", seconds / 60),
-        seconds => format!("{} h", seconds / 3_600),
-    }
+    html.raw(" <small>in ").text(format_millis(it.duration_ms)).raw("</small></span></li>");
 }
 
 fn capitalized(text: &str) -> String {

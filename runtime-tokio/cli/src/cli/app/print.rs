@@ -12,6 +12,7 @@ use quorate_control::protocol::app::{
     AppAnswer, AppDoc, CopyDoc, DatabaseDoc, InstanceDoc, NodeDoc, OwnerDoc, RestoreDoc, RingDoc,
     TransferDoc,
 };
+use quorate_units::format_millis;
 
 /// Number of moves in the status of an application. `--json` has all that are kept.
 const SHOWN_MOVES: usize = 5;
@@ -99,7 +100,7 @@ pub(in crate::cli) fn describe_restore(doc: &RestoreDoc) -> String {
             (format!("the contents of {}", plain(from)), "Its current data".to_owned())
         }
         (None, at_ms) => {
-            let (at, ago) = (utc(at_ms.unwrap_or(0)), text::span(ago_ms.unwrap_or(0)));
+            let (at, ago) = (utc(at_ms.unwrap_or(0)), format_millis(ago_ms.unwrap_or(0)));
             (format!("its state {ago} ago, at {at}"), "Everything committed since then".to_owned())
         }
     };
@@ -210,10 +211,7 @@ fn print_moves(moves: &[Move], out: &mut Output) -> io::Result<()> {
             Some(from) => format!("from {} to {}", short(&from), short(&to)),
             None => format!("on {}", short(&to)),
         };
-        let took = match duration_ms {
-            ..60_000 => format!("{:.1} s", *duration_ms as f64 / 1e3),
-            _ => text::span(*duration_ms),
-        };
+        let took = format_millis(*duration_ms);
         writeln!(out, "    {}  {} {nodes}, took {took}", utc(*at_ms), kind.as_str())?;
     }
     Ok(())

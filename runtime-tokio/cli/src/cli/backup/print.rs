@@ -7,10 +7,11 @@ use quorate_control::protocol::Failure;
 use quorate_control::protocol::backup::{
     BackupAnswer, BackupDoc, BackupStatusDoc, CreatedDoc, RestoreScope,
 };
+use quorate_units::format_millis;
 use serde_json::{Value, json};
 
 use crate::cli::output::{Output, Show};
-use crate::cli::text::{size, span, utc};
+use crate::cli::text::{size, utc};
 
 impl Show for BackupAnswer {
     fn show(&self, output: &mut Output) -> io::Result<()> {
@@ -174,7 +175,7 @@ pub(in crate::cli) fn status_line(status: &BackupStatusDoc) -> String {
         None => "none yet".to_owned(),
     }];
     if let (Some(location), Some(every_ms)) = (&status.location, status.every_ms) {
-        parts.push(format!("scheduled every {} to {location}", span(every_ms)));
+        parts.push(format!("scheduled every {} to {location}", format_millis(every_ms)));
     }
     parts.extend(status.error.clone());
     parts.join("; ")

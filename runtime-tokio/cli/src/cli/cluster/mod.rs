@@ -36,6 +36,7 @@ use quorate_control::protocol::cluster::{
     Ask, GivenDoc, HolderDoc, ReadDoc, SeatDoc, TargetDoc, TxnDoc,
 };
 use quorate_control::protocol::{Blob, Code, Failure, Request};
+use quorate_units::format_millis;
 use signals::Signals;
 
 /// Timeout, in milliseconds, for requests that the node can answer without contacting others.
@@ -357,19 +358,20 @@ async fn sleep_until_deadline(deadline: Option<Instant>) {
 /// unknown.
 async fn wait_timed_out(candidacy: &Candidacy, name: &Blob, wait: Option<Duration>) -> Failure {
     let holder = candidacy.holder().await;
-    let (name, waited) = (print::line(name), print::time(wait.unwrap_or_default()));
-    let in_vain = |who: &str| format!("timed out after {waited} waiting for `{name}`: {who}");
+    let name = print::line(name);
+    let waited = format_millis(millis(wait.unwrap_or_default()));
+    let timed_out = |who: &str| format!("timed out after {waited} waiting for `{name}`: {who}");
     let who = match holder {
         Ok(Some(holder)) => {
             let HolderDoc { node, token, .. } = holder;
             format!("{} holds it, token {token}", print::short_id(&node))
         }
         Err(failure) if failure.code == Code::Unreachable => {
-            return Failure { message: in_vain(&failure.message), ..failure };
+            return Failure { message: timed_out(&failure.message), ..failure };
         }
         _ => "the holder is unknown".to_owned(),
     };
-    Failure::new(Code::TimedOut, in_vain(&who))
+    Failure::new(Code::TimedOut, timed_out(&who))
 }
 
 /// Holds the lock, without a command, until a signal arrives or the lock is lost.

@@ -1,7 +1,6 @@
 //! Human-readable output for cluster, registry and lock commands.
 
 use std::io::{self, Write};
-use std::time::Duration;
 
 use crate::cli::output::{Output, OutputKind, Show};
 use crate::cli::text::{KEY_COLUMN, size};
@@ -11,6 +10,7 @@ use quorate_control::protocol::cluster::{
 };
 
 use quorate_control::protocol::ranges::{EtcdDoc, ExternalDoc, UsageDoc};
+use quorate_units::{format_millis, format_millis_exact};
 
 pub(super) use crate::cli::text::{line, short as short_id};
 
@@ -82,10 +82,10 @@ impl Show for Answer {
             Answer::Change(change) => changed(out, change),
             Answer::Granted { lease, .. } if !out.is_terminal() => writeln!(out, "{lease}"),
             Answer::Granted { lease, ttl_ms } => {
-                writeln!(out, "lease {lease}, TTL {}", time(Duration::from_millis(*ttl_ms)))
+                writeln!(out, "lease {lease}, TTL {}", format_millis_exact(*ttl_ms))
             }
             Answer::Renewed { ttl_ms, .. } => {
-                writeln!(out, "renewed for {}", time(Duration::from_millis(*ttl_ms)))
+                writeln!(out, "renewed for {}", format_millis_exact(*ttl_ms))
             }
             Answer::Held { token } => writeln!(out, "acquired, token {token}"),
             Answer::Queued { before, token, .. } => {
@@ -147,7 +147,7 @@ fn describe_listener(EtcdDoc { url, connections, watches, .. }: &EtcdDoc) -> Str
 
 fn usage_rows(usage: &UsageDoc) -> [(&'static str, String); 3] {
     let (used, limit) = (size(usage.history_bytes), size(usage.history_limit_bytes));
-    let age = time(Duration::from_millis(usage.history_limit_ms));
+    let age = format_millis(usage.history_limit_ms);
     let files = match usage.snapshot_files {
         0 => "in the journal".to_owned(),
         1 => format!("{} in 1 file", size(usage.snapshot_bytes)),
@@ -378,12 +378,4 @@ fn member_row(status: &ClusterDoc, member: &SeatedDoc) -> String {
 
 fn table(out: &mut impl Write, rows: &[(&str, String)]) -> io::Result<()> {
     rows.iter().try_for_each(|(name, text)| writeln!(out, "{name:<13}{text}"))
-}
-
-/// Formats a duration as it is written on the command line.
-pub(super) fn time(time: Duration) -> String {
-    match time.as_millis() {
-        ms if ms % 1_000 != 0 => format!("{ms}ms"),
-        ms => format!("{}s", ms / 1_000),
-    }
 }

@@ -8,6 +8,7 @@ use quorate_control::protocol::cluster::{
     CompareDoc, FenceDoc, OpDoc, RelationDoc, SubjectDoc, TxnDoc,
 };
 use quorate_control::protocol::{Blob, Code, Failure};
+use quorate_units::{ParseError, parse_millis_or_seconds};
 
 pub(super) const TXN_HELP: &str = "\
 Conditions, where OP is =, !=, < or >:
@@ -28,21 +29,9 @@ Steps:
 Conditions and steps are split into words as in a shell, so `put 'my key' ''` is a valid step. \
 The exit code is 8 if a condition fails.";
 
-/// Parses a duration such as `500ms`, `10s`, `2m` or `1h`. A bare number means seconds.
-pub(in crate::cli) fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let unit_ms = match unit {
-        "ms" => 1,
-        "" | "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => 0,
-    };
-    match number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit_ms)) {
-        Some(ms) if unit_ms > 0 => Ok(Duration::from_millis(ms)),
-        _ => Err("expected a number and a unit, such as 500ms, 10s, 2m or 1h".to_owned()),
-    }
+/// Parses a duration, which may be zero. A bare number means seconds.
+pub(in crate::cli) fn duration(text: &str) -> Result<Duration, ParseError> {
+    parse_millis_or_seconds(text).map(Duration::from_millis)
 }
 
 /// A lock's name and a fencing token.
@@ -150,16 +139,6 @@ fn blob(text: &str) -> Blob {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn times_have_units() {
-        for (text, ms) in [("500ms", 500), ("10s", 10_000), ("7", 7_000), ("2m", 120_000)] {
-            assert_eq!(duration(text), Ok(Duration::from_millis(ms)));
-        }
-        for bad in ["", "s", "-1s", "1.5s", "1d", "99999999999999999999s"] {
-            assert!(duration(bad).is_err(), "{bad}");
-        }
-    }
 
     #[test]
     fn a_fence_has_a_name_and_a_token() {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
+use quorate_units::parse_size;
 
-use crate::cli::input::parse_size;
 use crate::cli::settings::flags::{MirrorFlags, Up};
 use crate::cli::settings::mirror::parse_quota;
 
@@ -135,10 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_have_units() {
-        let sizes = [("25GB", 25_000_000_000), ("1kib", 1024), ("7", 7), ("0", 0)];
-        assert!(sizes.iter().all(|(text, bytes)| parse_size(text) == Ok(*bytes)));
-        assert!(["", "GB", "1.5GB", "9999999TB", "1 meter"].iter().all(|t| parse_size(t).is_err()));
+    fn a_quota_must_fit_one_store() {
         assert!(parse_quota("0").is_err() && parse_quota("3MB").is_ok());
         assert!(Terms::of(3_000_000).owner_quota_bytes >= NEW_STORE_BYTES, "one store fits");
     }

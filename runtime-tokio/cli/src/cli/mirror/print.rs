@@ -3,12 +3,13 @@
 use std::io::{self, Write};
 
 use crate::cli::output::{Output, Show};
-use crate::cli::text::{short, utc};
+use crate::cli::text::{short, size, utc};
 use quorate_control::mirror::stores::{describe_blobs, describe_bucket};
 use quorate_control::protocol::mirror::{
     EvictionDoc, GivenDoc, GoingDoc, GoneDoc, HeldDoc, MirrorAnswer, MirrorDoc, OwnerDoc,
     ReturnDoc, SideDoc,
 };
+use quorate_units::format_millis;
 
 impl Show for MirrorAnswer {
     fn show(&self, out: &mut Output) -> io::Result<()> {
@@ -24,7 +25,7 @@ impl Show for MirrorAnswer {
             }
             MirrorAnswer::Token { token, .. } => writeln!(out, "{token}"),
             MirrorAnswer::Side(side) => print_mirror(out, side),
-            MirrorAnswer::Given(given) => print_token(out, given),
+            MirrorAnswer::Given(token) => print_token(out, token),
             MirrorAnswer::TakenBack { node, stores } => print_revoked(out, node, stores),
             MirrorAnswer::Deleted { store, returns, .. } => {
                 writeln!(out, "deleted {}", short(store))?;
@@ -36,9 +37,9 @@ impl Show for MirrorAnswer {
     }
 }
 
-fn print_token(out: &mut impl Write, given: &GivenDoc) -> io::Result<()> {
-    let quota = given.quota_bytes.map_or("the default quota".to_owned(), size);
-    writeln!(out, "{}  {quota}, until {}", given.node, utc(given.until_ms))
+fn print_token(out: &mut impl Write, token: &GivenDoc) -> io::Result<()> {
+    let quota = token.quota_bytes.map_or("the default quota".to_owned(), size);
+    writeln!(out, "{}  {quota}, until {}", token.node, utc(token.until_ms))
 }
 
 fn print_revoked(out: &mut impl Write, node: &str, stores: &[String]) -> io::Result<()> {
@@ -72,27 +73,6 @@ fn print_reupload_warning(out: &mut impl Write, owner: &ReturnDoc) -> io::Result
     )
 }
 
-/// Formats a number of bytes with a decimal unit.
-fn size(bytes: u64) -> String {
-    let units =
-        [("TB", 1_000_000_000_000), ("GB", 1_000_000_000), ("MB", 1_000_000), ("kB", 1_000)];
-    match units.into_iter().find(|(_, unit)| bytes >= *unit) {
-        Some((name, unit)) => format!("{}.{} {name}", bytes / unit, bytes % unit * 10 / unit),
-        None => format!("{bytes} B"),
-    }
-}
-
-/// Formats a duration in milliseconds, rounded to the nearest second, minute, hour or day.
-fn span(ms: u64) -> String {
-    let nearest = |unit_ms: u64| (ms + unit_ms / 2) / unit_ms;
-    match ms {
-        0..120_000 => format!("{} s", nearest(1_000)),
-        120_000..7_200_000 => format!("{} min", nearest(60_000)),
-        7_200_000..172_800_000 => format!("{} h", nearest(3_600_000)),
-        _ => format!("{} days", nearest(86_400_000)),
-    }
-}
-
 fn row(out: &mut impl Write, name: &str, text: &str) -> io::Result<()> {
     writeln!(out, "{name:<11}{text}")
 }
@@ -101,11 +81,11 @@ fn print_summary(out: &mut impl Write, status: &MirrorDoc) -> io::Result<()> {
     let MirrorDoc { stores, owners, held_bytes, reserved_bytes, quota_bytes, .. } = status;
     let (used, quota) = (size(*held_bytes), size(*quota_bytes));
     row(out, "holds", &format!("{stores} stores for {owners} owners, {used} of {quota}"))?;
-    let usual = size(status.owner_quota_bytes);
+    let default_quota = size(status.owner_quota_bytes);
     row(
         out,
         "reserved",
-        &format!("{}; the default quota per owner is {usual}", size(*reserved_bytes)),
+        &format!("{}; the default quota per owner is {default_quota}", size(*reserved_bytes)),
     )?;
     if let Some(bucket) = &status.bucket {
         row(out, "bucket", &format!("{}: {}", bucket.location, describe_bucket(bucket)))?;
@@ -121,8 +101,9 @@ fn print_summary(out: &mut impl Write, status: &MirrorDoc) -> io::Result<()> {
 
 fn print_owner(out: &mut impl Write, owner: &OwnerDoc) -> io::Result<()> {
     let OwnerDoc { owner, charged_bytes, quota_bytes, stores } = owner;
-    let (has, may) = (size(*charged_bytes), size(*quota_bytes));
-    row(out, "owner", &format!("{}  {has} of {may} in {} stores", short(owner), stores.len()))
+    let used = size(*charged_bytes);
+    let quota = size(*quota_bytes);
+    row(out, "owner", &format!("{}  {used} of {quota} in {} stores", short(owner), stores.len()))
 }
 
 fn print_store(out: &mut impl Write, store: &HeldDoc) -> io::Result<()> {
@@ -130,7 +111,8 @@ fn print_store(out: &mut impl Write, store: &HeldDoc) -> io::Result<()> {
         store.leaving.as_ref().map_or(String::new(), |why| format!(", about to be evicted: {why}"));
     row(out, "store", &format!("{}  {}{leaving}", short(&store.store), size(store.bytes)))?;
     for lease in &store.leases {
-        let left = lease.left_ms.map_or("(expired)".to_owned(), |ms| format!("for {}", span(ms)));
+        let left =
+            lease.left_ms.map_or("(expired)".to_owned(), |ms| format!("for {}", format_millis(ms)));
         row(out, "", &format!("leased by {} {left}", short(&lease.owner)))?;
     }
     Ok(())
@@ -146,7 +128,7 @@ fn print_mirror(out: &mut impl Write, side: &SideDoc) -> io::Result<()> {
     if let (Some(entries), Some(said_ms), Some(lease_ms)) =
         (side.entries, side.said_ms, side.lease_ms)
     {
-        let (when, lease) = (utc(said_ms), span(lease_ms));
+        let (when, lease) = (utc(said_ms), format_millis(lease_ms));
         row(out, "", &format!("had {entries} entries at {when}, leased for {lease} from then"))?;
     }
     if let (Some(why), Some(lost_ms)) = (&side.lost, side.lost_ms) {

@@ -3,10 +3,10 @@
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::mirror::books::{NEW_STORE_BYTES, Terms};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
+use quorate_units::parse_size;
 
 use super::flags::{MirrorFlags, age};
 use super::{File, Resolver, Setting, in_file, yes_or_no};
-use crate::cli::input::parse_size;
 
 const MIRROR: Setting = Setting {
     name: "mirror",
@@ -56,15 +56,15 @@ pub(super) fn terms(
     let millis =
         |time: Option<String>| u64::try_from(parse_duration(&time?).ok()?.as_millis()).ok();
     let quota = bytes(found.one(&QUOTA, quota, in_file(&file.mirror_quota))?);
-    let usual = Terms::of(quota.expect("the setting has a default"));
+    let defaults = Terms::of(quota.expect("the setting has a default"));
     let owner_quota = found.one(&OWNER_QUOTA, owner_quota, in_file(&file.mirror_owner_quota))?;
     let lease = found.one(&LEASE, lease, in_file(&file.mirror_lease))?;
     let grace = found.one(&GRACE, grace, in_file(&file.mirror_grace))?;
     let terms = Terms {
-        owner_quota_bytes: bytes(owner_quota).unwrap_or(usual.owner_quota_bytes),
-        lease_ms: millis(lease).unwrap_or(usual.lease_ms),
-        grace_ms: millis(grace).unwrap_or(usual.grace_ms),
-        ..usual
+        owner_quota_bytes: bytes(owner_quota).unwrap_or(defaults.owner_quota_bytes),
+        lease_ms: millis(lease).unwrap_or(defaults.lease_ms),
+        grace_ms: millis(grace).unwrap_or(defaults.grace_ms),
+        ..defaults
     };
     if terms.owner_quota_bytes > terms.quota_bytes {
         let message = "the per-owner quota exceeds the mirror's quota: lower --owner-quota \

@@ -194,8 +194,8 @@ impl Database {
         blocking(install).await.map_err(unfinished)?;
         let (cluster, me) = (self.node_context.node.cluster(), Id(self.node_context.node.id()));
         let synced = Synced { token, primary: me, members: [me].into() };
-        let given = WriteOptions { fence: Some(guard.fence()), ..WriteOptions::default() };
-        let written = cluster.put(self.spec.key(), encode(&synced), given).await;
+        let options = WriteOptions { fence: Some(guard.fence()), ..WriteOptions::default() };
+        let written = cluster.put(self.spec.key(), encode(&synced), options).await;
         written.map(drop).map_err(|error| unfinished(error_text(error)))
     }
 

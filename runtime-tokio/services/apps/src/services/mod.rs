@@ -176,8 +176,8 @@ impl Services {
         }
         // The key moves to a new lease, so the expiry of a previous one does not delete it.
         let lease = cluster.grant(ttl).await?;
-        let given = WriteOptions { lease: Some(lease), ..WriteOptions::default() };
-        cluster.put(key, value, given).await?;
+        let options = WriteOptions { lease: Some(lease), ..WriteOptions::default() };
+        cluster.put(key, value, options).await?;
         self.until_visible(service, id.as_str(), |found| found == Some(&instance)).await;
         Ok(())
     }

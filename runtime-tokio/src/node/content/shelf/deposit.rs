@@ -36,7 +36,7 @@ impl Drop for TempFiles {
 /// Writer for a new blob. The blob's hash is known only after the last byte.
 #[derive(Debug)]
 pub struct Deposit {
-    shelf: Arc<BlobStore>,
+    blob_store: Arc<BlobStore>,
     paths: TempFiles,
     file: File,
     groups: File,
@@ -56,14 +56,24 @@ impl Deposit {
     /// # Errors
     ///
     /// Fails on a disk error.
-    pub fn begin(shelf: Arc<BlobStore>, key: Option<[u8; 32]>) -> io::Result<Deposit> {
-        shelf.has_room(0)?;
-        let number = shelf.next_new.fetch_add(1, Ordering::Relaxed);
-        let path = shelf.dir.join(format!("{NEW}{number}"));
+    pub fn begin(blob_store: Arc<BlobStore>, key: Option<[u8; 32]>) -> io::Result<Deposit> {
+        blob_store.has_room(0)?;
+        let number = blob_store.next_new.fetch_add(1, Ordering::Relaxed);
+        let path = blob_store.dir.join(format!("{NEW}{number}"));
         let paths = TempFiles { groups: path.with_extension(GROUPS), file: path, installed: false };
         let (file, groups) = (files::create(&paths.file)?, files::create(&paths.groups)?);
         let (rest, of_block, blocks) = (Vec::new(), Vec::new(), Vec::new());
-        Ok(Deposit { shelf, paths, file, groups, key, buffer: rest, written: 0, of_block, blocks })
+        Ok(Deposit {
+            blob_store,
+            paths,
+            file,
+            groups,
+            key,
+            buffer: rest,
+            written: 0,
+            of_block,
+            blocks,
+        })
     }
 
     /// Appends bytes to the blob.
@@ -92,7 +102,7 @@ impl Deposit {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         if self.written.is_multiple_of(SPACE_CHECK_GROUPS) {
-            self.shelf.has_room(0)?;
+            self.blob_store.has_room(0)?;
         }
         if let Some(key) = &self.key {
             encrypt(key, self.written.into(), &mut self.buffer);
@@ -151,11 +161,11 @@ impl Deposit {
             tree::join_all(&self.blocks, true)
         };
         let reference = Reference { content, bytes, key: self.key };
-        let pin = self.shelf.pin(content);
+        let pin = self.blob_store.pin(content);
         self.file.sync_all()?;
         self.groups.sync_all()?;
         // The blob may already exist. Replacing it is harmless, because the bytes are identical.
-        self.shelf.install((&self.paths.file, &self.paths.groups), content, bytes)?;
+        self.blob_store.install((&self.paths.file, &self.paths.groups), content, bytes)?;
         self.paths.installed = true;
         Ok((reference, pin))
     }

@@ -18,7 +18,7 @@ use super::{BlobStore, GROUPS, PART};
 /// are reused if they pass verification.
 #[derive(Debug)]
 pub struct Growing {
-    shelf: Arc<BlobStore>,
+    blob_store: Arc<BlobStore>,
     content: Hash,
     shape: Shape,
     file: File,
@@ -33,19 +33,29 @@ impl Growing {
     /// # Errors
     ///
     /// Fails on a disk error, or if the disk is full.
-    pub fn begin(shelf: Arc<BlobStore>, content: Hash, shape: Shape) -> io::Result<Arc<Growing>> {
+    pub fn begin(
+        blob_store: Arc<BlobStore>,
+        content: Hash,
+        shape: Shape,
+    ) -> io::Result<Arc<Growing>> {
         let open = |path: &Path| {
             let mut options = OpenOptions::new();
             options.read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
         };
-        shelf.make_dir()?;
+        blob_store.make_dir()?;
         let (file, groups) =
-            (open(&shelf.path(&content, PART))?, open(&shelf.path(&content, GROUPS))?);
-        shelf.has_room(shape.bytes().saturating_sub(file.metadata()?.len()))?;
+            (open(&blob_store.path(&content, PART))?, open(&blob_store.path(&content, GROUPS))?);
+        blob_store.has_room(shape.bytes().saturating_sub(file.metadata()?.len()))?;
         let checked = AtomicU64::new(0);
-        let growing =
-            Arc::new(Growing { shelf: Arc::clone(&shelf), content, shape, file, groups, checked });
-        shelf.index().growing.insert(content, Arc::clone(&growing));
+        let growing = Arc::new(Growing {
+            blob_store: Arc::clone(&blob_store),
+            content,
+            shape,
+            file,
+            groups,
+            checked,
+        });
+        blob_store.index().growing.insert(content, Arc::clone(&growing));
         Ok(growing)
     }
 
@@ -67,7 +77,7 @@ impl Growing {
     pub fn write(&self, at: u64, bytes: &[u8], groups: &[Hash]) -> io::Result<()> {
         let group = (at / GROUP_BYTES) as u32;
         if group.is_multiple_of(BLOCK_GROUPS) {
-            self.shelf.has_room(0)?;
+            self.blob_store.has_room(0)?;
             let list: Vec<u8> = groups.iter().flat_map(|hash| hash.0).collect();
             self.groups.write_all_at(&list, u64::from(group) * 32)?;
         }
@@ -98,13 +108,15 @@ impl Growing {
         self.file.set_len(self.shape.bytes())?;
         self.file.sync_all()?;
         self.groups.sync_all()?;
-        let (file, groups) =
-            (self.shelf.path(&self.content, PART), self.shelf.path(&self.content, GROUPS));
-        self.shelf.install((&file, &groups), self.content, self.shape.bytes())
+        let (file, groups) = (
+            self.blob_store.path(&self.content, PART),
+            self.blob_store.path(&self.content, GROUPS),
+        );
+        self.blob_store.install((&file, &groups), self.content, self.shape.bytes())
     }
 
     /// Stops the download. The partial file stays on disk so that a later fetch can resume.
     pub fn pause(&self) {
-        self.shelf.index().growing.remove(&self.content);
+        self.blob_store.index().growing.remove(&self.content);
     }
 }

@@ -7,11 +7,12 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use quorate_control::protocol::cluster::Ask;
 use quorate_control::protocol::ranges::{KeysDoc, LimitsDoc, SelectDoc, SortDoc};
+use quorate_units::parse_size;
 
 use super::{ReadArgs, RequestTimeout};
 use crate::cli::cluster::calls::millis;
 use crate::cli::cluster::syntax::{Fence, duration, fence};
-use crate::cli::input::{blob, parse_size};
+use crate::cli::input::blob;
 
 /// A range of keys. Quorate's own keys are never part of one.
 #[derive(Args, Clone, Debug)]
