@@ -51,7 +51,7 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/setup
         with:
-          cache: nightly
+          cache: tests
       - name: Restore the ledger of seeds
         if: matrix.suite == 'seeds'
         uses: actions/cache/restore@v4

@@ -19,8 +19,11 @@ runs:
       with:
         shared-key: ${{ inputs.cache }}
         cache-on-failure: true
+        # The nightly jobs only read the cache, or the quickest of them would fill it with nothing.
+        save-if: ${{ github.workflow == 'CI' }}
     # Second, so that it is saved before the action above prunes `target`.
     - uses: actions/cache@v4
+      if: github.workflow == 'CI'
       with:
         path: |
           target/tools

@@ -1,12 +1,16 @@
 //! What a suite works with: a shell in the repository's root, its input, and its directories.
 
-use std::env;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{env, thread};
 
 use xshell::{Shell, cmd};
 
 use crate::error::{Error, Result};
-use crate::process::SCRATCH;
+use crate::results::DIRTY;
+
+/// Names the suite's scratch directory, and so marks the processes that the suite started.
+pub(crate) const SCRATCH: &str = "XTASK_SCRATCH";
 
 #[derive(Default)]
 pub(crate) struct Input {
@@ -78,4 +82,18 @@ pub(crate) fn target() -> Result<PathBuf> {
 pub(crate) fn existing(path: impl AsRef<Path>) -> Result<PathBuf> {
     let path = path.as_ref();
     path.canonicalize().map_err(|error| Error::Usage(format!("{}: {error}", path.display())))
+}
+
+/// Returns the current commit, marked if the tree differs from it.
+pub(crate) fn commit() -> Result<String> {
+    let sh = Shell::new()?;
+    sh.change_dir(root());
+    let head = cmd!(sh, "git rev-parse --short=12 HEAD").read()?;
+    let changes = cmd!(sh, "git --no-optional-locks status --porcelain -unormal").read()?;
+    Ok(if changes.is_empty() { head } else { head + DIRTY })
+}
+
+#[expect(clippy::disallowed_methods, reason = "other processes can only be polled")]
+pub(crate) fn pause() {
+    thread::sleep(Duration::from_millis(100));
 }

@@ -3,8 +3,8 @@
 use std::fs::{self, File};
 use std::io::Write;
 
-use crate::context::{Input, target};
-use crate::error::{Error, Result, ensure};
+use crate::context::{Input, commit, target};
+use crate::error::{Error, Result};
 use crate::results::{self, DIRTY, Outcome, Record};
 use crate::runner;
 use crate::table::{self, SUITES, Suite, Tier};
@@ -24,13 +24,12 @@ pub(crate) fn run(args: &[&str]) -> Result {
         Ok(suites.iter().map(|suite| latest(&text, suite.name)).collect())
     };
     if args.contains(&"--report") {
-        ensure(!args.contains(&"--again"), "--report runs nothing, so it excludes --again")?;
         results::print(&report(&suites)?);
         return Ok(());
     }
     journal.try_lock().map_err(|error| Error::Failed(format!("is another run active? {error}")))?;
     runner::schedule(&suites, |suite| {
-        let commit = runner::commit()?;
+        let commit = commit()?;
         if !args.contains(&"--again") && is_done(&report(&[suite])?[0], &commit) {
             println!("== {}: already passed at this commit", suite.name);
             return Ok(());

@@ -3,6 +3,7 @@
 //! Each suite has a reaper: a process that waits for a pipe from the runner to close. That also
 //! happens when the runner is killed, so no signal handler is needed.
 
+use std::env;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -11,14 +12,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
-use std::{env, thread};
 
-use crate::context::{Input, root, target};
+use crate::context::{Input, SCRATCH, pause, root, target};
 use crate::error::Result;
 use crate::table::{Job, Suite};
 
-/// Names the suite's scratch directory, and so marks the processes that the suite started.
-pub(crate) const SCRATCH: &str = "XTASK_SCRATCH";
 /// How long processes have to exit before they are killed.
 const GRACE: Duration = Duration::from_secs(5);
 /// Read once, because the answer changes when a build replaces the file.
@@ -122,9 +120,4 @@ fn signal(name: &str, ids: &[String]) -> Result {
     // The status is ignored, because most of the processes have usually exited.
     Command::new("sh").args(["-c", r#"kill -s "$0" -- "$@""#, name]).args(ids).output()?;
     Ok(())
-}
-
-#[expect(clippy::disallowed_methods, reason = "other processes can only be polled")]
-pub(crate) fn pause() {
-    thread::sleep(Duration::from_millis(100));
 }

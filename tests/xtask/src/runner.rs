@@ -6,11 +6,9 @@ use std::sync::Mutex;
 use std::time::Instant;
 use std::{io, thread};
 
-use xshell::{Shell, cmd};
-
-use crate::context::{Input, root, target};
+use crate::context::{Input, commit, pause, target};
 use crate::error::Result;
-use crate::process::{Supervised, pause};
+use crate::process::Supervised;
 use crate::results::{self, DIRTY, Outcome, Record};
 use crate::table::{Job, Suite};
 
@@ -75,13 +73,4 @@ pub(crate) fn run(suite: &Suite, input: &Input, logs: &Path, live: bool) -> Resu
     let unchanged = before.ends_with(DIRTY) || before == commit()?;
     let commit = if unchanged { before } else { before + DIRTY };
     Ok(Record { suite: suite.name.into(), outcome, commit, seconds, reason })
-}
-
-/// Returns the current commit, marked if the tree differs from it.
-pub(crate) fn commit() -> Result<String> {
-    let sh = Shell::new()?;
-    sh.change_dir(root());
-    let head = cmd!(sh, "git rev-parse --short=12 HEAD").read()?;
-    let changes = cmd!(sh, "git --no-optional-locks status --porcelain -unormal").read()?;
-    Ok(if changes.is_empty() { head } else { head + DIRTY })
 }

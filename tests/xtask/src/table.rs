@@ -46,9 +46,6 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("compare-etcd",   Manual,  Timing, e2e::compare_etcd,      "BINARY [ARGUMENT...]"),
 ];
 
-/// Filters, such as `"kills::"`, for the tests that move from `processes` to `processes-slow`.
-pub(crate) const SLOW_PROCESSES: &[&str] = &[];
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tier {
     /// Runs in CI, and nightly.

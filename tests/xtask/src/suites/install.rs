@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 
 use xshell::{Cmd, cmd};
 
-use crate::context::{Context, root};
+use crate::context::{Context, pause, root};
 use crate::error::{Result, ensure};
-use crate::process::pause;
 use crate::tools;
 
 const PACKAGES: [&str; 2] = ["quorate", "quorate-scenarios-cli"];
@@ -44,7 +43,7 @@ pub(crate) fn from_git(cx: &Context) -> Result {
     cmd!(sh, "chmod +x {wrapper}").run()?;
     let output = install(cx).env("RUSTC_WRAPPER", wrapper).ignore_status().read_stderr()?;
     let stopped = |name| output.contains(&format!("failed to compile `{name} v"));
-    let builds = output.split("failed to compile `");
+    let builds = output.split(" Installing ");
     let reached = builds.filter(|build| build.contains("reached the compiler")).count();
     let holds = PACKAGES.into_iter().all(stopped) && reached == PACKAGES.len();
     ensure(holds, format!("cargo install did not get as far as compiling:\n{output}"))

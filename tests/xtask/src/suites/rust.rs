@@ -8,13 +8,15 @@ use xshell::cmd;
 use crate::context::Context;
 use crate::error::{Result, ensure};
 use crate::results::not_run;
-use crate::table::SLOW_PROCESSES;
 use crate::tools;
 
 /// The arguments of `cargo test` that select the tests of the runtime's packages.
 pub(crate) const RUNTIME: &str = "--test runtime";
 const PROCESSES: &str =
     "--test processes --test live --test commits --test signals --test differential";
+
+/// Filters, such as `"kills::"`, for the tests that move from `processes` to `processes-slow`.
+pub(crate) const SLOW_PROCESSES: &[&str] = &[];
 
 fn test(cx: &Context, selection: &str, filters: &[&str]) -> Result {
     let selection = selection.split_whitespace();

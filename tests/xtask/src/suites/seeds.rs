@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use lexopt::{Arg, Parser, ValueExt};
 use xshell::cmd;
 
-use crate::context::{Context, existing};
+use crate::context::{Context, commit, existing};
 use crate::error::{Error, Result, ensure};
 use crate::ledger;
 use crate::results::not_run;
@@ -58,7 +58,7 @@ pub(crate) fn campaign(cx: &Context) -> Result {
     // A copy, so that later builds do not change the campaign.
     let sim = cx.scratch.join("quorate-sim");
     sh.copy_file(built, &sim)?;
-    let commit = crate::runner::commit()?;
+    let commit = commit()?;
     // In git's directory, the ledger survives `cargo clean` and is shared by all worktrees.
     let git = cmd!(sh, "git rev-parse --path-format=absolute --git-common-dir").read()?;
     let folder = Path::new(&git).join("quorate-seeds");
