@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use quorate_core::checkpoint;
 use quorate_core::entry::Link;
 use quorate_core::handshake::feature;
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};
+use quorate_core::machine::{Cx, Effect, Effects, Input, Machine, NodeId, Time};
 use quorate_core::node::{Command, Event, Message, Node, Record};
 use quorate_core::store::WriteError;
 
@@ -45,18 +45,16 @@ impl Actor {
     /// Creates an honest actor.
     #[must_use]
     pub fn new(node: Node) -> Actor {
-        let (answers, unanswered, overtook, unknown, conduct) = Default::default();
-        let (deaf, falsifies, is_older) = (false, false, false);
         Actor {
             node,
-            deaf,
-            falsifies,
-            answers,
-            unanswered,
-            overtook,
-            is_older,
-            unknown,
-            checker: conduct,
+            deaf: false,
+            falsifies: false,
+            answers: Vec::new(),
+            unanswered: VecDeque::new(),
+            overtook: None,
+            is_older: false,
+            unknown: None,
+            checker: StepChecker::default(),
         }
     }
 
@@ -119,9 +117,9 @@ impl Machine for Actor {
 
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
         self.answers.clear();
-        let input = match input {
-            Input::Start => Input::Start,
-            Input::Message { from, message } => {
+        let mut effects: Vec<Effect<Node>> = Vec::new();
+        let input = match input.try_cast::<Node>() {
+            Ok(Input::Message { from, message }) => {
                 let is_exempt = matches!(message, Message::Handshake(_) | Message::Detector(_));
                 if self.deaf && !is_exempt {
                     return;
@@ -140,35 +138,40 @@ impl Machine for Actor {
                 }
                 Input::Message { from, message }
             }
-            Input::Command(ActorCommand::Node(command)) => {
+            Ok(input) => input,
+            Err(ActorCommand::Node(command)) => {
                 if let Command::Write { ticket, .. } = &command {
                     self.unanswered.push_back(*ticket);
                 }
                 Input::Command(command)
             }
-            Input::Command(ActorCommand::Say(to, message)) => return fx.send_now(to, message),
-            Input::Command(ActorCommand::Deaf(deaf)) => {
+            Err(ActorCommand::Say(to, message)) => return fx.send_now(to, message),
+            Err(ActorCommand::Deaf(deaf)) => {
                 self.deaf = deaf;
                 return;
             }
-            Input::Command(ActorCommand::Falsify) => {
+            Err(ActorCommand::Falsify) => {
                 self.falsifies = true;
                 return;
             }
-            Input::Command(ActorCommand::Receive { from, count }) => {
-                let mut fx = RecordingEffects::new(fx, false);
-                let numbers = from..from + u64::from(count);
-                numbers.for_each(|number| visit(&mut self.node, cx, &mut fx, number));
+            Err(ActorCommand::Receive { from, count }) => {
+                for number in from..from + u64::from(count) {
+                    visit(&mut self.node, cx, &mut effects, number);
+                }
+                let step = forward(effects, false, fx);
                 let waits = self.unanswered.len();
-                return self.checker.judge(&self.node, cx, &Cause::Other, &fx.step, waits);
+                return self.checker.judge(&self.node, cx, &Cause::Other, &step, waits);
             }
-            Input::Link { peer, up } => Input::Link { peer, up },
-            Input::Tick => Input::Tick,
         };
-        let (cause, mut fx) = (Cause::of(&input), RecordingEffects::new(fx, self.falsifies));
-        self.node.handle(cx, input, &mut fx);
-        fx.answers.into_iter().for_each(|(ticket, result)| self.answered(ticket, result));
-        self.checker.judge(&self.node, cx, &cause, &fx.step, self.unanswered.len());
+        let cause = Cause::of(&input);
+        self.node.handle(cx, input, &mut effects);
+        for effect in &effects {
+            if let Effect::Emit { event: Event::Written { ticket, result }, .. } = effect {
+                self.answered(*ticket, result.clone());
+            }
+        }
+        let step = forward(effects, self.falsifies, fx);
+        self.checker.judge(&self.node, cx, &cause, &step, self.unanswered.len());
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -180,67 +183,38 @@ impl Machine for Actor {
     }
 }
 
-/// Forwards the node's effects, and records its write results and the data that the step checker
-/// needs.
-struct RecordingEffects<'a> {
-    fx: &'a mut dyn Effects<Actor>,
-    falsifies: bool,
-    answers: Vec<(u64, Result<Link, WriteError>)>,
-    step: Step,
-}
-
-impl<'a> RecordingEffects<'a> {
-    fn new(fx: &'a mut dyn Effects<Actor>, falsifies: bool) -> RecordingEffects<'a> {
-        RecordingEffects { fx, falsifies, answers: Vec::new(), step: Step::default() }
-    }
-
-    fn message(&mut self, to: NodeId, message: Message) -> Message {
-        self.step.sends(to, &message);
-        if self.falsifies { falsified(message) } else { message }
-    }
-
-    fn record_event(&mut self, event: &Event) {
-        self.step.emits(event);
-        if let Event::Written { ticket, result } = event {
-            self.answers.push((*ticket, result.clone()));
+/// Forwards the effects of a step, and returns the summary that the step checker needs.
+fn forward(effects: Vec<Effect<Node>>, falsifies: bool, fx: &mut dyn Effects<Actor>) -> Step {
+    let mut step = Step::default();
+    for mut effect in effects {
+        match &mut effect {
+            Effect::Persist(record) => step.stores(record),
+            Effect::Send { to, message, waits } => {
+                if !*waits {
+                    step.sends_at_once(message);
+                }
+                step.sends(*to, message);
+                if falsifies {
+                    falsify(message);
+                }
+            }
+            Effect::Emit { event, waits } => {
+                if !*waits {
+                    step.emits_at_once(event);
+                }
+                step.emits(event);
+            }
+            _ => {}
         }
+        effect.apply(fx);
     }
-}
-
-impl Effects<Node> for RecordingEffects<'_> {
-    fn persist(&mut self, record: Record) {
-        self.step.stores(&record);
-        self.fx.persist(record);
-    }
-
-    fn send(&mut self, to: NodeId, message: Message) {
-        let message = self.message(to, message);
-        self.fx.send(to, message);
-    }
-
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        self.step.sends_at_once(&message);
-        let message = self.message(to, message);
-        self.fx.send_now(to, message);
-    }
-
-    fn emit(&mut self, event: Event) {
-        self.record_event(&event);
-        self.fx.emit(event);
-    }
-
-    fn emit_now(&mut self, event: Event) {
-        self.step.emits_at_once(&event);
-        self.record_event(&event);
-        self.fx.emit_now(event);
-    }
+    step
 }
 
 /// Corrupts a snapshot page by dropping one entry's effect on one of several keys.
-fn falsified(message: Message) -> Message {
-    let Message::Checkpoint(checkpoint::Message::Page(mut page)) = message else { return message };
-    if let Some((_, lasting)) = page.entries.iter_mut().find(|(_, lasting)| lasting.len() > 1) {
-        lasting.pop();
+fn falsify(message: &mut Message) {
+    let Message::Checkpoint(checkpoint::Message::Page(page)) = message else { return };
+    if let Some((_, retained)) = page.entries.iter_mut().find(|(_, retained)| retained.len() > 1) {
+        retained.pop();
     }
-    Message::Checkpoint(checkpoint::Message::Page(page))
 }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime};
+use quorate_core::machine::{Cx, Input, Machine, NodeId, Recorded, Time, WallTime};
 use quorate_sim::Rng;
 
 /// A random generator, a clock and the coverage marks reached.
@@ -107,43 +107,14 @@ pub(crate) fn name(number: usize) -> NodeId {
     NodeId(std::array::from_fn(|at| if at < 24 { word[at % 8] } else { 0 }))
 }
 
-/// The messages and events of one step.
-pub(crate) struct StepOutput<M: Machine> {
-    pub(crate) sent: Vec<(NodeId, M::Message)>,
-    pub(crate) events: Vec<M::Event>,
-}
-
-impl<M: Machine> StepOutput<M> {
-    /// Runs one step of `machine`, and checks its invariants.
-    pub(crate) fn of(machine: &mut M, cx: Cx, input: Input<M>) -> StepOutput<M> {
-        let is_tick = matches!(input, Input::Tick);
-        let mut output = StepOutput { sent: Vec::new(), events: Vec::new() };
-        machine.handle(cx, input, &mut output);
-        machine.check();
-        assert!(
-            !is_tick || machine.deadline().is_none_or(|at| at > cx.now),
-            "a tick must move the deadline into the future: the timer would fire forever"
-        );
-        output
-    }
-}
-
-impl<M: Machine> Effects<M> for StepOutput<M> {
-    fn persist(&mut self, _: M::Record) {}
-
-    fn send(&mut self, to: NodeId, message: M::Message) {
-        self.sent.push((to, message));
-    }
-
-    fn send_now(&mut self, to: NodeId, message: M::Message) {
-        self.sent.push((to, message));
-    }
-
-    fn emit(&mut self, event: M::Event) {
-        self.events.push(event);
-    }
-
-    fn emit_now(&mut self, event: M::Event) {
-        self.events.push(event);
-    }
+/// Runs one step of `machine`, and checks its invariants.
+pub(crate) fn checked_step<M: Machine>(machine: &mut M, cx: Cx, input: Input<M>) -> Recorded<M> {
+    let is_tick = matches!(input, Input::Tick);
+    let output = Recorded::step(machine, cx, input);
+    machine.check();
+    assert!(
+        !is_tick || machine.deadline().is_none_or(|at| at > cx.now),
+        "a tick must move the deadline into the future: the timer would fire forever"
+    );
+    output
 }

@@ -1,15 +1,8 @@
 //! Unauthenticated peers that each connect once with a new key and are refused.
 
 use quorate_core::handshake::{self, Introduction, feature};
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId};
-use quorate_core::node::{Event, Message, Node, Record};
-
-/// Captures the node's messages to a visitor, and forwards all other effects.
-struct Visit<'a> {
-    fx: &'a mut dyn Effects<Node>,
-    visitor: NodeId,
-    said: Vec<Message>,
-}
+use quorate_core::machine::{Cx, Effect, Effects, Input, Machine, NodeId, on_effect};
+use quorate_core::node::{Message, Node};
 
 /// Connects a peer whose id is derived from `number`, performs a member's handshake, and
 /// disconnects it.
@@ -17,11 +10,20 @@ pub(crate) fn visit(node: &mut Node, cx: Cx, fx: &mut dyn Effects<Node>, number:
     let mut visitor = [0xab; 32];
     visitor[..8].copy_from_slice(&number.to_le_bytes());
     let visitor = NodeId(visitor);
-    // Each step needs its own entropy.
-    let cx = |step: u64| Cx { entropy: cx.entropy ^ (4 * number + step).rotate_left(20), ..cx };
-    let mut visit = Visit { fx, visitor, said: Vec::new() };
-    node.handle(cx(0), Input::Link { peer: visitor, up: true }, &mut visit);
-    let greeting = visit.said.iter().find_map(|handshake| match handshake {
+    // Returns the node's messages to the visitor, and forwards all other effects.
+    let mut run = |step: u64, input: Input<Node>| {
+        // Each step needs its own entropy.
+        let cx = Cx { entropy: cx.entropy ^ (4 * number + step).rotate_left(20), ..cx };
+        let mut replies = Vec::new();
+        let route = |effect: Effect<Node>| match effect {
+            Effect::Send { to, message, .. } if to == visitor => replies.push(message),
+            other => other.apply(fx),
+        };
+        node.handle(cx, input, &mut on_effect(route));
+        replies
+    };
+    let replies = run(0, Input::Link { peer: visitor, up: true });
+    let greeting = replies.iter().find_map(|handshake| match handshake {
         Message::Handshake(handshake::Message::Hello { nonce, introduction }) => {
             Some((*nonce, introduction.clone()))
         }
@@ -35,30 +37,8 @@ pub(crate) fn visit(node: &mut Node, cx: Cx, fx: &mut dyn Effects<Node>, number:
         let welcome = handshake::Message::Welcome { nonce, introduction: own };
         for (step, handshake) in [(1, hello), (2, welcome)] {
             let message = Message::Handshake(handshake);
-            node.handle(cx(step), Input::Message { from: visitor, message }, &mut visit);
+            run(step, Input::Message { from: visitor, message });
         }
     }
-    node.handle(cx(3), Input::Link { peer: visitor, up: false }, &mut visit);
-}
-
-impl Effects<Node> for Visit<'_> {
-    fn persist(&mut self, record: Record) {
-        self.fx.persist(record);
-    }
-
-    fn send(&mut self, to: NodeId, message: Message) {
-        if to == self.visitor { self.said.push(message) } else { self.fx.send(to, message) }
-    }
-
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        if to == self.visitor { self.said.push(message) } else { self.fx.send_now(to, message) }
-    }
-
-    fn emit(&mut self, event: Event) {
-        self.fx.emit(event);
-    }
-
-    fn emit_now(&mut self, event: Event) {
-        self.fx.emit_now(event);
-    }
+    run(3, Input::Link { peer: visitor, up: false });
 }

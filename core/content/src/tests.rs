@@ -1,37 +1,19 @@
 //! Tests of blob fetching.
 
-use quorate_machine::WallTime;
+use quorate_machine::{Recorded, WallTime};
 
 use super::*;
 
-/// Recorded effects: the peers that were sent `Find`, and the emitted events.
-#[derive(Default)]
-struct Out(Vec<u8>, Vec<Event>);
-
-impl Effects<Content> for Out {
-    fn persist(&mut self, record: Never) {
-        match record {}
-    }
-    fn send(&mut self, to: NodeId, message: Message) {
-        self.send_now(to, message);
-    }
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        self.0.extend(matches!(message, Message::Find(_)).then_some(to.0[0]));
-    }
-    fn emit(&mut self, event: Event) {
-        self.emit_now(event);
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.1.push(event);
-    }
-}
-
-fn step(machine: &mut Content, ms: u64, input: Input<Content>) -> Out {
+fn step(machine: &mut Content, ms: u64, input: Input<Content>) -> Recorded<Content> {
     let cx =
         Cx { me: NodeId([0; 32]), now: Time::ZERO.after_ms(ms), wall: WallTime(0), entropy: 0 };
-    let mut out = Out::default();
-    machine.handle(cx, input, &mut out);
-    out
+    Recorded::step(machine, cx, input)
+}
+
+/// Returns the peers that were sent `Find`.
+fn queried(out: Recorded<Content>) -> Vec<u8> {
+    let finds = out.sent.iter().filter(|(_, message)| matches!(message, Message::Find(_)));
+    finds.map(|(to, _)| to.0[0]).collect()
 }
 
 fn linked(peers: u8) -> Content {
@@ -58,22 +40,22 @@ fn has_reply(peer: u8, content: Hash, has: bool) -> Input<Content> {
 #[test]
 fn a_stalled_peer_is_queried_last_for_the_next_blob() {
     let (mut machine, first, next) = (linked(4), Hash([1; 32]), Hash([2; 32]));
-    assert_eq!(step(&mut machine, 0, want(first)).0, [1, 2, 3]);
+    assert_eq!(queried(step(&mut machine, 0, want(first))), [1, 2, 3]);
     step(&mut machine, 0, has_reply(1, first, true));
     step(&mut machine, STALL_MS, Input::Tick);
-    assert_eq!(step(&mut machine, STALL_MS, want(next)).0, [2, 3, 4]);
-    assert_eq!(step(&mut machine, STALL_MS, has_reply(2, next, false)).0, [1]);
+    assert_eq!(queried(step(&mut machine, STALL_MS, want(next))), [2, 3, 4]);
+    assert_eq!(queried(step(&mut machine, STALL_MS, has_reply(2, next, false))), [1]);
 }
 
 #[test]
 fn the_search_for_providers_needs_a_waiting_reader_and_times_out() {
     let (mut machine, content) = (linked(1), Hash([1; 32]));
     step(&mut machine, 0, want(content));
-    assert_eq!(step(&mut machine, 0, has_reply(1, content, false)).1, []);
-    let mut events = step(&mut machine, 0, Input::Command(Command::Afar(content))).1;
+    assert_eq!(step(&mut machine, 0, has_reply(1, content, false)).events, []);
+    let mut events = step(&mut machine, 0, Input::Command(Command::Afar(content))).events;
     assert!(machine.seeks(&content));
     while let Some(at) = machine.deadline() {
-        events.extend(step(&mut machine, at.0 / 1_000, Input::Tick).1);
+        events.extend(step(&mut machine, at.0 / 1_000, Input::Tick).events);
     }
     assert_eq!(events[..2], [false, true].map(|again| Event::Seek { content, again }));
     assert_eq!(events.len() as u64, RETURN_MS / SEEK_MS + 1);
@@ -93,7 +75,7 @@ fn a_slowly_arriving_part_times_out_only_at_the_upper_limit() {
         }
         assert_eq!(machine.uses(&from, Time::ZERO.after_ms(takes_ms)), is_taken);
         let message = Message::Part { content, part: Part::Blocks, bytes: bytes.clone() };
-        let events = step(&mut machine, takes_ms, Input::Message { from, message }).1;
+        let events = step(&mut machine, takes_ms, Input::Message { from, message }).events;
         assert_eq!(
             !events.is_empty(),
             is_taken,

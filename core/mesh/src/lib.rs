@@ -21,8 +21,6 @@ pub mod audit;
 pub mod bootstrap;
 pub mod contact;
 pub mod detector;
-#[cfg(test)]
-mod effects;
 pub mod gap;
 pub mod handshake;
 pub mod hunt;

@@ -7,7 +7,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use proptest::prelude::*;
-use quorate_machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime};
+use quorate_machine::{Cx, Input, Machine, NodeId, Recorded, Time, WallTime};
 use quorate_store::entry::Link;
 use quorate_store::hash::Hash;
 use quorate_store::identity::{Identity, verify};
@@ -317,8 +317,8 @@ fn a_quota_survives_revoked_trust_and_a_restart() {
         terms: Some(TERMS),
         audit_every_ms: 1 << 40,
     };
-    let (mut mirror, mut written) =
-        (super::Mirror::new(config.clone()), PersistedRecords::default());
+    let mut mirror = super::Mirror::new(config.clone());
+    let mut written = Recorded::default();
     let mut entropy = 0;
     let mut step = |mirror: &mut super::Mirror, input| {
         entropy += 1;
@@ -335,34 +335,22 @@ fn a_quota_survives_revoked_trust_and_a_restart() {
     step(&mut mirror, Input::Command(Command::Trust { node: owner(1), trust }));
     step(&mut mirror, Input::Message { from: owner(1), message });
     step(&mut mirror, Input::Command(Command::Trust { node: owner(1), trust: None }));
-    let mut again = super::Mirror::new(config.clone());
-    written.records.into_values().for_each(|record| again.restore(record));
+    let again = restarted(config.clone(), written);
     for mirror in [mirror, again] {
         let account = mirror.books().unwrap().account(&owner(1)).unwrap();
         assert_eq!(account.quota_bytes, 30 * UNIT);
     }
 }
 
-/// The records that a mirror has persisted and not deleted.
-#[derive(Default)]
-struct PersistedRecords {
-    records: BTreeMap<u64, super::Record>,
-}
-
-impl Effects<super::Mirror> for PersistedRecords {
-    fn persist(&mut self, record: super::Record) {
-        self.records.insert(record.position, record);
-    }
-    fn send(&mut self, _: NodeId, _: Message) {}
-    fn send_now(&mut self, _: NodeId, _: Message) {}
-    fn emit(&mut self, event: Event) {
-        if let Event::Forget(position) = event {
-            self.records.remove(&position);
+/// Restores a mirror from the records that it has persisted and not deleted.
+fn restarted(config: Config, written: Recorded<super::Mirror>) -> super::Mirror {
+    let mut mirror = super::Mirror::new(config);
+    for record in written.records {
+        if !written.events.contains(&Event::Forget(record.position)) {
+            mirror.restore(record);
         }
     }
-    fn emit_now(&mut self, event: Event) {
-        self.emit(event);
-    }
+    mirror
 }
 
 /// An owner that uses one mirror, from which it has a receipt for ten entries.
@@ -372,22 +360,6 @@ struct Owner {
     steps: u64,
     events: Vec<Event>,
     sent: Vec<Message>,
-}
-
-impl Effects<super::Mirror> for (&mut Vec<Event>, &mut Vec<Message>) {
-    fn persist(&mut self, _: super::Record) {}
-    fn send(&mut self, _: NodeId, message: Message) {
-        self.1.push(message);
-    }
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        self.send(to, message);
-    }
-    fn emit(&mut self, event: Event) {
-        self.0.push(event);
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.emit(event);
-    }
 }
 
 impl Owner {
@@ -430,7 +402,9 @@ impl Owner {
         let (now, wall) = (self.now, WallTime(self.now.0 / 1_000));
         let cx = Cx { me: owner(0), now, wall, entropy: self.steps };
         let me = self.machine.config.identity.id();
-        self.machine.handle(Cx { me, ..cx }, input, &mut (&mut self.events, &mut self.sent));
+        let out = Recorded::step(&mut self.machine, Cx { me, ..cx }, input);
+        self.events.extend(out.events);
+        self.sent.extend(out.sent.into_iter().map(|(_, message)| message));
     }
 
     /// Answers the pending hash lookup, with all entries either present (`is_stored`) or pruned.
@@ -510,8 +484,8 @@ fn a_mirrors_statement_survives_reconfiguration_and_a_restart() {
     let using =
         Using { mirror, address: "mirror:4470".into(), token: None, priority: 0, leaving: false };
     let own = Command::Own { founding: founding(0), contacts: Vec::new(), entries: 10 };
-    let (mut machine, mut written) =
-        (super::Mirror::new(config.clone()), PersistedRecords::default());
+    let mut machine = super::Mirror::new(config.clone());
+    let mut written = Recorded::default();
     for (entropy, input) in (0..).zip([
         Input::Start,
         Input::Command(own),
@@ -522,8 +496,7 @@ fn a_mirrors_statement_survives_reconfiguration_and_a_restart() {
         let cx = Cx { me: owner, now: Time::ZERO, wall: WallTime(1), entropy };
         machine.handle(cx, input, &mut written);
     }
-    let mut again = super::Mirror::new(config);
-    written.records.into_values().for_each(|record| again.restore(record));
+    let again = restarted(config, written);
     let side = again.sides().next().unwrap();
     assert_eq!((side.using.priority, side.lost), (9, Some(notice)));
 }

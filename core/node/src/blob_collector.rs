@@ -62,12 +62,12 @@ impl Collector {
 mod tests {
     use alloc::collections::BTreeSet;
 
-    use quorate_machine::{Cx, Effects, Input, Machine, NodeId, WallTime};
+    use quorate_machine::{Cx, Input, Machine, NodeId, WallTime, discard};
     use quorate_store::identity::{Identity, verify};
     use rand_core::Rng;
 
     use super::*;
-    use crate::{Command, Config, Event, Message, Record};
+    use crate::{Command, Config};
 
     const LINGER_US: u64 = 60_000_000;
 
@@ -104,23 +104,13 @@ mod tests {
         }
     }
 
-    struct Discard;
-
-    impl Effects<Node> for Discard {
-        fn persist(&mut self, _: Record) {}
-        fn send(&mut self, _: NodeId, _: Message) {}
-        fn send_now(&mut self, _: NodeId, _: Message) {}
-        fn emit(&mut self, _: Event) {}
-        fn emit_now(&mut self, _: Event) {}
-    }
-
     /// The lost part of the log may hold the only references to blobs that only this node has.
     #[test]
     fn nothing_is_deleted_while_the_log_may_be_rolled_back() {
         let identity = Identity::from_seed([1; 32]);
         let mut node = Node::new(Config { identity, verify, address: None, suspect: false });
         let mut after = |input| {
-            node.handle(cx(node.id(), 0), input, &mut Discard);
+            node.handle(cx(node.id(), 0), input, &mut discard());
             sees_all_references(&node)
         };
         after(Input::Start);

@@ -2,7 +2,7 @@
 
 use alloc::vec;
 
-use quorate_machine::WallTime;
+use quorate_machine::{Recorded, WallTime};
 use quorate_store::identity::{self, Identity};
 
 use super::nostr::SecretKey;
@@ -61,30 +61,6 @@ fn config(nodes: impl IntoIterator<Item = u8>) -> Config {
     }
 }
 
-#[derive(Default)]
-struct Sink {
-    records: Vec<Record>,
-    events: Vec<Event>,
-}
-
-impl Effects<Quorum> for Sink {
-    fn persist(&mut self, record: Record) {
-        self.records.push(record);
-    }
-    fn send(&mut self, _: NodeId, message: Never) {
-        match message {}
-    }
-    fn send_now(&mut self, _: NodeId, message: Never) {
-        match message {}
-    }
-    fn emit(&mut self, event: Event) {
-        self.events.push(event);
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.emit(event);
-    }
-}
-
 struct Host {
     quorum: Quorum,
     log: Vec<Record>,
@@ -105,15 +81,14 @@ impl Host {
     }
 
     fn step(&mut self, input: Input<Quorum>) -> Vec<Event> {
-        let mut sink = Sink::default();
         self.now = self.now.after_us(1);
         let wall = WallTime(self.wall_s * 1_000);
         let cx = Cx { me: node(100).id(), now: self.now, wall, entropy: 0 };
-        self.quorum.handle(cx, input, &mut sink);
+        let out = Recorded::step(&mut self.quorum, cx, input);
         self.quorum.check();
-        self.log.extend(sink.records);
+        self.log.extend(out.records);
         self.states.push((self.log.len(), self.quorum.kept().clone()));
-        sink.events
+        out.events
     }
 
     fn command(&mut self, command: Command) -> Vec<Event> {

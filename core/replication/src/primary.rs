@@ -292,27 +292,11 @@ impl Replication {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_machine::{Cx, Effects, Input, Machine, WallTime};
+    use quorate_machine::{Cx, Effect, Input, Machine, WallTime, discard};
 
     use super::*;
     use crate::replica::Config;
-    use crate::{Command, Position, Record, Registered};
-
-    /// Records, for each `Append` sent, the number of the change that it follows.
-    #[derive(Default)]
-    struct Out(Vec<u64>);
-
-    impl Effects<Replication> for Out {
-        fn send(&mut self, _: NodeId, _: Message) {}
-        fn send_now(&mut self, _: NodeId, message: Message) {
-            if let Message::Append { after, .. } = message {
-                self.0.push(after.position.txid);
-            }
-        }
-        fn persist(&mut self, _: Record) {}
-        fn emit(&mut self, _: Event) {}
-        fn emit_now(&mut self, _: Event) {}
-    }
+    use crate::{Command, Position, Registered};
 
     #[test]
     fn lost_changes_are_retransmitted_despite_continuous_commits() {
@@ -322,7 +306,7 @@ mod tests {
         primary.peers.insert(other, Peer { acked: Some(0), ..Peer::default() });
         let in_sync = InSync { token: 1, primary: me, members: BTreeSet::from([me, other]) };
         primary.registered = Registered { revision: 1, in_sync: Some(in_sync) };
-        let mut out = Out::default();
+        let mut out: Vec<Effect<Replication>> = Vec::new();
         for txid in 1..=20 {
             let now = Time::ZERO.after_us(txid * RETRANSMIT_US / 4);
             let cx = Cx { me, now, wall: WallTime::ZERO, entropy: txid };
@@ -333,8 +317,15 @@ mod tests {
             let changed = Command::Changed { position, body: Bytes::from_static(b"a page") };
             primary.handle(cx, Input::Command(changed), &mut out);
         }
-        assert!(out.0.iter().filter(|after| **after == 0).count() > 2, "{:?}", out.0);
+        let appends_from_start = out.iter().filter(|effect| match effect {
+            Effect::Send { message: Message::Append { after, .. }, waits: false, .. } => {
+                after.position.txid == 0
+            }
+            _ => false,
+        });
+        assert!(appends_from_start.count() > 2, "{out:?}");
     }
+
     #[test]
     fn a_replica_is_not_ready_while_it_fetches_a_full_state() {
         let (me, other) = (NodeId([1; 32]), NodeId([2; 32]));
@@ -347,10 +338,10 @@ mod tests {
         let position = Position { txid: 1, checksum: 7 };
         // The host gives no body for a change that is too large for a message.
         let changed = Command::Changed { position, body: Bytes::new() };
-        primary.handle(cx, Input::Command(changed), &mut Out::default());
+        primary.handle(cx, Input::Command(changed), &mut discard());
         assert_eq!(primary.ready_copies(), 1);
         let message = Message::Stands { token: 1, stand: ChangeId { token: 1, position } };
-        primary.handle(cx, Input::Message { from: other, message }, &mut Out::default());
+        primary.handle(cx, Input::Message { from: other, message }, &mut discard());
         assert_eq!(primary.ready_copies(), 2);
     }
 }

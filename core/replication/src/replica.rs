@@ -463,22 +463,9 @@ impl Replication {
 mod tests {
     use alloc::vec;
 
-    use quorate_machine::WallTime;
+    use quorate_machine::{Recorded, WallTime};
 
     use super::*;
-
-    #[derive(Default)]
-    struct Records(Vec<Record>);
-
-    impl Effects<Replication> for Records {
-        fn send(&mut self, _: NodeId, _: Message) {}
-        fn send_now(&mut self, _: NodeId, _: Message) {}
-        fn persist(&mut self, record: Record) {
-            self.0.push(record);
-        }
-        fn emit(&mut self, _: Event) {}
-        fn emit_now(&mut self, _: Event) {}
-    }
 
     const CX: Cx = Cx { me: NodeId([1; 32]), now: Time::ZERO, wall: WallTime::ZERO, entropy: 0 };
 
@@ -488,7 +475,7 @@ mod tests {
         copy
     }
 
-    fn write_without_token(copy: &mut Replication, records: &mut Records) {
+    fn write_without_token(copy: &mut Replication, records: &mut Recorded<Replication>) {
         let txid = copy.stand().position.txid + 1;
         let (position, body) = (Position { txid, checksum: 100 + txid }, Bytes::new());
         copy.handle(CX, Input::Command(Command::Changed { position, body }), records);
@@ -502,7 +489,7 @@ mod tests {
         // The primary's file is either deleted or replaced by another.
         for has_another in [false, true] {
             let (mut primary, mut copy) = (restored(&both), restored(&both));
-            let records = &mut Records::default();
+            let records = &mut Recorded::<Replication>::default();
             write_without_token(&mut copy, records);
             let (from, message) = (NodeId([2; 32]), Message::Fetch { token: 1 });
             copy.handle(CX, Input::Message { from, message }, records);
@@ -520,12 +507,15 @@ mod tests {
 
     #[test]
     fn the_snapshot_interval_is_counted_across_restarts() {
-        let mut log = Records::default();
+        let mut log = Recorded::<Replication>::default();
         for _ in 0..5 {
-            let mut copy = restored(&log.0);
+            let mut copy = restored(&log.records);
             (0..SNAPSHOT_EVERY / 2).for_each(|_| write_without_token(&mut copy, &mut log));
         }
-        assert_eq!(log.0.iter().filter(|record| matches!(record, Record::Kept(_))).count(), 2);
+        assert_eq!(
+            log.records.iter().filter(|record| matches!(record, Record::Kept(_))).count(),
+            2
+        );
     }
 
     #[test]
@@ -533,11 +523,11 @@ mod tests {
         let position = Position { txid: 1, checksum: 7 };
         let had = Change { stand: ChangeId { token: 1, position }, body: Bytes::new() };
         let before = vec![Record::Promised(1), Record::Change(had)];
-        let (mut copy, mut written) = (restored(&before), Records::default());
+        let (mut copy, mut written) = (restored(&before), Recorded::<Replication>::default());
         copy.handle(CX, Input::Command(Command::Lost), &mut written);
-        for some in 1..=written.0.len() {
-            let copy = restored(&[&before[..], &written.0[..some]].concat());
-            assert!(copy.is_lost(), "{:?}", &written.0[..some]);
+        for some in 1..=written.records.len() {
+            let copy = restored(&[&before[..], &written.records[..some]].concat());
+            assert!(copy.is_lost(), "{:?}", &written.records[..some]);
         }
     }
 }

@@ -8,7 +8,7 @@ use quorate_core::cluster;
 use quorate_core::entry::Entry;
 use quorate_core::identity::{Identity, verify};
 use quorate_core::invitation::Invitation;
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime};
+use quorate_core::machine::{Cx, Input, Machine, NodeId, Recorded, Time, WallTime};
 use quorate_core::node::{Command, Config, Contact, Event, Message, Node, Notice, Record};
 use quorate_core::store::Change;
 use quorate_core::ticket::Ticket;
@@ -58,31 +58,6 @@ struct Host {
     down: bool,
     /// The offset of the node's wall clock, in milliseconds.
     ahead_ms: i64,
-}
-
-#[derive(Default)]
-struct Sink {
-    sent: Vec<(NodeId, Message)>,
-    records: Vec<Record>,
-    events: Vec<Event>,
-}
-
-impl Effects<Node> for Sink {
-    fn persist(&mut self, record: Record) {
-        self.records.push(record);
-    }
-    fn send(&mut self, to: NodeId, message: Message) {
-        self.sent.push((to, message));
-    }
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        self.sent.push((to, message));
-    }
-    fn emit(&mut self, event: Event) {
-        self.events.push(event);
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.events.push(event);
-    }
 }
 
 impl Net {
@@ -354,18 +329,16 @@ impl Net {
         let wall = (START_MS + self.now.0 / 1_000).saturating_add_signed(host.ahead_ms);
         let wall = WallTime(wall);
         let cx = Cx { me: host.node.id(), now: self.now, wall, entropy: self.steps };
-        let mut sink = Sink::default();
-        host.node.handle(cx, input, &mut sink);
+        let out = Recorded::step(&mut host.node, cx, input);
         host.node.check();
-        for record in sink.records {
+        for record in out.records {
             match &record {
                 Record::Store(store) => drop(host.log.insert(store.position, record)),
                 Record::Cluster(_) => host.journal.push(record),
             }
         }
-        let events = sink.events;
-        sink.sent.into_iter().for_each(|(to, message)| self.send(n, to, message));
-        events.into_iter().for_each(|event| self.event(n, event));
+        out.sent.into_iter().for_each(|(to, message)| self.send(n, to, message));
+        out.events.into_iter().for_each(|event| self.event(n, event));
     }
 
     /// Sends a message from node `from`. Tests also use this to inject messages that a node would

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_core::identity::{Identity, verify};
-use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, WallTime};
+use quorate_core::machine::{Cx, Input, Machine, Recorded, Time, WallTime};
 use quorate_core::quorum::nostr::{self, SecretKey};
 use quorate_core::quorum::report::{Report, Status};
 use quorate_core::quorum::signal::{Action, Artifact, Proposal, Signal, Version};
@@ -24,27 +24,6 @@ struct TestNode {
     log: Vec<Record>,
     now: Time,
     lines: Vec<String>,
-}
-
-#[derive(Default)]
-struct Sink(Vec<Record>, Vec<Event>);
-
-impl Effects<Quorum> for Sink {
-    fn persist(&mut self, record: Record) {
-        self.0.push(record);
-    }
-    fn send(&mut self, _: NodeId, message: Never) {
-        match message {}
-    }
-    fn send_now(&mut self, _: NodeId, message: Never) {
-        match message {}
-    }
-    fn emit(&mut self, event: Event) {
-        self.1.push(event);
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.emit(event);
-    }
 }
 
 fn node(n: u8) -> Identity {
@@ -100,22 +79,21 @@ impl TestNode {
         let wall = WallTime(START_S * 1_000 + self.now.0 / 1_000);
         let before: Vec<u64> =
             Refusal::ALL.iter().map(|why| self.quorum.refusals().get(*why)).collect();
-        let mut sink = Sink::default();
         let cx = Cx { me: node(1).id(), now: self.now, wall, entropy: 0 };
-        self.quorum.handle(cx, input, &mut sink);
+        let out = Recorded::step(&mut self.quorum, cx, input);
         self.quorum.check();
         for (why, before) in Refusal::ALL.iter().zip(before) {
             if self.quorum.refusals().get(*why) > before {
                 self.lines.push(format!("         refused: {why}"));
             }
         }
-        for record in &sink.0 {
+        for record in &out.records {
             self.lines.push(format!("  saves  {}", format_record(record)));
         }
-        for event in &sink.1 {
+        for event in &out.events {
             self.lines.push(format!("  asks   {}", format_event(event)));
         }
-        self.log.extend(sink.0);
+        self.log.extend(out.records);
     }
 
     fn signs(&mut self, name: &str, what: &Proposal, at_s: u64) {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use quorate_core::identity::Identity;
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime};
+use quorate_core::machine::{Cx, Effect, Input, Machine, NodeId, Time, WallTime};
 
 use crate::brief::{Brief, START_MS, name};
 
@@ -51,34 +51,6 @@ pub(crate) trait Host: Sized + 'static {
     }
     fn event(brief: &mut Brief, event: &Event<Self>) -> String {
         brief.of(event)
-    }
-}
-
-/// An effect of a step. For messages and events, the flag is whether they skip the wait for
-/// durability.
-enum Effect<M: Machine> {
-    Keeps(M::Record),
-    Sends(NodeId, M::Message, bool),
-    Tells(M::Event, bool),
-}
-
-struct Sink<M: Machine>(Vec<Effect<M>>);
-
-impl<M: Machine> Effects<M> for Sink<M> {
-    fn persist(&mut self, record: M::Record) {
-        self.0.push(Effect::Keeps(record));
-    }
-    fn send(&mut self, to: NodeId, message: M::Message) {
-        self.0.push(Effect::Sends(to, message, false));
-    }
-    fn send_now(&mut self, to: NodeId, message: M::Message) {
-        self.0.push(Effect::Sends(to, message, true));
-    }
-    fn emit(&mut self, event: M::Event) {
-        self.0.push(Effect::Tells(event, false));
-    }
-    fn emit_now(&mut self, event: M::Event) {
-        self.0.push(Effect::Tells(event, true));
     }
 }
 
@@ -325,17 +297,18 @@ impl<H: Host> Stage<H> {
         let mixed = ((now.0 << 20) ^ ((n as u64) << 12) ^ seat.steps.1).wrapping_mul(GOLDEN);
         let entropy = mixed ^ (mixed >> 32);
         let cx = Cx { me, now, wall: WallTime(wall.0 + seat.ahead_ms), entropy };
-        let mut sink = Sink(Vec::new());
-        machine.handle(cx, input, &mut sink);
+        let mut effects: Vec<Effect<H::Machine>> = Vec::new();
+        machine.handle(cx, input, &mut effects);
         machine.check();
         if self.lines.is_some() {
-            self.write_step(n, cause, always, &sink.0);
+            self.write_step(n, cause, always, &effects);
         }
-        for effect in sink.0 {
+        for effect in effects {
             match effect {
-                Effect::Keeps(record) => self.seats[n].disk.push(record),
-                Effect::Sends(to, message, _) => self.send(n, self.seat_of(to), message),
-                Effect::Tells(event, _) => H::serve(self, n, event),
+                Effect::Persist(record) => self.seats[n].disk.push(record),
+                Effect::Send { to, message, .. } => self.send(n, self.seat_of(to), message),
+                Effect::Emit { event, .. } => H::serve(self, n, event),
+                _ => unreachable!("an unknown kind of effect"),
             }
         }
     }
@@ -389,19 +362,20 @@ impl<H: Host> Stage<H> {
 
     fn describe(&mut self, n: usize, effect: &Effect<H::Machine>) -> (String, String) {
         match effect {
-            Effect::Keeps(record) => ("persists".to_owned(), H::record(&mut self.brief, record)),
-            Effect::Sends(to, message, at_once) => {
+            Effect::Persist(record) => ("persists".to_owned(), H::record(&mut self.brief, record)),
+            Effect::Send { to, message, waits } => {
                 let to = self.seat_of(*to);
                 let reaches = n == to || self.are_linked(n, to);
                 let arrives = reaches && (self.message_hook)(n, to, &mut message.clone());
-                let (arrow, fate) =
-                    (if *at_once { '⇒' } else { '→' }, if arrives { "" } else { "(lost)" });
+                let arrow = if *waits { '→' } else { '⇒' };
+                let fate = if arrives { "" } else { "(lost)" };
                 (format!("{arrow} {}{fate}", name(to)), H::message(&mut self.brief, message))
             }
-            Effect::Tells(event, at_once) => {
-                let verb = if *at_once { "emits at once" } else { "emits" };
+            Effect::Emit { event, waits } => {
+                let verb = if *waits { "emits" } else { "emits at once" };
                 (verb.to_owned(), H::event(&mut self.brief, event))
             }
+            _ => unreachable!("an unknown kind of effect"),
         }
     }
 

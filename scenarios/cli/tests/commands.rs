@@ -5,7 +5,7 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 
 use quorate_core::identity::{Identity, verify};
-use quorate_core::machine::{Cx, Effects, Input, NodeId, Time, WallTime};
+use quorate_core::machine::{Cx, Input, Time, WallTime, discard, NodeId};
 use quorate_core::node::{self, Node};
 use quorate_core::store::Change;
 
@@ -121,16 +121,6 @@ fn shrink_and_replay_explain_invalid_input() {
     assert!(stderr.contains("not a capsule: the file is not UTF-8 text"), "{stderr}");
 }
 
-struct Discard;
-
-impl Effects<Node> for Discard {
-    fn persist(&mut self, _: node::Record) {}
-    fn send(&mut self, _: NodeId, _: node::Message) {}
-    fn send_now(&mut self, _: NodeId, _: node::Message) {}
-    fn emit(&mut self, _: node::Event) {}
-    fn emit_now(&mut self, _: node::Event) {}
-}
-
 /// Records a node that writes a key and gets a link. If its host uses the ID `me` instead of the
 /// node's own, a debug assertion fails.
 fn flight_capsule(me: Option<NodeId>) -> Vec<u8> {
@@ -148,7 +138,7 @@ fn flight_capsule(me: Option<NodeId>) -> Vec<u8> {
     let mut recorder = quorate_capsule::node_recorder(1 << 20);
     for (n, input) in (1..).zip(inputs) {
         let cx = Cx { me, now: Time(n), wall: WallTime(n), entropy: n };
-        if let Err(panicked) = recorder.step(&mut node, cx, input, true, &mut Discard) {
+        if let Err(panicked) = recorder.step(&mut node, cx, input, true, &mut discard()) {
             return panicked.capsule;
         }
     }

@@ -21,14 +21,7 @@ use quorate_core::content::{
     Why,
 };
 use quorate_core::hash::Hash;
-use quorate_core::machine::{Input, Machine, NodeId, Time};
-
-/// One effect of a step.
-#[derive(Debug)]
-pub(super) enum BlobEffect {
-    Sent(NodeId, Message),
-    Told(Event),
-}
+use quorate_core::machine::{Effect, Input, Machine, NodeId, Time};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct BlobReference {
@@ -111,13 +104,13 @@ impl BlobReference {
         &mut self,
         now: Time,
         input: &Input<Content>,
-        did: &[BlobEffect],
+        effects: &[Effect<Content>],
         node: &Content,
     ) {
         match input {
             Input::Start => {}
-            Input::Command(command) => self.command(now, command, did),
-            Input::Message { from, message } => self.message(now, *from, message, did),
+            Input::Command(command) => self.command(now, command, effects),
+            Input::Message { from, message } => self.message(now, *from, message, effects),
             Input::Link { peer, up } => {
                 let wanted: Vec<Hash> = self.wishes.keys().copied().collect();
                 wanted.into_iter().for_each(|content| self.loses(now, content, *peer));
@@ -135,23 +128,28 @@ impl BlobReference {
             Input::Tick => self.tick(now),
         }
         self.count();
-        for it in did {
+        for it in effects {
             match it {
-                BlobEffect::Sent(to, Message::Find(content)) => self.finds(now, *to, *content),
-                BlobEffect::Sent(to, Message::Get { content, part }) => {
+                Effect::Send { to, message: Message::Find(content), .. } => {
+                    self.finds(now, *to, *content);
+                }
+                Effect::Send { to, message: Message::Get { content, part }, .. } => {
                     self.gets(now, *to, *content, *part);
                 }
-                BlobEffect::Told(Event::Seek { content, again }) => {
+                Effect::Emit { event: Event::Seek { content, again }, .. } => {
                     self.seeks(now, *content, *again, node);
                 }
-                BlobEffect::Told(Event::Failed { readers, why: Why::Nobody(queried) }) => {
+                Effect::Emit {
+                    event: Event::Failed { readers, why: Why::Nobody(queried) },
+                    ..
+                } => {
                     self.gives_up(now, readers, *queried);
                 }
-                BlobEffect::Sent(..) | BlobEffect::Told(_) => {}
+                _ => {}
             }
         }
-        self.is_in_order(did);
-        self.is_busy(input, did);
+        self.is_in_order(effects);
+        self.is_busy(input, effects);
         self.is_in_time(now, node);
     }
 
@@ -171,7 +169,7 @@ impl BlobReference {
         all.map(|((_, peer), response)| (*peer, *response))
     }
 
-    fn command(&mut self, now: Time, command: &Command, did: &[BlobEffect]) {
+    fn command(&mut self, now: Time, command: &Command, effects: &[Effect<Content>]) {
         match command {
             Command::Keeps { content, keeps: true } => drop(self.kept.insert(*content)),
             Command::Keeps { content, keeps: false } => drop(self.kept.remove(content)),
@@ -182,8 +180,9 @@ impl BlobReference {
                     Some((_, Some(wanted))) => wanted.readers.len() >= MAX_READERS,
                 };
                 let busy = Event::Failed { readers: vec![*reader], why: Why::Busy };
-                let is_refused =
-                    did.iter().any(|it| matches!(it, BlobEffect::Told(it) if *it == busy));
+                let is_refused = effects
+                    .iter()
+                    .any(|it| matches!(it, Effect::Emit { event: it, .. } if *it == busy));
                 assert_eq!(
                     is_refused, is_full,
                     "a reader must be refused (left) exactly when a limit is reached (right)"
@@ -222,12 +221,12 @@ impl BlobReference {
                 self.peers.get_mut(peer).into_iter().for_each(|it| it.trickled = now);
             }
             Command::Read { peer, content, part, bytes } => {
-                let Some(it) = self.peers.get_mut(peer) else { return assert!(did.is_empty()) };
+                let Some(it) = self.peers.get_mut(peer) else { return assert!(effects.is_empty()) };
                 it.served = it.served.saturating_sub(1);
                 let (content, part) = (*content, *part);
                 let to_part = |bytes| Message::Part { content, part, bytes };
                 answers(
-                    did,
+                    effects,
                     *peer,
                     &bytes.clone().map_or(Message::Lacks { content, part }, to_part),
                 );
@@ -235,19 +234,23 @@ impl BlobReference {
         }
     }
 
-    fn message(&mut self, now: Time, from: NodeId, message: &Message, did: &[BlobEffect]) {
-        let Some(peer) = self.peers.get_mut(&from) else { return assert!(did.is_empty()) };
+    fn message(&mut self, now: Time, from: NodeId, message: &Message, effects: &[Effect<Content>]) {
+        let Some(peer) = self.peers.get_mut(&from) else { return assert!(effects.is_empty()) };
         peer.spoke = now;
         match *message {
             Message::Find(content) => {
-                answers(did, from, &Message::Has { content, has: self.kept.contains(&content) });
+                answers(
+                    effects,
+                    from,
+                    &Message::Has { content, has: self.kept.contains(&content) },
+                );
             }
             Message::Get { content, part } if !self.kept.contains(&content) => {
-                answers(did, from, &Message::Lacks { content, part });
+                answers(effects, from, &Message::Lacks { content, part });
             }
             Message::Get { content, part } => {
                 let read = Event::Read { peer: from, content, part };
-                let reads = matches!(did, [BlobEffect::Told(it)] if *it == read);
+                let reads = matches!(effects, [Effect::Emit { event: it, .. }] if *it == read);
                 assert_eq!(
                     reads,
                     peer.served < MAX_SERVED,
@@ -273,15 +276,21 @@ impl BlobReference {
                     blob.lacks_some.insert(from);
                 }
             }
-            Message::Part { content, part, .. } => self.came(now, from, (content, part), did),
+            Message::Part { content, part, .. } => self.came(now, from, (content, part), effects),
         }
     }
 
-    fn came(&mut self, now: Time, from: NodeId, (content, part): (Hash, Part), did: &[BlobEffect]) {
+    fn came(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        (content, part): (Hash, Part),
+        effects: &[Effect<Content>],
+    ) {
         let wanted = self.wishes.get(&content).and_then(|blob| blob.parts.get(&part));
         let Some((_, since)) = wanted.and_then(|it| it.asked).filter(|(of, _)| *of == from) else {
             return assert!(
-                did.is_empty(),
+                effects.is_empty(),
                 "an unrequested part must be ignored: the node acted on one"
             );
         };
@@ -289,8 +298,10 @@ impl BlobReference {
         else {
             return;
         };
-        match did.first() {
-            Some(BlobEffect::Told(Event::Got { readers, part: got, .. })) if *got == part => {
+        match effects.first() {
+            Some(Effect::Emit { event: Event::Got { readers, part: got, .. }, .. })
+                if *got == part =>
+            {
                 let waited = blob.parts.remove(&part).unwrap_or_default().readers;
                 assert!(
                     readers.iter().eq(&waited),
@@ -306,7 +317,9 @@ impl BlobReference {
                 (peer.quickest_us, peer.heard, peer.has_failed) = (Some(quickest_us), now, false);
                 peer.is_blamed |= took_us >= STALL_MS * 1_000;
             }
-            Some(BlobEffect::Told(wrong)) if *wrong == (Event::Wrong { peer: from, content }) => {
+            Some(Effect::Emit { event: wrong, .. })
+                if *wrong == (Event::Wrong { peer: from, content }) =>
+            {
                 (peer.has_failed, peer.is_blamed) = (true, true);
                 self.loses(now, content, from);
             }
@@ -458,10 +471,10 @@ impl BlobReference {
     }
 
     /// Checks that only a few peers are queried at once, and failed peers last.
-    fn is_in_order(&self, did: &[BlobEffect]) {
+    fn is_in_order(&self, effects: &[Effect<Content>]) {
         let mut finds: BTreeMap<Hash, usize> = BTreeMap::new();
-        for it in did {
-            let BlobEffect::Sent(to, Message::Find(content)) = it else { continue };
+        for it in effects {
+            let Effect::Send { to, message: Message::Find(content), .. } = it else { continue };
             *finds.entry(*content).or_default() += 1;
             let is_better = |(id, peer): (&NodeId, &Peer)| {
                 !peer.is_blamed && !self.said.contains_key(&(*content, *id))
@@ -479,14 +492,14 @@ impl BlobReference {
     }
 
     /// Checks that a sole provider's window is kept full.
-    fn is_busy(&self, input: &Input<Content>, did: &[BlobEffect]) {
+    fn is_busy(&self, input: &Input<Content>, effects: &[Effect<Content>]) {
         let Input::Message { from, message: Message::Part { content, .. } } = input else { return };
         let Some(blob) = self.wishes.get(content).filter(|it| it.lacks_some.is_empty()) else {
             return;
         };
         let mut have =
             self.said_of(*content).filter(|(_, response)| *response == PeerResponse::Yes);
-        if matches!(did.first(), Some(BlobEffect::Told(Event::Got { .. })))
+        if matches!(effects.first(), Some(Effect::Emit { event: Event::Got { .. }, .. }))
             && have.all(|(peer, _)| peer == *from)
             && blob.parts.values().any(|it| it.asked.is_none())
         {
@@ -546,8 +559,9 @@ impl BlobReference {
     }
 }
 
-fn answers(did: &[BlobEffect], peer: NodeId, answer: &Message) {
-    let is_right = matches!(did, [BlobEffect::Sent(to, it)] if *to == peer && it == answer);
+fn answers(effects: &[Effect<Content>], peer: NodeId, answer: &Message) {
+    let is_right =
+        matches!(effects, [Effect::Send { to, message: it, .. }] if *to == peer && it == answer);
     assert!(
         is_right,
         "a peer's request must get exactly the response that the model predicts: it did not"

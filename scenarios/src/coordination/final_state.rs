@@ -1,8 +1,8 @@
 //! Checks that a node's final state is exactly what a restart would rebuild.
 
-use quorate_core::cluster::{Cluster, Message, Record};
+use quorate_core::cluster::{Cluster, Record};
 use quorate_core::log::Log;
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId};
+use quorate_core::machine::{Cx, Input, Machine, Recorded, discard};
 
 use quorate_sim::{HostCx, System, View};
 
@@ -45,7 +45,7 @@ pub(super) fn would_restart<S: System<Machine = ClusterNode>>(
 ) -> Result<(), String> {
     view.log(node).iter().for_each(|(_, record)| again.restore(record.clone()));
     let (me, now, wall) = (view.id(node), view.monotonic(node), view.wall(node));
-    again.handle(Cx { me, now, wall, entropy: 0 }, Input::Start, &mut RecordSink::default());
+    again.handle(Cx { me, now, wall, entropy: 0 }, Input::Start, &mut discard());
     if again.id() != cluster.id() {
         return Err(format!(
             "a restart must preserve the node's cluster: node {node} would restart in cluster {:?}",
@@ -80,11 +80,11 @@ pub(super) fn check_truncated_journals<S: System<Machine = ClusterNode>>(
         if records[nth.saturating_sub(1)..=nth].iter().all(|it| matches!(it, Record::Log(_))) {
             continue;
         }
-        let (mut first, mut second, mut wrote) =
-            (restored.clone(), restored.clone(), RecordSink::default());
-        first.handle(cx, Input::Start, &mut wrote);
-        wrote.0.into_iter().for_each(|record| second.restore(record));
-        second.handle(cx, Input::Start, &mut RecordSink::default());
+        let mut first = restored.clone();
+        let mut second = restored.clone();
+        let written = Recorded::step(&mut first, cx, Input::Start).records;
+        written.into_iter().for_each(|record| second.restore(record));
+        second.handle(cx, Input::Start, &mut discard());
         let same = first.cluster.status() == second.cluster.status();
         let same = same.then_some(()).ok_or_else(|| format!("crash recovery must be idempotent: node {node} has a different status after a second restart"));
         let verdict = first.seen.verdict(node).and(second.seen.verdict(node)).and(same);
@@ -118,18 +118,4 @@ fn same_log(again: &Log, log: &Log) -> Result<(), String> {
         }
         None => Ok(()),
     }
-}
-
-/// Collects the records that a node writes at startup, and discards its other effects.
-#[derive(Default)]
-struct RecordSink(Vec<Record>);
-
-impl<M: Machine<Record = Record, Message = Message>> Effects<M> for RecordSink {
-    fn persist(&mut self, record: Record) {
-        self.0.push(record);
-    }
-    fn send(&mut self, _: NodeId, _: Message) {}
-    fn send_now(&mut self, _: NodeId, _: Message) {}
-    fn emit(&mut self, _: M::Event) {}
-    fn emit_now(&mut self, _: M::Event) {}
 }

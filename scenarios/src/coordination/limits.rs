@@ -88,7 +88,7 @@ fn fill_up(mut bench: NodeHarness) -> Result<(), String> {
         request: Request::KeepAlive { lease: 1 },
     };
     send(Command::Ask((0..=REQUESTS_MAX).map(request).collect()));
-    let refused = bench.did.said.iter().filter_map(|event| match event {
+    let refused = bench.effects.events.iter().filter_map(|event| match event {
         Event::Answer { ticket: of, result: Err(Error::Busy) }
         | Event::Watched { watch: of, update: WatchUpdate::Ended(WatchEnd::TooMany) } => {
             Some(of - FIRST)

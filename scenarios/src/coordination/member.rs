@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::client::{Call, Response};
 use quorate_core::cluster::{self, ClientRequest, Cluster, Command, Event, Message, Record};
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
+use quorate_core::machine::{Cx, Effect, Effects, Input, Machine, Time, earliest, on_effect};
 
 use super::contender::{CampaignSpec, Contender, ContenderEvent};
 use super::step_checker::ClusterChecker;
@@ -18,6 +18,12 @@ use super::step_checker::ClusterChecker;
 pub(super) const FIRST_CONTENDER_ID: u64 = 1 << 48;
 /// Number of ids reserved for each contender.
 const IDS_PER_CONTENDER: u64 = 1 << 32;
+/// Request id for founding the initial cluster.
+pub(super) const INIT: u64 = 0;
+/// First request id of the range for later foundings and forced recoveries.
+pub(super) const FOUNDERS: u64 = FIRST_CONTENDER_ID / 2;
+/// Request id for a founding or forced recovery that must be refused.
+pub(super) const REFUSED: u64 = FIRST_CONTENDER_ID - 1;
 
 /// A node of the cluster under test, with its contenders.
 #[derive(Clone, Debug)]
@@ -104,11 +110,24 @@ impl ClusterNode {
         }
         let tick = matches!(input, Input::Tick);
         self.seen.on_input(cx, &input, &self.cluster);
-        self.cluster.handle(
-            cx,
-            input,
-            &mut MemberEffects { fx, waiting: &mut self.waiting, seen: &mut self.seen },
-        );
+        let forward = |effect: Effect<Cluster>| {
+            match &effect {
+                Effect::Persist(record) => self.seen.writes(record),
+                Effect::Send { to, message, waits } => self.seen.sends(*to, message, *waits),
+                Effect::Emit { event, waits } => self.seen.on_event(event, *waits),
+                _ => {}
+            }
+            if let Effect::Emit { event: Event::Answer { ticket, .. }, .. } = &effect {
+                let is_pending = self.waiting.remove(ticket).is_some()
+                    || matches!(*ticket, INIT | FOUNDERS..FIRST_CONTENDER_ID);
+                assert!(
+                    is_pending,
+                    "a request must be answered exactly once: found a reply to an unknown or already answered request"
+                );
+            }
+            effect.apply_with(fx, ClusterMemberEvent::Cluster);
+        };
+        self.cluster.handle(cx, input, &mut on_effect(forward));
         self.seen.after_step(cx.me, tick, &self.cluster, self.waiting.len());
         let first = self.waiting.values().min().copied();
         if tick && let Some(first) = first {
@@ -220,56 +239,5 @@ impl Machine for ClusterNode {
 
     fn check(&self) {
         self.cluster.check();
-    }
-}
-
-/// Forwards the cluster node's effects, and checks that each request is answered once.
-struct MemberEffects<'a> {
-    fx: &'a mut dyn Effects<ClusterNode>,
-    waiting: &'a mut BTreeMap<u64, Time>,
-    seen: &'a mut ClusterChecker,
-}
-
-impl MemberEffects<'_> {
-    fn told(&mut self, event: &Event, waits: bool) {
-        self.seen.on_event(event, waits);
-        if let Event::Answer { ticket, .. } = event {
-            let is_pending = self.waiting.remove(ticket).is_some()
-                || matches!(*ticket, INIT | FOUNDERS..FIRST_CONTENDER_ID);
-            assert!(
-                is_pending,
-                "a request must be answered exactly once: found a reply to an unknown or already answered request"
-            );
-        }
-    }
-}
-
-/// Request id for founding the initial cluster.
-pub(super) const INIT: u64 = 0;
-/// First request id of the range for later foundings and forced recoveries.
-pub(super) const FOUNDERS: u64 = FIRST_CONTENDER_ID / 2;
-/// Request id for a founding or forced recovery that must be refused.
-pub(super) const REFUSED: u64 = FIRST_CONTENDER_ID - 1;
-
-impl Effects<Cluster> for MemberEffects<'_> {
-    fn persist(&mut self, record: Record) {
-        self.seen.writes(&record);
-        self.fx.persist(record);
-    }
-    fn send(&mut self, to: NodeId, message: Message) {
-        self.seen.sends(to, &message, true);
-        self.fx.send(to, message);
-    }
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        self.seen.sends(to, &message, false);
-        self.fx.send_now(to, message);
-    }
-    fn emit(&mut self, event: Event) {
-        self.told(&event, true);
-        self.fx.emit(ClusterMemberEvent::Cluster(event));
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.told(&event, false);
-        self.fx.emit_now(ClusterMemberEvent::Cluster(event));
     }
 }

@@ -2,8 +2,8 @@
 //! log. No run is long enough for one, so a clone of the node is paused and resumed until one is
 //! due.
 
-use quorate_core::machine::{Cx, Effects, Input, Machine as _, Never, NodeId};
-use quorate_core::quorum::{Command, Event, Quorum, Record};
+use quorate_core::machine::{Cx, Input, Machine as _, Recorded};
+use quorate_core::quorum::{Command, Quorum, Record};
 use quorate_sim::View;
 
 use super::{Fleet, FleetRecord};
@@ -11,36 +11,32 @@ use super::{Fleet, FleetRecord};
 /// Number of records between checkpoints, counted across restarts.
 const CHECKPOINT_EVERY: u64 = 4_096;
 
-/// The records that the clone writes.
-#[derive(Default)]
-struct Journal(Vec<Record>);
-
 impl Fleet {
     pub(super) fn checkpoints(&self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
         let cx =
             Cx { me: view.id(node), now: view.monotonic(node), wall: view.wall(node), entropy: 0 };
-        let (mut copy, mut journal) = (Quorum::new(self.config(node)), Journal::default());
+        let mut copy = Quorum::new(self.config(node));
         for (_, written) in view.log(node).iter() {
             if let FleetRecord::Node(record) = written {
                 copy.restore(record.clone());
             }
         }
-        copy.handle(cx, Input::Start, &mut journal);
+        let mut journal = Recorded::step(&mut copy, cx, Input::Start);
         let due = CHECKPOINT_EVERY - view.log(node).len();
-        while (journal.0.len() as u64) < due {
+        while (journal.records.len() as u64) < due {
             let command = if copy.kept().is_held() { Command::Resume } else { Command::Hold };
             copy.handle(cx, Input::Command(command), &mut journal);
         }
-        let Some(checkpoint @ Record::Checkpoint(_)) = journal.0.get(due as usize) else {
+        let Some(checkpoint @ Record::Checkpoint(_)) = journal.records.get(due as usize) else {
             return Err(format!(
                 "a node must write a checkpoint after {CHECKPOINT_EVERY} records: node {node} wrote none"
             ));
         };
         let mut restored = Quorum::new(self.config(node));
         restored.restore(checkpoint.clone());
-        let (same, written) = (restored.kept() == copy.kept(), journal.0.len());
+        let (same, written) = (restored.kept() == copy.kept(), journal.records.len());
         copy.handle(cx, Input::Command(Command::Resume), &mut journal);
-        if !same || journal.0.len() > written + 1 {
+        if !same || journal.records.len() > written + 1 {
             return Err(format!(
                 "a checkpoint must contain all persistent state and reset the record count: that \
                  of node {node} is incomplete, or another followed immediately"
@@ -48,15 +44,4 @@ impl Fleet {
         }
         Ok(())
     }
-}
-
-impl Effects<Quorum> for Journal {
-    fn persist(&mut self, record: Record) {
-        self.0.push(record);
-    }
-
-    fn send(&mut self, _: NodeId, _: Never) {}
-    fn send_now(&mut self, _: NodeId, _: Never) {}
-    fn emit(&mut self, _: Event) {}
-    fn emit_now(&mut self, _: Event) {}
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
+use quorate_core::machine::{Cx, Effect, Effects, Input, Machine, NodeId, Time, earliest};
 use quorate_core::quorum::nostr::{self, Draft, PublicKey};
 use quorate_core::quorum::report::{Report, SignedReport, Status};
 use quorate_core::quorum::{self, Quorum, Refusal, signal};
@@ -191,9 +191,37 @@ impl Node {
 
     fn step(&mut self, cx: Cx, input: Input<Quorum>, fx: &mut dyn Effects<FleetProcess>) {
         self.seen.on_input(cx, &input);
-        let node = (&*self.carriers, &mut self.next, &self.envelope);
-        self.quorum.handle(cx, input, &mut RolloutEffects { fx, node, seen: &mut self.seen });
+        let mut effects: Vec<Effect<Quorum>> = Vec::new();
+        self.quorum.handle(cx, input, &mut effects);
+        for effect in effects {
+            match effect {
+                Effect::Persist(record) => {
+                    self.seen.writes(&record);
+                    fx.persist(FleetRecord::Node(record));
+                }
+                Effect::Emit { event, .. } => self.on_event(event, fx),
+                _ => unreachable!("a rollout sends no messages"),
+            }
+        }
         self.seen.after_step(&self.quorum);
+    }
+
+    /// Forwards an event, and sends a publication to every transport.
+    fn on_event(&mut self, event: quorum::Event, fx: &mut dyn Effects<FleetProcess>) {
+        self.seen.on_event(&event);
+        match &event {
+            quorum::Event::Publish(publication) => {
+                let draft = publication.draft(publication.signed.report.at);
+                let text = Bytes::from(self.envelope.wrap(draft).to_json());
+                for to in self.carriers.iter() {
+                    fx.send(*to, TransportMessage::Put(text.clone()));
+                }
+            }
+            // Earlier reports were discarded, so read them again.
+            quorum::Event::Quorum(..) => self.next.clear(),
+            _ => {}
+        }
+        fx.emit(event);
     }
 
     /// Delivers invalid input, and checks that the node counts the refusal and is otherwise
@@ -236,57 +264,17 @@ impl Node {
         *next = if *next == page.start { page.end } else { *next };
         let of_store = self.store == Some(from);
         let report = |text: &Bytes| SignedReport::parse(&nostr::Event::from_json(text).ok()?).ok();
-        let as_they_are = |text: Bytes| match report(&text).filter(|_| of_store) {
+        let to_command = |text: Bytes| match report(&text).filter(|_| of_store) {
             Some(report) => quorum::Command::Reported(report),
             None => quorum::Command::Carried(text),
         };
         let signals = signals.into_iter().map(quorum::Command::Carried);
-        for command in signals.chain(reports.into_iter().map(as_they_are)) {
+        for command in signals.chain(reports.into_iter().map(to_command)) {
             self.step(cx, Input::Command(command), fx);
         }
         if self.unheard.remove(&from) && self.unheard.is_empty() {
             self.step(cx, Input::Command(quorum::Command::HeardOut), fx);
         }
-    }
-}
-
-/// Forwards a node's effects, and sends its publications to every transport.
-struct RolloutEffects<'a> {
-    fx: &'a mut dyn Effects<FleetProcess>,
-    node: (&'a [NodeId], &'a mut BTreeMap<NodeId, u32>, &'a MaintainerKey),
-    seen: &'a mut RolloutChecker,
-}
-
-impl Effects<Quorum> for RolloutEffects<'_> {
-    fn persist(&mut self, record: quorum::Record) {
-        self.seen.writes(&record);
-        self.fx.persist(FleetRecord::Node(record));
-    }
-    fn send(&mut self, _: NodeId, message: Never) {
-        match message {}
-    }
-    fn send_now(&mut self, _: NodeId, message: Never) {
-        match message {}
-    }
-    fn emit(&mut self, event: quorum::Event) {
-        self.seen.on_event(&event);
-        let (carriers, next, envelope) = &mut self.node;
-        match &event {
-            quorum::Event::Publish(publication) => {
-                let draft = publication.draft(publication.signed.report.at);
-                let text = Bytes::from(envelope.wrap(draft).to_json());
-                carriers
-                    .iter()
-                    .for_each(|to| self.fx.send(*to, TransportMessage::Put(text.clone())));
-            }
-            // Earlier reports were discarded, so read them again.
-            quorum::Event::Quorum(..) => next.clear(),
-            _ => {}
-        }
-        self.fx.emit(event);
-    }
-    fn emit_now(&mut self, event: quorum::Event) {
-        self.emit(event);
     }
 }
 

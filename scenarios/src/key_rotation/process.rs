@@ -39,16 +39,13 @@ impl Machine for Process {
     }
 
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
-        let input = match input {
-            Input::Start => Input::Start,
-            Input::Tick => Input::Tick,
-            Input::Link { peer, up } => Input::Link { peer, up },
-            Input::Message { from, message } => Input::Message { from, message },
-            Input::Command(Request::Node(command)) => Input::Command(command),
-            Input::Command(Request::Relay(to, entries)) => {
+        let input = match input.try_cast::<Node>() {
+            Ok(input) => input,
+            Err(Request::Node(command)) => Input::Command(command),
+            Err(Request::Relay(to, entries)) => {
                 return fx.send_now(to, Message::News(News(entries)));
             }
-            Input::Command(Request::Poll) => return fx.emit(Report::Poll),
+            Err(Request::Poll) => return fx.emit(Report::Poll),
         };
         let mut fx: Through<'_, Process, Node> =
             Through { fx, message: identity, record: identity, event: Report::Node };

@@ -126,8 +126,8 @@ impl Mesh {
         for one in all {
             let mut outcome = StartupState::of(&one);
             outcome.iter_mut().filter(|_| late).for_each(StartupState::leave_out_what_is_read);
-            let bearing = Probe::start(self, node, one, view).bearing();
-            let it = (outcome, bearing.map_err(|wrong| format!("{wrong} (at node {node})"))?);
+            let behaviour = Probe::start(self, node, one, view).startup_behaviour();
+            let it = (outcome, behaviour.map_err(|wrong| format!("{wrong} (at node {node})"))?);
             match &whole {
                 Some(whole) if it != *whole => {
                     return Err(quorate_sim::mismatch(

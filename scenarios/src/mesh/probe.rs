@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use quorate_core::checkpoint::{self, Certificate, Snapshot};
 use quorate_core::entry::Entry;
 use quorate_core::handshake::{self, Introduction};
-use quorate_core::machine::{Cx, Effects, Input, Machine as _, NodeId};
+use quorate_core::machine::{Cx, Input, NodeId, Recorded};
 use quorate_core::node::{Command, Contact, Event, Message, Node, Record};
 use quorate_sim::{Log, View};
 
@@ -56,7 +56,17 @@ impl<'a> Probe<'a> {
 
     fn handle(&mut self, input: Input<Node>) {
         self.cx.entropy += 1;
-        self.node.handle(self.cx, input, &mut self.host);
+        let out = Recorded::step(&mut self.node, self.cx, input);
+        let host = &mut self.host;
+        host.sent.extend(out.sent.into_iter().map(|(_, message)| message));
+        for event in out.events {
+            match event {
+                Event::Read { ticket, positions } => host.reads.push((ticket, positions)),
+                Event::Dial { contact, .. } => drop(host.dials.insert(contact)),
+                Event::Undial(peer) => host.dials.retain(|contact| contact.node != peer),
+                _ => {}
+            }
+        }
     }
 
     /// Answers the node's log reads until none is left.
@@ -70,12 +80,12 @@ impl<'a> Probe<'a> {
 
     /// Observes the node when a member connects. Any snapshot that it serves must be complete and
     /// match its checkpoint.
-    pub(super) fn bearing(mut self) -> Result<StartupBehaviour, String> {
-        let mut bearing = StartupBehaviour {
+    pub(super) fn startup_behaviour(mut self) -> Result<StartupBehaviour, String> {
+        let mut behaviour = StartupBehaviour {
             dials: std::mem::take(&mut self.host.dials),
             ..StartupBehaviour::default()
         };
-        let Some(store) = self.node.store() else { return Ok(bearing) };
+        let Some(store) = self.node.store() else { return Ok(behaviour) };
         let (members, certificates) = (store.membership(), store.rest().certificates.clone());
         let mut others = members.iter().map(|(id, _)| *id).filter(|id| *id != self.cx.me);
         let peer = others.find(|id| members.is_active(id)).unwrap_or(NodeId([0xab; 32]));
@@ -87,15 +97,15 @@ impl<'a> Probe<'a> {
             }
             _ => None,
         });
-        let Some((nonce, own)) = greeting else { return Ok(bearing) };
-        bearing.shows = own.extension.clone();
+        let Some((nonce, own)) = greeting else { return Ok(behaviour) };
+        behaviour.shows = own.extension.clone();
         let introduction = Introduction { session: 1, address: None, ..own };
         let message = Message::Handshake(handshake::Message::Welcome { nonce, introduction });
         self.handle(Input::Message { from: peer, message });
         for certificate in certificates.iter().filter(|_| certificates.len() > 1) {
-            bearing.serves.push(self.serves(peer, certificate)?);
+            behaviour.serves.push(self.serves(peer, certificate)?);
         }
-        Ok(bearing)
+        Ok(behaviour)
     }
 
     fn serves(&mut self, peer: NodeId, certificate: &Certificate) -> Result<bool, String> {
@@ -116,39 +126,14 @@ impl<'a> Probe<'a> {
                 Message::Checkpoint(checkpoint::Message::Page(page)) => Some(page.entries),
                 _ => None,
             });
-            for (bytes, lasting) in
+            for (bytes, retained) in
                 page.filter(|it| !it.is_empty()).ok_or_else(|| wrong(&"a page is missing"))?
             {
                 let entry =
                     Entry::decode(bytes).map_err(|_| wrong(&"a page has an undecodable entry"))?;
-                snapshot.take(&entry, &lasting, 0, remembered).map_err(|error| wrong(&error))?;
+                snapshot.take(&entry, &retained, 0, remembered).map_err(|error| wrong(&error))?;
             }
         }
         snapshot.check(self.mesh.founding.founder).map(|()| true).map_err(|error| wrong(&error))
-    }
-}
-
-impl Effects<Node> for Host {
-    fn persist(&mut self, _: Record) {}
-
-    fn send(&mut self, _: NodeId, message: Message) {
-        self.sent.push(message);
-    }
-
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        self.send(to, message);
-    }
-
-    fn emit(&mut self, event: Event) {
-        match event {
-            Event::Read { ticket, positions } => self.reads.push((ticket, positions)),
-            Event::Dial { contact, .. } => drop(self.dials.insert(contact)),
-            Event::Undial(peer) => self.dials.retain(|contact| contact.node != peer),
-            _ => {}
-        }
-    }
-
-    fn emit_now(&mut self, event: Event) {
-        self.emit(event);
     }
 }

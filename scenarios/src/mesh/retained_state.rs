@@ -57,8 +57,8 @@ impl Mesh {
             return Ok(());
         }
         if store.rest().certificates.len() > 1 {
-            let bearing = self.started_again(node, view).bearing();
-            return bearing.map(drop).map_err(|wrong| format!("{wrong} (at node {node})"));
+            let behaviour = self.started_again(node, view).startup_behaviour();
+            return behaviour.map(drop).map_err(|wrong| format!("{wrong} (at node {node})"));
         }
         let count = |is: &dyn Fn(&Body) -> bool| {
             let records = view.log(node).iter().map(|(_, record)| record);

@@ -8,11 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::hash::Hash;
-use quorate_core::machine::{Cx, Input, Machine as _, NodeId, Time};
+use quorate_core::machine::{Cx, Effect, Input, Machine as _, NodeId, Time};
 use quorate_core::mirror::audit::Verdict;
 use quorate_core::mirror::books::Refusal;
 use quorate_core::mirror::statement::{Receipt, Signed, Statement};
-use quorate_core::mirror::{Body, Command, Event, Message, Mirror, MirrorNotification, Using};
+use quorate_core::mirror::{
+    Body, Command, Event, Message, Mirror, MirrorNotification, Record, Using,
+};
 
 use super::AUDIT_EVERY_MS;
 use crate::memo::remembered;
@@ -27,14 +29,6 @@ const PAUSE_MS: u64 = 1_000;
 const PAUSE_MOST_MS: u64 = 3_600_000;
 /// Number of positions in an audit.
 const PLACES: usize = 8;
-
-/// An effect of a step.
-#[derive(Clone, Debug)]
-pub(super) enum MirrorEffect {
-    Wrote(Body),
-    Sent(NodeId, Message),
-    Said(Event),
-}
 
 /// A summary of an owner's effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,7 +134,7 @@ impl OwnerChecker {
         &mut self,
         cx: Cx,
         input: &Input<Mirror>,
-        did: &[MirrorEffect],
+        did: &[Effect<Mirror>],
         party: &Mirror,
     ) -> Result<(), String> {
         self.now = cx.now;
@@ -155,12 +149,12 @@ impl OwnerChecker {
             Input::Command(command) => self.on_command(command),
             Input::Message { from, message } => {
                 let due = self.on_message(cx.me, *from, message, party)?;
-                due.into_iter().map(|deed| (*from, deed)).collect()
+                due.into_iter().map(|action| (*from, action)).collect()
             }
         };
-        let mut done: Vec<(NodeId, OwnerAction)> = did.iter().filter_map(deed).collect();
-        due.retain(|deed| {
-            done.iter().position(|it| it == deed).map(|at| done.remove(at)).is_none()
+        let mut done: Vec<(NodeId, OwnerAction)> = did.iter().filter_map(action_of).collect();
+        due.retain(|action| {
+            done.iter().position(|it| it == action).map(|at| done.remove(at)).is_none()
         });
         if !due.is_empty() || !done.is_empty() {
             return Err(format!(
@@ -174,13 +168,13 @@ impl OwnerChecker {
     }
 
     /// Times out unanswered requests, and returns the requests that are due.
-    fn time_passes(&mut self, did: &[MirrorEffect]) -> Vec<(NodeId, OwnerAction)> {
+    fn time_passes(&mut self, did: &[Effect<Mirror>]) -> Vec<(NodeId, OwnerAction)> {
         let (now, mut due) = (self.now, Vec::new());
         for (mirror, used) in &mut self.mirrors {
             if used.asked.is_some_and(|(_, since)| since.after_ms(ASK_MS) <= now) {
                 used.fails(now);
             }
-            let asks = did.iter().any(|done| deed(done) == Some((*mirror, OwnerAction::Asks)));
+            let asks = did.iter().any(|done| action_of(done) == Some((*mirror, OwnerAction::Asks)));
             let at = used.next.map(|(earliest, latest)| if asks { earliest } else { latest });
             if at.is_some_and(|at| at <= now) {
                 due.push(*mirror);
@@ -297,10 +291,10 @@ impl OwnerChecker {
         Ok(vec![OwnerAction::NotHeld(reason)])
     }
 
-    fn may(&mut self, input: &Input<Mirror>, done: &MirrorEffect) -> Result<(), String> {
+    fn may(&mut self, input: &Input<Mirror>, done: &Effect<Mirror>) -> Result<(), String> {
         let (now, store) = (self.now, self.own.map(|(store, _)| store));
         match done {
-            MirrorEffect::Wrote(body) => {
+            Effect::Persist(Record { body, .. }) => {
                 self.note(body);
                 match (body, input) {
                     (Body::Using(using), Input::Command(Command::Use(requested))) => unless(
@@ -319,7 +313,7 @@ impl OwnerChecker {
                     _ => Ok(()),
                 }
             }
-            MirrorEffect::Sent(to, message) => {
+            Effect::Send { to, message, .. } => {
                 let Some(used) = self.mirrors.get_mut(to) else { return Ok(()) };
                 let using = &used.using;
                 let (serial, fine) = match message {
@@ -349,14 +343,15 @@ impl OwnerChecker {
                     "a request must match the owner's store and its settings for that mirror, but does not",
                 )
             }
-            MirrorEffect::Said(Event::Compare { .. }) => {
+            Effect::Emit { event: Event::Compare { .. }, .. } => {
                 self.mirrors.values_mut().for_each(|used| used.audited = used.audited.map(|_| now));
                 Ok(())
             }
-            MirrorEffect::Said(Event::News(MirrorNotification::Audited { mirror, verdict })) => {
-                self.may_judge(input, mirror, *verdict)
-            }
-            MirrorEffect::Said(_) => Ok(()),
+            Effect::Emit {
+                event: Event::News(MirrorNotification::Audited { mirror, verdict }),
+                ..
+            } => self.may_judge(input, mirror, *verdict),
+            _ => Ok(()),
         }
     }
 
@@ -418,30 +413,29 @@ impl OwnerChecker {
 }
 
 /// Summarizes an owner's effect, with the mirror that it concerns.
-fn deed(done: &MirrorEffect) -> Option<(NodeId, OwnerAction)> {
-    Some(match done {
-        MirrorEffect::Wrote(Body::Using(Using { mirror, .. }) | Body::Unused(mirror)) => {
-            (*mirror, OwnerAction::Writes)
-        }
-        MirrorEffect::Wrote(Body::Receipt(signed)) => {
-            (signed.statement.mirror(), OwnerAction::Writes)
-        }
-        MirrorEffect::Sent(to, Message::Ask { .. } | Message::Delete(_)) => {
-            (*to, OwnerAction::Asks)
-        }
-        MirrorEffect::Sent(to, Message::Noted(serial)) => (*to, OwnerAction::Notes(*serial)),
-        MirrorEffect::Said(Event::News(MirrorNotification::Held(receipt))) => {
-            (receipt.mirror, OwnerAction::Held)
-        }
-        MirrorEffect::Said(Event::News(MirrorNotification::NotHeld { mirror, reason })) => {
-            (*mirror, OwnerAction::NotHeld(*reason))
-        }
-        MirrorEffect::Said(Event::News(MirrorNotification::Noticed(notice))) => {
-            (notice.mirror, OwnerAction::Noticed)
-        }
-        MirrorEffect::Said(Event::News(MirrorNotification::Deleted(mirror))) => {
-            (*mirror, OwnerAction::Deleted)
-        }
+fn action_of(effect: &Effect<Mirror>) -> Option<(NodeId, OwnerAction)> {
+    Some(match effect {
+        Effect::Persist(record) => match &record.body {
+            Body::Using(Using { mirror, .. }) | Body::Unused(mirror) => {
+                (*mirror, OwnerAction::Writes)
+            }
+            Body::Receipt(signed) => (signed.statement.mirror(), OwnerAction::Writes),
+            _ => return None,
+        },
+        Effect::Send { to, message, .. } => match message {
+            Message::Ask { .. } | Message::Delete(_) => (*to, OwnerAction::Asks),
+            Message::Noted(serial) => (*to, OwnerAction::Notes(*serial)),
+            _ => return None,
+        },
+        Effect::Emit { event: Event::News(notification), .. } => match notification {
+            MirrorNotification::Held(receipt) => (receipt.mirror, OwnerAction::Held),
+            MirrorNotification::NotHeld { mirror, reason } => {
+                (*mirror, OwnerAction::NotHeld(*reason))
+            }
+            MirrorNotification::Noticed(notice) => (notice.mirror, OwnerAction::Noticed),
+            MirrorNotification::Deleted(mirror) => (*mirror, OwnerAction::Deleted),
+            _ => return None,
+        },
         _ => return None,
     })
 }

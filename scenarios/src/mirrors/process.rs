@@ -3,12 +3,12 @@
 
 mod lies;
 
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};
+use quorate_core::machine::{Cx, Effect, Effects, Input, Machine, NodeId, Time};
 use quorate_core::mirror::statement::{Receipt, Signed, Statement};
 use quorate_core::mirror::{Command, Event, Message, Mirror, Record};
 
 use super::FalseReply;
-use super::owner::{MirrorEffect, OwnerChecker};
+use super::owner::OwnerChecker;
 use super::reference::MirrorChecker;
 
 /// A command for a simulated process.
@@ -46,7 +46,7 @@ pub struct MirrorProcess {
     /// The seed of the node's key.
     seed: [u8; 32],
     forges: bool,
-    tale: Option<FalseReply>,
+    false_reply: Option<FalseReply>,
 }
 
 impl MirrorProcess {
@@ -57,43 +57,8 @@ impl MirrorProcess {
             owner: OwnerChecker::default(),
             seed,
             forges: false,
-            tale: None,
+            false_reply: None,
         }
-    }
-}
-
-/// Forwards the state machine's effects, and records them for the checkers.
-struct MirrorEffects<'a> {
-    fx: &'a mut dyn Effects<MirrorProcess>,
-    seen: &'a mut MirrorChecker,
-    did: Vec<MirrorEffect>,
-}
-
-impl Effects<Mirror> for MirrorEffects<'_> {
-    fn persist(&mut self, record: Record) {
-        self.seen.writes(&record);
-        self.did.push(MirrorEffect::Wrote(record.body.clone()));
-        self.fx.persist(record);
-    }
-    fn send(&mut self, to: NodeId, message: Message) {
-        self.seen.sends(to, &message);
-        self.did.push(MirrorEffect::Sent(to, message.clone()));
-        self.fx.send(to, message);
-    }
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        self.seen.sends(to, &message);
-        self.did.push(MirrorEffect::Sent(to, message.clone()));
-        self.fx.send_now(to, message);
-    }
-    fn emit(&mut self, event: Event) {
-        self.seen.on_event(&event);
-        self.did.push(MirrorEffect::Said(event.clone()));
-        self.fx.emit(ProcessEvent::Reception(event));
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.seen.on_event(&event);
-        self.did.push(MirrorEffect::Said(event.clone()));
-        self.fx.emit_now(ProcessEvent::Reception(event));
     }
 }
 
@@ -128,16 +93,13 @@ impl Machine for MirrorProcess {
     }
 
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
-        let input = match input {
-            Input::Start => Input::Start,
-            Input::Message { from, message } => Input::Message { from, message },
-            Input::Command(ProcessCommand::Reception(command)) => Input::Command(command),
-            Input::Command(ProcessCommand::Say(to, message)) => return fx.send_now(to, *message),
-            Input::Command(ProcessCommand::Forge(forges)) => return self.forges = forges,
-            Input::Command(ProcessCommand::Tell(tale)) => return self.tale = Some(tale),
-            Input::Command(ProcessCommand::Look) => return fx.emit_now(ProcessEvent::Look),
-            Input::Link { peer, up } => Input::Link { peer, up },
-            Input::Tick => Input::Tick,
+        let input = match input.try_cast::<Mirror>() {
+            Ok(input) => input,
+            Err(ProcessCommand::Reception(command)) => Input::Command(command),
+            Err(ProcessCommand::Say(to, message)) => return fx.send_now(to, *message),
+            Err(ProcessCommand::Forge(forges)) => return self.forges = forges,
+            Err(ProcessCommand::Tell(kind)) => return self.false_reply = Some(kind),
+            Err(ProcessCommand::Look) => return fx.emit_now(ProcessEvent::Look),
         };
         if let Input::Message { from, message } = &input
             && self.forges
@@ -146,18 +108,28 @@ impl Machine for MirrorProcess {
             forged.into_iter().for_each(|forged| fx.send_now(*from, forged));
         }
         if let Input::Message { from, message } = &input
-            && let Some(tale) =
-                self.tale.and_then(|tale| lies::tale(tale, self.seed, *from, message))
+            && let Some(lie) = self
+                .false_reply
+                .and_then(|kind| lies::false_message(kind, self.seed, *from, message))
         {
-            self.tale = None;
-            fx.send_now(*from, tale);
+            self.false_reply = None;
+            fx.send_now(*from, lie);
         }
         self.seen.on_input(cx, &input);
-        let mut through = MirrorEffects { fx, seen: &mut self.seen, did: Vec::new() };
-        self.mirror.handle(cx, input.clone(), &mut through);
-        let so = self.owner.judge(cx, &input, &through.did, &self.mirror);
-        self.seen.judge(|| "as an owner".to_owned(), so);
+        let mut effects: Vec<Effect<Mirror>> = Vec::new();
+        self.mirror.handle(cx, input.clone(), &mut effects);
+        for effect in &effects {
+            match effect {
+                Effect::Persist(record) => self.seen.writes(record),
+                Effect::Send { to, message, .. } => self.seen.sends(*to, message),
+                Effect::Emit { event, .. } => self.seen.on_event(event),
+                _ => {}
+            }
+        }
+        let verdict = self.owner.judge(cx, &input, &effects, &self.mirror);
+        self.seen.judge(|| "as an owner".to_owned(), verdict);
         self.seen.after_step(&self.mirror);
+        effects.into_iter().for_each(|effect| effect.apply_with(fx, ProcessEvent::Reception));
     }
 
     fn deadline(&self) -> Option<Time> {

@@ -12,11 +12,11 @@ mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use quorate_core::machine::{Input, Machine, NodeId};
+use quorate_core::machine::{Input, Machine, NodeId, Recorded};
 use quorate_core::node::{Command, Config, Event, Message, Node, Record, StoreRecord};
 use quorate_core::{detector, gap, handshake, sync, transfer};
 
-use super::environment::{BenchEnv, StepEffects, address, verify_stub};
+use super::environment::{BenchEnv, address, verify_stub};
 pub(crate) use actions::Turn;
 pub(super) use actions::{TURNED, TURNS};
 use peers::SimulatedPeers;
@@ -120,7 +120,7 @@ impl ConnectionBench {
         sent
     }
 
-    fn host(&mut self, did: &StepEffects<Node>, inputs: &mut VecDeque<Input<Node>>) {
+    fn host(&mut self, did: &Recorded<Node>, inputs: &mut VecDeque<Input<Node>>) {
         for record in &did.records {
             if let Record::Store(record) = record {
                 self.log.insert(record.position, record.clone());

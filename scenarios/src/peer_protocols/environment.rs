@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorate_core::identity::{Claim, Identity, Signature};
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime};
+use quorate_core::machine::{Cx, Input, Machine, NodeId, Recorded, Time, WallTime};
 use quorate_sim::Rng;
 
 /// Wall-clock time at which the monotonic clock is zero.
@@ -19,38 +19,6 @@ pub(super) struct BenchEnv {
     pub(super) rng: Rng,
     /// The coverage marks that the current operation has reached.
     pub(super) marks: BTreeSet<&'static str>,
-}
-
-/// The effects of one step of a state machine.
-pub(super) struct StepEffects<M: Machine> {
-    pub(super) sent: Vec<(NodeId, M::Message)>,
-    pub(super) events: Vec<M::Event>,
-    pub(super) records: Vec<M::Record>,
-    /// Number of messages sent without waiting for fsync.
-    pub(super) at_once: usize,
-}
-
-impl<M: Machine> Effects<M> for StepEffects<M> {
-    fn persist(&mut self, record: M::Record) {
-        self.records.push(record);
-    }
-
-    fn send(&mut self, to: NodeId, message: M::Message) {
-        self.sent.push((to, message));
-    }
-
-    fn send_now(&mut self, to: NodeId, message: M::Message) {
-        self.at_once += 1;
-        self.send(to, message);
-    }
-
-    fn emit(&mut self, event: M::Event) {
-        self.events.push(event);
-    }
-
-    fn emit_now(&mut self, event: M::Event) {
-        self.emit(event);
-    }
 }
 
 impl BenchEnv {
@@ -69,17 +37,15 @@ impl BenchEnv {
         me: NodeId,
         machine: &mut M,
         input: Input<M>,
-    ) -> StepEffects<M> {
+    ) -> Recorded<M> {
         let cx = Cx { me, now: self.now, wall: self.wall(), entropy: self.rng.next_u64() };
-        let mut did =
-            StepEffects { sent: Vec::new(), events: Vec::new(), records: Vec::new(), at_once: 0 };
         let ticks = matches!(input, Input::Tick);
-        machine.handle(cx, input, &mut did);
+        let effects = Recorded::step(machine, cx, input);
         assert!(
             !ticks || machine.deadline().is_none_or(|at| at > cx.now),
             "a tick must move the deadline into the future: the timer would fire forever"
         );
-        did
+        effects
     }
 
     /// Advances the clock to `due` if that is no later than `until`, and otherwise to `until`.

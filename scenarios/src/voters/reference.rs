@@ -14,15 +14,7 @@ use quorate_core::log::{
     Ballot, Command, Entry, Event, Log, Members, Message, Outcome, Payload, Position, Record,
     Timing,
 };
-use quorate_core::machine::{Cx, Input, Machine as _, NodeId, Time};
-
-/// An effect of a step. `waits` is whether it is delayed until earlier writes are durable.
-#[derive(Clone, Debug)]
-pub(super) enum VoterEffect {
-    Wrote(Record),
-    Sent { to: NodeId, message: Message, waits: bool },
-    Told { event: Event, waits: bool },
-}
+use quorate_core::machine::{Cx, Effect, Input, Machine as _, NodeId, Time};
 
 /// The step checker of one incarnation of a voter.
 #[derive(Clone, Debug)]
@@ -225,7 +217,7 @@ impl VoterChecker {
         &mut self,
         cx: Cx,
         input: &Input<Log>,
-        did: &[VoterEffect],
+        did: &[Effect<Log>],
         log: &Log,
     ) -> Result<(), String> {
         self.now = cx.now;
@@ -255,7 +247,7 @@ impl VoterChecker {
     }
 
     /// Applies the effects of elapsed time, which precede any input.
-    fn time_passes(&mut self, did: &[VoterEffect]) {
+    fn time_passes(&mut self, did: &[Effect<Log>]) {
         let Some(term) = &mut self.office else { return };
         let oldest = term.written.values().next();
         term.stalled |= oldest.is_some_and(|at| at.after_us(self.timing.election_us) <= self.now);
@@ -292,7 +284,7 @@ impl VoterChecker {
         }
     }
 
-    fn on_input(&mut self, input: &Input<Log>, did: &[VoterEffect]) {
+    fn on_input(&mut self, input: &Input<Log>, did: &[Effect<Log>]) {
         let now = self.now;
         match input {
             Input::Start => {
@@ -437,14 +429,14 @@ impl VoterChecker {
     }
 }
 
-fn events(did: &[VoterEffect]) -> impl Iterator<Item = &Event> {
+fn events(did: &[Effect<Log>]) -> impl Iterator<Item = &Event> {
     did.iter().filter_map(|done| match done {
-        VoterEffect::Told { event, .. } => Some(event),
+        Effect::Emit { event, .. } => Some(event),
         _ => None,
     })
 }
 
-fn refusal(did: &[VoterEffect], of: u64) -> Option<quorate_core::log::Refusal> {
+fn refusal(did: &[Effect<Log>], of: u64) -> Option<quorate_core::log::Refusal> {
     events(did).find_map(|event| match event {
         Event::Refused { ticket, refusal } if *ticket == of => Some(*refusal),
         _ => None,

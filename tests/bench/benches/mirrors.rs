@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use quorate_bench::timed;
 use quorate_core::identity::{Identity, verify};
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime};
+use quorate_core::machine::{Cx, Input, Machine, NodeId, Time, WallTime, discard};
 use quorate_core::mirror::books::{NEW_STORE_BYTES, Terms};
-use quorate_core::mirror::{Command, Config, Event, Message, Mirror, Record};
+use quorate_core::mirror::{Command, Config, Message, Mirror};
 use quorate_core::store::Founding;
 
 const STORES: [u32; 3] = [1_000, 10_000, 90_000];
@@ -20,31 +20,10 @@ const GO: u32 = 10;
 /// Number of stores per owner.
 const EACH: u32 = 100;
 
-#[derive(Default)]
-struct Sink {
-    records: usize,
-    sent: usize,
-}
-
-impl Effects<Mirror> for Sink {
-    fn persist(&mut self, _: Record) {
-        self.records += 1;
-    }
-    fn send(&mut self, _: NodeId, _: Message) {
-        self.sent += 1;
-    }
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        self.send(to, message);
-    }
-    fn emit(&mut self, _: Event) {}
-    fn emit_now(&mut self, _: Event) {}
-}
-
 struct Host {
     mirror: Mirror,
     me: NodeId,
     now: Time,
-    sink: Sink,
 }
 
 fn owner(n: u32) -> NodeId {
@@ -66,8 +45,7 @@ impl Host {
         let quota_bytes = u64::from(stores / EACH + 10) * owner_quota_bytes;
         let terms = Terms { owner_quota_bytes, ..Terms::of(quota_bytes) };
         let config = Config { identity, verify, terms: Some(terms), audit_every_ms: 1 << 30 };
-        let sink = Sink::default();
-        let mut host = Host { mirror: Mirror::new(config), me, now: Time(1), sink };
+        let mut host = Host { mirror: Mirror::new(config), me, now: Time(1) };
         host.step(Input::Start);
         host.command(Command::Members((0..stores / EACH + 10).map(owner).collect()));
         host.command(Command::Surveyed);
@@ -79,7 +57,7 @@ impl Host {
     fn step(&mut self, input: Input<Mirror>) {
         let wall = WallTime(1_800_000_000_000);
         let cx = Cx { me: self.me, now: self.now, wall, entropy: self.now.0 };
-        self.mirror.handle(cx, input, &mut self.sink);
+        self.mirror.handle(cx, input, &mut discard());
     }
 
     fn command(&mut self, command: Command) {

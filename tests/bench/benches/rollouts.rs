@@ -7,12 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_bench::{rounds, timed};
 use quorate_core::identity::{self, Identity};
-use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, WallTime};
+use quorate_core::machine::{Cx, Input, Machine, NodeId, Recorded, Time, WallTime};
 use quorate_core::quorum::nostr::{self, SecretKey};
 use quorate_core::quorum::report::{Report, SignedReport, Status};
 use quorate_core::quorum::signal::{Action, Artifact, Proposal, Signal, Version};
 use quorate_core::quorum::waves::Policy;
-use quorate_core::quorum::{Command, Config, Event, Maintainers, Quorum, Record};
+use quorate_core::quorum::{Command, Config, Event, Maintainers, Quorum};
 
 const KEYS: u8 = 20;
 const SIGNALS: u64 = 10_000;
@@ -20,41 +20,17 @@ const NODES: usize = 100_000;
 const START_S: u64 = 1_800_000_000;
 const ROUNDS: usize = 5;
 
-#[derive(Default)]
-struct Sink {
-    records: usize,
-    events: Vec<Event>,
-}
-
-impl Effects<Quorum> for Sink {
-    fn persist(&mut self, _: Record) {
-        self.records += 1;
-    }
-    fn send(&mut self, _: NodeId, message: Never) {
-        match message {}
-    }
-    fn send_now(&mut self, _: NodeId, message: Never) {
-        match message {}
-    }
-    fn emit(&mut self, event: Event) {
-        self.events.push(event);
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.emit(event);
-    }
-}
-
 struct Host {
     quorum: Quorum,
     me: NodeId,
     now: Time,
-    sink: Sink,
+    events: Vec<Event>,
 }
 
 impl Host {
     fn new(config: &Config) -> Host {
         let (quorum, me) = (Quorum::new(config.clone()), config.identity.id());
-        let mut host = Host { quorum, me, now: Time(1), sink: Sink::default() };
+        let mut host = Host { quorum, me, now: Time(1), events: Vec::new() };
         host.step(Input::Start);
         host.step(Input::Command(Command::HeardOut));
         host
@@ -63,7 +39,7 @@ impl Host {
     fn step(&mut self, input: Input<Quorum>) {
         let wall = WallTime((START_S + 20_000) * 1_000);
         let cx = Cx { me: self.me, now: self.now, wall, entropy: 0 };
-        self.quorum.handle(cx, input, &mut self.sink);
+        self.events.extend(Recorded::step(&mut self.quorum, cx, input).events);
     }
 
     fn command(&mut self, command: Command) {
@@ -167,7 +143,7 @@ fn main() {
     let fresh = |config: &Config| {
         let mut host = Host::new(config);
         quorum.iter().for_each(|text| host.command(Command::Carried(text.clone())));
-        assert!(host.sink.events.iter().any(|event| matches!(event, Event::Quorum(..))));
+        assert!(host.events.iter().any(|event| matches!(event, Event::Quorum(..))));
         host
     };
     let alone = Config { nodes: Default::default(), ..config(0, &[]) };
@@ -185,7 +161,7 @@ fn main() {
     let mut take_waiting = || {
         let mut host = fresh(&waiting);
         let time = take(&mut host, &reports);
-        assert!(host.sink.events.iter().any(|event| matches!(event, Event::Fetch(_))));
+        assert!(host.events.iter().any(|event| matches!(event, Event::Fetch(_))));
         time
     };
     let mut parse = || {

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use quorate_core::entry::Entry;
 use quorate_core::identity::{Identity, verify};
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};
+use quorate_core::machine::{Cx, Input, Machine, NodeId, Recorded, Time};
 use quorate_core::node::{
     Body, Command, Config, Contact, Event, Message, Node, Notice, Record, StoreRecord,
 };
@@ -73,38 +73,6 @@ impl Host {
         }
         let entropy = u64::from_le_bytes(*identity.id().0.first_chunk().expect("32 bytes"));
         Host { node, bodies, entropy }
-    }
-}
-
-/// Collects the effects of one step.
-#[derive(Default)]
-struct Sink {
-    sent: Vec<Message>,
-    events: VecDeque<Event>,
-    bodies: Vec<(u64, Option<Bytes>)>,
-}
-
-impl Effects<Node> for Sink {
-    fn persist(&mut self, record: Record) {
-        if let Record::Store(record) = record {
-            self.bodies.push((record.position, record.entry()));
-        }
-    }
-
-    fn send(&mut self, _: NodeId, message: Message) {
-        self.sent.push(message);
-    }
-
-    fn send_now(&mut self, _: NodeId, message: Message) {
-        self.sent.push(message);
-    }
-
-    fn emit(&mut self, event: Event) {
-        self.events.push_back(event);
-    }
-
-    fn emit_now(&mut self, event: Event) {
-        self.events.push_back(event);
     }
 }
 
@@ -182,15 +150,15 @@ impl Pair {
         let applied = host.node.store().map_or(0, Store::applied);
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
-            let mut sink = Sink::default();
             host.entropy = host.entropy.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let cx = Cx { me: host.node.id(), now: self.now, wall: WALL, entropy: host.entropy };
-            host.node.handle(cx, input, &mut sink);
-            for (position, body) in sink.bodies {
-                assert_eq!(position, host.bodies.len() as u64, "records come in order");
-                host.bodies.push(body);
+            let out = Recorded::step(&mut host.node, cx, input);
+            for record in out.records {
+                let Record::Store(record) = record else { continue };
+                assert_eq!(record.position, host.bodies.len() as u64, "records come in order");
+                host.bodies.push(record.entry());
             }
-            for event in sink.events {
+            for event in out.events {
                 match event {
                     Event::Read { ticket, positions } => {
                         let bodies = positions.iter().map(|at| host.bodies[*at as usize].clone());
@@ -203,7 +171,7 @@ impl Pair {
                     _ => {}
                 }
             }
-            for message in sink.sent {
+            for (_, message) in out.sent {
                 let bytes: Bytes = postcard::to_stdvec(&message).expect("it encodes").into();
                 self.traffic.count(&message, FRAME_HEADER_BYTES + bytes.len());
                 let due = self.now.after_ms(ONE_WAY_MS);

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use quorate_core::cluster;
 use quorate_core::identity::{Identity, verify};
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime};
-use quorate_core::node::{Command, Config, Event, Message, Node, Record};
+use quorate_core::machine::{Cx, Input, Machine, Recorded, Time, WallTime};
+use quorate_core::node::{Command, Config, Event, Node, Record};
 
 /// The wall clock at time zero, in milliseconds.
 pub const START_MS: u64 = 1_800_000_000_000;
@@ -25,33 +25,9 @@ pub struct Host {
     steps: u64,
 }
 
-/// The effects of one step and of the reads that it requested.
-#[derive(Debug, Default)]
-pub struct Told {
-    /// The messages sent, in order.
-    pub sent: Vec<(NodeId, Message)>,
-    /// The events emitted, except those that the host handles itself.
-    pub events: Vec<Event>,
-    records: Vec<Record>,
-}
-
-impl Effects<Node> for Told {
-    fn persist(&mut self, record: Record) {
-        self.records.push(record);
-    }
-    fn send(&mut self, to: NodeId, message: Message) {
-        self.sent.push((to, message));
-    }
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        self.sent.push((to, message));
-    }
-    fn emit(&mut self, event: Event) {
-        self.events.push(event);
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.events.push(event);
-    }
-}
+/// The former name of the effects that a host returns.
+#[deprecated(note = "use `Recorded<Node>`")]
+pub type Told = Recorded<Node>;
 
 impl Host {
     /// Creates a node whose key is derived from `seed`, without starting it.
@@ -65,30 +41,30 @@ impl Host {
     }
 
     /// Handles one input and the reads that it requests. After each step, checks the node's
-    /// invariants and that a tick advances the deadline.
-    pub fn step(&mut self, input: Input<Node>) -> Told {
-        let mut all = Told::default();
+    /// invariants and that a tick advances the deadline. Returns the messages, and the events
+    /// that the host does not handle itself.
+    pub fn step(&mut self, input: Input<Node>) -> Recorded<Node> {
+        let mut all = Recorded::<Node>::default();
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
             self.steps += 1;
             let wall = WallTime(START_MS + self.now.0 / 1_000);
             let cx = Cx { me: self.node.id(), now: self.now, wall, entropy: self.steps };
             let is_tick = matches!(input, Input::Tick);
-            let mut told = Told::default();
-            self.node.handle(cx, input, &mut told);
+            let mut out = Recorded::step(&mut self.node, cx, input);
             self.node.check();
             assert!(
                 !is_tick || self.node.deadline().is_none_or(|at| at > self.now),
                 "a stuck timer"
             );
-            for record in told.records {
+            for record in out.records {
                 match record {
                     Record::Store(ref store) => drop(self.log.insert(store.position, record)),
                     Record::Cluster(record) => self.journal.push(record),
                 }
             }
-            all.sent.append(&mut told.sent);
-            for event in told.events {
+            all.sent.append(&mut out.sent);
+            for event in out.events {
                 match event {
                     Event::Read { ticket, positions } => {
                         let body = |position: &u64| self.log.get(position).and_then(Record::entry);
@@ -111,21 +87,21 @@ impl Host {
     }
 
     /// Advances the clock by `ms` milliseconds, firing timers as they become due.
-    pub fn wait_ms(&mut self, ms: u64) -> Told {
+    pub fn wait_ms(&mut self, ms: u64) -> Recorded<Node> {
         let until = self.now.after_ms(ms);
-        let mut all = Told::default();
+        let mut all = Recorded::<Node>::default();
         while let Some(due) = self.node.deadline().filter(|due| *due <= until) {
             self.now = self.now.max(due);
-            let told = self.step(Input::Tick);
-            all.sent.extend(told.sent);
-            all.events.extend(told.events);
+            let out = self.step(Input::Tick);
+            all.sent.extend(out.sent);
+            all.events.extend(out.events);
         }
         self.now = until;
         all
     }
 
     /// Discards the in-memory state and restarts the node from its disk.
-    pub fn restart(&mut self) -> Told {
+    pub fn restart(&mut self) -> Recorded<Node> {
         self.node = self.restored();
         self.step(Input::Start)
     }

@@ -20,15 +20,15 @@ use quorate_core::hlc::Hlc;
 use quorate_core::hunt;
 use quorate_core::iblt::{Cell, Id};
 use quorate_core::identity::Identity;
-use quorate_core::machine::{Input, NodeId, WallTime};
-use quorate_core::node::{Command, Contact, Event, Message};
+use quorate_core::machine::{Input, NodeId, Recorded, WallTime};
+use quorate_core::node::{Command, Contact, Event, Message, Node};
 use quorate_core::sigchain::ForkProof;
 use quorate_core::spread::News;
 use quorate_core::store::Change;
 use quorate_core::sync::{self, Nonce, Want, WireTip};
 use quorate_core::{detector, transfer};
 
-use crate::host::{Host, START_MS, Told};
+use crate::host::{Host, START_MS};
 
 /// Maximum number of actions per program.
 const MAX_ACTS: usize = 400;
@@ -212,8 +212,8 @@ impl Peer<'_> {
             12 if act >= 128 => self.checkpoint(),
             0 => {
                 let ms = [1, 10, 100, 400, 1_000, 5_000, 30_000, 700_000][self.below(8)];
-                let told = self.host.wait_ms(ms);
-                self.note(told);
+                let out = self.host.wait_ms(ms);
+                self.note(out);
             }
             1 | 2 => self.forge(),
             3 | 4 => {
@@ -235,13 +235,13 @@ impl Peer<'_> {
             16 => self.relink(),
             17 => self.own_write(),
             18 => {
-                let told = self.host.step(Input::Command(Command::Sync(None)));
-                self.note(told);
+                let out = self.host.step(Input::Command(Command::Sync(None)));
+                self.note(out);
             }
             _ => {
-                let told = self.host.restart();
+                let out = self.host.restart();
                 self.up = false;
-                self.note(told);
+                self.note(out);
                 self.link();
             }
         }
@@ -535,21 +535,21 @@ impl Peer<'_> {
             8 => Change::RotateKey,
             _ => Change::Remove { node: NodeId([self.byte(); 32]) },
         };
-        let told =
+        let out =
             self.host.step(Input::Command(Command::Write { ticket: 0, changes: vec![change] }));
-        self.note(told);
+        self.note(out);
     }
 
     fn send(&mut self, message: Message) {
         let from = self.me.id();
-        let told = self.host.step(Input::Message { from, message });
-        self.note(told);
+        let out = self.host.step(Input::Message { from, message });
+        self.note(out);
     }
 
     /// Records the node's messages to the peer and any request to disconnect it.
-    fn note(&mut self, told: Told) {
+    fn note(&mut self, out: Recorded<Node>) {
         let me = self.me.id();
-        let sent = told.sent.into_iter().filter(|(to, _)| *to == me).map(|(_, message)| message);
+        let sent = out.sent.into_iter().filter(|(to, _)| *to == me).map(|(_, message)| message);
         let sent: Vec<Message> = sent.collect();
         assert!(sent.len() <= MAX_ANSWERS, "{} answers to one input", sent.len());
         for message in &sent {
@@ -563,14 +563,14 @@ impl Peer<'_> {
         let me = self.me.id();
         let is_mine =
             |event: &Event| matches!(event, Event::Disconnect { peer, .. } if *peer == me);
-        self.thrown_out |= told.events.iter().any(is_mine);
+        self.thrown_out |= out.events.iter().any(is_mine);
     }
 
     fn relink(&mut self) {
         if self.up {
             self.up = false;
-            let told = self.host.step(Input::Link { peer: self.me.id(), up: false });
-            self.note(told);
+            let out = self.host.step(Input::Link { peer: self.me.id(), up: false });
+            self.note(out);
         }
         self.link();
     }
@@ -581,7 +581,7 @@ impl Peer<'_> {
             return;
         }
         self.up = true;
-        let told = self.host.step(Input::Link { peer: self.me.id(), up: true });
+        let out = self.host.step(Input::Link { peer: self.me.id(), up: true });
         let introduction = Introduction {
             version: handshake::PROTOCOL_VERSION,
             min_version: handshake::MIN_PROTOCOL_VERSION,
@@ -591,8 +591,8 @@ impl Peer<'_> {
             address: None,
             extension: Vec::new(),
         };
-        let hellos: Vec<u64> = told.sent.iter().filter_map(hello).collect();
-        self.note(told);
+        let hellos: Vec<u64> = out.sent.iter().filter_map(hello).collect();
+        self.note(out);
         for nonce in hellos {
             let introduction = introduction.clone();
             self.send(Message::Handshake(handshake::Message::Welcome { nonce, introduction }));

@@ -10,7 +10,7 @@ use quorate_core::hash::Hash;
 use quorate_core::hlc::Hlc;
 use quorate_core::identity::Identity;
 use quorate_core::invitation::Invitation;
-use quorate_core::machine::{Input, NodeId, WallTime};
+use quorate_core::machine::{Input, NodeId, Recorded, WallTime};
 use quorate_core::mirror;
 use quorate_core::mirror::audit::Proof;
 use quorate_core::mirror::statement::{Receipt, Signed, Statement, Token};
@@ -25,7 +25,7 @@ use quorate_runtime_tokio::net::frame::{Codec, seal};
 use quorate_runtime_tokio::node::NodeCodec;
 
 use crate::control;
-use crate::host::{Host, Told};
+use crate::host::Host;
 
 /// Maximum number of seeds of each kind.
 const MAX_OF_A_KIND: usize = 3;
@@ -334,8 +334,8 @@ impl ThreeNodes {
         self.put(2, "before");
         self.pass(1_000);
         self.hosts[2].log = backup;
-        let told = self.hosts[2].restart();
-        self.note(2, told);
+        let out = self.hosts[2].restart();
+        self.note(2, out);
         self.input(2, Input::Command(Command::TrustDisk));
         self.put(2, "after");
         for n in [0, 1] {
@@ -381,14 +381,14 @@ impl ThreeNodes {
     }
 
     fn input(&mut self, n: usize, input: Input<Node>) {
-        let told = self.hosts[n].step(input);
-        self.note(n, told);
+        let out = self.hosts[n].step(input);
+        self.note(n, out);
     }
 
     /// Delivers the sent messages, and the replies to them, until none is left.
-    fn note(&mut self, n: usize, told: Told) {
+    fn note(&mut self, n: usize, out: Recorded<Node>) {
         let mut on_the_way: Vec<(usize, NodeId, Message)> =
-            told.sent.into_iter().map(|(to, message)| (n, to, message)).collect();
+            out.sent.into_iter().map(|(to, message)| (n, to, message)).collect();
         while !on_the_way.is_empty() {
             let (from, to, message) = on_the_way.remove(0);
             self.said.push(message.clone());
@@ -396,16 +396,16 @@ impl ThreeNodes {
             if self.away == Some(at) || self.away == Some(from) {
                 continue;
             }
-            let told = self.hosts[at].step(Input::Message { from: self.ids[from], message });
-            on_the_way.extend(told.sent.into_iter().map(|(to, message)| (at, to, message)));
+            let out = self.hosts[at].step(Input::Message { from: self.ids[from], message });
+            on_the_way.extend(out.sent.into_iter().map(|(to, message)| (at, to, message)));
         }
     }
 
     fn pass(&mut self, ms: u64) {
         for _ in 0..ms / 100 {
             for n in 0..self.hosts.len() {
-                let told = self.hosts[n].wait_ms(100);
-                self.note(n, told);
+                let out = self.hosts[n].wait_ms(100);
+                self.note(n, out);
             }
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! `#![no_std]` alone proves little, because any dependency may still link std. Here that is a
 //! compile error, since std brings a second panic handler ("found duplicate lang item
-//! `panic_impl`"). `run.sh` builds and runs the program, whose exit code shows whether the node
+//! `panic_impl`"). The `no-std` suite runs the program, whose exit code shows whether the node
 //! worked.
 #![no_std]
 #![no_main]
@@ -11,14 +11,13 @@
 extern crate alloc;
 
 use alloc::vec;
-use alloc::vec::Vec;
 use core::alloc::{GlobalAlloc, Layout};
 use core::ffi::{c_int, c_void};
 use core::panic::PanicInfo;
 
 use quorate_core::identity::{Identity, verify};
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime};
-use quorate_core::node::{Command, Config, Event, Message, Node, Record};
+use quorate_core::machine::{Cx, Input, Machine, Recorded, Time, WallTime};
+use quorate_core::node::{Command, Config, Event, Node};
 use quorate_core::store::Change;
 use quorate_proof::tree::Tree;
 use quorate_proof::{Proof, Query, Root, SignedRoot, Trust, Value};
@@ -64,27 +63,6 @@ extern "C" fn rust_eh_personality() {}
 #[unsafe(no_mangle)]
 extern "C" fn _Unwind_Resume() {}
 
-/// Collects the node's records and counts its successful writes.
-#[derive(Default)]
-struct Sink {
-    records: Vec<Record>,
-    written: usize,
-}
-
-impl Effects<Node> for Sink {
-    fn persist(&mut self, record: Record) {
-        self.records.push(record);
-    }
-    fn send(&mut self, _: NodeId, _: Message) {}
-    fn send_now(&mut self, _: NodeId, _: Message) {}
-    fn emit(&mut self, event: Event) {
-        self.written += usize::from(matches!(event, Event::Written { result: Ok(_), .. }));
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.emit(event);
-    }
-}
-
 /// Creates a store, writes to it, and checks that a node restored from the records has the same
 /// digest.
 fn run() -> bool {
@@ -92,17 +70,19 @@ fn run() -> bool {
     let config = Config { identity, verify, address: None, suspect: false };
     let mut node = Node::new(config.clone());
     let cx = Cx { me: node.id(), now: Time::ZERO, wall: WallTime(1), entropy: 7 };
-    let mut sink = Sink::default();
+    let mut out = Recorded::<Node>::default();
     let change = Change::Put { key: b"key".as_slice().into(), value: b"value".as_slice().into() };
     let write = Command::Write { ticket: 1, changes: vec![change] };
     for input in [Input::Start, Input::Command(Command::Found), Input::Command(write)] {
-        node.handle(cx, input, &mut sink);
+        node.handle(cx, input, &mut out);
         node.check();
     }
     let mut restored = Node::new(config);
-    sink.records.iter().cloned().for_each(|record| restored.restore(record));
+    out.records.into_iter().for_each(|record| restored.restore(record));
     let digest = |node: &Node| node.store().map(|store| store.digest());
-    sink.written == 1 && digest(&node).is_some() && digest(&node) == digest(&restored)
+    let is_written = |event: &&Event| matches!(event, Event::Written { result: Ok(_), .. });
+    let writes = out.events.iter().filter(is_written).count();
+    writes == 1 && digest(&node).is_some() && digest(&node) == digest(&restored)
 }
 
 /// Proves that a key is absent, and verifies the proof.

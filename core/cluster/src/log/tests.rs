@@ -6,7 +6,7 @@
 use alloc::collections::VecDeque;
 use alloc::vec;
 
-use quorate_machine::WallTime;
+use quorate_machine::{Recorded, WallTime};
 
 use super::*;
 
@@ -23,29 +23,6 @@ struct TestNode {
     sent: Vec<(NodeId, Message)>,
     events: Vec<Event>,
     records: Vec<Record>,
-}
-
-struct Sink<'a>(&'a mut TestNode);
-
-impl Effects<Log> for Sink<'_> {
-    fn persist(&mut self, record: Record) {
-        self.0.records.push(record);
-    }
-    fn send(&mut self, to: NodeId, message: Message) {
-        match to == ME {
-            true => self.0.to_itself.push_back(message),
-            false => self.0.sent.push((to, message)),
-        }
-    }
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        self.send(to, message);
-    }
-    fn emit(&mut self, event: Event) {
-        self.0.events.push(event);
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.0.events.push(event);
-    }
 }
 
 impl TestNode {
@@ -70,10 +47,16 @@ impl TestNode {
 
     fn handle(&mut self, input: Input<Log>) {
         let cx = Cx { me: ME, now: self.now, wall: WallTime::ZERO, entropy: 7 };
-        let mut log = self.log.clone();
-        log.handle(cx, input, &mut Sink(self));
-        log.check();
-        self.log = log;
+        let out = Recorded::step(&mut self.log, cx, input);
+        self.log.check();
+        self.records.extend(out.records);
+        self.events.extend(out.events);
+        for (to, message) in out.sent {
+            match to == ME {
+                true => self.to_itself.push_back(message),
+                false => self.sent.push((to, message)),
+            }
+        }
         while let Some(message) = self.to_itself.pop_front() {
             self.handle(Input::Message { from: ME, message });
         }

@@ -4,34 +4,18 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use proptest::prelude::*;
+use quorate_machine::Recorded;
 
 use super::*;
 
 const ME: NodeId = NodeId([0; 32]);
 const PEER: NodeId = NodeId([1; 32]);
 
-#[derive(Default)]
-struct Sink {
-    sent: Vec<(NodeId, Message)>,
-    events: Vec<Event>,
-}
-
-impl Effects<Detector> for Sink {
-    fn persist(&mut self, record: Never) {
-        match record {}
-    }
-    fn send(&mut self, _: NodeId, _: Message) {
-        panic!("a heartbeat must not wait for fsync");
-    }
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        self.sent.push((to, message));
-    }
-    fn emit(&mut self, event: Event) {
-        self.events.push(event);
-    }
-    fn emit_now(&mut self, _: Event) {
-        panic!("the detector has no durable state, so it needs no emit_now");
-    }
+fn step(detector: &mut Detector, cx: Cx, input: Input<Detector>) -> Recorded<Detector> {
+    let out = Recorded::step(detector, cx, input);
+    assert_eq!(out.sent_now, out.sent.len(), "a heartbeat must not wait for fsync");
+    assert_eq!(out.emitted_now, 0, "the detector has no durable state, so it needs no emit_now");
+    out
 }
 
 /// A detector with a simulated clock, and peers that reply after the delay given by `delay_ms`.
@@ -71,12 +55,11 @@ impl World {
         self.steps += 1;
         let wall = WallTime(EPOCH_MS + self.now.0 / 1_000);
         let cx = Cx { me: ME, now: self.now, wall, entropy: self.steps };
-        let mut sink = Sink::default();
-        self.detector.handle(cx, input, &mut sink);
+        let out = step(&mut self.detector, cx, input);
         self.detector.check();
         let now_ms = self.now.0 / 1_000;
-        self.log.extend(sink.events.into_iter().map(|event| (now_ms, event)));
-        for (to, message) in sink.sent {
+        self.log.extend(out.events.into_iter().map(|event| (now_ms, event)));
+        for (to, message) in out.sent {
             if let Message::Ping { nonce } = message
                 && let Some(delay_ms) = delay_ms(to, now_ms)
             {
@@ -335,10 +318,9 @@ fn after_a_pause_nothing_worsens_before_there_was_time_to_listen() {
 #[test]
 fn a_ping_is_answered_with_its_nonce_and_our_clock() {
     let cx = Cx { me: ME, now: Time(5), wall: WallTime(77), entropy: 1 };
-    let mut sink = Sink::default();
     let ping = Input::Message { from: PEER, message: Message::Ping { nonce: 3 } };
-    Detector::new().handle(cx, ping, &mut sink);
-    assert_eq!(sink.sent, [(PEER, Message::Pong { nonce: 3, wall: WallTime(77) })]);
+    let out = step(&mut Detector::new(), cx, ping);
+    assert_eq!(out.sent, [(PEER, Message::Pong { nonce: 3, wall: WallTime(77) })]);
 }
 
 #[test]
@@ -392,17 +374,16 @@ proptest! {
             if let Input::Link { peer, up: false } = input {
                 status.remove(&peer);
             }
-            let mut sink = Sink::default();
             let cx = Cx { me: ME, now, wall: WallTime(word), entropy: word };
-            detector.handle(cx, input, &mut sink);
+            let out = step(&mut detector, cx, input);
             detector.check();
             prop_assert!(!ticked || detector.deadline().is_none_or(|due| due > now));
-            for (_, message) in sink.sent {
+            for (_, message) in out.sent {
                 if let Message::Ping { nonce } = message {
                     asked.push(nonce);
                 }
             }
-            for event in sink.events {
+            for event in out.events {
                 let (peer, new, from) = match event {
                     Event::Alive { peer } => (peer, Status::Alive, None),
                     Event::Suspect { peer } => (peer, Status::Suspect, Some(Status::Alive)),

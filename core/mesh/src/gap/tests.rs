@@ -6,7 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use proptest::prelude::*;
-use quorate_machine::WallTime;
+use quorate_machine::{Recorded, WallTime};
 use rand_core::SeedableRng;
 
 use super::*;
@@ -24,8 +24,6 @@ struct GapHarness {
     events: Vec<Event>,
     transcript: String,
 }
-
-type Out = crate::effects::Out<Gaps>;
 
 fn name(node: NodeId) -> String {
     match node {
@@ -61,18 +59,18 @@ impl GapHarness {
             wall: WallTime::ZERO,
             entropy: self.random.next_u64(),
         };
-        let mut out = Out::default();
-        self.gaps.handle(cx, input, &mut out);
+        let out = Recorded::step(&mut self.gaps, cx, input);
+        assert_eq!(out.emitted_now, 0, "gap events must wait for fsync");
         self.gaps.check();
         assert!(!ticked || self.gaps.deadline().is_none_or(|next| next > self.now));
-        for (to, message) in &out.0 {
+        for (to, message) in &out.sent {
             let words = match message {
                 Message::Want { from, to, .. } => format!("want {from}..={to}"),
                 Message::NotHeld { from, .. } => format!("not held {from}.."),
             };
             self.note("  -> ", &format!("{}: {words}", name(*to)));
         }
-        for event in &out.1 {
+        for event in &out.events {
             let words = match event {
                 Event::Wanted { peer, from, to, .. } => {
                     format!("{} wants {from}..={to}", name(*peer))
@@ -82,8 +80,8 @@ impl GapHarness {
             };
             self.note("  ** ", &words);
         }
-        self.sent.extend(out.0);
-        self.events.extend(out.1);
+        self.sent.extend(out.sent);
+        self.events.extend(out.events);
     }
 
     fn note(&mut self, mark: &str, words: &str) {

@@ -5,34 +5,17 @@ use alloc::vec;
 use core::fmt::Write;
 
 use proptest::prelude::*;
-use quorate_machine::WallTime;
+use quorate_machine::{Recorded, WallTime};
 
 use super::*;
 
 const NETWORK: Hash = Hash([7; 32]);
 
-#[derive(Default)]
-struct HandshakeSink {
-    sent: Vec<(NodeId, Message)>,
-    events: Vec<Event>,
-}
-
-impl Effects<Handshake> for HandshakeSink {
-    fn persist(&mut self, record: Never) {
-        match record {}
-    }
-    fn send(&mut self, to: NodeId, message: Message) {
-        self.sent.push((to, message));
-    }
-    fn send_now(&mut self, _: NodeId, _: Message) {
-        panic!("handshake messages must wait for fsync");
-    }
-    fn emit(&mut self, event: Event) {
-        self.events.push(event);
-    }
-    fn emit_now(&mut self, _: Event) {
-        panic!("handshake events must wait for fsync");
-    }
+fn step(node: &mut Handshake, cx: Cx, input: Input<Handshake>) -> Recorded<Handshake> {
+    let out = Recorded::step(node, cx, input);
+    assert_eq!(out.sent_now, 0, "handshake messages must wait for fsync");
+    assert_eq!(out.emitted_now, 0, "handshake events must wait for fsync");
+    out
 }
 
 /// Two nodes, `new` and `old`, with the messages in flight between them and a transcript.
@@ -70,15 +53,14 @@ impl Pair {
         self.steps += 1;
         let (now, entropy) = (self.now, self.steps);
         let cx = Cx { me: id(side), now, wall: WallTime::ZERO, entropy };
-        let mut sink = HandshakeSink::default();
-        self.nodes[side].handle(cx, input, &mut sink);
+        let out = step(&mut self.nodes[side], cx, input);
         self.nodes[side].check();
-        for event in sink.events {
+        for event in out.events {
             let line = self.describe_event(&event);
             writeln!(self.transcript, "{}: {line}", NAMES[side]).unwrap();
             self.events[side].push(event);
         }
-        for (to, message) in sink.sent {
+        for (to, message) in out.sent {
             assert_eq!(to, id(1 - side));
             let line = self.describe(&message);
             writeln!(self.transcript, "{} -> {}: {line}", NAMES[side], NAMES[1 - side]).unwrap();
@@ -392,20 +374,19 @@ fn an_invalid_introduction_is_refused_as_malformed() {
 fn links_beyond_the_limit_get_a_refusal() {
     let mut node = Handshake::new(config(1, 1, 0));
     let cx = Cx { me: id(0), now: Time::ZERO, wall: WallTime::ZERO, entropy: 1 };
-    let mut sink = HandshakeSink::default();
+    let mut events = Vec::new();
     for peer in 0..=MAX_PEERS as u64 {
         let mut id = [0; 32];
         id[..8].copy_from_slice(&peer.to_be_bytes());
-        node.handle(cx, Input::Link { peer: NodeId(id), up: true }, &mut sink);
+        events.extend(step(&mut node, cx, Input::Link { peer: NodeId(id), up: true }).events);
     }
     node.check();
     let reason = Reason::Full;
-    assert!(matches!(sink.events[..], [Event::Refused { reason: Reason::Full, .. }]));
+    assert!(matches!(events[..], [Event::Refused { reason: Reason::Full, .. }]));
     let message = Message::Hello { nonce: 1, introduction: node.introduction(NodeId([9; 32]), 42) };
     let stranger = NodeId([9; 32]);
-    sink.sent.clear();
-    node.handle(cx, Input::Message { from: stranger, message }, &mut sink);
-    assert_eq!(sink.sent, [(stranger, Message::Refuse { session: 42, reason })]);
+    let out = step(&mut node, cx, Input::Message { from: stranger, message });
+    assert_eq!(out.sent, [(stranger, Message::Refuse { session: 42, reason })]);
 }
 
 #[test]

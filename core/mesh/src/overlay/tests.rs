@@ -2,13 +2,13 @@
 
 use alloc::format;
 
-use quorate_machine::WallTime;
+use quorate_machine::{Recorded, WallTime};
 
 use super::*;
 
 const ME: NodeId = NodeId([1; 32]);
 
-type Out = crate::effects::Out<Overlay>;
+type Out = Recorded<Overlay>;
 
 fn node(n: u8) -> NodeId {
     NodeId([n; 32])
@@ -34,8 +34,8 @@ impl OverlayHarness {
 
     fn step(&mut self, input: Input<Overlay>) -> Out {
         let cx = Cx { me: ME, now: self.now, wall: WallTime::ZERO, entropy: self.now.0 };
-        let mut out = Out::default();
-        self.overlay.handle(cx, input, &mut out);
+        let out = Recorded::step(&mut self.overlay, cx, input);
+        assert_eq!(out.emitted_now, 0, "overlay events must wait for fsync");
         self.overlay.check();
         out
     }
@@ -70,31 +70,33 @@ impl OverlayHarness {
 fn disconnect_requests(out: &Out) -> Vec<NodeId> {
     let part =
         |(to, message): &(NodeId, Message)| matches!(message, Message::Part { .. }).then_some(*to);
-    out.0.iter().filter_map(part).collect()
+    out.sent.iter().filter_map(part).collect()
 }
 
 #[test]
 fn a_small_mesh_is_left_alone() {
     let mut bench = OverlayHarness::new();
     bench.step(Input::Command(Command::Large(false)));
-    assert_eq!(bench.meet(2).1, []);
-    (3..=33).for_each(|n| assert!(bench.link(n, true).0.is_empty()));
-    assert_eq!(bench.receive(3, Message::Part { full: true }).1, []);
+    assert_eq!(bench.meet(2).events, []);
+    (3..=33).for_each(|n| assert!(bench.link(n, true).sent.is_empty()));
+    assert_eq!(bench.receive(3, Message::Part { full: true }).events, []);
     assert_eq!((bench.overlay.deadline(), bench.overlay.links().count()), (None, 31));
 }
 
 #[test]
 fn known_nodes_are_dialled_until_the_active_view_is_full() {
     let mut bench = OverlayHarness::new();
-    let dialled: Vec<Event> = (2..40).flat_map(|n| bench.meet(n).1).collect();
+    let dialled: Vec<Event> = (2..40).flat_map(|n| bench.meet(n).events).collect();
     assert_eq!(dialled, (2..10).map(|n| Event::Dial(contact(n))).collect::<Vec<_>>());
     let out = bench.step(Input::Command(Command::Unreached(node(2))));
-    let [Event::Undial(dropped), Event::Dial(next)] = &out.1[..] else { panic!("{:?}", out.1) };
+    let [Event::Undial(dropped), Event::Dial(next)] = &out.events[..] else {
+        panic!("{:?}", out.events)
+    };
     assert_eq!(*dropped, node(2));
     assert!(next.node != node(2), "the failed node is in backoff");
-    assert!(matches!(bench.link(3, true).0[..], [(_, Message::Shuffle { .. })]));
+    assert!(matches!(bench.link(3, true).sent[..], [(_, Message::Shuffle { .. })]));
     let out = bench.link(3, false);
-    assert!(matches!(out.1[..], [Event::Undial(_), Event::Dial(_)]), "{:?}", out.1);
+    assert!(matches!(out.events[..], [Event::Undial(_), Event::Dial(_)]), "{:?}", out.events);
 }
 
 #[test]
@@ -110,7 +112,7 @@ fn a_surplus_link_causes_one_disconnect_request_never_to_the_nearest() {
         assert!(requests.len() == 1 && !(node(6)..=node(9)).contains(&requests[0]), "{requests:?}");
         bench.link(requests[0].0[0], false);
         let released = Event::Release(requests[0]);
-        assert!((0..3).any(|_| bench.wait().1.contains(&released)));
+        assert!((0..3).any(|_| bench.wait().events.contains(&released)));
     }
     assert!((6..=9).all(|n| bench.overlay.is_linked(&node(n))));
 }
@@ -119,11 +121,11 @@ fn a_surplus_link_causes_one_disconnect_request_never_to_the_nearest() {
 fn a_node_declines_to_close_a_link_that_it_needs() {
     let mut bench = OverlayHarness::new();
     (2..10).for_each(|n| drop(bench.link(n, true)));
-    assert_eq!(bench.receive(2, Message::Part { full: false }).1, []);
+    assert_eq!(bench.receive(2, Message::Part { full: false }).events, []);
     bench.link(10, true);
-    assert_eq!(bench.receive(2, Message::Part { full: false }).1, [Event::Release(node(2))]);
+    assert_eq!(bench.receive(2, Message::Part { full: false }).events, [Event::Release(node(2))]);
     let out = bench.receive(3, Message::Part { full: true });
-    assert_eq!(out.1, [Event::Release(node(3))], "the peer's request is urgent");
+    assert_eq!(out.events, [Event::Release(node(3))], "the peer's request is urgent");
     (4..7).for_each(|n| drop(bench.receive(n, Message::Part { full: true })));
     assert_eq!(bench.overlay.links().count(), LINKS / 2);
 }
@@ -135,7 +137,7 @@ fn a_restarted_peer_is_not_released_after_a_disconnect_request() {
     let requests = disconnect_requests(&bench.answer(2, 1));
     bench.link(requests[0].0[0], false);
     bench.step(Input::Command(Command::Comes(requests[0])));
-    let released = |out: Out| out.1.contains(&Event::Release(requests[0]));
+    let released = |out: Out| out.events.contains(&Event::Release(requests[0]));
     assert!(!(0..20).any(|_| released(bench.wait())));
 }
 
@@ -146,7 +148,7 @@ fn unresponsive_nodes_do_not_delay_other_dials() {
     let started_at = bench.now;
     let mut dialled = 0;
     while bench.now < started_at.after_ms(DIAL_MS - 1) {
-        dialled += bench.wait().1.iter().filter(|it| matches!(it, Event::Dial(_))).count();
+        dialled += bench.wait().events.iter().filter(|it| matches!(it, Event::Dial(_))).count();
         assert!(bench.overlay.dialled.len() <= MAX_DIALLED);
     }
     assert!(dialled >= MAX_DIALLED - LINKS, "{dialled}");
@@ -174,7 +176,7 @@ fn the_passive_view_is_bounded_and_unresponsive_nodes_are_revisited() {
     bench.link(10, true);
     let mut visited = Vec::new();
     for _ in 0..2_000 {
-        for event in bench.wait().1 {
+        for event in bench.wait().events {
             if let Event::Dial(contact) = event {
                 visited.push(contact.node);
             }
@@ -189,17 +191,17 @@ fn a_lost_neighbour_is_redialled_with_exponential_backoff() {
     bench.link(2, true);
     bench.answer(2, 1);
     assert_eq!(
-        bench.link(2, false).1,
+        bench.link(2, false).events,
         [Event::Undial(node(2))],
         "the peer may be dead, so it is not dialled at once"
     );
     for rests_ms in [1_000, 2_000, 4_000] {
         let lost = bench.now;
         let dialled = Event::Dial(contact(2));
-        assert!((0..9).any(|_| bench.wait().1.contains(&dialled)));
+        assert!((0..9).any(|_| bench.wait().events.contains(&dialled)));
         assert_eq!(bench.now, lost.after_ms(rests_ms));
         assert_eq!(
-            bench.step(Input::Command(Command::Unreached(node(2)))).1,
+            bench.step(Input::Command(Command::Unreached(node(2)))).events,
             [Event::Undial(node(2))]
         );
     }
@@ -210,7 +212,7 @@ fn backoff_grows_for_a_node_that_accepts_and_disconnects() {
     let mut bench = OverlayHarness::new();
     let (started_at, mut out, mut dials) = (bench.now, bench.meet(2), 0);
     while bench.now < started_at.after_ms(120_000) {
-        if out.1.contains(&Event::Dial(contact(2))) {
+        if out.events.contains(&Event::Dial(contact(2))) {
             dials += 1;
             bench.link(2, true);
             bench.link(2, false);
@@ -226,7 +228,7 @@ fn with_near_neighbours(near: u8) -> OverlayHarness {
     for n in 2..11 {
         bench.link(n, true);
         let rtt_ms = if n < 2 + near { 1 } else { NEAR_MS };
-        assert_eq!(bench.answer(n, rtt_ms).1, [Event::Measured(node(n), 1_000 * rtt_ms)]);
+        assert_eq!(bench.answer(n, rtt_ms).events, [Event::Measured(node(n), 1_000 * rtt_ms)]);
     }
     bench
 }
@@ -235,7 +237,7 @@ fn with_near_neighbours(near: u8) -> OverlayHarness {
 fn a_node_with_few_near_neighbours_retains_them_and_seeks_more() {
     for (near, is_retained) in [(NEAREST as u8, true), (NEAREST as u8 + 1, false)] {
         let parted = with_near_neighbours(near).receive(2, Message::Part { full: false });
-        assert_eq!(parted.1.is_empty(), is_retained, "with {near} near neighbours");
+        assert_eq!(parted.events.is_empty(), is_retained, "with {near} near neighbours");
     }
     for (near, quick) in [(NEAREST as u8 - 1, QUICK_ROUNDS), (NEAREST as u8, 0)] {
         let mut bench = with_near_neighbours(near);

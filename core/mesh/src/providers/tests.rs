@@ -2,11 +2,10 @@
 
 use alloc::vec;
 
-use quorate_machine::WallTime;
+use quorate_machine::{Recorded, WallTime};
 use quorate_store::identity::verify;
 
 use super::*;
-use crate::effects::Out;
 
 const NETWORK: Hash = Hash([9; 32]);
 const FILM: Hash = Hash([7; 32]);
@@ -28,15 +27,15 @@ impl Node {
         node
     }
 
-    fn step(&mut self, ms: u64, input: Input<Providers>) -> Out<Providers> {
+    fn step(&mut self, ms: u64, input: Input<Providers>) -> Recorded<Providers> {
         let cx = Cx { me: self.0, now: Time::ZERO.after_ms(ms), wall: WallTime(0), entropy: 0 };
-        let mut out = Out::default();
-        self.1.handle(cx, input, &mut out);
+        let out = Recorded::step(&mut self.1, cx, input);
+        assert_eq!(out.emitted_now, 0, "provider events must wait for fsync");
         self.1.check();
         out
     }
 
-    fn receive(&mut self, ms: u64, message: Message) -> Out<Providers> {
+    fn receive(&mut self, ms: u64, message: Message) -> Recorded<Providers> {
         self.step(ms, Input::Message { from: identity(1).id(), message })
     }
 }
@@ -55,13 +54,13 @@ fn signed_message(announcement: Announcement, network: &Hash) -> Message {
 fn an_announcement_is_relayed_once_and_its_ttl_is_capped() {
     let mut ben = Node::new(2);
     let message = signed_message(announced(1, vec![Topic::Content(FILM)]), &NETWORK);
-    let Out(sent, events) = ben.receive(0, message.clone());
+    let Recorded { sent, events, .. } = ben.receive(0, message.clone());
     let contact = Contact { node: identity(1).id(), address: "there:1".into() };
     assert_eq!(events, [Event::Provided(FILM, contact.clone())]);
     assert!(
         matches!(sent[..], [(to, Message::Told { left_ms, .. })] if to == identity(3).id() && left_ms < LIFE_MS)
     );
-    assert!(ben.receive(1_000, message).0.is_empty());
+    assert!(ben.receive(1_000, message).sent.is_empty());
     assert_eq!(ben.1.of(FILM).collect::<Vec<_>>(), [contact]);
     ben.step(LIFE_MS, Input::Tick);
     assert_eq!((ben.1.of(FILM).count(), ben.1.deadline()), (0, None));
@@ -73,7 +72,7 @@ fn foreign_or_oversized_announcements_are_not_relayed() {
     let long = Topic::Subject("x".repeat(MAX_SUBJECT_BYTES + 1));
     let many = vec![Topic::Content(FILM); MAX_CONTENTS + MAX_SUBJECTS + 1];
     for (provides, network) in [(vec![], Hash::ZERO), (vec![long], NETWORK), (many, NETWORK)] {
-        assert!(ben.receive(0, signed_message(announced(1, provides), &network)).0.is_empty());
+        assert!(ben.receive(0, signed_message(announced(1, provides), &network)).sent.is_empty());
     }
     assert_eq!((ben.1.refused(), ben.1.announcements().count()), (3, 0));
 }
@@ -84,7 +83,7 @@ fn a_bucket_is_sent_once_and_only_after_a_comparison() {
     ben.step(0, Input::Command(Command::Provide(FILM)));
     let lacks_all = |ben: &mut Node| -> usize {
         (0..=u8::MAX)
-            .map(|bucket| ben.receive(1, Message::Held { bucket, serials: vec![] }).0.len())
+            .map(|bucket| ben.receive(1, Message::Held { bucket, serials: vec![] }).sent.len())
             .sum()
     };
     assert_eq!(lacks_all(&mut ben), 0);
@@ -120,8 +119,8 @@ fn changes_refreshes_and_expiries_are_counted() {
 }
 
 /// Returns the last announcement that a step has sent.
-fn last_told(out: Out<Providers>) -> Option<Message> {
-    let messages = out.0.into_iter().map(|(_, message)| message);
+fn last_announcement(out: Recorded<Providers>) -> Option<Message> {
+    let messages = out.sent.into_iter().map(|(_, message)| message);
     messages.rev().find(|message| matches!(message, Message::Told { .. }))
 }
 
@@ -137,7 +136,8 @@ fn a_rotation_replaces_the_announcements_of_the_old_key() {
     }
     ben.receive(1, stolen);
     assert_eq!(ben.1.of(Hash::ZERO).count(), 0, "the old key announces nothing");
-    let renewed = last_told(ann.step(PACE_MS, Input::Tick)).expect("the node announces again");
+    let renewed =
+        last_announcement(ann.step(PACE_MS, Input::Tick)).expect("the node announces again");
     ben.receive(PACE_MS, renewed);
     assert_eq!(ben.1.of(FILM).count(), 1);
 }
@@ -161,13 +161,13 @@ proptest::proptest! {
             node.1.set_keys([(identity(1).id(), key)].into());
         }
         let first = ann.step(0, Input::Command(Command::Provide(FILM)));
-        ben.receive(0, last_told(first).unwrap());
+        ben.receive(0, last_announcement(first).unwrap());
         let (mut now_ms, mut told_ms) = (0, 0);
         while now_ms < 2 * life_ms {
             now_ms = ann.1.deadline().unwrap().0.div_ceil(1_000);
             ben.step(now_ms, Input::Tick);
             assert_eq!(ben.1.of(FILM).count(), 1, "at {now_ms} ms");
-            if let Some(message) = last_told(ann.step(now_ms, Input::Tick)) {
+            if let Some(message) = last_announcement(ann.step(now_ms, Input::Tick)) {
                 ben.receive(now_ms, message);
                 told_ms = now_ms;
             }

@@ -8,7 +8,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use proptest::prelude::*;
-use quorate_machine::WallTime;
+use quorate_machine::{Recorded, WallTime};
 use rand_core::SeedableRng;
 
 use super::*;
@@ -33,30 +33,6 @@ struct SyncPair {
     wire: BTreeMap<(Time, u64), (usize, Message)>,
     sent: Vec<(usize, Message)>,
     events: Vec<(usize, Event)>,
-}
-
-#[derive(Default)]
-struct SyncSink {
-    sent: Vec<Message>,
-    events: Vec<Event>,
-}
-
-impl Effects<Sync> for SyncSink {
-    fn persist(&mut self, record: Never) {
-        match record {}
-    }
-    fn send(&mut self, _: NodeId, message: Message) {
-        self.sent.push(message);
-    }
-    fn send_now(&mut self, _: NodeId, _: Message) {
-        panic!("a frontier may be sent only once it is durable");
-    }
-    fn emit(&mut self, event: Event) {
-        self.events.push(event);
-    }
-    fn emit_now(&mut self, _: Event) {
-        panic!("sync events must wait for fsync");
-    }
 }
 
 fn id(node: usize) -> NodeId {
@@ -90,12 +66,13 @@ impl SyncPair {
             entropy: self.random.next_u64(),
         };
         let ticked = matches!(input, Input::Tick);
-        let mut out = SyncSink::default();
-        self.nodes[node].handle(cx, input, &mut out);
+        let out = Recorded::step(&mut self.nodes[node], cx, input);
+        assert_eq!(out.sent_now, 0, "a frontier may be sent only once it is durable");
+        assert_eq!(out.emitted_now, 0, "sync events must wait for fsync");
         self.nodes[node].check();
         assert!(!ticked || self.nodes[node].deadline().is_none_or(|next| next > self.now));
         self.events.extend(out.events.into_iter().map(|event| (node, event)));
-        for message in out.sent {
+        for (_, message) in out.sent {
             self.sent.push((node, message.clone()));
             let mut chance = |percent| self.random.next_u64() % 100 < percent;
             let lost = chance(self.faults.lost);

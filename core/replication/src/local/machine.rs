@@ -232,23 +232,11 @@ impl Effects<Replication> for InOrder<'_> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_machine::WallTime;
+    use quorate_machine::{Recorded, WallTime};
 
     use super::*;
     use crate::local::{ReplicaProgress, Wait};
     use crate::{Config, Registered};
-
-    impl Effects<ReplicaMachine> for ReplicaProgress {
-        fn persist(&mut self, _: Record) {}
-        fn send(&mut self, _: NodeId, _: Message) {}
-        fn send_now(&mut self, _: NodeId, _: Message) {}
-        fn emit(&mut self, event: ReplicaEvent) {
-            self.apply(event);
-        }
-        fn emit_now(&mut self, event: ReplicaEvent) {
-            self.apply(event);
-        }
-    }
 
     #[test]
     fn repeating_a_takeover_does_not_change_its_outcome() {
@@ -256,7 +244,10 @@ mod tests {
         let mut machine = ReplicaMachine::new(Replication::new(Config::default()), false);
         let mut progress = ReplicaProgress::default();
         let mut submit = |command| {
-            machine.handle(cx, Input::Command(ReplicaCommand::Copy(command)), &mut progress);
+            let input = Input::Command(ReplicaCommand::Copy(command));
+            for event in Recorded::step(&mut machine, cx, input).events {
+                progress.apply(event);
+            }
             progress.clone()
         };
         let in_sync = submit(Command::Lead(7)).write.map(|(_, set)| set);

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use quorate_machine::{self, Cx, Effects, Input, NodeId};
+use quorate_machine::{self, Cx, Effect, Input, NodeId, on_effect};
 use quorate_store::identity::Tape;
 
 use crate::format::{Capsule, CapsuleError, Ending, StepHead, StepTail, append, fingerprint, take};
@@ -159,13 +159,19 @@ impl<M: Recordable> Player for Replay<M> {
         *self.key_results.bytes() = tail.key_results.iter().copied().collect();
         let StepHead { now, wall, entropy, check } = head;
         let cx = Cx { me: self.capsule.header().node, now, wall, entropy };
-        let mut observer = Observer(&mut |observed| observe(&cx, observed));
-        observer.0(match &input {
+        let observed = match &input {
             Input::Start => Observed::Start,
             Input::Message { from, message } => Observed::Received(*from, message),
             Input::Command(command) => Observed::Command(command),
             Input::Link { peer, up } => Observed::Link(*peer, *up),
             Input::Tick => Observed::Tick,
+        };
+        observe(&cx, observed);
+        let mut observer = on_effect(|effect: Effect<M>| match &effect {
+            Effect::Persist(record) => observe(&cx, Observed::Persisted(record)),
+            Effect::Send { to, message, .. } => observe(&cx, Observed::Sent(*to, message)),
+            Effect::Emit { event, .. } => observe(&cx, Observed::Emitted(event)),
+            _ => {}
         });
         let (mut digest, mut input) = (Digest::new(&mut observer), Some(input));
         let result = catch(&mut || {
@@ -189,25 +195,5 @@ impl<M: Recordable> Player for Replay<M> {
 
     fn fork(&self) -> Box<dyn Player> {
         Box::new(self.clone())
-    }
-}
-
-struct Observer<'a>(&'a mut dyn FnMut(Observed<'_>));
-
-impl<M: Recordable> Effects<M> for Observer<'_> {
-    fn persist(&mut self, record: M::Record) {
-        self.0(Observed::Persisted(&record));
-    }
-    fn send(&mut self, to: NodeId, message: M::Message) {
-        self.0(Observed::Sent(to, &message));
-    }
-    fn send_now(&mut self, to: NodeId, message: M::Message) {
-        self.0(Observed::Sent(to, &message));
-    }
-    fn emit(&mut self, event: M::Event) {
-        self.0(Observed::Emitted(&event));
-    }
-    fn emit_now(&mut self, event: M::Event) {
-        self.0(Observed::Emitted(&event));
     }
 }

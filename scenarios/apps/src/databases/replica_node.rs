@@ -1,7 +1,7 @@
 //! Wraps a database replica in a node that periodically campaigns for the lock, as an application's
 //! host does.
 
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
+use quorate_core::machine::{Cx, Effect, Effects, Input, Machine, Time, earliest, on_effect};
 use quorate_core::replication::{Command, Config, Event, Message, Record, Replication};
 
 /// A node with a database replica.
@@ -29,40 +29,22 @@ impl ReplicaNode {
     }
 }
 
-/// Forwards the replica's effects and checks which of them skip the wait for fsync.
-struct CheckedEffects<'a>(&'a mut dyn Effects<ReplicaNode>);
-
-impl Effects<Replication> for CheckedEffects<'_> {
-    fn persist(&mut self, record: Record) {
-        self.0.persist(record);
-    }
-
-    fn send(&mut self, to: NodeId, message: Message) {
-        self.0.send(to, message);
-    }
-
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        assert!(
+/// Checks whether an effect may, or must, skip the wait for fsync.
+fn check_urgency(effect: &Effect<Replication>) {
+    match effect {
+        Effect::Send { message, waits: false, .. } => assert!(
             matches!(message, Message::Append { .. } | Message::Fetch { .. }),
             "only Append and Fetch may be sent before fsync: found {message:?}"
-        );
-        self.0.send_now(to, message);
-    }
-
-    fn emit(&mut self, event: Event) {
-        assert!(
+        ),
+        Effect::Emit { event, waits: true } => assert!(
             !matches!(event, Event::Durable(_) | Event::Deposed(_)),
             "Durable and Deposed must be emitted without waiting for fsync: {event:?} waits"
-        );
-        self.0.emit(ReplicaNodeEvent::Copy(event));
-    }
-
-    fn emit_now(&mut self, event: Event) {
-        assert!(
+        ),
+        Effect::Emit { event, waits: false } => assert!(
             matches!(event, Event::Durable(_) | Event::Deposed(_) | Event::Short { .. }),
             "only Durable, Deposed and Short may be emitted before fsync: found {event:?}"
-        );
-        self.0.emit_now(ReplicaNodeEvent::Copy(event));
+        ),
+        _ => {}
     }
 }
 
@@ -85,9 +67,7 @@ impl Machine for ReplicaNode {
             // The replica uses no randomness, so the entropy is free for this jitter.
             self.campaign = Some(cx.now.after_us(100_000 + cx.entropy % 200_000));
         }
-        let input = match input {
-            Input::Start => Input::Start,
-            Input::Message { from, message } => Input::Message { from, message },
+        match &input {
             // A real host locks the file while it numbers a change. Here another change may have
             // intervened.
             Input::Command(Command::Changed { position, .. })
@@ -95,16 +75,15 @@ impl Machine for ReplicaNode {
             {
                 return;
             }
-            Input::Command(Command::Resign) => {
-                fx.emit_now(ReplicaNodeEvent::Resigned);
-                Input::Command(Command::Resign)
-            }
-            Input::Command(command) => Input::Command(command),
-            Input::Link { peer, up } => Input::Link { peer, up },
-            Input::Tick if due(self.copy.deadline()) => Input::Tick,
-            Input::Tick => return,
+            Input::Command(Command::Resign) => fx.emit_now(ReplicaNodeEvent::Resigned),
+            Input::Tick if !due(self.copy.deadline()) => return,
+            _ => {}
+        }
+        let forward = |effect: Effect<Replication>| {
+            check_urgency(&effect);
+            effect.apply_with(fx, ReplicaNodeEvent::Copy);
         };
-        self.copy.handle(cx, input, &mut CheckedEffects(fx));
+        self.copy.handle(cx, input.cast(), &mut on_effect(forward));
     }
 
     fn deadline(&self) -> Option<Time> {

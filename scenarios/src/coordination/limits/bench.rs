@@ -4,9 +4,9 @@
 use std::collections::VecDeque;
 
 use quorate_core::cluster::{
-    Body, ClientRequest, Cluster, Command, Error, Event, Message, Record, Request,
+    Body, ClientRequest, Cluster, Command, Error, Event, Message, Request,
 };
-use quorate_core::machine::{Cx, Effects, Input, Machine as _, NodeId};
+use quorate_core::machine::{Cx, Input, Machine as _, NodeId, Recorded};
 use quorate_core::registry::Reply;
 
 /// Maximum number of requests or replies in one message.
@@ -17,29 +17,22 @@ const FRAME_BYTES: usize = 4 << 20;
 pub(super) struct NodeHarness {
     pub(super) cluster: Cluster,
     pub(super) cx: Cx,
-    pub(super) did: HarnessEffects,
+    pub(super) effects: Recorded<Cluster>,
     tickets: u64,
-}
-
-#[derive(Default)]
-pub(super) struct HarnessEffects {
-    pub(super) wrote: Vec<Record>,
-    pub(super) sent: Vec<(NodeId, Message)>,
-    pub(super) said: Vec<Event>,
 }
 
 impl NodeHarness {
     pub(super) fn new(cluster: Cluster, cx: Cx) -> NodeHarness {
-        NodeHarness { cluster, cx, did: HarnessEffects::default(), tickets: super::FIRST }
+        NodeHarness { cluster, cx, effects: Recorded::default(), tickets: super::FIRST }
     }
 
     /// Handles one input and the messages that the node sends to itself as a result.
     pub(super) fn step(&mut self, input: Input<Cluster>) {
         let (mut inputs, me) = (VecDeque::from([input]), self.cx.me);
         while let Some(input) = inputs.pop_front() {
-            let before = self.did.sent.len();
-            self.cluster.handle(self.cx, input, &mut self.did);
-            let own = self.did.sent.extract_if(before.., |(to, _)| *to == me);
+            let before = self.effects.sent.len();
+            self.cluster.handle(self.cx, input, &mut self.effects);
+            let own = self.effects.sent.extract_if(before.., |(to, _)| *to == me);
             inputs.extend(own.map(|(from, message)| Input::Message { from, message }));
         }
     }
@@ -73,7 +66,7 @@ impl NodeHarness {
     }
 
     pub(super) fn answer(&self, to: u64) -> Option<Result<Reply, Error>> {
-        self.did.said.iter().rev().find_map(|event| match event {
+        self.effects.events.iter().rev().find_map(|event| match event {
             Event::Answer { ticket, result } if *ticket == to => Some(result.clone()),
             _ => None,
         })
@@ -83,28 +76,6 @@ impl NodeHarness {
     pub(super) fn asked(&mut self, request: Request) -> Option<Result<Reply, Error>> {
         let ticket = self.asks(1_000, request);
         self.answer(ticket)
-    }
-}
-
-impl Effects<Cluster> for HarnessEffects {
-    fn persist(&mut self, record: Record) {
-        self.wrote.push(record);
-    }
-
-    fn send(&mut self, to: NodeId, message: Message) {
-        self.sent.push((to, message));
-    }
-
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        self.sent.push((to, message));
-    }
-
-    fn emit(&mut self, event: Event) {
-        self.said.push(event);
-    }
-
-    fn emit_now(&mut self, event: Event) {
-        self.said.push(event);
     }
 }
 

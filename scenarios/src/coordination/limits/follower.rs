@@ -57,7 +57,7 @@ pub(super) fn ignores_invalid_messages(
     for (from, lie) in lies {
         bench.deliver(from, lie.clone());
         let is = (bench.cluster.id(), bench.cluster.log().leader());
-        if !bench.did.wrote.is_empty() || is != (before.id(), Some(leader)) {
+        if !bench.effects.records.is_empty() || is != (before.id(), Some(leader)) {
             return Err(format!(
                 "a follower must ignore invalid messages: it changed state after {lie:?}"
             ));
@@ -92,7 +92,7 @@ pub(super) fn halts_at_entries(
             stopped,
             "a node must stop applying just before an unsupported entry, but its revision is elsewhere",
         )?;
-        let reported = bench.did.said.contains(&Event::Unsupported(why))
+        let reported = bench.effects.events.contains(&Event::Unsupported(why))
             && bench.cluster.halted() == Some(why)
             && bench.cluster.status().leader.is_none()
             && bench.asked(put(1)) == Some(Err(Error::Halted));
@@ -141,18 +141,18 @@ pub(super) fn halts(
     let is_reported = matches!(bench.answer(write), Some(Err(Error::Unknown(_))))
         && bench.answer(read) == Some(Err(Error::Halted));
     unless(
-        is_reported && bench.did.said.contains(&ended(FIRST)),
+        is_reported && bench.effects.events.contains(&ended(FIRST)),
         "a node that halts must fail its pending requests and end its watches, but did not",
     )?;
     let mut again = NodeHarness::new(Cluster::new(Config::default()), bench.cx);
-    bench.did.wrote.iter().for_each(|record| again.cluster.restore(record.clone()));
+    bench.effects.records.iter().for_each(|record| again.cluster.restore(record.clone()));
     again.step(Input::Start);
     for mut bench in [bench, again] {
         unless(
-            bench.did.said.contains(&Event::Halted(why)),
+            bench.effects.events.contains(&Event::Halted(why)),
             "a node halted by an unreadable snapshot must report the reason, also after a restart, but did not",
         )?;
-        bench.did = Default::default();
+        bench.effects = Default::default();
         bench.waits(10_000);
         bench.step(Input::Tick);
         bench.deliver(leader.node, append(&bench, leader, unreadable(leader)));
@@ -163,8 +163,8 @@ pub(super) fn halts(
         let refuses = bench.asked(query(Read::Local)) == halted
             && bench.asked(put(1)) == halted
             && bench.cluster.is_lost(&[].into()) == Err(Error::Halted)
-            && bench.did.said.contains(&ended(FIRST + 1));
-        let silent = bench.did.sent.is_empty() && bench.did.wrote.is_empty();
+            && bench.effects.events.contains(&ended(FIRST + 1));
+        let silent = bench.effects.sent.is_empty() && bench.effects.records.is_empty();
         unless(
             refuses && silent,
             "a halted node must refuse requests and neither send nor write, but it still participates",
@@ -182,7 +182,7 @@ pub(super) fn answers_within_an_hour(mut bench: NodeHarness, leader: Ballot) -> 
     let asks =
         |(_, it): &&(_, quorate_core::cluster::Message)| matches!(it.body, Body::Requests { .. });
     unless(
-        bench.did.sent.iter().filter(asks).count() == 101,
+        bench.effects.sent.iter().filter(asks).count() == 101,
         "a pending request must be resent on each reconnect to the leader: expected 101 sends, found another count",
     )?;
     let answers = [HOUR_MS - 1, 1].map(|ms| {
@@ -218,7 +218,7 @@ pub(super) fn forwards(mut bench: NodeHarness) -> Result<(), String> {
     let to_request = |(ticket, request)| ClientRequest { ticket, timeout_ms: 1_000, request };
     bench.command(Command::Ask((2 * FIRST..).zip(requests).map(to_request).collect()));
     let mut sent = 0;
-    for (_, message) in &bench.did.sent {
+    for (_, message) in &bench.effects.sent {
         let Body::Requests { requests, .. } = &message.body else { continue };
         sent += requests.len();
         unless(

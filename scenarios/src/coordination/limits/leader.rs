@@ -49,7 +49,7 @@ fn add(bench: &mut NodeHarness, node: NodeId, seat: Seat) -> u64 {
 /// Returns the replies sent to other nodes since the last call.
 fn answers(bench: &mut NodeHarness) -> Result<Vec<Answer>, String> {
     let mut all = Vec::new();
-    for (_, message) in bench.did.sent.drain(..) {
+    for (_, message) in bench.effects.sent.drain(..) {
         unless(fits(&message), "replies must fit a message: found a batch of 4 MiB or more")?;
         if let Body::Answers { answers, .. } = message.body {
             unless(
@@ -187,7 +187,7 @@ pub(super) fn compacts(mut bench: NodeHarness) -> Result<(), String> {
     let mut made = Vec::new();
     for nth in 1..=2 * COMPACT_VALUES + KEEP_VALUES {
         bench.asks(1_000, write.clone());
-        for event in std::mem::take(&mut bench.did).said {
+        for event in std::mem::take(&mut bench.effects).events {
             if let Event::Encode { ticket, state } = event {
                 bench.command(Command::Encoded { ticket, data: state.encode() });
                 made.push((nth, bench.cluster.log().len() as u64));

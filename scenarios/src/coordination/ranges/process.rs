@@ -1,10 +1,11 @@
 //! A cluster node with snapshot files, and the disk that holds them.
 
 use std::collections::BTreeMap;
+use std::convert::identity;
 
 use quorate_core::cluster::files::{FileJob, FileName, SnapshotDisk};
 use quorate_core::cluster::{Cluster, Command, Event, Message, Record};
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};
+use quorate_core::machine::{Cx, Effects, Input, Machine, Through, Time};
 use quorate_core::registry::Level;
 use quorate_sim::Rng;
 
@@ -93,24 +94,23 @@ impl Machine for Process {
     }
 
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
-        let (cluster, fx) = (&mut self.cluster, &mut Forward(fx));
-        match input {
-            Input::Start => {
+        let cluster = &mut self.cluster;
+        let fx: &mut Through<'_, Process, Cluster> =
+            &mut Through { fx, message: identity, record: identity, event: identity };
+        match input.try_cast::<Cluster>() {
+            Ok(Input::Start) => {
                 cluster.attach_snapshot_disk(&mut std::mem::take(&mut self.disk), PIECE_BYTES);
                 cluster.handle(cx, Input::Start, fx);
                 cluster.handle(cx, Input::Command(Command::Publish), fx);
             }
-            Input::Link { peer, up } => {
+            Ok(Input::Link { peer, up }) => {
                 let level = Level::LATEST.number();
                 cluster.handle(cx, Input::Command(Command::PeerLevel { peer, level }), fx);
                 cluster.handle(cx, Input::Link { peer, up }, fx);
             }
-            Input::Command(HostCommand::Requeue(job)) => fx.emit_now(Event::FileJob(job)),
-            Input::Command(HostCommand::Cluster(it)) => cluster.handle(cx, Input::Command(it), fx),
-            Input::Message { from, message } => {
-                cluster.handle(cx, Input::Message { from, message }, fx);
-            }
-            Input::Tick => cluster.handle(cx, Input::Tick, fx),
+            Ok(input) => cluster.handle(cx, input, fx),
+            Err(HostCommand::Requeue(job)) => fx.emit_now(Event::FileJob(job)),
+            Err(HostCommand::Cluster(it)) => cluster.handle(cx, Input::Command(it), fx),
         }
     }
 
@@ -120,25 +120,5 @@ impl Machine for Process {
 
     fn check(&self) {
         self.cluster.check();
-    }
-}
-
-struct Forward<'a>(&'a mut dyn Effects<Process>);
-
-impl Effects<Cluster> for Forward<'_> {
-    fn persist(&mut self, record: Record) {
-        self.0.persist(record);
-    }
-    fn send(&mut self, to: NodeId, message: Message) {
-        self.0.send(to, message);
-    }
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        self.0.send_now(to, message);
-    }
-    fn emit(&mut self, event: Event) {
-        self.0.emit(event);
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.0.emit_now(event);
     }
 }

@@ -1,10 +1,11 @@
 //! A cluster node of the current version or of one without feature levels, behind a handshake that advertises which.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::identity;
 
 use quorate_core::cluster::{self, Body, Cluster, Command, Config, Event, Record, Request};
 use quorate_core::log::{self, Entry, Payload};
-use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
+use quorate_core::machine::{Cx, Effect, Effects, Input, Machine, NodeId, Through, Time, earliest};
 use quorate_core::registry::Level;
 
 /// An unanswered handshake is repeated after this many milliseconds.
@@ -64,20 +65,30 @@ impl Process {
     fn feed(&mut self, cx: Cx, input: Input<Cluster>, fx: &mut dyn Effects<Process>) {
         let (level, members) =
             (self.cluster.levels().cluster, self.cluster.log().members().clone());
-        let mut tap = Tap { fx, appended: Vec::new(), new_formats: Vec::new() };
-        self.cluster.handle(cx, input, &mut tap);
-        for (to, is_log) in tap.new_formats {
-            // A member may be downgraded while the entry that raises the level is in flight.
-            let in_flight = is_log && level == 1;
-            let fine = in_flight || self.open.get(&to) != Some(&1);
-            self.require(fine, "an old version must be sent only messages that it can decode, but was sent a new format");
+        let mut effects: Vec<Effect<Cluster>> = Vec::new();
+        self.cluster.handle(cx, input, &mut effects);
+        let mut fx: Through<'_, Process, Cluster> =
+            Through { fx, message: Message::Cluster, record: identity, event: identity };
+        let mut appended = Vec::new();
+        for effect in effects {
+            match &effect {
+                Effect::Persist(Record::Log(log::Record::Entries { entries, .. })) => {
+                    appended.extend_from_slice(entries);
+                }
+                Effect::Send { to, message, .. } if is_new_message(&message.body) => {
+                    // A member may be downgraded while the entry that raises the level is in flight.
+                    let in_flight = matches!(message.body, Body::Log(_)) && level == 1;
+                    let fine = in_flight || self.open.get(to) != Some(&1);
+                    self.require(fine, "an old version must be sent only messages that it can decode, but was sent a new format");
+                }
+                _ => {}
+            }
+            effect.apply(&mut fx);
         }
         let promised = self.cluster.log().promised();
         let is_new = |node: NodeId| node == cx.me || self.open.get(&node) > Some(&1);
         let mut all_support = true;
-        for entry in
-            tap.appended.iter().filter(|it| it.ballot == promised && promised.node == cx.me)
-        {
+        for entry in appended.iter().filter(|it| it.ballot == promised && promised.node == cx.me) {
             match &entry.payload {
                 Payload::Level(_) => {
                     self.proposed_a_level = true;
@@ -155,46 +166,6 @@ impl Machine for Process {
 
     fn check(&self) {
         self.cluster.check();
-    }
-}
-
-/// Passes the cluster's effects on, and notes those that concern levels.
-struct Tap<'a> {
-    fx: &'a mut dyn Effects<Process>,
-    appended: Vec<Entry>,
-    /// The receivers of messages that an old version cannot decode, and whether each is a message of the log.
-    new_formats: Vec<(NodeId, bool)>,
-}
-
-impl Tap<'_> {
-    fn wrap(&mut self, to: NodeId, message: cluster::Message) -> Message {
-        if is_new_message(&message.body) {
-            self.new_formats.push((to, matches!(message.body, Body::Log(_))));
-        }
-        Message::Cluster(message)
-    }
-}
-
-impl Effects<Cluster> for Tap<'_> {
-    fn persist(&mut self, record: Record) {
-        if let Record::Log(log::Record::Entries { entries, .. }) = &record {
-            self.appended.extend_from_slice(entries);
-        }
-        self.fx.persist(record);
-    }
-    fn send(&mut self, to: NodeId, message: cluster::Message) {
-        let message = self.wrap(to, message);
-        self.fx.send(to, message);
-    }
-    fn send_now(&mut self, to: NodeId, message: cluster::Message) {
-        let message = self.wrap(to, message);
-        self.fx.send_now(to, message);
-    }
-    fn emit(&mut self, event: Event) {
-        self.fx.emit(event);
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.fx.emit_now(event);
     }
 }
 

@@ -13,7 +13,7 @@ use quorate_core::machine::{Input, Machine, NodeId, Time};
 use quorate_core::overlay::{Command, DIAL_MS, Event, MAX_CONTACTS, MAX_DIALLED, Message, Overlay};
 
 use crate::large_mesh::coverage::{LINKED, STEERED, linked, steered};
-use crate::random_input::{RandomInput, StepOutput, name};
+use crate::random_input::{RandomInput, checked_step, name};
 
 pub(in crate::large_mesh) const MARKS: &[&str] =
     quorate_sim::joined![STEERED, LINKED, &["overlay: comes"]];
@@ -90,7 +90,7 @@ fn step(overlay: &mut Overlay, dials: &mut Dials, input: &Input<Overlay>, draws:
     if let Input::Command(command) = input {
         draws.mark(steered(command), true);
     }
-    for event in StepOutput::of(overlay, draws.cx(name(0)), input.clone()).events {
+    for event in checked_step(overlay, draws.cx(name(0)), input.clone()).events {
         draws.mark(linked(&event), true);
         match event {
             Event::Dial(Contact { node, address }) => {

@@ -10,7 +10,7 @@ use std::sync::{Arc, LazyLock};
 use quorate_core::handshake::MAX_ADDRESS;
 use quorate_core::hash::Hash;
 use quorate_core::identity::{Identity, Signature};
-use quorate_core::machine::{Input, Machine, NodeId};
+use quorate_core::machine::{Input, Machine, NodeId, Recorded};
 use quorate_core::providers::{
     Announcement, Command, LIFE_MS, MAX_ANNOUNCEMENTS, MAX_CONTENTS, MAX_SOUGHT, MAX_SUBJECT_BYTES,
     MAX_SUBJECTS, Message, PACE_MS, Providers, Topic,
@@ -18,7 +18,7 @@ use quorate_core::providers::{
 
 use crate::large_mesh::coverage::{FOUND, OFFERED, found, offered};
 use crate::large_mesh::providing::{NETWORK, content, identity, light, subjects};
-use crate::random_input::{RandomInput, StepOutput, name};
+use crate::random_input::{RandomInput, checked_step, name};
 
 pub(in crate::large_mesh) const MARKS: &[&str] =
     quorate_sim::joined![OFFERED, FOUND, &["announcement limit reached"]];
@@ -76,7 +76,7 @@ pub(super) fn run(draws: &mut RandomInput) {
             let mut cx = draws.cx(name(0));
             cx.wall.0 = wall_ms + cx.wall.0 * draws.of(&[0, 1, 1, 1]);
             let before = serial_of(&providers, name(0));
-            let output = StepOutput::of(&mut providers, cx, input.clone());
+            let output = checked_step(&mut providers, cx, input.clone());
             output.events.iter().for_each(|event| draws.mark(found(event), true));
             if !is_sound {
                 assert_ignored(&input, &providers, &output);
@@ -100,7 +100,7 @@ fn serial_of(providers: &Providers, node: NodeId) -> Option<u64> {
 }
 
 /// Asserts that the invalid announcement in `input` was neither stored nor relayed.
-fn assert_ignored(input: &Input<Providers>, providers: &Providers, output: &StepOutput<Providers>) {
+fn assert_ignored(input: &Input<Providers>, providers: &Providers, output: &Recorded<Providers>) {
     let Input::Message { message: Message::Told { announcement: invalid, .. }, .. } = input else {
         return;
     };
@@ -220,7 +220,7 @@ fn announcement(
 fn has_room(draws: &mut RandomInput) {
     let mut providers = Providers::new(key(0).clone(), |_| true);
     let (from, cx) = (name(1), draws.cx(name(0)));
-    let mut step = |input| drop(StepOutput::of(&mut providers, cx, input));
+    let mut step = |input| drop(checked_step(&mut providers, cx, input));
     step(Input::Command(Command::Place(NETWORK, None)));
     step(Input::Link { peer: from, up: true });
     let all = (1..=MAX_ANNOUNCEMENTS + 1).map(|number| (name(number), 1));

@@ -69,8 +69,8 @@ impl Mirrors {
 }
 
 /// Returns the false message that the mirror with this key seed sends before replying to `request`.
-pub(super) fn tale(
-    tale: FalseReply,
+pub(super) fn false_message(
+    kind: FalseReply,
     seed: [u8; 32],
     owner: NodeId,
     request: &Message,
@@ -83,7 +83,7 @@ pub(super) fn tale(
     let lost = Notice { mirror, owner, store, serial, reason: Reason::Operator, bytes: 0, at };
     let receipt = |by, receipt| Message::Receipt(Signed::sign(by, Statement::Receipt(receipt)));
     let notice = |by, notice| Message::Notice(Signed::sign(by, Statement::Notice(notice)));
-    Some(match tale {
+    Some(match kind {
         FalseReply::ReceiptOfAnother => receipt(&me, Receipt { owner: stranger.id(), ..holds }),
         FalseReply::ReceiptOfElsewhere => {
             receipt(&stranger, Receipt { mirror: stranger.id(), ..holds })

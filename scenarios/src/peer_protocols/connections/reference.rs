@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_core::handshake::{self, HELLO_ATTEMPTS, Introduction, RETRY_MS, Reason, feature};
 use quorate_core::hash::Hash;
 use quorate_core::invitation::Invitation;
-use quorate_core::machine::{Input, Machine, NodeId, Time, WallTime};
+use quorate_core::machine::{Input, Machine, NodeId, Recorded, Time, WallTime};
 use quorate_core::membership::State;
 use quorate_core::node::{
     Command, Contact, Disconnect, Event, JoinError, MAX_CONTACTS, MAX_FORGERIES, Message, Node,
@@ -23,7 +23,7 @@ use quorate_core::{detector, gap};
 
 use super::addresses::Addresses;
 use super::writes::{self, Writes};
-use crate::peer_protocols::environment::{BenchEnv, StepEffects, assert_timer};
+use crate::peer_protocols::environment::{BenchEnv, assert_timer};
 pub(crate) use disconnects::MARKS;
 use disconnects::{DEAD_MOST_MS, Strikes};
 use observed::{ConnectionEvent, seen_by_host};
@@ -154,7 +154,7 @@ impl ConnectionModel {
         &mut self,
         env: &mut BenchEnv,
         input: &Input<Node>,
-        did: &StepEffects<Node>,
+        did: &Recorded<Node>,
         node: &Node,
     ) {
         let before: Vec<NodeId> = self.open().collect();
@@ -218,7 +218,7 @@ impl ConnectionModel {
         &mut self,
         env: &mut BenchEnv,
         command: &Command,
-        did: &StepEffects<Node>,
+        did: &Recorded<Node>,
         node: &Node,
     ) {
         let (life, now) = (&mut self.life, env.now);
@@ -314,7 +314,7 @@ impl ConnectionModel {
         env: &mut BenchEnv,
         peer: NodeId,
         message: &handshake::Message,
-        did: &StepEffects<Node>,
+        did: &Recorded<Node>,
     ) {
         if !self.life.greeted.contains_key(&peer) && !self.life.open.contains_key(&peer) {
             return;
@@ -336,7 +336,7 @@ impl ConnectionModel {
         env: &mut BenchEnv,
         peer: NodeId,
         theirs: &Introduction,
-        did: &StepEffects<Node>,
+        did: &Recorded<Node>,
     ) {
         self.close(env, peer);
         let (now, is_guest) = (env.now, self.shows_own && !self.members.contains_key(&peer));

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_core::machine::{Input, Machine, NodeId, Time, earliest};
+use quorate_core::machine::{Input, Machine, NodeId, Recorded, Time, earliest};
 use quorate_core::sync::{
     ANTI_ENTROPY_MS, BACKOFF_MAX_MS, BACKOFF_MIN_MS, Body, Chain, Command, Event,
     MAX_TIPS_PER_MESSAGE, MAX_TURNS, Message, NUDGE_MS, Nonce, OFFER_GAP_MS, Outcome, Reason,
@@ -14,7 +14,7 @@ use quorate_core::sync::{
 use super::findings::Findings;
 use super::messages::{fits, is_sound, said};
 use super::version_vectors::TipMap;
-use crate::peer_protocols::environment::{PeerWindow, StepEffects, assert_timer};
+use crate::peer_protocols::environment::{PeerWindow, assert_timer};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ScheduleModel {
@@ -89,7 +89,7 @@ impl ScheduleModel {
         &mut self,
         now: Time,
         input: &Input<Sync>,
-        did: &StepEffects<Sync>,
+        did: &Recorded<Sync>,
         findings: &mut Findings,
     ) {
         if let Input::Command(Command::Advance(tip)) = input {
@@ -105,7 +105,7 @@ impl ScheduleModel {
             self.peers.entry(*peer).or_default();
         }
         assert_eq!(
-            did.at_once, 0,
+            did.sent_now, 0,
             "sync messages must wait for fsync, because a tip may not be durable yet"
         );
         for (&peer, it) in &mut self.peers {

@@ -7,7 +7,7 @@ use quorate_core::handshake::{self, Introduction};
 use quorate_core::hash::Hash;
 use quorate_core::hlc::Hlc;
 use quorate_core::identity::{Identity, Signature};
-use quorate_core::machine::{Cx, Input, Machine, NodeId, Time};
+use quorate_core::machine::{Cx, Input, Machine, NodeId, Recorded, Time};
 use quorate_core::node::{
     Body, Command, Config, Event, Message, Node, Notice, Record, StoreRecord, WatchUpdate,
 };
@@ -16,7 +16,7 @@ use quorate_core::watch::Pattern;
 use quorate_sim::Rng;
 
 use super::{LimitsBench, WALL, are_good, author};
-use crate::random_input::StepOutput;
+use crate::random_input::checked_step;
 
 /// Checks that a node reports a lagging watcher and resumes it after a resync, and refuses the
 /// 1,025th watch.
@@ -27,7 +27,7 @@ pub(super) fn watches(_: &mut Rng) {
             Event::Watched { watch, update } => Some((watch, update)),
             _ => None,
         };
-        told(&mut node, Input::Command(command)).filter_map(watched).collect()
+        events_of(&mut node, Input::Command(command)).filter_map(watched).collect()
     };
     let write = |keys: usize| {
         let changes = (0..keys).map(|key| Change::Add { key: key.to_string().into(), delta: 1 });
@@ -98,7 +98,7 @@ pub(super) fn chains(rng: &mut Rng) {
             propose: false,
         };
         let mut node = started(log);
-        let answer = told(&mut node, Input::Command(prune)).find_map(|event| match event {
+        let answer = events_of(&mut node, Input::Command(prune)).find_map(|event| match event {
             Event::Pruning { result, .. } => Some(result.err()),
             _ => None,
         });
@@ -140,7 +140,7 @@ pub(super) fn snapshots(_: &mut Rng) {
         greet(&mut node, peer);
         let mut hears = |said| -> Vec<Event> {
             let message = Message::Checkpoint(said);
-            told(&mut node, Input::Message { from: peer, message }).collect()
+            events_of(&mut node, Input::Message { from: peer, message }).collect()
         };
         hears(checkpoint::Message::Stable(certificate.clone()));
         let said = hears(checkpoint::Message::Page(Page { root, entries }));
@@ -175,18 +175,16 @@ fn started(log: &[Body]) -> Node {
         node.restore(Record::Store(StoreRecord { position, wall: WALL, body }));
     }
     let cx = Cx { me: node.id(), now: Time::ZERO, wall: WALL, entropy: 0 };
-    StepOutput::of(&mut node, cx, Input::Start);
-    told(&mut node, Input::Tick).for_each(drop);
+    checked_step(&mut node, cx, Input::Start);
+    events_of(&mut node, Input::Tick).for_each(drop);
     node
 }
 
-fn told(node: &mut Node, input: Input<Node>) -> impl Iterator<Item = Event> + use<> {
+fn events_of(node: &mut Node, input: Input<Node>) -> impl Iterator<Item = Event> + use<> {
     step(node, input).events.into_iter()
 }
 
-fn step(node: &mut Node, input: Input<Node>) -> StepOutput<Node> {
+fn step(node: &mut Node, input: Input<Node>) -> Recorded<Node> {
     let cx = Cx { me: node.id(), now: Time::ZERO.after_ms(60_000), wall: WALL, entropy: 0 };
-    let mut output = StepOutput { sent: Vec::new(), events: Vec::new() };
-    node.handle(cx, input, &mut output);
-    output
+    Recorded::step(node, cx, input)
 }

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use quorate_core::log::{Ballot, Entry, Event, Log, Message, Outcome, Payload, Position, Record};
-use quorate_core::machine::{Input, NodeId, Time};
+use quorate_core::machine::{Effect, Input, NodeId, Time};
 
-use super::{Follower, Leadership, VoterChecker, VoterEffect, unless};
+use super::{Follower, Leadership, VoterChecker, unless};
 
 /// Maximum number of entries per message. `MESSAGE_BYTES` limits their size, unless there is only
 /// one.
@@ -18,10 +18,10 @@ const PIECE_BYTES: usize = 256 << 10;
 const FAR_BEHIND: u64 = 1_024;
 
 impl VoterChecker {
-    pub(super) fn may(&mut self, input: &Input<Log>, done: &VoterEffect) -> Result<(), String> {
+    pub(super) fn may(&mut self, input: &Input<Log>, done: &Effect<Log>) -> Result<(), String> {
         match done {
-            VoterEffect::Wrote(record) => self.may_write(record),
-            VoterEffect::Sent { to, message, waits } => {
+            Effect::Persist(record) => self.may_write(record),
+            Effect::Send { to, message, waits } => {
                 let binds = matches!(
                     message,
                     Message::Prepare { .. }
@@ -35,7 +35,7 @@ impl VoterChecker {
                 )?;
                 self.may_send(to, message)
             }
-            VoterEffect::Told { event, waits } => {
+            Effect::Emit { event, waits } => {
                 let at_once = matches!(event, Event::Leading(_) | Event::Stopped(_));
                 unless(
                     *waits != at_once,
@@ -43,6 +43,7 @@ impl VoterChecker {
                 )?;
                 self.may_tell(input, event)
             }
+            _ => Ok(()),
         }
     }
 

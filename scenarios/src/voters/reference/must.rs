@@ -5,9 +5,9 @@
 use quorate_core::log::{
     Ballot, Command, Event, Log, Members, Message, Payload, Position, Record, Refusal, Timing,
 };
-use quorate_core::machine::{Input, Machine as _, NodeId, Time};
+use quorate_core::machine::{Effect, Input, Machine as _, NodeId, Time};
 
-use super::{Follower, Leadership, VoterChecker, VoterEffect, events, refusal, unless};
+use super::{Follower, Leadership, VoterChecker, events, refusal, unless};
 
 /// Maximum number of members.
 const MEMBERS_MAX: usize = 64;
@@ -20,7 +20,7 @@ impl VoterChecker {
     pub(super) fn must(
         &self,
         input: &Input<Log>,
-        did: &[VoterEffect],
+        did: &[Effect<Log>],
         log: &Log,
         (stays, advanced): (bool, bool),
     ) -> Result<(), String> {
@@ -50,7 +50,7 @@ impl VoterChecker {
     pub(super) fn must_have(
         &self,
         input: &Input<Log>,
-        did: &[VoterEffect],
+        did: &[Effect<Log>],
         log: &Log,
     ) -> Result<(), String> {
         let Input::Message { from, message } = input else { return Ok(()) };
@@ -109,11 +109,11 @@ impl VoterChecker {
     }
 
     /// Checks that a leader that steps down names a successor or releases all voters.
-    fn must_release(&self, did: &[VoterEffect]) -> Result<(), String> {
+    fn must_release(&self, did: &[Effect<Log>]) -> Result<(), String> {
         let mut others = self.kept.members().1.voters.iter().filter(|node| **node != self.me);
         let released = |node| sent(did, node).any(|it| matches!(it, Message::Released { .. }));
-        let names = |done: &VoterEffect| {
-            matches!(done, VoterEffect::Sent { message: Message::TakeOver { .. }, .. })
+        let names = |done: &Effect<Log>| {
+            matches!(done, Effect::Send { message: Message::TakeOver { .. }, .. })
         };
         unless(
             did.iter().any(names) || others.all(released),
@@ -125,12 +125,11 @@ impl VoterChecker {
     fn check_command(
         &self,
         command: &Command,
-        did: &[VoterEffect],
+        did: &[Effect<Log>],
         log: &Log,
         term: Option<&Leadership>,
     ) -> Result<(), String> {
-        let snapshot =
-            did.iter().any(|done| matches!(done, VoterEffect::Wrote(Record::Snapshot(_))));
+        let snapshot = did.iter().any(|done| matches!(done, Effect::Persist(Record::Snapshot(_))));
         let ticket = match command {
             Command::Compact { index, .. } => {
                 let due = (self.kept.base.index + 1..=self.reported_commit).contains(index);
@@ -237,7 +236,7 @@ impl VoterChecker {
         term: &Leadership,
         ticket: u64,
         payloads: &[Payload],
-        did: &[VoterEffect],
+        did: &[Effect<Log>],
         log: &Log,
     ) -> Result<(), String> {
         let last = self.kept.last().index;
@@ -265,7 +264,7 @@ impl VoterChecker {
         term: &Leadership,
         from: &NodeId,
         (matched, advanced): (Result<u64, u64>, bool),
-        did: &[VoterEffect],
+        did: &[Effect<Log>],
     ) -> Result<(), String> {
         let ((since, members), follower) = (self.kept.members(), term.follower(from));
         let end = match matched {
@@ -326,7 +325,7 @@ impl VoterChecker {
         &self,
         from: &NodeId,
         message: &Message,
-        did: &[VoterEffect],
+        did: &[Effect<Log>],
         log: &Log,
     ) -> Result<(), String> {
         let free = self.office.is_none() && self.now.since_us(self.led) >= self.timing.election_us;
@@ -403,15 +402,15 @@ fn makes_sense(Members { voters, witnesses, learners }: &Members) -> bool {
         && voters.len() + learners.len() <= MEMBERS_MAX
 }
 
-fn sent<'a>(did: &'a [VoterEffect], node: &'a NodeId) -> impl Iterator<Item = &'a Message> {
+fn sent<'a>(did: &'a [Effect<Log>], node: &'a NodeId) -> impl Iterator<Item = &'a Message> {
     did.iter().filter_map(move |done| match done {
-        VoterEffect::Sent { to, message, .. } if to == node => Some(message),
+        Effect::Send { to, message, .. } if to == node => Some(message),
         _ => None,
     })
 }
 
 /// Returns whether a node was sent the entries that follow `index`.
-fn is_sent(did: &[VoterEffect], node: &NodeId, index: u64) -> bool {
+fn is_sent(did: &[Effect<Log>], node: &NodeId, index: u64) -> bool {
     sent(did, node).any(|message| match message {
         Message::Append { after, entries, .. } => after.index == index && !entries.is_empty(),
         _ => false,

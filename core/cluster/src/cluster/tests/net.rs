@@ -5,7 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use quorate_machine::WallTime;
+use quorate_machine::{Recorded, WallTime};
 
 use super::super::*;
 use super::put;
@@ -50,26 +50,6 @@ pub(super) struct Net {
     /// slow hosts.
     pub(super) encoded: Option<Vec<(usize, u64, Bytes)>>,
     pub(super) deadlines: BTreeMap<(usize, u64), Time>,
-}
-
-struct Out(Vec<(NodeId, Message)>, Vec<Record>, Vec<Event>);
-
-impl Effects<Cluster> for Out {
-    fn persist(&mut self, record: Record) {
-        self.1.push(record);
-    }
-    fn send(&mut self, to: NodeId, message: Message) {
-        self.0.push((to, message));
-    }
-    fn send_now(&mut self, to: NodeId, message: Message) {
-        self.0.push((to, message));
-    }
-    fn emit(&mut self, event: Event) {
-        self.2.push(event);
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.2.push(event);
-    }
 }
 
 impl Net {
@@ -127,18 +107,17 @@ impl Net {
     pub(super) fn step(&mut self, n: usize, input: Input<Cluster>) {
         self.steps += 1;
         let cx = Cx { me: id(n), now: self.now, wall: WallTime::ZERO, entropy: self.steps };
-        let mut out = Out(Vec::new(), Vec::new(), Vec::new());
         let (host, tick) = (&mut self.hosts[n], matches!(input, Input::Tick));
-        host.cluster.handle(cx, input, &mut out);
+        let out = Recorded::step(&mut host.cluster, cx, input);
         host.cluster.check();
         let due = host.cluster.deadline();
         assert!(
             !tick || due.is_none_or(|at| at > self.now),
             "the deadline did not advance after a tick: {due:?}"
         );
-        host.records.extend(out.1);
+        host.records.extend(out.records);
         let mut encoded = Vec::new();
-        for event in out.2 {
+        for event in out.events {
             match &event {
                 Event::Encode { ticket, state } => encoded.push((*ticket, state.encode())),
                 Event::Answer { ticket, result } => {
@@ -158,7 +137,7 @@ impl Net {
             }
             host.events.push(event);
         }
-        for (to, message) in out.0 {
+        for (to, message) in out.sent {
             let to = (0..self.hosts.len())
                 .find(|node| id(*node) == to)
                 .expect("the recipient is a known node");

@@ -1,17 +1,15 @@
 //! The stores of a whole node. With them, the cluster runs inside the main store's node and its
 //! messages travel over the mesh, as in production.
 
-use std::collections::VecDeque;
-
 use quorate_core::cluster::Cluster;
 use quorate_core::identity::verify;
-use quorate_core::machine::{Effects, Input, Machine, NodeId, Time};
+use quorate_core::machine::{Effect, Effects, Input, Machine, Through, Time, on_effect};
 use quorate_core::node::{Command, Contact};
 use quorate_core::store::Founding;
 
 use super::{Fx, Node, NodeEvent, NodeMessage, NodeRecord, Work};
 use crate::node::sites::Sites;
-use crate::server::{Event, MAIN, Packet, Record, Request, Server};
+use crate::server::{Event, MAIN, Request, Server};
 
 /// Returns the host of a node's stores, if it has any. The first node of each zone founds its mesh.
 pub(super) fn server(sites: &Sites, node: usize) -> Option<Server> {
@@ -33,37 +31,6 @@ pub(super) fn for_cluster(input: Input<Cluster>) -> Input<Server> {
     }
 }
 
-/// Passes the cluster's events to the node, and all others to the system.
-struct StoreEffects<'a> {
-    fx: Fx<'a>,
-    work: &'a mut VecDeque<Work>,
-}
-
-impl Effects<Server> for StoreEffects<'_> {
-    fn persist(&mut self, record: Record) {
-        self.fx.persist(NodeRecord::Stores(Box::new(record)));
-    }
-
-    fn send(&mut self, to: NodeId, packet: Packet) {
-        self.fx.send(to, NodeMessage::Stores(Box::new(packet)));
-    }
-
-    fn send_now(&mut self, to: NodeId, packet: Packet) {
-        self.fx.send_now(to, NodeMessage::Stores(Box::new(packet)));
-    }
-
-    fn emit(&mut self, event: Event) {
-        match event {
-            Event::Cluster(event) => self.work.push_back(Work::Cluster(event)),
-            event => self.fx.emit(NodeEvent::Stores(Box::new(event))),
-        }
-    }
-
-    fn emit_now(&mut self, event: Event) {
-        self.emit(event);
-    }
-}
-
 impl Node {
     pub(in crate::node) fn cluster(&self) -> &Cluster {
         self.stores.as_deref().and_then(Server::cluster).unwrap_or(&self.cluster)
@@ -80,6 +47,20 @@ impl Node {
         }
         let cx = self.child_cx();
         let server = self.stores.as_mut().expect("the node has stores");
-        server.handle(cx, input, &mut StoreEffects { fx, work: &mut self.work });
+        let mut fx: Through<'_, Node, Server> = Through {
+            fx,
+            message: |packet| NodeMessage::Stores(Box::new(packet)),
+            record: |record| NodeRecord::Stores(Box::new(record)),
+            event: |event| NodeEvent::Stores(Box::new(event)),
+        };
+        // The cluster's events go to the node, and all others to the system.
+        let route = |effect: Effect<Server>| match effect {
+            Effect::Emit { event: Event::Cluster(event), .. } => {
+                self.work.push_back(Work::Cluster(event));
+            }
+            Effect::Emit { event, .. } => fx.emit(event),
+            other => other.apply(&mut fx),
+        };
+        server.handle(cx, input, &mut on_effect(route));
     }
 }

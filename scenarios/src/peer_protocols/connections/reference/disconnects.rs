@@ -6,7 +6,7 @@ use quorate_core::detector::{
 };
 use quorate_core::entry::Entry;
 use quorate_core::handshake::Reason;
-use quorate_core::machine::{Input, NodeId, Time};
+use quorate_core::machine::{Input, NodeId, Recorded, Time};
 use quorate_core::membership::State;
 use quorate_core::node::{
     Command, Disconnect, Event, MAX_FORGERIES, MAX_STRIKES, Message, Node, Notice, STRIKES_MS,
@@ -16,7 +16,7 @@ use quorate_core::sync::OFFER_GAP_MS;
 use quorate_sim::{joined, marks};
 
 use super::{ConnectionEvent, ConnectionModel, VolatileState, writes};
-use crate::peer_protocols::environment::{BenchEnv, StepEffects};
+use crate::peer_protocols::environment::BenchEnv;
 
 /// Number of recent disconnects whose reasons the status lists.
 const RECENT_DISCONNECTS: usize = 32;
@@ -62,7 +62,7 @@ impl Strikes {
 }
 
 impl ConnectionModel {
-    pub(super) fn tick(&mut self, env: &mut BenchEnv, did: &StepEffects<Node>) {
+    pub(super) fn tick(&mut self, env: &mut BenchEnv, did: &Recorded<Node>) {
         for (peer, at) in self.life.greeted.clone() {
             if at <= env.now {
                 self.expect_disconnect(env, peer, Disconnect::Silent);
@@ -85,7 +85,7 @@ impl ConnectionModel {
         &mut self,
         env: &mut BenchEnv,
         input: &Input<Node>,
-        did: &StepEffects<Node>,
+        did: &Recorded<Node>,
         node: &Node,
     ) {
         for event in &did.events {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::handshake::{self, Reason, feature};
-use quorate_core::machine::{NodeId, WallTime};
+use quorate_core::machine::{NodeId, Recorded, WallTime};
 
 use quorate_core::node::{
     Contact, Disconnect, Event, MAX_CONTACTS_SENT, Message, Node, Notice, StoreRecord,
@@ -11,7 +11,6 @@ use quorate_core::node::{
 
 use super::{ConnectionModel, VolatileState};
 use crate::peer_protocols::connections::addresses::Dial;
-use crate::peer_protocols::environment::StepEffects;
 
 /// A connection event that the host or a peer observes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +29,7 @@ impl ConnectionModel {
     #[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
     pub(super) fn sent(
         &mut self,
-        did: &StepEffects<Node>,
+        did: &Recorded<Node>,
         before: &[NodeId],
     ) -> BTreeSet<ConnectionEvent> {
         let mut seen = BTreeSet::new();

@@ -11,12 +11,12 @@ use nostr_relay_builder::builder::RateLimit;
 use nostr_relay_builder::error::Error;
 use nostr_relay_builder::{LocalRelay, RelayBuilder};
 use quorate_core::identity::{self, Identity};
-use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, WallTime};
+use quorate_core::machine::{Cx, Input, Machine, NodeId, Recorded, Time, WallTime};
 use quorate_core::quorum::maintainers::Maintainers;
 use quorate_core::quorum::nostr::{self, SecretKey};
 use quorate_core::quorum::signal::{Action, Artifact, Proposal, Signal, Version};
 use quorate_core::quorum::waves::Policy;
-use quorate_core::quorum::{Command, Config, Event, Quorum, Record};
+use quorate_core::quorum::{Command, Config, Event, Quorum};
 use quorate_runtime_tokio::rollout::relay::{Incoming, Pool, Settings};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -114,25 +114,6 @@ pub struct Node {
     steps: u64,
 }
 
-#[derive(Default)]
-struct Sink(Vec<Event>);
-
-impl Effects<Quorum> for Sink {
-    fn persist(&mut self, _: Record) {}
-    fn send(&mut self, _: NodeId, message: Never) {
-        match message {}
-    }
-    fn send_now(&mut self, _: NodeId, message: Never) {
-        match message {}
-    }
-    fn emit(&mut self, event: Event) {
-        self.0.push(event);
-    }
-    fn emit_now(&mut self, event: Event) {
-        self.emit(event);
-    }
-}
-
 impl Node {
     pub fn start() -> Node {
         let identity = Identity::from_seed([100; 32]);
@@ -164,17 +145,17 @@ impl Node {
     fn step(&mut self, input: Input<Quorum>) -> Vec<Event> {
         self.steps += 1;
         let (now, wall) = (Time(self.steps), WallTime(now_s() * 1_000));
-        let mut sink = Sink::default();
-        self.quorum.handle(Cx { me: self.me, now, wall, entropy: 0 }, input, &mut sink);
+        let cx = Cx { me: self.me, now, wall, entropy: 0 };
+        let out = Recorded::step(&mut self.quorum, cx, input);
         self.quorum.check();
-        sink.0
+        out.events
     }
 
     /// Feeds events to the state machine until it requests a fetch, and returns that proposal.
     pub async fn fetches(&mut self, events: &mut mpsc::Receiver<Incoming>) -> Proposal {
         loop {
-            let told = self.take(next(events).await);
-            let fetched = told.into_iter().find_map(|event| match event {
+            let emitted = self.take(next(events).await);
+            let fetched = emitted.into_iter().find_map(|event| match event {
                 Event::Fetch(proposal) => Some(proposal),
                 _ => None,
             });
