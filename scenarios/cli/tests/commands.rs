@@ -5,7 +5,7 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 
 use quorate_core::identity::{Identity, verify};
-use quorate_core::machine::{Cx, Input, Time, WallTime, discard, NodeId};
+use quorate_core::machine::{Cx, Input, NodeId, Time, WallTime, discard};
 use quorate_core::node::{self, Node};
 use quorate_core::store::Change;
 
