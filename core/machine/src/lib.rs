@@ -42,6 +42,8 @@ mod effects;
 pub mod hasher;
 pub mod mutant;
 pub mod planted;
+#[doc(hidden)]
+pub mod sorted;
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
