@@ -27,6 +27,8 @@ pub mod node;
 mod planted;
 #[cfg(feature = "rollout")]
 pub mod rollout;
+#[doc(hidden)]
+pub mod task;
 pub mod trace;
 
 pub use node::Node;

@@ -21,7 +21,7 @@ mod reads;
 mod reference;
 mod test_blobs;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -30,6 +30,7 @@ use quorate_core::content::shape::{BLOCK_GROUPS, GROUP_BYTES, Part, RUN_GROUPS};
 use quorate_core::content::{Command, Event, Why};
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_sim::{Fault, HostCx, Loss, Plan, Ratio, Rng, SimTime, Span, System, View, ms, secs};
 
 use crate::scenario::{Named, scenarios};
@@ -93,15 +94,15 @@ pub struct Contents {
     /// Providers that have temporarily removed all blobs.
     removed: BTreeSet<usize>,
     /// Providers that have misbehaved, each with its current fault.
-    ills: BTreeMap<usize, Option<ProviderFault>>,
+    ills: SortedMap<usize, Option<ProviderFault>>,
     /// No random reader starts after this time.
     reads_until: Option<SimTime>,
-    readers: BTreeMap<u64, BlobReader>,
+    readers: SortedMap<u64, BlobReader>,
     next: u64,
     /// Parts in flight.
-    sent: BTreeSet<(usize, NodeId, Hash, Part)>,
+    sent: SortedSet<(usize, NodeId, Hash, Part)>,
     /// When each node last detected corrupt data for each blob.
-    found_out: BTreeMap<(usize, Hash), SimTime>,
+    found_out: SortedMap<(usize, Hash), SimTime>,
 }
 
 impl Contents {
@@ -117,12 +118,12 @@ impl Contents {
             contents: USUAL,
             held: u64::MAX,
             removed: BTreeSet::new(),
-            ills: BTreeMap::new(),
+            ills: SortedMap::new(),
             reads_until: None,
-            readers: BTreeMap::new(),
+            readers: SortedMap::new(),
             next: 0,
-            sent: BTreeSet::new(),
-            found_out: BTreeMap::new(),
+            sent: SortedSet::new(),
+            found_out: SortedMap::new(),
         }
     }
 

@@ -51,12 +51,13 @@ mod step_checker;
 pub(crate) mod upgrade;
 mod watcher;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use quorate_core::cluster::{self, Command, Event, Role, Seat};
 use quorate_core::log::Timing;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::{Query, Reply};
 use quorate_sim::{HostCx, Loss, Rng, SimTime, System, View, ms};
 
@@ -140,7 +141,7 @@ pub struct Coordination {
     finishing: bool,
     tickets: u64,
     /// Pending requests, by request id.
-    awaited: BTreeMap<u64, PendingClusterRequest>,
+    awaited: SortedMap<u64, PendingClusterRequest>,
     client: Client,
     /// The leases granted to clients.
     leases: Vec<u64>,
@@ -161,7 +162,7 @@ pub struct Coordination {
     /// leader then.
     led: (u64, SimTime, bool),
     /// When each lease was last in use, in microseconds of time with a leader.
-    used: BTreeMap<u64, u64>,
+    used: SortedMap<u64, u64>,
 }
 
 impl Coordination {
@@ -198,7 +199,7 @@ impl Coordination {
             seated: BTreeSet::new(),
             finishing: false,
             tickets: INIT,
-            awaited: BTreeMap::new(),
+            awaited: SortedMap::new(),
             client: Client::default(),
             leases: Vec::new(),
             expelled: BTreeSet::new(),
@@ -210,7 +211,7 @@ impl Coordination {
             known: vec![0; nodes],
             suspended_at: vec![0; nodes],
             led: (0, SimTime::ZERO, false),
-            used: BTreeMap::new(),
+            used: SortedMap::new(),
         }
     }
 }
@@ -318,7 +319,7 @@ impl System for Coordination {
         crashing::mark(loss, cx);
         self.seen[node] = 0;
         self.known[node] = self.known[node].max(loss.survived);
-        for (_, waiting) in self.awaited.extract_if(.., |_, waiting| waiting.node == node) {
+        for (_, waiting) in self.awaited.extract_if(|_, waiting| waiting.node == node) {
             self.agreed.left_open(waiting.asking);
             if let RequestPurpose::Call(open) = waiting.awaited {
                 self.client.left_open(open);

@@ -39,6 +39,7 @@ use std::sync::Arc;
 
 use quorate_core::identity::Identity;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::quorum::nostr::{self, PublicKey};
 use quorate_core::quorum::report::Publication;
 use quorate_core::quorum::signal::{
@@ -231,26 +232,26 @@ pub struct Fleet {
     heirs: bool,
     /// Nodes that any operator has marked as away.
     away: BTreeSet<usize>,
-    ran: BTreeSet<(usize, Proposal)>,
+    ran: SortedSet<(usize, Proposal)>,
     /// The end time of each successful run, including runs that will succeed unless their node
     /// crashes.
-    good_ends: BTreeMap<(usize, ProposalId), SimTime>,
-    went_well: BTreeSet<(usize, ProposalId)>,
-    running: BTreeMap<usize, ProposalId>,
+    good_ends: SortedMap<(usize, ProposalId), SimTime>,
+    went_well: SortedSet<(usize, ProposalId)>,
+    running: SortedMap<usize, ProposalId>,
     /// The proposals for which each node has seen a quorum.
-    heard: BTreeSet<(usize, ProposalId)>,
-    backs: BTreeMap<usize, SimTime>,
-    floors: BTreeMap<usize, Version>,
-    fetched: BTreeMap<usize, Artifact>,
-    failed: BTreeSet<(usize, Artifact)>,
+    heard: SortedSet<(usize, ProposalId)>,
+    backs: SortedMap<usize, SimTime>,
+    floors: SortedMap<usize, Version>,
+    fetched: SortedMap<usize, Artifact>,
+    failed: SortedSet<(usize, Artifact)>,
     halted: BTreeSet<usize>,
     stalled: BTreeSet<usize>,
     /// How many times each proposal was interrupted on each node.
-    interruptions: BTreeMap<(usize, ProposalId), u32>,
+    interruptions: SortedMap<(usize, ProposalId), u32>,
     /// The runs that may be repeated.
-    again: BTreeSet<(usize, ProposalId)>,
+    again: SortedSet<(usize, ProposalId)>,
     /// The runs that an operator has retried.
-    retried: BTreeSet<(usize, ProposalId)>,
+    retried: SortedSet<(usize, ProposalId)>,
 }
 
 pub(crate) fn maintainer(n: u8) -> MaintainerKey {
@@ -299,20 +300,20 @@ impl Fleet {
             signed: Vec::new(),
             heirs: false,
             away: BTreeSet::new(),
-            ran: BTreeSet::new(),
-            good_ends: BTreeMap::new(),
-            went_well: BTreeSet::new(),
-            running: BTreeMap::new(),
-            heard: BTreeSet::new(),
-            backs: BTreeMap::new(),
-            floors: BTreeMap::new(),
-            fetched: BTreeMap::new(),
-            failed: BTreeSet::new(),
+            ran: SortedSet::new(),
+            good_ends: SortedMap::new(),
+            went_well: SortedSet::new(),
+            running: SortedMap::new(),
+            heard: SortedSet::new(),
+            backs: SortedMap::new(),
+            floors: SortedMap::new(),
+            fetched: SortedMap::new(),
+            failed: SortedSet::new(),
             halted: BTreeSet::new(),
             stalled: BTreeSet::new(),
-            interruptions: BTreeMap::new(),
-            again: BTreeSet::new(),
-            retried: BTreeSet::new(),
+            interruptions: SortedMap::new(),
+            again: SortedSet::new(),
+            retried: SortedSet::new(),
         }
     }
 
@@ -372,7 +373,7 @@ impl Fleet {
     }
 
     /// Returns each maintainer's latest vote, if it is still valid.
-    fn last_votes(&self, now: SimTime) -> BTreeMap<PublicKey, nostr::EventId> {
+    fn last_votes(&self, now: SimTime) -> SortedMap<PublicKey, nostr::EventId> {
         let current = if self.heirs { heirs(self.quorum) } else { maintainers(self.quorum) };
         let now_s = START_S + now.0 / 1_000_000;
         let signals = self.signed.iter().filter_map(|event| Signal::parse(event).ok());
@@ -549,7 +550,7 @@ impl System for Fleet {
             let now_s = START_S + view.now().0 / 1_000_000;
             let votes = quorum.kept().tally().votes().iter();
             let votes = votes.filter(|(_, vote)| counts(&vote.signal, now_s, self.lifetime_s));
-            let votes: BTreeMap<PublicKey, nostr::EventId> =
+            let votes: SortedMap<PublicKey, nostr::EventId> =
                 votes.map(|(author, vote)| (*author, vote.signal.event)).collect();
             if votes != last {
                 return Err(format!(

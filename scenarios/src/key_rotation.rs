@@ -17,13 +17,14 @@ mod operator;
 mod process;
 mod thief;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_core::checkpoint::Mark;
 use quorate_core::entry::{Link, Newcomers};
 use quorate_core::handshake::feature;
 use quorate_core::identity::Identity;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::node::{Command, Config, Event, Node, Notice, Record};
 use quorate_core::store::{Change, Founding, Store};
@@ -144,9 +145,9 @@ pub(crate) struct KeyRotation {
     thief: Option<Thief>,
     recovery: Recovery,
     /// Every entry that was ever durable, if the thief has anything to decrypt.
-    entries: BTreeSet<Bytes>,
+    entries: SortedSet<Bytes>,
     /// The number of each node's records that were searched for entries.
-    searched: BTreeMap<usize, u64>,
+    searched: SortedMap<usize, u64>,
     image: Option<(usize, Bytes)>,
 }
 
@@ -437,8 +438,8 @@ fn key_rotation(seed: u64) -> (KeyRotation, Plan<Op>) {
         writes: Vec::new(),
         thief: None,
         recovery: Recovery::default(),
-        entries: BTreeSet::new(),
-        searched: BTreeMap::new(),
+        entries: SortedSet::new(),
+        searched: SortedMap::new(),
         image: None,
     };
     (system, plan)

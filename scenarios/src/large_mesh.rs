@@ -26,11 +26,12 @@ mod messages;
 mod plans;
 mod providing;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_core::contact::Contact;
 use quorate_core::detector::Status;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::spread::{MAX_WORD, Word};
 use quorate_core::{overlay, providers};
 use quorate_sim::{HostCx, Loss, SimTime, System, View, ms};
@@ -78,7 +79,7 @@ pub struct Crowd {
     offers: Offers,
     /// When each node last started.
     since: Vec<SimTime>,
-    written: BTreeMap<usize, (u64, SimTime)>,
+    written: SortedMap<usize, (u64, SimTime)>,
     /// Maximum 90th percentile of delivery latency in milliseconds, since the last `Op::Count`.
     pub mostly_ms: Option<u64>,
     figures: Figures,
@@ -144,7 +145,7 @@ impl Crowd {
             announces: false,
             offers: Offers::default(),
             since: vec![SimTime::ZERO; nodes],
-            written: BTreeMap::new(),
+            written: SortedMap::new(),
             mostly_ms: None,
             figures: Figures::default(),
         }
@@ -180,7 +181,7 @@ impl Crowd {
     /// Checks that the overlay is connected.
     fn check_links(view: &View<'_, Crowd>) -> Result<(), String> {
         let Some((first, _)) = view.machines().next() else { return Ok(()) };
-        let (mut reached, mut left) = (BTreeSet::from([first]), vec![first]);
+        let (mut reached, mut left) = (SortedSet::from([first]), vec![first]);
         while let Some(node) = left.pop() {
             let Some(member) = view.machine(node) else { continue };
             let id = view.id(node);

@@ -7,10 +7,10 @@
 //! passing run. All other signatures are verified immediately.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 
 use quorate_core::identity::{Claim, Identity, Signature, verify};
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::quorum::nostr::{self, Draft, Event, EventId, PublicKey, SecretKey};
 
 use crate::signer::Signer;
@@ -26,14 +26,14 @@ const MAX_UNCHECKED: usize = 128;
 const MAX_CLAIMS: usize = 1 << 15;
 
 thread_local! {
-    static IDENTITIES: RefCell<BTreeMap<[u8; 32], Identity>> = const { RefCell::new(BTreeMap::new()) };
+    static IDENTITIES: RefCell<SortedMap<[u8; 32], Identity>> = const { RefCell::new(SortedMap::new()) };
     static SIGNER: RefCell<Signer> = const { RefCell::new(Signer::new()) };
     static UNCHECKED: RefCell<Vec<(Signature, SignedMessage)>> = const { RefCell::new(Vec::new()) };
-    static CLAIMS: RefCell<BTreeMap<u64, (Signature, SignedMessage, bool)>> =
-        const { RefCell::new(BTreeMap::new()) };
-    static REMEMBERED: RefCell<BTreeMap<[u8; 32], bool>> = const { RefCell::new(BTreeMap::new()) };
-    static FORGED: RefCell<BTreeMap<(PublicKey, EventId), Event>> =
-        const { RefCell::new(BTreeMap::new()) };
+    static CLAIMS: RefCell<SortedMap<u64, (Signature, SignedMessage, bool)>> =
+        const { RefCell::new(SortedMap::new()) };
+    static REMEMBERED: RefCell<SortedMap<[u8; 32], bool>> = const { RefCell::new(SortedMap::new()) };
+    static FORGED: RefCell<SortedMap<(PublicKey, EventId), Event>> =
+        const { RefCell::new(SortedMap::new()) };
 }
 
 /// The claimed author of a signature, and the signed message.

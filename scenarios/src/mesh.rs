@@ -38,7 +38,7 @@ mod state;
 mod status;
 mod watchers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -46,6 +46,7 @@ use quorate_core::cow::CowVec;
 use quorate_core::entry::Link;
 use quorate_core::identity::Identity;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::node::{Body, Config, Contact, Event, Node, Record, StoreRecord};
 use quorate_core::store::{Change, Founding};
 use quorate_sim::{HostCx, Loss, Rng, SimTime, System, View};
@@ -136,9 +137,9 @@ pub struct Mesh {
     /// Nodes that have lost durable data.
     lossy: BTreeSet<usize>,
     /// Expelled members, with the final sequence number given by the first expulsion.
-    expelled: BTreeMap<usize, u64>,
+    expelled: SortedMap<usize, u64>,
     /// The redeemed invitation tickets: invitee, inviter and the invitation's sequence number.
-    redeemed: BTreeSet<(usize, usize, u64)>,
+    redeemed: SortedSet<(usize, usize, u64)>,
     /// Nodes that an operation tried to admit as mirrors.
     mirrored: BTreeSet<usize>,
     /// Whether any removal was requested.
@@ -148,16 +149,16 @@ pub struct Mesh {
     /// Number of unauthenticated peers so far (`visitors`), and each node's baseline `Debug` length
     /// (`remembers`).
     visitors: u64,
-    remembers: BTreeMap<usize, usize>,
+    remembers: SortedMap<usize, usize>,
     /// For each node and author, the sequence number up to which the node's entries were found
     /// durable at the author since the author's last crash. Indexed by node, then author.
     revealed: Vec<u64>,
     /// Length of each node's log when `revealed` was last updated.
     looked: Vec<Option<u64>>,
     watchers: Watchers,
-    readers: BTreeMap<u8, BookmarkClient>,
+    readers: SortedMap<u8, BookmarkClient>,
     /// The contacts that each node's host keeps dialling.
-    dialled: Vec<BTreeSet<Contact>>,
+    dialled: Vec<SortedSet<Contact>>,
     /// State of the promptness checks.
     prompt: Promptness,
     first_reads: FirstReads,
@@ -165,7 +166,7 @@ pub struct Mesh {
     images: IndexSnapshots,
     files: Files,
     /// Maximum log read latency of each slow host, in milliseconds.
-    crawls: BTreeMap<usize, u16>,
+    crawls: SortedMap<usize, u16>,
     long: MeshBlobs,
     quiet: IdleCheck,
     /// The cluster that the nodes also form, if any.
@@ -206,25 +207,25 @@ impl Mesh {
             durable: vec![0; nodes],
             own_heights: vec![None; nodes],
             lossy: BTreeSet::new(),
-            expelled: BTreeMap::new(),
-            redeemed: BTreeSet::new(),
+            expelled: SortedMap::new(),
+            redeemed: SortedSet::new(),
             mirrored: BTreeSet::new(),
             removes: false,
             tickets: 0,
             imported: 0,
             visitors: 0,
-            remembers: BTreeMap::new(),
+            remembers: SortedMap::new(),
             revealed: vec![0; nodes * nodes],
             looked: vec![None; nodes],
             watchers: Watchers::default(),
-            readers: BTreeMap::new(),
-            dialled: vec![BTreeSet::new(); nodes],
+            readers: SortedMap::new(),
+            dialled: vec![SortedSet::new(); nodes],
             prompt: Promptness::default(),
             first_reads: FirstReads::default(),
             deadlines: Deadlines::default(),
             images: IndexSnapshots::default(),
             files: Files::default(),
-            crawls: BTreeMap::new(),
+            crawls: SortedMap::new(),
             long: MeshBlobs::default(),
             quiet: IdleCheck::default(),
             beside: None,

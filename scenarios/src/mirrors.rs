@@ -29,11 +29,12 @@ mod properties;
 mod reference;
 mod state;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_core::entry::{Draft, Entry, Op};
 use quorate_core::hash::Hash;
 use quorate_core::hlc::Hlc;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::mirror::audit::EntryPosition;
 use quorate_core::mirror::books::{LEASE_MS, NEW_STORE_BYTES, Reason, Terms, Trust};
@@ -105,39 +106,39 @@ pub struct Mirrors {
     /// The owners that every mirror trusts.
     pub(crate) trusted: BTreeSet<usize>,
     /// Maps each owner that is a member of another owner's store to that owner.
-    pub(crate) shares: BTreeMap<usize, usize>,
+    pub(crate) shares: SortedMap<usize, usize>,
     /// Owners whose stores are not checked at the end.
     pub(crate) excused: BTreeSet<usize>,
     /// Mirrors that grant leases of the production duration.
     pub(crate) lasting: BTreeSet<usize>,
     /// Changes to whether an owner is a member of a mirror's mesh, by (owner, mirror).
-    members: BTreeMap<(usize, usize), bool>,
-    tokens: BTreeMap<usize, Tokens>,
+    members: SortedMap<(usize, usize), bool>,
+    tokens: SortedMap<usize, Tokens>,
     /// The mirror token that each owner presents, by (owner, mirror).
-    carries: BTreeMap<(usize, usize), Signed>,
+    carries: SortedMap<(usize, usize), Signed>,
     /// The tokens that operators have revoked, each with its owner and mirror.
     revoked: Vec<((usize, usize), Signed)>,
     /// The (owner, mirror) pairs for which the mirror has ever granted trust or a token.
-    granted: BTreeSet<(usize, usize)>,
+    granted: SortedSet<(usize, usize)>,
     /// The mirrors to which each owner's host was asked to connect. The simulator links all nodes
     /// anyway.
-    reached: BTreeSet<(usize, NodeId)>,
+    reached: SortedSet<(usize, NodeId)>,
     /// For each mirror that has joined a store, that store's owner.
-    joined: BTreeMap<usize, usize>,
+    joined: SortedMap<usize, usize>,
     /// The entries of each owner's store.
-    chains: BTreeMap<usize, Vec<Entry>>,
+    chains: SortedMap<usize, Vec<Entry>>,
     /// The mirrors that each owner uses.
-    uses: BTreeMap<usize, BTreeSet<usize>>,
+    uses: SortedMap<usize, BTreeSet<usize>>,
     /// The priority of each owner's store at each mirror, which rises with every `MirrorOp::Use`.
-    priorities: BTreeMap<(usize, usize), u8>,
-    disks: BTreeMap<(usize, Hash), StoredCopy>,
+    priorities: SortedMap<(usize, usize), u8>,
+    disks: SortedMap<(usize, Hash), StoredCopy>,
     /// The percentage of entries that each mirror has lost.
-    lost: BTreeMap<usize, u8>,
+    lost: SortedMap<usize, u8>,
     /// The earliest allowed end of each lease, by (mirror, store, owner).
-    promises: BTreeMap<(usize, Hash, NodeId), SimTime>,
+    promises: SortedMap<(usize, Hash, NodeId), SimTime>,
     /// Since when a mirror has been missing entries of a store while connected to an owner.
-    lacking: BTreeMap<(usize, Hash), SimTime>,
-    failed: BTreeSet<(usize, usize)>,
+    lacking: SortedMap<(usize, Hash), SimTime>,
+    failed: SortedSet<(usize, usize)>,
 }
 
 impl Mirrors {
@@ -152,24 +153,24 @@ impl Mirrors {
             terms: Terms { quota_bytes, owner_quota_bytes, lease_ms: 30_000, grace_ms: 3_000 },
             manner: LossBehaviour::Honest,
             trusted: (mirrors..mirrors + owners).collect(),
-            shares: BTreeMap::new(),
+            shares: SortedMap::new(),
             excused: BTreeSet::new(),
             lasting: BTreeSet::new(),
-            members: BTreeMap::new(),
-            tokens: BTreeMap::new(),
-            carries: BTreeMap::new(),
+            members: SortedMap::new(),
+            tokens: SortedMap::new(),
+            carries: SortedMap::new(),
             revoked: Vec::new(),
-            granted: BTreeSet::new(),
-            reached: BTreeSet::new(),
-            joined: BTreeMap::new(),
-            chains: BTreeMap::new(),
-            uses: BTreeMap::new(),
-            priorities: BTreeMap::new(),
-            disks: BTreeMap::new(),
-            lost: BTreeMap::new(),
-            promises: BTreeMap::new(),
-            lacking: BTreeMap::new(),
-            failed: BTreeSet::new(),
+            granted: SortedSet::new(),
+            reached: SortedSet::new(),
+            joined: SortedMap::new(),
+            chains: SortedMap::new(),
+            uses: SortedMap::new(),
+            priorities: SortedMap::new(),
+            disks: SortedMap::new(),
+            lost: SortedMap::new(),
+            promises: SortedMap::new(),
+            lacking: SortedMap::new(),
+            failed: SortedSet::new(),
         }
     }
 
@@ -351,8 +352,8 @@ impl System for Mirrors {
             if self.is_shared(node) {
                 cx.command_after(HEAR_US, ProcessCommand::Look);
             }
-            let existing: BTreeMap<NodeId, Using> =
-                cx.view().machine(node).map_or_else(BTreeMap::new, |party| {
+            let existing: SortedMap<NodeId, Using> =
+                cx.view().machine(node).map_or_else(SortedMap::new, |party| {
                     party.mirror.sides().map(|s| (s.using.mirror, s.using.clone())).collect()
                 });
             for mirror in 0..self.mirrors {
@@ -381,11 +382,11 @@ impl System for Mirrors {
         if let Some(own) = own {
             cx.command(ProcessCommand::Reception(own));
         }
-        let known: BTreeSet<Hash> = cx
+        let known: SortedSet<Hash> = cx
             .view()
             .machine(node)
             .and_then(|party| party.mirror.books())
-            .map_or_else(BTreeSet::new, |books| books.stores().map(|(store, _)| *store).collect());
+            .map_or_else(SortedSet::new, |books| books.stores().map(|(store, _)| *store).collect());
         // A shelved store that is no longer in the accounts was about to be removed.
         self.disks
             .retain(|(at, store), shelf| *at != node || !shelf.aside || known.contains(store));

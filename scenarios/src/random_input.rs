@@ -4,8 +4,7 @@
 //! Uniform probabilities would leave every table half full and never let a long timer expire. So
 //! the weights and the pace of time are resampled every few hundred steps.
 
-use std::collections::BTreeSet;
-
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{Cx, Input, Machine, NodeId, Recorded, Time, WallTime};
 use quorate_sim::Rng;
 
@@ -14,7 +13,7 @@ use quorate_sim::Rng;
 pub(crate) struct RandomInput {
     pub(crate) rng: Rng,
     pub(crate) now: Time,
-    pub(crate) marks: BTreeSet<&'static str>,
+    pub(crate) marks: SortedSet<&'static str>,
     /// Steps until the next resampling of the following fields: the weight of each kind of input,
     /// the longest pause, and the percentage of steps that wait for the machine's timer.
     steps: usize,
@@ -28,7 +27,7 @@ impl RandomInput {
         RandomInput {
             rng: Rng::new(seed),
             now: Time(1_000_000),
-            marks: BTreeSet::new(),
+            marks: SortedSet::new(),
             steps: 0,
             weights: Vec::new(),
             pause_ms: 1,

@@ -7,13 +7,12 @@
 //! - Every member ends up writing with its newest key, and the chains of its other keys are closed.
 //!   A revocation gives up the writes of the revoked keys.
 
-use std::collections::BTreeSet;
-
 use quorate_app_scenarios::server::{
     APPROVES, Damage, ENDS_CHAIN, Event, MAIN, RECOVERS, Request, SECONDARY, Server, has,
 };
 use quorate_core::entry::Link;
 use quorate_core::identity::Identity;
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::node::Contact;
 use quorate_core::store::{Change, Founding, Store};
@@ -198,7 +197,7 @@ impl System for SecondaryStore {
     }
 
     fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
-        let mut ends = BTreeSet::new();
+        let mut ends = SortedSet::new();
         for node in (0..self.nodes()).filter(|node| Some(*node) != self.removed) {
             let store = view.machine(node).and_then(|server| server.writable(SECONDARY));
             let store = store.ok_or_else(|| {

@@ -8,7 +8,6 @@
 //!
 //! The signatures are bit-identical to real ones, because Ed25519 is deterministic.
 
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use curve25519_dalek::constants::ED25519_BASEPOINT_POINT;
@@ -17,6 +16,7 @@ use curve25519_dalek::scalar::{Scalar, clamp_integer};
 use curve25519_dalek::traits::Identity as _;
 use quorate_core::identity::Signature;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use sha2::{Digest, Sha512};
 
 /// Number of base-256 digits of a scalar.
@@ -31,7 +31,7 @@ static BASE: LazyLock<Multiples> = LazyLock::new(|| Multiples::of(ED25519_BASEPO
 
 /// A signer with a cache of expanded keys.
 pub(crate) struct Signer {
-    keys: BTreeMap<[u8; 32], Key>,
+    keys: SortedMap<[u8; 32], Key>,
 }
 
 /// The key expanded from a seed.
@@ -44,7 +44,7 @@ struct Key {
 
 impl Signer {
     pub(crate) const fn new() -> Signer {
-        Signer { keys: BTreeMap::new() }
+        Signer { keys: SortedMap::new() }
     }
 
     /// Returns the signature of `message` by the key with this `seed`, and the public key.

@@ -6,7 +6,6 @@
 //! fails in the fewest steps: committed entries never change, and every election and commit is
 //! durable on a quorum.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
 
 use bytes::Bytes;
@@ -14,6 +13,7 @@ use quorate_core::log::{
     Ballot, Checkpoint, Command, Entry, Event, Log, Members, Message, Position, Record, Snapshot,
     Timing,
 };
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{Machine, NodeId};
 use quorate_sim::explore::small::{Bounds, Small, State, explore};
 use quorate_sim::trace::TraceHasher;
@@ -56,9 +56,9 @@ struct ThreeVoters {
     /// Number of entries still to be written, one by each new leader.
     writes: u32,
     /// Every ballot under which a node has led.
-    led: BTreeSet<Ballot>,
+    led: SortedSet<Ballot>,
     /// The entries that any node has reported as committed.
-    committed: BTreeMap<u64, Entry>,
+    committed: SortedMap<u64, Entry>,
     /// An index at which two different entries were reported as committed.
     differs: Option<u64>,
 }
@@ -155,12 +155,12 @@ impl Small for ThreeVoters {
 /// A node's durable state, which survives any crash.
 struct DurableVoterState {
     promised: Ballot,
-    entries: BTreeMap<u64, Entry>,
+    entries: SortedMap<u64, Entry>,
 }
 
 impl DurableVoterState {
     fn of((log, durable): (&[Record], usize)) -> DurableVoterState {
-        let mut state = DurableVoterState { promised: Ballot::ZERO, entries: BTreeMap::new() };
+        let mut state = DurableVoterState { promised: Ballot::ZERO, entries: SortedMap::new() };
         for record in &log[..durable] {
             match record {
                 Record::Promised(ballot) => state.promised = state.promised.max(*ballot),

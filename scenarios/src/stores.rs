@@ -28,11 +28,11 @@ mod store_machine;
 mod watchers;
 mod writes;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
 use quorate_core::identity::Identity;
+use quorate_core::machine::sorted::SortedSet;
 use quorate_sim::pairs::{Move, Turn, paired};
 use quorate_sim::{HostCx, Plan, Ratio, Rng, SimTime, System, ms, secs};
 use serde::{Deserialize, Serialize};
@@ -203,7 +203,7 @@ impl System for Stores {
         }
     }
 
-    fn event(&mut self, _: usize, reached: BTreeSet<&'static str>, cx: &mut HostCx<'_, Self>) {
+    fn event(&mut self, _: usize, reached: SortedSet<&'static str>, cx: &mut HostCx<'_, Self>) {
         reached.into_iter().for_each(|mark| cx.mark(mark));
     }
 }

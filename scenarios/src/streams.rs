@@ -15,8 +15,7 @@
 //!   byte counts agree.
 //! - A peer loses the connection exactly when it violates the protocol's [`rules`].
 
-use std::collections::BTreeMap;
-
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::mux::{BATCH_BYTES, FIRST_BYTES};
 use quorate_sim::pairs::{Move, paired};
 use quorate_sim::{
@@ -86,7 +85,7 @@ pub struct Streams {
     /// Whether the link always has its nominal speed.
     is_sound: bool,
     nodes: usize,
-    saying: BTreeMap<u64, InFlightMessage>,
+    saying: SortedMap<u64, InFlightMessage>,
     next: u64,
 }
 
@@ -105,7 +104,7 @@ impl Streams {
             upload_bytes_per_s: None,
             is_sound: true,
             nodes: 2,
-            saying: BTreeMap::new(),
+            saying: SortedMap::new(),
             next: 0,
         }
     }

@@ -19,12 +19,13 @@ pub(crate) mod pairs;
 mod reference;
 mod voter;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use quorate_core::log::{
     Ballot, Command, Entry, Event, Log, Members, Outcome, Payload, Position, Record, Timing,
 };
+use quorate_core::machine::sorted::SortedMap;
 use quorate_sim::{HostCx, Loss, Rng, SimTime, System, View, secs};
 
 use crate::crashing::{self, Crashes, RECOVERY_US};
@@ -71,11 +72,11 @@ pub struct Voters {
     /// The highest index of an acknowledged write.
     acknowledged: u64,
     /// Uncommitted writes, by index, with their ballot and node.
-    waiting: BTreeMap<u64, Vec<(Ballot, usize)>>,
+    waiting: SortedMap<u64, Vec<(Ballot, usize)>>,
     /// The highest acknowledged index when each read began.
-    reads: BTreeMap<u64, u64>,
+    reads: SortedMap<u64, u64>,
     /// Unanswered leadership transfers, as (source, target).
-    transfers: BTreeMap<u64, (usize, usize)>,
+    transfers: SortedMap<u64, (usize, usize)>,
     applied: Vec<u64>,
     /// The number of records that each node's journal has dropped.
     dropped: Vec<u64>,
@@ -108,9 +109,9 @@ impl Voters {
             ballot: None,
             canonical: Vec::new(),
             acknowledged: 0,
-            waiting: BTreeMap::new(),
-            reads: BTreeMap::new(),
-            transfers: BTreeMap::new(),
+            waiting: SortedMap::new(),
+            reads: SortedMap::new(),
+            transfers: SortedMap::new(),
             applied: vec![0; nodes],
             dropped: vec![0; nodes],
             believes: vec![None; nodes],

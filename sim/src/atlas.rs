@@ -77,7 +77,8 @@ impl Atlas {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+
+    use quorate_machine::sorted::SortedSet;
 
     use super::*;
 
@@ -85,11 +86,11 @@ mod tests {
     fn each_record_keeps_its_survivors_and_victims_vary() {
         for (seed, whole) in [(1, 0), (2, 1), (3, 2), (4, 9)] {
             let atlas = Atlas { seed, nodes: 5, survivors: 3, whole };
-            let always: BTreeSet<usize> = atlas.whole_victims().into_iter().collect();
+            let always: SortedSet<usize> = atlas.whole_victims().into_iter().collect();
             assert_eq!(always.len(), whole.min(2));
-            let mut hit = BTreeSet::new();
+            let mut hit = SortedSet::new();
             for copy in 0..200 {
-                let victims: BTreeSet<usize> = atlas.victims(copy).into_iter().collect();
+                let victims: SortedSet<usize> = atlas.victims(copy).into_iter().collect();
                 assert_eq!(
                     victims.len(),
                     2,

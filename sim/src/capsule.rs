@@ -27,9 +27,9 @@
 
 use core::fmt;
 use core::str::FromStr;
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use quorate_machine::sorted::SortedMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -376,7 +376,7 @@ impl core::error::Error for ParseError {}
 
 /// The capsule's lines that have not been consumed yet, by key.
 struct Lines<'a> {
-    found: BTreeMap<&'a str, (usize, &'a str)>,
+    found: SortedMap<&'a str, (usize, &'a str)>,
     last: usize,
 }
 
@@ -418,7 +418,7 @@ impl<O: DeserializeOwned> Elements for (Schedule<O>, Vec<Fork<O>>) {
 impl<'a> Lines<'a> {
     /// Splits `text` into lines by key. Schedule and fork lines are passed to `elements` instead.
     fn read(text: &'a str, elements: &mut dyn Elements) -> Result<Lines<'a>, ParseError> {
-        let mut lines = Lines { found: BTreeMap::new(), last: 1 };
+        let mut lines = Lines { found: SortedMap::new(), last: 1 };
         let mut titled = false;
         for (index, line) in text.lines().enumerate() {
             lines.last = index + 1;

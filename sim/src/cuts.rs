@@ -84,14 +84,15 @@ impl Regions {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+
+    use quorate_machine::sorted::SortedSet;
 
     use super::*;
 
-    fn lanes(cut: Fault) -> BTreeSet<(usize, usize)> {
+    fn lanes(cut: Fault) -> SortedSet<(usize, usize)> {
         let Fault::Cut { lanes, .. } = cut else { panic!("a cut") };
         let all = lanes.len();
-        let lanes: BTreeSet<_> = lanes.into_iter().collect();
+        let lanes: SortedSet<_> = lanes.into_iter().collect();
         assert_eq!(lanes.len(), all, "each lane is cut once");
         lanes
     }
@@ -110,7 +111,7 @@ mod tests {
             let cut = lanes(Fault::majority_ring(&order));
             let sees = |node| {
                 let open = (0..nodes).filter(|&peer| peer == node || !cut.contains(&(node, peer)));
-                open.collect::<BTreeSet<_>>()
+                open.collect::<SortedSet<_>>()
             };
             assert!((0..nodes).all(|node| sees(node).len() > nodes / 2), "{nodes} nodes");
             assert!(
@@ -118,7 +119,7 @@ mod tests {
                 "{nodes} nodes: at least one link must be cut"
             );
             if nodes > 4 {
-                let views: BTreeSet<_> = (0..nodes).map(sees).collect();
+                let views: SortedSet<_> = (0..nodes).map(sees).collect();
                 assert_eq!(views.len(), nodes, "{nodes} nodes");
             }
         }

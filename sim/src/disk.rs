@@ -16,9 +16,9 @@
 //!
 //! The log is cheap to clone, because its chunks are copy-on-write.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_machine::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
 use crate::prng::{Rng, Span};
@@ -34,7 +34,7 @@ const SEARCH_MAX: u64 = 1_024;
 pub struct Log<R> {
     sealed: Arc<Vec<Arc<Vec<R>>>>,
     tail: Arc<Vec<R>>,
-    forgotten: Arc<BTreeSet<u64>>,
+    forgotten: Arc<SortedSet<u64>>,
 }
 
 impl<R: Clone> Log<R> {
@@ -418,7 +418,7 @@ mod tests {
 
     #[test]
     fn a_crash_loses_no_durable_record() {
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         for seed in 0..200 {
             let mut disk = disk(600);
             disk.crashes = Rng::new(seed);

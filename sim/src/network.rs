@@ -29,9 +29,9 @@
 //! **Large clusters** have millions of node pairs. If [hosts dial their
 //! connections](crate::System::dials), state is stored only for the pairs that are used.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_machine::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use crate::latency::{Distribution, Regions};
@@ -186,7 +186,7 @@ pub(crate) struct Network {
     pairs: Vec<Pair>,
     /// For sparse storage, the index in `lanes` and `pairs` of each used direction. Index 0 is a
     /// default entry that all unused ones share.
-    sparse_indices: Option<BTreeMap<u32, u32>>,
+    sparse_indices: Option<SortedMap<u32, u32>>,
     streams: [Streams; 2],
     pub(crate) conditions: NetworkConditions,
     /// The nodes' regions, if latency depends on them.
@@ -221,7 +221,7 @@ impl Network {
         regions: Option<Arc<Regions>>,
     ) -> Network {
         let network = Network::new(seed, 1, |_, _| false, conditions, regions);
-        Network { nodes, sparse_indices: Some(BTreeMap::new()), ..network }
+        Network { nodes, sparse_indices: Some(SortedMap::new()), ..network }
     }
 
     /// Returns the index of a lane, which is also the index of the pair if `from < to`.

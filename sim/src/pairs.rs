@@ -146,7 +146,8 @@ fn schedule_fault<O>(timed: Timed, plan: &Plan<O>, nodes: usize, turn: &mut Turn
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+
+    use quorate_machine::sorted::SortedSet;
 
     use super::*;
 
@@ -154,7 +155,7 @@ mod tests {
     fn any_round_of_seeds_names_every_pair_once() {
         for (things, from) in [(1, 0), (7, 3), (64, u64::MAX - 10_000)] {
             let round = from..from + seeds(things);
-            let pairs: BTreeSet<_> = round.map(|seed| pair_for_seed(seed, things)).collect();
+            let pairs: SortedSet<_> = round.map(|seed| pair_for_seed(seed, things)).collect();
             assert_eq!(pairs.len() as u64, seeds(things));
             assert!(pairs.iter().all(|(first, second, _)| *first < things && *second < things));
         }

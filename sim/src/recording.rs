@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use quorate_machine::sorted::SortedMap;
+
 use crate::schedule::Fault;
 
 /// The subject of a trace event.
@@ -52,7 +54,7 @@ pub struct States {
     /// [`STATE_CHANGES_MAX`].
     pub ended: Option<u64>,
     /// The current value of each line, by node and label.
-    now: BTreeMap<(usize, usize), usize>,
+    now: SortedMap<(usize, usize), usize>,
     numbers: BTreeMap<String, usize>,
     text: usize,
 }

@@ -12,6 +12,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use quorate_machine::sorted::SortedMap;
+
 use crate::recording::About;
 use crate::trace::{TraceEvent, What};
 
@@ -26,9 +28,9 @@ pub type Clock = BTreeMap<usize, u64>;
 
 /// Returns each event's vector clock. Hosts are node indices, with `usize::MAX` for the simulator.
 pub fn clocks(events: &[TraceEvent]) -> impl Iterator<Item = Clock> {
-    let mut hosts: BTreeMap<usize, Clock> = BTreeMap::new();
+    let mut hosts: SortedMap<usize, Clock> = SortedMap::new();
     // The clocks of sends are never removed, because a duplicate can arrive at any later time.
-    let mut sent: BTreeMap<u64, Clock> = BTreeMap::new();
+    let mut sent: SortedMap<u64, Clock> = SortedMap::new();
     events.iter().map(move |event| {
         let host = event.node.unwrap_or(NOWHERE);
         let clock = hosts.entry(host).or_default();

@@ -31,10 +31,11 @@ mod numbered;
 use core::fmt;
 use core::hash::{Hash, Hasher};
 use core::ops::ControlFlow;
-use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{panic, thread};
+
+use quorate_machine::sorted::SortedSet;
 
 use crate::capsule::Capsule;
 use crate::fingerprint::Fingerprint;
@@ -208,7 +209,7 @@ struct Best<'a> {
     /// The convergence time limit for candidates, in microseconds.
     settle_us: u64,
     /// Hashes of the candidates already tried.
-    known: BTreeSet<u64>,
+    known: SortedSet<u64>,
 }
 
 /// A candidate that a thread has run.

@@ -334,13 +334,14 @@ impl<O: Clone> Plan<O> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
+
+    use quorate_machine::sorted::{SortedMap, SortedSet};
 
     use super::*;
 
-    fn names(swarm: &Swarm, seed: u64) -> BTreeMap<&'static str, u32> {
+    fn names(swarm: &Swarm, seed: u64) -> SortedMap<&'static str, u32> {
         let regions = Regions::three_continents(5);
-        let mut names = BTreeMap::new();
+        let mut names = SortedMap::new();
         for (at, fault) in swarm.faults(5, Some(&regions), SimTime::secs(30), seed) {
             assert!(at < SimTime::secs(60));
             if let Fault::Cut { lanes, .. } | Fault::Clog { lanes, .. } = &fault {
@@ -357,7 +358,7 @@ mod tests {
         let swarm = Swarm::default().with(Kind::OldCopy, gap, gap).with(Kind::BitRot, gap, gap);
         let swarm = swarm.with(Kind::MisdirectedWrite, gap, gap).with(Kind::LyingSync, gap, gap);
         let seeds: Vec<_> = (0..50).map(|seed| names(&swarm, seed)).collect();
-        let mut all = BTreeMap::new();
+        let mut all = SortedMap::new();
         for names in &seeds {
             names.keys().for_each(|name| *all.entry(*name).or_insert(0) += 1);
         }
@@ -381,7 +382,7 @@ mod tests {
         let hit = |swarm: &Swarm| {
             let faults = swarm.faults(5, None, SimTime::secs(10), 3);
             assert!(faults.len() > 50);
-            let mut hit = [BTreeSet::new(), BTreeSet::new()];
+            let mut hit = [SortedSet::new(), SortedSet::new()];
             for (_, fault) in faults {
                 match fault {
                     Fault::RestoreOldCopy { node, .. } | Fault::LyingSync { node, .. } => {

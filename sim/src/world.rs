@@ -7,9 +7,10 @@
 use core::fmt::Debug;
 use core::hash::Hash;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{Machine, NodeId};
 
 use crate::SimTime;
@@ -136,7 +137,7 @@ pub(crate) struct World<M: Machine<Command: Clone, Event: Clone>> {
     /// Whether nodes connect only when their hosts dial.
     pub(crate) dials: bool,
     /// The deliveries queued on each clogged lane, in order.
-    pub(crate) clogged: BTreeMap<(usize, usize), Vec<Due>>,
+    pub(crate) clogged: SortedMap<(usize, usize), Vec<Due>>,
     pub(crate) sync_us: Span,
     pub(crate) queue: Queue,
     pub(crate) messages: Slab<M::Message>,
@@ -192,9 +193,9 @@ impl<M: Machine<Message: Debug + Hash, Command: Clone, Event: Clone>> World<M> {
         let conditions = run.conditions.network;
         let regions = run.conditions.regions.clone().map(Arc::new);
         // Index the list of pairs, because a thousand nodes need a million lookups.
-        let listed: BTreeSet<(usize, usize)> = match &run.topology {
+        let listed: SortedSet<(usize, usize)> = match &run.topology {
             Topology::Pairs(pairs) => pairs.iter().map(|&(a, b)| (a.min(b), a.max(b))).collect(),
-            _ => BTreeSet::new(),
+            _ => SortedSet::new(),
         };
         let allows = |a: usize, b: usize| match &run.topology {
             Topology::Pairs(_) => listed.contains(&(a.min(b), a.max(b))),
@@ -211,7 +212,7 @@ impl<M: Machine<Message: Debug + Hash, Command: Clone, Event: Clone>> World<M> {
                 Network::new(seed, nodes, allows, conditions, regions)
             },
             dials,
-            clogged: BTreeMap::new(),
+            clogged: SortedMap::new(),
             sync_us: run.conditions.sync_us,
             queue: Queue::default(),
             messages: Slab::new(),

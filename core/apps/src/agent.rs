@@ -17,6 +17,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Cx, Effects, Input, Machine, Never, Time, earliest};
 
 use crate::activation::Step;
@@ -235,7 +236,7 @@ pub struct Agent {
     view: View,
     /// Whether the view has changed since it was last scanned for new instances.
     view_changed: bool,
-    instances: BTreeMap<Name, Instance>,
+    instances: SortedMap<Name, Instance>,
     takes_part: bool,
     stopping: bool,
     placing: Option<PlacerState>,

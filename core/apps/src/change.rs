@@ -1,9 +1,10 @@
 //! Checks that a definition may join the applications in the registry, or replace one of them.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
+
+use quorate_machine::sorted::SortedMap;
 
 use crate::definition::Definition;
 use crate::federation::ZoneSettings;
@@ -86,7 +87,7 @@ fn check_partition_data(view: &View, definition: &Definition) -> Result<(), Wron
 
 /// Returns the dependency cycle that applying `definition` would create, in order, if there is one.
 fn find_cycle(view: &View, definition: &Definition) -> Option<Vec<Name>> {
-    let mut reached_from = BTreeMap::<&Name, &Name>::new();
+    let mut reached_from = SortedMap::<&Name, &Name>::new();
     let mut left: Vec<(&Name, &Name)> =
         definition.after.iter().map(|name| (name, &definition.name)).collect();
     while let Some((name, from)) = left.pop() {

@@ -10,6 +10,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use crate::words::{Name, Ready, Span, Wrong, check_command};
@@ -119,7 +120,7 @@ pub struct CheckStatus {
 pub(crate) struct Monitor {
     pub(crate) statuses: BTreeMap<Name, CheckStatus>,
     /// The number of consecutive failures that count.
-    failures: BTreeMap<Name, u32>,
+    failures: SortedMap<Name, u32>,
 }
 
 impl Monitor {

@@ -10,11 +10,12 @@
 //! Unknown keys are rejected, because the author relies on them. A node therefore never runs only
 //! part of a definition that was written for a newer version.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
 use crate::activation::{Planned, Step};
@@ -531,7 +532,7 @@ impl Definition {
             }
             keep.check(&format!("database.{name}.keep"), 0..=RETENTION_MS.1)?;
         }
-        let paths: BTreeSet<&String> = self.database.values().map(|it| &it.path).collect();
+        let paths: SortedSet<&String> = self.database.values().map(|it| &it.path).collect();
         if paths.len() < self.database.len() {
             return wrong("two databases have the same `path`");
         }

@@ -1,10 +1,10 @@
 //! Commands that run when a singleton moves. A failover never waits for one.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};
 use serde::{Deserialize, Serialize};
 
@@ -135,7 +135,7 @@ pub(crate) struct HookRunner {
     target: Option<NodeId>,
     consent: Consent,
     /// Each hook's last failure, and until when it is reported.
-    failures: BTreeMap<Hook, (String, Time)>,
+    failures: SortedMap<Hook, (String, Time)>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -39,6 +39,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::fmt::Arguments;
 
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -228,13 +229,13 @@ struct Planner<'a> {
     /// The nodes that are up, sorted by ID.
     nodes: Vec<Node<'a>>,
     /// For each label, and for each label key alone, which nodes have it.
-    labelled: BTreeMap<&'a str, Vec<bool>>,
+    labelled: SortedMap<&'a str, Vec<bool>>,
     /// The indices of the nodes that run each application, excluding a singleton's standbys.
-    at: BTreeMap<&'a Name, Vec<usize>>,
+    at: SortedMap<&'a Name, Vec<usize>>,
     /// The anti-affinity relation between applications, made symmetric.
-    apart: BTreeMap<&'a Name, BTreeSet<&'a Name>>,
+    apart: SortedMap<&'a Name, SortedSet<&'a Name>>,
     /// For each application, the applications that have affinity to it.
-    followers: BTreeMap<&'a Name, BTreeSet<&'a Name>>,
+    followers: SortedMap<&'a Name, SortedSet<&'a Name>>,
 }
 
 /// An application's placement constraints, resolved once for all nodes.
@@ -273,7 +274,7 @@ impl<'a> Planner<'a> {
     fn new(view: &'a View) -> Planner<'a> {
         let node = |id: &NodeId| Node { id: *id, card: view.cards.get(id), load: 0 };
         let nodes: Vec<Node<'a>> = view.up.iter().map(node).collect();
-        let mut labelled = BTreeMap::<&str, Vec<bool>>::new();
+        let mut labelled = SortedMap::<&str, Vec<bool>>::new();
         for (at, node) in nodes.iter().enumerate() {
             for label in node.card.iter().flat_map(|card| &card.labels) {
                 for text in [label.as_str(), label.key()] {
@@ -281,8 +282,8 @@ impl<'a> Planner<'a> {
                 }
             }
         }
-        let mut apart = BTreeMap::<&Name, BTreeSet<&Name>>::new();
-        let mut company = BTreeMap::<&Name, BTreeSet<&Name>>::new();
+        let mut apart = SortedMap::<&Name, SortedSet<&Name>>::new();
+        let mut company = SortedMap::<&Name, SortedSet<&Name>>::new();
         for (name, app) in &view.apps {
             for other in &app.definition.place.apart_from {
                 apart.entry(name).or_default().insert(other);
@@ -292,7 +293,7 @@ impl<'a> Planner<'a> {
                 company.entry(other).or_default().insert(name);
             }
         }
-        let (now, at) = (None, BTreeMap::new());
+        let (now, at) = (None, SortedMap::new());
         let mut field = Planner { view, now, nodes, labelled, at, apart, followers: company };
         for (name, app) in &view.apps {
             let now = field.now(name, app);
@@ -357,7 +358,7 @@ impl<'a> Planner<'a> {
 
     /// Returns whether `name` has affinity to `other`, directly or transitively.
     fn follows(&self, name: &Name, other: &Name) -> bool {
-        let (mut seen, mut next) = (BTreeSet::from([other]), Vec::from([other]));
+        let (mut seen, mut next) = (SortedSet::from([other]), Vec::from([other]));
         while let Some(one) = next.pop() {
             let more = self.followers.get(one).into_iter().flatten().copied();
             next.extend(more.filter(|more| seen.insert(more)));

@@ -44,11 +44,12 @@
 //! back. A program that crashes retains its partitions while its node restarts it, which is faster
 //! than moving them.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time, earliest};
 
 pub use crate::definition::{MAX_PARTITIONS, PARTITIONS, Partition};
@@ -160,7 +161,7 @@ pub(crate) struct Ring {
     /// The address in this node's membership record in the registry, or `None` if there is no
     /// record.
     registered_address: Option<String>,
-    owned: BTreeMap<Partition, OwnedPartition>,
+    owned: SortedMap<Partition, OwnedPartition>,
     /// The registry request in flight. Only one is sent at a time, so changes that arise meanwhile
     /// are batched.
     in_flight: Option<(u64, RegistryRequest)>,

@@ -1,10 +1,11 @@
 //! Which events a zone requests from the others, and which it grants them. Two zones have one stream,
 //! however many applications link them, so no event is delivered twice.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
 use crate::event::{Pattern, Subject};
@@ -16,8 +17,8 @@ use crate::zone::{Gate, ZoneId};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventRequest {
     /// The secret of each application that links the zones.
-    secrets: BTreeMap<Name, String>,
-    subjects: BTreeSet<Pattern>,
+    secrets: SortedMap<Name, String>,
+    subjects: SortedSet<Pattern>,
 }
 
 impl EventRequest {

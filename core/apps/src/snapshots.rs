@@ -3,10 +3,10 @@
 //! A *snapshot* has all of the data. An *increment* has the pages that changed since the snapshot or
 //! the previous increment.
 
-use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
 use crate::words::{Span, Wrong};
@@ -120,7 +120,7 @@ impl Snapshots {
         let (older, latest) = all.split_at(all.len().saturating_sub(ALWAYS_KEPT));
         // The minimum, so that a clock that is briefly ahead deletes nothing.
         let now_ms = latest.iter().map(|(at_ms, _)| *at_ms).min().unwrap_or(0);
-        let mut periods = BTreeSet::new();
+        let mut periods = SortedSet::new();
         let is_expired = |index: &usize| {
             let (at_ms, is_scheduled) = older[*index];
             let age_ms = now_ms.saturating_sub(at_ms);
@@ -226,7 +226,7 @@ mod tests {
                 all.remove(index);
             }
         }
-        let days: BTreeSet<u64> = all.iter().map(|(at_ms, _)| at_ms / DAY_MS).collect();
+        let days: SortedSet<u64> = all.iter().map(|(at_ms, _)| at_ms / DAY_MS).collect();
         assert!(days.into_iter().eq((23..30).chain([9_000])));
         assert!(all.contains(&manual) && (34..45).contains(&all.len()), "{}", all.len());
     }

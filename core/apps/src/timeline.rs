@@ -9,10 +9,10 @@
 //!
 //! Nothing acts on the timeline. It exists for operators.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -90,7 +90,7 @@ pub struct Timeline {
     leaderless_since_ms: Option<u64>,
     /// The latest period without a leader that was long enough for leases to expire.
     leaderless_ms: Option<Range<u64>>,
-    apps: BTreeMap<Name, History>,
+    apps: SortedMap<Name, History>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -99,9 +99,9 @@ struct History {
     moves: Vec<Move>,
     totals: Totals,
     /// The reports as they were last observed.
-    reports: BTreeMap<NodeId, Observed>,
+    reports: SortedMap<NodeId, Observed>,
     /// The nodes that serve the application, or did and have not been replaced yet.
-    hosts: BTreeMap<NodeId, Host>,
+    hosts: SortedMap<NodeId, Host>,
     /// The highest fencing token under which a singleton has been ready.
     token: Option<u64>,
 }
@@ -152,7 +152,7 @@ impl Timeline {
             report_ttl_ms,
             leaderless_since_ms: None,
             leaderless_ms: None,
-            apps: BTreeMap::new(),
+            apps: SortedMap::new(),
         }
     }
 

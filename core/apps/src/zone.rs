@@ -38,7 +38,7 @@
 //! an operator must know not to start the old primary. Here the old primary checks for itself and
 //! steps down.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -46,6 +46,7 @@ use core::fmt;
 use core::str::FromStr;
 
 use quorate_machine::Time;
+use quorate_machine::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
 use crate::words::{Id, Name, Wrong, as_text};
@@ -394,7 +395,7 @@ impl Zone {
 /// start until the query is over.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Inquiry {
-    pending: BTreeSet<ZoneId>,
+    pending: SortedSet<ZoneId>,
     until: Time,
 }
 

@@ -54,9 +54,10 @@
 //! quorum loss; `backup` exports the registry and creates a cluster from an export; `upgrade`
 //! manages the cluster-wide feature level; `peers` detects diverged clusters.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
 
 use crate::log::{self, Ballot, Log, Members, Timing};
@@ -201,9 +202,9 @@ pub struct Cluster {
     /// The number of the cluster's feature level. After a restart it is known before the registry has caught up.
     level: u8,
     /// The highest level that each linked peer supports.
-    peer_levels: BTreeMap<NodeId, u8>,
+    peer_levels: SortedMap<NodeId, u8>,
     /// The cluster that each linked peer last claimed to be in.
-    peer_clusters: BTreeMap<NodeId, ClusterId>,
+    peer_clusters: SortedMap<NodeId, ClusterId>,
     /// Whether this node tells its peers when it joins or leaves a cluster.
     announces: bool,
     /// Set while this node is suspended because its journal may have been rolled back.
@@ -222,7 +223,7 @@ pub struct Cluster {
     /// The ballot of the last entry applied.
     applied: Ballot,
     /// Entries proposed by this node and not yet applied, by log index.
-    proposals: BTreeMap<u64, PendingProposal>,
+    proposals: SortedMap<u64, PendingProposal>,
     /// The snapshot in progress.
     compacting: Option<Compacting>,
     /// Set if the host stores snapshots in files.
@@ -237,7 +238,7 @@ pub struct Cluster {
     served: Deduplicator,
     watches: Watches,
     /// Connected peers, each with the time of its last message.
-    links: BTreeMap<NodeId, Time>,
+    links: SortedMap<NodeId, Time>,
     /// When this node next checks with its peers that it is still a member.
     hello_at: Option<Time>,
     /// The ballot of the leader that was last reported to the host. `led_since` is when it last
@@ -261,8 +262,8 @@ struct Step<'a> {
     bus: VecDeque<log::Event>,
     /// Answers to send at the end of the step, batched by destination. `forwards` does the same for
     /// requests.
-    answers: BTreeMap<(NodeId, u64, Ballot), Vec<Answer>>,
-    forwards: BTreeMap<(NodeId, Ballot), Vec<Forwarded>>,
+    answers: SortedMap<(NodeId, u64, Ballot), Vec<Answer>>,
+    forwards: SortedMap<(NodeId, Ballot), Vec<Forwarded>>,
     /// Set once a membership change has been submitted to the log in this step, so that a rejected
     /// change is not retried until a later step.
     change_submitted: bool,
@@ -294,8 +295,8 @@ impl Cluster {
             halted: None,
             supported: Level::LATEST,
             level: Level::V1.number(),
-            peer_levels: BTreeMap::new(),
-            peer_clusters: BTreeMap::new(),
+            peer_levels: SortedMap::new(),
+            peer_clusters: SortedMap::new(),
             announces: false,
             suspension: None,
             log: Log::new(config.timing, config.priority),
@@ -305,7 +306,7 @@ impl Cluster {
             recovering: None,
             expelled: BTreeSet::new(),
             applied: Ballot::ZERO,
-            proposals: BTreeMap::new(),
+            proposals: SortedMap::new(),
             compacting: None,
             files: None,
             publishes: false,
@@ -315,7 +316,7 @@ impl Cluster {
             requests: Requests::default(),
             served: Deduplicator::default(),
             watches: Watches::default(),
-            links: BTreeMap::new(),
+            links: SortedMap::new(),
             hello_at: None,
             reported_leader: None,
             led_since: Time::ZERO,
@@ -509,7 +510,7 @@ impl Cluster {
 struct LogEffects<'a> {
     cluster: ClusterId,
     level: u8,
-    peer_levels: &'a BTreeMap<NodeId, u8>,
+    peer_levels: &'a SortedMap<NodeId, u8>,
     fx: &'a mut dyn Effects<Cluster>,
     bus: &'a mut VecDeque<log::Event>,
 }

@@ -43,12 +43,13 @@
 //! same commands beyond it. The limits and the set of commands depend on the registry's feature
 //! [`Level`].
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use quorate_machine::NodeId;
 use quorate_machine::cow::CowMap;
+use quorate_machine::sorted::SortedMap;
 
 use crate::log::Members;
 
@@ -116,7 +117,7 @@ pub struct Registry {
 struct ApplyContext {
     changes: Vec<Change>,
     /// Locks that need a new holder, each with the preferred node, if any.
-    vacant: BTreeMap<Bytes, Option<NodeId>>,
+    vacant: SortedMap<Bytes, Option<NodeId>>,
     /// Whether the requester is on this node, and so needs the values that a command reads.
     is_local: bool,
     executed: Option<Executed>,

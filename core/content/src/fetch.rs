@@ -1,8 +1,9 @@
 //! The state of one blob's fetch: the pending parts, their readers, and the known providers.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{NodeId, Time};
 use quorate_store::hash::Hash;
 
@@ -15,8 +16,8 @@ use super::{ASKED, FIND_MS, LINGER_MS, MAX_READERS, MAX_WANTED, PATIENCE_MS, RET
 pub(super) struct Fetch {
     pub(super) shape: Shape,
     /// The pending parts, keyed by request sequence number.
-    wanted: BTreeMap<u64, PendingPart>,
-    peers: BTreeMap<NodeId, FindReply>,
+    wanted: SortedMap<u64, PendingPart>,
+    peers: SortedMap<NodeId, FindReply>,
     /// The peer from which parts are currently requested.
     provider: Option<NodeId>,
     /// The deadline for finding a provider. If no part is pending, the time at which this fetch is
@@ -31,7 +32,7 @@ pub(super) struct Fetch {
 struct PendingPart {
     part: Part,
     expected: Vec<Hash>,
-    readers: BTreeSet<u64>,
+    readers: SortedSet<u64>,
     /// The peer from which the part was requested, and the time of the request.
     asked: Option<(NodeId, Time)>,
     /// The providers that reported this part as missing.
@@ -51,7 +52,7 @@ enum FindReply {
 
 impl Fetch {
     pub(super) fn new(shape: Shape, now: Time) -> Fetch {
-        let (wanted, peers) = (BTreeMap::new(), BTreeMap::new());
+        let (wanted, peers) = (SortedMap::new(), SortedMap::new());
         Fetch {
             shape,
             wanted,
@@ -82,7 +83,7 @@ impl Fetch {
         if self.wanted.is_empty() {
             self.until = now.after_ms(PATIENCE_MS);
         }
-        let readers = BTreeSet::from([reader]);
+        let readers = SortedSet::from([reader]);
         let lacked_by = BTreeSet::new();
         self.wanted.insert(
             number,
@@ -212,7 +213,7 @@ impl Fetch {
         let silent =
             self.peers.values().filter(|reply| matches!(reply, FindReply::Nothing(_))).count();
         bug!(only_the_first_few_are_asked => let silent = self.peers.len());
-        let unasked: BTreeSet<(u64, NodeId)> =
+        let unasked: SortedSet<(u64, NodeId)> =
             linked.filter(|(_, peer)| !self.peers.contains_key(peer)).collect();
         let targets: Vec<NodeId> =
             unasked.into_iter().take(ASKED.saturating_sub(silent)).map(|(_, peer)| peer).collect();
@@ -270,7 +271,7 @@ impl Fetch {
     /// Returns all waiting readers.
     pub(super) fn readers(&self) -> Vec<u64> {
         let readers = self.wanted.values().flat_map(|wanted| &wanted.readers);
-        readers.copied().collect::<BTreeSet<u64>>().into_iter().collect()
+        readers.copied().collect::<SortedSet<u64>>().into_iter().collect()
     }
 
     /// Returns the sequence number of the oldest unrequested part, unless `peer` reported that part

@@ -56,10 +56,10 @@ pub mod shape;
 #[cfg(test)]
 mod tests;
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
 use quorate_store::hash::Hash;
 use serde::{Deserialize, Serialize};
@@ -237,9 +237,9 @@ pub enum Why {
 /// The state machine that fetches blobs from peers and serves blobs to them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Content {
-    peers: BTreeMap<NodeId, Peer>,
-    stored: BTreeSet<Hash>,
-    fetches: BTreeMap<Hash, Fetch>,
+    peers: SortedMap<NodeId, Peer>,
+    stored: SortedSet<Hash>,
+    fetches: SortedMap<Hash, Fetch>,
     /// Total number of part requests by readers. Serves as a sequence number that orders the
     /// requests.
     wanted: u64,
@@ -455,7 +455,7 @@ impl Content {
 
     /// Sends all requests that can be sent now, and fails the fetches that have no provider left.
     fn advance(&mut self, cx: Cx, fx: &mut dyn Effects<Content>) {
-        let mut providers = BTreeSet::new();
+        let mut providers = SortedSet::new();
         for (content, fetch) in &mut self.fetches {
             fetch.choose(cx.now);
             for peer in fetch

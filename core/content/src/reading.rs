@@ -4,11 +4,11 @@
 //! Read-ahead is bounded, so a slow reader uses little memory and a fast reader does not have to
 //! wait.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Range;
 
 use bytes::Bytes;
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_store::hash::Hash;
 
 use super::shape::{BLOCK_GROUPS, GROUP_BYTES, Part, RUN_GROUPS, Shape, hashes};
@@ -26,10 +26,10 @@ pub struct Reading {
     left: Range<u64>,
     blocks: Vec<Hash>,
     /// The group hashes of each block that is being read.
-    groups: BTreeMap<u32, Vec<Hash>>,
-    asked: BTreeSet<Part>,
+    groups: SortedMap<u32, Vec<Hash>>,
+    asked: SortedSet<Part>,
     /// Buffered runs, keyed by the index of their first group.
-    buffered: BTreeMap<u32, Bytes>,
+    buffered: SortedMap<u32, Bytes>,
     /// The index of the next group to request.
     next: u32,
 }
@@ -45,9 +45,9 @@ impl Reading {
             next: (left.start / GROUP_BYTES) as u32,
             left,
             blocks: if shape.blocks() == 1 { Vec::from([content]) } else { Vec::new() },
-            groups: BTreeMap::new(),
-            asked: BTreeSet::new(),
-            buffered: BTreeMap::new(),
+            groups: SortedMap::new(),
+            asked: SortedSet::new(),
+            buffered: SortedMap::new(),
         }
     }
 

@@ -1,6 +1,5 @@
 //! The state machine, which routes between the connection, the session, the mirror and the tasks.
 
-use alloc::collections::BTreeSet;
 use alloc::string::ToString;
 
 use bytes::Bytes;
@@ -9,6 +8,7 @@ use quorate_cluster::cluster::{
     ClientRequest, ClusterId, Error, MAX_PENDING, MAX_TIMEOUT_MS, Reach, Read, Request,
 };
 use quorate_cluster::registry::{Item, MAX_BYTES, Refusal, Reply};
+use quorate_machine::sorted::SortedSet;
 use quorate_machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
 
 use crate::api::{Failure, Outcome, Response};
@@ -225,7 +225,7 @@ impl Backend {
     }
 
     fn on_mirror_response(&mut self, cx: &Cx, call: u64, result: Result<Response, Failure>) {
-        let locks: Result<BTreeSet<Bytes>, Problem> = match result {
+        let locks: Result<SortedSet<Bytes>, Problem> = match result {
             Ok(Response::Events(events)) => Ok(self.mirror.on_events(&events)),
             Ok(Response::Txn { header, outcomes, .. }) => {
                 self.mirror.on_page(header.revision, outcomes)

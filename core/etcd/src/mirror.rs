@@ -1,7 +1,6 @@
 //! The local copy of all keys under the prefix, with a history of its recent changes. It is loaded in
 //! pages at one revision, and then follows one watch.
 
-use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -10,6 +9,7 @@ use bytes::Bytes;
 use quorate_cluster::registry::kv::Keys;
 use quorate_cluster::registry::{Change, Item, MAX_BYTES, MAX_HISTORY, MAX_HISTORY_BYTES};
 use quorate_machine::cow::CowMap;
+use quorate_machine::sorted::SortedSet;
 
 use crate::api::{Call, KeyEvent, Op, Outcome, Txn};
 use crate::connection::Outbox;
@@ -95,7 +95,7 @@ impl Mirror {
         &mut self,
         revision: u64,
         outcomes: Vec<Outcome>,
-    ) -> Result<BTreeSet<Bytes>, Problem> {
+    ) -> Result<SortedSet<Bytes>, Problem> {
         self.call = None;
         let (mut pages, mut bytes) = self.loading.take().unwrap_or_default();
         let page = Keyspace::of(revision, outcomes).items;
@@ -110,7 +110,7 @@ impl Mirror {
         pages.items.extend(page.iter().map(|(key, item)| (key.clone(), item.clone())));
         if page.len() as u64 >= PAGE_KEYS {
             self.loading = Some((pages, bytes));
-            return Ok(BTreeSet::new());
+            return Ok(SortedSet::new());
         }
         let keys = self.keyspace.items.keys().chain(pages.items.keys());
         let locks = keys.filter_map(records::lock_of).collect();
@@ -121,8 +121,8 @@ impl Mirror {
     }
 
     /// Applies changes, and returns the names of the locks that they concern.
-    pub(crate) fn on_events(&mut self, events: &[KeyEvent]) -> BTreeSet<Bytes> {
-        let mut all = BTreeSet::new();
+    pub(crate) fn on_events(&mut self, events: &[KeyEvent]) -> SortedSet<Bytes> {
+        let mut all = SortedSet::new();
         for events in events.chunk_by(|a, b| a.revision == b.revision) {
             if events[0].revision > self.revision() {
                 all.append(&mut self.apply(events));
@@ -132,8 +132,8 @@ impl Mirror {
     }
 
     /// Applies the changes of one revision.
-    fn apply(&mut self, events: &[KeyEvent]) -> BTreeSet<Bytes> {
-        let locks: BTreeSet<Bytes> =
+    fn apply(&mut self, events: &[KeyEvent]) -> SortedSet<Bytes> {
+        let locks: SortedSet<Bytes> =
             events.iter().filter_map(|it| records::lock_of(&it.key)).collect();
         let before: Vec<_> = locks.iter().map(|name| self.keyspace.holder(name)).collect();
         let (mut changes, mut bytes) = (Vec::new(), 0);

@@ -1,11 +1,11 @@
 //! Clients' watches. Each is a cursor into the mirror's history, with a flow-control window.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use quorate_cluster::client::Response;
 use quorate_cluster::cluster::{MAX_WATCHES, WINDOW, WatchEnd, WatchUpdate};
 use quorate_cluster::registry::{Change, Target};
+use quorate_machine::sorted::SortedMap;
 
 use crate::connection::Outbox;
 use crate::message::Event;
@@ -13,7 +13,7 @@ use crate::mirror::Mirror;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Watches {
-    watches: BTreeMap<u64, Watch>,
+    watches: SortedMap<u64, Watch>,
     /// The mirror's revision when every watch was last served, unless one has changed since.
     served: Option<u64>,
 }

@@ -20,7 +20,7 @@ use core::mem;
 use core::ops::{Bound, RangeBounds};
 
 pub use entry::{Entry, OccupiedEntry, VacantEntry};
-pub use iter::{IntoIter, Iter, IterMut, Keys, Range, Values};
+pub use iter::{IntoIter, Iter, IterMut, Keys, Range, Values, ValuesMut};
 pub use set::SortedSet;
 
 /// The most entries in a chunk. Tests use few, so that small maps have many chunks.

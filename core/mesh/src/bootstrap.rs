@@ -28,6 +28,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
+use quorate_machine::sorted::SortedSet;
 use quorate_machine::{NodeId, Time};
 use quorate_store::hash::Hash;
 use serde::{Deserialize, Serialize};
@@ -192,7 +193,7 @@ impl<T> Joiner<T> {
     #[must_use]
     pub fn new(me: NodeId, seeds: &[String], bootstrap: bool, stage: Stage, now: Time) -> Self {
         assert!(seeds.len() <= MAX_SEEDS, "too many seeds");
-        let addresses: BTreeSet<&str> = seeds.iter().map(String::as_str).collect();
+        let addresses: SortedSet<&str> = seeds.iter().map(String::as_str).collect();
         let list = Vec::from_iter(addresses.iter().copied()).join(",");
         let seed = |address: &str| Seed {
             address: address.into(),

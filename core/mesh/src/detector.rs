@@ -36,8 +36,9 @@
 //! gives the peer's clock offset, which is used only for a warning. No decision here depends on
 //! wall clocks.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, WallTime, earliest};
 use rand_core::Rng;
 use serde::{Deserialize, Serialize};
@@ -160,7 +161,7 @@ pub struct Counters {
 /// the detector drops it without an event, since the parent already knows.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Detector {
-    peers: BTreeMap<NodeId, MonitoredPeer>,
+    peers: SortedMap<NodeId, MonitoredPeer>,
     /// The ping interval, in milliseconds.
     interval_ms: u64,
     /// A lower bound on the earliest deadline of any peer. Messages do not update it, because an
@@ -199,7 +200,7 @@ impl Detector {
     #[must_use]
     pub const fn new() -> Self {
         Self {
-            peers: BTreeMap::new(),
+            peers: SortedMap::new(),
             interval_ms: INTERVAL_MS,
             next: None,
             last_step: Time::ZERO,

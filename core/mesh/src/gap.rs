@@ -40,6 +40,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Cx, Effects, Input, Machine, Never, NodeId, Time};
 use rand_chacha::ChaCha8Rng;
 use rand_core::Rng;
@@ -178,7 +179,7 @@ pub struct Counters {
 /// the parent reports the missing entries again.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Gaps {
-    gaps: BTreeMap<NodeId, Gap>,
+    gaps: SortedMap<NodeId, Gap>,
     linked: BTreeSet<NodeId>,
     counters: Counters,
 }

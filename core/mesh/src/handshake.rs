@@ -49,6 +49,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
 use quorate_store::hash::Hash;
 use quorate_store::invitation::MAX_INVITATION_BYTES;
@@ -198,7 +199,7 @@ impl Config {
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Handshake {
     config: Config,
-    peers: BTreeMap<NodeId, PeerSession>,
+    peers: SortedMap<NodeId, PeerSession>,
     /// The peers that run on this machine.
     near: BTreeSet<NodeId>,
     /// A lower bound on the earliest `retry_at`.
@@ -249,7 +250,7 @@ impl Handshake {
         assert!(config.min_version <= config.version, "min_version is greater than version");
         assert!(fits(config.address.as_ref()), "the address is longer than {MAX_ADDRESS} bytes");
         let (refused, refused_by) = (BTreeMap::new(), BTreeMap::new());
-        let (peers, near) = (BTreeMap::new(), BTreeSet::new());
+        let (peers, near) = (SortedMap::new(), BTreeSet::new());
         Self { config, peers, near, next: None, refused, refused_by }
     }
 

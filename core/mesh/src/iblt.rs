@@ -30,11 +30,11 @@
 //! twice, peels no more ids than there are cells, and rejects an id that does not map to the cell
 //! that it came from.
 
-use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use quorate_machine::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of cells in one stream.
@@ -159,7 +159,7 @@ impl Decoder {
     pub fn decode(&self) -> Option<Difference> {
         let mut cells = self.cells.clone();
         let mut pure: Vec<u32> = (0..self.len()).filter(|&i| self.is_pure(&cells, i)).collect();
-        let mut peeled = BTreeSet::new();
+        let mut peeled = SortedSet::new();
         let mut difference = Difference::default();
         while let Some(index) = pure.pop() {
             // Another pure cell may have had the same id, in which case this cell is now empty.
@@ -338,7 +338,7 @@ mod tests {
                 decoder.extend(&their_cells, &our_cells);
             }
             let found = decoder.decode().unwrap();
-            let sorted = |ids: &[Id]| ids.iter().copied().collect::<BTreeSet<_>>();
+            let sorted = |ids: &[Id]| ids.iter().copied().collect::<SortedSet<_>>();
             assert_eq!(sorted(&found.theirs), sorted(&theirs));
             assert_eq!(sorted(&found.ours), sorted(&ours));
         }

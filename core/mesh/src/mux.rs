@@ -38,9 +38,11 @@
 //! writes the bytes that it [gathers](Mux::gather). The closest relative is Yamux, which has fixed
 //! windows and no priority classes.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::Bound;
+
+use quorate_machine::sorted::{SortedMap, SortedSet};
 
 use frame::{ALIVE, BLOCKED, CREDIT, DATA, DATA_LAST, END, OPEN, RESET, head, length};
 use shares::Shares;
@@ -135,7 +137,7 @@ pub enum Change {
 /// One end of a multiplexed connection.
 #[derive(Clone, Debug)]
 pub struct Mux {
-    streams: BTreeMap<StreamId, Stream>,
+    streams: SortedMap<StreamId, Stream>,
     /// The id of the next locally opened stream.
     next: StreamId,
     /// The id of the last stream that the peer opened. `theirs` counts the peer's streams that
@@ -149,7 +151,7 @@ pub struct Mux {
     /// Encoded stream-management frames that wait to be sent, in order.
     control_frames: Vec<u8>,
     /// Streams for which a credit frame must be sent.
-    credits: BTreeSet<StreamId>,
+    credits: SortedSet<StreamId>,
     lanes: [ReadyStreams; 3],
     shares: Shares,
     /// A partially received frame header.
@@ -177,7 +179,7 @@ pub struct Carried {
 /// The streams of one class that have both data and credit.
 #[derive(Clone, Debug, Default)]
 struct ReadyStreams {
-    ready: BTreeSet<StreamId>,
+    ready: SortedSet<StreamId>,
     last: StreamId,
 }
 
@@ -186,14 +188,14 @@ impl Mux {
     #[must_use]
     pub fn new(dialled: bool) -> Mux {
         Mux {
-            streams: BTreeMap::new(),
+            streams: SortedMap::new(),
             next: if dialled { 1 } else { 2 },
             last_remote_id: 0,
             theirs: 0,
             granted_bytes: 0,
             unread_bytes: 0,
             control_frames: Vec::new(),
-            credits: BTreeSet::new(),
+            credits: SortedSet::new(),
             lanes: Default::default(),
             shares: Shares::default(),
             partial: Vec::new(),

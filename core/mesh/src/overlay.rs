@@ -39,10 +39,10 @@
 //! durable state: after a restart the parent supplies the contacts that it has stored
 //! ([`Command::Met`]).
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
 use rand_chacha::ChaCha8Rng;
 use rand_core::Rng;
@@ -137,13 +137,13 @@ pub enum Event {
 pub struct Overlay {
     large: bool,
     address: Option<String>,
-    links: BTreeMap<NodeId, Neighbour>,
+    links: SortedMap<NodeId, Neighbour>,
     spares: PassiveView,
     /// The nodes being dialled, each with its dial deadline.
-    dialled: BTreeMap<NodeId, Time>,
+    dialled: SortedMap<NodeId, Time>,
     /// Neighbours that were requested to disconnect and whose links are down, each with the time to
     /// release it.
-    parted: BTreeMap<NodeId, Time>,
+    parted: SortedMap<NodeId, Time>,
     round_ms: u64,
     /// The number of quick visits made. Set to [`QUICK_ROUNDS`] once enough neighbours are near.
     quick_rounds: u32,
@@ -476,7 +476,7 @@ impl Overlay {
         let late = self.dialled.iter().filter(|(_, until)| **until <= now);
         let late: Vec<NodeId> = late.map(|(peer, _)| *peer).collect();
         late.into_iter().for_each(|peer| self.on_dial_failed(scope, peer));
-        let released = self.parted.extract_if(.., |_, at| *at <= now);
+        let released = self.parted.extract_if(|_, at| *at <= now);
         released.for_each(|(peer, _)| scope.fx.emit(Event::Release(peer)));
         if self.round_at.is_some_and(|at| at <= now) {
             self.round(scope);

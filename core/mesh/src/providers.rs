@@ -40,6 +40,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
 use quorate_store::hash::Hash;
 use quorate_store::identity::{Identity, Verify};
@@ -145,10 +146,10 @@ pub struct Providers {
     verify: Verify,
     own: OwnAnnouncement,
     table: Table,
-    peers: BTreeMap<NodeId, ProviderPeer>,
+    peers: SortedMap<NodeId, ProviderPeer>,
     /// Announcements waiting to be relayed, by origin: the relay time, and the neighbour that sent
     /// them.
-    waiting: BTreeMap<NodeId, (Time, NodeId)>,
+    waiting: SortedMap<NodeId, (Time, NodeId)>,
     compare_at: Option<Time>,
     /// The number of invalid announcements received.
     refused: u64,
@@ -178,8 +179,8 @@ impl Providers {
             own: OwnAnnouncement::new(identity),
             keys: BTreeMap::new(),
             table: Table::default(),
-            peers: BTreeMap::new(),
-            waiting: BTreeMap::new(),
+            peers: SortedMap::new(),
+            waiting: SortedMap::new(),
             compare_at: None,
             refused: 0,
             counters: Counters::default(),
@@ -327,7 +328,7 @@ impl Providers {
     }
 
     fn relay_due(&mut self, now: Time, fx: &mut dyn Effects<Providers>) {
-        for (node, (_, from)) in self.waiting.extract_if(.., |_, (turn, _)| *turn <= now) {
+        for (node, (_, from)) in self.waiting.extract_if(|_, (turn, _)| *turn <= now) {
             let Some(stored) = self.table.start_relay(&node, now.after_ms(PACE_MS)) else {
                 continue;
             };

@@ -34,6 +34,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Cx, NodeId, Time, earliest};
 use serde::{Deserialize, Serialize};
 
@@ -140,7 +141,7 @@ pub struct PeerStats {
 /// The gossip state of one store: its peers, pending IHAVEs and broadcast trees.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Spread {
-    peers: BTreeMap<NodeId, GossipPeer>,
+    peers: SortedMap<NodeId, GossipPeer>,
     trees: Trees,
     deferred: Deferred,
     /// The shortest round-trip time to any peer.
@@ -158,7 +159,7 @@ struct GossipPeer {
     knows: Knows,
     /// Pending IHAVEs for the peer, by author: the sequence number, and whether the author has a
     /// tree.
-    pending_ihaves: BTreeMap<NodeId, (u64, bool)>,
+    pending_ihaves: SortedMap<NodeId, (u64, bool)>,
     /// When to send the pending IHAVEs.
     announce_at: Option<Time>,
     /// The peer's round-trip time, once measured.

@@ -43,10 +43,10 @@
 //! estimate from the first cells, because a node has many peers and must bound the data in flight
 //! to each.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::{fmt, mem};
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
 use quorate_store::frontier::{Frontier, Tip};
 use quorate_store::hash::Hash;
@@ -212,7 +212,7 @@ pub struct Status {
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct Sync {
     frontier: Frontier,
-    peers: BTreeMap<NodeId, SyncPeer>,
+    peers: SortedMap<NodeId, SyncPeer>,
 }
 
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]

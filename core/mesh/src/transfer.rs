@@ -22,10 +22,11 @@
 //! that arrived advance the peer's frontier, and the next sync resumes from there. A transfer whose
 //! pages are not acknowledged within [`STALL_MS`] is abandoned.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{NodeId, Time, earliest};
 use quorate_store::hlc::Hlc;
 use quorate_store::sigchain::Chains;
@@ -96,7 +97,7 @@ pub struct Request {
 /// All outgoing transfers of a node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Transfer {
-    peers: BTreeMap<NodeId, Outgoing>,
+    peers: SortedMap<NodeId, Outgoing>,
     /// A page counter shared by all links, so that a page from an earlier link is not mistaken for
     /// a current one.
     serial: u64,
@@ -107,13 +108,13 @@ pub struct Transfer {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Outgoing {
     /// The next and last sequence numbers of each chain that is being sent.
-    ranges: BTreeMap<NodeId, (u64, u64)>,
+    ranges: SortedMap<NodeId, (u64, u64)>,
     /// The chains in `ranges`, ordered by the clock of their next entry.
-    order: BTreeSet<(Hlc, NodeId)>,
+    order: SortedSet<(Hlc, NodeId)>,
     /// For each chain, the last sequence number put on a page since the window was last empty.
     sent: BTreeMap<NodeId, u64>,
     /// The serial numbers of pages whose bodies are being read.
-    reading: BTreeSet<u64>,
+    reading: SortedSet<u64>,
     /// The pages in flight, oldest first.
     in_flight: VecDeque<InFlightPage>,
     pace: Pace,

@@ -23,6 +23,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 use quorate_mesh::contact::Contact;
 use quorate_store::hash::Hash;
 use quorate_store::store::Founding;
@@ -243,8 +244,8 @@ impl fmt::Display for Refusal {
 #[derive(Clone, Debug)]
 pub struct Books {
     terms: Terms,
-    stores: BTreeMap<Hash, MirroredStore>,
-    accounts: BTreeMap<NodeId, Account>,
+    stores: SortedMap<Hash, MirroredStore>,
+    accounts: SortedMap<NodeId, Account>,
     trusted: BTreeMap<NodeId, Trust>,
     /// The active leases, ordered by expiry.
     expiries: BTreeSet<(u64, NodeId, Hash)>,
@@ -268,8 +269,8 @@ impl Books {
     pub fn new(terms: Terms) -> Books {
         Books {
             terms,
-            stores: BTreeMap::new(),
-            accounts: BTreeMap::new(),
+            stores: SortedMap::new(),
+            accounts: SortedMap::new(),
             trusted: BTreeMap::new(),
             expiries: BTreeSet::new(),
             unleased: BTreeSet::new(),

@@ -1,7 +1,6 @@
 //! Decides what a mirror replaces and deletes in its bucket, which other mirrors may share.
 
-use alloc::collections::BTreeSet;
-
+use quorate_machine::sorted::SortedSet;
 use quorate_store::hash::Hash;
 use serde::{Deserialize, Serialize};
 
@@ -66,7 +65,7 @@ impl UploadedLog {
 /// The blobs of one store that the bucket's other mirrors keep.
 #[derive(Clone, Debug, Default)]
 pub struct SharedBlobs {
-    listed: BTreeSet<Hash>,
+    listed: SortedSet<Hash>,
     has_unreadable: bool,
 }
 

@@ -9,9 +9,10 @@
 mod secondary;
 mod side;
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time, earliest};
 
 use super::StepContext;
@@ -28,15 +29,15 @@ pub const MAX_MIRRORS: usize = 16;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Client {
     own: Option<OwnStore>,
-    sides: BTreeMap<NodeId, Side>,
+    sides: SortedMap<NodeId, Side>,
     /// The connected peers. A peer may connect before it is used as a mirror.
     linked: BTreeSet<NodeId>,
     /// Restored statements of mirrors whose configuration has not been restored yet. The log
     /// retains only the last record of each kind, so a mirror's configuration may come after its
     /// statement.
-    early: BTreeMap<NodeId, Statement>,
+    early: SortedMap<NodeId, Statement>,
     /// The secondary stores that each mirror is to keep.
-    pub(super) selections: BTreeMap<NodeId, Selection>,
+    pub(super) selections: SortedMap<NodeId, Selection>,
     pub(super) secondary: SecondaryStores,
 }
 

@@ -12,10 +12,10 @@
 //! removing one store for each that arrives. Its cost is proportional to what is evicted rather
 //! than to what is stored, except that all stores of an owner that is over quota are examined.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 use quorate_store::hash::Hash;
 
 use super::books::{Account, Books, MirroredStore, Reason};
@@ -55,7 +55,7 @@ impl Books {
             plan.push(Going { store: *store, owner: None, reason, frees_bytes });
         }
         // The number of each store's leases that the plan ends.
-        let mut ended: BTreeMap<Hash, usize> = BTreeMap::new();
+        let mut ended: SortedMap<Hash, usize> = SortedMap::new();
         for owner in &self.over_quota {
             let Some(account) = self.account(owner) else { continue };
             let mut has = account.measured_bytes;

@@ -4,11 +4,11 @@
 //! The newest record is always retained, because after a restart it determines the position of the
 //! next one.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::mem;
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 use quorate_store::hash::Hash;
 
 use super::message::{Body, Record};
@@ -31,7 +31,7 @@ enum RecordKey {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ledger {
     next: u64,
-    positions: BTreeMap<RecordKey, u64>,
+    positions: SortedMap<RecordKey, u64>,
     obsolete: Vec<u64>,
 }
 

@@ -5,6 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time, WallTime, earliest};
 use quorate_mesh::contact::Contact;
 use quorate_mesh::handshake::MAX_ADDRESS;
@@ -68,10 +69,10 @@ pub(super) struct Server {
     /// The store that this node is a member of.
     own: Option<Hash>,
     /// The connected peers. An unknown peer has a deadline, after which it is disconnected.
-    linked: BTreeMap<NodeId, Option<Time>>,
+    linked: SortedMap<NodeId, Option<Time>>,
     /// Whether the sizes of all stores are known.
     surveyed: bool,
-    evictions: BTreeMap<u64, Eviction>,
+    evictions: SortedMap<u64, Eviction>,
     /// The number and total bytes of the stores removed since startup, by reason.
     gone: BTreeMap<Reason, (u64, u64)>,
     /// The number of collections since startup that evicted something.
@@ -79,13 +80,13 @@ pub(super) struct Server {
     next_eviction: u64,
     next_ticket: u64,
     /// Receipts that are waiting for the host to describe the store, by request ID.
-    receipts: BTreeMap<u64, (NodeId, Hash, u64)>,
+    receipts: SortedMap<u64, (NodeId, Hash, u64)>,
     /// Challenges that are waiting for the host to read entries, at most one per lease.
-    proofs: BTreeMap<(NodeId, Hash), (u64, u64)>,
+    proofs: SortedMap<(NodeId, Hash), (u64, u64)>,
     /// The size limit last sent to the host for each store.
-    limits: BTreeMap<Hash, u64>,
+    limits: SortedMap<Hash, u64>,
     /// The size of each store's blobs, in bytes. It is part of the store's size in the accounting.
-    blobs: BTreeMap<Hash, u64>,
+    blobs: SortedMap<Hash, u64>,
     next_clock_record: Option<Time>,
 }
 
@@ -96,17 +97,17 @@ impl Server {
             members: BTreeSet::new(),
             tokens: Tokens::default(),
             own: None,
-            linked: BTreeMap::new(),
+            linked: SortedMap::new(),
             surveyed: false,
-            evictions: BTreeMap::new(),
+            evictions: SortedMap::new(),
             gone: BTreeMap::new(),
             collections: 0,
             next_eviction: 0,
             next_ticket: 0,
-            receipts: BTreeMap::new(),
-            proofs: BTreeMap::new(),
-            limits: BTreeMap::new(),
-            blobs: BTreeMap::new(),
+            receipts: SortedMap::new(),
+            proofs: SortedMap::new(),
+            limits: SortedMap::new(),
+            blobs: SortedMap::new(),
             next_clock_record: None,
         }
     }

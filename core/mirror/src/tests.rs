@@ -2,11 +2,12 @@
 //! evicted while it is leased and within its owner's quota.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 
 use proptest::prelude::*;
+use quorate_machine::sorted::SortedSet;
 use quorate_machine::{Cx, Input, Machine, NodeId, Recorded, Time, WallTime};
 use quorate_store::entry::Link;
 use quorate_store::hash::Hash;
@@ -162,7 +163,7 @@ impl Mirror {
     }
 
     /// Returns the active leases, as (owner, store) pairs.
-    fn leased(&self) -> BTreeSet<(NodeId, Hash)> {
+    fn leased(&self) -> SortedSet<(NodeId, Hash)> {
         let stores = self.books.accounts().flat_map(|(owner, account)| {
             account.stores.iter().map(|store| (*owner, *store)).collect::<Vec<_>>()
         });

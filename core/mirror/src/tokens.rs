@@ -4,9 +4,10 @@
 //! operator and for revocation: after a revocation, an owner is admitted only by a token that was
 //! issued later. Revocation therefore also covers tokens that were issued before the list existed.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +19,7 @@ pub const MAX_TOKENS: usize = 10_000;
 /// A mirror's issued and revoked tokens. See the [module](self).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Tokens {
-    given: BTreeMap<NodeId, Vec<Signed>>,
+    given: SortedMap<NodeId, Vec<Signed>>,
     taken_back: BTreeSet<NodeId>,
 }
 

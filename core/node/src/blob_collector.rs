@@ -3,10 +3,10 @@
 //! A blob is deleted once it has been neither referenced nor pinned for a while. Nothing is deleted
 //! while the node may not see every reference, because it may have the blob's only copy.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use quorate_machine::Time;
+use quorate_machine::sorted::SortedMap;
 use quorate_store::hash::Hash;
 
 use crate::Node;
@@ -25,14 +25,14 @@ pub fn sees_all_references(node: &Node) -> bool {
 pub struct Collector {
     linger_us: u64,
     /// When each blob was first found unused. Bounded by the number of stored blobs.
-    unused_since: BTreeMap<Hash, Time>,
+    unused_since: SortedMap<Hash, Time>,
 }
 
 impl Collector {
     /// Creates a collector that keeps an unused blob for `linger_us` microseconds.
     #[must_use]
     pub fn new(linger_us: u64) -> Collector {
-        Collector { linger_us, unused_since: BTreeMap::new() }
+        Collector { linger_us, unused_since: SortedMap::new() }
     }
 
     /// Returns the blobs to delete. Call it only if the node [sees all references](sees_all_references).
@@ -60,6 +60,7 @@ impl Collector {
 
 #[cfg(test)]
 mod tests {
+
     use alloc::collections::BTreeSet;
 
     use quorate_machine::{Cx, Input, Machine, NodeId, WallTime, discard};
@@ -81,7 +82,7 @@ mod tests {
             let mut rng = cx(NodeId([0; 32]), seed).random("blobs");
             let (mut collector, mut now) = (Collector::new(LINGER_US), Time::ZERO);
             let [mut stored, mut pinned, mut referenced] = [const { BTreeSet::new() }; 3];
-            let mut last_used = BTreeMap::new();
+            let mut last_used = SortedMap::new();
             for step in 0..220 {
                 let blob = Hash::of(&[(rng.next_u32() % 6) as u8]);
                 match if step < 200 { rng.next_u32() % 3 } else { 3 } {

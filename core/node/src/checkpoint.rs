@@ -11,9 +11,10 @@
 //! present. After [`ROLL_MS`] the proposer proposes again, excluding the members that have not
 //! signed and have not written for too long.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time, WallTime, earliest};
 use quorate_mesh::handshake::feature;
 use quorate_store::checkpoint::{
@@ -62,9 +63,9 @@ pub(super) struct Checkpoints {
     /// Whether the pending proposal must be evaluated again.
     pub(super) needs_evaluation: bool,
     /// The base checkpoint that each open peer has reported.
-    pub(super) peers: BTreeMap<NodeId, Hash>,
+    pub(super) peers: SortedMap<NodeId, Hash>,
     /// The base checkpoint whose certificates were last sent in full to each open peer.
-    pub(super) base_sent: BTreeMap<NodeId, Hash>,
+    pub(super) base_sent: SortedMap<NodeId, Hash>,
     /// The retained entries of each checkpoint, if the store's base consists of several.
     pub(super) retained_lists: RetainedLists,
 }

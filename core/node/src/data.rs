@@ -6,6 +6,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedSet;
 use quorate_machine::{Input, NodeId, Time, WallTime};
 use quorate_mesh::spread::{News, Spread};
 use quorate_mesh::transfer::{self, PAGE_ENTRIES, Range, Transfer};
@@ -256,7 +257,7 @@ impl Node {
     fn record(&mut self, step: &mut Step<'_>, outcomes: Vec<Outcome>, from: NodeId) -> Summary {
         let me = self.id();
         let mut summary = Summary::default();
-        let (mut changed, mut hunted) = (BTreeSet::<Vec<u8>>::new(), BTreeSet::new());
+        let (mut changed, mut hunted) = (SortedSet::<Vec<u8>>::new(), SortedSet::new());
         let mut conflicts = Vec::new();
         for outcome in outcomes {
             match outcome {

@@ -1,10 +1,10 @@
 //! Gossip of new entries. A small mesh pushes them to all peers. A large mesh announces them, or
 //! pushes them along a tree. See [`spread`](quorate_mesh::spread).
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Input, NodeId};
 use quorate_mesh::gap;
 use quorate_mesh::handshake::feature;
@@ -91,7 +91,7 @@ impl Node {
         news: &[Bytes],
         from: NodeId,
     ) {
-        let (few, mut pushed) = (spread::is_few(news), BTreeMap::<NodeId, Vec<Bytes>>::new());
+        let (few, mut pushed) = (spread::is_few(news), SortedMap::<NodeId, Vec<Bytes>>::new());
         for (link, entry) in links.iter().zip(news) {
             for child in self.exchange.spread.pass_on((link.author, link.seq), from, few, step.cx) {
                 pushed.entry(child).or_default().push(entry.clone());

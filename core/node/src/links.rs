@@ -6,6 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use quorate_machine::cow::CowMap;
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Input, NodeId, Time, WallTime};
 use quorate_mesh::handshake::{self, Reason, feature};
 use quorate_mesh::spread::News;
@@ -28,7 +29,7 @@ const MAX_RECENT_DISCONNECTS: usize = 32;
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Peers {
     /// The peers that are connected and admitted.
-    pub(super) open: BTreeMap<NodeId, Peer>,
+    pub(super) open: SortedMap<NodeId, Peer>,
     /// Members' addresses, each with the position of its log record. Addresses from the invitation
     /// ticket have no position.
     pub(super) contacts: CowMap<NodeId, (Contact, Option<u64>)>,
@@ -38,13 +39,13 @@ pub(super) struct Peers {
     pub(super) bootstrap: BTreeSet<NodeId>,
     /// Addresses learned from peers before the membership was known: how many were dialled, and the
     /// deferred ones with the peer that sent each.
-    pub(super) early: (usize, BTreeMap<NodeId, (Contact, NodeId)>),
+    pub(super) early: (usize, SortedMap<NodeId, (Contact, NodeId)>),
     /// The invitation that this node presents to peers that do not know it yet.
     pub(super) invitation: Invitation,
     /// The log position of the invitation's record.
     pub(super) invited_at: Option<u64>,
     /// Counts of invalid signatures per sender. The counts survive a disconnect.
-    pub(super) forgeries: BTreeMap<NodeId, Strikes>,
+    pub(super) forgeries: SortedMap<NodeId, Strikes>,
     /// Number of closed connections, by reason.
     pub(super) disconnected: BTreeMap<Disconnect, u64>,
     /// The most recently disconnected peers, with reason and time, oldest first.

@@ -1,10 +1,10 @@
 //! Reading entry bodies. The host stores them, and the node requests them when it needs them.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 use quorate_mesh::spread::News;
 use quorate_store::entry::Entry;
 use quorate_store::hash::Hash;
@@ -32,7 +32,7 @@ pub(super) enum ReadPurpose {
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Reads {
     /// The log positions and purpose of each read in progress, by request ID.
-    pub(super) in_progress: BTreeMap<u64, (Vec<u64>, ReadPurpose)>,
+    pub(super) in_progress: SortedMap<u64, (Vec<u64>, ReadPurpose)>,
     /// The last request ID used.
     last: u64,
 }

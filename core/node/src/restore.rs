@@ -1,10 +1,10 @@
 //! Replay of the record log at startup. If the store has a base checkpoint, its retained entries
 //! are restored first, wherever they are in the log. All other records follow in order.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use quorate_machine::WallTime;
+use quorate_machine::sorted::SortedMap;
 use quorate_store::checkpoint::{self, Certificate, Mark, Retained};
 use quorate_store::entry::Entry;
 use quorate_store::store::Outcome;
@@ -16,7 +16,7 @@ use super::{Body, Node, RestRecord, StoreRecord};
 pub(super) struct BaseRestore {
     certificates: Vec<Certificate>,
     marks: Vec<Mark>,
-    left: BTreeMap<u64, Vec<u16>>,
+    left: SortedMap<u64, Vec<u16>>,
     retained: Vec<Retained>,
     wall: WallTime,
     /// The other records read meanwhile, which are replayed once the base is restored.

@@ -9,11 +9,11 @@
 //! A list is persisted as [`Body::Lasting`]. An older version that does not support lists treats it
 //! as part of an abandoned snapshot, and deletes it.
 
-use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedSet;
 use quorate_store::checkpoint::{Certificate, Retained, covers};
 use quorate_store::hash::Hash;
 use quorate_store::store::{BaseCheckpoint, Store};
@@ -82,7 +82,7 @@ pub(super) struct RetainedLists {
     /// The lists, each with the log position of its record.
     lists: Vec<(u64, Arc<List>)>,
     /// The log positions of the lists and of the entries on them.
-    positions: Arc<BTreeSet<u64>>,
+    positions: Arc<SortedSet<u64>>,
 }
 
 impl RetainedLists {
@@ -157,7 +157,7 @@ impl Node {
             let mut others = rest.certificates.iter().map(|one| &one.checkpoint);
             others.any(|one| one.root == *root && !covers(marks, &one.marks))
         };
-        let live: BTreeSet<u64> = store.settled(None).map(|(_, meta, _)| meta.position).collect();
+        let live: SortedSet<u64> = store.settled(None).map(|(_, meta, _)| meta.position).collect();
         let before = Arc::clone(&self.checkpoints.retained_lists.positions);
         self.checkpoints.retained_lists.lists.retain(|(_, list)| stays(&list.root));
         for list in new {

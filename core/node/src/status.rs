@@ -1,8 +1,9 @@
 //! A node's status report, used by the status command, the metrics and the doctor.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, WallTime};
 use quorate_mesh::{detector, spread, sync};
 use quorate_store::store::{Refusal, Sealing, WriteError};
@@ -127,12 +128,12 @@ impl Node {
     /// includes every peer with a known address.
     #[must_use]
     pub fn peers(&self) -> Vec<PeerStatus> {
-        let mut syncs: BTreeMap<NodeId, sync::Status> = self.children.sync.status().collect();
+        let mut syncs: SortedMap<NodeId, sync::Status> = self.children.sync.status().collect();
         let large = self.children.overlay.is_large();
         let wanted =
             self.peers.contacts.keys().filter(|node| !large || self.always_connected(node));
         let all_ids = wanted.chain(self.peers.open.keys());
-        let ids: alloc::collections::BTreeSet<NodeId> = all_ids.copied().collect();
+        let ids: BTreeSet<NodeId> = all_ids.copied().collect();
         let me = self.id();
         ids.into_iter()
             .filter(|node| *node != me)

@@ -6,10 +6,10 @@
 //! superseded, so their signatures do not matter. A forger can make this node verify each forgery,
 //! but no more than without the queue.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use quorate_machine::Time;
+use quorate_machine::sorted::SortedMap;
 
 use super::nostr::{Event, PublicKey};
 use super::signal::Signal;
@@ -25,7 +25,7 @@ const MAX_WAITING: usize = 16;
 pub(super) struct Burst {
     since: Time,
     checked: u32,
-    waiting: BTreeMap<PublicKey, Vec<(Signal, Event)>>,
+    waiting: SortedMap<PublicKey, Vec<(Signal, Event)>>,
 }
 
 impl Burst {

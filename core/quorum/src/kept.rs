@@ -10,6 +10,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::certificate::Certificate;
@@ -93,7 +94,7 @@ pub struct PersistentState {
     /// The proposal that finished last.
     pub(super) last: Option<ProposalId>,
     pub(super) held: bool,
-    halts: BTreeMap<ProposalId, Halt>,
+    halts: SortedMap<ProposalId, Halt>,
     pub(super) away: BTreeSet<NodeId>,
     /// For the current run: how often it was interrupted before, and whether a failure was already
     /// reported. A checkpoint omits this, which resets the count of interruptions.
@@ -178,7 +179,7 @@ impl PersistentState {
             runs: BTreeMap::new(),
             last: None,
             held: false,
-            halts: BTreeMap::new(),
+            halts: SortedMap::new(),
             away: BTreeSet::new(),
             before: (0, false),
         }

@@ -3,6 +3,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedSet;
 use quorate_machine::{NodeId, Time};
 
 use crate::replica::{Replication, StepContext};
@@ -140,7 +141,7 @@ impl Replication {
         let (last, me) = (self.stand().position.txid, step.cx.me);
         let Role::Primary(primary) = &self.role else { return };
         let proposed = primary.writing.iter().flat_map(|(_, members, _)| members);
-        let counts: BTreeSet<&NodeId> = primary.members.iter().chain(proposed).collect();
+        let counts: SortedSet<&NodeId> = primary.members.iter().chain(proposed).collect();
         bug!(who_is_being_added_does_not_count => let counts = primary.members.iter().collect());
         let acked = |id: &NodeId| self.peers.get(id).and_then(|peer| peer.acked);
         bug!(silent_member_is_not_waited_for =>

@@ -2,10 +2,10 @@
 //! the highest fencing token.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Cx, Effects, Input, Machine, NodeId, Time};
 
 use crate::role::{Peer, Primary, Role, Takeover};
@@ -56,7 +56,7 @@ pub struct Replication {
     pub(crate) window: Window,
     pub(crate) registered: Registered,
     pub(crate) role: Role,
-    pub(crate) peers: BTreeMap<NodeId, Peer>,
+    pub(crate) peers: SortedMap<NodeId, Peer>,
     /// The page fetch in progress: its request ID and the source peer.
     pub(crate) fetching: Option<(u64, NodeId)>,
     pub(crate) last_fetch_id: u64,
@@ -82,7 +82,7 @@ impl Replication {
             window: Window::default(),
             registered: Registered::default(),
             role: Role::Copy,
-            peers: BTreeMap::new(),
+            peers: SortedMap::new(),
             last_primary_contact: None,
             fetching: None,
             last_fetch_id: 0,

@@ -1,7 +1,8 @@
 //! A node's role for a database, and the state of each role.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time, earliest};
 
 use crate::ChangeId;
@@ -23,7 +24,7 @@ pub(crate) struct Takeover {
     pub(crate) token: u64,
     /// The positions of the members that have answered, or `None` until the token is in the
     /// registry.
-    pub(crate) member_positions: Option<BTreeMap<NodeId, ChangeId>>,
+    pub(crate) member_positions: Option<SortedMap<NodeId, ChangeId>>,
     /// The previous primary, if it has sent nothing for a while. It is then either dead or has no
     /// changes that the others are missing.
     pub(crate) silent: Option<NodeId>,
@@ -83,7 +84,7 @@ impl Primary {
         }
     }
 
-    pub(crate) fn deadline(&self, peers: &BTreeMap<NodeId, Peer>) -> Option<Time> {
+    pub(crate) fn deadline(&self, peers: &SortedMap<NodeId, Peer>) -> Option<Time> {
         let own = earliest(self.commit_deadline, self.writing.as_ref().map(|(.., again)| *again));
         peers.values().fold(own, |first, peer| {
             earliest(first, earliest(peer.retransmit_at, peer.hold_down_until))

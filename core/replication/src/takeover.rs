@@ -1,8 +1,9 @@
 //! Takeover: the steps from acquiring the lock until the program may start.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 
 use crate::replica::{Replication, StepContext};
 use crate::role::{Peer, Primary, Role, Takeover};
@@ -74,7 +75,7 @@ impl Replication {
 
     fn fence_members(&mut self, step: &mut StepContext<'_>) {
         let Role::Leading(leading) = &mut self.role else { return };
-        leading.member_positions = Some(BTreeMap::new());
+        leading.member_positions = Some(SortedMap::new());
         leading.until = Some(step.cx.now.after_us(self.config.patience_us));
         let token = leading.token;
         self.peers.keys().for_each(|peer| step.fx.send(*peer, Message::Seal { token }));

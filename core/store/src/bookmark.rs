@@ -16,11 +16,11 @@
 //! branch of a chain. If a chain was pruned above the reader's position, or truncated below it, the
 //! missed changes can no longer be determined.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::fmt;
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use crate::dag::{Dag, Heads, SlotName, Write};
@@ -165,7 +165,7 @@ fn collect_changes(
         WriteOrder { hlc, author, seq: write.place.seq, op: write.op }
     };
     let live = |heads: &Heads| heads.iter().copied().filter(Write::is_live).collect::<Vec<_>>();
-    let mut changed: BTreeMap<Vec<u8>, Option<WriteOrder>> = BTreeMap::new();
+    let mut changed: SortedMap<Vec<u8>, Option<WriteOrder>> = SortedMap::new();
     for (name, before, now) in slots {
         let last = now.iter().filter(|head| !position.covers(head)).map(written).max();
         if last.is_none() && live(&before) == live(&now) {

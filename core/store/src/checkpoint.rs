@@ -31,10 +31,11 @@ mod exchange;
 mod tests;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::fmt;
 
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -137,7 +138,7 @@ pub fn name(marks: &[Mark]) -> Hash {
 /// Merges two sets of marks, taking the higher mark of each chain.
 #[must_use]
 pub fn together(marks: &[Mark], others: &[Mark]) -> Vec<Mark> {
-    let mut all: BTreeMap<NodeId, Mark> = BTreeMap::new();
+    let mut all: SortedMap<NodeId, Mark> = SortedMap::new();
     for mark in marks.iter().chain(others) {
         let highest = all.entry(mark.author).or_insert(*mark);
         if (mark.height, mark.hash) > (highest.height, highest.hash) {
@@ -339,9 +340,9 @@ pub fn merge(
 ) -> Vec<Retained> {
     let all = together(marks, others);
     let position_of = |marks: &[Mark], one: &Retained| (marks[one.author as usize].author, one.seq);
-    let more: BTreeMap<(NodeId, u64), Retained> =
+    let more: SortedMap<(NodeId, u64), Retained> =
         more.into_iter().map(|one| (position_of(others, &one), one)).collect();
-    let mut merged: BTreeMap<(NodeId, u64), Retained> =
+    let mut merged: SortedMap<(NodeId, u64), Retained> =
         retained.into_iter().map(|one| (position_of(marks, &one), one)).collect();
     let is_higher = |author: &NodeId| {
         let of = |marks: &[Mark]| {
@@ -381,7 +382,7 @@ pub fn merge(
 /// Forked members are included, because fork proofs are not part of the entries.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Electorate {
-    members: BTreeMap<NodeId, MemberActivity>,
+    members: SortedMap<NodeId, MemberActivity>,
 }
 
 /// The times of a member's first invitation and latest activity, according to the entries.
@@ -400,7 +401,7 @@ impl Electorate {
         membership.evaluate();
         let active = membership.iter().filter(|(_, member)| member.state == State::Active);
         let life = MemberActivity { invited: Hlc::ZERO, last: Hlc::ZERO };
-        let mut members: BTreeMap<NodeId, MemberActivity> =
+        let mut members: SortedMap<NodeId, MemberActivity> =
             active.map(|(node, _)| (membership.current_key(node), life)).collect();
         for one in retained {
             for (_, effect) in &one.effects {
@@ -466,7 +467,7 @@ pub(crate) fn acts<'a>(
 }
 
 /// Returns the positions of the retained key statements.
-pub(crate) fn keys(marks: &[Mark], retained: &[Retained]) -> BTreeSet<(NodeId, u64, u16)> {
+pub(crate) fn keys(marks: &[Mark], retained: &[Retained]) -> SortedSet<(NodeId, u64, u16)> {
     let statements = retained.iter().flat_map(|one| {
         let keys = one.effects.iter().filter(|(_, effect)| matches!(effect, Effect::Keys(_)));
         keys.map(|(op, _)| (marks[one.author as usize].author, one.seq, *op))

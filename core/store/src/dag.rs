@@ -32,12 +32,12 @@ mod image;
 mod name;
 mod slots;
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
 use quorate_machine::NodeId;
 use quorate_machine::cow::CowMap;
+use quorate_machine::sorted::SortedMap;
 
 use crate::entry::Op;
 use crate::reference::Reference;
@@ -83,7 +83,7 @@ pub struct Write {
 /// Writes from entries that were decrypted late, grouped by slot.
 #[derive(Clone, Debug, Default)]
 pub struct Late {
-    writes: BTreeMap<SlotName, Vec<Write>>,
+    writes: SortedMap<SlotName, Vec<Write>>,
 }
 
 impl Late {
@@ -458,7 +458,7 @@ fn partition_heads(
 ) -> (Vec<Write>, Vec<Write>) {
     // For each author, the sequence numbers up to which its counter additions and its other writes
     // are replaced.
-    let mut replaced: BTreeMap<AuthorNo, [u64; 2]> = BTreeMap::new();
+    let mut replaced: SortedMap<AuthorNo, [u64; 2]> = SortedMap::new();
     let mut replace = |position: &ChainPosition, kinds: &[usize]| {
         let up_to = replaced.entry(position.author).or_default();
         for kind in kinds {

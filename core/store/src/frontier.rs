@@ -205,9 +205,9 @@ fn element(tip: &Tip) -> [u64; 4] {
 
 #[cfg(test)]
 mod tests {
-    use alloc::collections::BTreeMap;
 
     use proptest::prelude::*;
+    use quorate_machine::sorted::SortedMap;
 
     use super::*;
 
@@ -255,7 +255,7 @@ mod tests {
                 0..60,
             ),
         ) {
-            let (mut frontier, mut model) = (Frontier::default(), BTreeMap::new());
+            let (mut frontier, mut model) = (Frontier::default(), SortedMap::new());
             for ((author, height, hash, closed), fold) in steps {
                 let tip = tip(author, height, hash, closed);
                 let before = frontier.clone();

@@ -48,6 +48,7 @@ mod tests;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -188,24 +189,24 @@ pub struct Membership {
     expelled: BTreeMap<NodeId, u64>,
     /// The checkpointed height of each chain. No limit can be lower.
     checkpoint_heights: BTreeMap<NodeId, u64>,
-    acts: BTreeMap<(NodeId, u64, u16), Act>,
+    acts: SortedMap<(NodeId, u64, u16), Act>,
     /// The number of nodes that each author has invited. `invited` holds the invitations.
-    invitation_counts: BTreeMap<NodeId, u32>,
-    invited: BTreeSet<(NodeId, Act)>,
+    invitation_counts: SortedMap<NodeId, u32>,
+    invited: SortedSet<(NodeId, Act)>,
     /// An index of the removals by (target, author). Each is the removal's sequence number and the
     /// target's last valid height.
-    removals: BTreeMap<(NodeId, NodeId), Vec<(u64, u64)>>,
+    removals: SortedMap<(NodeId, NodeId), Vec<(u64, u64)>>,
     /// The sequence numbers at which an author readmitted a mirror that it had removed, by (mirror,
     /// author).
-    readmissions: BTreeMap<(NodeId, NodeId), Vec<u64>>,
+    readmissions: SortedMap<(NodeId, NodeId), Vec<u64>>,
     /// The members by ID, and their later keys. Each key has its own limit.
-    members: BTreeMap<NodeId, Member>,
+    members: SortedMap<NodeId, Member>,
     /// The keys that any statement, valid or not, revokes or gives a node, by that node or key.
-    key_subjects: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    key_subjects: SortedMap<NodeId, BTreeSet<NodeId>>,
     /// The keys of each member that has rotated its key, or whose key was revoked.
     keys: BTreeMap<NodeId, NodeKeys>,
     /// The node of each later key.
-    owners: BTreeMap<NodeId, NodeId>,
+    owners: SortedMap<NodeId, NodeId>,
 }
 
 impl Membership {
@@ -217,15 +218,15 @@ impl Membership {
             forks: BTreeMap::new(),
             expelled: BTreeMap::new(),
             checkpoint_heights: BTreeMap::new(),
-            acts: BTreeMap::new(),
-            invitation_counts: BTreeMap::new(),
-            invited: BTreeSet::new(),
-            removals: BTreeMap::new(),
-            readmissions: BTreeMap::new(),
-            members: BTreeMap::new(),
-            key_subjects: BTreeMap::new(),
+            acts: SortedMap::new(),
+            invitation_counts: SortedMap::new(),
+            invited: SortedSet::new(),
+            removals: SortedMap::new(),
+            readmissions: SortedMap::new(),
+            members: SortedMap::new(),
+            key_subjects: SortedMap::new(),
             keys: BTreeMap::new(),
-            owners: BTreeMap::new(),
+            owners: SortedMap::new(),
         };
         membership.evaluate();
         membership
@@ -549,7 +550,7 @@ impl Membership {
         let keys_before = core::mem::take(&mut self.keys);
         let elected = self.elect_founders_keys();
         self.compute(elected);
-        let everyone: BTreeSet<&NodeId> = before.keys().chain(self.members.keys()).collect();
+        let everyone: SortedSet<&NodeId> = before.keys().chain(self.members.keys()).collect();
         let has_moved = |node: &&NodeId| {
             before.get(*node) != self.members.get(*node)
                 || keys_before.get(*node) != self.keys.get(*node)
@@ -560,7 +561,7 @@ impl Membership {
     /// Computes the members by depth. `rulings` holds the decisions on the founder's keys.
     fn compute(&mut self, mut rulings: Rulings) {
         (self.members, self.keys, self.owners) = Default::default();
-        let mut mirrors: BTreeMap<NodeId, (u32, NodeId)> = BTreeMap::new();
+        let mut mirrors: SortedMap<NodeId, (u32, NodeId)> = SortedMap::new();
         let mut level = alloc::vec![(self.founder, self.founder)];
         let mut depth = 0;
         while !level.is_empty() {
@@ -571,7 +572,7 @@ impl Membership {
                 self.members.insert(*node, Member { depth, invited_by, limit, state, mirror });
             }
             level.iter().for_each(|(node, _)| self.compute_keys(*node, &rulings));
-            let mut next: BTreeMap<NodeId, NodeId> = BTreeMap::new();
+            let mut next: SortedMap<NodeId, NodeId> = SortedMap::new();
             for (inviter, _) in &level {
                 for (_, act) in self.keys_of(inviter).flat_map(|key| self.valid_acts(&key)) {
                     let is_deeper = |node: &NodeId| !self.members.contains_key(node);
@@ -601,7 +602,7 @@ impl Membership {
     }
 
     /// Adds the mirrors, each given with its depth and inviter, up to the limit on members.
-    fn admit_mirrors(&mut self, mut mirrors: BTreeMap<NodeId, (u32, NodeId)>) {
+    fn admit_mirrors(&mut self, mut mirrors: SortedMap<NodeId, (u32, NodeId)>) {
         mirrors.retain(|node, _| !self.members.contains_key(node));
         let mut mirrors: Vec<_> = mirrors.into_iter().collect();
         mirrors.sort_by_key(|(node, (depth, _))| (*depth, *node));

@@ -16,10 +16,11 @@
 //! may have been applied before, on top of a record that has since been damaged. The exemption ends
 //! once the log is known to be undamaged.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use quorate_machine::cow::CowMap;
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};
 
 use crate::entry::Entry;
@@ -82,8 +83,8 @@ pub enum Admission {
 pub struct Orphans {
     orphans: CowMap<(NodeId, u64), Orphan>,
     waiting: CowMap<(Wait, NodeId, u64), ()>,
-    by_author: BTreeMap<NodeId, usize>,
-    by_peer: BTreeMap<NodeId, usize>,
+    by_author: SortedMap<NodeId, usize>,
+    by_peer: SortedMap<NodeId, usize>,
     bytes: usize,
     counted: usize,
     oldest: Option<Time>,
@@ -363,7 +364,7 @@ impl Orphans {
     }
 }
 
-fn release(counts: &mut BTreeMap<NodeId, usize>, whose: NodeId) {
+fn release(counts: &mut SortedMap<NodeId, usize>, whose: NodeId) {
     if let Some(count) = counts.get_mut(&whose) {
         *count -= 1;
         if *count == 0 {

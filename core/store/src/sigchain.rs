@@ -29,13 +29,13 @@ mod image;
 mod tests;
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 
 use bytes::Bytes;
 use quorate_machine::cow::{CowMap, CowVec};
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -434,7 +434,7 @@ fn walk<'a>(
     successor: &impl Fn(&NodeId, u64) -> Option<(Hash, Hlc)>,
     mut is_signed: impl FnMut(&'a Entry) -> bool,
 ) -> Vec<bool> {
-    let mut linked: BTreeMap<NodeId, (u64, (Hash, Hlc))> = BTreeMap::new();
+    let mut linked: SortedMap<NodeId, (u64, (Hash, Hlc))> = SortedMap::new();
     let mut authentic = alloc::vec![false; batch.len()];
     for (entry, authentic) in batch.iter().zip(&mut authentic).rev() {
         let header = entry.header();

@@ -30,6 +30,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedSet;
 use quorate_machine::{NodeId, Time, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -452,7 +453,7 @@ impl Store {
             Some((next.entry.header().prev, next.entry.header().hlc))
         };
         let mut authentic = authenticate(&batch, self.verify, named_prev).into_iter();
-        let mut conflicts = BTreeSet::new();
+        let mut conflicts = SortedSet::new();
         let mut batch = batch.into_iter();
         while let (Some(entry), Some(authentic)) = (batch.next(), authentic.next()) {
             let link = entry.link();
@@ -673,7 +674,7 @@ impl Store {
     pub fn invitation_positions(&self, guest: &NodeId) -> Vec<u64> {
         let (members, mut positions) = (&self.membership, Vec::new());
         // A voter that approves the founder's key may have been invited by that key.
-        let (mut next, mut seen) = (members.invitation(guest), BTreeSet::new());
+        let (mut next, mut seen) = (members.invitation(guest), SortedSet::new());
         while let Some((by, seq)) = next.filter(|(by, _)| seen.insert(*by)) {
             let chain = self.chains.of(&by);
             positions.extend(chain.and_then(|chain| chain.get(seq)).map(|meta| meta.position));

@@ -15,10 +15,11 @@
 //! replaced, and its replacement is among the queued changes, so the reader receives only that.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use crate::dag::{Dag, SlotName, Write};
@@ -107,7 +108,7 @@ impl Update {
 /// All watches of a node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Watches {
-    watches: BTreeMap<u64, Watch>,
+    watches: SortedMap<u64, Watch>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -7,7 +7,7 @@
 //! 4. The databases stay open until the program has exited.
 //! 5. The files are detached before the lock is released.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -22,6 +22,7 @@ use quorate_cluster::client::Campaign;
 use quorate_cluster::cluster::Request;
 use quorate_cluster::registry::Fence;
 use quorate_machine::Time;
+use quorate_machine::sorted::SortedMap;
 use quorate_replication::Registered;
 use quorate_replication::local::Operation;
 
@@ -237,7 +238,7 @@ impl Application {
         &mut self,
         io: &mut Io<'_>,
         shared: &mut Shared<'_>,
-        sets: Option<&BTreeMap<Name, Registered>>,
+        sets: Option<&SortedMap<Name, Registered>>,
     ) {
         self.reconcile_databases(io, shared);
         if let Some(databases) = &mut self.databases {

@@ -1,7 +1,6 @@
 //! An application's replicas on this node: when they are open, whether they may become primaries,
 //! and their in-sync sets in the registry.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 
@@ -10,6 +9,7 @@ use quorate_apps::record::{Key, Synced, View, encode};
 use quorate_apps::replicas::Replicas;
 use quorate_apps::words::{Id, Name};
 use quorate_cluster::registry::{Command, Fence, Item};
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};
 use quorate_replication::local::Status;
 use quorate_replication::{InSync, Registered};
@@ -49,7 +49,7 @@ pub(crate) fn are_wanted(view: &View, name: &Name, me: NodeId) -> bool {
 #[derive(Clone, Debug)]
 pub(crate) struct Databases {
     pub(crate) definition: Arc<Definition>,
-    replicas: BTreeMap<Name, Replica>,
+    replicas: SortedMap<Name, Replica>,
     /// Whether any node has run the application since the replicas were opened.
     has_run: bool,
     /// The version of the view from which `has_run` and the contexts were computed.
@@ -141,7 +141,7 @@ impl Databases {
         &mut self,
         io: &mut Io<'_>,
         shared: &Shared<'_>,
-        sets: Option<&BTreeMap<Name, Registered>>,
+        sets: Option<&SortedMap<Name, Registered>>,
     ) {
         let (app, me, view) = (io.app, io.me(), shared.view);
         let is_new = self.view_version.replace(shared.view_version) != Some(shared.view_version);

@@ -1,17 +1,16 @@
 //! Decodes the results of registry reads. Zones read the same records many times a second, so only
 //! those that have changed are parsed again.
 
-use alloc::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_apps::record::View;
 use quorate_cluster::registry::Item;
+use quorate_machine::sorted::SortedMap;
 
 /// The values from the last reads for one application. It holds no more keys than one list returns,
 /// and the application's own.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Decoded {
-    values: BTreeMap<Bytes, Bytes>,
+    values: SortedMap<Bytes, Bytes>,
     view: View,
 }
 

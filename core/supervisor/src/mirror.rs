@@ -6,7 +6,7 @@
 //! token. So when this node wins the placement lock, the mirror reloads until it has that token's
 //! revision.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -17,6 +17,7 @@ use quorate_cluster::client::{Port, TIMEOUT_MS};
 use quorate_cluster::cluster::{Error, Read, WatchEnd, WatchUpdate};
 use quorate_cluster::registry::{Change, Item, Target};
 use quorate_machine::Time;
+use quorate_machine::sorted::SortedMap;
 use quorate_replication::Registered;
 
 use crate::RETRY_MS;
@@ -32,7 +33,7 @@ const NO_CLUSTER_RETRY_MS: u64 = 30_000;
 const CATCH_UP_MS: u64 = 20;
 
 /// The in-sync set of each application's databases, with its revision.
-pub(crate) type InSyncSets = BTreeMap<Name, BTreeMap<Name, Registered>>;
+pub(crate) type InSyncSets = SortedMap<Name, SortedMap<Name, Registered>>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Mirror {

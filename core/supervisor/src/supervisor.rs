@@ -10,6 +10,7 @@ use quorate_apps::words::Name;
 use quorate_apps::zone::Zone;
 use quorate_cluster::client::{Port, Response, Session};
 use quorate_cluster::cluster::ClusterId;
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Cx, Effects, Events, Input, Machine, Never, NodeId, Time, earliest};
 
 use crate::application::Application;
@@ -55,11 +56,11 @@ pub struct Supervisor {
     placer: Placer,
     presence: Session,
     publications: Vec<(u64, Vec<String>, Time)>,
-    applications: BTreeMap<Name, (Port, Application)>,
-    decoded: BTreeMap<Name, Decoded>,
+    applications: SortedMap<Name, (Port, Application)>,
+    decoded: SortedMap<Name, Decoded>,
     view_version: u64,
     /// The application that owns each range of tickets.
-    ranges: BTreeMap<u64, Name>,
+    ranges: SortedMap<u64, Name>,
     last_range: u64,
     cluster: Option<ClusterId>,
     addresses: BTreeMap<NodeId, String>,
@@ -102,10 +103,10 @@ impl Supervisor {
             placer: Placer::new(PRESENCE_TTL_MS),
             presence: Session::new(PRESENCE_TTL_MS),
             publications: Vec::new(),
-            applications: BTreeMap::new(),
-            decoded: BTreeMap::new(),
+            applications: SortedMap::new(),
+            decoded: SortedMap::new(),
             view_version: 0,
-            ranges: BTreeMap::new(),
+            ranges: SortedMap::new(),
             last_range: 0,
             cluster: None,
             addresses: BTreeMap::new(),

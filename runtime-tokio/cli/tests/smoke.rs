@@ -1,5 +1,5 @@
 //! A short run of the real binary: a local cluster forms, serves a store, the registry and a lock,
-//! and keeps an application running through a crash and a partition.
+//! and keeps an application running through a crash and a partition. A node serves etcd's clients.
 
 use std::fs;
 use std::net::TcpListener;
@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// `quorate dev`, stopped when it is dropped.
 struct DevCluster {
-    supervisor: Child,
+    _supervisor: Running,
     home: tempfile::TempDir,
     is_portable: bool,
 }
@@ -30,10 +30,9 @@ fn dev(home: &Path, is_portable: bool) -> Command {
 }
 
 /// A base port whose ports are free. It is below the range from which the system assigns ports.
-fn free_port(is_portable: bool) -> u16 {
+/// The tests run at the same time, so each has its own `base`.
+fn free_port(base: u16) -> u16 {
     let is_free = |port: &u16| (1..=13).all(|n| TcpListener::bind(("127.0.0.1", port + n)).is_ok());
-    // The tests run at the same time, so each has its own range.
-    let base = if is_portable { 26_000 } else { 20_000 };
     let first = base + 20 * (std::process::id() % 250) as u16;
     (first..base + 6_000).step_by(20).find(is_free).expect("a free port")
 }
@@ -42,10 +41,10 @@ impl DevCluster {
     fn start(is_portable: bool) -> DevCluster {
         // The path of a Unix socket is short, and macOS has a long temporary directory.
         let home = tempfile::tempdir_in("/tmp").unwrap();
-        let port = free_port(is_portable).to_string();
+        let port = free_port(if is_portable { 26_000 } else { 20_000 }).to_string();
         let supervisor =
             dev(home.path(), is_portable).args(["--port", &port]).stdout(Stdio::null()).spawn();
-        DevCluster { supervisor: supervisor.unwrap(), home, is_portable }
+        DevCluster { _supervisor: Running(supervisor.unwrap()), home, is_portable }
     }
 
     fn run(&self, line: &str) -> Output {
@@ -63,10 +62,13 @@ impl DevCluster {
     }
 }
 
-impl Drop for DevCluster {
+/// A process that is stopped when it is dropped.
+struct Running(Child);
+
+impl Drop for Running {
     fn drop(&mut self) {
-        let _ = kill(Pid::from_raw(self.supervisor.id().cast_signed()), Signal::SIGTERM);
-        let _ = self.supervisor.wait();
+        let _ = kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGTERM);
+        let _ = self.0.wait();
     }
 }
 
@@ -129,4 +131,39 @@ async fn survives_a_crash_and_a_partition(cluster: &DevCluster) {
     cluster.expect("heal", "").await;
     cluster.expect("n3 reg get mode", "safe").await;
     cluster.expect("n1 get colour", "blue").await;
+}
+
+#[cfg(feature = "etcd")]
+#[tokio::test]
+async fn an_etcd_client_shares_keys_with_the_command_line() {
+    use quorate_etcd::client::{Client, Target};
+    use quorate_etcd::proto::{PutRequest, PutResponse, RangeRequest, RangeResponse};
+
+    let data = tempfile::tempdir_in("/tmp").unwrap();
+    let quorate = |line: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        command.arg("--data").arg(data.path()).args(line.split(' ')).stdin(Stdio::null());
+        command
+    };
+    let succeed = async |line: &str| {
+        until(line, || quorate(line).output().unwrap(), |output| output.status.success()).await
+    };
+    let address = format!("127.0.0.1:{}", free_port(14_000) + 1);
+    let mut up = quorate(&format!("up --listen 127.0.0.1:0 --http off --etcd {address}"));
+    let _node = Running(up.stdout(Stdio::null()).spawn().unwrap());
+    let is_listening = || std::net::TcpStream::connect(&address).is_ok();
+    until("the listener starts", is_listening, |is_listening| *is_listening).await;
+    succeed("cluster init").await;
+    succeed("cluster upgrade").await;
+    succeed("reg put colour green").await;
+
+    let target = Target { members: vec![address], ..Target::default() };
+    let client = Client::connect(&target, 0).await.unwrap();
+    let range = RangeRequest { key: "colour".into(), ..RangeRequest::default() };
+    let found: RangeResponse = client.call("/etcdserverpb.KV/Range", &range).await.unwrap();
+    assert_eq!(found.kvs[0].value, "green");
+    let put = PutRequest { key: "colour".into(), value: "blue".into(), ..PutRequest::default() };
+    let written: PutResponse = client.call("/etcdserverpb.KV/Put", &put).await.unwrap();
+    assert!(written.header.unwrap().revision > found.kvs[0].mod_revision);
+    assert_eq!(succeed("reg get colour").await.stdout.trim_ascii(), b"blue");
 }

@@ -59,6 +59,7 @@ use crate::net::tasks::Tasks;
 use crate::net::tls::Identity;
 pub use crate::net::{HANDSHAKE_TIMEOUT, IDLE_TIMEOUT, KEEPALIVE};
 use crate::net::{Listener, Liveness, Net};
+use crate::task;
 
 /// Default maximum number of concurrent links.
 pub const MAX_CONNECTIONS: usize = 256;
@@ -213,18 +214,18 @@ where
                 settings.max_handshakes_per_source,
             ),
         };
-        tasks.spawn(door.accept_all(listener, inbox.clone()));
+        tasks.spawn(task::boxed(door.accept_all(listener, inbox.clone())));
     }
     // Peers that this process dialled can also open streams to it. Only the listening host and
     // hosts with a named endpoint accept them.
     let door = settings.room.as_deref().or(settings.listen.as_ref().map(|_| ""));
     if let Some(room) = door {
         let (mut connections, inbox) = (rooms.doors.open(room), inbox.clone());
-        tasks.spawn(async move {
+        tasks.spawn(task::boxed(async move {
             while let Some(connected) = connections.recv().await {
                 inbox.put(Arrival::Connected(Box::new(connected))).await;
             }
-        });
+        }));
     }
     let LanePositions { store, journal } = outbox.log.next();
     span.in_scope(|| info!(addr = local_addr, log = store, journal, "starting"));
@@ -244,7 +245,7 @@ where
         steps: 0,
         _guard: guard,
     };
-    let task = Some(tokio::spawn(host.run().instrument(span)));
+    let task = Some(task::spawn(host.run().instrument(span)));
     Ok(Running { handle, local_addr, stop: stop_guard, task })
 }
 
@@ -469,13 +470,13 @@ where
         let due = outbox.dials.due(now, |peer| outbox.links.contains_key(peer));
         for target in due {
             let (dialler, inbox) = (Arc::clone(&self.dialler), self.inbox.clone());
-            self.tasks.spawn(async move {
+            self.tasks.spawn(task::boxed(async move {
                 let arrival = match dial(&dialler, target).await {
                     Ok(connected) => Arrival::Connected(Box::new(connected)),
                     Err(refused) => Arrival::Refused(refused),
                 };
                 inbox.put(arrival).await;
-            });
+            }));
         }
     }
 

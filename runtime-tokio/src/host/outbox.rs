@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Effects, Input, Machine, NodeId};
 use tracing::{debug, info, warn};
 
@@ -59,7 +60,7 @@ pub(crate) struct Outbox<E: Edge, C> {
     /// The immediate messages that the observer holds back until the end of the current step.
     deferred: Vec<(NodeId, <E::Machine as Machine>::Message)>,
     actions: Vec<Action<E::Machine>>,
-    pub(crate) links: BTreeMap<NodeId, Link>,
+    pub(crate) links: SortedMap<NodeId, Link>,
     next_link: u64,
     past: BTreeMap<NodeId, Traffic>,
     other_peers: Traffic,
@@ -101,7 +102,7 @@ where
             held_by_journal: VecDeque::new(),
             deferred: Vec::new(),
             actions: Vec::new(),
-            links: BTreeMap::new(),
+            links: SortedMap::new(),
             next_link: 0,
             past: BTreeMap::new(),
             other_peers: Traffic::default(),

@@ -6,7 +6,7 @@ use std::panic::resume_unwind;
 use std::path::PathBuf;
 
 use quorate_capsule::{Capture, Panicked, Recorder};
-use quorate_machine::{self, Cx, Effects, Input, Machine, Time};
+use quorate_machine::{Cx, Effects, Input, Machine, Time};
 use tracing::error;
 
 use crate::disk::files;
@@ -52,7 +52,7 @@ impl<M: Machine> Stepper<M> {
             self.check_at = cx.now.after_ms(CHECK_INTERVAL_MS);
         }
         let Some(FlightRecorder { recorder, panic_file }) = &mut self.flight else {
-            return machine::step(machine, cx, input, check, fx);
+            return quorate_machine::step(machine, cx, input, check, fx);
         };
         if let Err(Panicked { capsule, payload }) = recorder.step(machine, cx, input, check, fx) {
             // Blocking is harmless here, because the host is about to stop.

@@ -7,7 +7,7 @@
 //! STORE/content/     the blobs that are on this disk
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,6 +17,7 @@ use std::{fs, io};
 use bytes::Bytes;
 use quorate_content::Command as Content;
 use quorate_content::shape::{Part, Shape};
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_mirror::Command;
 use quorate_mirror::inventory::{Inventory, Item, Update};
 use quorate_node::Command as NodeCommand;
@@ -38,6 +39,7 @@ use crate::node::Node;
 use crate::node::content::ContentError;
 use crate::node::content::shelf::{BlobStore, read_for_peer};
 use crate::node::long::keep::{fetch, set_served};
+use crate::task;
 
 const INVENTORY_FILE: &str = "inventory";
 const BYTES_FILE: &str = "blob-bytes";
@@ -89,7 +91,7 @@ struct State {
     /// The length of each blob in the bucket.
     remote: BTreeMap<Hash, u64>,
     /// The blobs with a lost part. Their other parts are served until they are fetched again.
-    damaged: BTreeSet<Hash>,
+    damaged: SortedSet<Hash>,
     is_full: bool,
 }
 
@@ -256,7 +258,7 @@ impl MirroredBlobs {
             uploaded: None,
             listed_at: None,
             behind: None,
-            attempts: BTreeMap::new(),
+            attempts: SortedMap::new(),
             collector: Collector::new(LINGER.as_micros() as u64),
             clock: Clock::start(),
         };
@@ -285,7 +287,7 @@ struct Reconciler {
     charged: u64,
     behind: Option<Behind>,
     /// The number of failed fetches of each missing blob. They go last, so they block no others.
-    attempts: BTreeMap<Hash, u32>,
+    attempts: SortedMap<Hash, u32>,
     collector: Collector,
     clock: Clock,
 }
@@ -439,9 +441,9 @@ impl Reconciler {
                 has_fetched |= self.finish(fetches.join_next().await.and_then(Result::ok)).await;
             }
             let (handle, blob_store) = (blobs.node.handle.clone(), Arc::clone(&blobs.blob_store));
-            fetches.spawn(async move {
+            fetches.spawn(task::boxed(async move {
                 (content, fetch(handle, blob_store, (content, Shape::new(bytes)), false).await)
-            });
+            }));
         }
         if has_peers {
             blobs.state().is_full = is_full;

@@ -4,11 +4,11 @@
 //! state replaces one that has not been applied yet. Other requests (read, describe, compare) go
 //! into a queue. If the queue is full the request is dropped, and the requester retries.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 use quorate_mirror::{Event, Eviction, Message, Mirror, MirrorNotification, Record};
 use quorate_node::Contact;
 use quorate_store::hash::Hash;
@@ -66,9 +66,9 @@ pub(super) enum DesiredState {
 #[derive(Debug, Default)]
 struct PendingChanges {
     /// Changes to stores that remain. These have priority, because an owner is waiting.
-    staying: BTreeMap<Hash, DesiredState>,
+    staying: SortedMap<Hash, DesiredState>,
     /// Changes to stores that are being removed. These are not urgent.
-    going: BTreeMap<Hash, DesiredState>,
+    going: SortedMap<Hash, DesiredState>,
 }
 
 /// The table of pending desired states, with a notification for its consumer.

@@ -19,7 +19,6 @@
 mod open;
 mod survey;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::ops::Bound;
@@ -29,6 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_store::hash::Hash;
 
 use quorate_machine::NodeId;
@@ -57,6 +57,7 @@ use crate::net::{Net, TokioNet};
 use crate::node::address::Addresses;
 use crate::node::keys::SharedKeys;
 use crate::node::{Node, NodeError, RunningNode};
+use crate::task;
 
 /// Name of the directory of mirrored stores inside a mirror's data directory.
 pub const DIR: &str = "mirrored";
@@ -79,7 +80,7 @@ const REMOVAL_PAUSE_FACTOR: u32 = 50;
 const MAX_REMOVAL_PAUSE: Duration = Duration::from_millis(200);
 
 /// The members of each mirrored store that cannot follow a rotation of the mirror's key.
-pub(super) type OutdatedPeers = Arc<Mutex<BTreeMap<Hash, Vec<NodeId>>>>;
+pub(super) type OutdatedPeers = Arc<Mutex<SortedMap<Hash, Vec<NodeId>>>>;
 
 /// Resources shared by the nodes of all mirrored stores.
 #[derive(Clone, Debug)]
@@ -142,13 +143,13 @@ pub(super) struct MirrorReconciler {
     disk: Arc<MirrorDisk>,
     books: Handle<MirrorEdge>,
     wishes: Arc<DesiredStates>,
-    served: BTreeMap<Hash, ServedStore>,
+    served: SortedMap<Hash, ServedStore>,
     /// Stores that are opened on demand.
-    dormant: BTreeMap<Hash, OpenParams>,
+    dormant: SortedMap<Hash, OpenParams>,
     /// Deletions from the bucket that are in progress.
-    purges: BTreeMap<Hash, AbortOnDropHandle<()>>,
+    purges: SortedMap<Hash, AbortOnDropHandle<()>>,
     /// Stores that failed to open and will be retried.
-    closed: BTreeMap<Hash, FailedStore>,
+    closed: SortedMap<Hash, FailedStore>,
     /// The last store examined by the periodic check.
     crawled: Option<Hash>,
     /// Earliest time for the next store removal.
@@ -162,7 +163,7 @@ impl MirrorReconciler {
         books: Handle<MirrorEdge>,
         desired_states: Arc<DesiredStates>,
     ) -> MirrorReconciler {
-        let (served, closed) = (BTreeMap::new(), BTreeMap::new());
+        let (served, closed) = (SortedMap::new(), SortedMap::new());
         MirrorReconciler {
             context,
             disk,
@@ -170,8 +171,8 @@ impl MirrorReconciler {
             wishes: desired_states,
             served,
             closed,
-            dormant: BTreeMap::new(),
-            purges: BTreeMap::new(),
+            dormant: SortedMap::new(),
+            purges: SortedMap::new(),
             crawled: None,
             next_removal: Instant::now(),
         }
@@ -203,10 +204,10 @@ impl MirrorReconciler {
                     Ok(())
                 }
                 Some((peer, mut stream)) = streams.next(), if blob_requests.len() + answers.len() < MAX_BLOB_REQUESTS => {
-                    blob_requests.spawn(tokio::time::timeout(listing::TIMEOUT, async move {
+                    blob_requests.spawn(task::boxed(tokio::time::timeout(listing::TIMEOUT, async move {
                         let (store, request) = listing::receive(&mut stream).await.ok()?;
                         Some((peer, store, request, stream))
-                    }));
+                    })));
                     Ok(())
                 }
                 Some(request) = blob_requests.join_next() => {
@@ -276,7 +277,7 @@ impl MirrorReconciler {
                 tokio::time::sleep(IDLE_TIME).await;
             }
         };
-        self.purges.insert(store, AbortOnDropHandle::new(tokio::spawn(purge)));
+        self.purges.insert(store, AbortOnDropHandle::new(task::spawn(purge)));
     }
 
     /// Starts storing and serving a store, or updates its contacts and limit if it is already open.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use quorate_content::shape::{BLOCK_GROUPS, Part, Shape, hashes};
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 use quorate_mesh::handshake::feature;
 use quorate_mirror::inventory::{Inventory, Item, MAX_ITEMS, PAGE_ITEMS, Update};
 use quorate_node::blob_collector::sees_all_references;
@@ -207,7 +208,7 @@ fn mirrors(machine: &Machine) -> Option<(Hash, bool, Vec<Contact>)> {
 pub(super) async fn follow(node: Node, streams: Streams, statuses: BlobStatuses) {
     let mut changes = node.changes();
     // For each connected mirror: its inventory, the change that it reflects, and when to ask again.
-    let mut known: BTreeMap<NodeId, (Inventory, u64, Instant)> = BTreeMap::new();
+    let mut known: SortedMap<NodeId, (Inventory, u64, Instant)> = SortedMap::new();
     loop {
         let (change, started_at) = (*changes.borrow_and_update(), Instant::now());
         let Ok(found) = node.handle.peek(mirrors).await else { return };

@@ -57,6 +57,7 @@ use crate::net::tls::TlsError;
 use crate::net::{Net, TokioNet};
 use crate::node::Node;
 use crate::node::stores::Stores;
+use crate::task;
 pub use blobs::BlobStatus;
 use bucket::{Bucket, BucketStatus, ObjectStore};
 
@@ -212,7 +213,7 @@ impl Mirror {
         let owner = Owner::new(node.clone(), handle.clone(), streams);
         let mirror = Mirror { handle, happened, node, owner, bucket, outdated, tokens };
         let (this, until) = (mirror.clone(), stop.clone());
-        tasks.spawn(async move {
+        tasks.spawn(task::boxed(async move {
             tokio::select! {
                 () = until.cancelled() => {}
                 _ = this.owner.watch() => {}
@@ -221,7 +222,7 @@ impl Mirror {
             }
             // The stores' watchers end only when their last handle is dropped.
             this.owner.stores.lock().unwrap_or_else(PoisonError::into_inner).take();
-        });
+        }));
         Ok((mirror, RunningMirror { running, tasks, stop: stop.drop_guard() }))
     }
 

@@ -1,11 +1,12 @@
 //! The owner's side of mirroring: reports this node's own stores to the control plane, and executes
 //! the control plane's requests on them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 use quorate_mesh::ticket::MAX_TICKET_CONTACTS;
 use quorate_mirror::audit::EntryPosition;
 use quorate_mirror::{Command, Event, Selection};
@@ -26,6 +27,7 @@ use crate::net::streams::Streams;
 use crate::node::keep::endpoint_of;
 use crate::node::stores::Stores;
 use crate::node::{Node, NodeError};
+use crate::task;
 
 /// Interval between checks for changes to the stores. Adding a mirror triggers a check immediately.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,7 +66,7 @@ struct Secondary {
 }
 
 /// The address of each mirror in use, and the stores that it is to keep.
-type Choices = Arc<BTreeMap<NodeId, (String, Selection)>>;
+type Choices = Arc<SortedMap<NodeId, (String, Selection)>>;
 
 /// The owner's side of mirroring.
 #[derive(Debug)]
@@ -73,7 +75,7 @@ pub(super) struct Owner {
     books: Handle<MirrorEdge>,
     streams: Streams,
     pub(super) blobs: BlobStatuses,
-    mirrors: Mutex<BTreeMap<NodeId, UsedMirror>>,
+    mirrors: Mutex<SortedMap<NodeId, UsedMirror>>,
     /// The node's secondary stores, once they are known.
     pub(super) stores: Mutex<Option<Stores>>,
     /// Notified when a mirror is added or changed.
@@ -111,7 +113,7 @@ impl Owner {
                     audits.join_next().await;
                 }
                 let owner = Arc::clone(self);
-                audits.spawn(async move { drop(owner.audit(ticket, places).await) });
+                audits.spawn(task::boxed(async move { drop(owner.audit(ticket, places).await) }));
             }
             _ => {}
         }
@@ -136,7 +138,7 @@ impl Owner {
         Ok(self.books.command(command).await?)
     }
 
-    fn open_stores(&self) -> BTreeMap<Hash, (Founding, Node)> {
+    fn open_stores(&self) -> SortedMap<Hash, (Founding, Node)> {
         let all = lock(&self.stores).as_ref().map(Stores::kept).unwrap_or_default();
         let open =
             all.into_iter().filter_map(|it| Some((it.declared.founding, it.opened.ok()?.node)));
@@ -146,7 +148,7 @@ impl Owner {
     /// Reports this node's stores to the control plane whenever they change, until that stops.
     pub(super) async fn watch(&self) -> Result<(), Stopped> {
         let _listing = self.list_blobs(&self.main);
-        let (mut reported, mut secondary) = (None, BTreeMap::new());
+        let (mut reported, mut secondary) = (None, SortedMap::new());
         loop {
             if let Ok(Some(own)) = read_store(&self.main).await {
                 self.admit(&own).await?;
@@ -163,7 +165,7 @@ impl Owner {
 
     fn list_blobs(&self, node: &Node) -> AbortOnDropHandle<()> {
         let listing = listing::follow(node.clone(), self.streams.clone(), Arc::clone(&self.blobs));
-        AbortOnDropHandle::new(tokio::spawn(listing))
+        AbortOnDropHandle::new(task::spawn(listing))
     }
 
     /// Admits the mirrors to the main store once this node can write, and maintains links to their
@@ -204,7 +206,7 @@ impl Owner {
     /// `admitted` are the main store's mirrors.
     async fn report_secondary(
         &self,
-        known: &mut BTreeMap<Hash, Secondary>,
+        known: &mut SortedMap<Hash, Secondary>,
         admitted: &BTreeSet<NodeId>,
     ) -> Result<(), Stopped> {
         let (open, admitted) = (self.open_stores(), admitted.clone());

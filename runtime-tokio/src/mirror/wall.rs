@@ -10,13 +10,13 @@
 //! reserve, because a mirror that cannot write its own logs stops and could not even be instructed
 //! to evict a store.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use quorate_machine::sorted::SortedSet;
 use quorate_store::hash::Hash;
 use redb::StorageBackend;
 use redb::backends::FileBackend;
@@ -62,7 +62,7 @@ pub(super) struct MirrorDisk {
     measure: fn(&Path) -> io::Result<u64>,
     /// The last result of `measure`.
     free_bytes: AtomicU64,
-    grown: Mutex<BTreeSet<Hash>>,
+    grown: Mutex<SortedSet<Hash>>,
     growth: Notify,
 }
 
@@ -109,7 +109,7 @@ impl MirrorDisk {
     }
 
     /// Waits until a store has grown. Returns all stores that have grown since the last call.
-    pub(super) async fn grown(&self) -> BTreeSet<Hash> {
+    pub(super) async fn grown(&self) -> SortedSet<Hash> {
         loop {
             let rung = self.growth.notified();
             let grown = std::mem::take(&mut *self.list());
@@ -120,7 +120,7 @@ impl MirrorDisk {
         }
     }
 
-    fn list(&self) -> std::sync::MutexGuard<'_, BTreeSet<Hash>> {
+    fn list(&self) -> std::sync::MutexGuard<'_, SortedSet<Hash>> {
         self.grown.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

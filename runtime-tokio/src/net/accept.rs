@@ -18,6 +18,7 @@ use crate::net::rooms::{Rooms, read_endpoint_name, route_all};
 use crate::net::tasks::{Tasks, spawn};
 use crate::net::tls::{self, Identity};
 use crate::net::{Listener, Liveness};
+use crate::task;
 
 /// Delay after a failed `accept`, which usually means that the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -57,7 +58,7 @@ where
             let (identity, inbox) = (self.identity.clone(), inbox.clone());
             let (closings, rooms) = (Arc::clone(&self.closings), self.rooms.clone());
             let (limit, pulse) = (self.limit, self.pulse);
-            self.tasks.spawn(async move {
+            self.tasks.spawn(task::boxed(async move {
                 let from = addr.clone();
                 let handshake = async {
                     let greeted =
@@ -91,7 +92,7 @@ where
                     }
                     Err(reason) => closings.refused(&from, reason),
                 }
-            });
+            }));
         }
     }
 }

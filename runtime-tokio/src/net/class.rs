@@ -170,6 +170,9 @@ fn take(queue: &mut VecDeque<Bytes>, batch: &mut Vec<u8>, most: usize) -> usize 
 
 #[cfg(test)]
 mod tests {
+
+    use quorate_machine::sorted::SortedMap;
+
     use super::*;
 
     /// Gathers `count` writes. Each test frame repeats one letter, so a write is returned as runs
@@ -223,7 +226,7 @@ mod tests {
         {
             frames(letter, 1 << 10, 2_000).for_each(|frame| waiting.push(class, frame));
         }
-        let mut sent = std::collections::BTreeMap::new();
+        let mut sent = SortedMap::new();
         for (letter, bytes) in writes(&mut waiting, 20).concat() {
             *sent.entry(letter).or_insert(0) += bytes;
         }

@@ -8,9 +8,10 @@
 //! therefore cannot displace or delay one that is configured or has worked. For the same reason,
 //! one address with two different expected nodes makes two entries.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};
 
 use crate::net::metrics::Unreached;
@@ -67,7 +68,7 @@ pub(crate) struct Target {
 /// The dial list: all addresses to keep connected, with their backoff state.
 #[derive(Debug, Default)]
 pub(crate) struct Dials {
-    entries: BTreeMap<Target, DialEntry>,
+    entries: SortedMap<Target, DialEntry>,
     /// Peers that were already reported as unreachable. Tracked separately because a large mesh
     /// redials them long after their entries have been removed.
     warned_of: BTreeSet<NodeId>,

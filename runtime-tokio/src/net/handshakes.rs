@@ -8,9 +8,9 @@
 //! flood needs more sources than the table has slots before it affects an honest peer that is alone
 //! at its address.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
+use quorate_machine::sorted::SortedMap;
 use tokio::sync::oneshot;
 
 use crate::net::closing::CloseReason;
@@ -26,13 +26,13 @@ pub(crate) struct Handshakes {
     max: usize,
     max_per_source: usize,
     next: u64,
-    slots: BTreeMap<u64, (SourceNetwork, oneshot::Sender<CloseReason>)>,
+    slots: SortedMap<u64, (SourceNetwork, oneshot::Sender<CloseReason>)>,
 }
 
 impl Handshakes {
     pub(crate) fn new(max: usize, max_per_source: usize) -> Self {
         assert!(max > 0 && max_per_source > 0, "handshake limits must be greater than zero");
-        Self { max, max_per_source, next: 0, slots: BTreeMap::new() }
+        Self { max, max_per_source, next: 0, slots: SortedMap::new() }
     }
 
     /// Reserves a slot for the connection from `addr`. Dropping the returned receiver frees the

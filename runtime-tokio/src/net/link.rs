@@ -7,12 +7,12 @@
 //! and TCP slows the sender. Any failure closes the link with a single [`CloseReason`], which is
 //! counted and logged, and does not affect other links.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Machine, NodeId, Time};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, WriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -29,6 +29,7 @@ use crate::net::frame::{Codec, FrameError, FrameReader, HEADER_BYTES};
 use crate::net::metrics::Offence;
 use crate::net::mux::{Priority, Stream};
 use crate::net::tally::Tally;
+use crate::task;
 
 /// Default limit on the bytes of frames queued for one peer. A link's memory use is at most this
 /// plus [`MAX_FRAME_BYTES`](crate::net::frame::MAX_FRAME_BYTES) for a partly read frame.
@@ -229,7 +230,7 @@ pub(crate) fn accepted_wins(old_dialler: NodeId, me: NodeId, peer: NodeId) -> bo
 }
 
 /// Returns the peer with the most queued bytes, if the total for all peers exceeds `limit_bytes`.
-pub(crate) fn peer_to_evict(links: &BTreeMap<NodeId, Link>, limit_bytes: usize) -> Option<NodeId> {
+pub(crate) fn peer_to_evict(links: &SortedMap<NodeId, Link>, limit_bytes: usize) -> Option<NodeId> {
     let waits: usize = links.values().map(Link::queued_bytes).sum();
     let most = links.iter().max_by_key(|(_, link)| link.queued_bytes());
     most.filter(|_| waits > limit_bytes).map(|(peer, _)| *peer)
@@ -269,7 +270,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> LinkTask<S> {
             inbox: inbox.clone(),
         };
         let reader = state.stop.clone().run_until_cancelled_owned(reader.run());
-        let mut reader = tokio::spawn(reader.in_current_span());
+        let mut reader = task::spawn(reader.in_current_span());
         let queues = (&mut frames, &mut waiting);
         let mut writer = Box::pin(write_frames((write, urgency), queues, &state, pulse.keepalive));
         let stopped = || state.stopped.get().copied().unwrap_or(CloseReason::Shutdown);
@@ -437,6 +438,9 @@ async fn write_frames<W: AsyncWrite>(
 
 #[cfg(test)]
 mod tests {
+
+    use quorate_machine::sorted::SortedSet;
+
     use super::*;
 
     #[test]
@@ -478,7 +482,7 @@ mod tests {
             (dialler, link, frames)
         };
         let all: Vec<_> = (1..=40).map(link).collect();
-        let (mut links, mut frames) = (BTreeMap::new(), Vec::new());
+        let (mut links, mut frames) = (SortedMap::new(), Vec::new());
         for (peer, link, queue) in all {
             links.insert(peer, link);
             frames.push(queue);
@@ -495,8 +499,7 @@ mod tests {
 
     #[test]
     fn close_reasons_have_unique_names() {
-        let names: std::collections::BTreeSet<_> =
-            CloseReason::ALL.iter().map(|reason| reason.as_str()).collect();
+        let names: SortedSet<_> = CloseReason::ALL.iter().map(|reason| reason.as_str()).collect();
         assert_eq!(names.len(), CloseReason::ALL.len());
     }
 }

@@ -10,7 +10,6 @@
 //! If both ends dial simultaneously, only [one connection](crossing) remains. Unread data on all
 //! connections together is limited by a [`budget`].
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::future::poll_fn;
@@ -21,6 +20,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 use quorate_mesh::mux::upload::Turn;
 use quorate_mesh::mux::{Change, Mux, StreamId, Violation};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
@@ -35,6 +35,7 @@ use crate::net::metrics::Offence;
 use crate::net::tally::{Tallies, Tally};
 use crate::net::tls::Identity;
 use crate::net::upload::{UploadLimiter, UploadSlot};
+use crate::task;
 
 pub(crate) use either::Stream;
 pub(crate) use flow::WeakConnections;
@@ -57,7 +58,7 @@ pub(crate) struct Connections(Arc<Table>);
 
 struct Table {
     /// All open connections of each peer, oldest first.
-    lines: Mutex<BTreeMap<NodeId, Vec<Connection>>>,
+    lines: Mutex<SortedMap<NodeId, Vec<Connection>>>,
     /// Closed connections with unread data. That data stays in memory as long as one of their
     /// streams is alive.
     ended: Mutex<Vec<Weak<Shared>>>,
@@ -102,8 +103,8 @@ struct Shared {
 struct ConnectionState {
     mux: Mux,
     /// Wakers of the tasks blocked on reading a stream. `writers` is the same for writing.
-    readers: BTreeMap<StreamId, Waker>,
-    writers: BTreeMap<StreamId, Waker>,
+    readers: SortedMap<StreamId, Waker>,
+    writers: SortedMap<StreamId, Waker>,
     /// Wakers of the tasks waiting for the gathered batch to be written.
     flushing: Vec<Waker>,
     gathered: u64,
@@ -265,8 +266,8 @@ impl Connections {
         let now = Instant::now();
         let state = ConnectionState {
             mux: Mux::new(ends.dialled),
-            readers: BTreeMap::new(),
-            writers: BTreeMap::new(),
+            readers: SortedMap::new(),
+            writers: SortedMap::new(),
             flushing: Vec::new(),
             gathered: 0,
             written: 0,
@@ -304,7 +305,7 @@ impl Connections {
             }
             ended.end();
         });
-        tokio::spawn(task.in_current_span());
+        task::spawn(task.in_current_span());
         (line.clone(), IncomingStreams { line, streams })
     }
 }

@@ -22,12 +22,12 @@
 //! both, afterwards     TLS, as on a new connection
 //! ```
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, bug};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy_bidirectional};
 use tokio::sync::Semaphore;
@@ -40,6 +40,7 @@ use crate::net::reach::{Dialler, reach};
 use crate::net::rooms::{greeting, route_all, route_stream};
 use crate::net::tls;
 use crate::net::{Net, first_of};
+use crate::task;
 
 #[cfg(all(test, not(madsim)))]
 mod tests;
@@ -131,7 +132,7 @@ async fn relay_all<N: Net>(dialler: Arc<Dialler<N>>, members: impl Members) {
         while joined.try_join_next().is_some() {}
         let Some(permit) = circuits.enter(connected.peer) else { continue };
         let (dialler, members) = (Arc::clone(&dialler), members.clone());
-        joined.spawn(async move {
+        joined.spawn(task::boxed(async move {
             let (asker, mut from) = (connected.peer, connected.stream);
             let found = timeout(RESPONSE_TIMEOUT, join(&dialler, &members, asker, &mut from)).await;
             if let Ok(Some((wanted, mut to))) = found {
@@ -140,7 +141,7 @@ async fn relay_all<N: Net>(dialler: Arc<Dialler<N>>, members: impl Members) {
                 debug!(from = %asker.short(), to = %wanted.short(), ?carried, "relay circuit closed");
             }
             drop(permit);
-        });
+        }));
     }
 }
 
@@ -167,7 +168,7 @@ async fn join<N: Net>(
 
 /// The number of open circuits per requester.
 #[derive(Clone, Default)]
-struct Circuits(Arc<Mutex<BTreeMap<NodeId, usize>>>);
+struct Circuits(Arc<Mutex<SortedMap<NodeId, usize>>>);
 
 struct CircuitPermit {
     circuits: Circuits,
@@ -202,7 +203,7 @@ async fn accept_all_relayed<N: Net>(dialler: Arc<Dialler<N>>) {
     while let Some(connected) = coming.recv().await {
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
         let dialler = Arc::clone(&dialler);
-        tokio::spawn(async move {
+        task::spawn(async move {
             let taken =
                 timeout(dialler.limit, accept_relayed(&dialler, connected.peer, connected.stream));
             let taken = taken.await.ok().flatten();
@@ -242,7 +243,7 @@ async fn accept_relayed<N: Net>(
 
 /// Periodically tries to replace relayed connections with direct ones.
 async fn upgrade_all<N: Net>(dialler: Arc<Dialler<N>>, members: impl Members) {
-    let mut due: BTreeMap<NodeId, (Instant, Duration)> = BTreeMap::new();
+    let mut due: SortedMap<NodeId, (Instant, Duration)> = SortedMap::new();
     let mut trying = JoinSet::new();
     loop {
         sleep(DIRECT / 5).await;
@@ -257,9 +258,9 @@ async fn upgrade_all<N: Net>(dialler: Arc<Dialler<N>>, members: impl Members) {
                 *pause = (*pause * 2).min(MAX_DIRECT);
                 *at = Instant::now() + *pause;
                 let (dialler, members) = (Arc::clone(&dialler), members.clone());
-                trying.spawn(async move {
+                trying.spawn(task::boxed(async move {
                     timeout(dialler.limit, upgrade_to_direct(&dialler, &members, peer)).await
-                });
+                }));
             }
         }
     }
@@ -283,7 +284,7 @@ async fn upgrade_to_direct<N: Net>(
     let (line, opened) = rooms.lines.begin(identity, stream, ends, *pulse);
     if rooms.lines.replaces_relayed(&line).await {
         info!(peer = %peer.short(), "switched from a relay to a direct connection");
-        tokio::spawn(route_all(rooms.doors.clone(), opened, *limit));
+        task::spawn(route_all(rooms.doors.clone(), opened, *limit));
         members.dial(peer, address).await;
     }
     Some(())

@@ -10,13 +10,13 @@
 //! store a node holds. The hosts share the node's key, so the handshake does not need the name, and
 //! all streams to one node share a connection.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedMap;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -53,7 +53,7 @@ impl<S> Rooms<S> {
 }
 
 /// The registry of endpoints, which maps each name to its host's queue of inbound connections.
-pub(crate) struct Endpoints<S>(Arc<Mutex<BTreeMap<String, mpsc::Sender<Connected<S>>>>>);
+pub(crate) struct Endpoints<S>(Arc<Mutex<SortedMap<String, mpsc::Sender<Connected<S>>>>>);
 
 impl<S> Endpoints<S> {
     /// Registers the endpoint `name`. Its connections go to the returned receiver until that is
@@ -91,7 +91,7 @@ impl<S> Endpoints<S> {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, mpsc::Sender<Connected<S>>>> {
+    fn lock(&self) -> MutexGuard<'_, SortedMap<String, mpsc::Sender<Connected<S>>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 use quorate_mesh::mux::{Carried, Class};
 use tracing::warn;
 
@@ -17,7 +18,7 @@ pub(crate) struct Tallies(Arc<Mutex<CounterTable>>);
 
 #[derive(Default)]
 struct CounterTable {
-    peers: BTreeMap<NodeId, Tally>,
+    peers: SortedMap<NodeId, Tally>,
     /// Totals of the peers that are no longer tracked individually.
     others: ConnectionMetrics,
     stalls: Arc<AtomicU64>,

@@ -6,6 +6,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span};
 
+use crate::task;
+
 /// The tasks of one host, all of which end when its token is cancelled.
 #[derive(Clone, Debug)]
 pub(crate) struct Tasks {
@@ -32,7 +34,7 @@ impl Tasks {
         // Boxing gives all tasks one type, so that tokio's task code is compiled only once.
         let task: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(task);
         let task = self.tracker.track_future(task).instrument(self.span.clone());
-        drop(tokio::spawn(task));
+        drop(task::spawn(task));
     }
 
     pub(crate) async fn finish(&self) {
@@ -46,5 +48,5 @@ impl Tasks {
 pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     // Boxing gives all tasks one type, so that tokio's task code is compiled only once.
     let task: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(task);
-    tokio::spawn(task.in_current_span());
+    task::spawn(task.in_current_span());
 }

@@ -2,16 +2,18 @@
 //! [state machine](quorate_mesh::mux::upload) decides which connection goes next and how much it
 //! may write.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};
 use quorate_mesh::mux::upload::{self, LineId, Turn};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
+
+use crate::task;
 
 /// Time after which an unclaimed turn is revoked, since the connection may have abandoned its
 /// write.
@@ -33,7 +35,7 @@ struct LimiterShared {
 
 struct UploadState {
     machine: upload::Upload,
-    waiting: BTreeMap<LineId, Waker>,
+    waiting: SortedMap<LineId, Waker>,
     /// The turn that was offered but not yet claimed, and when it was offered.
     offered: Option<(Turn, Instant)>,
     /// Counter from which connection IDs are assigned.
@@ -56,7 +58,7 @@ impl UploadLimiter {
         let machine = upload::Upload::new(bytes_per_s);
         let state = UploadState {
             machine,
-            waiting: BTreeMap::new(),
+            waiting: SortedMap::new(),
             offered: None,
             count: 0,
             throttled_since: None,
@@ -87,7 +89,7 @@ impl UploadLimiter {
     pub(crate) fn place(&self, peer: NodeId) -> UploadSlot {
         self.0.timer.get_or_init(|| {
             let timer = run_timer(Arc::downgrade(&self.0), Arc::clone(&self.0.bell));
-            AbortOnDropHandle::new(tokio::spawn(timer))
+            AbortOnDropHandle::new(task::spawn(timer))
         });
         let mut state = self.0.lock();
         state.count += 1;

@@ -33,6 +33,7 @@ use tokio::time::Instant;
 use super::{Node, NodeEdge};
 use crate::host::edge::Actions;
 use crate::host::handle::{Handle, Stopped};
+use crate::task;
 use crate::trace::{self, Span};
 
 mod backup;
@@ -668,12 +669,12 @@ impl Drop for ClusterWatch {
         if let Some(external) = &self.cluster.external {
             drop(external.submit(|requests| ((), requests.unwatch(watch))));
         } else if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            drop(runtime.spawn(async move {
+            drop(runtime.spawn(task::boxed(async move {
                 let end =
                     handle.tell_edge(move |edge, actions| edge.unwatch_cluster(watch, actions));
                 // Ignore the error: a stopped node has no watches.
                 let _ = end.await;
-            }));
+            })));
         }
     }
 }

@@ -3,13 +3,14 @@
 
 mod traces;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_cluster::cluster;
 use quorate_content as machine;
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 use quorate_node::{Command, Contact, Event, JoinError, Node, Notice, Plan, Record, WatchUpdate};
 use quorate_store::checkpoint::{LoadError, Part, PruneError};
 use quorate_store::entry::Link;
@@ -42,7 +43,7 @@ const WATCH_QUEUE: usize = 2 * WINDOW + 8;
 #[derive(Debug, Default)]
 struct BlobReaders {
     blob_store: Option<Arc<BlobStore>>,
-    readers: BTreeMap<u64, mpsc::UnboundedSender<content::FetchResponse>>,
+    readers: SortedMap<u64, mpsc::UnboundedSender<content::FetchResponse>>,
 }
 
 impl BlobReaders {
@@ -99,11 +100,11 @@ type JoinAnswer = oneshot::Sender<Result<Hash, JoinError>>;
 #[derive(Debug, Default)]
 pub struct NodeEdge {
     next_ticket: u64,
-    writes: BTreeMap<u64, WriteAnswer>,
-    joins: BTreeMap<u64, JoinAnswer>,
-    prunings: BTreeMap<u64, PruneAnswer>,
-    loads: BTreeMap<u64, LoadAnswer>,
-    watches: BTreeMap<u64, mpsc::Sender<WatchUpdate>>,
+    writes: SortedMap<u64, WriteAnswer>,
+    joins: SortedMap<u64, JoinAnswer>,
+    prunings: SortedMap<u64, PruneAnswer>,
+    loads: SortedMap<u64, LoadAnswer>,
+    watches: SortedMap<u64, mpsc::Sender<WatchUpdate>>,
     blocked: BTreeSet<NodeId>,
     corrupted: u64,
     /// Number of entries with future timestamps that were held back since the last release.

@@ -32,6 +32,7 @@ use crate::host::{self, Settings, Setup};
 use crate::net::Net;
 use crate::net::mux::WeakConnections;
 use crate::net::rooms::Rooms;
+use crate::task;
 
 /// The parameters for starting the node of a mirrored store.
 #[derive(Debug)]
@@ -88,7 +89,7 @@ impl Node {
         let running = host::start(setup).await?;
         let (handle, addresses) = (running.handle(), Arc::new(Addresses::new(address)));
         let follow = follow_listener((listener, room), Arc::clone(&addresses), handle.clone());
-        let follower = Some(AbortOnDropHandle::new(tokio::spawn(follow)));
+        let follower = Some(AbortOnDropHandle::new(task::spawn(follow)));
         let (listens, moments) = (None, SnapshotCache::default());
         // A mirror node has no key index, so it needs no memory limit.
         let capacity = Arc::new(Capacity::of(Some(u64::MAX)));

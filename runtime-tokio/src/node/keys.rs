@@ -25,6 +25,7 @@ use crate::host::wall;
 use crate::keys::file::{self, KeyFile, KeyFileError};
 use crate::keys::protection::Protection;
 use crate::net::tls::{self, TlsError};
+use crate::task;
 
 /// The default time for which peers accept a node's previous key.
 pub const DEFAULT_WINDOW: Duration = Duration::from_secs(600);
@@ -193,7 +194,7 @@ impl Node {
         // Peers' clocks may be behind, so an empty window ends in the distant past.
         let until = WallTime(if window_ms == 0 { 0 } else { wall().0.saturating_add(window_ms) });
         // In a task of its own, so that the node uses the new key even if the caller goes away.
-        let rotation = tokio::spawn(async move {
+        let rotation = task::spawn(async move {
             let _alone = node.about.keys.rotating.lock().await;
             let rotated = spawn_blocking(move || file::rotate(&dir, until)).await;
             let identity = rotated.map_err(|_| NodeError::Stopped)??;
@@ -393,7 +394,7 @@ impl Node {
         if is_main {
             self.update_member_keys().await?;
         }
-        tokio::spawn(async move {
+        task::spawn(async move {
             loop {
                 let followed = tokio::select! {
                     _ = rotations.changed() => node.command(Command::Keys(node.identity())).await.is_ok(),

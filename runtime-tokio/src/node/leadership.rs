@@ -44,6 +44,7 @@ use super::cluster::{Cluster, ClusterError, Fence, millis};
 use super::port::Calls;
 use crate::clock::Clock;
 use crate::host::handle::Stopped;
+use crate::task;
 
 pub use quorate_cluster::cluster::Loss;
 
@@ -187,11 +188,11 @@ impl Drop for Entry {
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let left = self.leave();
-            drop(runtime.spawn(async move {
+            drop(runtime.spawn(task::boxed(async move {
                 if let Err(error) = left.await {
                     debug!(%error, "cannot revoke the lease; it will expire");
                 }
-            }));
+            })));
         }
     }
 }
@@ -232,7 +233,7 @@ impl Candidacy {
             return Err(error);
         }
         let held = Arc::new(GuardState::new(self.name, self.driver.clock, candidate.clone()));
-        drop(tokio::spawn(keep_renewing(self.driver, Arc::clone(&held))));
+        drop(task::spawn(keep_renewing(self.driver, Arc::clone(&held))));
         Ok(Guard { held, entry: Some(self.entry) })
     }
 

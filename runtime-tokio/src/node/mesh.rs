@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_cluster::cluster;
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedSet;
 use quorate_mesh::contact::is_loopback;
 use quorate_mesh::sync::OFFER_GAP_MS;
 use quorate_mesh::ticket::{MAX_TICKET_CONTACTS, Ticket};
@@ -282,7 +283,7 @@ impl Node {
             before = self.same_counts(peer).await?.into_iter().map(|(peer, _)| (peer, 0)).collect();
         }
         self.handle.command(Command::Sync(peer)).await?;
-        let (mut again, mut done) = (Instant::now() + SYNC_RETRY, BTreeSet::new());
+        let (mut again, mut done) = (Instant::now() + SYNC_RETRY, SortedSet::new());
         loop {
             let mut rung = std::pin::pin!(synced.notified());
             rung.as_mut().enable();

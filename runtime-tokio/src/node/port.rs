@@ -1,13 +1,13 @@
 //! Performs the calls of the [lease clients](quorate_cluster::client) on an embedded node.
 
-use std::collections::BTreeMap;
-
 use quorate_cluster::client::{Call, Response};
 use quorate_cluster::cluster::{ClientRequest, WatchUpdate};
+use quorate_machine::sorted::SortedMap;
 use tokio::sync::{mpsc, oneshot};
 
 use super::cluster::{Cluster, ClusterWatch};
 use crate::host::handle::Stopped;
+use crate::task;
 
 /// Maximum number of responses that wait for [`Calls::next`]. Beyond it, watches are paused.
 const MAX_RESPONSES: usize = 16;
@@ -34,7 +34,7 @@ impl Calls {
     pub fn new(cluster: Cluster) -> Calls {
         let (calls, queued) = mpsc::unbounded_channel();
         let (sender, responses) = mpsc::channel(MAX_RESPONSES);
-        drop(tokio::spawn(async move {
+        drop(task::spawn(async move {
             if let Err(stopped) = submit(&cluster, queued, &sender).await {
                 let _ = sender.send(Err(stopped)).await;
             }
@@ -70,14 +70,14 @@ async fn submit(
     responses: &Responses,
 ) -> Result<(), Stopped> {
     // Dropping a sender cancels its watch.
-    let mut watches = BTreeMap::<u64, oneshot::Sender<()>>::new();
+    let mut watches = SortedMap::<u64, oneshot::Sender<()>>::new();
     while let Some(call) = calls.recv().await {
         let responses = responses.clone();
         match call {
             Call::Ask(ClientRequest { ticket, timeout_ms, request }) => {
                 let answer =
                     cluster.enqueue(request, timeout_ms, None).await.map_err(|_| Stopped)?;
-                drop(tokio::spawn(async move {
+                drop(task::spawn(async move {
                     let answer = answer.await.map(|result| Response::Answer(ticket, result));
                     let _ = responses.send(answer.map_err(|_| Stopped)).await;
                 }));
@@ -87,7 +87,7 @@ async fn submit(
                 let (cancel, cancelled) = oneshot::channel();
                 watches.retain(|_, cancel| !cancel.is_closed());
                 watches.insert(watch, cancel);
-                drop(tokio::spawn(async move {
+                drop(task::spawn(async move {
                     tokio::select! {
                         biased;
                         _ = cancelled => {}

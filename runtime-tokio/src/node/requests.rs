@@ -3,7 +3,7 @@
 //! Requests made during one event-loop iteration go to the state machine as a batch, which becomes
 //! one journal entry and one message.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_cluster::cluster::ClusterId;
@@ -14,6 +14,7 @@ use quorate_cluster::cluster::{
 use quorate_cluster::log::Ballot;
 use quorate_cluster::registry::{Executed, Reply, Target};
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Capacity of a watcher's update queue: the state machine's window, plus space for control
@@ -49,11 +50,11 @@ impl ClusterView {
 pub(super) struct Requests {
     next_ticket: u64,
     gathered: Vec<ClientRequest>,
-    answers: BTreeMap<u64, ReplySender>,
-    watches: BTreeMap<u64, mpsc::Sender<WatchUpdate>>,
+    answers: SortedMap<u64, ReplySender>,
+    watches: SortedMap<u64, mpsc::Sender<WatchUpdate>>,
     life: watch::Sender<ClusterView>,
     /// The callers that wait for the result of a level 3 command.
-    executions: BTreeMap<u64, oneshot::Sender<Result<Executed, Error>>>,
+    executions: SortedMap<u64, oneshot::Sender<Result<Executed, Error>>>,
     /// The latest copy of the registry, once a caller has asked for it.
     replica: Option<watch::Sender<Option<Arc<State>>>>,
     /// Journal position of the latest record that supersedes all earlier ones. The journal is
@@ -68,10 +69,10 @@ impl Default for Requests {
         Self {
             next_ticket: 0,
             gathered: Vec::new(),
-            answers: BTreeMap::new(),
-            watches: BTreeMap::new(),
+            answers: SortedMap::new(),
+            watches: SortedMap::new(),
             life: watch::Sender::new(life),
-            executions: BTreeMap::new(),
+            executions: SortedMap::new(),
             replica: None,
             trim_before: None,
         }

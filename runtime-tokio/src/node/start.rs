@@ -31,6 +31,7 @@ use crate::net::rooms::Rooms;
 use crate::net::tls;
 use crate::net::{Listener, Net, TokioNet};
 use crate::node::content::{BlobRetention, Cache};
+use crate::task;
 
 /// The default port on which a node listens.
 pub const DEFAULT_PORT: u16 = 4470;
@@ -307,7 +308,7 @@ impl Node {
         let node = Node { handle, about };
         node.follow_keys(is_main).await?;
         node.spawn_store_tasks();
-        let relay = relay.map(|relay| tokio::spawn(relay::serve(relay, node.clone())));
+        let relay = relay.map(|relay| task::spawn(relay::serve(relay, node.clone())));
         let relay = relay.map(AbortOnDropHandle::new);
         Ok((node, RunningNode { running, _follower: follower, _relay: relay }))
     }
@@ -316,11 +317,11 @@ impl Node {
 impl Node {
     /// Spawns the tasks that follow the store's changes to track its index size and its blobs.
     fn spawn_store_tasks(&self) {
-        tokio::spawn(capacity::follow(Arc::clone(&self.about), self.handle.clone()));
+        task::spawn(capacity::follow(Arc::clone(&self.about), self.handle.clone()));
         if let Some(blob_store) = self.shelf() {
             let retention = self.blob_retention();
             let moves = self.about.moves.clone();
-            tokio::spawn(reconcile_blobs(self.clone(), blob_store, retention, moves));
+            task::spawn(reconcile_blobs(self.clone(), blob_store, retention, moves));
         }
     }
 }
@@ -397,9 +398,9 @@ fn follow_address<N: Net>(
     let (addresses, handle) = (Arc::clone(addresses), handle.clone());
     let follower = match (everywhere, room) {
         (_, Some(SharedListener { name, listener, .. })) => {
-            tokio::spawn(follow_listener((listener, name), addresses, handle))
+            task::spawn(follow_listener((listener, name), addresses, handle))
         }
-        (Some(everywhere), None) => tokio::spawn(follow_machine(everywhere, addresses, handle)),
+        (Some(everywhere), None) => task::spawn(follow_machine(everywhere, addresses, handle)),
         (None, None) => return None,
     };
     Some(AbortOnDropHandle::new(follower))

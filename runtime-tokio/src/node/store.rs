@@ -133,15 +133,16 @@ impl SyncStore for Node {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::sync::Mutex;
+
+    use quorate_machine::sorted::SortedMap;
 
     use super::*;
     use crate::node::read::Value;
 
     /// An in-memory store, such as an application's tests would use instead of a node.
     #[derive(Debug, Default)]
-    struct InMemory(Mutex<BTreeMap<Vec<u8>, Vec<u8>>>);
+    struct InMemory(Mutex<SortedMap<Vec<u8>, Vec<u8>>>);
 
     impl UseStore for InMemory {
         async fn get(&self, key: &[u8]) -> Result<Option<Item>, NodeError> {

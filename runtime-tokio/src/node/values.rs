@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedMap;
 use quorate_mirror::inventory::Item as InventoryItem;
 use quorate_store::dag::{Kind, SlotName};
 use quorate_store::entry::{Entry, Op};
@@ -73,7 +74,7 @@ impl Pages {
 pub(super) struct Reads {
     keys: Vec<u8>,
     all: Vec<Read>,
-    sets: BTreeMap<usize, Vec<Vec<u8>>>,
+    sets: SortedMap<usize, Vec<Vec<u8>>>,
     /// The registers whose values must be read from the log.
     wanted: Vec<RegisterRead>,
 }

@@ -6,6 +6,7 @@ use tokio::sync::mpsc;
 
 use super::read::{Item, Value};
 use super::{Node, NodeError};
+use crate::task;
 
 /// Number of consumed updates that are acknowledged to the state machine in one batch.
 const ACK_BATCH: usize = WINDOW / 4;
@@ -121,11 +122,11 @@ impl Drop for Watcher {
     fn drop(&mut self) {
         let (handle, watch) = (self.node.handle.clone(), self.watch);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            drop(runtime.spawn(async move {
+            drop(runtime.spawn(task::boxed(async move {
                 let end = handle.with_edge(move |edge, actions| edge.unwatch(watch, actions));
                 // Ignore the error: a stopped node has no watches.
                 let _ = end.await;
-            }));
+            })));
         }
     }
 }

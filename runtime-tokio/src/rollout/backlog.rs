@@ -4,9 +4,9 @@
 //! Each transport reports that it has a backlog before it delivers any of it, and reports again
 //! when it has caught up. The state machine is notified once no transport has a backlog.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_machine::sorted::SortedSet;
 use quorate_quorum::Command;
 use tokio::sync::Mutex;
 
@@ -24,7 +24,7 @@ pub(super) enum Transport {
 #[derive(Clone, Debug)]
 pub(super) struct BacklogTracker {
     handle: Handle<RolloutEdge>,
-    more: Arc<Mutex<BTreeSet<Transport>>>,
+    more: Arc<Mutex<SortedSet<Transport>>>,
 }
 
 impl BacklogTracker {

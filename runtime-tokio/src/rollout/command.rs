@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::disk::open_files::with_the_usual_limit;
+use crate::task;
 
 /// Maximum bytes of a command's output that are retained. The end of the output is kept.
 pub const MAX_OUTPUT_BYTES: usize = 64 << 10;
@@ -80,9 +81,9 @@ pub async fn run(
     };
     let captured = Arc::new(Mutex::new(Vec::new()));
     let out =
-        child.stdout.take().map(|pipe| tokio::spawn(capture_output(pipe, Arc::clone(&captured))));
+        child.stdout.take().map(|pipe| task::spawn(capture_output(pipe, Arc::clone(&captured))));
     let err =
-        child.stderr.take().map(|pipe| tokio::spawn(capture_output(pipe, Arc::clone(&captured))));
+        child.stderr.take().map(|pipe| task::spawn(capture_output(pipe, Arc::clone(&captured))));
     let result = ended(&mut child, limit, stop).await;
     for mut listener in [out, err].into_iter().flatten() {
         if timeout(OUTPUT_DRAIN_TIMEOUT, &mut listener).await.is_err() {

@@ -24,6 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::roots;
 use crate::net;
+use crate::task;
 
 /// Maximum number of consecutive redirects.
 const MAX_REDIRECTS: usize = 5;
@@ -145,7 +146,7 @@ async fn send_get(
     let stream = TokioIo::new(connect(uri).await?);
     let (mut sender, connection) =
         handshake::<_, String>(stream).await.map_err(|error| broken(uri, error))?;
-    let connection = AbortOnDropHandle::new(tokio::spawn(async {
+    let connection = AbortOnDropHandle::new(task::spawn(async {
         // A connection error also reaches the caller that is waiting for the response.
         let _ = connection.await;
     }));

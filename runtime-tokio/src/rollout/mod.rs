@@ -64,6 +64,7 @@ use crate::net::TokioNet;
 use crate::net::rooms::Rooms;
 use crate::net::tls::TlsError;
 use crate::node::Node;
+use crate::task;
 
 use artifact::{ArtifactError, Depot};
 use backlog::{BacklogTracker, Transport};
@@ -236,7 +237,7 @@ impl Rollout {
         let carriers =
             TransportSetup { node, key, settings: &settings, handle: &handle, stop: &stop };
         let pool = carriers.start(&tasks, reports, ask_again).await?;
-        tasks.spawn(executor.serve(jobs));
+        tasks.spawn(task::boxed(executor.serve(jobs)));
         let rollout = Rollout { handle: handle.clone(), happenings, settings, dir, pool };
         let stopping = stop.clone();
         Ok((rollout, RunningRollout { running, handle, tasks, stopping, stop: stop.drop_guard() }))
@@ -330,10 +331,10 @@ impl TransportSetup<'_> {
                 hearing: hearing.clone(),
                 stop: stop.clone(),
             };
-            tasks.spawn(relays.serve());
+            tasks.spawn(task::boxed(relays.serve()));
         }
         if settings.store {
-            tasks.spawn(publish_to_store(node.clone(), key, reports, stop.clone()));
+            tasks.spawn(task::boxed(publish_to_store(node.clone(), key, reports, stop.clone())));
             let store = StoreTransport {
                 node,
                 network: settings.network.clone(),
@@ -344,7 +345,7 @@ impl TransportSetup<'_> {
                 ask_again,
                 stop: stop.clone(),
             };
-            tasks.spawn(store.serve());
+            tasks.spawn(task::boxed(store.serve()));
         }
         Ok(weak)
     }

@@ -73,14 +73,15 @@ pub(super) async fn publish_to_store(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+
+    use quorate_machine::sorted::SortedSet;
 
     use super::*;
 
     #[test]
     fn a_report_is_redated_a_few_times_and_never_into_the_future() {
         let (at, year) = (1_800_000_000, 365 * 86_400);
-        let dates = |node: u8| -> BTreeSet<u64> {
+        let dates = |node: u8| -> SortedSet<u64> {
             let times = (0..2_000).chain((2_000..year).step_by(997));
             let date = |age| {
                 let dated = dated_s(&NodeId([node; 32]), at, at + age);

@@ -50,6 +50,7 @@ use quorate_core::apps::record::{Card, Key, State, encode};
 use quorate_core::apps::ring::Partition;
 use quorate_core::apps::service::Service;
 use quorate_core::apps::words::{Id, Mode, Name, Span};
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{Cx, Time};
 use quorate_sim::{HostCx, Loss, SimTime, System, View, ms};
 
@@ -90,7 +91,7 @@ struct Program {
     health: HealthState,
     /// The ring partitions that the program owns, each with its release time once a release is
     /// requested.
-    owns: BTreeMap<Partition, Option<SimTime>>,
+    owns: SortedMap<Partition, Option<SimTime>>,
 }
 
 /// A simulated cluster that runs applications.
@@ -108,13 +109,13 @@ pub(crate) struct Apps {
     /// Placement constraints of each application; empty if there are none.
     constraints: Vec<Requirements>,
     /// The operator's settings for each node.
-    cards: BTreeMap<usize, Card>,
+    cards: SortedMap<usize, Card>,
     /// Whether nothing obstructs manual moves, so that their deadlines can be checked.
     checks_moves: bool,
     /// Target node and deadline of each pending manual move.
-    moves: BTreeMap<u8, (usize, SimTime)>,
+    moves: SortedMap<u8, (usize, SimTime)>,
     /// Pools whose instances have all been ready at the same time.
-    fully_ready: BTreeSet<usize>,
+    fully_ready: SortedSet<usize>,
     /// Maximum downtime of an application that has been ready once.
     downtime_max_us: Option<u64>,
     /// Minimum number of program starts by the end of the run.
@@ -134,30 +135,30 @@ pub(crate) struct Apps {
     loses_tables: bool,
     /// Whether a node's view of the registry can be staler than a lease TTL.
     is_unsteady: bool,
-    cut: BTreeSet<usize>,
-    flaws: BTreeMap<(usize, Name), Flaw>,
-    bad_versions: BTreeMap<Name, BadVersion>,
+    cut: SortedSet<usize>,
+    flaws: SortedMap<(usize, Name), Flaw>,
+    bad_versions: SortedMap<Name, BadVersion>,
     /// Whether the operator drains each node that gives up on an application.
     drains_failed_nodes: bool,
     /// Builds that have failed on some node.
-    failed_builds: BTreeSet<(Name, u64)>,
-    interface_faults: BTreeMap<usize, Outlet>,
+    failed_builds: SortedSet<(Name, u64)>,
+    interface_faults: SortedMap<usize, Outlet>,
     hosts: Vec<Host>,
     programs: Vec<Program>,
     /// The virtual IPs that are assigned to the nodes' interfaces.
     assigned_ips: Vec<AssignedIp>,
     /// Applications whose virtual IP is in use by a machine outside the cluster.
-    squatted: BTreeSet<Name>,
-    virtual_ips: Vec<BTreeMap<Name, VirtualIpState>>,
+    squatted: SortedSet<Name>,
+    virtual_ips: Vec<SortedMap<Name, VirtualIpState>>,
     /// The node to which clients resolve each virtual IP.
-    announced: BTreeMap<Name, usize>,
+    announced: SortedMap<Name, usize>,
     starts: u32,
     /// When each application last had a ready instance.
-    served: BTreeMap<Name, SimTime>,
+    served: SortedMap<Name, SimTime>,
     /// When each application was fixed, until all its instances are ready.
-    fixed_at: BTreeMap<Name, SimTime>,
+    fixed_at: SortedMap<Name, SimTime>,
     /// When each node last restarted, and how many programs have started on it since.
-    restarts: BTreeMap<usize, (SimTime, usize)>,
+    restarts: SortedMap<usize, (SimTime, usize)>,
     rings: Rings,
     services: Services,
     /// Whether to check that the registry stops changing at the end of the run.
@@ -175,10 +176,10 @@ impl Apps {
             checks_pool_available: false,
             checks_drain: false,
             constraints: Vec::new(),
-            cards: BTreeMap::new(),
+            cards: SortedMap::new(),
             checks_moves: false,
-            moves: BTreeMap::new(),
-            fully_ready: BTreeSet::new(),
+            moves: SortedMap::new(),
+            fully_ready: SortedSet::new(),
             downtime_max_us: None,
             starts_min: None,
             starts_max: None,
@@ -189,22 +190,22 @@ impl Apps {
             outage: false,
             loses_tables: false,
             is_unsteady: false,
-            cut: BTreeSet::new(),
-            flaws: BTreeMap::new(),
-            bad_versions: BTreeMap::new(),
+            cut: SortedSet::new(),
+            flaws: SortedMap::new(),
+            bad_versions: SortedMap::new(),
             drains_failed_nodes: false,
-            failed_builds: BTreeSet::new(),
-            interface_faults: BTreeMap::new(),
+            failed_builds: SortedSet::new(),
+            interface_faults: SortedMap::new(),
             hosts: (0..nodes).map(|_| Host::default()).collect(),
             programs: Vec::new(),
             assigned_ips: Vec::new(),
-            squatted: BTreeSet::new(),
-            virtual_ips: vec![BTreeMap::new(); nodes],
-            announced: BTreeMap::new(),
+            squatted: SortedSet::new(),
+            virtual_ips: vec![SortedMap::new(); nodes],
+            announced: SortedMap::new(),
             starts: 0,
-            served: BTreeMap::new(),
-            fixed_at: BTreeMap::new(),
-            restarts: BTreeMap::new(),
+            served: SortedMap::new(),
+            fixed_at: SortedMap::new(),
+            restarts: SortedMap::new(),
             rings: Rings::default(),
             services: Services::default(),
             checks_quiescence: false,

@@ -19,9 +19,8 @@ mod plans;
 mod replica_node;
 mod wal;
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{Machine, NodeId};
 use quorate_core::replication::{
     Change, ChangeId, Command, Config, Event, InSync, Position, Record, Registered, Replication,
@@ -79,9 +78,9 @@ pub struct Databases {
     token: u64,
     files: Vec<File>,
     commits: u64,
-    acknowledged: BTreeSet<u64>,
+    acknowledged: SortedSet<u64>,
     /// The newest program's token, and the commits that it found at startup.
-    newest: (u64, BTreeSet<u64>),
+    newest: (u64, SortedSet<u64>),
 }
 
 impl Databases {
@@ -103,8 +102,8 @@ impl Databases {
             token: 0,
             files: vec![File::default(); nodes],
             commits: 0,
-            acknowledged: BTreeSet::new(),
-            newest: (0, BTreeSet::new()),
+            acknowledged: SortedSet::new(),
+            newest: (0, SortedSet::new()),
         }
     }
 
@@ -211,7 +210,7 @@ impl Databases {
     fn start(&mut self, node: usize, change_id: ChangeId, cx: &mut HostCx<'_, Databases>) {
         let view = cx.view();
         let commits = content(log_of(&view, node));
-        let present: BTreeSet<u64> = commits.iter().copied().collect();
+        let present: SortedSet<u64> = commits.iter().copied().collect();
         let Some(token) = view.machine(node).and_then(|replica| replica.copy.writes_under()) else {
             return;
         };
@@ -520,7 +519,7 @@ impl System for Databases {
 
     fn finished(&mut self, view: &View<'_, Self>) -> Result<(), String> {
         for node in 0..self.nodes {
-            let present: BTreeSet<u64> = content(log_of(view, node)).into_iter().collect();
+            let present: SortedSet<u64> = content(log_of(view, node)).into_iter().collect();
             if let Some(lost) = self.acknowledged.difference(&present).next() {
                 return Err(format!(
                     "every replica must end up with every acknowledged commit: node {node} is missing commit {lost}"

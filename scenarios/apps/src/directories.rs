@@ -4,8 +4,7 @@
 //! - A capture shows the directory as it was at one instant since the commit began.
 //! - If it reports that the directory did not settle, it has every entry that stayed in place.
 
-use std::collections::BTreeSet;
-
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{Cx, Effects, Input, Machine, Never, Time};
 use quorate_core::replication::files::capture::{Change, Directories, Scope, Tracker};
 use quorate_core::replication::files::{Contents, Entry, Path, Tree, below, join, split};
@@ -35,7 +34,7 @@ pub(crate) struct Commit {
 #[derive(Clone, Debug)]
 struct FileSystem {
     tree: Tree,
-    watched: BTreeSet<Path>,
+    watched: SortedSet<Path>,
     queue: Vec<(Path, Change)>,
     /// Every state since the commit began.
     states: Vec<Tree>,
@@ -178,7 +177,7 @@ impl System for Captures {
     fn boot(&self, _: usize) -> Primary {
         let files = FileSystem {
             tree: [(ROOT.to_vec(), Entry::default())].into(),
-            watched: BTreeSet::new(),
+            watched: SortedSet::new(),
             queue: Vec::new(),
             states: Vec::new(),
             busy_percent: 0,

@@ -13,12 +13,11 @@ mod process;
 mod server;
 mod store;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_core::client::{Call, Response, Stage};
 use quorate_core::cluster::{ClientRequest, Error, Read, Request, State, WatchUpdate};
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::{
     self, Act, Change, Compare, Fence, Item, Origin, Proposal, Query, Refusal, Registry, Relation,
     Reply, Subject, Target,
@@ -71,7 +70,7 @@ struct Asked {
 #[derive(Clone, Debug)]
 pub(crate) struct Etcd {
     server: Server,
-    asked: BTreeMap<u64, Asked>,
+    asked: SortedMap<u64, Asked>,
     seen: u64,
     /// The next revision that each node's watch must report.
     watches: [Option<u64>; NODES],
@@ -261,7 +260,7 @@ impl Etcd {
 
     /// Compares the answers with the revisions at which each ticket's values were written.
     fn check_effects(&self) -> Result<(), String> {
-        let mut written = BTreeMap::new();
+        let mut written = SortedMap::new();
         for item in self.server.store.events.iter().filter_map(|it| user_item(it.item.as_ref()?)) {
             let ticket =
                 u64::from_be_bytes(*item.value.first_chunk().ok_or("a value has its ticket")?);

@@ -16,12 +16,12 @@
 mod node;
 mod plans;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_core::apps::event::{
     Age, Event, EventCursor, FeedMessage, MAX_SUBJECTS, Pattern, Question, Subject,
 };
+use quorate_core::machine::sorted::SortedMap;
 use quorate_sim::{HostCx, Loss, Rng, SimTime, System, View, ms};
 use serde::{Deserialize, Serialize};
 
@@ -115,7 +115,7 @@ struct Client {
     live: Option<SimTime>,
     missed: SimTime,
     /// The last event received from each node.
-    last: BTreeMap<usize, usize>,
+    last: SortedMap<usize, usize>,
 }
 
 /// The pub/sub nodes under test, with their clients.
@@ -251,7 +251,7 @@ impl System for Events {
                 }
             }
             Act::Listen(pattern, slow, many) => {
-                let (cursor, live, missed, last) = (None, None, SimTime::ZERO, BTreeMap::new());
+                let (cursor, live, missed, last) = (None, None, SimTime::ZERO, SortedMap::new());
                 let (away, session) = (false, 0);
                 self.clients.push(Client {
                     node,

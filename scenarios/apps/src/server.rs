@@ -10,6 +10,7 @@ use quorate_core::dag::SlotName;
 use quorate_core::entry::{Entry, Link, Op as EntryOp};
 use quorate_core::identity::{Identity, Verify};
 use quorate_core::invitation::Invitation;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
 use quorate_core::node::secondary::declaration::Declared;
 use quorate_core::node::secondary::members::{Action, Mesh, Reconciler, chain_end};
@@ -120,7 +121,7 @@ pub struct Server {
     pub nodes: [Option<Node>; 2],
     links: BTreeSet<NodeId>,
     /// The id of each store's stream to each peer, and whether it is established.
-    streams: BTreeMap<(usize, NodeId), (u64, bool)>,
+    streams: SortedMap<(usize, NodeId), (u64, bool)>,
     reconciler: Reconciler,
     poll_at: Option<Time>,
 }
@@ -140,7 +141,7 @@ impl Server {
             backup: Disk::default(),
             nodes: [None, None],
             links: BTreeSet::new(),
-            streams: BTreeMap::new(),
+            streams: SortedMap::new(),
             reconciler: Reconciler::default(),
             poll_at: None,
         }
@@ -516,7 +517,7 @@ struct NodeEffects<'a> {
     me: NodeId,
     store: usize,
     log: &'a mut Vec<StoreRecord>,
-    streams: &'a BTreeMap<(usize, NodeId), (u64, bool)>,
+    streams: &'a SortedMap<(usize, NodeId), (u64, bool)>,
     events: Vec<node::Event>,
 }
 

@@ -30,9 +30,8 @@ mod snapshots;
 mod step;
 mod syncing;
 
-use std::collections::BTreeMap;
-
 use quorate_core::entry::Entry;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, NodeId};
 use quorate_core::node::{
     Command, Event, JoinError, Message, Node, Notice, Record, SMALL_MESH, SPEAKERS,
@@ -72,7 +71,7 @@ pub(crate) struct StepChecker {
     /// The first violation found.
     pub(crate) violation: Option<String>,
     /// The peers that the node has reported as connected, and whether each has reported being full.
-    pub(crate) open: BTreeMap<NodeId, bool>,
+    pub(crate) open: SortedMap<NodeId, bool>,
     /// Whether the node has ever suspected a disk rollback, after which it admits its known
     /// contacts.
     pub(crate) doubted: bool,

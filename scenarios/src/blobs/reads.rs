@@ -3,14 +3,13 @@
 //!
 //! A `Reading` verifies nothing itself, so the hashes here are just numbers and the data is zeros.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use quorate_core::content::reading::{AHEAD, Reading};
 use quorate_core::content::shape::{
     BLOCK_GROUPS, GROUP_BYTES, MAX_CONTENT_BYTES, Part, RUN_GROUPS, Shape,
 };
 use quorate_core::hash::Hash;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 
 use crate::blobs::test_blobs::{BLOCK_BYTES, LONG, material};
 use crate::random_input::RandomInput;
@@ -27,8 +26,8 @@ struct ReadModel {
     untaken: u32,
     under_way: Vec<Part>,
     /// The hash lists requested, and whether each has arrived.
-    lists: BTreeMap<Part, bool>,
-    runs: BTreeSet<u32>,
+    lists: SortedMap<Part, bool>,
+    runs: SortedSet<u32>,
 }
 
 pub(super) fn run(draws: &mut RandomInput) {
@@ -107,8 +106,8 @@ fn read(bytes: u64, range: std::ops::Range<u64>, draws: &mut RandomInput) {
         unasked: first..end,
         untaken: first,
         under_way: Vec::new(),
-        lists: BTreeMap::new(),
-        runs: BTreeSet::new(),
+        lists: SortedMap::new(),
+        runs: SortedSet::new(),
     };
     let pace = [0; 3].map(|_| draws.of(&[1, 2, 6]));
     while way.untaken < end {

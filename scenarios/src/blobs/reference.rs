@@ -12,7 +12,7 @@
 //!   time.
 //! - More peers are sought only for a waiting reader that allowed it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_core::content::shape::Part;
 use quorate_core::content::{
@@ -21,19 +21,20 @@ use quorate_core::content::{
     Why,
 };
 use quorate_core::hash::Hash;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{Effect, Input, Machine, NodeId, Time};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct BlobReference {
-    kept: BTreeSet<Hash>,
-    peers: BTreeMap<NodeId, Peer>,
+    kept: SortedSet<Hash>,
+    peers: SortedMap<NodeId, Peer>,
     /// The blobs that readers are waiting for.
-    wishes: BTreeMap<Hash, WantedBlob>,
+    wishes: SortedMap<Hash, WantedBlob>,
     /// Each peer's last response on whether it has a blob. The node may forget a response and query
     /// again.
-    said: BTreeMap<(Hash, NodeId), PeerResponse>,
+    said: SortedMap<(Hash, NodeId), PeerResponse>,
     /// The blobs for which additional links were ever allowed, and whether any were sought.
-    afar: BTreeMap<Hash, bool>,
+    afar: SortedMap<Hash, bool>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -56,7 +57,7 @@ struct Peer {
 
 #[derive(Clone, Debug, Default)]
 struct WantedBlob {
-    parts: BTreeMap<Part, Wanted>,
+    parts: SortedMap<Part, Wanted>,
     /// The read may fail for want of a provider no earlier than `soonest` and no later than
     /// `latest`.
     soonest: Time,
@@ -433,7 +434,7 @@ impl BlobReference {
 
     fn gives_up(&mut self, now: Time, readers: &[u64], queried: usize) {
         let is_theirs = |(_, blob): &(&Hash, &WantedBlob)| {
-            let all: BTreeSet<&u64> = blob.parts.values().flat_map(|it| &it.readers).collect();
+            let all: SortedSet<&u64> = blob.parts.values().flat_map(|it| &it.readers).collect();
             all.into_iter().eq(readers)
         };
         let (content, blob) = self
@@ -472,7 +473,7 @@ impl BlobReference {
 
     /// Checks that only a few peers are queried at once, and failed peers last.
     fn is_in_order(&self, effects: &[Effect<Content>]) {
-        let mut finds: BTreeMap<Hash, usize> = BTreeMap::new();
+        let mut finds: SortedMap<Hash, usize> = SortedMap::new();
         for it in effects {
             let Effect::Send { to, message: Message::Find(content), .. } = it else { continue };
             *finds.entry(*content).or_default() += 1;

@@ -1,9 +1,8 @@
 //! Cluster-wide properties: leadership, lock ownership and applied state.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_core::cluster::Role;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::{Query, Registry, Reply};
 use quorate_sim::View;
 
@@ -207,7 +206,7 @@ pub(super) fn have_left(leader: usize, view: &View<'_, Coordination>) -> Result<
 }
 
 pub(super) fn check_single_holder(view: &View<'_, Coordination>) -> Result<(), String> {
-    let mut holders: BTreeMap<&str, (usize, u64)> = BTreeMap::new();
+    let mut holders: SortedMap<&str, (usize, u64)> = SortedMap::new();
     for (node, contender) in contenders(view) {
         if let Some((name, token)) = contender.holds(view.monotonic(node))
             && let Some(other) = holders.insert(name, (node, token))

@@ -1,9 +1,10 @@
 //! Clients that read and write keys, and the history of their replies.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use quorate_core::cluster::{Error, Read};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::{
     Command, Compare, Item, Op, Outcome, Refusal, Relation, Reply, Subject,
 };
@@ -38,11 +39,11 @@ pub(super) struct Client {
     by_answers: History<Call, Response>,
     /// The history without refused calls, which have no revision.
     by_revisions: History<Call, Response>,
-    places: BTreeMap<OpId, ClaimedPosition>,
+    places: SortedMap<OpId, ClaimedPosition>,
     /// The last value seen for each key.
-    last_seen: BTreeMap<u8, Option<u64>>,
+    last_seen: SortedMap<u8, Option<u64>>,
     /// The revision at which each value was written, if a reply reported it.
-    revisions: BTreeMap<u64, u64>,
+    revisions: SortedMap<u64, u64>,
     values: u64,
     /// Unanswered writes, each with the committed revision when it was sent.
     open: Vec<([OpId; 2], Call, u64)>,
@@ -57,9 +58,9 @@ impl Default for Client {
         Client {
             by_answers: History::new(),
             by_revisions: History::new(),
-            places: BTreeMap::new(),
-            last_seen: BTreeMap::new(),
-            revisions: BTreeMap::new(),
+            places: SortedMap::new(),
+            last_seen: SortedMap::new(),
+            revisions: SortedMap::new(),
             values: 0,
             open: Vec::new(),
             failed: Vec::new(),

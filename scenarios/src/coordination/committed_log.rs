@@ -7,12 +7,13 @@
 //! - A request reported as failed has no entry, and no command is committed more often than it was
 //!   requested.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_core::cluster::{Cluster, Error, Read, Request, Seat};
 use quorate_core::cow::CowMap;
 use quorate_core::log::{Members, Payload};
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::{Act, Command, Op, Proposal, Refusal, Registry, Reply};
 
 use super::history::CommittedHistory;
@@ -36,7 +37,7 @@ pub(super) struct CommittedLog {
     past: CowMap<u64, RegistryModel>,
     entries: CowMap<u64, Entry>,
     /// The membership, by the index at which it took effect.
-    members: BTreeMap<u64, Members>,
+    members: SortedMap<u64, Members>,
     /// Indexes of entries whose results were returned to a client.
     told: BTreeSet<u64>,
     /// Replies that refer to entries that no node has been seen to apply yet. A departing leader

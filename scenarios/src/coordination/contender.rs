@@ -5,11 +5,10 @@
 //! to an external store and to the registry. After losing the lock it later tries to release it with
 //! the old token, which must never affect the new holder.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_core::client::{Call, Campaign, Candidate, Port, Response, Stage};
 use quorate_core::cluster::{Loss, Request};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::registry::{Command, Fence, Op, Reply};
 use serde::{Deserialize, Serialize};
@@ -72,7 +71,7 @@ pub(super) struct Contender {
     port: Port,
     app: Application,
     /// When each pending request was sent.
-    sent: BTreeMap<u64, Time>,
+    sent: SortedMap<u64, Time>,
     /// When the latest grant or renewal that the cluster acknowledged was sent.
     acknowledged: Time,
 }
@@ -117,7 +116,7 @@ impl Contender {
         };
         // The requesting node overwrites the owner of a lease with its own id.
         let port = Port::new(NodeId([9; 32]), ids_above);
-        Contender { port, app, sent: BTreeMap::new(), acknowledged: Time::ZERO }
+        Contender { port, app, sent: SortedMap::new(), acknowledged: Time::ZERO }
     }
 
     /// Allows at most one more round, with a lease long enough to complete it. With slow networks

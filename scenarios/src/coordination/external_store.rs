@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::machine::sorted::SortedMap;
 use quorate_sim::{SimTime, View};
 
 use super::Coordination;
@@ -14,7 +15,7 @@ pub(super) struct ExternalStore {
     coming: BTreeMap<(SimTime, u64), Use>,
     sent: u64,
     /// The newest fencing token of each lock, with its lease.
-    newest: BTreeMap<String, (u64, u64)>,
+    newest: SortedMap<String, (u64, u64)>,
 }
 
 #[derive(Clone, Debug)]

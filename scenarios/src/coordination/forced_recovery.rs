@@ -6,13 +6,14 @@
 //! survivor's log is in its registry. No watch resumes in the new cluster from a revision of the
 //! old one. At the end all nodes are equal members of one cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_core::cluster::{
     ClientRequest, Cluster, ClusterId, Command, Config, Error, Event, Request, Seat,
 };
 use quorate_core::log::{Payload, Timing};
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::registry::{self, Query, Reply};
 use quorate_sim::{Fault, HostCx, Loses, Loss, Plan, Rng, SimTime, System, View, When, ms, secs};
@@ -55,15 +56,15 @@ pub(crate) struct ForcedRecovery {
     /// The time by which all nodes should be members. Recovery is attempted only later.
     formed_at: SimTime,
     tickets: u64,
-    awaited: BTreeMap<u64, (usize, RecoveryRequest)>,
+    awaited: SortedMap<u64, (usize, RecoveryRequest)>,
     /// The acknowledged keys, by cluster id and revision.
-    written: BTreeMap<ClusterId, BTreeMap<u64, Bytes>>,
+    written: SortedMap<ClusterId, SortedMap<u64, Bytes>>,
     /// When each node last knew of a leader or started, by its own clock.
     led: Vec<Time>,
     /// The keys that must survive the pending forced recovery.
-    held: BTreeSet<Bytes>,
+    held: SortedSet<Bytes>,
     /// The keys that the cluster must have at the end.
-    kept: BTreeSet<Bytes>,
+    kept: SortedSet<Bytes>,
 }
 
 impl ForcedRecovery {
@@ -112,7 +113,7 @@ impl ForcedRecovery {
     }
 
     /// Returns the keys acknowledged in this node's cluster that are in its log or registry.
-    fn held(&self, cluster: &Cluster) -> BTreeSet<Bytes> {
+    fn held(&self, cluster: &Cluster) -> SortedSet<Bytes> {
         let written = cluster.id().and_then(|id| self.written.get(&id));
         let in_log = |index: u64, key: &Bytes| match cluster.log().get(index).map(|it| &it.payload)
         {
@@ -194,7 +195,7 @@ impl ForcedRecovery {
             && self.written.keys().any(|lost| id.succeeds(lost))
         {
             view.mark("recovered");
-            self.written.insert(id, BTreeMap::new());
+            self.written.insert(id, SortedMap::new());
             self.kept = std::mem::take(&mut self.held);
         }
     }
@@ -271,13 +272,13 @@ impl System for ForcedRecovery {
         self.is_lost_rightly(node, view)?;
         self.ends_old_watches(node, view)?;
         let leaders = leaders(view);
-        let clusters: BTreeSet<ClusterId> = leaders.iter().map(|(id, _)| *id).collect();
+        let clusters: SortedSet<ClusterId> = leaders.iter().map(|(id, _)| *id).collect();
         if clusters.len() < leaders.len() {
             return Err(format!(
                 "a cluster must have at most one leader: found (cluster, node) {leaders:?}"
             ));
         }
-        let edges = |of: &BTreeMap<u64, Bytes>| Some((*of.keys().next()?, *of.keys().last()?));
+        let edges = |of: &SortedMap<u64, Bytes>| Some((*of.keys().next()?, *of.keys().last()?));
         for (new, written) in &self.written {
             for (old, before) in self.written.iter().filter(|(old, _)| new.succeeds(old)) {
                 if let (Some((first, _)), Some((_, last))) = (edges(written), edges(before))
@@ -367,10 +368,10 @@ fn cluster_lost(seed: u64) -> (ForcedRecovery, Plan<RecoveryOp>) {
         formed_at: SimTime::ms(LOST_MS),
         tickets: 0,
         led: vec![Time::ZERO; nodes],
-        awaited: BTreeMap::new(),
-        written: BTreeMap::new(),
-        held: BTreeSet::new(),
-        kept: BTreeSet::new(),
+        awaited: SortedMap::new(),
+        written: SortedMap::new(),
+        held: SortedSet::new(),
+        kept: SortedSet::new(),
     };
     (lost, plan)
 }

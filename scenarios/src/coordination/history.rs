@@ -1,10 +1,9 @@
 //! The committed history, taken from the first node that applies each revision. Every other node
 //! must agree with it, including after any crash.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_core::cow::CowMap;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::{Change, Holder, Item, Registry, Target};
 
 use super::keys;
@@ -20,12 +19,12 @@ pub(crate) struct CommittedHistory {
     pub(super) upto: u64,
     registries: CowMap<u64, Registry>,
     /// Each key's item, by the revision at which it changed.
-    keys: BTreeMap<Bytes, BTreeMap<u64, Option<Item>>>,
+    keys: SortedMap<Bytes, SortedMap<u64, Option<Item>>>,
     /// The revision at which each client value was written.
-    written: BTreeMap<(u8, u64), u64>,
-    holders: BTreeMap<Bytes, Holder>,
+    written: SortedMap<(u8, u64), u64>,
+    holders: SortedMap<Bytes, Holder>,
     /// The latest fencing token of each lock.
-    tokens: BTreeMap<Bytes, u64>,
+    tokens: SortedMap<Bytes, u64>,
 }
 
 impl CommittedHistory {

@@ -7,11 +7,10 @@
 //! - While leases exist the log's clock advances even without renewals, because the next leader
 //!   counts from it.
 
-use std::collections::BTreeMap;
-
 use quorate_core::client::Stage;
 use quorate_core::cluster::{BEAT_MS, REPEAT_MS};
 use quorate_core::log::Members;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_sim::{SimTime, View, ms};
 
 use super::checks::{contenders, leaders};
@@ -39,7 +38,7 @@ pub(super) struct Liveness {
     /// The leader's revision, and since when it has been unchanged while leases exist.
     told: (u64, SimTime),
     /// When each grant was first seen.
-    granted: BTreeMap<u64, SimTime>,
+    granted: SortedMap<u64, SimTime>,
 }
 
 impl Coordination {

@@ -5,10 +5,11 @@
 //! the contenders' events back ([`ClusterMemberCommand::Heard`]). So no contender acts on state that a crash could
 //! undo.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_core::client::{Call, Response};
 use quorate_core::cluster::{self, ClientRequest, Cluster, Command, Event, Message, Record};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Effect, Effects, Input, Machine, Time, earliest, on_effect};
 
 use super::contender::{CampaignSpec, Contender, ContenderEvent};
@@ -35,7 +36,7 @@ pub struct ClusterNode {
     /// The contenders in this process.
     pub(super) contenders: Vec<Contender>,
     /// The deadline of each pending request.
-    waiting: BTreeMap<u64, Time>,
+    waiting: SortedMap<u64, Time>,
     /// The contenders' watches.
     watches: BTreeSet<u64>,
     /// Number of records restored. `known` is the number that the host knows were durable.
@@ -76,7 +77,7 @@ impl ClusterNode {
             cluster: Cluster::new(config),
             seen: ClusterChecker::new(config),
             contenders: Vec::new(),
-            waiting: BTreeMap::new(),
+            waiting: SortedMap::new(),
             watches: BTreeSet::new(),
             restored: 0,
             known: min_records,

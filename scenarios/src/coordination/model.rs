@@ -1,8 +1,7 @@
 //! Sequential model of a group of keys, for the linearizability checkers. Every written value is
 //! unique, so it identifies the revision that wrote it.
 
-use std::collections::BTreeMap;
-
+use quorate_core::machine::sorted::SortedMap;
 use quorate_sim::check::Model;
 
 /// Number of keys that form one object, because transactions write several together.
@@ -80,7 +79,7 @@ pub(super) enum Response {
 
 /// The existing keys of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct RegistryKeys(BTreeMap<u8, (u64, u64)>);
+pub(super) struct RegistryKeys(SortedMap<u8, (u64, u64)>);
 
 impl RegistryKeys {
     fn value(&self, key: u8) -> Option<u64> {

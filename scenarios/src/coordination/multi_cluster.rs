@@ -8,13 +8,12 @@
 //! leader is required at the end, but every request is answered and each node's state is what a
 //! restart would rebuild.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_core::cluster::{
     ClientRequest, ClusterId, Command, Config, Event, Read, Record, Request, Role, Seat,
     SuspensionState,
 };
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::{self, Query, Registry, Reply, Target};
 use quorate_sim::{
     Fault, HostCx, Loses, Loss, Plan, Rng, SimTime, Span, System, View, When, marks, ms, secs,
@@ -82,19 +81,19 @@ pub(super) const MARKS: &[&str] = quorate_sim::joined![
 pub(crate) struct MultiCluster {
     tickets: u64,
     /// The cluster to which each write was sent, by request id, which is also its key.
-    asked: BTreeMap<u64, ClusterId>,
+    asked: SortedMap<u64, ClusterId>,
     /// The node of each unanswered write, by request id.
-    open: BTreeMap<u64, usize>,
+    open: SortedMap<u64, usize>,
     /// The request id of each acknowledged write, by cluster and revision.
-    written: BTreeMap<(ClusterId, u64), u64>,
-    registries: BTreeMap<(ClusterId, u64), Registry>,
+    written: SortedMap<(ClusterId, u64), u64>,
+    registries: SortedMap<(ClusterId, u64), Registry>,
     /// Each node's cluster and revision at the last check.
     seen: [Option<(ClusterId, u64)>; NODES],
     /// Whether each node's host considers its disk rolled back.
     doubted: [bool; NODES],
     /// The index at which each node's membership ended in each cluster that it left, regardless of
     /// what its journal still has.
-    ended: BTreeMap<(usize, ClusterId), u64>,
+    ended: SortedMap<(usize, ClusterId), u64>,
     /// Each node's cluster and last log index at its latest forced recovery.
     giving_up: [Option<(ClusterId, u64)>; NODES],
 }
@@ -145,7 +144,7 @@ impl MultiCluster {
     fn joins(&mut self, id: ClusterId, cx: &mut HostCx<'_, Self>) {
         let node = cx.node();
         // A paused node may receive these writes only now, in its new cluster.
-        for (ticket, _) in self.open.extract_if(.., |_, at| *at == node) {
+        for (ticket, _) in self.open.extract_if(|_, at| *at == node) {
             self.asked.remove(&ticket);
         }
         if let Some((lost, at)) = self.giving_up[node].take().filter(|it| id.succeeds(&it.0)) {

@@ -6,7 +6,7 @@
 //! its recovery. A watch from a revision of the original is answered as compacted. At the end both
 //! machines are equal voters of the restored cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_core::cluster::{
@@ -14,6 +14,7 @@ use quorate_core::cluster::{
     WatchUpdate, first_revision_after_restore,
 };
 use quorate_core::log::Timing;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::registry::{self, Item, Query, Reply, Target};
 use quorate_sim::{Fault, HostCx, Loses, Plan, Rng, SimTime, Span, System, View, When, ms, secs};
@@ -56,9 +57,9 @@ struct Backup {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Restore {
     tickets: u64,
-    writes: BTreeMap<u64, Bytes>,
+    writes: SortedMap<u64, Bytes>,
     /// The keys that the restored cluster has acknowledged.
-    acknowledged: BTreeSet<Bytes>,
+    acknowledged: SortedSet<Bytes>,
     backup: Option<Backup>,
     /// Whether the restore has been acknowledged.
     done: bool,
@@ -233,7 +234,7 @@ impl System for Restore {
         if first.log().members().voters.len() != 2 || first.registry() != second.registry() {
             return Err("both restored nodes must end as voters with equal registries: the second has not caught up".to_owned());
         }
-        let keys: BTreeSet<Bytes> = first.registry().items().map(|item| item.key).collect();
+        let keys: SortedSet<Bytes> = first.registry().items().map(|item| item.key).collect();
         match self.acknowledged.difference(&keys).next() {
             Some(lost) => {
                 Err(format!("an acknowledged write must not be lost: key {lost:?} is missing"))

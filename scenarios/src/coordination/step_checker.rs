@@ -12,13 +12,12 @@ mod membership;
 mod requests;
 mod step;
 
-use std::collections::BTreeMap;
-
 use quorate_core::cluster::{
     Body, ClientRequest, Cluster, ClusterId, Command, Config, Error, Event, Health, Message, Read,
     Record, Request, Role, Seat,
 };
 use quorate_core::log::{self, Ballot, Members};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Input, NodeId, Time};
 
 use super::committed_log::role_of;
@@ -49,7 +48,7 @@ pub(super) struct ClusterChecker {
     now: Time,
     steps: u64,
     /// The connected peers, each with the time of its last message.
-    links: BTreeMap<NodeId, Time>,
+    links: SortedMap<NodeId, Time>,
     cluster: Option<ClusterId>,
     is_suspended: bool,
     is_halted: bool,
@@ -66,7 +65,7 @@ pub(super) struct ClusterChecker {
     /// The expected counts of client requests, terms as leader, and leader changes.
     counted: (u64, u64, u64),
     /// The deadline of each client request that waits for a leader. Operator requests are excluded.
-    request_deadlines: BTreeMap<u64, Time>,
+    request_deadlines: SortedMap<u64, Time>,
     /// The ids of requests that must be answered in this step.
     at_once: Vec<u64>,
     /// The step in progress.

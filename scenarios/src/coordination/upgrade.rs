@@ -9,13 +9,12 @@
 
 mod process;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use quorate_core::cluster::{
     ClientRequest, Command, Config, Error, Event, Record, Request, Role, Seat,
 };
 use quorate_core::log::{Payload, Timing};
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::registry::{self, Level};
 use quorate_sim::{Fault, HostCx, Plan, Rng, SimTime, Span, System, View, ms, secs};
 use serde::{Deserialize, Serialize};
@@ -57,8 +56,8 @@ pub(crate) struct Upgrade {
     /// The last node is not added before this time.
     late: SimTime,
     tickets: u64,
-    requests: BTreeMap<u64, Request>,
-    acknowledged: BTreeSet<Bytes>,
+    requests: SortedMap<u64, Request>,
+    acknowledged: SortedSet<Bytes>,
     /// Whether a leader has proposed the new level, and the index at which that was committed.
     proposed: bool,
     raised_at: Option<u64>,
@@ -242,7 +241,7 @@ impl System for Upgrade {
                 ));
             }
         }
-        let keys: BTreeSet<Bytes> = first.items().map(|item| item.key).collect();
+        let keys: SortedSet<Bytes> = first.items().map(|item| item.key).collect();
         match self.acknowledged.difference(&keys).next() {
             Some(lost) => {
                 Err(format!("an acknowledged write must not be lost: key {lost:?} is missing"))
@@ -293,8 +292,8 @@ fn cluster_upgrade(seed: u64) -> (Upgrade, Plan<Op>) {
         target: if seed % 4 < 2 { Level::V2 } else { Level::V3 },
         late: SimTime(secs(7) + rng.below(secs(6))),
         tickets: 0,
-        requests: BTreeMap::new(),
-        acknowledged: BTreeSet::new(),
+        requests: SortedMap::new(),
+        acknowledged: SortedSet::new(),
         proposed: false,
         raised_at: None,
     };

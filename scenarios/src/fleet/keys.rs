@@ -3,8 +3,8 @@
 //! affects only run time.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::quorum::nostr::{self, Draft, Event, EventId, PublicKey, SecretKey, Signature};
 
 use crate::memo::remembered_maintainer;
@@ -15,9 +15,9 @@ const MAX_REMEMBERED: usize = 1 << 16;
 const CHECKED_EVERY: u8 = 16;
 
 thread_local! {
-    static KEYS: RefCell<BTreeMap<u8, MaintainerKey>> = const { RefCell::new(BTreeMap::new()) };
-    static SIGNED: RefCell<BTreeMap<(PublicKey, EventId), Signature>> =
-        const { RefCell::new(BTreeMap::new()) };
+    static KEYS: RefCell<SortedMap<u8, MaintainerKey>> = const { RefCell::new(SortedMap::new()) };
+    static SIGNED: RefCell<SortedMap<(PublicKey, EventId), Signature>> =
+        const { RefCell::new(SortedMap::new()) };
 }
 
 /// A key pair.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{Cx, Effect, Effects, Input, Machine, NodeId, Time, earliest};
 use quorate_core::quorum::nostr::{self, Draft, PublicKey};
 use quorate_core::quorum::report::{Report, SignedReport, Status};
@@ -325,7 +326,7 @@ impl Transport {
                 reports.reverse();
             }
             TransportBehaviour::Forges => {
-                let authors: BTreeSet<_> = self.signals.iter().map(|event| event.pubkey).collect();
+                let authors: SortedSet<_> = self.signals.iter().map(|event| event.pubkey).collect();
                 let forged = |event: &nostr::Event| self.forged(event, &authors);
                 signals.splice(0..0, self.signals.iter().flat_map(forged));
                 let forged: Vec<Bytes> =
@@ -338,7 +339,7 @@ impl Transport {
     }
 
     /// Forges a later copy of a vote in the name of each author.
-    fn forged(&self, event: &nostr::Event, authors: &BTreeSet<PublicKey>) -> Vec<Bytes> {
+    fn forged(&self, event: &nostr::Event, authors: &SortedSet<PublicKey>) -> Vec<Bytes> {
         let signed = remembered_forgery(&self.stranger.secret, &event.id, || {
             let nostr::Event { created_at, kind, tags, content, .. } = event.clone();
             Draft { created_at: created_at + 1, kind, tags, content: content + "!" }

@@ -1,9 +1,9 @@
 //! Properties of a run that starts, and of a node at the end.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_core::machine::Machine as _;
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::quorum::nostr::{self, PublicKey};
 use quorate_core::quorum::signal::{Action, Proposal, ProposalId, Signal};
 use quorate_core::quorum::tally::TallyResult;
@@ -53,7 +53,7 @@ impl Fleet {
             let is_match = Signal::parse(event).is_ok_and(|signal| signal.proposal == *proposal);
             is_match && self.signed.contains(event)
         };
-        let signers: BTreeSet<PublicKey> =
+        let signers: SortedSet<PublicKey> =
             certificate.signals.iter().filter(real).map(|event| event.pubkey).collect();
         if signers.len() < self.quorum as usize || proposal.network != NETWORK {
             return Err(format!(

@@ -9,11 +9,12 @@ mod events;
 mod ordering;
 mod rules;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_core::identity::Identity;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{Cx, Input, NodeId, Time};
 use quorate_core::quorum::nostr::{self, PublicKey};
 use quorate_core::quorum::report::{self, Report, SignedReport, Status};
@@ -30,7 +31,7 @@ pub(super) use rules::{counts, newest};
 pub(crate) struct RolloutChecker {
     config: Arc<Config>,
     /// The keys of all nodes, so that a report can be verified by signing it again.
-    identities: Arc<BTreeMap<NodeId, Identity>>,
+    identities: Arc<SortedMap<NodeId, Identity>>,
     now: Time,
     wall_s: u64,
     /// When the backfill started, and when it last made progress.
@@ -39,16 +40,16 @@ pub(crate) struct RolloutChecker {
     /// The votes for this network that the node has recorded.
     signals: Vec<Signal>,
     /// Each maintainer's newest delivered vote, with its arrival time.
-    brought: BTreeMap<PublicKey, (Time, Signal)>,
+    brought: SortedMap<PublicKey, (Time, Signal)>,
     /// Delivered texts that need not be parsed again.
-    read: BTreeSet<Bytes>,
+    read: SortedSet<Bytes>,
     /// The proposals that have had a quorum on this node.
-    releases: BTreeMap<ProposalId, Proposal>,
+    releases: SortedMap<ProposalId, Proposal>,
     /// Each node's latest report on each proposal, with its arrival time.
-    reports: BTreeMap<ProposalId, BTreeMap<NodeId, (Time, Report)>>,
+    reports: SortedMap<ProposalId, SortedMap<NodeId, (Time, Report)>>,
     /// This step's report, if its release has no quorum yet. Its embedded votes may complete one.
     early: Option<SignedReport>,
-    deeds: BTreeMap<ProposalId, RunState>,
+    deeds: SortedMap<ProposalId, RunState>,
     /// The proposal that ended last.
     last: Option<ProposalId>,
     /// The last published report, the number of publications, and the time of the latest.
@@ -58,7 +59,7 @@ pub(crate) struct RolloutChecker {
     began: Option<u64>,
     held: bool,
     away: BTreeSet<NodeId>,
-    halts: BTreeMap<ProposalId, Halt>,
+    halts: SortedMap<ProposalId, Halt>,
     /// The host's latest result for an action.
     answer: Option<Command>,
     /// The command that the node must record in this step.
@@ -74,7 +75,7 @@ pub(crate) struct RolloutChecker {
     order: Vec<ProposalId>,
     heard_at: Time,
     /// The liveness properties that are currently unmet, each with its start time.
-    unmet_since: BTreeMap<&'static str, Time>,
+    unmet_since: SortedMap<&'static str, Time>,
     look_at: Time,
     marks: Vec<&'static str>,
     wrong: Option<String>,
@@ -105,7 +106,7 @@ struct Halt {
 impl RolloutChecker {
     pub(crate) fn new(
         config: Config,
-        identities: Arc<BTreeMap<NodeId, Identity>>,
+        identities: Arc<SortedMap<NodeId, Identity>>,
     ) -> RolloutChecker {
         RolloutChecker {
             identities,
@@ -114,19 +115,19 @@ impl RolloutChecker {
             listens: None,
             maintainers: config.maintainers.clone(),
             signals: Vec::new(),
-            brought: BTreeMap::new(),
-            read: BTreeSet::new(),
-            releases: BTreeMap::new(),
-            reports: BTreeMap::new(),
+            brought: SortedMap::new(),
+            read: SortedSet::new(),
+            releases: SortedMap::new(),
+            reports: SortedMap::new(),
             early: None,
-            deeds: BTreeMap::new(),
+            deeds: SortedMap::new(),
             last: None,
             published: None,
             installed: config.installed.as_ref().map(|(_, artifact)| *artifact),
             began: None,
             held: false,
             away: BTreeSet::new(),
-            halts: BTreeMap::new(),
+            halts: SortedMap::new(),
             answer: None,
             owed: None,
             pending_events: Vec::new(),
@@ -134,7 +135,7 @@ impl RolloutChecker {
             has_news: false,
             order: Vec::new(),
             heard_at: Time::ZERO,
-            unmet_since: BTreeMap::new(),
+            unmet_since: SortedMap::new(),
             look_at: Time::ZERO,
             marks: Vec::new(),
             wrong: None,

@@ -1,7 +1,6 @@
 //! Formats the state of a node or transport for replays and diagrams.
 
-use std::collections::BTreeMap;
-
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::quorum::signal::{Action, Proposal, ProposalId};
 use quorate_core::quorum::tally::TallyResult;
 use quorate_core::quorum::{Quorum, Stage};
@@ -38,7 +37,7 @@ fn counting(quorum: &Quorum) -> Vec<(&'static str, String)> {
         TallyResult::Quorum(proposal) => short(proposal),
         TallyResult::Conflict(action, version) => format!("conflict over {action:?} to {version}"),
     };
-    let mut votes: BTreeMap<String, u32> = BTreeMap::new();
+    let mut votes: SortedMap<String, u32> = SortedMap::new();
     for vote in state.tally().votes().values() {
         *votes.entry(short(&vote.signal.proposal)).or_default() += 1;
     }

@@ -1,10 +1,11 @@
 //! The properties of [`KeyRotation`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_core::checkpoint::covers;
 use quorate_core::entry::{Entry, Newcomers, Op};
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{Machine as _, NodeId};
 use quorate_core::membership::{Act, Member, NodeKeys, State};
 use quorate_core::node::{Node, Record, StoreRecord};
@@ -219,8 +220,8 @@ impl KeyRotation {
         let entries: Vec<Entry> = self.entries.iter().cloned().flat_map(Entry::decode).collect();
         let forged = thief.forged.iter().filter(|it| !it.is_late).map(|it| &it.entry);
         let links = entries.iter().chain(forged).map(Entry::link);
-        let branches: BTreeSet<_> = links.map(|it| (it.author, it.seq, it.hash)).collect();
-        let positions: BTreeSet<_> = branches.iter().map(|(key, seq, _)| (key, seq)).collect();
+        let branches: SortedSet<_> = links.map(|it| (it.author, it.seq, it.hash)).collect();
+        let positions: SortedSet<_> = branches.iter().map(|(key, seq, _)| (key, seq)).collect();
         let needs_proof = positions.len() < branches.len()
             || (theft.victim == 0 && theft.response != Response::Rotate);
         let was_member = store.membership().get(&thief.accomplice.id()).is_some();

@@ -1,9 +1,8 @@
 //! A thief who has copied a node's keys and its store, and keeps signing.
 
-use std::collections::BTreeSet;
-
 use quorate_core::entry::{Entry, Op};
 use quorate_core::identity::Identity;
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::seal::{EntryPosition, Keyring, Statement};
 use quorate_core::store::{Change, Outcome, Store};
@@ -67,7 +66,7 @@ impl Thief {
     }
 
     /// Returns the positions of those of `entries` that the thief or the accomplice can decrypt.
-    pub(super) fn decrypts(&self, entries: &[Entry]) -> BTreeSet<(NodeId, u64)> {
+    pub(super) fn decrypts(&self, entries: &[Entry]) -> SortedSet<(NodeId, u64)> {
         let mut keyrings = [&self.identity, &self.accomplice].map(|it| Keyring::new(it.clone()));
         for entry in entries {
             for (at, op) in (0..).zip(entry.ops()) {

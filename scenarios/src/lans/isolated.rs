@@ -2,10 +2,9 @@
 //! model checks each step. Also checks that send times have the right distribution, and that tags
 //! differ between meshes and days.
 
-use std::collections::BTreeSet;
-
 use quorate_core::hash::Hash;
 use quorate_core::lan::{self, FIRST_MS, Lan, LanPacket, SPREAD_MS};
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{Time, WallTime};
 
 use super::reference::LanReference;
@@ -69,7 +68,7 @@ fn are_spread(draws: &mut RandomInput) {
         });
         let moments: Vec<Time> = moments.collect();
         assert!(
-            moments.iter().collect::<BTreeSet<_>>().len() > MANY / 3,
+            moments.iter().collect::<SortedSet<_>>().len() > MANY / 3,
             "send times must be spread out: too many nodes send at the same instant"
         );
         moments.iter().filter(|at| **at >= Time::ZERO.after_ms(from_ms)).count()
@@ -112,7 +111,7 @@ fn tags_differ(draws: &mut RandomInput) {
     let mut other = store;
     other.0[draws.below(32)] ^= 1;
     let all = [(store, day), (store, day + 1), (store, day + 256), (other, day)];
-    let tags: BTreeSet<String> = all.iter().map(|(store, day)| lan::tag(store, *day)).collect();
+    let tags: SortedSet<String> = all.iter().map(|(store, day)| lan::tag(store, *day)).collect();
     let is_one = |tag: &String| tag.len() == 32 && !store.to_string().starts_with(&tag[..16]);
     assert!(
         tags.len() == all.len() && tags.iter().all(is_one),

@@ -1,8 +1,8 @@
 //! Measurements of a [large mesh](super::Crowd).
 
 use core::fmt;
-use std::collections::BTreeMap;
 
+use quorate_core::machine::sorted::SortedMap;
 use quorate_sim::{SimTime, View, secs};
 
 use super::messages::ENTRY_BYTES;
@@ -15,15 +15,15 @@ pub struct Figures {
     until: SimTime,
     nodes: u64,
     /// Each node's counters at the start. `counts` is the total increase since.
-    before: BTreeMap<usize, Counts>,
+    before: SortedMap<usize, Counts>,
     counts: Counts,
     /// When each entry was written, by author and sequence number.
-    written: BTreeMap<(usize, u64), SimTime>,
+    written: SortedMap<(usize, u64), SimTime>,
     flood_began: SimTime,
     /// Delivery latency of each entry to each node, in microseconds.
     arrivals: Vec<u64>,
     /// Hop count of each author's last entry, by author and node.
-    hops: BTreeMap<usize, Vec<u16>>,
+    hops: SortedMap<usize, Vec<u16>>,
     /// Maximum hop count of any entry.
     pub hops_most: u16,
     /// Minimum number of running neighbours of any node.

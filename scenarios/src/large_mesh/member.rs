@@ -4,12 +4,13 @@
 //! The node has no store, signatures or other protocols, so thousands can run in one thread. In
 //! place of sync, it periodically sends its version vector to a neighbour.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use quorate_core::cow::CowMap;
 use quorate_core::detector::{self, Detector};
 use quorate_core::gap::{self, Gaps};
 use quorate_core::hash::Hash;
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{Cx, Effects, Input, Lift, Machine, Never, NodeId, Time, earliest};
 use quorate_core::overlay::{self, Overlay};
 use quorate_core::providers::{self, Providers};
@@ -51,7 +52,7 @@ pub struct Member {
     pub providers: Option<Box<Providers>>,
     /// Number of announcements received from a node other than their origin.
     pub announced: u64,
-    kept: BTreeSet<Hash>,
+    kept: SortedSet<Hash>,
     gives: ServePolicy,
     sync_at: Option<Time>,
 }

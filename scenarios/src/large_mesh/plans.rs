@@ -4,6 +4,7 @@ pub(super) mod pairs;
 
 use std::collections::BTreeSet;
 
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::spread::distance::MANY;
 use quorate_sim::{Fault, Kind, Plan, Ratio, Regions, Rng, SimTime, Span, ms, secs};
 
@@ -101,7 +102,7 @@ fn crowd_deaths(seed: u64) -> (Crowd, Plan<Op>) {
     for n in 0..5 {
         plan = plan.op(SimTime::ms(70_000 + 1_000 * n), author, Op::Write);
     }
-    let mut dead = BTreeSet::new();
+    let mut dead = SortedSet::new();
     while dead.len() < NODES / 10 {
         let node = rng.below(NODES as u64) as usize;
         if node != author && dead.insert(node) {

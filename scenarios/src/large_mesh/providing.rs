@@ -14,6 +14,7 @@ use quorate_core::handshake::MAX_ADDRESS;
 use quorate_core::hash::Hash;
 use quorate_core::identity::{Claim, Identity, Signature};
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::providers::{
     self, Announcement, LIFE_MS, MAX_CONTENTS, MAX_SOUGHT, MAX_SUBJECT_BYTES, MAX_SUBJECTS,
     Message, Providers, Topic,
@@ -71,7 +72,7 @@ pub enum Offer {
 /// The blobs that each node has announced in its current incarnation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Offers {
-    put: BTreeSet<(usize, u8)>,
+    put: SortedSet<(usize, u8)>,
     /// Nodes that have stored more blobs than fit in an announcement.
     crowded: BTreeSet<usize>,
     /// Nodes that are the subject of any announcement, real or forged.

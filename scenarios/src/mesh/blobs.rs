@@ -4,12 +4,11 @@
 //!   running and there are no faults.
 //! - At the end no reader is waiting, and no node holds an announcement of a non-member.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use quorate_core::content::shape::Part;
 use quorate_core::content::{Command as Order, Event};
 use quorate_core::hash::Hash;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::node::{Command, Node};
 use quorate_core::providers;
 use quorate_sim::HostCx;
@@ -22,8 +21,8 @@ const WHOLE: Part = Part::Bytes { first: 0, count: 1 };
 /// The blobs that each node stores, and the waiting readers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MeshBlobs {
-    kept: BTreeSet<(usize, u8)>,
-    readers: BTreeMap<u64, (usize, u8)>,
+    kept: SortedSet<(usize, u8)>,
+    readers: SortedMap<u64, (usize, u8)>,
     last: u64,
 }
 

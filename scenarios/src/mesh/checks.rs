@@ -7,6 +7,7 @@ use quorate_core::dag::{Kind, SlotName, Write};
 use quorate_core::entry::Link;
 use quorate_core::frontier::Tip;
 use quorate_core::hash::Hash;
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::membership::State;
 use quorate_core::sigchain::Chain;
@@ -126,7 +127,7 @@ impl Mesh {
                 stores.push((node, store));
             }
         }
-        let digests: BTreeSet<Hash> = stores.iter().map(|(_, store)| store.digest()).collect();
+        let digests: SortedSet<Hash> = stores.iter().map(|(_, store)| store.digest()).collect();
         if digests.len() > 1 {
             return Err(
                 "nodes with equal chains must have equal state: their state digests differ"
@@ -306,7 +307,7 @@ pub(super) fn check_indexes(node: usize, store: &Store) -> Result<(), String> {
 
 /// Checks that the store indexes every blob reference, because hosts retain only referenced blobs.
 fn check_references(node: usize, store: &Store) -> Result<(), String> {
-    let referring: BTreeSet<&[u8]> = store.dag().referring().map(|name| name.as_bytes()).collect();
+    let referring: SortedSet<&[u8]> = store.dag().referring().map(|name| name.as_bytes()).collect();
     let refers = |write: &Write| write.kind == Kind::Refer;
     let mut slots = store.dag().slots_from(&[]);
     match slots.find(|(name, heads)| heads.iter().any(refers) && !referring.contains(&name[..])) {
@@ -320,7 +321,7 @@ fn check_references(node: usize, store: &Store) -> Result<(), String> {
 
 /// Checks that the conflict index lists exactly the keys that read as conflicts.
 fn check_conflicts(node: usize, store: &Store) -> Result<(), String> {
-    let listed: BTreeSet<&[u8]> = store.dag().undecided().map(|name| name.as_bytes()).collect();
+    let listed: SortedSet<&[u8]> = store.dag().undecided().map(|name| name.as_bytes()).collect();
     if let Some(name) =
         listed.iter().find(|name| !read(store.dag(), &SlotName::parts(name).0).conflict)
     {
@@ -371,7 +372,7 @@ fn check_mirror(node: usize, store: &Store) -> Result<(), String> {
 fn check_part(node: usize, part: &Store, whole: &Store) -> Result<(), String> {
     let opening = part.sealing().map_or(0, |sealing| sealing.opening);
     let mut slots = part.dag().slots_from(&[]);
-    let live = |store: &Store, heads: &[Write]| -> BTreeSet<Link> {
+    let live = |store: &Store, heads: &[Write]| -> SortedSet<Link> {
         heads.iter().filter(|head| head.is_live()).map(|head| store.link(head)).collect()
     };
     let other = slots.find(|(name, heads)| {

@@ -11,11 +11,12 @@
 //!
 //! At the end there is one leader, and all nodes have the same registry.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_core::cluster::{self, ClientRequest, Error, Read, Request, Seat, SuspensionState};
 use quorate_core::log::Timing;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::node::{Command, Record};
 use quorate_core::registry::{self, Query, Reply};
 use quorate_sim::{HostCx, Log, System as _, View, ms};
@@ -65,7 +66,7 @@ pub(super) struct MeshCluster {
     founded: bool,
     seated: BTreeSet<usize>,
     tickets: u64,
-    awaited: BTreeMap<u64, (usize, Awaited)>,
+    awaited: SortedMap<u64, (usize, Awaited)>,
     values: u64,
     /// The highest acknowledged revision.
     acknowledged: u64,
@@ -98,7 +99,7 @@ impl MeshCluster {
             founded: false,
             seated: BTreeSet::from([0]),
             tickets: 0,
-            awaited: BTreeMap::new(),
+            awaited: SortedMap::new(),
             values: 0,
             acknowledged: 0,
             failed: Vec::new(),

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use quorate_core::detector::{CLOCK_SAMPLES, INTERVAL_MS};
 use quorate_core::entry::Link;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::node::{Notice, PeerStatus};
 use quorate_core::sync::{ANTI_ENTROPY_MS, Outcome};
 use quorate_sim::{SimTime, System, View, ms};
@@ -33,13 +34,13 @@ const SAMPLED_US: u64 = ms((CLOCK_SAMPLES as u64 + 2) * INTERVAL_MS) + SOON_US;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deadlines {
     /// When each open link was opened, by node and peer.
-    open: BTreeMap<(usize, usize), SimTime>,
+    open: SortedMap<(usize, usize), SimTime>,
     /// The sequence numbers that a node must reach, keyed by receiver, deadline and sender.
     due: BTreeMap<(usize, SimTime, usize), Due>,
     /// Since when a node's estimate of a peer's clock has been wrong.
-    off: BTreeMap<(usize, usize), SimTime>,
+    off: SortedMap<(usize, usize), SimTime>,
     /// Length of each node's log at the last check.
-    logged: BTreeMap<usize, u64>,
+    logged: SortedMap<usize, u64>,
 }
 
 #[derive(Clone, Debug)]

@@ -3,10 +3,11 @@
 //! A damaged file is never installed. An intact file is never rejected as damaged, unless another
 //! load interferes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use quorate_core::checkpoint::{LoadError, Page, Part};
 use quorate_core::hash::Hash;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::node::{Command, next_page};
 use quorate_sim::{HostCx, Rng, ms};
 use serde::{Deserialize, Serialize};
@@ -49,7 +50,7 @@ pub enum Flaw {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Files {
     last: u64,
-    all: BTreeMap<u64, File>,
+    all: SortedMap<u64, File>,
 }
 
 #[derive(Clone, Debug)]

@@ -1,10 +1,9 @@
 //! Checks that a restarted node serves reads only once it has everything that a mirror had at the
 //! restart.
 
-use std::collections::BTreeMap;
-
 use quorate_core::frontier::Tip;
 use quorate_core::machine::Time;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::node::CATCH_UP_WAIT_MS;
 use quorate_core::store::Store;
 use quorate_sim::{System, View, ms};
@@ -14,7 +13,7 @@ use crate::actor::Actor;
 
 /// For each node that does not serve reads yet, its start time and the mirrors' tips at that time.
 #[derive(Clone, Debug, Default)]
-pub(super) struct FirstReads(BTreeMap<usize, (Time, Vec<Vec<Tip>>)>);
+pub(super) struct FirstReads(SortedMap<usize, (Time, Vec<Vec<Tip>>)>);
 
 fn tips(store: &Store) -> Vec<Tip> {
     store.membership().iter().map(|(author, _)| store.tip(author)).collect()

@@ -7,12 +7,11 @@
 //! - A silent peer is declared dead within the documented time window, and is reconnected soon
 //!   after it returns.
 
-use std::collections::BTreeMap;
-
 use quorate_core::entry::{Entry, Op};
 use quorate_core::hash::Hash;
 use quorate_core::identity::Identity;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::membership::State;
 use quorate_core::seal::{EntryPosition, Key, wraps};
 use quorate_core::store::Store;
@@ -114,7 +113,7 @@ impl Mesh {
         if !late && !back {
             return Ok(());
         }
-        let open: BTreeMap<_, _> =
+        let open: SortedMap<_, _> =
             actor.node.peers().into_iter().map(|peer| (peer.node, peer.open)).collect();
         for other in (0..self.nodes).filter(|other| (*other == away) != (node == away)) {
             let open = open.get(&self.id(other)).copied().unwrap_or(false);
@@ -209,8 +208,8 @@ impl Mesh {
 }
 
 /// Returns the keys that `reader` can derive from `entries`, by epoch.
-fn overheard(reader: &Identity, entries: &[Entry]) -> BTreeMap<Hash, Key> {
-    let mut keys: BTreeMap<Hash, Key> = BTreeMap::new();
+fn overheard(reader: &Identity, entries: &[Entry]) -> SortedMap<Hash, Key> {
+    let mut keys: SortedMap<Hash, Key> = SortedMap::new();
     loop {
         let before = keys.len();
         for entry in entries {

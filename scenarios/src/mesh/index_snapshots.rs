@@ -2,12 +2,11 @@
 //! index snapshot must either reject it or give the same state as replaying the whole log, whatever
 //! was written, pruned, truncated or lost since.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_core::frontier::Tip;
 use quorate_core::hash::Hash;
 use quorate_core::machine::Machine as _;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::node::{Body, Image, Node, Record, StoreRecord};
 use quorate_core::store::Sealing;
 use quorate_sim::{System as _, View};
@@ -24,10 +23,10 @@ const EVERY: u64 = 40;
 /// The latest index snapshot of each node, and the deletions that delay the next.
 #[derive(Clone, Debug, Default)]
 pub(super) struct IndexSnapshots {
-    taken: BTreeMap<usize, (u64, Bytes)>,
+    taken: SortedMap<usize, (u64, Bytes)>,
     /// Length of each log at its last deletion. Until a later record is durable a crash may undo
     /// the deletion, so hosts take no index snapshot.
-    forgot: BTreeMap<usize, u64>,
+    forgot: SortedMap<usize, u64>,
 }
 
 impl IndexSnapshots {
@@ -95,7 +94,7 @@ impl Mesh {
             Record::Store(record) => Some((record.position, record.clone())),
             Record::Cluster(_) => None,
         });
-        let records: BTreeMap<u64, StoreRecord> = records.collect();
+        let records: SortedMap<u64, StoreRecord> = records.collect();
         // Damage is noticed only by a start that reads every record.
         let damaged =
             |record: &StoreRecord| matches!(&record.body, Body::Entry(of) if of.is_empty());
@@ -151,7 +150,7 @@ impl Mesh {
         &self,
         node: usize,
         image: &Bytes,
-        records: &BTreeMap<u64, StoreRecord>,
+        records: &SortedMap<u64, StoreRecord>,
     ) -> Option<Node> {
         let mut again = self.boot(node).node;
         let mut recall =

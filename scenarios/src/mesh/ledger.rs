@@ -1,13 +1,13 @@
 //! Records all writes for the [model](super::model), and compares the nodes' final state with the
 //! model's.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_core::cow::CowVec;
 use quorate_core::entry::{Entry, Op};
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::membership::State;
 use quorate_core::seal::Plain;
 use quorate_core::store::{Change, Store, WriteError};
@@ -21,7 +21,7 @@ use super::{Mesh, marks};
 /// The pending writes, and the history of outcomes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ledger {
-    asked: BTreeMap<u64, Vec<Change>>,
+    asked: SortedMap<u64, Vec<Change>>,
     pub(super) happened: CowVec<Arc<WriteOutcome>>,
 }
 
@@ -45,9 +45,9 @@ pub(super) enum WriteOutcome {
 #[derive(Clone, Debug)]
 pub(super) struct VisibleEntries {
     seen: Vec<u64>,
-    unread: Arc<BTreeSet<(usize, u64)>>,
+    unread: Arc<SortedSet<(usize, u64)>>,
     /// Entries with changes that may have been replaced by entries that the node cannot decrypt.
-    in_part: Arc<BTreeSet<(usize, u64)>>,
+    in_part: Arc<SortedSet<(usize, u64)>>,
 }
 
 impl Ledger {
@@ -115,7 +115,7 @@ impl Mesh {
     fn sight(&self, store: &Store) -> VisibleEntries {
         let chains = || (0..self.nodes).map(|node| store.chains().of(&self.id(node)));
         let seen = chains().map(|chain| chain.map_or(0, |chain| chain.height())).collect();
-        let (mut unread, mut in_part) = (BTreeSet::new(), BTreeSet::new());
+        let (mut unread, mut in_part) = (SortedSet::new(), SortedSet::new());
         if !store.is_all_read() {
             for (author, chain) in chains().enumerate() {
                 let stored = chain.into_iter().flat_map(|chain| chain.held_from(1));
@@ -192,7 +192,7 @@ impl Mesh {
     /// Checks the membership of `store` against the model.
     fn check_members(
         &self,
-        expected: &BTreeMap<usize, ModelMember>,
+        expected: &SortedMap<usize, ModelMember>,
         store: &Store,
     ) -> Result<(), String> {
         for node in 0..self.nodes {
@@ -217,8 +217,8 @@ impl Mesh {
     }
 
     /// Returns the keys that malicious nodes may have written.
-    fn unknown(&self) -> BTreeSet<Bytes> {
-        let mut unknown = BTreeSet::new();
+    fn unknown(&self) -> SortedSet<Bytes> {
+        let mut unknown = SortedSet::new();
         if self.lied {
             unknown.insert(Bytes::from_static(b"k0"));
         }
@@ -232,7 +232,7 @@ impl Mesh {
     }
 
     /// Builds the model from the recorded history.
-    fn model(&self, unknown: &BTreeSet<Bytes>) -> Result<Model, String> {
+    fn model(&self, unknown: &SortedSet<Bytes>) -> Result<Model, String> {
         let names: Vec<NodeId> = (0..self.nodes).map(|node| self.id(node)).collect();
         let mut model = Model::new(names, unknown.clone());
         for happened in self.ledger.happened.iter() {
@@ -258,8 +258,8 @@ impl Mesh {
         node: usize,
         store: &Store,
         view: &View<'_, Self>,
-    ) -> Result<BTreeMap<Bytes, Reading>, String> {
-        let mut all = BTreeMap::new();
+    ) -> Result<SortedMap<Bytes, Reading>, String> {
+        let mut all = SortedMap::new();
         for (key, reading) in scan(store.dag(), &[], &[]) {
             let reads = match reading.found {
                 Found::Nothing => Reads::Nothing,
@@ -293,10 +293,10 @@ fn value_of(entry: &Entry, store: &Store, key: &[u8]) -> Option<Bytes> {
 
 /// Describes the first key whose value differs from the expected one.
 fn difference(
-    expected: &BTreeMap<Bytes, Reading>,
-    found: &BTreeMap<Bytes, Reading>,
+    expected: &SortedMap<Bytes, Reading>,
+    found: &SortedMap<Bytes, Reading>,
 ) -> Option<String> {
-    let keys: BTreeSet<&Bytes> = expected.keys().chain(found.keys()).collect();
+    let keys: SortedSet<&Bytes> = expected.keys().chain(found.keys()).collect();
     let key = keys.into_iter().find(|key| expected.get(*key) != found.get(*key))?;
     let describe = |reading: Option<&Reading>| {
         let mut text = format!("{:?}", reading.unwrap_or(&Reading::default()));

@@ -17,13 +17,13 @@ pub(super) mod members;
 mod tests;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_core::hash::Hash;
 use quorate_core::hlc::Hlc;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::store::{Change, WriteError};
 
 use draft::Draft;
@@ -41,9 +41,9 @@ pub(crate) struct Written {
     /// The version vector of valid entries that the author had seen.
     pub(crate) seen: Arc<[u64]>,
     /// The seen entries that the author could not decrypt, as author and sequence number.
-    pub(crate) unread: Arc<BTreeSet<(usize, u64)>>,
+    pub(crate) unread: Arc<SortedSet<(usize, u64)>>,
     /// The seen entries with changes that may have been replaced by undecryptable ones.
-    pub(crate) in_part: Arc<BTreeSet<(usize, u64)>>,
+    pub(crate) in_part: Arc<SortedSet<(usize, u64)>>,
     /// For each author, the sequence number up to which this write claims to replace earlier
     /// writes.
     pub(crate) cites: Arc<[u64]>,
@@ -57,7 +57,7 @@ pub(crate) enum Reads {
     Nothing,
     Register(Bytes),
     Counter(i64),
-    Set(BTreeSet<Bytes>),
+    Set(SortedSet<Bytes>),
 }
 
 /// The value of a key, and whether concurrent writes left a conflict.
@@ -111,14 +111,14 @@ impl Done {
 pub(crate) struct Model {
     names: Vec<NodeId>,
     /// Keys that malicious nodes wrote, which the model does not predict.
-    unknown: BTreeSet<Bytes>,
-    things: BTreeMap<Thing, Vec<Done>>,
+    unknown: SortedSet<Bytes>,
+    things: SortedMap<Thing, Vec<Done>>,
     said: Vec<Said>,
 }
 
 impl Model {
-    pub(crate) fn new(names: Vec<NodeId>, unknown: BTreeSet<Bytes>) -> Model {
-        Model { names, unknown, things: BTreeMap::new(), said: Vec::new() }
+    pub(crate) fn new(names: Vec<NodeId>, unknown: SortedSet<Bytes>) -> Model {
+        Model { names, unknown, things: SortedMap::new(), said: Vec::new() }
     }
 
     /// Discards the writes of `author` from sequence number `seq` on, which were lost before any
@@ -170,7 +170,7 @@ impl Model {
     pub(crate) fn refuses(
         &self,
         author: usize,
-        (seen, unread): (&[u64], &BTreeSet<(usize, u64)>),
+        (seen, unread): (&[u64], &SortedSet<(usize, u64)>),
         changes: &[Change],
         error: &WriteError,
     ) -> bool {
@@ -185,7 +185,7 @@ impl Model {
         &self,
         author: usize,
         seen: &[u64],
-        unread: &BTreeSet<(usize, u64)>,
+        unread: &SortedSet<(usize, u64)>,
         changes: &[Change],
     ) -> Draft {
         let sees = |by: usize, seq: u64| seq <= seen[by] && !unread.contains(&(by, seq));
@@ -220,7 +220,7 @@ impl Model {
         &self,
         counts: &dyn Fn(usize, u64) -> bool,
         outside: &Outside,
-    ) -> BTreeMap<usize, ModelMember> {
+    ) -> SortedMap<usize, ModelMember> {
         members::members(&self.said, counts, outside)
     }
 
@@ -254,7 +254,7 @@ impl<'a> Seen<'a> {
     }
 
     /// Returns the members of the set at `key`, even if the key reads as another type.
-    fn members(&self, key: &Bytes) -> BTreeSet<Bytes> {
+    fn members(&self, key: &Bytes) -> SortedSet<Bytes> {
         let things = self.model.things.range((key.clone(), Some(Bytes::new()))..);
         let of_key = things.take_while(|((of, _), _)| of == key);
         let live = of_key.filter(|(thing, _)| self.standing(thing).iter().any(|it| it.is_there()));
@@ -288,8 +288,8 @@ impl<'a> Seen<'a> {
     }
 
     /// Returns all keys that have a value.
-    pub(crate) fn all(&self) -> BTreeMap<Bytes, Reading> {
-        let keys: BTreeSet<&Bytes> = self.model.things.keys().map(|(key, _)| key).collect();
+    pub(crate) fn all(&self) -> SortedMap<Bytes, Reading> {
+        let keys: SortedSet<&Bytes> = self.model.things.keys().map(|(key, _)| key).collect();
         let all = keys.into_iter().map(|key| (key.clone(), self.read(key)));
         all.filter(|(_, reading)| reading.reads != Reads::Nothing).collect()
     }

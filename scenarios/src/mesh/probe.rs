@@ -1,11 +1,10 @@
 //! A second instance of a node, started from its log outside the run. It gets a handshake and
 //! snapshot requests to reveal how the node would behave after a restart. Its writes are discarded.
 
-use std::collections::BTreeSet;
-
 use quorate_core::checkpoint::{self, Certificate, Snapshot};
 use quorate_core::entry::Entry;
 use quorate_core::handshake::{self, Introduction};
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{Cx, Input, NodeId, Recorded};
 use quorate_core::node::{Command, Contact, Event, Message, Node, Record};
 use quorate_sim::{Log, View};
@@ -25,7 +24,7 @@ pub(super) struct Probe<'a> {
 /// The behaviour after startup that depends on more than the store's contents.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct StartupBehaviour {
-    dials: BTreeSet<Contact>,
+    dials: SortedSet<Contact>,
     /// The invitation that the node presents in its handshake.
     shows: Vec<u8>,
     /// If there are several base checkpoints, whether the node can serve each one's snapshot.
@@ -35,7 +34,7 @@ pub(super) struct StartupBehaviour {
 #[derive(Default)]
 struct Host {
     reads: Vec<(u64, Vec<u64>)>,
-    dials: BTreeSet<Contact>,
+    dials: SortedSet<Contact>,
     sent: Vec<Message>,
 }
 

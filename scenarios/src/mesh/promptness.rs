@@ -3,8 +3,7 @@
 //! - An entry parked for its future timestamp is released once that time has come.
 //! - After the faults end, two members with a link complete their handshake.
 
-use std::collections::BTreeMap;
-
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::orphans::Wait;
 use quorate_sim::{SimTime, View, secs};
 
@@ -19,10 +18,10 @@ const LATE: u32 = 4;
 /// The counts of consecutive failed checks for each node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Promptness {
-    next: BTreeMap<usize, SimTime>,
-    parked: BTreeMap<usize, u32>,
-    strangers: BTreeMap<usize, u64>,
-    closed: BTreeMap<(usize, usize), u32>,
+    next: SortedMap<usize, SimTime>,
+    parked: SortedMap<usize, u32>,
+    strangers: SortedMap<usize, u64>,
+    closed: SortedMap<(usize, usize), u32>,
 }
 
 impl Promptness {

@@ -1,10 +1,9 @@
 //! Clients that read the changes since a bookmark. Each moves between nodes, reads some of the
 //! changes at each, and must end with the store's contents.
 
-use std::collections::BTreeMap;
-
 use quorate_core::bookmark::{Bookmark, Lost, ReadPosition, changes};
 use quorate_core::entry::Link;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::store::Store;
 use quorate_core::value::{Found, read, scan};
 use quorate_sim::HostCx;
@@ -29,7 +28,7 @@ enum Holds {
 /// A client's copy of the data, and its bookmark.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BookmarkClient {
-    known: BTreeMap<Vec<u8>, (Holds, bool)>,
+    known: SortedMap<Vec<u8>, (Holds, bool)>,
     bookmark: Option<Bookmark>,
 }
 

@@ -2,10 +2,11 @@
 //! state of its keys, and see every value that its own node wrote to them. A client restarts its
 //! watch when its node restarts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_core::entry::Link;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::node::{Command, Holds, Shown, WatchUpdate};
 use quorate_core::store::{Change, Store};
 use quorate_core::value::{Found, read, scan};
@@ -89,7 +90,7 @@ type Known = (Holds, bool);
 struct Watcher {
     node: usize,
     keys: Keys,
-    known: BTreeMap<Vec<u8>, Known>,
+    known: SortedMap<Vec<u8>, Known>,
     /// Whether the initial state has been delivered completely.
     live: bool,
     /// Number of updates received but not yet acknowledged.
@@ -106,7 +107,7 @@ struct Watcher {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watchers {
     last: u64,
-    all: BTreeMap<u64, Watcher>,
+    all: SortedMap<u64, Watcher>,
 }
 
 impl Mesh {
@@ -145,7 +146,7 @@ impl Mesh {
     pub(super) fn watch_again(&mut self, cx: &mut HostCx<'_, Self>) {
         let here = |_: &u64, watcher: &mut Watcher| watcher.node == cx.node();
         let before: Vec<Watcher> =
-            self.watchers.all.extract_if(.., here).map(|(_, watcher)| watcher).collect();
+            self.watchers.all.extract_if(here).map(|(_, watcher)| watcher).collect();
         before.into_iter().for_each(|watcher| self.watch(watcher.keys, cx));
     }
 
@@ -201,7 +202,7 @@ impl Mesh {
         if here.peek().is_none() {
             return Ok(());
         }
-        let all: BTreeMap<Vec<u8>, Known> = scan(store.dag(), &[], &[])
+        let all: SortedMap<Vec<u8>, Known> = scan(store.dag(), &[], &[])
             .map(|(key, reading)| {
                 let holds = match reading.found {
                     Found::Nothing => Holds::Nothing,

@@ -5,9 +5,10 @@
 //! when they are due, neither earlier nor later, and records every change. An audit's verdict
 //! follows from the mirror's proofs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_core::hash::Hash;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Effect, Input, Machine as _, NodeId, Time};
 use quorate_core::mirror::audit::Verdict;
 use quorate_core::mirror::books::Refusal;
@@ -49,7 +50,7 @@ pub(super) struct OwnerChecker {
     /// The owner's store and its number of entries.
     own: Option<(Hash, u64)>,
     linked: BTreeSet<NodeId>,
-    mirrors: BTreeMap<NodeId, UsedMirror>,
+    mirrors: SortedMap<NodeId, UsedMirror>,
 }
 
 /// An owner's state for one mirror.

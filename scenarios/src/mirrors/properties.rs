@@ -1,8 +1,9 @@
 //! Properties of mirrors and owners at the end of a run.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_core::hash::Hash;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Machine as _, NodeId};
 use quorate_core::mirror::Mirror;
 use quorate_core::mirror::audit::Verdict;
@@ -33,12 +34,12 @@ impl Mirrors {
     pub(super) fn books_equal_disk(&self, mirror: usize, reception: &Mirror) -> Result<(), String> {
         let books =
             reception.books().ok_or("a mirror must have accounts, but this one has none")?;
-        let written: BTreeMap<Hash, (u64, bool)> = books
+        let written: SortedMap<Hash, (u64, bool)> = books
             .stores()
             .map(|(store, mirrored)| (*store, (mirrored.bytes, mirrored.leaving.is_some())))
             .collect();
         let on_disk = self.disks.iter().filter(|((at, _), _)| *at == mirror);
-        let on_disk: BTreeMap<Hash, (u64, bool)> =
+        let on_disk: SortedMap<Hash, (u64, bool)> =
             on_disk.map(|((_, store), shelf)| (*store, (shelf.bytes, shelf.aside))).collect();
         if written == on_disk {
             return Ok(());

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::hash::Hash;
 use quorate_core::identity::Identity;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Input, NodeId, Time, WallTime};
 use quorate_core::mirror::books::{
     Lease, Leaving, MAX_LEASES, MAX_OWNERS, MAX_STORES, NEW_STORE_BYTES, Refusal, Terms,
@@ -35,18 +36,18 @@ pub(super) struct MirrorChecker {
     wall: WallTime,
     members: BTreeSet<NodeId>,
     /// The manually trusted owners, each with its quota in bytes if that is not the default.
-    trusted: BTreeMap<NodeId, Option<u64>>,
+    trusted: SortedMap<NodeId, Option<u64>>,
     tokens: Tokens,
     own: Option<Hash>,
     surveyed: bool,
-    held: BTreeMap<Hash, MirroredStore>,
+    held: SortedMap<Hash, MirroredStore>,
     /// The priority in each owner's latest request for a store.
-    missed: BTreeMap<(NodeId, Hash), u8>,
+    missed: SortedMap<(NodeId, Hash), u8>,
     /// The quota reserved for each owner that has a lease.
     promised: BTreeMap<NodeId, u64>,
-    evictions: BTreeMap<u64, Eviction>,
+    evictions: SortedMap<u64, Eviction>,
     /// The size limit last sent to the host for each store.
-    limits: BTreeMap<Hash, u64>,
+    limits: SortedMap<Hash, u64>,
     /// The connected peers.
     linked: BTreeSet<NodeId>,
     /// The responses required in this step.
@@ -56,14 +57,14 @@ pub(super) struct MirrorChecker {
     /// The size in bytes down to which the mirror must collect in this step, if any.
     to_collect: Option<u64>,
     /// The unauthorized peers, each with its deadline for authorization.
-    strangers: BTreeMap<NodeId, Time>,
+    strangers: SortedMap<NodeId, Time>,
     /// The times of the last record and of the last clock record.
     written: (Time, Time),
     /// The reason for which this step may remove stores.
     cause: MirrorCause,
     /// A newly found store and its size, applied at the end of the step.
     found: Option<(Hash, u64)>,
-    wanting: BTreeMap<&'static str, Time>,
+    wanting: SortedMap<&'static str, Time>,
     look_at: Time,
     marks: Vec<&'static str>,
     wrong: Option<String>,
@@ -128,24 +129,24 @@ impl MirrorChecker {
             began: (Time::ZERO, 0),
             wall: WallTime(0),
             members: BTreeSet::new(),
-            trusted: BTreeMap::new(),
+            trusted: SortedMap::new(),
             tokens: Tokens::default(),
             own: None,
             surveyed: false,
-            held: BTreeMap::new(),
-            missed: BTreeMap::new(),
+            held: SortedMap::new(),
+            missed: SortedMap::new(),
             promised: BTreeMap::new(),
-            evictions: BTreeMap::new(),
-            limits: BTreeMap::new(),
+            evictions: SortedMap::new(),
+            limits: SortedMap::new(),
             linked: BTreeSet::new(),
             owed: Vec::new(),
             to_write: None,
             to_collect: None,
-            strangers: BTreeMap::new(),
+            strangers: SortedMap::new(),
             written: (Time::ZERO, Time::ZERO),
             cause: MirrorCause::Time,
             found: None,
-            wanting: BTreeMap::new(),
+            wanting: SortedMap::new(),
             look_at: Time::ZERO,
             marks: Vec::new(),
             wrong: None,

@@ -10,8 +10,9 @@ mod peers;
 mod reference;
 mod writes;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Input, Machine, NodeId, Recorded};
 use quorate_core::node::{Command, Config, Event, Message, Node, Record, StoreRecord};
 use quorate_core::{detector, gap, handshake, sync, transfer};
@@ -29,9 +30,9 @@ pub(super) struct ConnectionBench {
     reference: ConnectionModel,
     cast: SimulatedPeers,
     /// The node's record log, without the records that it has deleted.
-    log: BTreeMap<u64, StoreRecord>,
+    log: SortedMap<u64, StoreRecord>,
     /// The session id and nonce of the last `Hello` to each connected peer.
-    greeted: BTreeMap<NodeId, (u64, u64)>,
+    greeted: SortedMap<NodeId, (u64, u64)>,
     /// Peers that answer nothing. `dull` peers answer only pings.
     mute: BTreeSet<NodeId>,
     dull: BTreeSet<NodeId>,

@@ -1,9 +1,8 @@
 //! The environment of every bench: a manually advanced clock, so that limits can be hit to the
 //! microsecond; a random generator; and coverage marks.
 
-use std::collections::BTreeSet;
-
 use quorate_core::identity::{Claim, Identity, Signature};
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{Cx, Input, Machine, NodeId, Recorded, Time, WallTime};
 use quorate_sim::Rng;
 
@@ -18,13 +17,13 @@ pub(super) struct BenchEnv {
     pub(super) now: Time,
     pub(super) rng: Rng,
     /// The coverage marks that the current operation has reached.
-    pub(super) marks: BTreeSet<&'static str>,
+    pub(super) marks: SortedSet<&'static str>,
 }
 
 impl BenchEnv {
     pub(super) fn new(seed: u64) -> BenchEnv {
         let rng = Rng::stream(seed, "desk", 0);
-        BenchEnv { now: Time::ZERO.after_ms(1_000_000), rng, marks: BTreeSet::new() }
+        BenchEnv { now: Time::ZERO.after_ms(1_000_000), rng, marks: SortedSet::new() }
     }
 
     pub(super) fn wall(&self) -> WallTime {

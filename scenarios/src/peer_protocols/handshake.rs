@@ -6,13 +6,14 @@
 //! host learns of every link that opens or closes. A loopback address is sent only to peers on the
 //! same machine. No message is repeated forever.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_core::handshake::{
     Command, Config, Event, Failure, HELLO_ATTEMPTS, Handshake, Introduction, MAX_ADDRESS,
     MAX_EXTENSION, MAX_PEERS, Message, RETRY_MS, Reason,
 };
 use quorate_core::hash::Hash;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Input, Machine, NodeId};
 use quorate_sim::{joined, marks};
 
@@ -66,7 +67,7 @@ pub(super) struct HandshakeBench {
     machine: Handshake,
     own: Config,
     /// The session and nonce of the latest `Hello` to each peer.
-    hellos: BTreeMap<NodeId, (u64, u64)>,
+    hellos: SortedMap<NodeId, (u64, u64)>,
     /// The peers that the host knows to be open.
     open: BTreeSet<NodeId>,
     /// The peers on the same machine.
@@ -88,7 +89,7 @@ impl HandshakeBench {
         HandshakeBench {
             machine: Handshake::new(own.clone()),
             own,
-            hellos: BTreeMap::new(),
+            hellos: SortedMap::new(),
             open: BTreeSet::new(),
             near: BTreeSet::new(),
             recent_messages: Vec::new(),

@@ -5,11 +5,10 @@
 //! The model shares types with `core/cluster`, but no logic. It is slow and simple: it stores no
 //! derived state, tries each command on a copy, and rescans everything.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_core::cow::CowMap;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::{
     Act, Candidate, Change, Command, Compare, Fence, Holder, Item, MAX_BYTES, MAX_CANDIDATES,
     MAX_ITEM_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_LEASES, MAX_NAMES, MAX_OPS, MAX_PER_LEASE,
@@ -43,7 +42,7 @@ pub(super) struct Lease {
 struct EntryEffects {
     changes: Vec<Change>,
     /// Locks without a holder, each with the node that the last holder was asked to yield to.
-    free: BTreeMap<Bytes, Option<NodeId>>,
+    free: SortedMap<Bytes, Option<NodeId>>,
 }
 
 impl RegistryModel {

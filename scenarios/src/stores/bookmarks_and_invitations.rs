@@ -1,12 +1,11 @@
 //! Checks the data that users carry between stores: bookmarks and invitations.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_core::bookmark::{Bookmark, Lost, ReadPosition, changes};
 use quorate_core::hash::Hash;
 use quorate_core::invitation::Invitation;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::membership::Act;
 use quorate_core::watch::Pattern;
 use quorate_sim::{Rng, View};
@@ -27,9 +26,9 @@ type Reached = (u64, u16);
 pub(super) struct Reader {
     bookmark: Bookmark,
     pattern: Pattern,
-    reached: BTreeMap<NodeId, Reached>,
+    reached: SortedMap<NodeId, Reached>,
     /// Each chain's tip, as sequence number and hash, at the node that issued the bookmark.
-    needs: BTreeMap<NodeId, (u64, Hash)>,
+    needs: SortedMap<NodeId, (u64, Hash)>,
 }
 
 impl StoreMachine {
@@ -60,7 +59,7 @@ impl StoreMachine {
                 return (why == Lost::Behind).then_some(reader);
             }
         };
-        let mut last = BTreeMap::new();
+        let mut last = SortedMap::new();
         for ((key, _), heads) in
             self.seen.heads.0.iter().filter(|((key, _), _)| matches(&reader.pattern, key))
         {
@@ -111,7 +110,7 @@ impl StoreMachine {
         &self,
         position: &ReadPosition,
         pattern: Pattern,
-        reached: BTreeMap<NodeId, Reached>,
+        reached: SortedMap<NodeId, Reached>,
     ) -> Option<Reader> {
         let reference = &self.reference;
         let bookmark = Bookmark::of(position, self.store.chains())

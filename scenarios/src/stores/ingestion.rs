@@ -1,13 +1,13 @@
 //! Checks the ingestion of entries: each outcome is justified when it is reported, and every entry
 //! gets one.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_core::dag::SlotName;
 use quorate_core::entry::{Entry, Header, Link, Op};
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::orphans::Wait;
 use quorate_core::store::{Arrival, Outcome, Refusal};
 
@@ -63,7 +63,7 @@ impl StoreMachine {
             let is_authentic = authentic.iter().any(|it| Arc::ptr_eq(it, plain));
             self.account_for(plain, is_authentic, from, &out);
         }
-        let mut conflicts = BTreeMap::new();
+        let mut conflicts = SortedMap::new();
         for outcome in &out {
             let Outcome::Conflict { author, seq, theirs } = outcome else { continue };
             assert!(
@@ -90,7 +90,7 @@ impl StoreMachine {
     /// Returns the entries of this store that are validly signed, or hash-linked from an authentic
     /// successor with a later timestamp.
     fn authentic(&self, batch: &[Arc<PlainEntry>]) -> Vec<Arc<PlainEntry>> {
-        let (mut next, mut authentic) = (BTreeMap::<NodeId, &Arc<PlainEntry>>::new(), Vec::new());
+        let (mut next, mut authentic) = (SortedMap::<NodeId, &Arc<PlainEntry>>::new(), Vec::new());
         for plain in batch.iter().rev() {
             let Header { author, seq, hlc, store, .. } = *plain.header();
             let waits = self.store.orphans().get(&author, seq + 1).map(|it| it.entry.header());
@@ -178,7 +178,7 @@ impl StoreMachine {
         offered: Option<&[Arc<PlainEntry>]>,
         peer: NodeId,
     ) {
-        let mut waived = BTreeSet::new();
+        let mut waived = SortedSet::new();
         let authentic =
             |link: Link| offered.into_iter().flatten().find(|it| it.entry.link() == link);
         for outcome in out {

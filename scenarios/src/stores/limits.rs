@@ -7,7 +7,6 @@
 mod node;
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_core::entry::{
@@ -16,6 +15,7 @@ use quorate_core::entry::{
 use quorate_core::hash::Hash;
 use quorate_core::hlc::Hlc;
 use quorate_core::identity::{Claim, Identity, Signature};
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{NodeId, Time, WallTime};
 use quorate_core::membership::{Act, Membership};
 use quorate_core::reference::{GROUP_BYTES, Reference};
@@ -379,7 +379,7 @@ type Refused<'a> = &'a dyn Fn(Result<Entry, EntryError>) -> Option<EntryError>;
 
 /// Checks that every `EntryError` can occur.
 fn entries(_: &mut Rng) {
-    let untried = RefCell::new(UNFORMED.iter().copied().collect::<BTreeSet<_>>());
+    let untried = RefCell::new(UNFORMED.iter().copied().collect::<SortedSet<_>>());
     let refused = |made: Result<Entry, EntryError>| {
         made.err().inspect(|error| {
             untried.borrow_mut().remove(unformed(error));
@@ -389,7 +389,7 @@ fn entries(_: &mut Rng) {
     lengths(&refused);
     assert_eq!(
         untried.into_inner(),
-        BTreeSet::new(),
+        SortedSet::new(),
         "every entry error must be exercised: those on the left were not"
     );
 }

@@ -1,6 +1,6 @@
 //! State that a `Keeper` tracks alongside its store for the checks.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use quorate_core::entry::Link;
 use quorate_core::frontier::Frontier;
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::membership::Member;
 use quorate_core::watch::{Pattern, Update, Watches};
 
@@ -27,14 +28,14 @@ pub(super) struct Stable {
 #[derive(Clone, Debug, Default)]
 pub(super) struct ObservedStore {
     pub(super) heads: Heads,
-    pub(super) members: BTreeMap<NodeId, Member>,
+    pub(super) members: SortedMap<NodeId, Member>,
     pub(super) gifts: usize,
     pub(super) frontier: Frontier,
     /// The merged state, its version vector and its digest at the last check. `None` after a start.
     pub(super) before: Option<(Dag, ReadPosition, Hash)>,
     pub(super) is_stale: bool,
-    pub(super) changed: BTreeSet<Bytes>,
-    pub(super) cuts: BTreeMap<NodeId, Option<u64>>,
+    pub(super) changed: SortedSet<Bytes>,
+    pub(super) cuts: SortedMap<NodeId, Option<u64>>,
     pub(super) members_moved: bool,
     pub(super) parked: Vec<Link>,
 }
@@ -52,5 +53,5 @@ pub(super) struct Queue {
 #[derive(Clone, Debug, Default)]
 pub(super) struct StoreWatchers {
     pub(super) watches: Watches,
-    pub(super) queues: BTreeMap<u64, Queue>,
+    pub(super) queues: SortedMap<u64, Queue>,
 }

@@ -1,12 +1,12 @@
 //! Checks checkpoints: what they may cover and retain, which members must and may sign, and the
 //! store's state after pruning.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_core::checkpoint::{
     self, Certificate, Checkpoint, Electorate, Mark, Retained, Snapshot, SnapshotError,
 };
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{NodeId, Time, WallTime};
 use quorate_core::store::Readers;
 use quorate_sim::{Rng, View};
@@ -63,7 +63,8 @@ impl StoreMachine {
             .held
             .iter()
             .filter(|((by, seq), applied)| !applied.is_read && *seq <= height(&heights, *by));
-        let unread: BTreeSet<_> = unread.filter_map(|(_, applied)| applied.known.epoch()).collect();
+        let unread: SortedSet<_> =
+            unread.filter_map(|(_, applied)| applied.known.epoch()).collect();
         let others =
             unread.iter().map(|epoch| reference.may_have(*epoch)).reduce(|all, have| &all & &have);
         assert_eq!(

@@ -1,14 +1,13 @@
 //! Checks after each step that every query of a store matches the reference model, and that every
 //! change was reported.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use quorate_core::bookmark::{ReadPosition, changes_since};
 use quorate_core::dag::{Kind, SlotName};
 use quorate_core::frontier::Tip;
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::membership::{Member, State};
 use quorate_core::store::Sealing;
 use quorate_core::value::{self, Found, Reading};
@@ -49,7 +48,7 @@ impl StoreMachine {
 
     fn judge_members(&mut self) {
         let (reference, members) = (&self.reference, self.store.membership());
-        let listed: BTreeMap<NodeId, Member> =
+        let listed: SortedMap<NodeId, Member> =
             members.iter().map(|(node, it)| (*node, *it)).collect();
         assert!(
             listed == reference.members,
@@ -179,7 +178,7 @@ impl StoreMachine {
         let keys = reference.keys();
         let has = |epoch: &Hash| keyring.find(epoch).is_some_and(|no| keyring.key(no).is_some());
         assert_eq!(
-            keyring.epochs().map(|(epoch, _)| epoch).filter(has).collect::<BTreeSet<_>>(),
+            keyring.epochs().map(|(epoch, _)| epoch).filter(has).collect::<SortedSet<_>>(),
             keys,
             "the epochs whose keys the store has (left) must match the model (right)"
         );
@@ -228,7 +227,7 @@ impl StoreMachine {
     fn judge_heads(&self, heads: &Heads) {
         let dag = self.store.dag();
         let mut slots = dag.slots_from(&[]).filter(|(_, heads)| !heads.is_empty());
-        let (mut undecided, referring) = (Vec::new(), dag.referring().collect::<BTreeSet<_>>());
+        let (mut undecided, referring) = (Vec::new(), dag.referring().collect::<SortedSet<_>>());
         for ((key, member), heads) in &heads.0 {
             let name = member
                 .as_ref()
@@ -369,7 +368,7 @@ impl StoreMachine {
             );
             let since =
                 changes_since(before, (dag, chains), position, &Pattern::Prefix(Bytes::new()));
-            let since: BTreeSet<Bytes> = since
+            let since: SortedSet<Bytes> = since
                 .expect("the number of changes is below the limit")
                 .into_iter()
                 .map(|it| it.key.into())
@@ -386,7 +385,7 @@ impl StoreMachine {
                 self.seen.members_moved || self.seen.members == *members,
                 "a membership change must be reported: it was not"
             );
-            let ends = |of: &BTreeMap<NodeId, Member>| -> Vec<_> {
+            let ends = |of: &SortedMap<NodeId, Member>| -> Vec<_> {
                 of.iter().map(|(node, it)| (*node, it.limit, it.state == State::Mirror)).collect()
             };
             let is_same = moved.is_empty() && ends(&self.seen.members) == ends(members);

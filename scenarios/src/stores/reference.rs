@@ -10,7 +10,7 @@ pub(super) mod keys;
 pub(super) mod members;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ use quorate_core::checkpoint::Mark;
 use quorate_core::entry::{Entry, Header, Link, Op};
 use quorate_core::hash::Hash;
 use quorate_core::hlc::Hlc;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, Time, WallTime};
 use quorate_core::membership::{self, Member};
 use quorate_core::store::Refusal;
@@ -184,7 +185,7 @@ impl Head {
 
 /// The heads of each slot, the winning one first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Heads(pub(super) BTreeMap<Slot, Vec<Head>>);
+pub(super) struct Heads(pub(super) SortedMap<Slot, Vec<Head>>);
 
 impl Heads {
     pub(super) fn at(&self, key: &Bytes) -> impl Iterator<Item = (&Slot, &Vec<Head>)> {
@@ -218,12 +219,12 @@ impl Heads {
         all
     }
 
-    pub(super) fn keys(&self) -> BTreeSet<Bytes> {
+    pub(super) fn keys(&self) -> SortedSet<Bytes> {
         self.0.keys().map(|(key, _)| key.clone()).collect()
     }
 
     /// Returns the keys whose live heads differ from those in `other`.
-    pub(super) fn differences(&self, other: &Heads) -> BTreeSet<Bytes> {
+    pub(super) fn differences(&self, other: &Heads) -> SortedSet<Bytes> {
         let live_ids = |of: &Heads, slot: &Slot| -> Vec<(Hash, u16)> {
             let heads = of.0.get(slot).into_iter().flatten().filter(|it| it.is_there());
             heads.map(|it| (it.link.hash, it.op)).collect()
@@ -242,17 +243,17 @@ impl Heads {
 pub(super) struct StoreReference {
     pub(super) me: NodeId,
     pub(super) founder: NodeId,
-    pub(super) held: BTreeMap<At, AppliedEntry>,
+    pub(super) held: SortedMap<At, AppliedEntry>,
     /// The orphans, by log position.
-    pub(super) waiting: BTreeMap<u64, Waiting>,
-    pub(super) marks: BTreeMap<NodeId, Mark>,
+    pub(super) waiting: SortedMap<u64, Waiting>,
+    pub(super) marks: SortedMap<NodeId, Mark>,
     pub(super) forks: BTreeMap<NodeId, u64>,
     pub(super) expelled: BTreeMap<NodeId, u64>,
-    pub(super) members: BTreeMap<NodeId, Member>,
+    pub(super) members: SortedMap<NodeId, Member>,
     /// All key distributions seen (`gifts`), and the epochs in which an entry was encrypted
     /// (`used`).
     pub(super) gifts: Vec<KeyGrant>,
-    pub(super) used: BTreeSet<Hash>,
+    pub(super) used: SortedSet<Hash>,
     /// Number of entries applied.
     pub(super) applied: u64,
     pub(super) clock: Hlc,
@@ -263,14 +264,14 @@ impl StoreReference {
         let mut new = StoreReference {
             me,
             founder,
-            held: BTreeMap::new(),
-            waiting: BTreeMap::new(),
-            marks: BTreeMap::new(),
+            held: SortedMap::new(),
+            waiting: SortedMap::new(),
+            marks: SortedMap::new(),
             forks: BTreeMap::new(),
             expelled: BTreeMap::new(),
-            members: BTreeMap::new(),
+            members: SortedMap::new(),
             gifts: Vec::new(),
-            used: BTreeSet::new(),
+            used: SortedSet::new(),
             applied: 0,
             clock: Hlc::ZERO,
         };
@@ -382,7 +383,7 @@ impl StoreReference {
     /// Returns the valid writes that no valid write has replaced, where each chain is valid `up_to`
     /// a sequence number.
     pub(super) fn heads(&self, up_to: impl Fn(NodeId) -> u64) -> Heads {
-        let mut writes: BTreeMap<&Slot, Vec<(Head, &[Link])>> = BTreeMap::new();
+        let mut writes: SortedMap<&Slot, Vec<(Head, &[Link])>> = SortedMap::new();
         for (_, applied) in
             self.held.iter().filter(|((by, seq), it)| it.is_read && *seq <= up_to(*by))
         {

@@ -4,7 +4,7 @@
 //! The simulator's disk records the steps, from which a crashed machine rebuilds its log. The store
 //! then starts from that log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use quorate_core::checkpoint::{Certificate, Retained};
 use quorate_core::entry::{Entry, Link};
 use quorate_core::identity::Identity;
 use quorate_core::image::{Sink, Source};
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, WallTime};
 use quorate_core::sigchain::ForkProof;
 use quorate_core::store::{Change, Founding, Store};
@@ -68,7 +69,7 @@ pub(super) struct StoreMachine {
     pub(super) store: Store,
     pub(super) reference: StoreReference,
     /// The records by position, each with the wall-clock time at which it was written.
-    pub(super) log: BTreeMap<u64, (WallTime, Record)>,
+    pub(super) log: SortedMap<u64, (WallTime, Record)>,
     pub(super) image: Option<StoreIndexSnapshot>,
     /// Whether a record was ever lost.
     was_damaged: bool,
@@ -80,7 +81,7 @@ pub(super) struct StoreMachine {
     pub(super) now: Time,
     pub(super) wall: WallTime,
     pub(super) rng: Rng,
-    pub(super) reached: BTreeSet<&'static str>,
+    pub(super) reached: SortedSet<&'static str>,
 }
 
 impl Machine for StoreMachine {
@@ -88,7 +89,7 @@ impl Machine for StoreMachine {
     type Record = Step;
     type Command = StoreCommand;
     /// The marks that a step has reached.
-    type Event = BTreeSet<&'static str>;
+    type Event = SortedSet<&'static str>;
 
     fn restore(&mut self, step: Step) {
         self.step(step);
@@ -121,7 +122,7 @@ impl StoreMachine {
             identity,
             store,
             reference,
-            log: BTreeMap::new(),
+            log: SortedMap::new(),
             image: None,
             was_damaged: false,
             seen: ObservedStore::default(),
@@ -131,7 +132,7 @@ impl StoreMachine {
             now: Time::ZERO,
             wall: WallTime::ZERO,
             rng: Rng::new(0),
-            reached: BTreeSet::new(),
+            reached: SortedSet::new(),
         }
     }
 
@@ -182,7 +183,7 @@ impl StoreMachine {
             Kind::Damage => self.damage(),
             Kind::Wipe => {
                 (self.store, self.reference) = empty(&self.identity, self.reference.founder);
-                (self.log, self.image) = (BTreeMap::new(), None);
+                (self.log, self.image) = (SortedMap::new(), None);
                 self.restart(false);
             }
             Kind::Watch => self.watch(),
@@ -316,7 +317,7 @@ impl StoreMachine {
     /// replayed.
     fn start_from_base_checkpoint(&mut self, before: &StoreReference) -> Vec<u64> {
         let certificates: Vec<Certificate> = self.store.rest().certificates.clone();
-        let lasting: BTreeMap<u64, Vec<u16>> =
+        let lasting: SortedMap<u64, Vec<u16>> =
             self.store.retained(None).map(|(at, _, ops)| (at, ops.to_vec())).collect();
         (self.store, self.reference) = empty(&self.identity, before.founder);
         if !certificates.is_empty() {

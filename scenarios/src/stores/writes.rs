@@ -2,13 +2,14 @@
 //! produces the predicted entry: its operations, dependencies, timestamp, encryption key and key
 //! recipients.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_core::entry::{Entry, Link, MAX_HANDOUTS, Newcomers, Op};
 use quorate_core::hash::Hash;
 use quorate_core::hlc::Hlc;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::seal::Plain;
 use quorate_core::store::{Change, Outcome};
 
@@ -81,7 +82,7 @@ impl StoreMachine {
     }
 
     fn judge_deeds(&self, plain: &PlainEntry, draft: &EntryDraft<'_>) {
-        let (mut writes, mut stated) = (BTreeMap::new(), Vec::new());
+        let (mut writes, mut stated) = (SortedMap::new(), Vec::new());
         for deed in &plain.deeds {
             match deed {
                 OpEffect::Writes(slot, act) => drop(writes.insert(slot, act)),
@@ -91,7 +92,7 @@ impl StoreMachine {
         }
         assert_eq!(
             writes,
-            draft.writes.iter().map(|(slot, act)| (slot, act)).collect::<BTreeMap<_, _>>(),
+            draft.writes.iter().map(|(slot, act)| (slot, act)).collect::<SortedMap<_, _>>(),
             "an entry's writes (left) must match the model (right)"
         );
         assert_eq!(
@@ -156,7 +157,7 @@ impl StoreMachine {
                 let past = if newcomers == Newcomers::ReadAll {
                     reference.keys()
                 } else {
-                    BTreeSet::new()
+                    SortedSet::new()
                 };
                 assert_eq!(
                     opened(gift.opens.iter().copied().collect(), reference.gifts.iter()),
@@ -181,7 +182,7 @@ impl StoreMachine {
             "existing keys may go only to the expected members: expected recipients within {recipients:?}, found {gifts:?}"
         );
         for node in recipients {
-            let given: BTreeSet<Hash> =
+            let given: SortedSet<Hash> =
                 gifts.iter().filter(|gift| gift.to.contains(node)).map(|gift| gift.epoch).collect();
             let owed = self.reference.owed(node);
             assert!(
@@ -216,7 +217,7 @@ impl StoreMachine {
             cited.extend(removals.map(|it| reference.held[&(it.by, it.seq)].known.entry.link()));
         }
         cited.sort_unstable();
-        let last: BTreeMap<NodeId, Link> = cited
+        let last: SortedMap<NodeId, Link> = cited
             .into_iter()
             .filter(|it| it.author != reference.me)
             .map(|it| (it.author, it))

@@ -3,9 +3,8 @@
 
 mod connection;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
 use quorate_core::mux::Class;
 use quorate_core::mux::upload::Upload;
@@ -109,7 +108,7 @@ pub struct Wire {
     pub(super) bytes_per_ms: u64,
     /// The node's total upload limit and its state.
     limit: Option<Limit>,
-    pub(super) lines: BTreeMap<NodeId, MuxConnection>,
+    pub(super) lines: SortedMap<NodeId, MuxConnection>,
     /// The number of the latest connection.
     count: u64,
 }
@@ -135,7 +134,7 @@ impl Wire {
             now: Time::ZERO,
         };
         let limit = upload_bytes_per_s.map(limit);
-        Wire { bytes_per_ms, limit, lines: BTreeMap::new(), count: 0 }
+        Wire { bytes_per_ms, limit, lines: SortedMap::new(), count: 0 }
     }
 
     /// Returns the number of bytes read so far of the message with this number.

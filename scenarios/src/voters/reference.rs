@@ -8,12 +8,11 @@
 mod may;
 mod must;
 
-use std::collections::BTreeMap;
-
 use quorate_core::log::{
     Ballot, Command, Entry, Event, Log, Members, Message, Outcome, Payload, Position, Record,
     Timing,
 };
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Effect, Input, Machine as _, NodeId, Time};
 
 /// The step checker of one incarnation of a voter.
@@ -36,11 +35,11 @@ pub(super) struct VoterChecker {
     retired: bool,
     alive: Time,
     /// The nodes that promised this voter's current ballot, with the ends of their logs.
-    promises: BTreeMap<NodeId, Position>,
+    promises: SortedMap<NodeId, Position>,
     office: Option<Leadership>,
     /// The ballot for which the host got `Leading`.
     leads: Option<Ballot>,
-    reads: BTreeMap<u64, PendingRead>,
+    reads: SortedMap<u64, PendingRead>,
     /// The pending transfer's request id, target and start time.
     transfer: Option<(u64, NodeId, Time)>,
 }
@@ -62,10 +61,10 @@ struct Leadership {
     since: Time,
     /// The index of the leader's first entry.
     first: u64,
-    followers: BTreeMap<NodeId, Follower>,
+    followers: SortedMap<NodeId, Follower>,
     durable: u64,
     /// Indexes not yet known to be durable, with their write times.
-    written: BTreeMap<u64, Time>,
+    written: SortedMap<u64, Time>,
     /// Whether the leader's disk has hung for an election timeout.
     stalled: bool,
     /// Whether a transfer was requested, and its target if that is eligible.
@@ -195,10 +194,10 @@ impl VoterChecker {
             led: Time::ZERO,
             retired: false,
             alive: Time::ZERO,
-            promises: BTreeMap::new(),
+            promises: SortedMap::new(),
             office: None,
             leads: None,
-            reads: BTreeMap::new(),
+            reads: SortedMap::new(),
             transfer: None,
         }
     }

@@ -38,9 +38,7 @@ fn count(seeds: u64) {
 
 fn run(name: &str) {
     let scenario = find(name).expect("a scenario of this name");
-    let replay = |seed| {
-        format!("cargo run --release --bin quorate-sim -- replay --scenario {name} --seed {seed}")
-    };
+    let replay = |seed| format!("cargo sim replay --scenario {name} --seed {seed}");
     let mut unreached = scenario.marks.to_vec();
     for outcome in first(scenario) {
         assert_eq!(outcome.result, Ok(()), "replay: {}", replay(outcome.seed));

@@ -34,7 +34,8 @@
 use core::fmt::{self, Debug};
 use core::hash::{Hash, Hasher};
 use core::marker::PhantomData;
-use std::collections::BTreeMap;
+
+use quorate_machine::sorted::SortedMap;
 
 use super::{Completion, History, Model, OpId, Operation, Verdict};
 use crate::trace::TraceHasher;
@@ -105,7 +106,7 @@ pub fn check<M: Model>(
     history: &History<M::Call, M::Response>,
     work_max: u64,
 ) -> Verdict<WindowOf<M>> {
-    let mut keys: BTreeMap<M::Key, Vec<OperationOf<M>>> = BTreeMap::new();
+    let mut keys: SortedMap<M::Key, Vec<OperationOf<M>>> = SortedMap::new();
     for operation in history.operations() {
         if operation.completion != Completion::Failed {
             keys.entry(M::key(&operation.call)).or_default().push(operation);
@@ -213,7 +214,7 @@ fn hash_of(value: &impl Hash) -> u64 {
 }
 
 fn distinct<M: Eq + Hash>(states: Vec<M>) -> Vec<M> {
-    let mut by_hash: BTreeMap<u64, Vec<M>> = BTreeMap::new();
+    let mut by_hash: SortedMap<u64, Vec<M>> = SortedMap::new();
     for state in states {
         let same = by_hash.entry(hash_of(&state)).or_default();
         if !same.contains(&state) {
@@ -240,7 +241,7 @@ struct Entry {
 }
 
 /// The visited search states: each is a set of linearized operations and the resulting model state.
-type Memo<M> = BTreeMap<u64, Vec<(Box<[u64]>, M)>>;
+type Memo<M> = SortedMap<u64, Vec<(Box<[u64]>, M)>>;
 
 struct OrderSearch<'a, M: Model> {
     items: &'a [Item<'a, M>],
@@ -281,7 +282,7 @@ impl<'a, M: Model> OrderSearch<'a, M> {
         for (item, _) in items.iter().enumerate().filter(|(_, item)| item.answered.is_some()) {
             required[item / 64] |= 1 << (item % 64);
         }
-        let (memo, work_left) = (BTreeMap::new(), work_max);
+        let (memo, work_left) = (SortedMap::new(), work_max);
         OrderSearch { items, entries, entry_indices, taken, required, memo, work_left }
     }
 

@@ -24,7 +24,8 @@
 //! unfilled, because a store may use revisions for its own purposes.
 
 use core::fmt::{self, Debug};
-use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_machine::sorted::{SortedMap, SortedSet};
 
 use super::{Completion, History, Model, OpId, Operation, Verdict};
 use crate::violation::{compare, report};
@@ -185,14 +186,14 @@ struct Replay<'a, M: Model> {
 }
 
 /// The current state of each object that has been accessed.
-type Objects<M> = BTreeMap<<M as Model>::Key, M>;
+type Objects<M> = SortedMap<<M as Model>::Key, M>;
 
 /// A backtracking point: a gap that an open operation could fill, and the next one to try.
 struct BacktrackPoint<M: Model> {
     at: usize,
     missing: u64,
     objects: Objects<M>,
-    used: BTreeSet<usize>,
+    used: SortedSet<usize>,
     next: usize,
 }
 
@@ -201,7 +202,7 @@ impl<M: Model> Replay<'_, M> {
         let apply = |objects: &mut Objects<M>, call: &M::Call| {
             objects.entry(M::key(call)).or_insert_with(|| start.clone()).apply(call)
         };
-        let (mut at, mut objects, mut used) = (0, BTreeMap::new(), BTreeSet::new());
+        let (mut at, mut objects, mut used) = (0, SortedMap::new(), SortedSet::new());
         let mut missing = self.missing_before(0);
         let mut choices: Vec<BacktrackPoint<M>> = Vec::new();
         // Report the mismatch that is latest in the order. Earlier ones may only be due to wrong

@@ -24,7 +24,9 @@
 use core::cell::Cell;
 use core::fmt;
 use core::ops::ControlFlow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+
+use quorate_machine::sorted::SortedSet;
 
 use crate::SimTime;
 use crate::capsule::{Capsule, Origin};
@@ -385,7 +387,7 @@ impl<'a, C: Scenario> GuidedSearch<'a, C> {
         let first_step = branch.sim.view().steps();
         let spent = self.searched.steps;
         let last = first_step + (self.options.steps_max - spent);
-        let mut seen: BTreeSet<&'static str> = branch.sim.view().marks().into_iter().collect();
+        let mut seen: SortedSet<&'static str> = branch.sim.view().marks().into_iter().collect();
         loop {
             let reached = seen.len();
             let stop = |view: &crate::View<'_, C::System>| {

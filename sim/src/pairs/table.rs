@@ -1,6 +1,6 @@
 //! Pair coverage: which faults and operations followed which in a set of runs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use quorate_machine::sorted::{SortedMap, SortedSet};
 
 use crate::{SimTime, secs};
 
@@ -21,7 +21,7 @@ pub struct Ways {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
     /// Indexed by the first action and then the second. Every action that occurred has a row.
-    rows: BTreeMap<String, BTreeMap<String, Ways>>,
+    rows: SortedMap<String, SortedMap<String, Ways>>,
 }
 
 impl Table {
@@ -51,7 +51,7 @@ impl Table {
     /// Builds the table of one run from its timeline. Each entry names a fault that took effect or
     /// an operation on a running node; `None` is a restart.
     pub(crate) fn of(struck: &[(SimTime, Option<String>)]) -> Table {
-        let names: BTreeSet<&String> = struck.iter().filter_map(|(_, it)| it.as_ref()).collect();
+        let names: SortedSet<&String> = struck.iter().filter_map(|(_, it)| it.as_ref()).collect();
         let names: Vec<&String> = names.into_iter().collect();
         let mut ways = vec![vec![Ways::default(); names.len()]; names.len()];
         // For each action, its latest time since the last restart and its latest time before that

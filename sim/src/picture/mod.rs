@@ -8,8 +8,7 @@
 
 mod bands;
 
-use std::collections::BTreeMap;
-
+use quorate_machine::sorted::SortedMap;
 use serde::Serialize;
 
 use crate::outcome::{Failure, FailureKind, Outcome};
@@ -248,7 +247,7 @@ impl<'a> PageData<'a> {
     }
 
     fn columns(&mut self, events: &[TraceEvent], first: u64) {
-        let mut kind_ids: BTreeMap<String, i32> = BTreeMap::new();
+        let mut kind_ids: SortedMap<String, i32> = SortedMap::new();
         let mut before = 0;
         for (index, event) in events.iter().enumerate() {
             self.time.push(event.time.0 - before);
@@ -273,7 +272,7 @@ impl<'a> PageData<'a> {
     /// Stores the deduplicated event texts. Later events use the budget first, because they are
     /// closest to the failure.
     fn texts(&mut self, events: &[TraceEvent]) {
-        let mut text_ids: BTreeMap<&str, u32> = BTreeMap::new();
+        let mut text_ids: SortedMap<&str, u32> = SortedMap::new();
         let (mut room, mut cut) = (PICTURE_TEXT_MAX, 0);
         self.text = vec![0; events.len()];
         for (index, event) in events.iter().enumerate().rev() {

@@ -5,8 +5,9 @@
 //! once instead of once per system.
 
 use core::hash::Hash;
-use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use quorate_machine::sorted::SortedMap;
 
 use super::hash_of;
 use crate::outcome::Outcome;
@@ -39,12 +40,12 @@ pub(super) struct Numbered<'a, S: System> {
 struct Ops<O> {
     all: Vec<O>,
     /// Operation IDs by the operation's hash.
-    numbers: BTreeMap<u64, Number>,
+    numbers: SortedMap<u64, Number>,
 }
 
 impl<'a, S: System> Numbered<'a, S> {
     pub(super) fn new(scenario: &'a DynScenario<'a, S>, seed: u64) -> Numbered<'a, S> {
-        let ops = Ops { all: Vec::new(), numbers: BTreeMap::new() };
+        let ops = Ops { all: Vec::new(), numbers: SortedMap::new() };
         Numbered { scenario, seed, ops: Mutex::new(ops) }
     }
 

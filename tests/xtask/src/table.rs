@@ -15,7 +15,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("git-install",    Ci,      Static, install::from_git,      ""),
     suite("xtask",          Ci,      Static, rust::xtask,            ""),
     suite("unit",           Nightly, Tests,  rust::unit,             "[FILTER...]"),
-    suite("runtime",        Ci,      Tests,  rust::runtime,          "[FILTER...]"),
+    suite("packages",       Ci,      Tests,  rust::packages,         "[FILTER...]"),
     suite("planted",        Ci,      Tests,  rust::planted,          "[FILTER...]"),
     suite("processes",      Ci,      Tests,  rust::processes,        "[FILTER...]"),
     suite("processes-slow", Nightly, Tests,  rust::slow_processes,   ""),

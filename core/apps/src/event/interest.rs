@@ -5,18 +5,18 @@
 //! because a disconnected subscriber usually returns. A subscriber that returns later than that
 //! gets a gap, since the node did not receive the events published in between.
 
-use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 
 use quorate_machine::Time;
+use quorate_machine::sorted::SortedMap;
 
 use super::{EventCursor, FeedItem, MAX_SUBJECTS, Pattern, Recent};
 
 /// The patterns that have a local subscriber or recently had one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Interest {
-    subjects: BTreeMap<Pattern, Subscription>,
+    subjects: SortedMap<Pattern, Subscription>,
     /// Incremented whenever the set of patterns to request from other nodes changes.
     version: u64,
 }

@@ -6,11 +6,12 @@
 //! subject, all events published *since it subscribed to that subject*. The request uses durations,
 //! because the nodes' clocks are unrelated.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
 
 use quorate_machine::Time;
+use quorate_machine::sorted::SortedMap;
 
 use super::{EventCursor, FeedSender, MAX_SUBJECTS, Pattern, Question, Recent, Subject};
 
@@ -31,7 +32,7 @@ const MAX_TIMES: usize = 1_024;
 /// The subjects and times of the events recently published on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct PublishedSubjects {
-    subjects: BTreeMap<Pattern, Time>,
+    subjects: SortedMap<Pattern, Time>,
     /// Pairs of a sequence number and a time. The events from that number up to the next pair were
     /// published before that time.
     times: VecDeque<(u64, Time)>,
@@ -121,7 +122,7 @@ pub type Age = (Pattern, u64);
 /// follow.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct WantedSubjects {
-    wanted: BTreeMap<Pattern, Time>,
+    wanted: SortedMap<Pattern, Time>,
 }
 
 impl WantedSubjects {

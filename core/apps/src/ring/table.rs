@@ -5,9 +5,10 @@
 //! node with the fewest. No other way of balancing needs fewer moves, because each move takes a
 //! partition from an overloaded node and gives it to an underloaded one.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
+
+use quorate_machine::sorted::{SortedMap, SortedSet};
 
 use super::registry::Members;
 use crate::record::Table;
@@ -48,7 +49,7 @@ fn balance(owners: &mut [Option<usize>], may: &[bool]) -> usize {
 }
 
 /// Returns the partition count and index of each eligible node, least loaded first.
-fn loads(owners: &[Option<usize>], may: &[bool]) -> BTreeSet<(usize, usize)> {
+fn loads(owners: &[Option<usize>], may: &[bool]) -> SortedSet<(usize, usize)> {
     let mut counts = vec![0; may.len()];
     owners.iter().flatten().for_each(|owner| counts[*owner] += 1);
     counts
@@ -73,7 +74,7 @@ pub(crate) fn assign_partitions(
     partitions: u32,
     levels: impl FnOnce() -> bool,
 ) -> Vec<u16> {
-    let indices: BTreeMap<&Id, usize> = nodes.iter().zip(0..).collect();
+    let indices: SortedMap<&Id, usize> = nodes.iter().zip(0..).collect();
     let index_of = |id: &Id| indices.get(id).copied();
     let owner = |partition: u16| {
         let planned =

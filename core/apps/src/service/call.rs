@@ -14,10 +14,10 @@
 //! This module only makes the decisions. The host supplies the service catalogue, sends the
 //! requests and reports their outcomes.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{NodeId, Time};
 
 use super::breaker::Breaker;
@@ -50,7 +50,7 @@ pub struct Call {
     service: Name,
     until: Time,
     may_repeat: bool,
-    tried: BTreeSet<String>,
+    tried: SortedSet<String>,
     /// The error from the last failed attempt.
     last_error: String,
 }
@@ -105,7 +105,7 @@ pub enum Then {
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
     round_robin: usize,
-    breakers: BTreeMap<(Name, String), Breaker>,
+    breakers: SortedMap<(Name, String), Breaker>,
 }
 
 impl Call {
@@ -114,7 +114,7 @@ impl Call {
     #[must_use]
     pub fn new(service: Name, until: Time, may_repeat: bool) -> Call {
         let why = "no instance is healthy".to_string();
-        Call { service, until, may_repeat, tried: BTreeSet::new(), last_error: why }
+        Call { service, until, may_repeat, tried: SortedSet::new(), last_error: why }
     }
 }
 

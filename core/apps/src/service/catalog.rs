@@ -7,10 +7,10 @@
 //! the revision of the last change to any service, and to all services after the registry is
 //! reloaded.
 
-use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Instance, read_key};
@@ -19,7 +19,7 @@ use crate::words::Name;
 /// A node's service catalogue. See the [module](self).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
-    services: BTreeMap<Name, ServiceEntry>,
+    services: SortedMap<Name, ServiceEntry>,
     changed: u64,
 }
 
@@ -27,7 +27,7 @@ pub struct Catalog {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ServiceEntry {
     changed: u64,
-    instances: BTreeMap<String, Instance>,
+    instances: SortedMap<String, Instance>,
 }
 
 /// A query for instances. An instance must satisfy all conditions.
@@ -76,7 +76,7 @@ impl Filter {
 impl Catalog {
     /// Builds a catalogue from the registry's entries as of `revision`.
     pub fn load(revision: u64, entries: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> Catalog {
-        let mut catalog = Catalog { services: BTreeMap::new(), changed: revision };
+        let mut catalog = Catalog { services: SortedMap::new(), changed: revision };
         for (key, value) in entries {
             catalog.take(revision, &key, Some(&value));
         }
@@ -256,7 +256,7 @@ mod tests {
                 random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 (random >> 33) % below
             };
-            let mut registry = BTreeMap::<Vec<u8>, Vec<u8>>::new();
+            let mut registry = SortedMap::<Vec<u8>, Vec<u8>>::new();
             let (mut hears, mut reads) = (Catalog::default(), Catalog::default());
             let snapshot = |catalog: &Catalog, name: &Name| {
                 let wanted = Filter::of(name.clone());

@@ -11,6 +11,7 @@ use alloc::format;
 use alloc::string::String;
 
 use quorate_machine::Time;
+use quorate_machine::sorted::SortedSet;
 
 use super::proof::{Basis, Positions};
 use super::{Claim, Followed, SwitchoverRequest, Zone, ZoneAnnouncement};
@@ -63,7 +64,7 @@ pub struct Standby {
     /// When the primary zone last answered with the backing of its majority.
     last_contact: Time,
     /// The nodes that were in sync by the last confirmed statement, and under which claim.
-    sources: Option<(BTreeSet<Id>, Claim)>,
+    sources: Option<(SortedSet<Id>, Claim)>,
     /// When an in-sync source announced its shutdown, if all its commits were replicated here.
     left_ms: Option<u64>,
 }

@@ -47,11 +47,12 @@
 //! last lease has expired. That would be twice as fast, but needs a single clock per voter. The
 //! first `ttl` prevents a brief link failure from causing a failover.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
 use quorate_machine::Time;
+use quorate_machine::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
 use super::{Claim, Gate, Zone, ZoneAnnouncement, ZoneId};
@@ -431,7 +432,7 @@ pub struct Round {
     witness: Witness,
     /// The standby zones that have not granted the lease yet. Empty once the witness has granted
     /// it.
-    pending: BTreeSet<ZoneId>,
+    pending: SortedSet<ZoneId>,
     until: Time,
 }
 

@@ -1,10 +1,10 @@
 //! Ephemeral keys: a set of keys that exist in the registry for as long as their owner is alive.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use quorate_machine::Time;
+use quorate_machine::sorted::{SortedMap, SortedSet};
 
 use super::port::{Port, TIMEOUT_MS};
 use crate::cluster::{Error, Request};
@@ -20,9 +20,9 @@ const BATCH_BYTES: usize = 256 << 10;
 #[derive(Clone, Debug)]
 pub struct Session {
     ttl_ms: u64,
-    wanted: BTreeMap<String, Vec<u8>>,
+    wanted: SortedMap<String, Vec<u8>>,
     /// The keys whose value in the registry may differ from `wanted`, other than those in `pending`.
-    dirty: BTreeSet<String>,
+    dirty: SortedSet<String>,
     lease: Option<u64>,
     renew_at: Time,
     /// The ticket of the renewal in flight, and when it was sent.
@@ -45,8 +45,8 @@ impl Session {
     pub fn new(ttl_ms: u64) -> Session {
         Session {
             ttl_ms,
-            wanted: BTreeMap::new(),
-            dirty: BTreeSet::new(),
+            wanted: SortedMap::new(),
+            dirty: SortedSet::new(),
             lease: None,
             renew_at: Time::ZERO,
             renewal: None,

@@ -1,10 +1,10 @@
 //! Runs the clients against a real registry. The cluster scenarios run [`Candidate`] under faults.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
@@ -88,7 +88,7 @@ fn a_session_restores_its_keys_after_lost_requests_and_expired_leases() {
     for seed in 0..200 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (mut server, mut port) = (Server::default(), Port::new(ME, 0));
-        let (mut session, mut wanted) = (Session::new(TTL_MS), BTreeMap::new());
+        let (mut session, mut wanted) = (Session::new(TTL_MS), SortedMap::new());
         for round in 0..60_u8 {
             let key = format!("k{}", rng.next_u32() % 3);
             let value = (rng.next_u32() % 2 == 0).then(|| [round].to_vec());

@@ -157,7 +157,7 @@ impl Cluster {
 
     /// Fails this node's unapplied proposals with a ballot below `ballot`, which can never commit.
     fn give_up_proposals(&mut self, step: &mut Step<'_>, ballot: Ballot) {
-        let never = self.proposals.extract_if(.., |_, due| due.ballot < ballot);
+        let never = self.proposals.extract_if(|_, due| due.ballot < ballot);
         let never: Vec<ProposalKind> = never.map(|(_, due)| due.what).collect();
         for what in never {
             self.complete_proposal(step, what, None);
@@ -197,7 +197,7 @@ impl Cluster {
         self.apply_members(step, at.index, members);
         // Local proposals up to the snapshot's index may have been committed, but their results are
         // unknown.
-        let passed = self.proposals.extract_if(.., |index, _| *index <= at.index);
+        let passed = self.proposals.extract_if(|index, _| *index <= at.index);
         let passed: Vec<ProposalKind> = passed.map(|(_, due)| due.what).collect();
         for what in passed {
             if let ProposalKind::Command(asker) = what {

@@ -6,9 +6,10 @@
 //! only causes a delay. A rejected request is rejected again, because the first answer may have
 //! been lost.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 
 use crate::log::Ballot;
 
@@ -23,7 +24,7 @@ const MAX_INCARNATIONS: usize = 4;
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Deduplicator {
     ballot: Option<Ballot>,
-    nodes: BTreeMap<NodeId, VecDeque<(u64, Window)>>,
+    nodes: SortedMap<NodeId, VecDeque<(u64, Window)>>,
 }
 
 /// The outcome of an earlier delivery of a request.
@@ -43,7 +44,7 @@ struct Window {
     /// All serial numbers up to and including this one are treated as accepted.
     floor: u64,
     /// The outcomes of the requests above `floor`, by serial number.
-    above: BTreeMap<u64, PriorOutcome>,
+    above: SortedMap<u64, PriorOutcome>,
 }
 
 impl Deduplicator {
@@ -51,7 +52,7 @@ impl Deduplicator {
     /// ballots no longer matter.
     pub(super) fn begin(&mut self, ballot: Ballot) {
         if self.ballot != Some(ballot) {
-            *self = Deduplicator { ballot: Some(ballot), nodes: BTreeMap::new() };
+            *self = Deduplicator { ballot: Some(ballot), nodes: SortedMap::new() };
         }
     }
 

@@ -14,10 +14,10 @@
 //! record that stops listing it is durable. Files that a crash leaves unlisted are deleted at startup.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedSet;
 use rand_core::Rng;
 use serde::{Deserialize, Serialize};
 
@@ -44,7 +44,7 @@ pub const PIECE_BYTES: u32 = 512 << 10;
 pub(super) struct SnapshotFiles {
     piece_bytes: u32,
     /// The files that may be on the disk.
-    stored: BTreeSet<FileName>,
+    stored: SortedSet<FileName>,
     /// The snapshot's index when unused files were last deleted. `None` if some may be unused.
     swept_at: Option<u64>,
     /// The registry for the snapshot that the log is about to restore.
@@ -86,7 +86,7 @@ impl Cluster {
         assert!(!self.started, "the disk must be attached before the node starts");
         assert!((1..=PIECE_BYTES).contains(&piece_bytes), "peers refuse larger pieces");
         let files = self.manifest().map(|manifest| manifest.files).unwrap_or_default();
-        let stored: BTreeSet<FileName> = files.iter().map(|file| file.name).collect();
+        let stored: SortedSet<FileName> = files.iter().map(|file| file.name).collect();
         // A snapshot of a later level may list files that this version does not see.
         if self.supports(self.level).is_some() {
             disk.list()
@@ -174,14 +174,13 @@ impl Cluster {
             return;
         }
         let listed = self.manifest().into_iter().flat_map(|manifest| manifest.files);
-        let mut used: BTreeSet<FileName> = listed.map(|file| file.name).collect();
+        let mut used: SortedSet<FileName> = listed.map(|file| file.name).collect();
         if let Some(Compacting::Files(compaction)) = &self.compacting {
             used.extend(compaction.names());
         }
         let Some(files) = &mut self.files else { return };
         used.extend(files.download.iter().flat_map(Download::names));
-        let unused: Vec<FileName> =
-            files.stored.extract_if(.., |name| !used.contains(name)).collect();
+        let unused: Vec<FileName> = files.stored.extract_if(|name| !used.contains(name)).collect();
         files.swept_at = base;
         if !unused.is_empty() {
             run(step, Job::Delete(unused));

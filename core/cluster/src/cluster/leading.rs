@@ -1,9 +1,10 @@
 //! Request handling on the leader: proposals, reads, lease beats and membership changes.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Input, NodeId, Time, earliest};
 
 use super::dedup::PriorOutcome;
@@ -29,7 +30,7 @@ pub(super) struct Leading {
     queries: [Vec<(Requester, Query)>; 2],
     /// Reads that wait for a read index from the log, by request id. `reading` has those that wait
     /// for their read index to be applied.
-    awaiting_read_index: BTreeMap<u64, Vec<(Requester, Query)>>,
+    awaiting_read_index: SortedMap<u64, Vec<(Requester, Query)>>,
     reading: VecDeque<(u64, Vec<(Requester, Query)>)>,
     /// Total number of pending reads.
     reads: usize,
@@ -58,7 +59,7 @@ pub(super) struct Leading {
     /// Requesters that wait for this node to transfer leadership.
     pub(super) handing_over: Vec<Requester>,
     /// Proposals submitted to the log that have not been assigned an index yet, by request id.
-    pub(super) batches: BTreeMap<u64, ProposalBatch>,
+    pub(super) batches: SortedMap<u64, ProposalBatch>,
 }
 
 /// A node that has been added, with the requester that waits for it to join.
@@ -96,7 +97,7 @@ impl Leading {
             clock_proposed_at: Time::ZERO,
             commands: Vec::new(),
             queries: [Vec::new(), Vec::new()],
-            awaiting_read_index: BTreeMap::new(),
+            awaiting_read_index: SortedMap::new(),
             reading: VecDeque::new(),
             reads: 0,
             renewals: Vec::new(),
@@ -111,7 +112,7 @@ impl Leading {
             join_check: None,
             elsewhere: BTreeSet::new(),
             handing_over: Vec::new(),
-            batches: BTreeMap::new(),
+            batches: SortedMap::new(),
         }
     }
 

@@ -1,9 +1,9 @@
 //! Tracks the requests of local clients: routing to the leader, retries, timeouts and answers.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{Cx, NodeId, Time, earliest};
 use rand_core::Rng;
 
@@ -31,13 +31,13 @@ pub(super) struct Requests {
     /// for current requests.
     life: u64,
     serial: u64,
-    waiting: BTreeMap<u64, PendingRequest>,
+    waiting: SortedMap<u64, PendingRequest>,
     /// The next timer of each request, with its serial number.
-    timers: BTreeSet<(Time, u64)>,
+    timers: SortedSet<(Time, u64)>,
     /// Requests that have not been routed to a leader.
-    idle: BTreeSet<u64>,
+    idle: SortedSet<u64>,
     /// Requests to retry after a delay or a leader change.
-    paused: BTreeSet<u64>,
+    paused: SortedSet<u64>,
 }
 
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]

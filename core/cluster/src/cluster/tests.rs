@@ -1,8 +1,8 @@
-use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedSet;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
@@ -61,7 +61,7 @@ fn the_log_advances_while_a_snapshot_is_encoded() {
     let encoded = net.encoded.take().unwrap();
     let nodes: Vec<usize> = encoded.iter().map(|(n, ..)| *n).collect();
     assert_eq!(
-        BTreeSet::from_iter(nodes.clone()).len(),
+        SortedSet::from_iter(nodes.clone()).len(),
         nodes.len(),
         "each node encodes one snapshot at a time"
     );
@@ -575,7 +575,7 @@ fn every_request_is_answered_under_random_faults() {
             Reply::Written { revision, .. } => Some(*revision),
             _ => None,
         });
-        let distinct: BTreeSet<u64> = written.iter().copied().collect();
+        let distinct: SortedSet<u64> = written.iter().copied().collect();
         assert_eq!(written.len(), distinct.len(), "seed {seed}: two writes share a revision");
     }
 }

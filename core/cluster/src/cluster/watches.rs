@@ -1,8 +1,9 @@
 //! Watches. Each is a cursor into the registry's history, with a flow-control window for its
 //! watcher.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+
+use quorate_machine::sorted::SortedMap;
 
 use super::message::{Event, WatchEnd, WatchUpdate};
 use super::{Cluster, MAX_WATCHES, Step, WINDOW};
@@ -11,7 +12,7 @@ use crate::registry::{Change, Target};
 /// The active watches on a node.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Watches {
-    watches: BTreeMap<u64, Watch>,
+    watches: SortedMap<u64, Watch>,
     /// The revision up to which all watches with window space have been notified.
     pumped: u64,
     /// Whether some watch's cursor may be before `pumped`.

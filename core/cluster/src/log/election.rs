@@ -2,10 +2,11 @@
 //! promises.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::mem;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};
 use rand_core::Rng;
 
@@ -27,7 +28,7 @@ pub(super) struct PreVote {
 #[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
 pub(super) struct Preparing {
     ballot: Ballot,
-    promises: BTreeMap<NodeId, Promise>,
+    promises: SortedMap<NodeId, Promise>,
     /// The voter whose log is being adopted, chosen once a quorum has promised. `merged` is the
     /// index up to which that log has been copied.
     best: Option<NodeId>,
@@ -217,7 +218,7 @@ impl Log {
         let until = now.after_us(self.timing.election_us);
         self.role = ElectionRole::Preparing(Preparing {
             ballot,
-            promises: BTreeMap::new(),
+            promises: SortedMap::new(),
             best: None,
             merged: None,
             released,

@@ -1,9 +1,9 @@
 //! Keys and values: put, delete, transactions, lists.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedSet;
 
 use super::command::{Change, Compare, Fence, Op, Refusal, Relation, Subject};
 use super::query::{Item, Outcome, Reply};
@@ -262,7 +262,7 @@ impl Registry {
 
 /// Checks that no key is written twice, since a transaction has a single revision.
 fn writes_once(ops: &[Op]) -> Result<(), Refusal> {
-    let mut written = BTreeSet::new();
+    let mut written = SortedSet::new();
     let mut first = |op: &Op| match op {
         Op::Put { key, .. } | Op::Delete { key } => written.insert(key.clone()),
         Op::Get { .. } => true,

@@ -1,9 +1,9 @@
-use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use quorate_machine::sorted::SortedMap;
 
 use super::*;
 
@@ -382,7 +382,7 @@ proptest! {
     fn whatever_is_asked_for((acts, cut) in (prop::collection::vec(acts(), 1..120), 0..120_usize)) {
         let mut log = TestRegistry::default();
         let mut copy = None;
-        let mut tokens: BTreeMap<Bytes, u64> = BTreeMap::new();
+        let mut tokens: SortedMap<Bytes, u64> = SortedMap::new();
         for (at, (after_ms, act)) in acts.into_iter().enumerate() {
             log.now_ms += after_ms;
             if at == cut {

@@ -1,9 +1,8 @@
 //! etcd only deletes a holder whose lease has ended. Every node therefore watches for locks that are
 //! free although they have candidates, and for holders that do not step down.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{Cx, Time};
 
 use crate::job::Job;
@@ -16,8 +15,8 @@ pub(super) const HANDOVER_MS: u64 = 1_000;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Handovers {
     /// For each lock, the token of the holder to evict, and when to act.
-    locks: BTreeMap<Bytes, (Option<u64>, Time)>,
-    due: BTreeSet<(Time, Bytes)>,
+    locks: SortedMap<Bytes, (Option<u64>, Time)>,
+    due: SortedSet<(Time, Bytes)>,
 }
 
 impl Handovers {

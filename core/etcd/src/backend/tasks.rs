@@ -1,11 +1,11 @@
 //! Runs jobs: makes their calls, repeats them where that is safe, and answers by the deadline.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use quorate_cluster::client;
 use quorate_cluster::cluster::{Counters, Error, Reach};
 use quorate_cluster::registry::{Refusal, Reply};
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{Cx, Time};
 
 use crate::api::{Call, Failure, Outcome, Response};
@@ -30,12 +30,12 @@ pub(super) struct Context<'a> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tasks {
     last_id: u64,
-    tasks: BTreeMap<u64, Task>,
+    tasks: SortedMap<u64, Task>,
     /// The task of each call in flight.
-    calls: BTreeMap<u64, u64>,
-    deadlines: BTreeSet<(Time, u64)>,
+    calls: SortedMap<u64, u64>,
+    deadlines: SortedSet<(Time, u64)>,
     /// The tasks that wait for the connection, the session or the mirror.
-    waiting: BTreeSet<u64>,
+    waiting: SortedSet<u64>,
     pub(super) counters: Counters,
 }
 

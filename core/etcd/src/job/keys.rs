@@ -1,6 +1,5 @@
 //! Puts, deletes and transactions. Each is one etcd transaction.
 
-use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -11,6 +10,7 @@ use quorate_cluster::registry::{
     self, Command, Fence, MAX_KEY_BYTES, MAX_OPS, MAX_VALUE_BYTES, Refusal, Relation, Reply,
     Subject,
 };
+use quorate_machine::sorted::SortedSet;
 
 use super::leases::check_id;
 use super::step::Step;
@@ -31,7 +31,7 @@ pub(crate) struct KeyWrite {
 }
 
 fn check(ops: &[registry::Op]) -> Result<(), Refusal> {
-    let mut written = BTreeSet::new();
+    let mut written = SortedSet::new();
     ops.iter().try_for_each(|op| match op {
         registry::Op::Put { key, .. } | registry::Op::Delete { key } if !written.insert(key) => {
             Err(Refusal::DuplicateKey)

@@ -9,6 +9,8 @@ use super::{Position, START, SortedMap};
 pub type IntoIter<K, V> = Flatten<vec::IntoIter<Vec<(K, V)>>>;
 pub type IterMut<'a, K, V> =
     Map<Flatten<slice::IterMut<'a, Vec<(K, V)>>>, fn(&'a mut (K, V)) -> (&'a K, &'a mut V)>;
+pub type ValuesMut<'a, K, V> =
+    Map<Flatten<slice::IterMut<'a, Vec<(K, V)>>>, fn(&'a mut (K, V)) -> &'a mut V>;
 
 /// The entries from `front` up to, but excluding, `back`.
 #[derive(Debug)]
@@ -109,7 +111,7 @@ impl<K, V> SortedMap<K, V> {
         self.chunks.iter_mut().flatten().map(|(key, value)| (key, value))
     }
 
-    pub fn values_mut(&mut self) -> impl DoubleEndedIterator<Item = &mut V> {
+    pub fn values_mut(&mut self) -> ValuesMut<'_, K, V> {
         self.chunks.iter_mut().flatten().map(|(_, value)| value)
     }
 

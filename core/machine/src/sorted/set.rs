@@ -85,6 +85,10 @@ impl<T: Ord> SortedSet<T> {
         self.0.range(range).map(|(item, ())| item)
     }
 
+    pub fn extract_if(&mut self, mut matches: impl FnMut(&T) -> bool) -> impl Iterator<Item = T> {
+        self.0.extract_if(move |item, ()| matches(item)).map(|(item, ())| item)
+    }
+
     pub fn split_off<Q: Ord + ?Sized>(&mut self, item: &Q) -> Self
     where
         T: Borrow<Q>,

@@ -5,6 +5,7 @@ use core::cmp::Reverse;
 
 use proptest::prelude::*;
 use quorate_machine::Recorded;
+use quorate_machine::sorted::SortedMap;
 
 use super::*;
 
@@ -349,7 +350,7 @@ proptest! {
     ) {
         let mut detector = Detector::new();
         let mut now = Time::ZERO;
-        let mut status: BTreeMap<NodeId, Status> = BTreeMap::new();
+        let mut status: SortedMap<NodeId, Status> = SortedMap::new();
         let mut asked = vec![0];
         for (kind, peer, wait_ms, word) in inputs {
             let from = NodeId([peer; 32]);

@@ -1,6 +1,7 @@
-use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
+
+use quorate_machine::sorted::SortedMap;
 
 use super::*;
 
@@ -65,7 +66,7 @@ fn written_data_is_read_in_order() {
     for seed in 0..30 {
         let (mut chance, mut line) = (TestRng(seed), TestConnection::new());
         // Bytes written and bytes read, by writing end and stream.
-        let mut streams: BTreeMap<(usize, StreamId), (usize, usize)> = BTreeMap::new();
+        let mut streams: SortedMap<(usize, StreamId), (usize, usize)> = SortedMap::new();
         let byte =
             |id: StreamId, offset: usize| (offset as u32).wrapping_mul(31).wrapping_add(id) as u8;
         for _ in 0..1_000 {

@@ -18,6 +18,7 @@
 
 use alloc::collections::BTreeMap;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};
 
 use super::shares::Shares;
@@ -68,7 +69,7 @@ pub struct Upload {
 #[derive(Clone, Debug, Default)]
 struct ClassQueue {
     /// The waiting connections, each with the sequence number of its request.
-    waits: BTreeMap<LineId, u64>,
+    waits: SortedMap<LineId, u64>,
     /// The virtual bytes sent to each peer, which stay level among busy peers.
     had: BTreeMap<NodeId, u64>,
     /// The virtual bytes of the last peer served, at the start of its slot.
@@ -198,8 +199,8 @@ mod tests {
         upload: &mut Upload,
         asks: &[(LineId, Class)],
         (from, ms): (u64, u64),
-    ) -> BTreeMap<(LineId, usize), u64> {
-        let (mut wrote, mut now) = (BTreeMap::new(), from);
+    ) -> SortedMap<(LineId, usize), u64> {
+        let (mut wrote, mut now) = (SortedMap::new(), from);
         let end = from + ms * MS;
         while now < end {
             for (line, _) in asks {

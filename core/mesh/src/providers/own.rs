@@ -1,9 +1,9 @@
 //! The contents and schedule of this node's own announcement.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{Cx, Time, earliest};
 use quorate_store::hash::Hash;
 use quorate_store::identity::{Identity, Signature};
@@ -25,12 +25,12 @@ pub(super) struct OwnAnnouncement {
     address: Option<String>,
     serial: u64,
     /// The provided contents, each with the time until which it is announced.
-    contents: BTreeMap<Hash, Time>,
+    contents: SortedMap<Hash, Time>,
     subjects: Vec<String>,
-    seeks: BTreeSet<Hash>,
+    seeks: SortedSet<Hash>,
     /// Sought contents that this node has: when to announce each, and how many other nodes have
     /// announced it since.
-    answers: BTreeMap<Hash, (Time, usize)>,
+    answers: SortedMap<Hash, (Time, usize)>,
     /// Whether the last announcement is out of date.
     is_changed: bool,
     /// The earliest time for the next announcement. `refresh_at` is the latest.
@@ -46,10 +46,10 @@ impl OwnAnnouncement {
             network: None,
             address: None,
             serial: 0,
-            contents: BTreeMap::new(),
+            contents: SortedMap::new(),
             subjects: Vec::new(),
-            seeks: BTreeSet::new(),
-            answers: BTreeMap::new(),
+            seeks: SortedSet::new(),
+            answers: SortedMap::new(),
             is_changed: false,
             not_before: Time::ZERO,
             refresh_at: None,
@@ -130,7 +130,7 @@ impl OwnAnnouncement {
 
     /// Returns the next announcement, if one is due, and whether a change made it due.
     pub(super) fn announce(&mut self, cx: Cx) -> Option<(Announcement, bool)> {
-        let due: Vec<_> = self.answers.extract_if(.., |_, (at, _)| *at <= cx.now).collect();
+        let due: Vec<_> = self.answers.extract_if(|_, (at, _)| *at <= cx.now).collect();
         due.into_iter().for_each(|(content, _)| self.provide(content, cx.now));
         let network = self.network?;
         if self.due().is_none_or(|at| at > cx.now) {

@@ -4,6 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};
 
 use super::HOP_MS;
@@ -17,7 +18,7 @@ pub(super) const BUCKETS: u8 = 16;
 
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Table {
-    by_node: BTreeMap<NodeId, StoredAnnouncement>,
+    by_node: SortedMap<NodeId, StoredAnnouncement>,
     sums: [u64; BUCKETS as usize],
 }
 
@@ -91,7 +92,7 @@ impl Table {
     /// Drops the expired announcements, and returns their number.
     pub(super) fn expire(&mut self, now: Time) -> u64 {
         let before = self.by_node.len();
-        for (_, stored) in self.by_node.extract_if(.., |_, stored| stored.until <= now) {
+        for (_, stored) in self.by_node.extract_if(|_, stored| stored.until <= now) {
             toggle_checksum(&mut self.sums, &stored.announcement);
         }
         (before - self.by_node.len()) as u64

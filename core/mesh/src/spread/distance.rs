@@ -18,8 +18,7 @@
 //! Distances are the round-trip times measured by the [overlay](crate::overlay) and the
 //! [detector](crate::detector), capped at [`MAX_RTT_MS`]. A wrong measurement only adds latency.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{NodeId, Time};
 
 /// A neighbour is far if its round-trip time exceeds the nearest neighbour's by at least this many
@@ -45,8 +44,8 @@ pub(super) fn lateness_us(me: &NodeId, peer: &NodeId, rtt_us: u64) -> Option<u64
 /// them.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Deferred {
-    until: BTreeMap<NodeId, Time>,
-    order: BTreeSet<(Time, NodeId)>,
+    until: SortedMap<NodeId, Time>,
+    order: SortedSet<(Time, NodeId)>,
 }
 
 impl Deferred {

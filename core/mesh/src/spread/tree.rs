@@ -30,9 +30,10 @@
 //! instead of starting eager and being pruned. Building a tree therefore sends no duplicate
 //! entries, and an author that writes only once gets no tree.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{NodeId, Time};
 use serde::{Deserialize, Serialize};
 
@@ -71,9 +72,9 @@ pub enum Message {
 /// This node's parent and children in each author's tree.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Trees {
-    trees: BTreeMap<NodeId, Tree>,
+    trees: SortedMap<NodeId, Tree>,
     /// Deadlines for requesting an author's entries if the parent has not pushed them.
-    waits: BTreeSet<(Time, NodeId)>,
+    waits: SortedSet<(Time, NodeId)>,
     /// The adaptive time added to the minimum wait for a parent's push.
     extra_wait_us: u64,
     /// When idle trees are next removed.

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use core::mem;
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedSet;
 use quorate_store::frontier::{Frontier, Tip};
 use quorate_store::hash::Hash;
 
@@ -148,8 +149,8 @@ impl Initiator {
             return Next::Send(self.more(key, their_chains, decoder)).into();
         };
         // Every id decoded as local-only must be local, and no id decoded as remote-only may be.
-        let ours: BTreeSet<Id> = found.ours.into_iter().collect();
-        let theirs: BTreeSet<Id> = found.theirs.iter().copied().collect();
+        let ours: SortedSet<Id> = found.ours.into_iter().collect();
+        let theirs: SortedSet<Id> = found.theirs.iter().copied().collect();
         let mut tips = Vec::new();
         for (id, tip) in key.ids(&self.frontier).zip(self.frontier.iter()) {
             if theirs.contains(&id) {
@@ -389,7 +390,7 @@ impl Responder {
         let mut chains = chains(&self.frontier, tips);
         if !unknown.is_empty() {
             // Ids that match no local tip are ignored.
-            let unknown: BTreeSet<Id> = unknown.into_iter().collect();
+            let unknown: SortedSet<Id> = unknown.into_iter().collect();
             let only_ours = key
                 .ids(&self.frontier)
                 .zip(self.frontier.iter())

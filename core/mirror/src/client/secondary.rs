@@ -1,9 +1,8 @@
 //! An owner's leases on its secondary stores. Each works like the lease on the main store, with the
 //! same mirror settings, but nothing is persisted: the host reports the stores after each start.
 
-use alloc::collections::BTreeMap;
-
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 use quorate_store::hash::Hash;
 
 use super::side::{OwnStore, Side};
@@ -14,7 +13,7 @@ use crate::statement::{Notice, Statement};
 
 /// The mirrored secondary stores, by ID.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SecondaryStores(BTreeMap<Hash, (OwnStore, BTreeMap<NodeId, Side>)>);
+pub(crate) struct SecondaryStores(SortedMap<Hash, (OwnStore, SortedMap<NodeId, Side>)>);
 
 impl SecondaryStores {
     pub(crate) fn sides(&self) -> impl Iterator<Item = (Hash, &Side)> {
@@ -41,7 +40,7 @@ impl SecondaryStores {
         let (has_grown, mut sides) = match self.0.remove(&store) {
             Some((before, sides)) => (before.entries != own.entries, sides),
             None if self.0.len() >= MAX_LEASES => return,
-            None => (false, BTreeMap::new()),
+            None => (false, SortedMap::new()),
         };
         for (mirror, side) in &mut sides {
             if !side.using.leaving && mirrors.iter().all(|(using, _)| using.mirror != *mirror) {

@@ -1,5 +1,7 @@
 //! Tests of the owner's side: when it repeats requests, and which responses it accepts.
 
+use alloc::collections::{BTreeMap, BTreeSet};
+
 use super::*;
 use crate::MAX_MIRRORS;
 

@@ -1,6 +1,10 @@
 //! Property tests of a real owner and a real mirror: leases on secondary stores, the accounting of
 //! blobs, and tokens after the mirror has rotated its key.
 
+use alloc::collections::BTreeMap;
+
+use quorate_machine::sorted::SortedMap;
+
 use super::*;
 use crate::Selection;
 use crate::statement::Token;
@@ -28,7 +32,7 @@ struct Pair {
     /// The audits that wait for the owner's host.
     audits: Vec<u64>,
     /// The size limit of each store's log.
-    limits: BTreeMap<Hash, u64>,
+    limits: SortedMap<Hash, u64>,
 }
 
 impl Pair {
@@ -67,8 +71,7 @@ impl Pair {
         self.steps += 1;
         let wall = WallTime(1_000 + self.now.0 / 1_000);
         let cx = Cx { me: self.ids[at], now: self.now, wall, entropy: self.steps };
-        let (mut events, mut sent) = (Vec::new(), Vec::new());
-        self.machines[at].handle(cx, input, &mut (&mut events, &mut sent));
+        let Recorded { events, sent, .. } = Recorded::step(&mut self.machines[at], cx, input);
         self.machines[at].check();
         for event in events {
             match event {
@@ -87,7 +90,7 @@ impl Pair {
         if self.is_linked {
             let from = self.ids[at];
             sent.into_iter()
-                .for_each(|message| self.step(1 - at, Input::Message { from, message }));
+                .for_each(|(_, message)| self.step(1 - at, Input::Message { from, message }));
         }
     }
 
@@ -129,7 +132,7 @@ impl Pair {
     }
 
     /// Returns the priority of each leased store.
-    fn leased(&self) -> BTreeMap<u8, u8> {
+    fn leased(&self) -> SortedMap<u8, u8> {
         let priority = |n| Some((n, self.books().get(&store(n))?.owners().next()?.1.priority));
         (0..STORES.end).filter_map(priority).collect()
     }
@@ -154,14 +157,14 @@ proptest! {
         }
         pair.link(true);
         let chosen = rounds.last().unwrap().0.iter().map(|(n, it)| (*n, it.unwrap_or(0)));
-        let expected: BTreeMap<u8, u8> = chosen.chain([(0, 0)]).collect();
+        let expected: SortedMap<u8, u8> = chosen.chain([(0, 0)]).collect();
         for _ in 0..3 {
             prop_assert_eq!(&pair.leased(), &expected);
             prop_assert_eq!(pair.machines[0].secondary_sides().count(), expected.len() - 1);
             pair.advance(LEASE_MS / 2);
         }
         pair.command(0, Command::Leave(pair.ids[1]));
-        prop_assert_eq!(pair.leased(), BTreeMap::new());
+        prop_assert_eq!(pair.leased(), SortedMap::new());
         prop_assert_eq!(pair.machines[0].secondary_sides().count(), 0);
     }
 

@@ -50,7 +50,9 @@ impl MirrorFixture {
         self.steps += 1;
         let (me, wall) = (mirror_identity().id(), WallTime(1_000 + self.now.0 / 1_000));
         let cx = Cx { me, now: self.now, wall, entropy: self.steps };
-        self.machine.handle(cx, input, &mut (&mut self.events, &mut self.sent));
+        let recorded = Recorded::step(&mut self.machine, cx, input);
+        self.events.extend(recorded.events);
+        self.sent.extend(recorded.sent.into_iter().map(|(_, message)| message));
         self.machine.check();
     }
 

@@ -6,6 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedSet;
 use quorate_store::store::Founding;
 
 /// Maximum length of a store name, in bytes.
@@ -80,7 +81,7 @@ pub fn is_name(name: &str) -> bool {
 /// that is not archived keeps it, and the others get a prefix of their ID appended.
 pub fn assign_names(all: &mut [Declared]) {
     all.sort_by_key(|store| (store.archived, store.made_ms, store.founding.store()));
-    let mut taken = BTreeSet::new();
+    let mut taken = SortedSet::new();
     for store in all.iter_mut() {
         if store.archived || !taken.insert(store.name.clone()) {
             let id = store.founding.store().to_string();

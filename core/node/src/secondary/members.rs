@@ -10,6 +10,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};
 use quorate_store::keys::KnownKey;
 use quorate_store::membership::{NodeKeys, State};
@@ -37,7 +38,7 @@ pub struct Mesh {
     mirrors: BTreeSet<NodeId>,
     contacts: Vec<Contact>,
     /// The members that have rotated their key, or whose key was revoked.
-    rotated: BTreeMap<NodeId, MeshKeys>,
+    rotated: SortedMap<NodeId, MeshKeys>,
 }
 
 /// A member's keys according to the main store.
@@ -90,7 +91,7 @@ impl Mesh {
     }
 }
 
-fn mesh_keys(main: &Store) -> BTreeMap<NodeId, MeshKeys> {
+fn mesh_keys(main: &Store) -> SortedMap<NodeId, MeshKeys> {
     let members = main.membership();
     let keys = |keys: &NodeKeys| MeshKeys {
         all: keys.all.clone(),

@@ -5,10 +5,12 @@
 //! reads the paths that have changed, and then polls for the changes that were made meanwhile. If
 //! none of these affects what was read, the capture shows the instant at which the round began.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
+
+use quorate_machine::sorted::{SortedMap, SortedSet};
 
 use super::{Contents, Entry, MAX_ENTRIES, Path, Tree, below, join, split};
 
@@ -72,7 +74,7 @@ pub struct Capture {
 #[derive(Clone, Debug)]
 pub struct Tracker {
     roots: Vec<Path>,
-    changed: BTreeMap<Path, Change>,
+    changed: SortedMap<Path, Change>,
 }
 
 impl Tracker {
@@ -118,7 +120,7 @@ impl Tracker {
                     capture.get(archive, path).is_none_or(|it| it.stamp.length < LARGE_BYTES);
                 *change > Change::Written || scope == Scope::All || is_small
             };
-            let round: BTreeMap<Path, Change> = self.changed.extract_if(.., is_due).collect();
+            let round: SortedMap<Path, Change> = self.changed.extract_if(is_due).collect();
             for (path, change) in &round {
                 capture.read(source, archive, path, *change)?;
             }
@@ -140,7 +142,7 @@ impl Tracker {
 }
 
 /// Returns the path of a concurrent change that invalidates the reads of `round`.
-fn conflict(round: &BTreeMap<Path, Change>, news: Vec<(Path, Change)>) -> Option<Path> {
+fn conflict(round: &SortedMap<Path, Change>, news: Vec<(Path, Change)>) -> Option<Path> {
     // An open file may be captured at any length, as after a crash.
     if news.iter().all(|(_, change)| *change == Change::Written) {
         return None;
@@ -188,7 +190,7 @@ impl Capture {
             {
                 let is_child = |it: &&Path| split(it).is_some_and(|(parent, _)| parent == path);
                 let known = self.descendants(archive, &path).filter(is_child).cloned();
-                let all: BTreeSet<Path> =
+                let all: SortedSet<Path> =
                     names.iter().map(|it| join(&path, it)).chain(known).collect();
                 left.extend(all.into_iter().rev());
             }
@@ -210,7 +212,7 @@ impl Capture {
             return;
         }
         linked.sort_by_key(|it| it.stamp.changed_ns);
-        let latest: BTreeMap<_, Entry> =
+        let latest: SortedMap<_, Entry> =
             linked.into_iter().map(|it| (it.stamp.file, it.clone())).collect();
         let old = archive.iter().filter(|(path, _)| !self.entries.contains_key(*path));
         let new = self.entries.iter().filter_map(|(path, entry)| Some((path, entry.as_ref()?)));

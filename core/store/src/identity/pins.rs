@@ -7,6 +7,7 @@
 use alloc::collections::BTreeMap;
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 
 use super::keys::{KeyChain, KnownKey};
 
@@ -23,7 +24,7 @@ pub struct KeyTable {
     pub members: BTreeMap<NodeId, KnownKey>,
     /// The pinned keys, which the host persists.
     pub pinned: BTreeMap<NodeId, KnownKey>,
-    recent: BTreeMap<NodeId, KnownKey>,
+    recent: SortedMap<NodeId, KnownKey>,
 }
 
 impl KeyTable {

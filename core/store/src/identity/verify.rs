@@ -23,7 +23,6 @@
 //! batch. An invalid batch therefore passes with probability 2^-128, and no random source is
 //! needed.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use curve25519_dalek::constants::ED25519_BASEPOINT_POINT;
@@ -32,6 +31,7 @@ use curve25519_dalek::scalar::Scalar;
 use curve25519_dalek::traits::{IsIdentity, VartimeMultiscalarMul};
 use ed25519_dalek::{Digest, Sha512};
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 
 use super::Signature;
 
@@ -91,7 +91,7 @@ fn batch_sum(claims: &[Claim<'_>]) -> Option<EdwardsPoint> {
     }
     let mut factors = hasher.finalize_xof();
     // Group by author, so that a chain's signatures share the work on its key.
-    let mut keys: BTreeMap<&NodeId, Scalar> = BTreeMap::new();
+    let mut keys: SortedMap<&NodeId, Scalar> = SortedMap::new();
     let mut base = Scalar::ZERO;
     let mut scalars = Vec::with_capacity(2 * terms.len() + 1);
     let mut points = Vec::with_capacity(2 * terms.len() + 1);

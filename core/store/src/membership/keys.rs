@@ -4,6 +4,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +47,7 @@ pub(super) struct Rulings {
     /// The lowest height at which each key was revoked.
     revocations: BTreeMap<NodeId, u64>,
     /// The approved keys of each node, as generation, key and replaced key.
-    approvals: BTreeMap<NodeId, BTreeSet<(u8, NodeId, NodeId)>>,
+    approvals: SortedMap<NodeId, SortedSet<(u8, NodeId, NodeId)>>,
     /// Whether the votes on the founder's keys are still being counted.
     is_provisional: bool,
 }
@@ -222,7 +223,7 @@ impl Membership {
         let may_have_voted = |(node, member): &(&NodeId, &Member)| {
             member.depth == 1 && !member.mirror && self.removed(node, 1).is_none()
         };
-        let mut votes: BTreeMap<(u8, Act), BTreeSet<NodeId>> = BTreeMap::new();
+        let mut votes: SortedMap<(u8, Act), BTreeSet<NodeId>> = SortedMap::new();
         for (voter, _) in self.iter().filter(may_have_voted) {
             for (_, act) in self.keys_of(voter).flat_map(|key| self.valid_acts(&key)) {
                 let motion = match act {
@@ -287,7 +288,7 @@ impl Membership {
     /// Returns the valid keys of `node`, oldest first.
     fn valid_keys(&self, node: NodeId, rulings: &Rulings) -> Vec<ValidKey> {
         let approved = rulings.approvals.get(&node).into_iter().flatten();
-        let mut queue: BTreeSet<_> =
+        let mut queue: SortedSet<_> =
             approved.clone().map(|(at, key, _)| (*at, *key, None)).collect();
         queue.insert((0, node, None));
         let mut keys: Vec<ValidKey> = Vec::new();

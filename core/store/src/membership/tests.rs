@@ -2,6 +2,7 @@
 
 use super::*;
 use proptest::prelude::*;
+use quorate_machine::sorted::SortedMap;
 
 fn node(n: u8) -> NodeId {
     NodeId([n; 32])
@@ -190,7 +191,7 @@ proptest! {
             match backward.note(node(*author), *seq, 0, *act) {
                 Noted::Nothing => prop_assert_eq!(&before, &backward.members),
                 Noted::Moved(who) => {
-                    let others = |of: &BTreeMap<NodeId, Member>| {
+                    let others = |of: &SortedMap<NodeId, Member>| {
                         of.iter().filter(|(id, _)| **id != who).map(|(id, m)| (*id, *m)).collect()
                     };
                     let (before, after): (Vec<_>, Vec<_>) =

@@ -6,11 +6,12 @@
 //! cut are not served to all members. *Which nodes may have a key?* considers every statement ever
 //! seen, because a key cannot be taken back.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::num::NonZeroU32;
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::{SortedMap, SortedSet};
 
 use super::{EntryPosition, Key, Plain, Wrap, wraps};
 use crate::entry::{Entry, Newcomers, Op};
@@ -103,7 +104,7 @@ pub struct Keyring {
     /// The identity that unwraps keys. `None` for a node that only holds the store, and never gets
     /// a key.
     me: Option<Identity>,
-    numbers: BTreeMap<Hash, EpochNo>,
+    numbers: SortedMap<Hash, EpochNo>,
     epochs: Vec<Epoch>,
 }
 
@@ -360,7 +361,7 @@ impl Keyring {
 
     /// Returns all nodes that were ever given an epoch's key, or a later key that unwraps it.
     fn may_have(&self, no: EpochNo) -> BTreeSet<NodeId> {
-        let mut later: BTreeMap<EpochNo, Vec<EpochNo>> = BTreeMap::new();
+        let mut later: SortedMap<EpochNo, Vec<EpochNo>> = SortedMap::new();
         for no in self.numbers.values() {
             for recorded in &self.epoch(*no).recorded {
                 // Links that this node cannot unwrap are unverified, but count as well.
@@ -389,7 +390,7 @@ impl Keyring {
     pub fn lacking(&self, members: &Membership, recipients: &[NodeId]) -> Vec<Handout> {
         let Some(current) = self.standing(members) else { return Vec::new() };
         let since = match current.newcomers {
-            Newcomers::ReadAll => BTreeMap::new(),
+            Newcomers::ReadAll => SortedMap::new(),
             Newcomers::ReadFromNow => self.first_given(members),
         };
         let may_read = |node: &NodeId, no: EpochNo, at: Hlc| {
@@ -401,7 +402,7 @@ impl Keyring {
         // A member is missing an epoch's key if it was not given that key or a later key that
         // unwraps it. Links point to earlier epochs, so process the newest first.
         let recipients: BTreeSet<NodeId> = recipients.iter().copied().collect();
-        let mut without: BTreeMap<EpochNo, BTreeSet<NodeId>> = BTreeMap::new();
+        let mut without: SortedMap<EpochNo, BTreeSet<NodeId>> = SortedMap::new();
         let mut handouts = Vec::new();
         for (at, no) in self.known(members) {
             let matters = self.is_used(no) || no == current.epoch;
@@ -443,8 +444,8 @@ impl Keyring {
 
     /// Returns when each member first received or distributed a key, which is the start of its read
     /// access. That carries over to the member's later keys.
-    fn first_given(&self, members: &Membership) -> BTreeMap<NodeId, Hlc> {
-        let mut since: BTreeMap<NodeId, Hlc> = BTreeMap::new();
+    fn first_given(&self, members: &Membership) -> SortedMap<NodeId, Hlc> {
+        let mut since: SortedMap<NodeId, Hlc> = SortedMap::new();
         let recorded = self.epochs.iter().flat_map(|epoch| &epoch.recorded);
         for recorded in recorded.filter(|recorded| recorded.counts(members)) {
             for node in recorded.members.iter().chain([&recorded.author]) {
@@ -461,7 +462,7 @@ impl Keyring {
     pub fn ends(&self, members: &Membership) -> Vec<&Key> {
         let epochs = self.known(members);
         let recorded = epochs.iter().flat_map(|(_, no)| &self.epoch(*no).recorded);
-        let opened: BTreeSet<EpochNo> =
+        let opened: SortedSet<EpochNo> =
             recorded.flat_map(|recorded| recorded.earlier.iter().copied()).collect();
         let ends = epochs.iter().filter(|(_, no)| !opened.contains(no));
         ends.filter_map(|(_, no)| self.key(*no)).take(super::MAX_EARLIER).collect()

@@ -10,11 +10,12 @@
 
 mod sealed;
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use quorate_machine::cow::CowMap;
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{NodeId, WallTime};
 
 use super::validation::Incoming;
@@ -107,8 +108,8 @@ impl Store {
 
     /// Returns the positions of the statements that admit each author that the base checkpoint does
     /// not cover yet. Chains are identified by author number.
-    fn open_invitations(&self) -> BTreeMap<usize, Vec<(usize, u64)>> {
-        let (members, mut invited) = (&self.membership, BTreeMap::new());
+    fn open_invitations(&self) -> SortedMap<usize, Vec<(usize, u64)>> {
+        let (members, mut invited) = (&self.membership, SortedMap::new());
         for ((by, seq, _), act) in members.acts() {
             let is_inviter = |it: &Member| it.depth > 0 && it.invited_by == members.node_of(&by);
             if let Act::Invite(guest) = act
@@ -131,7 +132,11 @@ impl Store {
 
     /// Lowers `heights` to exclude the entries whose citations, or whose author's invitation, lie
     /// above `heights`. Returns whether any height changed.
-    fn lower(&self, heights: &mut [u64], invitations: &BTreeMap<usize, Vec<(usize, u64)>>) -> bool {
+    fn lower(
+        &self,
+        heights: &mut [u64],
+        invitations: &SortedMap<usize, Vec<(usize, u64)>>,
+    ) -> bool {
         let mut lowered = false;
         for (at, chain) in self.chains.iter().enumerate() {
             let open = |seq: &u64| {
@@ -203,7 +208,7 @@ impl Store {
     pub fn replaced_until(&self, marks: &[Mark]) -> (u64, u64) {
         let up_to = |author: &NodeId| checkpoint::height(marks, author);
         let heights: Vec<u64> = self.chains.iter().map(|chain| up_to(&chain.author())).collect();
-        let (mut lasting, mut last) = (BTreeSet::new(), None);
+        let (mut lasting, mut last) = (SortedSet::new(), None);
         let height = |author: AuthorNo| heights[author.0 as usize];
         self.dag.standing_at(height, &self.chains, |_, write| {
             // Writes of the same entry tend to be adjacent, so skip repeated insertions.
@@ -310,8 +315,8 @@ impl Store {
         &self,
         marks: &[Mark],
         retained: &[Retained],
-    ) -> BTreeMap<(NodeId, u64, u16), Act> {
-        let stated: BTreeMap<_, _> = checkpoint::acts(marks, retained).collect();
+    ) -> SortedMap<(NodeId, u64, u16), Act> {
+        let stated: SortedMap<_, _> = checkpoint::acts(marks, retained).collect();
         let omitted = self.membership.acts().filter(|(at, act)| {
             let (author, seq, _) = *at;
             let chain = self.chains.of(&author);

@@ -1,10 +1,11 @@
 //! Serialization of a store as an [index snapshot](crate::image).
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, WallTime};
 
 use super::{BaseCheckpoint, Founding, Store};
@@ -164,7 +165,7 @@ impl Store {
 
 /// Reads the membership statements, forks and expulsions, and recomputes the membership from them.
 fn members(founder: NodeId, rest: &BaseCheckpoint, from: &mut Source<'_>) -> Option<Membership> {
-    let mut acts = BTreeMap::new();
+    let mut acts = SortedMap::new();
     for _ in 0..from.count()? {
         let (author, seq, op) = (from.id()?, from.number()?, u16::try_from(from.number()?).ok()?);
         let (kind, node, height) = (from.number()?, from.id()?, from.number()?);

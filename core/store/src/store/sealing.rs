@@ -11,10 +11,10 @@
 //! retained operations are applied. Because the heads are recomputed, a write that a later one has
 //! replaced stays replaced.
 
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, WallTime};
 
 use super::{Change, Outcome, PAGE_BYTES, PAGE_ENTRIES, Store, WriteError};
@@ -40,7 +40,7 @@ const MAX_CITED_KEY_CHANGES: usize = MAX_PARENTS / 2;
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Undecrypted {
     /// The number of undecrypted entries, by epoch.
-    pub(super) sealed: BTreeMap<EpochNo, u64>,
+    pub(super) sealed: SortedMap<EpochNo, u64>,
     /// The number of undecrypted entries that this node wrote itself.
     pub(super) own: u64,
     /// Where to resume the scan for entries whose key is now available.
@@ -130,7 +130,7 @@ impl Store {
 
     /// Returns the number of valid undecrypted entries, by epoch. Scans the entries above cuts if
     /// any entry is undecrypted.
-    fn valid_undecrypted(&self) -> BTreeMap<EpochNo, u64> {
+    fn valid_undecrypted(&self) -> SortedMap<EpochNo, u64> {
         let mut missed = self.unread.sealed.clone();
         if missed.is_empty() {
             return missed;
@@ -402,7 +402,7 @@ impl Store {
             let at = chain.hlc_at(seq).filter(|_| seq > chain.mark() && chain.counts(seq))?;
             Some((by, (at, seq)))
         });
-        let mut latest = Vec::from_iter(changes.collect::<BTreeMap<_, _>>());
+        let mut latest = Vec::from_iter(changes.collect::<SortedMap<_, _>>());
         latest.sort_by_key(|(_, (at, _))| core::cmp::Reverse(*at));
         latest.into_iter().take(MAX_CITED_KEY_CHANGES).map(|(by, (_, seq))| (by, seq)).collect()
     }

@@ -7,12 +7,12 @@ mod readers;
 mod sealed;
 mod sealed_and_pruned;
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use quorate_machine::sorted::{SortedMap, SortedSet};
 
 use super::*;
 use crate::dag::SlotName;
@@ -26,7 +26,7 @@ use crate::value::{Found, Type, kind, kinds, read, read_all, scan};
 struct Site {
     identity: Identity,
     store: Store,
-    log: BTreeMap<u64, Entry>,
+    log: SortedMap<u64, Entry>,
     proofs: Vec<ForkProof>,
     wall: u64,
 }
@@ -50,7 +50,7 @@ fn put(name: &str, value: &str) -> Change {
 impl Site {
     fn new(n: u8) -> Site {
         let store = Store::new(identity(n).id(), founding(), verify, 0).read_by(identity(n));
-        let (log, proofs) = (BTreeMap::new(), Vec::new());
+        let (log, proofs) = (SortedMap::new(), Vec::new());
         Site { identity: identity(n), store, log, proofs, wall: 1_000_000 }
     }
 
@@ -188,7 +188,7 @@ fn concurrent_writes_leave_two_heads_and_a_citing_write_one() {
     gossip(&mut sites);
     let reading = read(sites[3].store.dag(), b"k");
     assert!(reading.conflict);
-    let values: BTreeSet<_> = sites.iter().map(|site| site.text("k")).collect();
+    let values: SortedSet<_> = sites.iter().map(|site| site.text("k")).collect();
     assert_eq!(values.len(), 1, "one winner everywhere");
     sites[3].write(&[put("k", "settled")]).unwrap();
     gossip(&mut sites);
@@ -601,7 +601,7 @@ proptest! {
             run(&mut sites, step);
         }
         gossip(&mut sites);
-        let digests: BTreeSet<Hash> = sites.iter().map(|site| site.store.digest()).collect();
+        let digests: SortedSet<Hash> = sites.iter().map(|site| site.store.digest()).collect();
         prop_assert_eq!(digests.len(), 1);
         for site in &sites {
             prop_assert_eq!(site.restarted().digest(), site.store.digest());
@@ -624,7 +624,7 @@ proptest! {
             // Include keys with values, deleted keys, and keys that sort between them.
             let there = dag.slots_from(&[]).map(|(name, _)| SlotName::parts(&name).0);
             let all = there.flat_map(|key| [[&key[..], &[0]].concat(), key[1..].to_vec(), key]);
-            let keys: BTreeSet<Vec<u8>> = all.filter(|key| !key.is_empty()).collect();
+            let keys: SortedSet<Vec<u8>> = all.filter(|key| !key.is_empty()).collect();
             let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
             let one_by_one: Vec<_> = keys.iter().map(|key| read(dag, key)).collect();
             prop_assert_eq!(read_all(dag, &keys), one_by_one);

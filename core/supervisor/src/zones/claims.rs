@@ -2,11 +2,11 @@
 //! been superseded or is asked to hand over.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use quorate_apps::zone::{Gate, Inquiry, Zone, ZoneAnnouncement, ZoneId};
 use quorate_machine::Time;
+use quorate_machine::sorted::SortedMap;
 
 use super::exchange::{Exchange, Record};
 use super::{HEARTBEAT_MS, endpoints};
@@ -146,7 +146,7 @@ impl Confirmation {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Announcer {
     /// For each zone, the index of the endpoint to try, and the exchange with it.
-    zones: BTreeMap<ZoneId, (usize, Greeting)>,
+    zones: SortedMap<ZoneId, (usize, Greeting)>,
 }
 
 impl Announcer {

@@ -4,7 +4,6 @@
 //! the shutdown. They then do not consider it lost.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
@@ -16,6 +15,7 @@ use quorate_apps::zone::witness::{Vigil, WitnessRequest};
 use quorate_apps::zone::{SwitchoverRequest, Zone, ZoneAnnouncement};
 use quorate_cluster::cluster::{Error, Read, Request};
 use quorate_cluster::registry::{Query, Refusal, Reply};
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};
 
 use super::exchange::{Record, ZoneUpdate};
@@ -48,7 +48,7 @@ pub(crate) struct Server {
     pub(super) is_leaving: bool,
     /// For each follower, the time of its last poll, and whether it has all changes and knows of the
     /// shutdown.
-    followers: BTreeMap<NodeId, (Time, bool)>,
+    followers: SortedMap<NodeId, (Time, bool)>,
 }
 
 #[derive(Clone, Debug)]

@@ -1,7 +1,6 @@
 //! Service discovery between zones. One node of each zone polls the others for the instances of the
 //! [shared](quorate_apps::federation) services, and registers them under its own lease.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -12,6 +11,7 @@ use quorate_apps::words::Name;
 use quorate_apps::zone::ZoneId;
 use quorate_cluster::cluster::Read;
 use quorate_machine::Time;
+use quorate_machine::sorted::SortedMap;
 
 use super::HEARTBEAT_MS;
 use super::exchange::Exchange;
@@ -87,7 +87,7 @@ impl Export {
 
 /// The instances that this node imports, by zone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Importer(BTreeMap<ZoneId, Import>);
+pub(super) struct Importer(SortedMap<ZoneId, Import>);
 
 #[derive(Clone, Debug, Default)]
 struct Import {
@@ -96,7 +96,7 @@ struct Import {
     exchange: Option<Exchange>,
     next: Time,
     expires: Time,
-    records: BTreeMap<String, Vec<u8>>,
+    records: SortedMap<String, Vec<u8>>,
     /// The last refusal, which is logged once.
     refusal: String,
 }
@@ -108,8 +108,8 @@ impl Importer {
         let zone = app.and_then(|app| app.zone.as_ref()).filter(|_| !services.is_empty());
         let is_peer =
             |other: &ZoneId| zone.is_some_and(|zone| zone.peers().any(|(it, _)| it == other));
-        for (_, mut import) in self.0.extract_if(.., |other, _| !is_peer(other)) {
-            import.publish(shared, BTreeMap::new());
+        for (_, mut import) in self.0.extract_if(|other, _| !is_peer(other)) {
+            import.publish(shared, SortedMap::new());
         }
         let Some(zone) = zone else { return };
         for (other, endpoints) in zone.peers() {
@@ -128,7 +128,7 @@ impl Importer {
                 import.exchange = Some(Exchange::start(io, zone, endpoint, RequestKind::Services));
             }
             if !import.records.is_empty() && io.reached(import.expires) {
-                import.publish(shared, BTreeMap::new());
+                import.publish(shared, SortedMap::new());
             }
         }
     }
@@ -164,7 +164,7 @@ impl Import {
         (self.expires, self.refusal) = (io.after_ms(EXPIRY_MS), String::new());
     }
 
-    fn publish(&mut self, shared: &mut Shared<'_>, records: BTreeMap<String, Vec<u8>>) {
+    fn publish(&mut self, shared: &mut Shared<'_>, records: SortedMap<String, Vec<u8>>) {
         for key in records.keys().chain(self.records.keys()) {
             if records.get(key) != self.records.get(key) {
                 shared.presence.set(key.clone(), records.get(key).cloned());

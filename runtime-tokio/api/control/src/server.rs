@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorate_runtime_tokio::node::Progress;
+use quorate_runtime_tokio::task;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -63,7 +64,7 @@ impl Server {
             tasks: TaskTracker::new(),
             span: Span::current(),
         };
-        server.tasks.spawn(server.clone().accept_all(listener));
+        server.tasks.spawn(task::boxed(server.clone().accept_all(listener)));
         Ok(server)
     }
 
@@ -102,10 +103,10 @@ impl Server {
                         let span = info_span!(parent: &self.span, "command", by = "command", user);
                         let serve = self.clone().serve_one(stream).instrument(span);
                         let serve = Initiator::command(user).scope(serve);
-                        self.tasks.spawn(async {
+                        self.tasks.spawn(task::boxed(async {
                             serve.await;
                             drop(permit);
-                        });
+                        }));
                     }
                     Err(error) => {
                         warn!(%error, "cannot accept a control connection");

@@ -14,6 +14,7 @@ use quorate_runtime_tokio::disk::storage::{FILE_NAME, StorageError};
 use quorate_runtime_tokio::node::data_dir::{DataDir, DataDirError, distrust_log};
 use quorate_runtime_tokio::node::stores::CLOSED_FILE;
 use quorate_runtime_tokio::node::{Options, RunningNode};
+use quorate_runtime_tokio::task;
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
@@ -221,7 +222,7 @@ impl Session {
             Session::Local(local) => {
                 let (sender, receiver) = mpsc::channel(REPLY_QUEUE);
                 local.replies = receiver;
-                tokio::spawn(execute(Arc::clone(&local.hosted), request, sender));
+                task::spawn(execute(Arc::clone(&local.hosted), request, sender));
                 Ok(())
             }
         }

@@ -1,12 +1,11 @@
 //! Who may do what. An etcd user is an access token: its name, with the token as the password.
 
-use std::collections::BTreeSet;
-
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, ORIGIN};
 use quorate_control::protocol::token::TokenDoc;
 use quorate_control::protocol::{Code, Failure};
 use quorate_control::token;
+use quorate_core::machine::sorted::SortedSet;
 use quorate_runtime_tokio::node::cluster::{Read, kv};
 use tonic::Status;
 
@@ -100,7 +99,7 @@ impl Access {
         leases: impl IntoIterator<Item = u64>,
     ) -> Result<(), Status> {
         let is_confined = matches!(self, Access::Token(token) if !token.prefix.0.is_empty());
-        let leases: BTreeSet<u64> = leases.into_iter().filter(|_| is_confined).collect();
+        let leases: SortedSet<u64> = leases.into_iter().filter(|_| is_confined).collect();
         if leases.is_empty() {
             return Ok(());
         }

@@ -1,6 +1,5 @@
 //! What all calls share: the node, its copy of the registry, and the watches.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -8,6 +7,7 @@ use std::time::Duration;
 use quorate_control::hosted::Hosted;
 use quorate_control::token::Seen;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, ClusterView, Read, RegistrySnapshot, Replica, kv,
 };
@@ -45,7 +45,7 @@ pub(crate) struct Backend {
 struct Hub {
     watches: kv::Watches,
     /// The open streams. One that is missing has lost its watches.
-    streams: BTreeMap<u64, Arc<Notify>>,
+    streams: SortedMap<u64, Arc<Notify>>,
     last_stream: u64,
 }
 

@@ -9,6 +9,7 @@ use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::http::uri::PathAndQuery;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use prost::Message;
+use quorate_runtime_tokio::task;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -79,7 +80,7 @@ async fn handshake(
         .keep_alive_timeout(CONNECT_TIMEOUT);
     let (sender, connection) =
         builder.handshake(TokioIo::new(stream)).await.map_err(unavailable)?;
-    tokio::spawn(connection);
+    task::spawn(connection);
     Ok(sender)
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use quorate_runtime_tokio::node::cluster::{Read, RegistrySnapshot, Relation, kv};
+use quorate_runtime_tokio::task;
 use tonic::Status;
 
 use crate::access::Access;
@@ -47,7 +48,7 @@ impl Drop for Waiting {
     fn drop(&mut self) {
         if let Some((backend, leader)) = self.0.take() {
             // If this fails, the key goes with its lease.
-            tokio::spawn(
+            task::spawn(
                 async move { backend.execute(kv::Command::Txn(withdrawal(&leader))).await },
             );
         }
@@ -98,7 +99,7 @@ async fn enlist(
     };
     let backend = Arc::clone(backend);
     // In a task of its own, so that the key is deleted even if the client goes away during the write.
-    let written = tokio::spawn(async move {
+    let written = task::spawn(async move {
         let mut reply =
             backend.execute(kv::Command::Txn(kv::Txn::of(vec![kv::Op::Put(put)]))).await?;
         let rev = match reply.outcomes.pop() {

@@ -13,6 +13,7 @@ use hyper_util::server::conn::auto::Builder;
 use quorate_control::hosted::Hosted;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::apps::service::host_of;
+use quorate_runtime_tokio::task;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -117,12 +118,16 @@ impl Server {
         let backend = Backend::new(hosted, needs_tokens == Some(true)).await;
         let backend = backend.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
-        tasks.spawn(stop.clone().run_until_cancelled_owned(Arc::clone(&backend).follow_registry()));
-        tasks.spawn(stop.clone().run_until_cancelled_owned(Arc::clone(&backend).follow_leader()));
-        tasks.spawn(
+        tasks.spawn(task::boxed(
+            stop.clone().run_until_cancelled_owned(Arc::clone(&backend).follow_registry()),
+        ));
+        tasks.spawn(task::boxed(
+            stop.clone().run_until_cancelled_owned(Arc::clone(&backend).follow_leader()),
+        ));
+        tasks.spawn(task::boxed(
             stop.clone().run_until_cancelled_owned(cluster::advertise(Arc::clone(&backend), url)),
-        );
-        tasks.spawn(accept_all(listener, tls, backend, stop.clone(), tasks.clone()));
+        ));
+        tasks.spawn(task::boxed(accept_all(listener, tls, backend, stop.clone(), tasks.clone())));
         Ok(Server { address, stop, tasks })
     }
 
@@ -168,12 +173,12 @@ async fn accept_all(
                 let served =
                     serve(stream, tls.as_mut().map(ServerTls::acceptor), Arc::clone(&backend));
                 let served = stop.clone().run_until_cancelled_owned(served);
-                tasks.spawn(async move {
+                tasks.spawn(task::boxed(async move {
                     if let Some(Err(error)) = served.await {
                         debug!(%peer, %error, "an etcd client's connection failed");
                     }
                     stats.connections.fetch_sub(1, Ordering::Relaxed);
-                });
+                }));
             }
             Err(error) => {
                 warn!(%error, "cannot accept an etcd client");

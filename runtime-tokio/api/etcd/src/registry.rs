@@ -1,13 +1,14 @@
 //! Makes the calls of a node whose registry is in an external etcd cluster.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use quorate_core::etcd::Event;
 use quorate_core::etcd::api::{Call, Failure, Response};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_runtime_tokio::node::cluster::{Refusal, Responder, Transport};
+use quorate_runtime_tokio::task;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::client::{Client, Status, Target};
@@ -30,7 +31,7 @@ pub struct Driver {
     namespace: Namespace,
     connection: Option<(Arc<str>, Connecting)>,
     tasks: JoinSet<u64>,
-    calls: BTreeMap<u64, AbortHandle>,
+    calls: SortedMap<u64, AbortHandle>,
 }
 
 impl std::fmt::Debug for Driver {
@@ -55,7 +56,7 @@ impl Driver {
             namespace,
             connection: None,
             tasks: JoinSet::new(),
-            calls: BTreeMap::new(),
+            calls: SortedMap::new(),
         }
     }
 
@@ -90,14 +91,14 @@ impl Driver {
                     self.connection.clone().expect("a connection precedes its calls");
                 let namespace = self.namespace.clone();
                 let responder = self.transport.responder();
-                let task = self.tasks.spawn(async move {
+                let task = self.tasks.spawn(task::boxed(async move {
                     let result = async {
                         make(&connection.await?, &namespace, call, (&responder, id)).await
                     };
                     let failure = |status| failure(&member, &status);
                     responder.respond(id, result.await.map_err(failure));
                     id
-                });
+                }));
                 self.calls.insert(id, task);
             }
             Event::Cancel(id) => self.calls.remove(&id).iter().for_each(AbortHandle::abort),

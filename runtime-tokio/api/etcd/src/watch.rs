@@ -1,12 +1,13 @@
 //! The Watch service. A stream is served only while its client reads, and holds one response at a time.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use prost::Message;
+use quorate_core::machine::sorted::SortedSet;
 use quorate_runtime_tokio::node::cluster::{Read, kv};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
@@ -31,7 +32,7 @@ struct WatchStream {
     next_id: i64,
     progress_at: Instant,
     /// The watches whose large revisions may be split.
-    fragmented: BTreeSet<i64>,
+    fragmented: SortedSet<i64>,
     /// The responses to one request or update.
     queue: VecDeque<WatchResponse>,
 }

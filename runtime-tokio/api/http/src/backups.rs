@@ -19,6 +19,7 @@ use quorate_control::hosted::REPLY_QUEUE;
 use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, RestoreOptions, RestoreScope};
 use quorate_control::protocol::{Code, Failure, Reply, Request};
 use quorate_core::apps::words::Name;
+use quorate_runtime_tokio::task;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -76,7 +77,7 @@ pub(super) async fn download(State(state): State<Front>) -> Result<Response, Pro
     let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
     let export =
         execute(Arc::clone(&state.hosted), Request::Backup { ask: BackupAsk::Export }, sender);
-    let export = AbortOnDropHandle::new(tokio::spawn(export.in_current_span()));
+    let export = AbortOnDropHandle::new(task::spawn(export.in_current_span()));
     let (body, pieces) = mpsc::channel(WAITING_PIECES);
     let mut saver =
         Saver::new(Writer::stream("the response", Box::new(BodyWriter(body.clone())), None));
@@ -99,7 +100,7 @@ pub(super) async fn download(State(state): State<Front>) -> Result<Response, Pro
         }
         state.run_request(Request::Backup { ask: BackupAsk::Record((&created).into()) }).await
     };
-    let task = AbortOnDropHandle::new(tokio::spawn(async move {
+    let task = AbortOnDropHandle::new(task::spawn(async move {
         if let Err(failure) = save.await {
             warn!(%failure, "a backup download failed");
             let _ = body.send(Err(io::Error::other(failure.message))).await;
@@ -187,7 +188,7 @@ pub(super) async fn export(
     let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
     let request = Request::Backup { ask: BackupAsk::ExportDatabase { app, database, id } };
     let export = execute(Arc::clone(&state.hosted), request, sender).in_current_span();
-    let task = AbortOnDropHandle::new(tokio::spawn(export));
+    let task = AbortOnDropHandle::new(task::spawn(export));
     let first = loop {
         match replies.recv().await {
             Some(Reply::Failure(failure)) => return Err(failure.into()),

@@ -33,6 +33,7 @@ use quorate_core::apps::words::{Mode, Name};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::clock::Clock;
 use quorate_runtime_tokio::node::cluster::Read;
+use quorate_runtime_tokio::task;
 use quorate_runtime_tokio::trace::{self, SpanKind};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -383,7 +384,7 @@ async fn send(
     let (mut connection, driven) =
         handshake(TokioIo::new(stream)).await.map_err(|error| unreached(&error))?;
     // The task ends when the response body has been read or dropped.
-    drop(tokio::spawn(async move {
+    drop(task::spawn(async move {
         if let Err(error) = driven.await {
             debug!(%error, "the connection of a proxied call closed early");
         }

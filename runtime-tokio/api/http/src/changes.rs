@@ -7,6 +7,7 @@ use axum::response::Response;
 use quorate_runtime_tokio::node::read::Item;
 use quorate_runtime_tokio::node::reader::{Position, Reader, ReaderUpdate};
 use quorate_runtime_tokio::node::watch::Update;
+use quorate_runtime_tokio::task;
 use tokio::time::sleep;
 use tracing::debug;
 
@@ -34,7 +35,7 @@ pub(super) async fn watch(
     let reader = state.hosted.node.read_on(watched.pattern.clone(), from).await;
     let reader = reader.map_err(node_failure)?;
     let (events, response) = Events::open(state, watched.caller.clone());
-    drop(tokio::spawn(stream_updates(reader, watched, events)));
+    drop(task::spawn(stream_updates(reader, watched, events)));
     Ok(response)
 }
 

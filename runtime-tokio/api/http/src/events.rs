@@ -14,6 +14,7 @@ use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::poll_fn;
 use quorate_core::watch::Pattern;
+use quorate_runtime_tokio::task;
 use serde::Deserialize;
 use serde_json::{Value as Document, json};
 use tokio::sync::mpsc;
@@ -133,14 +134,14 @@ impl Events {
         is_event: fn(&Reply) -> bool,
     ) -> Result<Response, Problem> {
         let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
-        let work = tokio::spawn(execute(Arc::clone(&state.hosted), request, sender));
+        let work = task::spawn(execute(Arc::clone(&state.hosted), request, sender));
         let work = AbortOnDropHandle::new(work);
         let mut next = match replies.recv().await {
             Some(Reply::Failure(failure)) => return Err(failure.into()),
             first => first,
         };
         let (mut events, response) = Events::open(state, caller);
-        drop(tokio::spawn(async move {
+        drop(task::spawn(async move {
             let _work = work;
             while let Some(reply) = next.filter(is_event) {
                 events.send_reply(&reply, None).await?;

@@ -71,6 +71,7 @@ mod registry;
 mod revisions;
 mod rollouts;
 mod router;
+mod routing;
 mod schemas;
 mod services;
 mod store_routers;

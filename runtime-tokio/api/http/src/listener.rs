@@ -32,6 +32,7 @@ use super::tls::{Certificate, Tls};
 use super::{Front, consul, router};
 use quorate_control::hosted::Hosted;
 use quorate_control::protocol::{Code, Failure};
+use quorate_runtime_tokio::task;
 
 /// Maximum number of concurrent connections. Further clients receive a 503 with `Retry-After`.
 const MAX_CONNECTIONS: usize = 16_384;
@@ -128,12 +129,12 @@ impl Door {
             listener.local_addr().map_err(|error| Failure::new(Code::Listen, error.to_string()))?;
         let server = Door { address, stop: CancellationToken::new(), tasks: TaskTracker::new() };
         let routers = Routers { tls, ..routers };
-        server.tasks.spawn(accept_all(
+        server.tasks.spawn(task::boxed(accept_all(
             listener,
             routers,
             server.stop.clone(),
             server.tasks.clone(),
-        ));
+        )));
         Ok(Some(server))
     }
 
@@ -180,10 +181,10 @@ async fn accept_all(
             continue;
         };
         let (routers, stop) = (routers.clone(), stop.clone());
-        tasks.spawn(async move {
+        tasks.spawn(task::boxed(async move {
             stop.run_until_cancelled(serve(stream, peer, routers)).await;
             drop(permit);
-        });
+        }));
     }
 }
 

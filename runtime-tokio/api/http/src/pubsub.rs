@@ -10,6 +10,7 @@ use axum::response::Response;
 use quorate_app_host::events::Listener;
 use quorate_core::apps::event::{MAX_VALUE_BYTES, Pattern, Selector, Subject};
 use quorate_core::apps::words::{Name, Wrong};
+use quorate_runtime_tokio::task;
 use serde_json::Value as Document;
 use tokio::time::sleep;
 
@@ -75,7 +76,7 @@ pub(super) async fn listen(
     let from = last_id(&headers)?.map(str::parse).transpose().map_err(|_| unknown_id())?;
     let listener = events(&state.hosted)?.subscribe(selector, from).await.map_err(event_failure)?;
     let (events, response) = Events::open(state, caller);
-    drop(tokio::spawn(stream_events(listener, events)));
+    drop(task::spawn(stream_events(listener, events)));
     Ok(response)
 }
 

@@ -8,6 +8,7 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use quorate_core::watch::Pattern;
+use quorate_runtime_tokio::task;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -88,7 +89,7 @@ pub(super) async fn watch(
         first => first,
     };
     let (events, response) = Events::open(state, watched.caller.clone());
-    drop(tokio::spawn(stream_changes((changes, first), position, (watched, events))));
+    drop(task::spawn(stream_changes((changes, first), position, (watched, events))));
     Ok(response)
 }
 
@@ -111,7 +112,7 @@ impl Changes {
         let (sender, replies) = mpsc::channel(REPLY_QUEUE);
         let cluster_request = Box::new(Ask::Watch { target: target.clone(), from });
         let request = Request::Cluster { timeout_ms: QUORUM_TIMEOUT_MS, ask: cluster_request };
-        let work = tokio::spawn(execute(Arc::clone(&state.hosted), request, sender));
+        let work = task::spawn(execute(Arc::clone(&state.hosted), request, sender));
         Changes { front: state.clone(), target, replies, _work: AbortOnDropHandle::new(work) }
     }
 

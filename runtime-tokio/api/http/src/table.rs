@@ -20,10 +20,10 @@ mod zones;
 use std::sync::LazyLock;
 
 use axum::Json;
-use axum::routing::get;
 
 use super::openapi::{Header, document};
 use super::operation::{Permission, Route};
+use crate::routing::get;
 pub(super) use common::handlers;
 use common::on;
 

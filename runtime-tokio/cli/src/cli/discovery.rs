@@ -14,6 +14,7 @@ use quorate_dns::lan::LanDiscovery;
 use quorate_dns::{Nodes, Server};
 use quorate_http::{Auth, Door};
 use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::task;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -63,13 +64,13 @@ impl Discovery {
                 let message = format!("cannot start LAN discovery: {error}");
                 Failure::new(Code::Listen, message)
             })?;
-            let looking = tokio::spawn(lan.serve(hosted.node.clone()));
+            let looking = task::spawn(lan.serve(hosted.node.clone()));
             discovery._lan = Some(AbortOnDropHandle::new(looking));
         }
         let Some(services) = hosted.services.clone() else { return Ok(discovery) };
         if let Some(address) = &wanted.dns {
             let (tx, nodes) = watch::channel(Nodes::new());
-            let refreshing = tokio::spawn(refresh_nodes(hosted.node.clone(), tx));
+            let refreshing = task::spawn(refresh_nodes(hosted.node.clone(), tx));
             discovery._nodes = Some(AbortOnDropHandle::new(refreshing));
             let opened = Server::open_with_nodes(address, services.known(), nodes).await;
             discovery.dns = Some(opened.map_err(|error| {
@@ -79,7 +80,7 @@ impl Discovery {
         }
         if let Some(file) = &wanted.file_sd {
             check_file_sd_path(file)?;
-            let saver = tokio::spawn(keep_file(file.clone(), services.known()));
+            let saver = task::spawn(keep_file(file.clone(), services.known()));
             discovery._file = Some(AbortOnDropHandle::new(saver));
         }
         if let Some(address) = &wanted.consul {

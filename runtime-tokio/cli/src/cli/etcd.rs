@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use quorate_control::hosted::Hosted;
 use quorate_control::protocol::Failure;
+use quorate_runtime_tokio::task;
 
 use super::cluster::args::Import;
 
@@ -61,7 +62,7 @@ impl Running {
         use quorate_etcd::{Config, Server, TlsFiles};
         let Some(Listener { address, url, certificate, key, client_ca, needs_tokens }) = listener
         else {
-            tokio::spawn(Server::withdraw(hosted.node));
+            task::spawn(Server::withdraw(hosted.node));
             return Ok(Running::default());
         };
         let tls = TlsFiles { certificate, key, authorities: client_ca };

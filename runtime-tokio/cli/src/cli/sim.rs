@@ -20,7 +20,7 @@ pub(super) async fn run(args: &[OsString], json: bool) -> Result<ExitCode, Failu
         let message = match error.kind() {
             ErrorKind::NotFound => format!(
                 "the simulator is a separate program, `{PROGRAM}`: repeat your `cargo install` \
-                 command with the package `quorate-scenarios-cli`, or run `cargo build --release`"
+                 command with the package `quorate-scenarios-cli`"
             ),
             _ => format!("cannot run {PROGRAM}: {error}"),
         };

@@ -19,6 +19,7 @@ use quorate_runtime_tokio::host::HostError;
 use quorate_runtime_tokio::mirror::bucket::ObjectStore;
 use quorate_runtime_tokio::mirror::{self, Mirror, MirrorError, RunningMirror};
 use quorate_runtime_tokio::net::streams::Streams;
+use quorate_runtime_tokio::task;
 
 use quorate_runtime_tokio::node::cluster::Role;
 use quorate_runtime_tokio::node::content::BlobRetention;
@@ -79,7 +80,7 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     }
     let mut signals = StopSignals::listen()?;
     let reload = Reload::listen()?;
-    let leaving = tokio::spawn(exit_on_signal(StopSignals::listen()?));
+    let leaving = task::spawn(exit_on_signal(StopSignals::listen()?));
     // Validate the settings before starting anything, so that errors are reported immediately.
     let set = Settings::of(data, &up)?;
     let settings = set.rollout.as_deref().map(read_rollout).transpose()?;
@@ -123,10 +124,10 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     };
     let node = whole.node.clone();
     if let Some(reload) = reload {
-        tokio::spawn(reload.follow((data.to_owned(), up), set.clone(), node.clone()));
+        task::spawn(reload.follow((data.to_owned(), up), set.clone(), node.clone()));
     }
-    tokio::spawn(trust_once_whole(node.clone(), data.to_owned()));
-    tokio::spawn(save_address_changes(node.clone(), data.to_owned()));
+    task::spawn(trust_once_whole(node.clone(), data.to_owned()));
+    task::spawn(save_address_changes(node.clone(), data.to_owned()));
     service::ready();
     let http = listener.as_ref().map(|listener| (scheme, listener.address));
     if let Err(failure) = banner(&whole, data, (http, &discovery), output).await {
@@ -204,7 +205,7 @@ impl StartConfig<'_> {
         let (seed, old_copy) = (opened.seed, opened.old_journal.is_copy());
         let rooms = options.rooms.clone();
         let telling =
-            AbortOnDropHandle::new(tokio::spawn(report_startup_progress(progress.clone())));
+            AbortOnDropHandle::new(task::spawn(report_startup_progress(progress.clone())));
         let started = Node::start_recording(opened, options, progress, recorder).await;
         drop(telling);
         let (node, running) = started.map_err(node_failure)?;
@@ -277,12 +278,12 @@ impl Daemon {
         signals: &mut StopSignals,
         (server, listener, discovery): (Server, Option<Door>, Discovery),
     ) -> Result<(), Failure> {
-        let backing_up = AbortOnDropHandle::new(tokio::spawn(backup::serve(self.hosted(data))));
+        let backing_up = AbortOnDropHandle::new(task::spawn(backup::serve(self.hosted(data))));
         let auditing = audit::serve(self.hosted(data), audit_keep);
-        let auditing = AbortOnDropHandle::new(tokio::spawn(auditing));
+        let auditing = AbortOnDropHandle::new(task::spawn(auditing));
         let _tracing_moves = self.apps.as_ref().map(|apps| {
             let moves = self.logs.moves().clone();
-            AbortOnDropHandle::new(tokio::spawn(apps.handle().trace_moves(moves)))
+            AbortOnDropHandle::new(task::spawn(apps.handle().trace_moves(moves)))
         });
         let joining = joining::run(self.hosted(data), self.joining.clone());
         let Daemon {
@@ -299,7 +300,7 @@ impl Daemon {
             ..
         } = self;
         let closed = tokio_util::sync::CancellationToken::new();
-        let secondaries = tokio::spawn(serve_secondary_stores(stores, provers, closed.clone()));
+        let secondaries = task::spawn(serve_secondary_stores(stores, provers, closed.clone()));
         let (rolling, mut fatal) = (rollout.as_mut().map(|(_, running)| running), None);
         let stop = async {
             tokio::select! {

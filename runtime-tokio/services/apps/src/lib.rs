@@ -88,6 +88,7 @@ use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::rooms::Rooms;
 use quorate_runtime_tokio::net::streams::Streams;
 use quorate_runtime_tokio::net::tls::TlsError;
+use quorate_runtime_tokio::task;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -158,7 +159,7 @@ impl Host<'_> {
             NodeContext { node: node.clone(), identity, rooms, folder, paused: Default::default() };
         let runner = Runner::new(node_context.clone(), streams.clone(), guard);
         let apps = Apps { node, streams, local: runner.local.clone(), node_context };
-        let task = tokio::spawn(runner.serve(url, stop.clone()));
+        let task = task::spawn(runner.serve(url, stop.clone()));
         Ok(RunningApps { stop, task, apps })
     }
 }

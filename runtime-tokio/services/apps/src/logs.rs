@@ -11,6 +11,7 @@ use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
+use quorate_runtime_tokio::task;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -53,7 +54,7 @@ impl Logs {
     #[must_use]
     pub fn start(node: Node, streams: Streams, data: &Path) -> Logs {
         let folder = data.join(DIR);
-        let telling = tokio::spawn(serve(node.clone(), streams.clone(), folder.clone()));
+        let telling = task::spawn(serve(node.clone(), streams.clone(), folder.clone()));
         let moves = Moves::start(node.clone(), streams.clone());
         Logs { node, streams, folder, moves, _server: Arc::new(AbortOnDropHandle::new(telling)) }
     }
@@ -101,10 +102,10 @@ impl Logs {
         let mut all = JoinSet::new();
         for node in nodes {
             let (logs, app) = (self.clone(), app.clone());
-            all.spawn(async move {
+            all.spawn(task::boxed(async move {
                 let output = timeout(SHORT_TIMEOUT, logs.said(node, &app, 1)).await.ok()?.ok()?;
                 Some((*output.times_ms.last()?, node))
-            });
+            }));
         }
         all.join_all().await.into_iter().flatten().max().map(|(_, node)| node)
     }
@@ -121,7 +122,7 @@ async fn serve(node: Node, streams: Streams, folder: PathBuf) {
     while let Some((peer, stream)) = incoming.next().await {
         let Ok(permit) = Arc::clone(&asking).try_acquire_owned() else { continue };
         let (node, folder) = (node.clone(), folder.clone());
-        tokio::spawn(async move {
+        task::spawn(async move {
             let answered = async {
                 match node.standing(peer).await.map_err(io::Error::other)? {
                     Some(State::Active) => answer(&folder, stream).await,

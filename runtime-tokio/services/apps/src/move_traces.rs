@@ -4,7 +4,6 @@
 //! [timeline](crate::timeline) knows what the instance has replaced and how long the application
 //! was down, so the trace is exported once the move appears there.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_core::apps::activation::Step;
@@ -13,6 +12,7 @@ use quorate_core::apps::record::State;
 use quorate_core::apps::timeline::{Move, MoveKind};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::replication::local::Operation;
 use quorate_core::supervisor::{Command, Event, Task};
 use quorate_runtime_tokio::trace::Tracer;
@@ -25,7 +25,7 @@ const MAX_PHASES: usize = 64;
 
 /// The latest activation of each application on this node.
 #[derive(Debug, Default)]
-pub(crate) struct Activations(BTreeMap<Name, Activation>);
+pub(crate) struct Activations(SortedMap<Name, Activation>);
 
 #[derive(Debug, Default)]
 struct Activation {

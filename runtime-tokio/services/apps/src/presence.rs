@@ -8,6 +8,7 @@ use quorate_core::supervisor::PRESENCE_TTL_MS;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::clock::Clock;
 use quorate_runtime_tokio::node::port::Calls;
+use quorate_runtime_tokio::task;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -88,7 +89,7 @@ impl Presence {
                 port.take_calls().into_iter().for_each(|call| calls.perform(call));
             }
         };
-        Presence { keys, task: AbortOnDropHandle::new(tokio::spawn(run)) }
+        Presence { keys, task: AbortOnDropHandle::new(task::spawn(run)) }
     }
 
     /// Revokes the lease, which deletes all keys at once. One that cannot be revoked expires.

@@ -14,6 +14,7 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use quorate_core::replication::local::Lag;
 use quorate_runtime_tokio::disk::open_files::with_the_usual_limit;
+use quorate_runtime_tokio::task;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
@@ -99,7 +100,7 @@ impl Program {
             (watch::channel(StopRequest::NotYet), watch::channel(ProgramStatus::default()));
         let stream = UnixStream::from_std(ours)?;
         let (guard, folder) = (guard.to_owned(), folder.to_owned());
-        tokio::spawn(async move {
+        task::spawn(async move {
             if let Some(mut probe) = probe {
                 let is_answered_for = probe.check(PRESTART_PROBE_TIMEOUT).await.is_ok();
                 note.send_modify(|status| status.port_was_taken = is_answered_for);
@@ -195,13 +196,13 @@ async fn supervise(
                 if let Ok(WatchdogEvent::Syncs(number, at)) = word {
                     let (database, synced) = (databases.get(at).cloned(), synced.clone());
                     while syncs.try_join_next().is_some() {}
-                    syncs.spawn(async move {
+                    syncs.spawn(task::boxed(async move {
                         let may = match database.as_deref() {
                             Some((database, lag)) => database.commit(lag).await.is_ok(),
                             None => false,
                         };
                         let _ = synced.send(WatchdogCommand::Synced(number, may)).await;
-                    });
+                    }));
                     continue;
                 }
                 note.send_modify(|status| match word {

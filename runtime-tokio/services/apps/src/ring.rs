@@ -16,6 +16,7 @@ use quorate_core::apps::ring::words::{FromProgram, MAX_WORD_BYTES, ToProgram};
 use quorate_core::apps::ring::{MAX_PARTITIONS, RingInput};
 use quorate_core::apps::words::{Name, Ready};
 use quorate_platform::socket::ShortPath;
+use quorate_runtime_tokio::task;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
@@ -82,7 +83,7 @@ impl RingSocket {
             }
             talk.serve(listener, line_rx, note).await;
         };
-        let serving = AbortOnDropHandle::new(tokio::spawn(serving));
+        let serving = AbortOnDropHandle::new(task::spawn(serving));
         Ok(RingSocket { path, _folder: through, tell: line_tx, connected, _serving: serving })
     }
 

@@ -10,12 +10,14 @@ use quorate_core::apps::record::{Report, State};
 use quorate_core::apps::ring::Order;
 use quorate_core::apps::words::Name;
 use quorate_core::client::Response;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Events, Input, Machine, NodeId, Time};
 use quorate_core::supervisor::{Command, Config, Event, Output, Supervisor, Task, ZoneReply};
 use quorate_runtime_tokio::clock::Clock;
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::net::streams::Streams;
 use quorate_runtime_tokio::node::port::Calls;
+use quorate_runtime_tokio::task;
 use quorate_runtime_tokio::trace;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
@@ -51,8 +53,8 @@ pub(crate) struct LocalState {
     /// The status of each application, available even if it cannot be written to the registry.
     pub(crate) reports: watch::Sender<BTreeMap<Name, Report>>,
     /// The end of each lease from a zone witness, by `clock`.
-    pub(crate) zone_leases: watch::Sender<BTreeMap<Name, Time>>,
-    pub(crate) databases: watch::Receiver<BTreeMap<Name, Vec<Database>>>,
+    pub(crate) zone_leases: watch::Sender<SortedMap<Name, Time>>,
+    pub(crate) databases: watch::Receiver<SortedMap<Name, Vec<Database>>>,
     pub(crate) tokens: Tokens,
     /// Empty if tracing is off.
     pub(crate) activations: watch::Sender<Activations>,
@@ -79,12 +81,12 @@ pub(crate) struct Runner {
     standbys: Standbys,
     partitions: Partitions,
     /// For each lock that is held, its program's deadline on the [`boot_ns`] clock.
-    deadlines: BTreeMap<Name, watch::Sender<Option<u64>>>,
-    tasks: BTreeMap<u64, AbortOnDropHandle<()>>,
+    deadlines: SortedMap<Name, watch::Sender<Option<u64>>>,
+    tasks: SortedMap<u64, AbortOnDropHandle<()>>,
     finished: mpsc::Sender<Finished>,
     last_id: u64,
-    publications: BTreeMap<u64, oneshot::Sender<()>>,
-    requests: BTreeMap<u64, IncomingRequest>,
+    publications: SortedMap<u64, oneshot::Sender<()>>,
+    requests: SortedMap<u64, IncomingRequest>,
     has_stopped: bool,
 }
 
@@ -121,12 +123,12 @@ impl Runner {
             partitions,
             databases,
             standbys,
-            deadlines: BTreeMap::new(),
-            tasks: BTreeMap::new(),
+            deadlines: SortedMap::new(),
+            tasks: SortedMap::new(),
             finished: finished_tx,
             last_id: 0,
-            publications: BTreeMap::new(),
-            requests: BTreeMap::new(),
+            publications: SortedMap::new(),
+            requests: SortedMap::new(),
             has_stopped: false,
             node_context,
         }
@@ -316,7 +318,7 @@ impl Runner {
             };
         let finished = self.finished.clone();
         let run = async move { drop(finished.send((app, ticket, work.await)).await) };
-        self.tasks.insert(ticket, AbortOnDropHandle::new(tokio::spawn(run)));
+        self.tasks.insert(ticket, AbortOnDropHandle::new(task::spawn(run)));
     }
 
     fn perform_for_program(&mut self, event: agent::Event) {

@@ -20,7 +20,9 @@ use quorate_core::apps::ring::registry::RingKey;
 use quorate_core::apps::ring::words::ToProgram;
 use quorate_core::apps::words::{Mode, Name, Ready};
 use quorate_core::machine::bug;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::task;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -60,20 +62,20 @@ pub(crate) struct Steps {
     guard: PathBuf,
     tell: mpsc::Sender<Command>,
     /// Each application's program, with the run that started it.
-    programs: BTreeMap<Name, (u64, Program)>,
+    programs: SortedMap<Name, (u64, Program)>,
     /// The sockets on which ring programs receive their partition assignments.
-    ring_sockets: BTreeMap<Name, RingSocket>,
+    ring_sockets: SortedMap<Name, RingSocket>,
     /// The task of each application's current step, with the run that it belongs to.
-    runs: BTreeMap<Name, (u64, AbortOnDropHandle<()>)>,
+    runs: SortedMap<Name, (u64, AbortOnDropHandle<()>)>,
     /// The tasks that wait for each program to exit.
-    waits: BTreeMap<Name, AbortOnDropHandle<()>>,
+    waits: SortedMap<Name, AbortOnDropHandle<()>>,
     /// The programs' entries in the service catalogue.
     pub(crate) offers: Offers,
-    addresses: BTreeMap<Name, VirtualIps>,
+    addresses: SortedMap<Name, VirtualIps>,
     pub(crate) tokens: Tokens,
     /// The URL of the node's HTTP API.
     pub(crate) url: Option<String>,
-    hooks: BTreeMap<(Name, Hook), AbortOnDropHandle<()>>,
+    hooks: SortedMap<(Name, Hook), AbortOnDropHandle<()>>,
 }
 
 impl Steps {
@@ -85,8 +87,8 @@ impl Steps {
         offers: Offers,
     ) -> Steps {
         let data = folder.parent().map(Path::to_path_buf).unwrap_or_default();
-        let (programs, runs, waits) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let (lines, addresses) = (BTreeMap::new(), BTreeMap::new());
+        let (programs, runs, waits) = (SortedMap::new(), SortedMap::new(), SortedMap::new());
+        let (lines, addresses) = (SortedMap::new(), SortedMap::new());
         Steps {
             node,
             data,
@@ -101,7 +103,7 @@ impl Steps {
             addresses,
             tokens: Tokens::default(),
             url: None,
-            hooks: BTreeMap::new(),
+            hooks: SortedMap::new(),
         }
     }
 
@@ -154,7 +156,7 @@ impl Steps {
                 let (command_tx, app) = (self.tell.clone(), app.clone());
                 // Use a separate task, because the entry in `runs` must keep health-checking the
                 // program.
-                tokio::spawn(async move {
+                task::spawn(async move {
                     if connected.await {
                         let _ = command_tx.send(Command::Ended { app, run, result: Ok(()) }).await;
                     }
@@ -164,7 +166,7 @@ impl Steps {
                 let published = self.offers.publish(app);
                 let (command_tx, name) = (self.tell.clone(), app.clone());
                 // Use a separate task, so that the health checks keep running. It finishes quickly.
-                drop(tokio::spawn(async move {
+                drop(task::spawn(async move {
                     published.await;
                     let _ =
                         command_tx.send(Command::Ended { app: name, run, result: Ok(()) }).await;
@@ -230,7 +232,7 @@ impl Steps {
                 let _ = command_tx.send(Command::Broke { app: name, run, why }).await;
             }
         };
-        self.waits.insert(app.clone(), AbortOnDropHandle::new(tokio::spawn(wait)));
+        self.waits.insert(app.clone(), AbortOnDropHandle::new(task::spawn(wait)));
     }
 
     /// Returns a program's complete environment.
@@ -279,7 +281,7 @@ impl Steps {
             let _ = agent.send(Command::HookEnded { app, invocation, result }).await;
         };
         self.hooks
-            .insert((definition.name.clone(), hook), AbortOnDropHandle::new(tokio::spawn(work)));
+            .insert((definition.name.clone(), hook), AbortOnDropHandle::new(task::spawn(work)));
     }
 
     fn spec(&self, app: &Name, token: u64, definition: &Definition) -> Spec {
@@ -349,7 +351,7 @@ impl Steps {
             let _ =
                 command_tx.send(Command::Ended { app: name.clone(), run, result: Ok(()) }).await;
             let repeat = |it: Checker| {
-                AbortOnDropHandle::new(tokio::spawn(it.repeat(start, command_tx.clone())))
+                AbortOnDropHandle::new(task::spawn(it.repeat(start, command_tx.clone())))
             };
             let _checks: Vec<_> = checkers.into_iter().map(repeat).collect();
             if matches!(readiness, Ready::Started | Ready::Notify) {
@@ -363,7 +365,7 @@ impl Steps {
                 }
             }
         };
-        self.runs.insert(app.clone(), (run, AbortOnDropHandle::new(tokio::spawn(care))));
+        self.runs.insert(app.clone(), (run, AbortOnDropHandle::new(task::spawn(care))));
     }
 
     /// Sends a partition assignment to a ring's program.
@@ -384,7 +386,7 @@ impl Steps {
             let result = work.await;
             let _ = command_tx.send(Command::Ended { app: name, run, result }).await;
         };
-        self.runs.insert(app.clone(), (run, AbortOnDropHandle::new(tokio::spawn(work))));
+        self.runs.insert(app.clone(), (run, AbortOnDropHandle::new(task::spawn(work))));
     }
 
     /// Undoes a step.

@@ -2,7 +2,7 @@
 //! changes, and merges the timelines of other cluster members into it. Every member does this,
 //! whether or not it runs applications. Nothing is written to disk.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,13 @@ use quorate_core::apps::record::{APPS, Key, View, encode};
 use quorate_core::apps::timeline::{MAX_MOVES, Move, Timeline, Totals};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::membership::State;
 use quorate_core::supervisor::PRESENCE_TTL_MS;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
+use quorate_runtime_tokio::task;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -58,7 +60,7 @@ impl Moves {
         let (sender, timeline) = watch::channel(Timeline::new(PRESENCE_TTL_MS));
         let observer =
             Observer { node, streams, timeline: sender, to_fetch: watch::Sender::default() };
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             tokio::select! {
                 () = observer.follow() => {}
                 () = observer.follow_leader() => {}
@@ -127,7 +129,7 @@ impl Observer {
     }
 
     fn observe(&self, view: &mut View, changes: Vec<Entry>) {
-        let mut changed = BTreeSet::new();
+        let mut changed = SortedSet::new();
         for (key, value) in changes {
             if let Some(Key::App(name) | Key::Table(name) | Key::Report(name, _)) = Key::read(&key)
             {
@@ -184,7 +186,7 @@ impl Observer {
                 read_message::<Vec<u8>>(&mut stream, MAX_RESPONSE_BYTES).await
             };
             let response = timeout(REQUEST_TIMEOUT, request).await??;
-            let all: BTreeMap<Name, Vec<Move>> = serde_json::from_slice(&response)?;
+            let all: SortedMap<Name, Vec<Move>> = serde_json::from_slice(&response)?;
             self.timeline.send_modify(|timeline| {
                 all.iter().for_each(|(name, moves)| timeline.merge(name, moves));
             });
@@ -198,7 +200,7 @@ impl Observer {
             while requests.try_join_next().is_some() {}
             if requests.len() < MAX_CONCURRENT_REQUESTS {
                 let answer = answer(self.node.clone(), self.timeline.subscribe(), peer, stream);
-                requests.spawn(timeout(REQUEST_TIMEOUT, answer));
+                requests.spawn(task::boxed(timeout(REQUEST_TIMEOUT, answer)));
             }
         }
     }
@@ -216,7 +218,7 @@ async fn answer(
     let names: Vec<Name> = read_message(&mut stream, MAX_REQUEST_BYTES).await?;
     let response = {
         let (timeline, names) = (timeline.borrow(), names.iter().take(MAX_REQUEST_APPS));
-        encode(&names.map(|name| (name, timeline.moves(name))).collect::<BTreeMap<_, _>>())
+        encode(&names.map(|name| (name, timeline.moves(name))).collect::<SortedMap<_, _>>())
     };
     write_messages(&mut stream, &[response]).await?;
     stream.shutdown().await

@@ -1,13 +1,13 @@
 //! The access tokens of [confined](quorate_core::apps::confinement) programs. Each is valid on this
 //! node until its program has stopped.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use quorate_core::apps::confinement::Grant;
 use quorate_core::apps::words::Name;
 use quorate_core::hash::Hash;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_runtime_tokio::host::secret;
 use tokio::sync::watch;
 
@@ -16,7 +16,7 @@ pub const APP_TOKEN_PREFIX: &str = "qra_";
 
 /// Clones share the same state.
 #[derive(Clone, Default)]
-pub(crate) struct Tokens(watch::Sender<BTreeMap<Name, (String, Arc<Grant>)>>);
+pub(crate) struct Tokens(watch::Sender<SortedMap<Name, (String, Arc<Grant>)>>);
 
 impl fmt::Debug for Tokens {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use quorate_machine::{self, Cx, Effect, Input, NodeId, on_effect};
+use quorate_machine::{Cx, Effect, Input, NodeId, on_effect};
 use quorate_store::identity::Tape;
 
 use crate::format::{Capsule, CapsuleError, Ending, StepHead, StepTail, append, fingerprint, take};
@@ -176,7 +176,7 @@ impl<M: Recordable> Player for Replay<M> {
         let (mut digest, mut input) = (Digest::new(&mut observer), Some(input));
         let result = catch(&mut || {
             let input = input.take().expect("a step runs once");
-            machine::step(&mut self.machine, cx, input, check, &mut digest);
+            quorate_machine::step(&mut self.machine, cx, input, check, &mut digest);
         });
         self.verdict = self.judge(result.map(|()| digest.finish() == tail.effects));
     }

@@ -10,7 +10,7 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use quorate_machine::{self, Cx, Effects, Input, Machine, NodeId};
+use quorate_machine::{Cx, Effects, Input, Machine, NodeId};
 use quorate_store::identity::Tape;
 
 use crate::format::{self, Ending, Header, RELEASE, StepHead, StepTail, append};
@@ -24,7 +24,7 @@ pub type Capture = Box<dyn FnOnce() -> Vec<u8> + Send>;
 
 /// Runs and records the steps of one machine.
 pub trait Recorder<M: Machine>: Send {
-    /// Runs [`machine::step`] and records it. The machine must change in no other way between
+    /// Runs [`quorate_machine::step`] and records it. The machine must change in no other way between
     /// calls.
     ///
     /// # Errors
@@ -141,7 +141,7 @@ impl<M: Recordable> Recorder<M> for Window<M> {
         self.make_room(machine, me);
         append(&(StepHead { now, wall, entropy, check }, &input), &mut self.open_chunk);
         let mut digest = Digest::new(fx);
-        let step = || machine::step(machine, cx, input, check, &mut digest);
+        let step = || quorate_machine::step(machine, cx, input, check, &mut digest);
         let result = catch_unwind(AssertUnwindSafe(step));
         let mut results = self.key_results.bytes();
         let tail = StepTail { key_results: results.make_contiguous(), effects: digest.finish() };

@@ -1,7 +1,8 @@
 //! Tests the journal on a simulated disk that loses writes, tears them and returns errors.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
+
+use quorate_machine::sorted::{SortedMap, SortedSet};
 
 use super::segment::RECORD_HEADER_BYTES;
 use super::*;
@@ -18,9 +19,9 @@ struct Memory(Arc<Mutex<DiskState>>);
 
 #[derive(Debug, Default)]
 struct DiskState {
-    files: BTreeMap<u64, FakeFile>,
+    files: SortedMap<u64, FakeFile>,
     /// Former contents of the files whose removal is not durable yet.
-    removed: BTreeMap<u64, FakeFile>,
+    removed: SortedMap<u64, FakeFile>,
     syncs: u64,
     /// After this number of writes, the next one is partial and fails with this error.
     fail_write: Option<(u64, io::ErrorKind)>,
@@ -33,7 +34,7 @@ struct FakeFile {
     bytes: Vec<u8>,
     named: bool,
     /// Sectors written since the last fsync.
-    dirty: BTreeSet<usize>,
+    dirty: SortedSet<usize>,
 }
 
 impl Disk for Memory {

@@ -34,7 +34,7 @@
 //! Versions without WAL support refuse to open a database that may have a WAL. They can read it
 //! after a clean close, which removes the WAL.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
@@ -44,6 +44,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fmt, mem};
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -205,7 +206,7 @@ pub(super) struct Recent {
     groups: VecDeque<Arc<Group>>,
     /// For each changed position, the number of the last group that changed it and the record,
     /// which is `None` if it was deleted.
-    records: BTreeMap<u64, (u64, Option<Bytes>)>,
+    records: SortedMap<u64, (u64, Option<Bytes>)>,
     bytes: u64,
 }
 
@@ -429,7 +430,7 @@ pub(super) fn read_pending(
 ) -> Result<Vec<Group>, StorageError> {
     let bytes =
         disk.read().map_err(super::io_error)?.ok_or_else(|| damaged("the file is missing"))?;
-    let (mut found, mut at) = (BTreeMap::new(), 0);
+    let (mut found, mut at) = (SortedMap::new(), 0);
     while at < bytes.len() {
         let group = open(&bytes[at..], mark.salt);
         let end = at + group.map_or(ALIGN, |(.., length)| length);

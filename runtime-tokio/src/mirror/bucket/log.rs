@@ -3,12 +3,12 @@
 //! New records are appended as segments. After pruning, or once there are many small segments, the
 //! whole log is uploaded again. The head object is replaced last, so it always lists a whole log.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedSet;
 use quorate_mirror::bucket::{LogExtent, Upload, UploadedLog};
 use quorate_node::Node as Machine;
 use quorate_store::hash::Hash;
@@ -150,7 +150,7 @@ impl Bucket {
         let state = node.query(log_extent).await.map_err(io::Error::other)?;
         if head.is_none() {
             let found = self.head(&me, &store).await?;
-            let stored: BTreeSet<_> = self
+            let stored: SortedSet<_> = self
                 .list(&segment_dir(&me, &store))
                 .await?
                 .iter()

@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 
+use quorate_machine::sorted::SortedMap;
 use quorate_mirror::inventory::Item;
 
 use super::*;
@@ -7,7 +8,7 @@ use super::*;
 /// An object store in memory, which fails once it has deleted `deletions_left` objects.
 #[derive(Debug, Default)]
 struct Memory {
-    objects: Mutex<BTreeMap<String, Bytes>>,
+    objects: Mutex<SortedMap<String, Bytes>>,
     deletions_left: AtomicU64,
 }
 

@@ -29,6 +29,7 @@ use crate::net::streams::Stream;
 use crate::node::Node;
 use crate::node::content::shelf::{BlobStore, parse_hash};
 use crate::node::keep::{MirroredStoreSetup, endpoint_of};
+use crate::task;
 
 /// Initial delay before retrying a store that failed to open. It doubles with each failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -65,7 +66,7 @@ impl MirrorReconciler {
             self.wake(&store).await;
         }
         let endpoints = self.context.rooms.doors.clone();
-        tokio::spawn(async move { endpoints.enter_only(&endpoint, connected).await });
+        task::spawn(async move { endpoints.enter_only(&endpoint, connected).await });
     }
 
     /// Answers a request about a store's blobs in `answers`, if the peer is a member of that store.
@@ -77,13 +78,13 @@ impl MirrorReconciler {
         self.wake(&store).await;
         let Some(served) = self.served.get(&store) else { return };
         let (node, blobs) = (served.node.clone(), Arc::clone(&served.blobs));
-        answers.spawn(async move {
+        answers.spawn(task::boxed(async move {
             let is_member =
                 move |it: &Machine| it.store().is_some_and(|it| it.membership().is_active(&peer));
             if node.query(is_member).await.unwrap_or(false) {
                 let _ = timeout(listing::TIMEOUT, listing::answer(&blobs, request, stream)).await;
             }
-        });
+        }));
     }
 
     /// Opens a store, and schedules a retry if that fails. A corrupt log is quarantined and
@@ -139,8 +140,8 @@ impl MirrorReconciler {
         .await;
         let is_uploading = Arc::<AtomicBool>::default();
         let mut tasks = vec![
-            tokio::spawn(Arc::clone(&blobs).serve_reads()),
-            tokio::spawn(Arc::clone(&blobs).reconcile(self.books.clone())),
+            task::spawn(Arc::clone(&blobs).serve_reads()),
+            task::spawn(Arc::clone(&blobs).reconcile(self.books.clone())),
         ];
         let uploads =
             bucket.map(|it| upload(it, node.clone(), founding, Arc::clone(&is_uploading)));

@@ -16,6 +16,7 @@ use super::{FOUNDING_FILE, LEAVING, MirrorReconciler, SurveyError, prepare};
 use crate::disk::files;
 use crate::mirror::blobs::stored_bytes;
 use crate::mirror::wall::{has_log, size_at};
+use crate::task;
 
 /// Name of the file that marks a disk as having a directory for each of the bucket's stores.
 const ADOPTED_FILE: &str = "adopted";
@@ -96,7 +97,7 @@ impl MirrorReconciler {
             let mut reads = JoinSet::new();
             for &store in some {
                 let bucket = Arc::clone(bucket);
-                reads.spawn(async move { bucket.founding(&store).await });
+                reads.spawn(task::boxed(async move { bucket.founding(&store).await }));
             }
             while let Some(read) = reads.join_next().await {
                 if let Some(founding) = read.map_err(io::Error::other)?? {

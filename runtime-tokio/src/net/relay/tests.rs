@@ -1,6 +1,7 @@
 //! Tests with two nodes that cannot reach each other, and relays that both can reach. Time is
 //! paused, and advances only when all tasks are waiting.
 
+use quorate_machine::sorted::SortedMap;
 use tokio::io::DuplexStream;
 
 use super::*;
@@ -11,7 +12,7 @@ const UNREACHABLE: &str = "nowhere";
 
 /// The mesh's members and their addresses.
 #[derive(Clone, Default)]
-struct AddressBook(Arc<Mutex<BTreeMap<NodeId, String>>>);
+struct AddressBook(Arc<Mutex<SortedMap<NodeId, String>>>);
 
 impl AddressBook {
     fn write(&self, process: &Process, address: &str) {

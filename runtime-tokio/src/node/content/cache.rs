@@ -5,14 +5,16 @@
 //! [`TTL`], or when the cache is full. Eviction follows SIEVE (Zhang et al., "SIEVE is Simpler
 //! than LRU", 2024): a part survives if it was requested again since the hand last passed it.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_content::shape::Part;
+use quorate_machine::sorted::SortedMap;
 use quorate_store::hash::Hash;
 use tokio::time::{Instant, sleep};
+
+use crate::task;
 
 /// Capacity of the cache, in bytes.
 const MAX_BYTES: usize = 32 << 20;
@@ -30,9 +32,9 @@ pub(crate) struct Cache(Arc<Mutex<CachedParts>>);
 
 #[derive(Debug, Default)]
 struct CachedParts {
-    by_name: BTreeMap<CacheKey, Cached>,
+    by_name: SortedMap<CacheKey, Cached>,
     /// The keys of `by_name`, in insertion order.
-    by_age: BTreeMap<u64, CacheKey>,
+    by_age: SortedMap<u64, CacheKey>,
     count: u64,
     bytes: usize,
     /// The SIEVE hand: where the search for the next part to evict starts.
@@ -59,7 +61,7 @@ impl Cache {
     pub(crate) fn put(&self, name: CacheKey, bytes: Bytes) {
         let mut parts = self.lock();
         if parts.by_age.is_empty() {
-            tokio::spawn(evict_expired(Arc::downgrade(&self.0)));
+            task::spawn(evict_expired(Arc::downgrade(&self.0)));
         }
         parts.put(name, bytes);
     }

@@ -11,7 +11,7 @@
 //! with that name is complete even after a crash. Every read is verified against its hash to detect
 //! disk corruption.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use bytes::Bytes;
 use quorate_content::shape::{BLOCK_GROUPS, GROUP_BYTES, MAX_CONTENT_BYTES, Part, Shape, hashes};
 use quorate_machine::NodeId;
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_store::hash::Hash;
 use quorate_store::reference::Reference;
 use quorate_store::tree;
@@ -56,7 +57,7 @@ pub struct BlobStore {
     next_new: AtomicU64,
     lacking: AtomicU64,
     /// The missing blobs whose last fetch failed.
-    unavailable: Mutex<BTreeSet<Hash>>,
+    unavailable: Mutex<SortedSet<Hash>>,
     /// On a mirror, the task that answers peers' reads, since the blob may be in a bucket.
     server: OnceLock<mpsc::UnboundedSender<PeerRead>>,
 }
@@ -69,13 +70,13 @@ struct BlobIndex {
     /// Size in bytes of each complete blob.
     stored: BTreeMap<Hash, u64>,
     /// Pin count of each pinned blob. A pinned blob is retained even if nothing refers to it.
-    pinned: BTreeMap<Hash, usize>,
+    pinned: SortedMap<Hash, usize>,
     /// The blobs that were last listed as unpinned, and have not been pinned since.
-    collectable: BTreeSet<Hash>,
+    collectable: SortedSet<Hash>,
     /// The most recently read blobs, newest last.
     open: Vec<(Hash, Arc<StoredBlob>)>,
     /// Blobs that are being fetched.
-    growing: BTreeMap<Hash, Arc<Growing>>,
+    growing: SortedMap<Hash, Arc<Growing>>,
 }
 
 impl BlobStore {
@@ -164,11 +165,11 @@ impl BlobStore {
         self.unavailable().contains(content)
     }
 
-    fn unavailable(&self) -> MutexGuard<'_, BTreeSet<Hash>> {
+    fn unavailable(&self) -> MutexGuard<'_, SortedSet<Hash>> {
         self.unavailable.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn set_missing(&self, count: usize, unavailable: BTreeSet<Hash>) {
+    pub(crate) fn set_missing(&self, count: usize, unavailable: SortedSet<Hash>) {
         self.lacking.store(count as u64, Ordering::Relaxed);
         *self.unavailable() = unavailable;
     }

@@ -8,13 +8,14 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::time::{Duration, SystemTime};
 
 use quorate_cluster::cluster::{self, Body};
 use quorate_cluster::log::{self, Page, Payload};
 use quorate_cluster::registry::Origin;
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Cx, Input, NodeId, Time};
 use quorate_mesh::handshake::{self, feature};
 use quorate_node::{Command, Message, Node, Record};
@@ -69,15 +70,15 @@ pub(in crate::node) struct Traces {
     now: Time,
     /// The connected peers that accept annotations.
     peers: BTreeSet<NodeId>,
-    subjects: BTreeMap<Subject, Traced>,
+    subjects: SortedMap<Subject, Traced>,
     /// The subjects in the order in which they expire.
     expiry: VecDeque<(Time, Subject)>,
     /// The sampled cluster requests of local clients by ticket, each with its current name.
-    requests: BTreeMap<u64, (SpanContext, Option<Origin>)>,
+    requests: SortedMap<u64, (SpanContext, Option<Origin>)>,
     /// The highest serial number that has been matched against `requests`.
     last_serial: u64,
     /// The sampled store writes by ticket, and the one that the current step makes.
-    writes: BTreeMap<u64, SpanContext>,
+    writes: SortedMap<u64, SpanContext>,
     writing: Option<SpanContext>,
     /// The log entries that the current step has persisted: journal position, first index, entries.
     appended: Vec<(u64, u64, Page)>,
@@ -95,11 +96,11 @@ impl Traces {
             me: NodeId([0; 32]),
             now: Time::ZERO,
             peers: BTreeSet::new(),
-            subjects: BTreeMap::new(),
+            subjects: SortedMap::new(),
             expiry: VecDeque::new(),
-            requests: BTreeMap::new(),
+            requests: SortedMap::new(),
             last_serial: 0,
-            writes: BTreeMap::new(),
+            writes: SortedMap::new(),
             writing: None,
             appended: Vec::new(),
             commits: VecDeque::new(),

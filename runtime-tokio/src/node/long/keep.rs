@@ -7,12 +7,13 @@
 //!
 //! **Garbage collection.** A [`Collector`] decides which blobs are deleted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_content::Command as Tell;
 use quorate_content::shape::Shape;
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_node::blob_collector::{Collector, sees_all_references};
 use quorate_node::{Command, Node as Machine};
 use quorate_store::hash::Hash;
@@ -30,6 +31,7 @@ use crate::host::random::random_u64;
 use crate::node::content::shelf::{BlobStore, Growing};
 use crate::node::content::{BlobRetention, ContentError};
 use crate::node::{Node, NodeEdge, NodeError};
+use crate::task;
 
 /// Maximum number of concurrent blob fetches.
 const MAX_FETCHES: usize = 3;
@@ -61,9 +63,9 @@ struct BlobReconciler {
     blob_store: Arc<BlobStore>,
     retention: BlobRetention,
     fetches: JoinSet<(Hash, Result<(), ContentError>)>,
-    under_way: BTreeMap<Hash, tokio::task::AbortHandle>,
+    under_way: SortedMap<Hash, tokio::task::AbortHandle>,
     /// Failed fetches: the time of the next retry, and the number of attempts so far.
-    retries: BTreeMap<Hash, (Instant, u32)>,
+    retries: SortedMap<Hash, (Instant, u32)>,
     collector: Collector,
     clock: Clock,
     reported_full: bool,
@@ -84,8 +86,8 @@ pub(crate) async fn reconcile_blobs(
         blob_store,
         retention,
         fetches: JoinSet::new(),
-        under_way: BTreeMap::new(),
-        retries: BTreeMap::new(),
+        under_way: SortedMap::new(),
+        retries: SortedMap::new(),
         collector: Collector::new(linger_us),
         clock: Clock::start(),
         reported_full: false,
@@ -124,7 +126,7 @@ impl BlobReconciler {
         let refers =
             |machine: &Machine| machine.store().is_some_and(|store| store.dag().has_references());
         if !self.handle.peek(refers).await? && self.blob_store.is_empty() {
-            self.blob_store.set_missing(0, BTreeSet::new());
+            self.blob_store.set_missing(0, SortedSet::new());
             return Ok(false);
         }
         while let Some(ended) = self.fetches.try_join_next() {
@@ -166,7 +168,7 @@ impl BlobReconciler {
             }
         }
         let (blob_store, wanted) =
-            (Arc::clone(&self.blob_store), wanted.keys().copied().collect::<BTreeSet<Hash>>());
+            (Arc::clone(&self.blob_store), wanted.keys().copied().collect::<SortedSet<Hash>>());
         let removed = blocking(move || blob_store.remove_parts(|content| wanted.contains(content)));
         if let Err(error) = removed.await {
             warn!(%error, "cannot delete partial blob downloads");
@@ -213,7 +215,7 @@ impl BlobReconciler {
             let fetch = async move {
                 (content, fetch(handle, blob_store, (content, Shape::new(bytes)), afar).await)
             };
-            self.under_way.insert(content, self.fetches.spawn(fetch));
+            self.under_way.insert(content, self.fetches.spawn(task::boxed(fetch)));
         }
     }
 

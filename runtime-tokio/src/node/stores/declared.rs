@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 use quorate_node::secondary::declaration::assign_names;
 pub use quorate_node::secondary::declaration::{Declared, MAX_NAME_BYTES, is_name};
 use quorate_node::secondary::members::chain_end;
@@ -29,7 +30,7 @@ pub const MAX_STORES: usize = 1_000;
 const STORES: &str = ".quorate/stores/";
 
 /// The recorded ends of removed members' chains, by store ID and member.
-pub(super) type Ends = BTreeMap<String, BTreeMap<NodeId, u64>>;
+pub(super) type Ends = SortedMap<String, BTreeMap<NodeId, u64>>;
 
 /// Returns every declared store, sorted by name. If several have the same name, the oldest one that
 /// is not archived keeps it, and the others get a prefix of their ID appended.

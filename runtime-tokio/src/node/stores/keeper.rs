@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_mesh::ticket::{MAX_TICKET_CONTACTS, Ticket};
 use quorate_node::secondary::members::{Action, Mesh, Reconciler};
 use quorate_node::secondary::{Opening, is_kept};
@@ -38,6 +39,7 @@ use crate::net::{Net, TokioNet};
 use crate::node::data_dir::{DataDir, DataDirError, outdate_copies, secondary, trust_once_whole};
 use crate::node::keep::endpoint_of;
 use crate::node::{Node, NodeError, RunningNode, SharedListener};
+use crate::task;
 
 /// Interval between checks for changes to the main store. Each check is a single query to the
 /// node's task.
@@ -73,7 +75,7 @@ pub(super) struct StoreReconciler {
     home: PathBuf,
     /// The directory of all secondary stores.
     dir: PathBuf,
-    open: BTreeMap<Hash, OpenStore>,
+    open: SortedMap<Hash, OpenStore>,
     opened_tx: watch::Sender<BTreeMap<String, Opened>>,
     kept: watch::Sender<Vec<StoreStatus>>,
     /// The stores that this node may have written to.
@@ -83,14 +85,14 @@ pub(super) struct StoreReconciler {
     /// Whether no rollback has been handled since startup.
     main_unsuspected: bool,
     /// Stores that stopped on an error: when, and the error.
-    stopped: BTreeMap<Hash, (Instant, String)>,
+    stopped: SortedMap<Hash, (Instant, String)>,
     mesh: Arc<Mesh>,
     /// The main store's count of applied entries at the last read, and the digest of its
     /// declarations.
     read: Option<(u64, Hash)>,
     declared: Vec<Declared>,
     /// Stores that failed to open: the time of the attempt, and the error.
-    failed: BTreeMap<Hash, (Instant, String)>,
+    failed: SortedMap<Hash, (Instant, String)>,
     ends: declared::Ends,
     clock: Clock,
     rechecked: Instant,
@@ -149,17 +151,17 @@ impl StoreReconciler {
             rooms,
             home: data.to_owned(),
             dir: data.join(DIR),
-            open: BTreeMap::new(),
+            open: SortedMap::new(),
             opened_tx,
             kept: watch::Sender::new(Vec::new()),
             known: opened_before(data)?,
             main_unsuspected: true,
-            stopped: BTreeMap::new(),
+            stopped: SortedMap::new(),
             mesh: Arc::default(),
             read: None,
             declared: Vec::new(),
-            failed: BTreeMap::new(),
-            ends: BTreeMap::new(),
+            failed: SortedMap::new(),
+            ends: SortedMap::new(),
             clock: Clock::start(),
             rechecked: Instant::now(),
         })
@@ -196,7 +198,7 @@ impl StoreReconciler {
         let belongs = self.mesh.own_state != Some(State::Removed);
         let wanted =
             |store: &&Declared| is_kept(self.mesh.own_state, store.archived, store.is_for(&me));
-        let lacks = |open: &BTreeMap<Hash, OpenStore>, store: &Declared| {
+        let lacks = |open: &SortedMap<Hash, OpenStore>, store: &Declared| {
             let open = open.get(&store.founding.store());
             open.is_none_or(|open| !open.reconciled || open.opened.node.has_stopped())
         };
@@ -210,7 +212,7 @@ impl StoreReconciler {
                 warn!(store = store.name, %error, "cannot record that a store no longer accepts writes");
             }
         }
-        let ids: BTreeSet<Hash> = wanted.iter().map(|store| store.founding.store()).collect();
+        let ids: SortedSet<Hash> = wanted.iter().map(|store| store.founding.store()).collect();
         let stays =
             |store: &Hash, open: &OpenStore| ids.contains(store) && !open.opened.node.has_stopped();
         let over = self.open.iter().filter(|(store, open)| !stays(store, open));
@@ -266,7 +268,7 @@ impl StoreReconciler {
             if closing.len() >= CLOSE_CONCURRENCY {
                 closing.join_next().await;
             }
-            closing.spawn(close_store(open));
+            closing.spawn(task::boxed(close_store(open)));
         }
         while closing.join_next().await.is_some() {}
         self.opened_tx.send_replace(BTreeMap::new());
@@ -400,7 +402,7 @@ impl StoreReconciler {
         if let Some(ttl) = self.node.provider_ttl() {
             node.set_provider_ttl(ttl).await?;
         }
-        tokio::spawn(trust_once_whole(node.clone(), store_dir.clone()));
+        task::spawn(trust_once_whole(node.clone(), store_dir.clone()));
         info!(store = declared.name, "opened a store");
         let opened = Opened { node: node.clone(), data: store_dir };
         let members = Reconciler::default();

@@ -56,6 +56,7 @@ use crate::net::rooms::Rooms;
 use crate::net::{Net, TokioNet};
 use crate::node::data_dir::{DataDirError, secondary};
 use crate::node::{Node, NodeError};
+use crate::task;
 use declared::{Declared, MAX_NAME_BYTES, MAX_STORES};
 use keeper::StoreReconciler;
 
@@ -222,7 +223,7 @@ impl Stores {
         let reconciler = Arc::new(Mutex::new(reconciler));
         let stop = CancellationToken::new();
         let follow = keeper::follow(node.clone(), Arc::clone(&reconciler), stop.clone());
-        let task = AbortOnDropHandle::new(tokio::spawn(follow));
+        let task = AbortOnDropHandle::new(task::spawn(follow));
         let running = RunningStores { stop, keeper: Arc::clone(&reconciler), task };
         Ok((Stores { node, keeper: reconciler, opened, kept: statuses }, running))
     }

@@ -15,11 +15,12 @@
 //! not. The signatures of votes are checked here only to identify a relay that serves forgeries
 //! ([`super::view`]).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_machine::Time;
+use quorate_machine::sorted::SortedMap;
 use quorate_quorum::nostr::{Event, EventId, MAX_EVENT_BYTES, PublicKey, SecretKey, Verify};
 use quorate_quorum::{report, signal};
 
@@ -120,7 +121,7 @@ pub(super) struct Conversation {
     auth: Auth,
     outgoing: VecDeque<Outgoing>,
     /// The most recently verified vote of each author.
-    checked: BTreeMap<PublicKey, Event>,
+    checked: SortedMap<PublicKey, Event>,
     forged: u32,
     last_activity: Time,
     pinged: bool,
@@ -188,7 +189,7 @@ impl Conversation {
             reports_since: 0,
             auth: Auth::default(),
             outgoing: VecDeque::new(),
-            checked: BTreeMap::new(),
+            checked: SortedMap::new(),
             forged: 0,
             last_activity: Time::ZERO,
             pinged: false,
@@ -359,7 +360,7 @@ impl Conversation {
         let mut subscription = self.subscribe(at);
         subscription.ends_at = Some(at.now.after_ms(SIGNALS_END_WAIT_MS));
         fx.push(Effect::Send(frames::request_signals(&subscription.name, &self.terms.follow)));
-        let answer = QueryResponse { asked_at: at.now, shown: BTreeMap::new() };
+        let answer = QueryResponse { asked_at: at.now, shown: SortedMap::new() };
         if let Some((old, _)) = self.signals.replace((subscription, answer)) {
             fx.push(Effect::Send(frames::close(&old.name)));
         }

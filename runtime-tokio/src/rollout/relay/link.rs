@@ -5,7 +5,7 @@
 //! always completes within its timeout, even if the relay is slow or unreachable or the state
 //! machine is slow.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::future::Future;
 use std::ops::RangeInclusive;
 use std::pin::pin;
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_machine::Time;
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_quorum::nostr::{Event, PublicKey};
 use rustls::ClientConfig;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -54,7 +55,7 @@ pub(super) struct RelayTask {
     pub(super) wanted: watch::Receiver<Subscriptions>,
     pub(super) board: Arc<Board>,
     /// The indexes of the relays that may still have a backlog of votes.
-    pub(super) pending_backlogs: watch::Sender<BTreeSet<usize>>,
+    pub(super) pending_backlogs: watch::Sender<SortedSet<usize>>,
     /// This relay's index in the settings and on the status board.
     pub(super) index: usize,
     pub(super) stop: CancellationToken,
@@ -70,7 +71,7 @@ pub(super) struct RelayWork {
     /// The event waiting to be delivered. There is at most one, because the socket is not read
     /// until it has been taken.
     incoming: VecDeque<Incoming>,
-    tickets: BTreeMap<Ticket, oneshot::Sender<Outcome>>,
+    tickets: SortedMap<Ticket, oneshot::Sender<Outcome>>,
     next_ticket: Ticket,
     readings: u64,
     named: Vec<Disagreement>,

@@ -30,11 +30,11 @@ mod refused;
 mod socket;
 mod view;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedSet;
 use quorate_quorum::maintainers::MAX_MAINTAINERS;
 use quorate_quorum::nostr::{Event, PublicKey, SecretKey, verify};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -47,6 +47,7 @@ pub use view::{Disagreement, Fault};
 
 use super::roots::{self, RootsError};
 use crate::host::wall;
+use crate::task;
 use board::Board;
 use conversation::{Conversation, ConversationConfig, MAX_OUTGOING};
 use link::{Publication, RelayTask, RelayWork, Subscriptions};
@@ -143,7 +144,7 @@ pub struct Pool {
     relays: Vec<(Arc<str>, mpsc::Sender<Publication>)>,
     wanted: watch::Sender<Subscriptions>,
     board: Arc<Board>,
-    pending_backlogs: watch::Sender<BTreeSet<usize>>,
+    pending_backlogs: watch::Sender<SortedSet<usize>>,
     tasks: TaskTracker,
     stop: DropGuard,
 }
@@ -201,7 +202,7 @@ impl Pool {
                 start,
                 work: RelayWork::default(),
             };
-            tasks.spawn(link.run());
+            tasks.spawn(task::boxed(link.run()));
         }
         tasks.close();
         Ok(Pool {
@@ -254,14 +255,14 @@ impl Pool {
     /// Subscribes to the set of relays, by index in the settings, whose backlog is pending: they
     /// have not sent all their stored votes since connecting, or may still be reached. A relay
     /// leaves the set only after its votes have been delivered.
-    pub(super) fn pending_backlogs(&self) -> watch::Receiver<BTreeSet<usize>> {
+    pub(super) fn pending_backlogs(&self) -> watch::Receiver<SortedSet<usize>> {
         self.pending_backlogs.subscribe()
     }
 
     /// Waits until every reachable relay has sent all its stored votes.
     pub async fn heard_out(&self) {
         // This cannot fail: the pool owns the sender.
-        let _ = self.pending_backlogs.subscribe().wait_for(BTreeSet::is_empty).await;
+        let _ = self.pending_backlogs.subscribe().wait_for(SortedSet::is_empty).await;
     }
 
     /// Returns the status of each relay, in the order of the settings.

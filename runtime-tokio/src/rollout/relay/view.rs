@@ -6,10 +6,10 @@
 //! against a relay, since its author may still be publishing it. The result is purely diagnostic:
 //! every vote goes to the state machine, whichever relay returned it.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use quorate_machine::Time;
+use quorate_machine::sorted::SortedMap;
 use quorate_quorum::nostr::{EventId, PublicKey};
 use serde::Serialize;
 
@@ -36,7 +36,7 @@ pub(super) struct Seen {
 pub(super) struct QueryResponse {
     pub(super) asked_at: Time,
     /// The votes of each author, in the order of the response.
-    pub(super) shown: BTreeMap<PublicKey, Vec<Rank>>,
+    pub(super) shown: SortedMap<PublicKey, Vec<Rank>>,
 }
 
 /// A way in which a relay misbehaves.
@@ -79,7 +79,7 @@ pub struct Disagreement {
 #[derive(Debug)]
 pub(super) struct View {
     followed: Vec<PublicKey>,
-    newest: BTreeMap<PublicKey, Newest>,
+    newest: SortedMap<PublicKey, Newest>,
     relays: Vec<Relay>,
 }
 
@@ -99,7 +99,7 @@ struct Relay {
 impl View {
     pub(super) fn of(relays: usize, followed: &[PublicKey]) -> View {
         let relays = vec![Relay::default(); relays];
-        View { followed: followed.to_vec(), newest: BTreeMap::new(), relays }
+        View { followed: followed.to_vec(), newest: SortedMap::new(), relays }
     }
 
     /// Replaces the set of followed authors, and drops the state of all others.
@@ -178,9 +178,9 @@ mod tests {
 
     fn answer(asked_at: Time, shown: &[Rank]) -> QueryResponse {
         let shown = if shown.is_empty() {
-            BTreeMap::new()
+            SortedMap::new()
         } else {
-            BTreeMap::from([(ALICE, shown.to_vec())])
+            SortedMap::from([(ALICE, shown.to_vec())])
         };
         QueryResponse { asked_at, shown }
     }

@@ -1,8 +1,6 @@
 //! The simulated host of a node's agent: renews leases, campaigns for locks, forwards registry
 //! changes, and starts and stops programs.
 
-use std::collections::BTreeMap;
-
 use quorate_core::apps::activation::Step;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{PLACER, Report, State};
@@ -10,6 +8,7 @@ use quorate_core::apps::service::{Instance, State as Health, id_of, key};
 use quorate_core::apps::words::Id;
 use quorate_core::cluster::Guard;
 use quorate_core::hooks::PARTING_PERCENT;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::{Command as Change, Fence};
 
 use super::health::HealthState;
@@ -32,16 +31,16 @@ pub(super) struct Host {
     /// The node's presence lease, and when it was last renewed.
     lease: Option<(u64, SimTime)>,
     /// The keys that should be attached to the presence lease. `written` has those that are.
-    wanted: BTreeMap<String, Vec<u8>>,
-    written: BTreeMap<String, Vec<u8>>,
+    wanted: SortedMap<String, Vec<u8>>,
+    written: SortedMap<String, Vec<u8>>,
     /// The last registry revision that was delivered to the agent.
     seen: Option<u64>,
     /// No registry changes are delivered before this time.
     pub(super) delayed_until: SimTime,
     /// For each application, the id of the step that waits for readiness, and when the program
     /// becomes ready.
-    awaited: BTreeMap<Name, (u64, SimTime)>,
-    names: BTreeMap<Name, Candidacy>,
+    awaited: SortedMap<Name, (u64, SimTime)>,
+    names: SortedMap<Name, Candidacy>,
     placer: Option<Candidacy>,
 }
 
@@ -109,7 +108,7 @@ impl Apps {
             self.write_late(now);
         }
         let mut host = std::mem::take(&mut self.hosts[node]);
-        for (app, (run, _)) in host.awaited.extract_if(.., |_, (_, ready)| *ready <= now) {
+        for (app, (run, _)) in host.awaited.extract_if(|_, (_, ready)| *ready <= now) {
             cx.command(Command::Ended { app, run, result: Ok(()) });
         }
         if reaches {
@@ -472,7 +471,7 @@ impl Apps {
         let until = self.hosts[node].names.get(&app).and_then(|seat| seat.lease.as_ref());
         let until = until.map(|(_, guard)| guard.lease_until());
         let (app_, ready, health, owns) =
-            (app.clone(), None, HealthState::default(), BTreeMap::new());
+            (app.clone(), None, HealthState::default(), SortedMap::new());
         self.programs.push(Program {
             node,
             app: app_,

@@ -4,12 +4,11 @@
 //! Property: a program finds its predecessor's last write. With `discard_after` it may find an empty
 //! directory instead, but never an older state.
 
-use std::collections::BTreeMap;
-
 use quorate_core::apps::partition_data::{DirectoryId, PartitionData, Progress, Source};
 use quorate_core::apps::record::{Key, View as Records};
 use quorate_core::apps::ring::registry::RingKey;
 use quorate_core::apps::ring::{Partition, RingInput};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_sim::{HostCx, ms};
 
 use super::{Apps, Command, Name};
@@ -18,10 +17,10 @@ use super::{Apps, Command, Name};
 pub(super) struct Directories {
     pub(super) settings: Option<PartitionData>,
     /// The last write in each directory of each node, or 0.
-    contents: BTreeMap<(usize, DirectoryId), u64>,
+    contents: SortedMap<(usize, DirectoryId), u64>,
     /// The directory that each node's program would use for a partition.
-    links: BTreeMap<(usize, Partition), DirectoryId>,
-    last_writes: BTreeMap<Partition, u64>,
+    links: SortedMap<(usize, Partition), DirectoryId>,
+    last_writes: SortedMap<Partition, u64>,
 }
 
 impl Apps {

@@ -4,12 +4,11 @@
 //! if any node is eligible, and on a node that is as good as any other. A manual move completes
 //! promptly and is not reverted. A restarting pool is missing at most one instance at a time.
 
-use std::collections::BTreeMap;
-
 use quorate_core::apps::definition::Constraints;
 use quorate_core::apps::placement::awaits;
 use quorate_core::apps::record::{App, Card, View as Records};
 use quorate_core::apps::words::{Id, Label, Mode, Name};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_sim::trial::Named;
 use quorate_sim::{
     Kind as Harm, Plan, Ratio, Rng, SimTime, Span, Swarm, System as _, View, ms, scenarios,
@@ -32,7 +31,7 @@ struct FinalPlacement<'a> {
     apps: &'a Apps,
     records: &'a Records,
     /// The nodes on which each application runs.
-    at: BTreeMap<&'a Name, Vec<usize>>,
+    at: SortedMap<&'a Name, Vec<usize>>,
 }
 
 impl Apps {

@@ -9,14 +9,13 @@
 //! registry records for its node. At the end, ownership matches the placement table, and the nodes'
 //! partition counts differ by at most one.
 
-use std::collections::BTreeMap;
-
 use quorate_core::apps::partition_data::PartitionData;
 use quorate_core::apps::record::{Key, Table, encode};
 use quorate_core::apps::ring::registry::{Owner, RingKey, Seat, Write};
 use quorate_core::apps::ring::words::{FromProgram, ToProgram};
 use quorate_core::apps::ring::{Order, Partition, RingInput};
 use quorate_core::apps::words::{Id, Span as Duration};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::Fence;
 use quorate_sim::trial::Named;
 use quorate_sim::{
@@ -57,19 +56,19 @@ pub(super) struct Rings {
     /// Whether to check that no more partitions move than necessary.
     fewest: bool,
     /// When each previously owned partition lost its owner; `None` while it has one.
-    since: BTreeMap<Partition, Option<SimTime>>,
+    since: SortedMap<Partition, Option<SimTime>>,
     /// Writes that the registry applies later, after their requests have timed out.
     late: Vec<(SimTime, Fence, u64, Write)>,
     /// Writes that the registry applies and answers after a delay: due time, node, origin and
     /// write.
     slow: Vec<(SimTime, usize, WriteOrigin, Write)>,
     /// The highest fencing token of each partition.
-    tokens: BTreeMap<Partition, u64>,
+    tokens: SortedMap<Partition, u64>,
     /// The partition owners at the last check. `assignments` counts the assignments since then.
-    owned: BTreeMap<Partition, usize>,
+    owned: SortedMap<Partition, usize>,
     assignments: usize,
     /// The notes of each partition, oldest first.
-    notes: BTreeMap<Partition, Vec<PartitionNote>>,
+    notes: SortedMap<Partition, Vec<PartitionNote>>,
 }
 
 /// A note that a program has written for a partition.
@@ -369,14 +368,14 @@ impl Apps {
         if !self.rings.fewest {
             return Ok(());
         }
-        let owned: BTreeMap<Partition, usize> = self.owners(&Apps::name(0), now).collect();
+        let owned: SortedMap<Partition, usize> = self.owners(&Apps::name(0), now).collect();
         let before = std::mem::replace(&mut self.rings.owned, owned);
         let (assignments, owned) = (std::mem::take(&mut self.rings.assignments), &self.rings.owned);
         if before.is_empty() {
             return Ok(());
         }
         let count =
-            |of: &BTreeMap<Partition, usize>, node| of.values().filter(|it| **it == node).count();
+            |of: &SortedMap<Partition, usize>, node| of.values().filter(|it| **it == node).count();
         let too_many = |node| count(&before, node).saturating_sub(count(owned, node));
         let fewest: usize = (0..self.nodes).map(too_many).sum();
         let loads = (0..self.nodes).map(|node| count(owned, node)).filter(|load| *load > 0);
@@ -397,7 +396,7 @@ impl Apps {
         table: &Table,
         view: &View<'_, Apps>,
     ) -> Result<(), String> {
-        let owned: BTreeMap<Partition, usize> = self.owners(name, view.now()).collect();
+        let owned: SortedMap<Partition, usize> = self.owners(name, view.now()).collect();
         let partitions = self.kind(name).ring.unwrap_or(0) as usize;
         for program in self.alive(name, view.now()).filter(|_| partitions > 0) {
             let key = Key::Ring(name.clone(), RingKey::Seat(view.id(program.node))).text();

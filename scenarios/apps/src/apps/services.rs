@@ -8,13 +8,12 @@
 //! [`FOUND_US`]. A call is answered in time despite moves, drains, restarts, updates and the crash
 //! of one node. At the end, every catalogue lists exactly the running instances.
 
-use std::collections::BTreeMap;
-
 use quorate_core::apps::service::call::{
     AGAIN_MS, AttemptOutcome, Call, Caller, Next, Target, Then, Whom,
 };
 use quorate_core::apps::service::catalog::{Catalog, Filter};
 use quorate_core::apps::service::id_of;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_sim::trial::Named;
 use quorate_sim::{
     Fault, HostCx, Kind as Harm, Plan, Ratio, Rng, SimTime, Span, Swarm, View, ms, scenarios,
@@ -42,9 +41,9 @@ const SOON_US: u64 = ms(1_000);
 pub(super) struct Services {
     /// Whether every call must be answered.
     answered: bool,
-    callers: BTreeMap<usize, CallerState>,
+    callers: SortedMap<usize, CallerState>,
     /// When each node that is down crashed.
-    died: BTreeMap<usize, SimTime>,
+    died: SortedMap<usize, SimTime>,
 }
 
 impl Services {

@@ -1,9 +1,8 @@
 //! Operations of programs and operators on a database. None of them may lose an acknowledged
 //! commit.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::replication::{Change, ChangeId, Command, History};
 use quorate_sim::{HostCx, Ratio, SimTime, ms};
 use serde::{Deserialize, Serialize};
@@ -41,7 +40,7 @@ pub enum Act {
 pub(super) struct OperationState {
     pub(super) deaf_until: SimTime,
     /// The last revision delivered to each node. The registry delivers each change only once.
-    pub(super) delivered: BTreeMap<usize, u64>,
+    pub(super) delivered: SortedMap<usize, u64>,
     /// The node whose replica was corrupted. There is at most one, because a commit may be on only
     /// two.
     pub(super) damaged: Option<usize>,

@@ -1,11 +1,10 @@
 //! The simulated processes: the network side of etcd, and nodes with a backend and lock candidates.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_core::client::{self, Campaign, Candidate, Port, Stage};
 use quorate_core::etcd::api::{Call, Failure, Response};
 use quorate_core::etcd::{self, Backend, Config};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Effects, Events, Input, Machine, Never, NodeId, Time, earliest};
 
 pub(super) const LOCKS: [&str; 2] = ["a", "a/b"];
@@ -60,7 +59,7 @@ pub(crate) enum Event {
 pub(crate) struct Process {
     pub(super) node: Option<Box<Node>>,
     /// The numbers of segments sent and received on each connection.
-    connections: BTreeMap<u64, (u64, u64)>,
+    connections: SortedMap<u64, (u64, u64)>,
 }
 
 #[derive(Clone, Debug)]

@@ -1,10 +1,9 @@
 //! How etcd misbehaves: it delays calls, fails them although it executes them, changes its leader,
 //! and lets a deposed leader renew leases.
 
-use std::collections::BTreeMap;
-
 use quorate_core::etcd::api::{Call, Failure, Header, Response};
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_sim::{HostCx, SimTime, System, ms};
 
 use super::process::{Caller, Command, Event, Process};
@@ -17,14 +16,14 @@ const TICK_US: u64 = ms(100);
 pub(super) struct Server {
     pub(super) store: Store,
     /// Each node's watch, and the next revision to send.
-    watches: BTreeMap<NodeId, (Caller, u64)>,
+    watches: SortedMap<NodeId, (Caller, u64)>,
     /// Until this time, the previous leader still answers renewals.
     deposed_until: SimTime,
 }
 
 impl Server {
     pub(super) fn new() -> Server {
-        Server { store: Store::new(), watches: BTreeMap::new(), deposed_until: SimTime(0) }
+        Server { store: Store::new(), watches: SortedMap::new(), deposed_until: SimTime(0) }
     }
 
     pub(super) fn restart<S: System<Machine = Process>>(&mut self, cx: &mut HostCx<'_, S>) {

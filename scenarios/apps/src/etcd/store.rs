@@ -1,12 +1,11 @@
 //! A sequential model of etcd: revisions, transactions, leases and compaction.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_core::etcd::api::{
     Call, Compare, Failure, Header, KeyEvent, Op, Outcome, Response, Txn,
 };
 use quorate_core::machine::cow::CowMap;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::kv::Keys;
 use quorate_core::registry::{Item, Refusal, Relation, Subject};
 use quorate_sim::{SimTime, secs};
@@ -25,7 +24,7 @@ pub(super) struct Store {
     states: CowMap<u64, State>,
     pub(super) events: Vec<KeyEvent>,
     /// The TTL and the deadline of each lease.
-    leases: BTreeMap<u64, (u64, SimTime)>,
+    leases: SortedMap<u64, (u64, SimTime)>,
 }
 
 fn select<'a>(state: &'a State, keys: &'a Keys) -> impl Iterator<Item = &'a Item> {

@@ -8,6 +8,7 @@ use quorate_core::apps::event::{
     Age, Event, EventCursor, FeedItem, FeedMessage, FeedSender, Following, Interest, MAX_RECENT,
     MAX_RECENT_BYTES, Pattern, PublishedSubjects, Question, Recent, SPOKEN_MS, WantedSubjects,
 };
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
 
 use super::{ClientCommand, Delivery, LINGER_MS, NODES, Notification, PeerMessage};
@@ -42,9 +43,9 @@ struct Subscriber {
 #[derive(Clone, Debug)]
 pub struct PubSubNode {
     recent: Recent,
-    others: BTreeMap<NodeId, Following>,
+    others: SortedMap<NodeId, Following>,
     /// The unanswered poll to each peer: its serial number, interest version and send time.
-    asked: BTreeMap<NodeId, (u64, u64, Time)>,
+    asked: SortedMap<NodeId, (u64, u64, Time)>,
     heard: BTreeMap<NodeId, u64>,
     interest: Interest,
     serial: u64,
@@ -60,7 +61,7 @@ struct Announcements {
     own: Vec<Pattern>,
     announce_at: Time,
     speakers: WantedSubjects,
-    announced: BTreeMap<NodeId, (u64, usize, Vec<Pattern>)>,
+    announced: SortedMap<NodeId, (u64, usize, Vec<Pattern>)>,
     /// The interest version for which the node last chose the peers to poll.
     looked: u64,
 }
@@ -69,8 +70,8 @@ impl PubSubNode {
     pub(super) fn new(announces: bool) -> PubSubNode {
         PubSubNode {
             recent: Recent::new(0),
-            others: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            others: SortedMap::new(),
+            asked: SortedMap::new(),
             heard: BTreeMap::new(),
             interest: Interest::default(),
             serial: 0,

@@ -7,13 +7,12 @@
 //! instance that fails three times in a row is skipped for a second, then twice as long each time.
 //! A call is retried exactly when that is safe and time remains.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use quorate_core::apps::record::encode;
 use quorate_core::apps::service::call::{AttemptOutcome, Call, Caller, Next, Then, Whom};
 use quorate_core::apps::service::catalog::{Catalog, Filter};
 use quorate_core::apps::service::{Instance, Service, State};
 use quorate_core::apps::words::{Id, Name};
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, Time};
 use quorate_sim::Rng;
 
@@ -45,9 +44,9 @@ struct CatalogFuzzer {
     now: Time,
     revision: u64,
     /// The instances in the registry.
-    all: BTreeMap<Which, Instance>,
+    all: SortedMap<Which, Instance>,
     /// Each instance's number of consecutive failures, and the time of its last attempt.
-    failed: BTreeMap<Which, (u32, Time)>,
+    failed: SortedMap<Which, (u32, Time)>,
 }
 
 fn service(rng: &mut Rng) -> Name {
@@ -172,14 +171,14 @@ impl CatalogFuzzer {
         let names = self.all.keys().map(|(name, _)| name);
         check_equal(
             "the catalogue must list exactly the services that have instances",
-            self.catalog.services().collect::<BTreeSet<_>>(),
+            self.catalog.services().collect::<SortedSet<_>>(),
             names.collect(),
         )
     }
 
     /// Returns the ids of the instances that may receive a call.
-    fn targets(&self, service: &Name, selector: Whom) -> BTreeSet<String> {
-        let with = |state| -> BTreeSet<String> {
+    fn targets(&self, service: &Name, selector: Whom) -> SortedSet<String> {
+        let with = |state| -> SortedSet<String> {
             let fits = |((name, _), it): &(&Which, &Instance)| {
                 let is_meant = [Whom::Anybody, Whom::On(it.node.0)].contains(&selector);
                 name == service && it.app.is_some() && it.state == state && is_meant
@@ -204,7 +203,7 @@ impl CatalogFuzzer {
         let on = Whom::On(NodeId([rng.below(4) as u8; 32]));
         let selector = any(rng, &[Whom::Anybody, Whom::Anybody, Whom::Anybody, on, Whom::Nobody]);
         let until = self.now.after_ms(any(rng, &[0, 50, 120, 300]));
-        let (mut call, mut tried) = (Call::new(name.clone(), until, may_repeat), BTreeSet::new());
+        let (mut call, mut tried) = (Call::new(name.clone(), until, may_repeat), SortedSet::new());
         loop {
             let all = self.targets(&name, selector);
             let mut may: Vec<&String> = all.difference(&tried).collect();
@@ -217,7 +216,7 @@ impl CatalogFuzzer {
             let target = match self.caller.next(self.now, &mut call, &self.catalog, selector) {
                 Next::Ask(target) if self.now < until && may.contains(&&target.id) => target,
                 Next::Wait if waits => {
-                    (self.now, tried) = (self.now.after_ms(AGAIN_MS), BTreeSet::new());
+                    (self.now, tried) = (self.now.after_ms(AGAIN_MS), SortedSet::new());
                     continue;
                 }
                 Next::Late(_) if self.now >= until || may.is_empty() && !waits => return Ok(()),
@@ -316,7 +315,7 @@ impl CatalogFuzzer {
     /// Checks round robin: with as many calls as instances, each instance receives one.
     fn check_round_robin(&mut self, service: &Name, mark: Mark<'_>) -> Result<(), String> {
         self.now = self.now.after_ms(BACKOFF_MS.1);
-        let (all, mut reached) = (self.targets(service, Whom::Anybody), BTreeSet::new());
+        let (all, mut reached) = (self.targets(service, Whom::Anybody), SortedSet::new());
         for _ in &all {
             let mut call = Call::new(service.clone(), self.now.after_ms(1), false);
             if let Next::Ask(it) =

@@ -7,7 +7,6 @@
 //! subscribed, and little more. A resuming subscriber is told that it missed nothing exactly when
 //! all its subjects were followed in the meantime.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_core::apps::event::{
@@ -15,6 +14,7 @@ use quorate_core::apps::event::{
     PublishedSubjects, Question, Recent, WantedSubjects,
 };
 use quorate_core::machine::Time;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_sim::Rng;
 
 use super::generators::{node, one_in};
@@ -208,7 +208,7 @@ fn check_resume(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     // The event number after which each pattern is followed; the subscribers; and the cursor and
     // time of each departure.
     let (mut subscribed, mut clients) =
-        (BTreeMap::<Pattern, u64>::new(), Vec::<Vec<Pattern>>::new());
+        (SortedMap::<Pattern, u64>::new(), Vec::<Vec<Pattern>>::new());
     let mut left = Vec::<(Vec<Pattern>, EventCursor, Time)>::new();
     for step in 1..40 {
         let now = Time::ZERO.after_ms(1_000 * step);
@@ -267,7 +267,7 @@ fn check_resume(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
 /// Checks that a subject's requested age covers its subscription, however many patterns there are
 /// and however they overlap.
 fn ages(rng: &mut Rng) -> Result<(), String> {
-    let (mut speakers, mut since) = (WantedSubjects::default(), BTreeMap::new());
+    let (mut speakers, mut since) = (WantedSubjects::default(), SortedMap::new());
     let all: Vec<_> = (0..6).map(|_| event(rng, 0, 0).subject.clone()).collect();
     for step in 1..10 {
         let (now, mut wanted) = (Time::ZERO.after_ms(1_000 * step), patterns(rng));

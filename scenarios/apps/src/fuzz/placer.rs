@@ -14,6 +14,7 @@ use quorate_core::apps::agent::{Agent, Command, Entry, Event};
 use quorate_core::apps::placement::{Allowance, awaits, explain};
 use quorate_core::apps::record::{Key, Table, View};
 use quorate_core::apps::words::Name;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Events, Input, Machine, Time, WallTime, earliest};
 use quorate_sim::Rng;
 
@@ -58,7 +59,7 @@ struct PlacerFuzzer {
     now: Time,
     /// Offset of the wall clock from the monotonic clock.
     ahead_ms: u64,
-    registry: BTreeMap<Vec<u8>, Vec<u8>>,
+    registry: SortedMap<Vec<u8>, Vec<u8>>,
     view: View,
     term: Option<Term>,
     is_stopping: bool,
@@ -66,7 +67,7 @@ struct PlacerFuzzer {
 
 pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let (sort, agent, view) = (CaseShape::new(rng), Agent::default(), View::default());
-    let (first, registry) = (sort.begin(rng), BTreeMap::new());
+    let (first, registry) = (sort.begin(rng), SortedMap::new());
     let mut fuzzer = PlacerFuzzer {
         sort,
         agent,

@@ -5,14 +5,13 @@
 //! alone. An unreadable value counts as absent, except that an application retains its previous
 //! record. Deleted keys leave no state. A zone fails over to its most advanced complete replica.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use quorate_core::apps::definition::{Database, Definition};
 use quorate_core::apps::record::{App, Card, CopyReport, Key, State, Synced, Table, View, encode};
 use quorate_core::apps::ring::registry::{Owner, RingKey, Seat};
 use quorate_core::apps::words::{Id, Name, Span};
 use quorate_core::apps::zone::{Followed, SwitchoverRequest};
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_sim::Rng;
 use serde::Serialize;
 
@@ -23,12 +22,12 @@ pub(super) const MARKS: &[&str] = &["several complete replicas", "unreadable app
 
 #[derive(Default)]
 struct ViewModel {
-    all: BTreeMap<Key, Vec<u8>>,
-    unread: BTreeSet<Name>,
+    all: SortedMap<Key, Vec<u8>>,
+    unread: SortedSet<Name>,
     /// Parsed values that the checks need.
-    apps: BTreeMap<Name, App>,
-    followed: BTreeMap<Key, Followed>,
-    working: BTreeSet<Key>,
+    apps: SortedMap<Name, App>,
+    followed: SortedMap<Key, Followed>,
+    working: SortedSet<Key>,
 }
 
 fn names() -> [Name; 2] {

@@ -5,13 +5,13 @@
 //! exactly the subjects of current and recently departed subscribers, or for everything if there
 //! are too many. Its interest version changes exactly when those subjects do.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_core::apps::event::{
     Event, EventCursor, FeedItem, Interest, Pattern, PublishedSubjects, Recent, Subject,
     WantedSubjects,
 };
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, Time};
 use quorate_sim::Rng;
 
@@ -119,7 +119,7 @@ fn remembered(rng: &mut Rng) -> Result<(), String> {
 
 fn announced(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let (mut saying, recent, mut now) = (PublishedSubjects::default(), Recent::new(1), Time::ZERO);
-    let (mut published, firsts) = (BTreeMap::<Subject, Time>::new(), any(rng, &[2, 12, 40]));
+    let (mut published, firsts) = (SortedMap::<Subject, Time>::new(), any(rng, &[2, 12, 40]));
     for _ in 0..50 {
         let long = "x".repeat(any(rng, &[0, 0, 0, 0, 0, 0, 59, 62]));
         let (first, rest) = (rng.below(firsts), any(rng, &["", ".a", ".b", ".a.b"]));
@@ -154,7 +154,7 @@ fn announced(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
 
 fn asked(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let (mut interest, mut recent) = (Interest::default(), Recent::new(1));
-    let (mut speakers, mut since) = (WantedSubjects::default(), BTreeMap::new());
+    let (mut speakers, mut since) = (WantedSubjects::default(), SortedMap::new());
     // Each subscriber's patterns, and when it left.
     let mut clients: Vec<(Vec<Pattern>, Option<Time>)> = Vec::new();
     for step in 1..=16 {
@@ -177,7 +177,7 @@ fn asked(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
             interest.listen(&subjects, None, &mut recent);
             clients.push((subjects, None));
         }
-        let wanted: BTreeSet<&Pattern> = clients.iter().flat_map(|it| &it.0).collect();
+        let wanted: SortedSet<&Pattern> = clients.iter().flat_map(|it| &it.0).collect();
         let is_own =
             |one: &&&Pattern| !wanted.iter().any(|other| other != *one && other.covers(one));
         let meant: Vec<Pattern> = if wanted.len() > ASKED {
@@ -206,7 +206,7 @@ fn asked(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         speakers.want(&meant, now);
         since =
             meant.iter().map(|it| (it.clone(), since.get(it).copied().unwrap_or(now))).collect();
-        let ages: BTreeMap<Pattern, u64> = speakers.ages(now, 5, None).into_iter().collect();
+        let ages: SortedMap<Pattern, u64> = speakers.ages(now, 5, None).into_iter().collect();
         if let Some(lacks) =
             since.iter().find(|(it, at)| ages.get(*it) < Some(&(now.since_us(**at) / 1_000 + 5)))
         {

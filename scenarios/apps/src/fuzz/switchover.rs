@@ -21,6 +21,7 @@ use quorate_core::apps::zone::promotion::{Facts, Obstacle, Owner, Plan};
 use quorate_core::apps::zone::proof::{Basis, InSyncSet, MajorityRead, Positions};
 use quorate_core::apps::zone::standby::{Files, LocalFile, SILENT_MS, Standby, Statement};
 use quorate_core::apps::zone::{Followed, SwitchoverRequest, Zone, ZoneAnnouncement, ZoneId};
+use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{NodeId, Time};
 use quorate_sim::Rng;
 
@@ -50,7 +51,7 @@ type Checked = Result<(), String>;
 #[derive(Clone, Debug)]
 struct ZoneRegistry {
     zone: Zone,
-    members: BTreeSet<usize>,
+    members: SortedSet<usize>,
     primary: usize,
     lock: Option<usize>,
     /// Number of commits when this zone became primary. The zone numbers its changes from there.

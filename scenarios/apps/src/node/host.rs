@@ -1,7 +1,7 @@
 //! A whole node. Like the daemon, it executes the events of the production machines: it routes
 //! cluster calls, runs programs, opens databases, and sends requests to other zones.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use quorate_core::apps::words::Name;
@@ -9,6 +9,7 @@ use quorate_core::apps::zone::Followed;
 use quorate_core::client::{Call, Response, TIMEOUT_MS};
 use quorate_core::cluster::{self, ClientRequest, Cluster, WatchUpdate};
 use quorate_core::log::Timing;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{
     Cx, Effects, Events, Input, Lift, Machine, NodeId, Time, WallTime, earliest,
 };
@@ -79,15 +80,15 @@ pub(crate) struct Node {
     /// What has happened to the files while the node was down.
     offline_faults: Vec<(usize, FileFault)>,
     saved_report: Option<Box<Followed>>,
-    processes: BTreeMap<Name, Process>,
+    processes: SortedMap<Name, Process>,
     /// The singleton's deadline, while this node holds its lock.
     lock: Option<Time>,
     zone_lease: Option<Time>,
     links: BTreeSet<NodeId>,
-    outgoing: BTreeMap<u64, Outgoing>,
+    outgoing: SortedMap<u64, Outgoing>,
     /// The sender and its id for each request that is being served.
-    incoming: BTreeMap<u64, (NodeId, u64)>,
-    tasks: BTreeMap<u64, Gathering>,
+    incoming: SortedMap<u64, (NodeId, u64)>,
+    tasks: SortedMap<u64, Gathering>,
     last_id: u64,
 }
 
@@ -143,13 +144,13 @@ impl Node {
             databases: sites.databases.iter().map(|_| SimulatedDatabase::new()).collect(),
             offline_faults,
             saved_report: None,
-            processes: BTreeMap::new(),
+            processes: SortedMap::new(),
             lock: None,
             zone_lease: None,
             links: BTreeSet::new(),
-            outgoing: BTreeMap::new(),
-            incoming: BTreeMap::new(),
-            tasks: BTreeMap::new(),
+            outgoing: SortedMap::new(),
+            incoming: SortedMap::new(),
+            tasks: SortedMap::new(),
             last_id: 0,
             sites,
         }

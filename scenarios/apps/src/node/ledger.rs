@@ -1,10 +1,9 @@
 //! What users were promised: which rows were acknowledged, and which promotions may have lost some.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use quorate_core::apps::zone::promotion::Progress;
 use quorate_core::apps::zone::{Claim, Zone, ZoneId};
 use quorate_core::machine::WallTime;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::supervisor::protocol::REQUEST_TIMEOUT_MS;
 use quorate_sim::{SimTime, ms};
 
@@ -39,7 +38,7 @@ pub(super) struct Epoch {
     /// The claim that the zone knew before.
     parent: Claim,
     /// The acknowledged rows that its programs have committed or found.
-    rows: BTreeSet<u32>,
+    rows: SortedSet<u32>,
     has_started: bool,
 }
 
@@ -52,13 +51,13 @@ struct Acknowledgement {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ledger {
-    pub(super) epochs: BTreeMap<Claim, Epoch>,
-    acknowledged: BTreeMap<u32, Acknowledgement>,
+    pub(super) epochs: SortedMap<Claim, Epoch>,
+    acknowledged: SortedMap<u32, Acknowledgement>,
 }
 
 impl Ledger {
     pub(super) fn begin(&mut self, claim: Claim, parent: Claim, origin: Origin, since: SimTime) {
-        let epoch = Epoch { origin, since, parent, rows: BTreeSet::new(), has_started: false };
+        let epoch = Epoch { origin, since, parent, rows: SortedSet::new(), has_started: false };
         self.epochs.insert(claim, epoch);
     }
 
@@ -95,8 +94,8 @@ impl Ledger {
     }
 
     /// Returns the rows that the databases must have under `claim`.
-    fn required(&self, mut claim: Claim) -> BTreeSet<u32> {
-        let mut rows = BTreeSet::new();
+    fn required(&self, mut claim: Claim) -> SortedSet<u32> {
+        let mut rows = SortedSet::new();
         while let Some(epoch) = self.epochs.get(&claim) {
             rows.extend(&epoch.rows);
             if !matches!(epoch.origin, Origin::Handover | Origin::Kept) {
@@ -107,7 +106,7 @@ impl Ledger {
         rows
     }
 
-    pub(super) fn check_rows(&self, claim: Claim, rows: &BTreeSet<u32>) -> Result<(), String> {
+    pub(super) fn check_rows(&self, claim: Claim, rows: &SortedSet<u32>) -> Result<(), String> {
         let lost: Vec<u32> = self.required(claim).difference(rows).copied().collect();
         if lost.is_empty() {
             return Ok(());
@@ -144,7 +143,7 @@ impl Ledger {
     }
 
     /// Records that a program has started under `claim`, and found `rows`.
-    pub(super) fn started(&mut self, claim: Claim, rows: &BTreeSet<u32>) -> Result<(), String> {
+    pub(super) fn started(&mut self, claim: Claim, rows: &SortedSet<u32>) -> Result<(), String> {
         self.check_current(claim)?;
         self.check_rows(claim, rows)?;
         let epoch = &self.epochs[&claim];
@@ -180,7 +179,7 @@ impl Ledger {
     pub(super) fn check_report(
         &self,
         (node, claim, at_ms): (usize, Claim, u64),
-        rows: &BTreeSet<u32>,
+        rows: &SortedSet<u32>,
     ) -> Result<(), String> {
         let required = self.required(claim);
         match required.difference(rows).find(|row| self.acknowledged[*row].walls[node].0 < at_ms) {
@@ -204,7 +203,7 @@ impl Ledger {
     }
 
     /// Returns the acknowledged rows that are not among `rows`.
-    pub(super) fn missing(&self, rows: &BTreeSet<u32>) -> Vec<u32> {
+    pub(super) fn missing(&self, rows: &SortedSet<u32>) -> Vec<u32> {
         self.acknowledged.keys().filter(|row| !rows.contains(row)).copied().collect()
     }
 }

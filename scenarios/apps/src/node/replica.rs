@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime, earliest};
 use quorate_core::replication::local::{
     Disk, FileMode, ReplicaCommand, ReplicaFile, ReplicaLog, ReplicaMachine, ReplicaProgress,
@@ -93,7 +94,7 @@ pub(crate) struct SimulatedDatabase {
     peers: BTreeSet<NodeId>,
     reachable: BTreeSet<NodeId>,
     registered: Option<Registered>,
-    operations: BTreeMap<Caller, Pending>,
+    operations: SortedMap<Caller, Pending>,
     program: Program,
     transfer: Option<Transfer>,
     standby: Option<StandbyFile>,
@@ -119,7 +120,7 @@ impl SimulatedDatabase {
             peers: BTreeSet::new(),
             reachable: BTreeSet::new(),
             registered: None,
-            operations: BTreeMap::new(),
+            operations: SortedMap::new(),
             program: Program::default(),
             transfer: None,
             standby: None,
@@ -134,12 +135,12 @@ impl SimulatedDatabase {
     }
 
     /// Returns the rows in the live file.
-    pub(crate) fn rows(&self) -> BTreeSet<u32> {
+    pub(crate) fn rows(&self) -> SortedSet<u32> {
         self.contents().map(|pages| pages.rows()).unwrap_or_default()
     }
 
     /// Returns the rows of each file that was quarantined, even if it has been pruned since.
-    pub(crate) fn quarantined_rows(&self) -> impl Iterator<Item = BTreeSet<u32>> {
+    pub(crate) fn quarantined_rows(&self) -> impl Iterator<Item = SortedSet<u32>> {
         self.disk.quarantined().map(Pages::rows)
     }
 

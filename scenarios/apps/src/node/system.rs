@@ -1,12 +1,13 @@
 //! The deployment under test, with its clients and the checks of what they observe.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_core::apps::record::{App, Key, View as Records};
 use quorate_core::apps::zone::{ANSWER_WITHIN_MS, Claim, Followed, Zone};
 use quorate_core::entry::Link;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::registry::Change;
 use quorate_core::supervisor::Notice;
 use quorate_core::supervisor::protocol::VOID_TICKET;
@@ -81,17 +82,17 @@ pub(crate) struct Deployment {
     zones: Vec<Site>,
     ledger: Ledger,
     clients: BTreeMap<usize, Client>,
-    booted: BTreeMap<usize, SimTime>,
+    booted: SortedMap<usize, SimTime>,
     /// The nodes that have reported a complete standby replica, with their zone's last claim then.
-    standbys: BTreeMap<usize, Option<Claim>>,
+    standbys: SortedMap<usize, Option<Claim>>,
     last_row: u32,
-    promotions: BTreeMap<u64, PendingPromotion>,
+    promotions: SortedMap<u64, PendingPromotion>,
     last_promotion: u64,
-    backups: BTreeMap<usize, Pages>,
+    backups: SortedMap<usize, Pages>,
     /// Damage to the files of nodes that are down.
-    offline_damage: BTreeMap<usize, (usize, Damage)>,
+    offline_damage: SortedMap<usize, (usize, Damage)>,
     /// The nodes on which someone else has written to a database.
-    tampered: BTreeSet<usize>,
+    tampered: SortedSet<usize>,
     has_unmounted: bool,
     /// Whether a database was deleted on every node.
     has_lost_all: bool,
@@ -104,7 +105,7 @@ pub(crate) struct Deployment {
     healed_at: Option<SimTime>,
 }
 
-fn rows(node: &Node) -> BTreeSet<u32> {
+fn rows(node: &Node) -> SortedSet<u32> {
     node.databases.iter().flat_map(SimulatedDatabase::rows).collect()
 }
 
@@ -123,14 +124,14 @@ impl Deployment {
             assumptions,
             ledger: Ledger::default(),
             clients: BTreeMap::new(),
-            booted: BTreeMap::new(),
-            standbys: BTreeMap::new(),
+            booted: SortedMap::new(),
+            standbys: SortedMap::new(),
             last_row: 0,
-            promotions: BTreeMap::new(),
+            promotions: SortedMap::new(),
             last_promotion: 0,
-            backups: BTreeMap::new(),
-            offline_damage: BTreeMap::new(),
-            tampered: BTreeSet::new(),
+            backups: SortedMap::new(),
+            offline_damage: SortedMap::new(),
+            tampered: SortedSet::new(),
             has_unmounted: false,
             has_lost_all: false,
             migration: None,

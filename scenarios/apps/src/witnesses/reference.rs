@@ -2,11 +2,10 @@
 //! `docs/protocols/applications.md`. The model has its own timers, so it detects a zone that acts
 //! slightly early even if no second program happens to run.
 
-use std::collections::BTreeSet;
-
 use quorate_core::apps::zone::witness::{Due, Terms, WitnessRequest};
 use quorate_core::apps::zone::{Claim, Zone, ZoneAnnouncement, ZoneId};
 use quorate_core::machine::Time;
+use quorate_core::machine::sorted::SortedSet;
 
 /// The model's timers for one zone.
 #[derive(Clone, Debug, Default)]
@@ -23,7 +22,7 @@ pub(super) struct TimerModel {
 pub(super) struct RenewalModel {
     until: Time,
     witness: ZoneId,
-    others: BTreeSet<ZoneId>,
+    others: SortedSet<ZoneId>,
 }
 
 impl RenewalModel {

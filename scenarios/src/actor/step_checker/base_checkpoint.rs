@@ -8,12 +8,13 @@
 //! - A peer that announces a different checkpoint is sent the full certificate. A peer that only
 //!   appears to be behind gets it once per link and change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_core::checkpoint::{self, Message as Said, covers};
 use quorate_core::gap;
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::node::{Message, Notice};
 use quorate_core::store::Store;
 
@@ -25,7 +26,7 @@ use crate::memo::remembered;
 /// certificates.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BaseCheckpointChecker {
-    theirs: BTreeMap<NodeId, Hash>,
+    theirs: SortedMap<NodeId, Hash>,
     told: BTreeSet<NodeId>,
 }
 

@@ -1,10 +1,10 @@
 //! The input of each check: a step, and the node's state before and after it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_core::checkpoint::Mark;
 use quorate_core::hash::Hash;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Machine as _, NodeId, Time};
 use quorate_core::membership::State;
 use quorate_core::node::{Command, Message, Node, Notice};
@@ -27,7 +27,7 @@ pub(super) struct NodeFacts {
 pub(super) struct StoreSummary {
     pub(super) store: Option<Hash>,
     pub(super) entries: u64,
-    pub(super) chains: BTreeMap<NodeId, Extent>,
+    pub(super) chains: SortedMap<NodeId, Extent>,
     pub(super) members: Vec<(NodeId, State, Option<u64>)>,
     /// The other members and mirrors.
     pub(super) others: Vec<NodeId>,
@@ -112,7 +112,7 @@ pub(super) struct StepContext<'a> {
     /// Whether the cause is a message from a connected peer.
     pub(super) is_heard: bool,
     /// The peers that are connected after the step.
-    pub(super) open: &'a BTreeMap<NodeId, bool>,
+    pub(super) open: &'a SortedMap<NodeId, bool>,
     pub(super) was: &'a NodeFacts,
     pub(super) now: &'a NodeFacts,
     pub(super) setup: Setup,

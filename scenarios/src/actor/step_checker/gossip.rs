@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use quorate_core::gap;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::node::{Event, Message, Notice};
 use quorate_core::spread::tree::{self, Prefix};
@@ -30,12 +31,12 @@ const REQUEST_WITHIN_MS: u64 = 3_000;
 #[derive(Clone, Debug, Default)]
 pub(super) struct GossipChecker {
     /// The highest sequence number that each peer has announced for each chain.
-    announced: BTreeMap<(NodeId, Prefix), u64>,
+    announced: SortedMap<(NodeId, Prefix), u64>,
     /// For each peer and chain, the entry that must be announced and the deadline.
-    owed_announcements: BTreeMap<(NodeId, Prefix), (u64, Time)>,
+    owed_announcements: SortedMap<(NodeId, Prefix), (u64, Time)>,
     /// For each author, the entry that must be requested, the peer that announced it, and the
     /// deadline.
-    owed_requests: BTreeMap<NodeId, (u64, NodeId, Time)>,
+    owed_requests: SortedMap<NodeId, (u64, NodeId, Time)>,
     /// The highest sequence number requested for each chain. A further IHAVE does not repeat the
     /// request.
     asked: BTreeMap<NodeId, u64>,
@@ -155,7 +156,7 @@ impl GossipChecker {
             let chain = seen.now.held.chain(author);
             !is_busy && chain.height < *height && chain.cut.is_none()
         });
-        for (author, (height, by, _)) in self.owed_requests.extract_if(.., |_, it| it.2 <= now) {
+        for (author, (height, by, _)) in self.owed_requests.extract_if(|_, it| it.2 <= now) {
             let is_doubted = seen.node.peers().iter().any(|it| it.node == by && it.news.unkept > 0);
             if !is_doubted {
                 return Err(format!(

@@ -11,8 +11,9 @@
 //!   finished.
 //! - The node sets a timer for entries that are waiting.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::node::{Body, Command, Event, Notice, UNPARK_MS};
 use quorate_core::store::Store;
 
@@ -22,7 +23,7 @@ use super::{Cause, StepContext, Verdict};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Log {
     /// Record positions by request id. The lists are emptied when pruning moves the records.
-    reads: BTreeMap<u64, Vec<u64>>,
+    reads: SortedMap<u64, Vec<u64>>,
     is_damaged: bool,
     /// Positions of the records that were damaged at startup. Cleared once the node may write.
     pub(super) holes: BTreeSet<u64>,

@@ -8,12 +8,13 @@
 //! - A node's announcement promptly reflects the blobs that it has added or dropped, and its
 //!   current address.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_core::cluster::Role;
 use quorate_core::content;
 use quorate_core::handshake::{self, feature};
 use quorate_core::hash::Hash;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::membership::State;
 use quorate_core::node::{Command, Event, Message};
@@ -34,7 +35,7 @@ pub(super) struct Neighbours {
     /// A cluster member that is neither connected nor being dialled, and since when.
     neglected: Option<(NodeId, Time)>,
     /// For each blob, whether the node must announce it, and the deadline.
-    provides: BTreeMap<Hash, (bool, Time)>,
+    provides: SortedMap<Hash, (bool, Time)>,
     /// The node's new address, and the deadline for announcing it.
     moved: Option<(String, Time)>,
 }
@@ -164,7 +165,7 @@ impl Neighbours {
             }
             Cause::Tick => {
                 let own = || seen.node.announcements().find(|it| it.node == seen.cx.me);
-                for (content, (must, _)) in self.provides.extract_if(.., |_, it| it.1 <= now) {
+                for (content, (must, _)) in self.provides.extract_if(|_, it| it.1 <= now) {
                     if own().is_some_and(|it| it.provides.contains(&Topic::Content(content)))
                         != must
                     {

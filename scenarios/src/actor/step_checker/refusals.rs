@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_core::checkpoint::{self, Certificate};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::node::{
     Disconnect, Event, MAX_FORGERIES, MAX_STRIKES, Message, Notice, STRIKES_MS,
@@ -27,7 +28,7 @@ const SIGNATURE_BYTES: usize = 64;
 /// The offences recorded for each peer.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Refusals {
-    links: BTreeMap<NodeId, Link>,
+    links: SortedMap<NodeId, Link>,
     forgeries: BTreeMap<NodeId, u32>,
 }
 

@@ -8,9 +8,8 @@
 //! - A fork proof is sent to all peers immediately. A node that has forked its own chain stops
 //!   voting.
 
-use std::collections::BTreeMap;
-
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::node::{Command, MAX_STORIES, Message, Notice};
 use quorate_core::store::Store;
 use quorate_core::{gap, hunt, transfer};
@@ -19,7 +18,7 @@ use super::{Cause, StepContext, Verdict};
 
 /// The peers for which the node is reading its branch of a fork, by request id.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Serving(BTreeMap<u64, NodeId>);
+pub(super) struct Serving(SortedMap<u64, NodeId>);
 
 impl Serving {
     pub(super) fn judge(&mut self, seen: &StepContext<'_>, store: &Store) -> Verdict {

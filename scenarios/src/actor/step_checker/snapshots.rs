@@ -10,12 +10,13 @@
 //! - A peer that requests the base checkpoint's snapshot gets one page at a time, within the page
 //!   limits.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_core::checkpoint::{
     Certificate, Checkpoint, LoadError, Message as Said, Page, Part, RETRY_MS, SNAPSHOT_ROUNDS,
     SnapshotError, covers, root,
 };
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::node::{Command, Event, Message, Notice};
 use quorate_core::store::Store;
@@ -35,7 +36,7 @@ pub(super) struct Snapshots {
     asked: BTreeSet<NodeId>,
     /// By request id, the peer for which a page is being read, and whether the page belongs to the
     /// current base checkpoint.
-    served: BTreeMap<u64, (NodeId, bool)>,
+    served: SortedMap<u64, (NodeId, bool)>,
 }
 
 #[derive(Clone, Debug)]

@@ -6,8 +6,9 @@
 //!   given up on a gap, has pruned, or has more free space. Peers whose last sync failed are
 //!   exempt.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::membership::State;
 use quorate_core::node::{Command, Message, Notice};
@@ -23,7 +24,7 @@ const SOON_MS: u64 = SESSION_TIMEOUT_MS + OFFER_GAP_MS;
 /// The syncs that a node owes, with deadline and reason, and the peers whose last sync failed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Syncing {
-    owed: BTreeMap<NodeId, (Time, &'static str)>,
+    owed: SortedMap<NodeId, (Time, &'static str)>,
     failed: BTreeSet<NodeId>,
 }
 

@@ -1,8 +1,7 @@
 //! A sequential store that keeps a full copy of every revision, and the requests that it explains.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::registry::kv::{
     self, Branch, Compare, Keys, Op, Operand, Outcome, Put, Select, Txn,
 };
@@ -74,13 +73,13 @@ pub(super) struct Model {
     /// The highest revision to which a client has compacted.
     pub(super) compacted: u64,
     /// The submitted transactions, and the revision and result of those in the log.
-    pub(super) writes: BTreeMap<u64, Write>,
-    pub(super) results: BTreeMap<u64, (u64, Returned)>,
-    states: BTreeMap<u64, BTreeMap<Bytes, Item>>,
+    pub(super) writes: SortedMap<u64, Write>,
+    pub(super) results: SortedMap<u64, (u64, Returned)>,
+    states: SortedMap<u64, SortedMap<Bytes, Item>>,
 }
 
 impl Model {
-    fn state(&self, revision: u64) -> BTreeMap<Bytes, Item> {
+    fn state(&self, revision: u64) -> SortedMap<Bytes, Item> {
         self.states.range(..=revision).next_back().map(|(_, it)| it.clone()).unwrap_or_default()
     }
 
@@ -96,7 +95,7 @@ impl Model {
     pub(super) fn changes(&self, keys: &Keys, from: u64) -> impl Iterator<Item = KeyChange> {
         self.states.range(from..).flat_map(move |(&revision, after)| {
             let before = self.state(revision - 1);
-            let all: BTreeSet<&Bytes> = before.keys().chain(after.keys()).collect();
+            let all: SortedSet<&Bytes> = before.keys().chain(after.keys()).collect();
             let change = |key: &Bytes| {
                 (revision, key.clone(), after.get(key).cloned(), before.get(key).cloned())
             };

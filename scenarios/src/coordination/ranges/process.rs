@@ -1,10 +1,10 @@
 //! A cluster node with snapshot files, and the disk that holds them.
 
-use std::collections::BTreeMap;
 use std::convert::identity;
 
 use quorate_core::cluster::files::{FileJob, FileName, SnapshotDisk};
 use quorate_core::cluster::{Cluster, Command, Event, Message, Record};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Effects, Input, Machine, Through, Time};
 use quorate_core::registry::Level;
 use quorate_sim::Rng;
@@ -15,7 +15,7 @@ pub(super) const PIECE_BYTES: u32 = 700;
 /// Snapshot files, each with whether it is durable.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
-    files: BTreeMap<FileName, (Vec<u8>, bool)>,
+    files: SortedMap<FileName, (Vec<u8>, bool)>,
     pub(super) is_full: bool,
     pub(super) has_failed_a_read: bool,
 }

@@ -6,10 +6,9 @@
 //! - A watch receives changes in the step that applies them, up to its window. It ends when the
 //!   node no longer has data, and receives nothing afterwards.
 
-use std::collections::BTreeMap;
-
 use quorate_core::cluster::{Cluster, Command, Config, Event, Role, WatchEnd, WatchUpdate};
 use quorate_core::log::{Entry, Payload};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::Target;
 
 use super::ClusterChecker;
@@ -45,7 +44,7 @@ pub(super) struct Watch {
 }
 
 /// The watches of a node.
-pub(super) type Watches = BTreeMap<u64, Watch>;
+pub(super) type Watches = SortedMap<u64, Watch>;
 
 impl CompactionTracker {
     pub(super) fn new(config: Config) -> CompactionTracker {

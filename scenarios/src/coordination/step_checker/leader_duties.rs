@@ -8,10 +8,11 @@
 //!   work is delayed for long.
 //! - The log's clock follows the leader's, and is advanced every 500 ms and when a lease expires.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_core::cluster::{Body, Cluster, Command, Error, Event, Request, Seat};
 use quorate_core::log::{Ballot, Members};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Input, NodeId, Time};
 
 use super::super::committed_log::role_of;
@@ -55,7 +56,7 @@ struct LeaderTerm {
     /// The log's clock in milliseconds and the local time when the term began.
     clock: (u64, Time),
     /// The prospective witnesses that were probed, each with the time and whether it has replied.
-    called: BTreeMap<NodeId, (Time, bool)>,
+    called: SortedMap<NodeId, (Time, bool)>,
     /// Nodes that may be removed because they are in another cluster. Those in `strays` must be.
     elsewhere: BTreeSet<NodeId>,
     strays: BTreeSet<NodeId>,

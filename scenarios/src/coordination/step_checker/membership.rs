@@ -2,12 +2,13 @@
 //! non-members, other clusters and removed nodes; when it joins, leaves, founds and recovers; and
 //! that it does not participate while suspended or halted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_core::cluster::{
     Body, Cluster, ClusterId, Command, Error, Event, FormerSeat, Record, SuspensionState,
 };
 use quorate_core::log::{self, Ballot, Log, Members, Position};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Input, NodeId, Time};
 use quorate_core::registry::Registry;
 
@@ -32,7 +33,7 @@ pub(super) struct MembershipTracker {
     /// The cluster that the node left most recently.
     left: Option<ClusterId>,
     /// How the node's membership ended in each cluster that it left.
-    seats: BTreeMap<ClusterId, EndedMembership>,
+    seats: SortedMap<ClusterId, EndedMembership>,
     /// The registry that the node's whole log produces, during a forced recovery.
     held: Option<Registry>,
     /// The error with which the node must refuse a founding or recovery in this step.

@@ -9,12 +9,11 @@
 //! - The leader's reply reaches the client in the same step. An error states whether the request
 //!   may have been applied.
 
-use std::collections::BTreeMap;
-
 use quorate_core::cluster::{
     Answer, Body, ClientRequest, Cluster, Command, Error, Event, Forwarded, Request,
 };
 use quorate_core::log::Ballot;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Input, Machine as _, NodeId, Time};
 use quorate_core::registry::{self, Reply};
 
@@ -32,7 +31,7 @@ const COLLECT_MS: u64 = 20;
 /// The pending requests, by request id.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RequestTracker {
-    waiting: BTreeMap<u64, TrackedRequest>,
+    waiting: SortedMap<u64, TrackedRequest>,
     life: Option<u64>,
     /// Number of requests forwarded to leaders.
     pub(super) forwarded: u64,

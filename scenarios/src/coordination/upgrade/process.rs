@@ -1,10 +1,11 @@
 //! A cluster node of the current version or of one without feature levels, behind a handshake that advertises which.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::convert::identity;
 
 use quorate_core::cluster::{self, Body, Cluster, Command, Config, Event, Record, Request};
 use quorate_core::log::{self, Entry, Payload};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Effect, Effects, Input, Machine, NodeId, Through, Time, earliest};
 use quorate_core::registry::Level;
 
@@ -34,7 +35,7 @@ pub(crate) struct Process {
     opening: BTreeSet<NodeId>,
     retry_at: Option<Time>,
     /// Open links, and the level that each peer advertised.
-    open: BTreeMap<NodeId, u8>,
+    open: SortedMap<NodeId, u8>,
 }
 
 impl Process {
@@ -49,7 +50,7 @@ impl Process {
             violation: None,
             opening: BTreeSet::new(),
             retry_at: None,
-            open: BTreeMap::new(),
+            open: SortedMap::new(),
         }
     }
 

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::quorum::Outcome;
 use quorate_core::quorum::nostr::{EventId, PublicKey};
@@ -30,8 +31,8 @@ pub(super) fn rank(signal: &Signal) -> (u64, Reverse<EventId>) {
 /// Returns each maintainer's newest vote.
 pub(in super::super) fn newest<'a>(
     signals: impl IntoIterator<Item = &'a Signal>,
-) -> BTreeMap<PublicKey, &'a Signal> {
-    let mut newest = BTreeMap::new();
+) -> SortedMap<PublicKey, &'a Signal> {
+    let mut newest = SortedMap::new();
     for signal in signals {
         let latest = newest.entry(signal.author).or_insert(signal);
         if rank(signal) > rank(latest) {
@@ -118,7 +119,7 @@ impl RolloutChecker {
     }
 
     /// Returns the newest vote of each current maintainer.
-    pub(super) fn votes(&self) -> BTreeMap<PublicKey, &Signal> {
+    pub(super) fn votes(&self) -> SortedMap<PublicKey, &Signal> {
         let follows = |signal: &&Signal| self.maintainers.keys().contains(&signal.author);
         newest(self.signals.iter().filter(follows))
     }
@@ -126,7 +127,7 @@ impl RolloutChecker {
     /// Returns the newest admissible release with a quorum, or a conflict if two of one version
     /// have one.
     pub(super) fn standing(&self) -> TallyResult {
-        let mut voters: BTreeMap<&Proposal, BTreeSet<PublicKey>> = BTreeMap::new();
+        let mut voters: SortedMap<&Proposal, SortedSet<PublicKey>> = SortedMap::new();
         for (author, signal) in self.votes() {
             if counts(signal, self.wall_s, self.config.lifetime_s) {
                 voters.entry(&signal.proposal).or_default().insert(author);
@@ -205,13 +206,13 @@ impl RolloutChecker {
 
     /// Returns the number of failure reports received by `then`.
     pub(super) fn failures(&self, id: ProposalId, then: Time) -> u32 {
-        let reports = self.reports.get(&id).into_iter().flat_map(BTreeMap::values);
+        let reports = self.reports.get(&id).into_iter().flat_map(SortedMap::values);
         reports.filter(|(at, report)| *at <= then && !is_well(report)).count() as u32
     }
 
     /// Returns the number of success reports.
     pub(super) fn successes(&self, id: ProposalId) -> u32 {
-        let reports = self.reports.get(&id).into_iter().flat_map(BTreeMap::values);
+        let reports = self.reports.get(&id).into_iter().flat_map(SortedMap::values);
         reports.filter(|(_, report)| is_well(report)).count() as u32
     }
 

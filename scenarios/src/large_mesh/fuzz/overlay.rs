@@ -5,10 +5,9 @@
 //! provider that it needs. Every dial ends in time. An isolated node keeps trying the nodes that it
 //! knows.
 
-use std::collections::BTreeMap;
-
 use quorate_core::contact::Contact;
 use quorate_core::handshake::MAX_ADDRESS;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Input, Machine, NodeId, Time};
 use quorate_core::overlay::{Command, DIAL_MS, Event, MAX_CONTACTS, MAX_DIALLED, Message, Overlay};
 
@@ -57,7 +56,7 @@ const KINDS: &[(OverlayInput, usize)] = &[
 ];
 
 /// The pending dials of a host, each with its start time.
-type Dials = BTreeMap<NodeId, Time>;
+type Dials = SortedMap<NodeId, Time>;
 
 pub(super) fn run(draws: &mut RandomInput) {
     // Use several runs, because some behaviour occurs only shortly after startup.

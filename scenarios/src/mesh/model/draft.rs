@@ -1,12 +1,12 @@
 //! Evaluates a list of changes against one node's view of the store: their effects, or the reasons
 //! to refuse them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_core::entry::{MAX_BODY_BYTES, MAX_KEY_BYTES, MAX_OPS};
 use quorate_core::hash::Hash;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::store::Change;
 
 use super::{Done, ModelAction, Reads, Seen, Thing, Why};
@@ -20,16 +20,16 @@ const SEALED_BYTES: usize = 12 * 1024;
 #[derive(Debug, Default)]
 pub(super) struct Draft {
     /// The last effect on each target.
-    pub(super) acts: BTreeMap<Thing, ModelAction>,
+    pub(super) acts: SortedMap<Thing, ModelAction>,
     /// For each author, the highest sequence number that the write replaces.
-    pub(super) replaced: BTreeMap<usize, u64>,
+    pub(super) replaced: SortedMap<usize, u64>,
     /// Reasons for which the write must be refused.
-    pub(super) refused: BTreeSet<Why>,
+    pub(super) refused: SortedSet<Why>,
     /// Reasons for which the write may be refused.
-    pub(super) doubtful: BTreeSet<Why>,
+    pub(super) doubtful: SortedSet<Why>,
     author: usize,
     /// Cache of each key's value before the write.
-    before: BTreeMap<Bytes, Arc<Reads>>,
+    before: SortedMap<Bytes, Arc<Reads>>,
 }
 
 impl Draft {
@@ -100,8 +100,9 @@ impl Draft {
     /// is pruned, so `heads` may or may not include it.
     fn expect(&mut self, before: &Seen<'_>, key: &Bytes, heads: &[Hash]) -> Result<(), Why> {
         let current = before.standing_at(key);
-        let hashes = |done: &[&Done]| -> BTreeSet<Hash> { done.iter().map(|it| it.hash).collect() };
-        let expected: BTreeSet<Hash> = heads.iter().copied().collect();
+        let hashes =
+            |done: &[&Done]| -> SortedSet<Hash> { done.iter().map(|it| it.hash).collect() };
+        let expected: SortedSet<Hash> = heads.iter().copied().collect();
         let live: Vec<&Done> = current.iter().copied().filter(|done| done.is_there()).collect();
         if expected != hashes(&current) || live.len() < current.len() {
             self.doubtful.insert(Why::NotFound);
@@ -143,7 +144,7 @@ impl Draft {
         Ok(())
     }
 
-    fn leave(&mut self, key: &Bytes, members: BTreeSet<Bytes>) {
+    fn leave(&mut self, key: &Bytes, members: SortedSet<Bytes>) {
         let leave = |member| ((key.clone(), Some(member)), ModelAction::Leave);
         self.acts.extend(members.into_iter().map(leave));
     }

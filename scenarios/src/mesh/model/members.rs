@@ -1,7 +1,7 @@
 //! A model of a store's membership and of each member's last valid entry, following
 //! `docs/protocols/membership.md`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 
 use super::Why;
 
@@ -27,9 +27,9 @@ pub(crate) struct Said {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outside {
     /// The first sequence number at which each author forked.
-    pub(crate) forks: BTreeMap<usize, u64>,
+    pub(crate) forks: SortedMap<usize, u64>,
     /// The last valid sequence number of each expelled member.
-    pub(crate) expelled: BTreeMap<usize, u64>,
+    pub(crate) expelled: SortedMap<usize, u64>,
     /// For each author, the sequence number up to which entries stay valid despite any removal.
     pub(crate) settled: Vec<u64>,
 }
@@ -59,14 +59,14 @@ pub(crate) fn members(
     changes: &[Said],
     counts: &dyn Fn(usize, u64) -> bool,
     outside: &Outside,
-) -> BTreeMap<usize, ModelMember> {
-    let mut members: BTreeMap<usize, ModelMember> = BTreeMap::new();
+) -> SortedMap<usize, ModelMember> {
+    let mut members: SortedMap<usize, ModelMember> = SortedMap::new();
     let changes: Vec<Said> =
         changes.iter().copied().filter(|it| counts(it.author, it.seq)).collect();
     // A member removed by members closer to the founder ends at the lowest sequence number that
     // they gave.
     let mut removed = outside.expelled.clone();
-    let (mut depth, mut guests) = (0, BTreeSet::from([0]));
+    let (mut depth, mut guests) = (0, SortedSet::from([0]));
     while !guests.is_empty() {
         for guest in std::mem::take(&mut guests) {
             members.insert(guest, member(guest, depth, removed.get(&guest), &changes, outside));
@@ -98,7 +98,7 @@ pub(super) fn refuses(
     author: usize,
     what: What,
     of: usize,
-    members: &BTreeMap<usize, ModelMember>,
+    members: &SortedMap<usize, ModelMember>,
 ) -> Option<Why> {
     let (by, of_it) = (members.get(&author)?, members.get(&of));
     match (what, of_it.map(|of| of.stands)) {
@@ -142,21 +142,21 @@ fn member(
 /// the founder has removed it and not readmitted it.
 fn mirrors(
     changes: &[Said],
-    members: &BTreeMap<usize, ModelMember>,
-) -> BTreeMap<usize, ModelMember> {
+    members: &SortedMap<usize, ModelMember>,
+) -> SortedMap<usize, ModelMember> {
     let effective = |changes: &&Said| {
         let by = members.get(&changes.author);
         by.is_some_and(|by| by.end.is_none_or(|end| changes.seq <= end))
             && !members.contains_key(&changes.of)
     };
     let effective: Vec<&Said> = changes.iter().filter(effective).collect();
-    let mut mirrors = BTreeMap::new();
+    let mut mirrors = SortedMap::new();
     for it in effective.iter().filter(|it| it.what == What::Mirror) {
         let of_it = || effective.iter().filter(|other| other.of == it.of);
         let admits =
             of_it().filter(|it| it.what == What::Mirror).map(|it| members[&it.author].depth);
         let depth = admits.min().map_or(1, |depth| depth + 1);
-        let last: BTreeMap<usize, What> = of_it().map(|it| (it.author, it.what)).collect();
+        let last: SortedMap<usize, What> = of_it().map(|it| (it.author, it.what)).collect();
         let bars = |(by, what): (&usize, &What)| {
             members[by].depth < depth && matches!(what, What::Remove(_))
         };

@@ -1,3 +1,5 @@
+use quorate_core::machine::sorted::SortedSet;
+
 use super::*;
 
 /// A test helper that feeds the model with writes of numbered authors.
@@ -9,7 +11,7 @@ struct Wrote {
 impl Wrote {
     fn new() -> Wrote {
         let names = vec![NodeId([1; 32]), NodeId([2; 32])];
-        Wrote { model: Model::new(names, BTreeSet::new()), heights: vec![0, 0] }
+        Wrote { model: Model::new(names, SortedSet::new()), heights: vec![0, 0] }
     }
 
     fn write(&mut self, author: usize, seen: &[u64], changes: &[Change]) -> Result<(), String> {

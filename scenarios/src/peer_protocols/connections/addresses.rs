@@ -1,10 +1,11 @@
 //! Reference model of a node's address book, following `docs/protocols/node.md`: which addresses
 //! are stored, survive restarts, are dialled, shared and forgotten.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_core::handshake::MAX_ADDRESS;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::node::{
     Body, Contact, MAX_CONTACTS, MAX_CONTACTS_SENT, Node, SMALL_MESH, StoreRecord,
 };
@@ -17,7 +18,7 @@ pub(super) type Dial = (Contact, Option<NodeId>);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Addresses {
-    pub(super) known: BTreeMap<NodeId, String>,
+    pub(super) known: SortedMap<NodeId, String>,
     /// The peers on this machine.
     pub(super) near: BTreeSet<NodeId>,
     /// Peers forgotten without a log record. A restart may recover them from the ticket or the last
@@ -31,7 +32,7 @@ pub(super) struct Addresses {
     /// Number of unverified addresses that a joining node has dialled. `later` has those deferred
     /// until it knows the members.
     early: usize,
-    later: BTreeMap<NodeId, (Contact, NodeId)>,
+    later: SortedMap<NodeId, (Contact, NodeId)>,
     /// The contacts that must be dialled in this step.
     pub(super) dials: Vec<Dial>,
 }
@@ -119,7 +120,7 @@ impl Addresses {
     pub(super) fn start(&mut self, node: &Node, is_removed: impl Fn(NodeId) -> bool) {
         let (dropped, was_full) = (std::mem::take(&mut self.dropped), self.was_full);
         let mut addresses =
-            if was_full { BTreeMap::new() } else { std::mem::take(&mut self.known) };
+            if was_full { SortedMap::new() } else { std::mem::take(&mut self.known) };
         let found = node.contacts().filter(|it| was_full || dropped.contains(&it.node));
         addresses.extend(found.map(|it| (it.node, it.address.clone())));
         addresses.retain(|peer, _| !is_removed(*peer));
@@ -130,7 +131,7 @@ impl Addresses {
 
     /// Checks that the node has the same address book. Apart from its last record, the log must
     /// have at most one record per peer, and no outdated one.
-    pub(super) fn compare(&self, node: &Node, log: &BTreeMap<u64, StoreRecord>) {
+    pub(super) fn compare(&self, node: &Node, log: &SortedMap<u64, StoreRecord>) {
         let is = node.contacts().map(|it| (&it.node, &it.address));
         assert!(
             is.eq(&self.known),
@@ -138,7 +139,7 @@ impl Addresses {
             node.contacts().collect::<Vec<_>>(),
             self.known
         );
-        let mut recorded = BTreeSet::new();
+        let mut recorded = SortedSet::new();
         for record in log.values().rev().skip(1).filter(|_| !self.was_full) {
             if let Body::Contact(Contact { node, address }) = &record.body {
                 // The record that forgets a peer must stay in the log if a later ticket names that

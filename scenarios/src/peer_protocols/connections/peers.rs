@@ -1,13 +1,12 @@
 //! The simulated peers and the entries that they write.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_core::entry::{Draft, Entry, Op};
 use quorate_core::hash::Hash;
 use quorate_core::hlc::Hlc;
 use quorate_core::identity::{Identity, Signature};
 use quorate_core::invitation::Invitation;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::store::Founding;
 
@@ -24,7 +23,7 @@ pub(super) struct SimulatedPeers {
     /// The founder's chain, which defines the membership.
     pub(super) history: Vec<Entry>,
     /// The founder's entry that invites each invitee.
-    invitations: BTreeMap<NodeId, Bytes>,
+    invitations: SortedMap<NodeId, Bytes>,
 }
 
 impl SimulatedPeers {
@@ -37,7 +36,7 @@ impl SimulatedPeers {
             peers,
             founding,
             history: Vec::new(),
-            invitations: BTreeMap::new(),
+            invitations: SortedMap::new(),
         };
         env.rng.shuffle(&mut guests);
         guests.into_iter().for_each(|node| cast.decide(Op::Invite { node }));

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use quorate_core::handshake::{self, HELLO_ATTEMPTS, Introduction, RETRY_MS, Reason, feature};
 use quorate_core::hash::Hash;
 use quorate_core::invitation::Invitation;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{Input, Machine, NodeId, Recorded, Time, WallTime};
 use quorate_core::membership::State;
 use quorate_core::node::{
@@ -57,9 +58,9 @@ struct VolatileState {
     /// The peers named by the ticket or the operator.
     named: BTreeSet<NodeId>,
     /// Peers with a pending handshake, and its deadline.
-    greeted: BTreeMap<NodeId, Time>,
-    open: BTreeMap<NodeId, OpenPeer>,
-    forgeries: BTreeMap<NodeId, Strikes>,
+    greeted: SortedMap<NodeId, Time>,
+    open: SortedMap<NodeId, OpenPeer>,
+    forgeries: SortedMap<NodeId, Strikes>,
     /// Peers that have refused this node as removed.
     say_removed: BTreeSet<NodeId>,
     disconnect_counts: BTreeMap<Disconnect, u64>,
@@ -74,14 +75,14 @@ pub(super) struct ConnectionModel {
     pub(super) shows_own: bool,
     /// The joined store, the peers that its ticket named, and the latest invitation.
     ticket: Option<(Hash, BTreeSet<NodeId>, Invitation)>,
-    members: BTreeMap<NodeId, State>,
+    members: SortedMap<NodeId, State>,
     applied: u64,
     addresses: Addresses,
     life: VolatileState,
     /// The connection events expected in this step. `tells` has the contacts that each peer must be
     /// sent.
-    should: BTreeSet<ConnectionEvent>,
-    expected_contacts: BTreeMap<NodeId, Vec<Contact>>,
+    should: SortedSet<ConnectionEvent>,
+    expected_contacts: SortedMap<NodeId, Vec<Contact>>,
     /// The entries of an invitation that admitted a peer in this step.
     shown: Vec<Bytes>,
 }

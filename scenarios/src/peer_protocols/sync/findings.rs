@@ -1,11 +1,10 @@
 //! Checks the results and cost of a sync session, against the version vector that each side had
 //! when it began.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use quorate_core::frontier::Tip;
 use quorate_core::iblt::CELL_BYTES;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::sync::{
     Body, Chain, FIRST_CELLS, MAX_CELLS_PER_MESSAGE, MUCH_SMALLER, Nonce, SMALL_FRONTIER,
     TIP_BYTES, WireTip,
@@ -19,7 +18,7 @@ const AMPLE_CELLS: (u64, u64) = (8, 400);
 
 /// The sessions in which both sides have been honest so far.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Findings(BTreeMap<Nonce, SessionPair>);
+pub(super) struct Findings(SortedMap<Nonce, SessionPair>);
 
 #[derive(Clone, Debug, Default)]
 struct SessionPair {
@@ -48,7 +47,7 @@ impl SessionPair {
             .answering
             .as_ref()
             .expect("a session's offer must be answered before its differences are known");
-        let authors: BTreeSet<&NodeId> = self.asking.keys().chain(answering.keys()).collect();
+        let authors: SortedSet<&NodeId> = self.asking.keys().chain(answering.keys()).collect();
         let both = |it: &NodeId| (*it, self.asking.get(it).copied(), answering.get(it).copied());
         authors.into_iter().map(both).filter(|(_, one, other)| one != other).collect()
     }
@@ -157,7 +156,8 @@ impl Findings {
         let Some(pair) = self.0.get(&session) else { return };
         assert!(pair.is_answered, "a session must not end before its last answer");
         let all = pair.differences();
-        let ahead: BTreeSet<_> = all.iter().map(|(_, own, other)| is_ahead(*other, *own)).collect();
+        let ahead: SortedSet<_> =
+            all.iter().map(|(_, own, other)| is_ahead(*other, *own)).collect();
         if ahead.contains(&Some(true)) {
             assert!(behind, "an initiator that is missing entries must be reported as behind");
         } else if !pair.asked && !ahead.contains(&None) {

@@ -1,9 +1,9 @@
 //! Reference model of one node's sync sessions, following `docs/protocols/sync.md`: when it offers
 //! a session, which messages it accepts, when a session ends or fails, and when it retries.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Input, Machine, NodeId, Recorded, Time, earliest};
 use quorate_core::sync::{
     ANTI_ENTROPY_MS, BACKOFF_MAX_MS, BACKOFF_MIN_MS, Body, Chain, Command, Event,
@@ -19,7 +19,7 @@ use crate::peer_protocols::environment::{PeerWindow, assert_timer};
 #[derive(Clone, Debug, Default)]
 pub(super) struct ScheduleModel {
     held: TipMap,
-    peers: BTreeMap<NodeId, SyncPeerModel>,
+    peers: SortedMap<NodeId, SyncPeerModel>,
 }
 
 #[derive(Clone, Debug, Default)]

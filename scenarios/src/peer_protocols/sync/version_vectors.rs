@@ -1,17 +1,17 @@
 //! Random version vectors, with sizes around the thresholds at which sync changes strategy.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_core::frontier::Tip;
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::sync::{MAX_IDS_PER_MESSAGE, MAX_TIPS_PER_MESSAGE, MUCH_SMALLER, SMALL_FRONTIER};
 
 use crate::peer_protocols::environment::{BenchEnv, name};
 
 /// A node's version vector, without absent tips.
-pub(super) type TipMap = Arc<BTreeMap<NodeId, Tip>>;
+pub(super) type TipMap = Arc<SortedMap<NodeId, Tip>>;
 
 /// Draws a tip of any height, on either side of a fork, truncated or not.
 fn tip(env: &mut BenchEnv, author: NodeId) -> Tip {
@@ -38,7 +38,7 @@ pub(super) fn changes(env: &mut BenchEnv, authors: u64, [own, other]: [TipMap; 2
         }
         tips.truncate(env.around(limit));
     }
-    let mut next: BTreeMap<NodeId, Tip> = tips.into_iter().map(|tip| (tip.author, tip)).collect();
+    let mut next: SortedMap<NodeId, Tip> = tips.into_iter().map(|tip| (tip.author, tip)).collect();
     for _ in 0..env.of(&[0, 1, 1, 2, 5, authors / 4]) {
         let author = name(env.below(authors + 1));
         next.insert(author, if env.one_in(5) { Tip::absent(author) } else { tip(env, author) });

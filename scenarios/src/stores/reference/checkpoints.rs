@@ -1,18 +1,19 @@
 //! A model of what a checkpoint covers and retains, and of its signers, following
 //! `docs/protocols/checkpoint.md`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_core::checkpoint::Mark;
 use quorate_core::hlc::Hlc;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::membership::Act;
 
 use super::{AppliedEntry, At, OpEffect, StoreReference};
 
 /// The retained operations of each entry.
-pub(in crate::stores) type Lasting = BTreeMap<At, Vec<u16>>;
-pub(in crate::stores) type Marks = BTreeMap<NodeId, Mark>;
+pub(in crate::stores) type Lasting = SortedMap<At, Vec<u16>>;
+pub(in crate::stores) type Marks = SortedMap<NodeId, Mark>;
 
 pub(in crate::stores) fn height(marks: &Marks, author: NodeId) -> u64 {
     marks.get(&author).map_or(0, |mark| mark.height)
@@ -26,7 +27,7 @@ impl StoreReference {
     /// Returns the version vector of the valid entries written up to `until`. An entry is included
     /// only with its dependencies and its author's invitation.
     pub(in crate::stores) fn settles(&self, until: Option<WallTime>) -> Marks {
-        let (mut heights, stated) = (BTreeMap::new(), self.stated());
+        let (mut heights, stated) = (SortedMap::new(), self.stated());
         for author in self.held.keys().map(|(author, _)| author).chain(self.marks.keys()).copied() {
             heights.entry(author).or_insert_with(|| {
                 let is_old = |applied: &AppliedEntry| {
@@ -74,7 +75,7 @@ impl StoreReference {
     pub(in crate::stores) fn lasting(&self, marks: &Marks) -> Lasting {
         let heads = self.heads(|author| height(marks, author));
         let live = heads.0.values().flatten().filter(|it| it.is_there());
-        let mut all: BTreeSet<(At, u16)> =
+        let mut all: SortedSet<(At, u16)> =
             live.map(|it| ((it.link.author, it.link.seq), it.op)).collect();
         all.extend(self.stated().iter().map(|it| ((it.by, it.seq), it.op)));
         for (at, applied) in &self.held {
@@ -109,7 +110,7 @@ impl StoreReference {
     }
 
     /// Returns the members as of `marks`, each with the times of its invitation and last activity.
-    pub(in crate::stores) fn electorate(&self, marks: &Marks) -> BTreeMap<NodeId, (Hlc, Hlc)> {
+    pub(in crate::stores) fn electorate(&self, marks: &Marks) -> SortedMap<NodeId, (Hlc, Hlc)> {
         let mut then = StoreReference::new(self.me, self.founder);
         let covered = self.held.iter().filter(|((author, seq), _)| *seq <= height(marks, *author));
         then.rest(marks.clone(), covered.map(|(_, applied)| applied.clone()).collect());
@@ -135,7 +136,7 @@ impl StoreReference {
 /// Returns whether the absent are fewer than half of the members that existed when any of them was
 /// last active.
 pub(in crate::stores) fn can_spare(
-    lives: &BTreeMap<NodeId, (Hlc, Hlc)>,
+    lives: &SortedMap<NodeId, (Hlc, Hlc)>,
     absent: &[NodeId],
 ) -> bool {
     let last = absent.iter().map(|node| lives[node].1).max();

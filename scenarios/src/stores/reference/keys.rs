@@ -7,6 +7,7 @@ use quorate_core::entry::{Entry, Link, Newcomers, WRAP_BYTES};
 use quorate_core::hash::Hash;
 use quorate_core::hlc::Hlc;
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedSet;
 
 use super::StoreReference;
 
@@ -42,9 +43,9 @@ impl KeyGrant {
 
 /// Returns `epochs` and all epochs that their keys unlock through `gifts`.
 pub(in crate::stores) fn opened<'a>(
-    mut epochs: BTreeSet<Hash>,
+    mut epochs: SortedSet<Hash>,
     gifts: impl Iterator<Item = &'a KeyGrant> + Clone,
-) -> BTreeSet<Hash> {
+) -> SortedSet<Hash> {
     loop {
         let open =
             gifts.clone().filter(|gift| epochs.contains(&gift.epoch)).flat_map(|gift| &gift.opens);
@@ -58,7 +59,7 @@ pub(in crate::stores) fn opened<'a>(
 
 impl StoreReference {
     /// The epochs whose keys this node has.
-    pub(in crate::stores) fn keys(&self) -> BTreeSet<Hash> {
+    pub(in crate::stores) fn keys(&self) -> SortedSet<Hash> {
         let given = self.gifts.iter().filter(|gift| gift.to.contains(&self.me));
         opened(given.map(|gift| gift.epoch).collect(), self.gifts.iter())
     }
@@ -89,8 +90,8 @@ impl StoreReference {
     }
 
     /// Returns the epochs whose keys this node has and `node` still needs.
-    pub(in crate::stores) fn owed(&self, node: &NodeId) -> BTreeSet<Hash> {
-        let Some((newest, newcomers)) = self.newest() else { return BTreeSet::new() };
+    pub(in crate::stores) fn owed(&self, node: &NodeId) -> SortedSet<Hash> {
+        let Some((newest, newcomers)) = self.newest() else { return SortedSet::new() };
         let (keys, counting) = (self.keys(), self.counting());
         let given = || counting.iter().filter(|gift| gift.reaches(node));
         let followed = counting.iter().copied().filter(|gift| keys.contains(&gift.epoch));

@@ -1,9 +1,8 @@
 //! A model of a store's membership, following `docs/protocols/membership.md`, including inviters
 //! and the limit on repeated removals.
 
-use std::collections::BTreeMap;
-
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::membership::{Act, Member, State};
 
 use super::{OpEffect, StoreReference};
@@ -35,7 +34,7 @@ impl MembershipChange {
         if let Act::Remove { height, .. } = self.act { Some(height) } else { None }
     }
 
-    fn counts(&self, members: &BTreeMap<NodeId, Member>) -> bool {
+    fn counts(&self, members: &SortedMap<NodeId, Member>) -> bool {
         members.get(&self.by).is_some_and(|by| by.limit.is_none_or(|limit| self.seq <= limit))
     }
 }
@@ -67,8 +66,8 @@ impl StoreReference {
     }
 
     pub(in crate::stores) fn count_members(&mut self) {
-        let (stated, mut members) = (self.stated(), BTreeMap::new());
-        let (mut guests, mut depth) = (BTreeMap::from([(self.founder, self.founder)]), 0);
+        let (stated, mut members) = (self.stated(), SortedMap::new());
+        let (mut guests, mut depth) = (SortedMap::from([(self.founder, self.founder)]), 0);
         while !guests.is_empty() {
             let member = |(node, by)| (node, self.member((node, by, depth), &stated, &members));
             let level: Vec<(NodeId, Member)> =
@@ -105,7 +104,7 @@ impl StoreReference {
         &self,
         (node, invited_by, depth): (NodeId, NodeId, u32),
         stated: &[MembershipChange],
-        seniors: &BTreeMap<NodeId, Member>,
+        seniors: &SortedMap<NodeId, Member>,
     ) -> Member {
         let removals = || stated.iter().filter(|it| it.of() == node && it.removes().is_some());
         let removed =
@@ -144,12 +143,12 @@ fn barring(
     node: NodeId,
     depth: u32,
     stated: &[MembershipChange],
-    members: &BTreeMap<NodeId, Member>,
+    members: &SortedMap<NodeId, Member>,
 ) -> Vec<NodeId> {
     let effective = stated
         .iter()
         .filter(|it| it.of() == node && it.counts(members) && members[&it.by].depth < depth);
     let effective = effective.filter(|it| it.takes_back || it.removes().is_some());
-    let last: BTreeMap<NodeId, bool> = effective.map(|it| (it.by, it.takes_back)).collect();
+    let last: SortedMap<NodeId, bool> = effective.map(|it| (it.by, it.takes_back)).collect();
     last.into_iter().filter(|(_, takes_back)| !takes_back).map(|(by, _)| by).collect()
 }

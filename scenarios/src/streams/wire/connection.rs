@@ -1,8 +1,7 @@
 //! One end of a connection. Like a real host, it reads and writes a stream only when notified that
 //! it can.
 
-use std::collections::BTreeMap;
-
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Effects, NodeId, Time};
 use quorate_core::mux::{Carried, Change, Class, FIRST_BYTES, Mux, Read, StreamId, TURN_BYTES};
 
@@ -23,10 +22,10 @@ pub(in crate::streams) struct MuxConnection {
     pub(in crate::streams) free_at: Time,
     /// Total traffic counters.
     pub(in crate::streams) carried: Carried,
-    writing: BTreeMap<StreamId, Writer>,
-    reading: BTreeMap<StreamId, StreamReader>,
+    writing: SortedMap<StreamId, Writer>,
+    reading: SortedMap<StreamId, StreamReader>,
     /// Lengths of the completely read bulk transfers, by message number.
-    pages: BTreeMap<u64, u64>,
+    pages: SortedMap<u64, u64>,
     /// For each waiting class, the weighted number of bytes by which each other class is ahead of
     /// it.
     ahead: [[u64; 3]; 3],
@@ -63,9 +62,9 @@ impl MuxConnection {
             mux: Mux::new(dialled),
             free_at: Time::ZERO,
             carried: Carried::default(),
-            writing: BTreeMap::new(),
-            reading: BTreeMap::new(),
-            pages: BTreeMap::new(),
+            writing: SortedMap::new(),
+            reading: SortedMap::new(),
+            pages: SortedMap::new(),
             ahead: [[0; 3]; 3],
         }
     }

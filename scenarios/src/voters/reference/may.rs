@@ -1,9 +1,8 @@
 //! The preconditions of each record, message and event of a voter, checked in the order of the
 //! effects.
 
-use std::collections::BTreeMap;
-
 use quorate_core::log::{Ballot, Entry, Event, Log, Message, Outcome, Payload, Position, Record};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Effect, Input, NodeId, Time};
 
 use super::{Follower, Leadership, VoterChecker, unless};
@@ -183,9 +182,9 @@ impl VoterChecker {
                 ballot,
                 since: self.now,
                 first: index,
-                followers: BTreeMap::new(),
+                followers: SortedMap::new(),
                 durable: 0,
-                written: BTreeMap::new(),
+                written: SortedMap::new(),
                 stalled: false,
                 hands_over: None,
                 lease_until: Time::ZERO,

@@ -1,5 +1,7 @@
 //! Tests with histories whose verdict is known, and with random histories checked by brute force.
 
+use quorate_machine::sorted::SortedMap;
+
 use super::*;
 use crate::SimTime;
 use crate::prng::Rng;
@@ -23,7 +25,7 @@ fn history(operations: &[Row]) -> Calls {
         events.extend((*answered > 0).then_some((*answered, index, true)));
     }
     events.sort_unstable();
-    let (mut history, mut ids) = (History::new(), BTreeMap::new());
+    let (mut history, mut ids) = (History::new(), SortedMap::new());
     for (at, index, answer) in events {
         let (call, response, ..) = &operations[index];
         if answer {

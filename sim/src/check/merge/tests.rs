@@ -1,6 +1,6 @@
 //! Tests with correct and incorrect merges, and with random state machines checked in every order.
 
-use std::collections::BTreeSet;
+use quorate_machine::sorted::SortedSet;
 
 use super::*;
 
@@ -10,11 +10,11 @@ fn sum(state: &mut u32, item: &u32) {
 
 #[test]
 fn a_set_passes_and_a_sum_fails_on_duplicates() {
-    let add = |state: &mut BTreeSet<u32>, item: &u32| {
+    let add = |state: &mut SortedSet<u32>, item: &u32| {
         state.insert(*item);
     };
     let many: Vec<u32> = (0..40).collect();
-    let checked = items(&BTreeSet::new(), &many, Orders::Any, 1, add, Clone::clone);
+    let checked = items(&SortedSet::new(), &many, Orders::Any, 1, add, Clone::clone);
     assert_eq!(checked, Ok(Checked { orders: ORDERS_MAX, all: false }));
     // A sum is commutative but not idempotent, so the counterexample is one repeated item.
     let differs = items(&0, &[5, 6, 7], Orders::Any, 1, sum, |sum| *sum)
@@ -27,15 +27,15 @@ fn a_set_passes_and_a_sum_fails_on_duplicates() {
 fn causal_orders_respect_dependencies() {
     // A set that drops an item unless all its dependencies were added first.
     let past = [vec![], vec![0], vec![0], vec![1, 2]];
-    let chain = |state: &mut BTreeSet<usize>, item: &usize| {
+    let chain = |state: &mut SortedSet<usize>, item: &usize| {
         if past[*item].iter().all(|one| state.contains(one)) {
             state.insert(*item);
         }
     };
     let all = [0, 1, 2, 3];
-    let causal = items(&BTreeSet::new(), &all, Orders::Causal(&past), 1, chain, Clone::clone);
+    let causal = items(&SortedSet::new(), &all, Orders::Causal(&past), 1, chain, Clone::clone);
     assert_eq!(causal, Ok(Checked { orders: 2, all: true }));
-    let any = items(&BTreeSet::new(), &all, Orders::Any, 1, chain, Clone::clone);
+    let any = items(&SortedSet::new(), &all, Orders::Any, 1, chain, Clone::clone);
     assert_eq!(any.expect_err("an item that precedes its dependencies is dropped").left.0.len(), 2);
 }
 
@@ -61,7 +61,7 @@ fn a_random_machine_is_right_exactly_if_every_order_is() {
                 assert_ne!(differs.left.1, differs.right.1);
                 assert_eq!(gives(&differs.left.0), differs.left.1);
                 assert_eq!(gives(&differs.right.0), differs.right.1);
-                let set = |way: &[usize]| way.iter().copied().collect::<BTreeSet<_>>();
+                let set = |way: &[usize]| way.iter().copied().collect::<SortedSet<_>>();
                 assert_eq!(set(&differs.left.0), set(&differs.right.0));
                 wrong += 1;
             }

@@ -11,10 +11,12 @@ pub(crate) fn format(cx: &Context) -> Result {
 }
 
 pub(crate) fn clippy(cx: &Context) -> Result {
-    cmd!(cx.sh, "cargo clippy --all-targets -- -D warnings").run()?;
+    // These have heavy dependencies, and are left to the suite `platforms`.
+    let excluded = ["quorate-mobile*", "quorate-mount", "quorate-relays"];
+    let excluded = &excluded.map(|name| format!("--exclude={name}"));
+    cmd!(cx.sh, "cargo clippy --workspace {excluded...} --all-targets -- -D warnings").run()?;
     // `--all-targets` skips the tests with `test = false`, and overrides `--test`.
-    cmd!(cx.sh, "cargo clippy --test '*' -- -D warnings").run()?;
-    Ok(cmd!(cx.sh, "cargo clippy -p xtask --all-targets -- -D warnings").run()?)
+    Ok(cmd!(cx.sh, "cargo clippy --workspace {excluded...} --test '*' -- -D warnings").run()?)
 }
 
 /// Python, JavaScript, cycles between Rust modules, and the form of planted bugs.

@@ -10,10 +10,16 @@ use crate::error::{Result, ensure};
 use crate::results::not_run;
 use crate::tools;
 
-/// The arguments of `cargo test` that select the tests of the runtime's packages.
-pub(crate) const RUNTIME: &str = "--test runtime";
-const PROCESSES: &str =
-    "--test processes --test live --test commits --test signals --test differential";
+/// The packages that plain `cargo test` leaves out, except those with a suite of their own. They are
+/// tested together and with the binary's features, so that they share its build.
+pub(crate) const PACKAGES: &str = "-p quorate-sim -p quorate-sim-cli -p quorate-scenarios-cli
+    -p quorate-runtime-tokio -p quorate-platform -p quorate-tests
+    -p quorate-control -p quorate-dns -p quorate-etcd -p quorate-http -p quorate-otlp
+    -p quorate-app-host -p quorate-backup -p quorate-bulk -p quorate-capsule -p quorate-prover
+    -p quorate-rows -p quorate-database -p quorate-files -p quorate-gate
+    --features quorate-backup/s3";
+const PROCESSES: &str = "-p quorate -p quorate-database -p quorate-gate
+    --test processes --test live --test commits --test signals --test differential";
 
 /// Filters, such as `"kills::"`, for the tests that move from `processes` to `processes-slow`.
 pub(crate) const SLOW_PROCESSES: &[&str] = &[];
@@ -31,12 +37,14 @@ pub(crate) fn xtask(cx: &Context) -> Result {
     test(cx, "-p xtask", &[])
 }
 
-pub(crate) fn runtime(cx: &Context) -> Result {
-    test(cx, RUNTIME, &cx.args_or(&[]))
+pub(crate) fn packages(cx: &Context) -> Result {
+    let filters = cx.args_or(&[]);
+    test(cx, PACKAGES, &filters)?;
+    test(cx, "-p quorate --lib", &filters)
 }
 
 pub(crate) fn planted(cx: &Context) -> Result {
-    test(cx, "--test hunt", &cx.args_or(&[]))
+    test(cx, "-p quorate-planted --test hunt", &cx.args_or(&[]))
 }
 
 pub(crate) fn processes(cx: &Context) -> Result {
@@ -69,7 +77,7 @@ pub(crate) fn sqlite(cx: &Context) -> Result {
     for library in [oldest, "libsqlite3.so.0".into(), current] {
         println!("with {}", library.display());
         cx.sh.set_var("SQLITE_LIBRARY", library);
-        test(cx, "--test differential", &[])?;
+        test(cx, "-p quorate-gate --test differential", &[])?;
     }
     Ok(())
 }

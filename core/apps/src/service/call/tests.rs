@@ -1,3 +1,7 @@
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use quorate_machine::sorted::SortedSet;
+
 use super::*;
 use crate::record::encode;
 use crate::service::{Instance, Service, key};
@@ -68,9 +72,9 @@ fn only_healthy_instances_are_called_in_rotation() {
     ]);
     let mut caller = Caller::default();
     let mut next = || target_id(caller.next(at(0), &mut call(true), &all, Whom::Anybody));
-    let round: BTreeSet<String> = [next(), next(), next()].into();
+    let round: SortedSet<String> = [next(), next(), next()].into();
     assert_eq!(round, ["1", "2", "6"].map(String::from).into());
-    assert_eq!([next(), next(), next()].into_iter().collect::<BTreeSet<_>>(), round);
+    assert_eq!([next(), next(), next()].into_iter().collect::<SortedSet<_>>(), round);
     // An instance with a warning is better than none.
     let ill = catalog(&[(3, false, State::Warning), (4, false, State::Critical)]);
     assert_eq!(target_id(caller.next(at(0), &mut call(true), &ill, Whom::Anybody)), "3");

@@ -1,5 +1,6 @@
 //! Tests of leases and elections among a primary zone, a standby zone and their witness.
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use super::*;

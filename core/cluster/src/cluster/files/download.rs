@@ -5,10 +5,10 @@
 //! stays the same. A node that has all entries up to some increment downloads only from there on.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedMap;
 use quorate_machine::{Input, NodeId, Time};
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +35,7 @@ pub(super) struct Download {
     /// The next piece to request: an index into `wanted`, and an offset.
     next: (usize, u64),
     /// The pieces in the window, each with whether it has arrived and is being stored.
-    pieces: BTreeMap<(usize, u64), bool>,
+    pieces: SortedMap<(usize, u64), bool>,
     progressed_at: Time,
     /// The registry after the first `loaded` of the wanted files.
     state: Option<Registry>,

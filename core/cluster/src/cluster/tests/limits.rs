@@ -1,5 +1,7 @@
 //! Tests of a node's limits, and of the errors that it returns beyond them.
 
+use quorate_machine::sorted::SortedMap;
+
 use super::*;
 
 fn put_of_size(bytes: usize) -> Request {
@@ -65,7 +67,7 @@ fn catch_up_messages_are_limited_in_size() {
         net.ask(leader, 1_000, put_of_size(300_000)).unwrap();
     }
     net.restart(follower);
-    let mut messages: BTreeMap<(Time, u64), usize> = BTreeMap::new();
+    let mut messages: SortedMap<(Time, u64), usize> = SortedMap::new();
     for _ in 0..500 {
         net.run_ms(1);
         for (key, (_, to, message)) in &net.in_flight {

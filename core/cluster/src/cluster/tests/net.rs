@@ -1,10 +1,10 @@
 //! Test harness: a few cluster nodes, a network that can be partitioned, and disks with immediate
 //! durability.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{Recorded, WallTime};
 
 use super::super::*;
@@ -28,8 +28,8 @@ pub(super) struct Host {
     /// Index of the first record that is still needed.
     pub(super) begins: usize,
     pub(super) up: bool,
-    pub(super) answers: BTreeMap<u64, Result<Reply, Error>>,
-    pub(super) watch_updates: BTreeMap<u64, Vec<WatchUpdate>>,
+    pub(super) answers: SortedMap<u64, Result<Reply, Error>>,
+    pub(super) watch_updates: SortedMap<u64, Vec<WatchUpdate>>,
     pub(super) events: Vec<Event>,
 }
 
@@ -37,8 +37,8 @@ pub(super) struct Host {
 pub(super) struct Net {
     pub(super) hosts: Vec<Host>,
     pub(super) config: Config,
-    pub(super) cut: BTreeSet<(usize, usize)>,
-    pub(super) in_flight: BTreeMap<(Time, u64), (usize, usize, Message)>,
+    pub(super) cut: SortedSet<(usize, usize)>,
+    pub(super) in_flight: SortedMap<(Time, u64), (usize, usize, Message)>,
     /// Total number of entries sent in appends.
     pub(super) appended: usize,
     /// Total number of snapshot chunks sent.
@@ -49,7 +49,7 @@ pub(super) struct Net {
     /// If set, encoded snapshots are collected here instead of being returned at once, to simulate
     /// slow hosts.
     pub(super) encoded: Option<Vec<(usize, u64, Bytes)>>,
-    pub(super) deadlines: BTreeMap<(usize, u64), Time>,
+    pub(super) deadlines: SortedMap<(usize, u64), Time>,
 }
 
 impl Net {
@@ -59,22 +59,22 @@ impl Net {
             records: Vec::new(),
             begins: 0,
             up: true,
-            answers: BTreeMap::new(),
-            watch_updates: BTreeMap::new(),
+            answers: SortedMap::new(),
+            watch_updates: SortedMap::new(),
             events: Vec::new(),
         };
         let mut net = Net {
             hosts: (0..nodes).map(host).collect(),
             config,
-            cut: BTreeSet::new(),
-            in_flight: BTreeMap::new(),
+            cut: SortedSet::new(),
+            in_flight: SortedMap::new(),
             appended: 0,
             chunks: 0,
             now: Time::ZERO,
             steps: 0,
             tickets: 0,
             encoded: None,
-            deadlines: BTreeMap::new(),
+            deadlines: SortedMap::new(),
         };
         for n in 0..nodes {
             net.step(n, Input::Start);
@@ -299,7 +299,7 @@ impl Net {
     /// equal.
     pub(super) fn assert_equal(&mut self) {
         let until = self.now.after_ms(2_000);
-        let revisions = |net: &Net| -> BTreeSet<u64> {
+        let revisions = |net: &Net| -> SortedSet<u64> {
             net.hosts.iter().map(|host| host.cluster.registry().revision()).collect()
         };
         while revisions(self).len() > 1 && self.now < until {

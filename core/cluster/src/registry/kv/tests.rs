@@ -1,12 +1,12 @@
 //! Ranges, history and watches. Several tests repeat a fault of etcd or of another implementation.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use proptest::prelude::*;
 use quorate_machine::NodeId;
+use quorate_machine::sorted::SortedMap;
 
 use super::*;
 use crate::registry::{self, Act, Executed, Level, Origin, Proposal, Relation};
@@ -296,7 +296,7 @@ proptest! {
             let keys = Keys::Range { start: b(&name(first)), end: Some(b(&name(first + count))) };
             let puts = (first..first + count).map(|n| put(&name(n), &format!("{}", n % 7)));
             let revision = store.write(if kind == 0 { vec![delete(keys)] } else { puts.collect() });
-            copies.push((revision, BTreeMap::from_iter(store.registry.items().map(|it| (it.key.clone(), it)))));
+            copies.push((revision, SortedMap::from_iter(store.registry.items().map(|it| (it.key.clone(), it)))));
         }
         prop_assert_eq!(&Registry::decode(&store.registry.encode()).unwrap(), &store.registry);
         for (index, first, limit, descending, by_value) in reads {

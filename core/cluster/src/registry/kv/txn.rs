@@ -5,10 +5,10 @@
 //! disagree about it.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::SortedSet;
 
 use super::{
     Branch, Compare, Error, Keys, MAX_KEY_BYTES, MAX_VALUE_BYTES, Op, Operand, PendingRead, Put,
@@ -40,7 +40,7 @@ pub enum Outcome {
 /// The keys that some operations may put, and the ranges that they may delete.
 #[derive(Default)]
 struct Writes<'a> {
-    puts: BTreeSet<&'a Bytes>,
+    puts: SortedSet<&'a Bytes>,
     deletes: Vec<&'a Keys>,
 }
 
@@ -101,7 +101,7 @@ impl Txn {
     ///
     /// A limit is exceeded, a key is reserved or could be written twice, or the nesting is invalid.
     pub fn validate(&self) -> Result<(), Error> {
-        self.check_shape(&self.root, MAX_OPS, &mut BTreeSet::new())?;
+        self.check_shape(&self.root, MAX_OPS, &mut SortedSet::new())?;
         self.writes(&self.root.then)?;
         self.writes(&self.root.otherwise)?;
         Ok(())
@@ -112,7 +112,7 @@ impl Txn {
         &self,
         branch: &Branch,
         max_ops: usize,
-        seen: &mut BTreeSet<u32>,
+        seen: &mut SortedSet<u32>,
     ) -> Result<(), Error> {
         let Branch { compare, then, otherwise } = branch;
         let widest = compare.len().max(then.len()).max(otherwise.len());

@@ -4,10 +4,11 @@
 //! read therefore costs no memory and delays no other. Watches are indexed by the common prefix of
 //! their keys, so a change is compared with few of them.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use quorate_machine::sorted::{SortedMap, SortedSet};
 
 use super::Keys;
 use crate::registry::{Change, Item, Registry};
@@ -122,9 +123,9 @@ pub enum WatchError {
 #[derive(Debug, Default)]
 pub struct Watches {
     registry: Registry,
-    streams: BTreeMap<u64, Stream>,
+    streams: SortedMap<u64, Stream>,
     /// Each watch's stream and id, by the length of its common prefix and that prefix.
-    index: BTreeMap<usize, BTreeMap<Bytes, BTreeSet<(u64, i64)>>>,
+    index: SortedMap<usize, SortedMap<Bytes, SortedSet<(u64, i64)>>>,
     /// The streams whose request for progress waits until this node has reached the start of
     /// every watch.
     awaiting_start: BTreeSet<u64>,
@@ -134,7 +135,7 @@ pub struct Watches {
 
 #[derive(Debug, Default)]
 struct Stream {
-    watches: BTreeMap<i64, Cursor>,
+    watches: SortedMap<i64, Cursor>,
     /// The watches with something to deliver, which take turns.
     ready: VecDeque<i64>,
     /// The highest first revision of any of the stream's watches.

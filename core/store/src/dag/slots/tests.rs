@@ -1,8 +1,7 @@
 //! Tests of slot pages against a simple model.
 
-use alloc::collections::BTreeMap;
-
 use proptest::prelude::*;
+use quorate_machine::sorted::SortedMap;
 
 use super::*;
 use crate::dag::Kind;
@@ -35,7 +34,7 @@ proptest! {
             (prop::collection::vec(0u8..4, 1..9), 0..400usize, any::<bool>()), 1..200,
         ),
     ) {
-        let (mut slots, mut model) = (Slots::default(), BTreeMap::<Vec<u8>, Vec<Write>>::new());
+        let (mut slots, mut model) = (Slots::default(), SortedMap::<Vec<u8>, Vec<Write>>::new());
         let mut before = (slots.clone(), model.clone());
         for (seq, (key, pad, is_kept)) in (1..).zip(turns) {
             let name = SlotName::value(&[&key[..], &alloc::vec![9; pad]].concat());

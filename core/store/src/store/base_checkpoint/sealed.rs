@@ -1,11 +1,12 @@
 //! Checkpoints of an encrypted store: which nodes can compute the retained entries, and how
 //! undecrypted entries are handled.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use quorate_machine::NodeId;
+use quorate_machine::sorted::{SortedMap, SortedSet};
 
 use crate::checkpoint::{self, Effect, Mark, Retained};
 use crate::seal::{self, EpochNo};
@@ -67,8 +68,8 @@ impl Store {
         &mut self,
         marks: &[Mark],
         retained: &[Retained],
-    ) -> BTreeMap<usize, EpochNo> {
-        let mut sealed = BTreeMap::new();
+    ) -> SortedMap<usize, EpochNo> {
+        let mut sealed = SortedMap::new();
         for (n, one) in retained.iter().enumerate() {
             let author = marks[one.author as usize].author;
             let position = seal::EntryPosition { store: self.id, author, seq: one.seq };
@@ -90,7 +91,7 @@ impl Store {
 
     /// Updates the keyring after a checkpoint was applied. The key statements in `stated`, and
     /// those above the marks, remain valid.
-    pub(super) fn apply_checkpoint_to_keyring(&mut self, stated: &BTreeSet<(NodeId, u64, u16)>) {
+    pub(super) fn apply_checkpoint_to_keyring(&mut self, stated: &SortedSet<(NodeId, u64, u16)>) {
         if self.keyring.is_empty() {
             return;
         }
@@ -105,7 +106,7 @@ impl Store {
     /// Fills in the effects of a snapshot's encrypted entries that this node has already decrypted,
     /// using their writes in the slots. This avoids decrypting them again.
     pub(super) fn reuse_decrypted(&self, marks: &[Mark], retained: &mut [Retained]) {
-        let mut writes: BTreeMap<(ChainPosition, u16), Option<Effect>> = BTreeMap::new();
+        let mut writes: SortedMap<(ChainPosition, u16), Option<Effect>> = SortedMap::new();
         let read = |one: &Retained| {
             let author = self.chains.find(&marks[one.author as usize].author)?;
             let position = ChainPosition { author, seq: one.seq };

@@ -1,5 +1,7 @@
 //! Tests that stores that prune at different times read the same as a store that never prunes.
 
+use quorate_machine::sorted::SortedMap;
+
 use super::*;
 use crate::checkpoint::{self, Certificate, Checkpoint, Snapshot, covers, root};
 use crate::entry::Entry;
@@ -32,7 +34,7 @@ pub(super) fn moves() -> impl Strategy<Value = Move> {
 /// The sites, every entry that was ever written, and the stable checkpoints.
 pub(super) struct World {
     pub(super) sites: Vec<Site>,
-    pub(super) written: BTreeMap<Hash, Entry>,
+    pub(super) written: SortedMap<Hash, Entry>,
     pub(super) stable: Vec<Certificate>,
 }
 
@@ -43,7 +45,7 @@ impl World {
 
     pub(super) fn of(sites: Vec<Site>) -> World {
         let stable = Vec::new();
-        let mut world = World { sites, written: BTreeMap::new(), stable };
+        let mut world = World { sites, written: SortedMap::new(), stable };
         world.note();
         world
     }

@@ -3,6 +3,8 @@
 
 use alloc::string::String;
 
+use quorate_machine::sorted::SortedMap;
+
 use super::pruned::{World, moves};
 use super::*;
 use crate::bookmark::{Bookmark, Change as Changed, Lost, ReadPosition, changes, changes_since};
@@ -11,7 +13,7 @@ use crate::value::{Reading, scan};
 use crate::watch::Pattern;
 
 /// The value of every key, in a form that is identical at every site.
-type Known = BTreeMap<Vec<u8>, String>;
+type Known = SortedMap<Vec<u8>, String>;
 
 fn known(site: &Site) -> Known {
     let all = scan(site.store.dag(), &[], &[]);

@@ -1,6 +1,8 @@
 //! Tests of encrypted stores. In any order of entries and keys, members read the same values and
 //! non-members read nothing.
 
+use alloc::collections::BTreeSet;
+
 use super::*;
 use crate::entry::Newcomers;
 

@@ -1,6 +1,8 @@
 //! Tests of encrypted stores that prune. A site with all keys reads the same as an archive, and a
 //! site with some keys reads the part that they decrypt.
 
+use quorate_machine::sorted::SortedMap;
+
 use super::pruned::{Move, World, moves};
 use super::*;
 use crate::checkpoint::Retained;
@@ -45,7 +47,7 @@ impl Site {
     fn restart(&mut self) {
         let rest = self.store.rest().clone();
         let lasting = self.store.retained(None).map(|(position, _, ops)| (position, ops.to_vec()));
-        let lasting: BTreeMap<u64, Vec<u16>> = lasting.collect();
+        let lasting: SortedMap<u64, Vec<u16>> = lasting.collect();
         let retained = lasting.iter().map(|(position, ops)| {
             let entry = &self.log[position];
             let author = entry.header().author;

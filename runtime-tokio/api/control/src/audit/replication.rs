@@ -18,6 +18,7 @@ use quorate_core::audit::{DAY_MS, Day, Ids, Index, Summary};
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
+use quorate_runtime_tokio::task;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::sync::Mutex;
@@ -182,9 +183,9 @@ impl Replicator {
                 serving.join_next().await;
             }
             let this = Arc::clone(&self);
-            serving.spawn(async move {
+            serving.spawn(task::boxed(async move {
                 let _ = timeout(EXCHANGE_TIMEOUT, this.respond(peer, BufReader::new(stream))).await;
-            });
+            }));
         }
     }
 

@@ -14,6 +14,7 @@ use quorate_core::apps::record::View;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::net::streams::Stream;
+use quorate_runtime_tokio::task;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::task::JoinSet;
@@ -211,11 +212,11 @@ pub(super) async fn serve(hosted: Arc<Hosted>) {
             serving.join_next().await;
         }
         let hosted = Arc::clone(&hosted);
-        serving.spawn(async move {
+        serving.spawn(task::boxed(async move {
             if let Err(error) = serve_one(&hosted, peer, stream).await {
                 debug!(peer = %peer.short(), %error, "failed to send a database snapshot");
             }
-        });
+        }));
     }
 }
 

@@ -12,6 +12,7 @@ use quorate_core::apps::record::{App, State};
 use quorate_core::apps::snapshots::{ChainSize, MAX_INCREMENT_BYTES, Snapshots};
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::proof::Positions;
+use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -57,13 +58,13 @@ pub(super) async fn run(hosted: &Arc<Hosted>) {
             let task = task.unwrap_or_else(|| {
                 let (hosted, name) = (Arc::clone(hosted), name.clone());
                 let shipper = Shipper { hosted, name, settings, shared: Mutex::default() };
-                (definition, AbortOnDropHandle::new(tokio::spawn(shipper.run())))
+                (definition, AbortOnDropHandle::new(task::spawn(shipper.run())))
             });
             tasks.insert(name, task);
         }
         while finishing.try_join_next().is_some() {}
         for name in earlier.into_keys() {
-            finishing.spawn(finish(Arc::clone(hosted), name));
+            finishing.spawn(task::boxed(finish(Arc::clone(hosted), name)));
         }
     }
 }

@@ -8,6 +8,7 @@ use quorate_core::bootstrap::{Action, REQUEST_TIMEOUT_MS, Refusal, Request, Resp
 use quorate_core::machine::NodeId;
 use quorate_core::node::JoinError;
 use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{info, warn};
@@ -43,13 +44,13 @@ pub(super) async fn run(hosted: &Arc<Hosted>, joining: &Joining) -> Result<(), F
                 continue;
             }
             Some(Action::Send { address, attempt, request }) => {
-                requests.spawn(send(
+                requests.spawn(task::boxed(send(
                     Arc::clone(hosted),
                     joining.clone(),
                     address,
                     attempt,
                     request,
-                ));
+                )));
                 continue;
             }
             Some(Action::GiveUp(why)) => return Err(refused(joining, why)),

@@ -12,6 +12,7 @@ use quorate_core::store::Change;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::Stream;
 use quorate_runtime_tokio::node::cluster::Seat;
+use quorate_runtime_tokio::task;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -55,7 +56,7 @@ pub(super) async fn run(hosted: &Arc<Hosted>, joining: &Joining) -> Infallible {
     while let Some((peer, stream)) = incoming.next().await {
         while serving.try_join_next().is_some() {}
         if serving.len() < MAX_SERVING {
-            serving.spawn(Arc::clone(&admission).serve(peer, stream));
+            serving.spawn(task::boxed(Arc::clone(&admission).serve(peer, stream)));
         }
     }
     std::future::pending().await

@@ -19,6 +19,7 @@ use quorate_core::apps::service::catalog::{Catalog, Found};
 use quorate_core::apps::service::{SERVICES, State as Health};
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::node::cluster::{Cluster, List};
+use quorate_runtime_tokio::task;
 use serde_json::Value as Document;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -55,7 +56,7 @@ impl Leaderless {
     /// Tracks the cluster's leader until the node or the listener stops.
     pub(super) fn follow(cluster: Cluster) -> Leaderless {
         let (tx, rx) = watch::channel(Some(Instant::now()));
-        drop(tokio::spawn(async move {
+        drop(task::spawn(async move {
             let Ok(mut life) = cluster.life().await else { return };
             drop(cluster);
             loop {

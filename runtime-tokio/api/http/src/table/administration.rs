@@ -1,9 +1,8 @@
 //! The routes of backups and join tokens.
 
-use axum::routing::{delete, get, post};
-
 use super::common::on;
 use crate::operation::{Operation, Permission, Route};
+use crate::routing::{delete, get, post};
 use crate::{backups, join_tokens};
 
 pub(super) const ROUTES: &[Route] = &[
@@ -43,7 +42,7 @@ pub(super) const ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/backup/schedule",
-        handlers: || get(backups::status).post(backups::run),
+        handlers: || get(backups::status).merge(post(backups::run)),
         operations: &[
             on(
                 "GET",
@@ -56,7 +55,7 @@ pub(super) const ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/join-tokens",
-        handlers: || get(join_tokens::list).post(join_tokens::create),
+        handlers: || get(join_tokens::list).merge(post(join_tokens::create)),
         operations: &[
             on("GET", "listJoinTokens", Permission::Owner, "List the join tokens"),
             Operation {

@@ -3,7 +3,6 @@
 //! No token may change anything here, or read a definition or a log: a definition runs commands on
 //! the nodes, and both may contain secrets. Tokens are handed out for data, and must not grant that.
 
-use axum::routing::{get, post};
 use quorate_control::protocol::Request;
 use quorate_control::protocol::app::{AppAsk, NodeChange};
 
@@ -13,6 +12,7 @@ use super::common::{
 use crate::bodies::{Labels, Maintenance, Restore};
 use crate::operation::{Operation, Permission, Route};
 use crate::problem::Problem;
+use crate::routing::{delete, get, post, put};
 use crate::{apps, backups};
 
 const LOGS: &[(&str, &str)] = &[
@@ -37,7 +37,7 @@ pub(super) const ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/apps/{name}",
-        handlers: || get(apps::status).put(apps::apply).delete(apps::remove),
+        handlers: || get(apps::status).merge(put(apps::apply)).merge(delete(apps::remove)),
         operations: &[
             on(
                 "GET",
@@ -102,7 +102,7 @@ pub(super) const ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/apps/{name}/snapshots",
-        handlers: || get(backups::snapshots).post(backups::snapshot),
+        handlers: || get(backups::snapshots).merge(post(backups::snapshot)),
         operations: &[
             on("GET", "listSnapshots", Permission::Owner, "List an application's snapshots"),
             on(
@@ -162,7 +162,7 @@ pub(super) const ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/rebalance",
-        handlers: || get(apps::plan_rebalance).post(apps::rebalance),
+        handlers: || get(apps::plan_rebalance).merge(post(apps::rebalance)),
         operations: &[
             on(
                 "GET",

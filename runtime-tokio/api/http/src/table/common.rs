@@ -1,8 +1,9 @@
 //! The constructors and query parameters that several subjects share.
 
-use axum::routing::{MethodRouter, delete, get, post, put};
+use axum::routing::MethodRouter;
 
 use crate::operation::{Build, Operation, Permission, Replies, Route};
+use crate::routing::{delete, get, post, put};
 use crate::{Front, command};
 
 pub(super) const KEY: &[(&str, &str)] = &[

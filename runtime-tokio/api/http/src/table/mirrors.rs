@@ -1,6 +1,5 @@
 //! The routes of a mirror, and of the mirrors that host this node's store.
 
-use axum::routing::{delete, get};
 use quorate_control::protocol::Request;
 use quorate_control::protocol::mirror::MirrorAsk;
 
@@ -8,6 +7,7 @@ use super::common::{change, commands, confirmed, listing, on, read};
 use crate::bodies::{MirrorToken, Trust, UseMirror, WhichMirror};
 use crate::mirrors;
 use crate::operation::{Operation, Permission, Route};
+use crate::routing::{delete, get, post};
 
 const UNTIL: &[(&str, &str)] =
     &[("until_bytes", "Evict stores until at most this many bytes remain in use")];
@@ -37,7 +37,7 @@ pub(super) const ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/mirror/collection",
-        handlers: || get(mirrors::plan).post(mirrors::collect),
+        handlers: || get(mirrors::plan).merge(post(mirrors::collect)),
         operations: &[
             Operation {
                 query: UNTIL,

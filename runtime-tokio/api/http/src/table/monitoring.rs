@@ -1,9 +1,8 @@
 //! The routes of the status page, the metrics and the health probes.
 
-use axum::routing::get;
-
 use super::common::{LIST_QUERY, on};
 use crate::operation::{Operation, Permission, Route};
+use crate::routing::get;
 use crate::{health, metrics, page};
 
 const PAGE_QUERY: &[(&str, &str)] = LIST_QUERY.split_at(4).0;

@@ -1,12 +1,12 @@
 //! The routes of signed roots and proofs. Reading them needs access to the whole store, because a
 //! proof of absence reveals the name of another key.
 
-use axum::routing::get;
 use quorate_control::protocol::Request;
 
 use super::common::{KEY, change, commands, on, read};
 use crate::operation::{Operation, Permission, Route};
 use crate::proofs;
+use crate::routing::get;
 
 const PROVE_KEY: &[Operation] = &[Operation {
     about: KEY,

@@ -1,9 +1,8 @@
 //! The routes of the cluster's registry: keys, transactions, leases and locks.
 
-use axum::routing::{get, post, put};
-
 use super::common::{EVENTS, KEY, LIST_QUERY, WATCH_QUERY, on, with};
 use crate::operation::{Operation, Permission, Route};
+use crate::routing::{delete, get, post, put};
 use crate::{locks, registry, revisions};
 
 const READ: (&str, &str) = (
@@ -79,12 +78,12 @@ const LOCK: &[Operation] = &[
 pub(super) const ROUTES: &[Route] = &[
     Route {
         path: "/v1/registry/keys/{*key}",
-        handlers: || put(registry::put).get(registry::get).delete(registry::delete),
+        handlers: || put(registry::put).merge(get(registry::get)).merge(delete(registry::delete)),
         operations: REGISTRY_KEY,
     },
     Route {
         path: "/v1/registry/key",
-        handlers: || put(registry::put).get(registry::get).delete(registry::delete),
+        handlers: || put(registry::put).merge(get(registry::get)).merge(delete(registry::delete)),
         operations: REGISTRY_KEY,
     },
     Route {
@@ -132,7 +131,7 @@ pub(super) const ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/registry/leases/{lease}",
-        handlers: || post(locks::keep_alive).delete(locks::revoke),
+        handlers: || post(locks::keep_alive).merge(delete(locks::revoke)),
         operations: &[
             on("POST", "keepLeaseAlive", Permission::Write, "Renew a lease for its full TTL"),
             on(
@@ -145,12 +144,12 @@ pub(super) const ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/registry/names/{*name}",
-        handlers: || get(locks::holder).post(locks::campaign).delete(locks::resign),
+        handlers: || get(locks::holder).merge(post(locks::campaign)).merge(delete(locks::resign)),
         operations: LOCK,
     },
     Route {
         path: "/v1/registry/name",
-        handlers: || get(locks::holder).post(locks::campaign).delete(locks::resign),
+        handlers: || get(locks::holder).merge(post(locks::campaign)).merge(delete(locks::resign)),
         operations: LOCK,
     },
     Route {

@@ -1,6 +1,5 @@
 //! The routes of rollouts.
 
-use axum::routing::get;
 use quorate_control::protocol::Request;
 use quorate_control::protocol::rollout::RolloutAsk;
 
@@ -8,6 +7,7 @@ use super::common::{change, commands, giving, on, read};
 use crate::bodies::WhichVersion;
 use crate::operation::{Operation, Permission, Replies, Route};
 use crate::rollouts;
+use crate::routing::get;
 
 fn rollout(ask: RolloutAsk) -> Request {
     Request::Rollout { ask }

@@ -1,9 +1,8 @@
 //! The routes of service discovery, proxied calls and events.
 
-use axum::routing::{get, post, put};
-
 use super::common::{EVENTS, on, with};
 use crate::operation::{Operation, Permission, Route};
+use crate::routing::{delete, get, patch, post, put};
 use crate::{gateway, pubsub, services};
 
 const SERVICE_FILTERS: &[(&str, &str)] = &[
@@ -58,7 +57,7 @@ pub(super) const ROUTES: &[Route] = &[
     },
     Route {
         path: "/v1/services/{service}/instances/{id}",
-        handlers: || put(services::register).delete(services::deregister),
+        handlers: || put(services::register).merge(delete(services::deregister)),
         operations: INSTANCE,
     },
     Route {
@@ -91,8 +90,8 @@ pub(super) const ROUTES: &[Route] = &[
     Route {
         path: "/v1/call/{*path}",
         handlers: || {
-            let all = get(gateway::call).put(gateway::call).post(gateway::call);
-            all.patch(gateway::call).delete(gateway::call)
+            let all = get(gateway::call).merge(put(gateway::call)).merge(post(gateway::call));
+            all.merge(patch(gateway::call)).merge(delete(gateway::call))
         },
         operations: CALL_OPERATIONS,
     },

@@ -1,13 +1,12 @@
 //! The routes of stores and their keys.
 
-use axum::routing::{get, post, put};
-
 use quorate_control::protocol::Request;
 use quorate_control::protocol::store::StoreAsk;
 
 use super::common::{EVENTS, KEY, LIST_QUERY, WATCH_QUERY, change, on, with};
 use crate::bodies::NewStore;
 use crate::operation::{Operation, Permission, Route};
+use crate::routing::{delete, get, post, put};
 use crate::{changes, keys, stores, typed, versions};
 
 const KEY_OPERATIONS: &[Operation] = &[
@@ -57,12 +56,12 @@ const HISTORY: &[Operation] = &[Operation {
 pub(super) const ROUTES: &[Route] = &[
     Route {
         path: "/v1/stores/main/keys/{*key}",
-        handlers: || put(keys::put).get(keys::get).delete(keys::delete),
+        handlers: || put(keys::put).merge(get(keys::get)).merge(delete(keys::delete)),
         operations: KEY_OPERATIONS,
     },
     Route {
         path: "/v1/stores/main/key",
-        handlers: || put(keys::put).get(keys::get).delete(keys::delete),
+        handlers: || put(keys::put).merge(get(keys::get)).merge(delete(keys::delete)),
         operations: KEY_OPERATIONS,
     },
     Route {

@@ -1,6 +1,5 @@
 //! The routes of zones.
 
-use axum::routing::{get, post};
 use quorate_control::protocol::Request;
 use quorate_control::protocol::zone::ZoneAsk;
 use quorate_core::apps::zone::witness::Terms;
@@ -8,6 +7,7 @@ use quorate_core::apps::zone::witness::Terms;
 use super::common::{change, commands, on};
 use crate::bodies::{Follow, Witness};
 use crate::operation::{Operation, Permission, Route};
+use crate::routing::{get, post};
 use crate::zones;
 
 const CONFIRMATION: &[(&str, &str)] = &[

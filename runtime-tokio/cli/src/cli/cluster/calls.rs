@@ -11,6 +11,7 @@ use quorate_core::client::{Call, Response};
 use quorate_core::cluster::{self, ClientRequest, Error, Reach, WatchUpdate};
 use quorate_core::machine::NodeId;
 use quorate_core::registry::{self, Change, Command, Holder, Refusal, SteppingDown, Target};
+use quorate_runtime_tokio::task;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -47,15 +48,15 @@ impl Calls {
             Call::Ask(asked) => {
                 let (ticket, (ask, limit)) = (asked.ticket, to_ask(asked));
                 let mut line = self.idle.take().unwrap_or_else(|| NodeConnection::new(&self.data));
-                self.requests.spawn(async move {
+                self.requests.spawn(task::boxed(async move {
                     let answer = line.ask(ask, limit).await;
                     (ticket, line, answer.and_then(to_reply))
-                });
+                }));
             }
             Call::Watch { watch, target: Target::Name(name), .. } => {
                 let ((sender, updates), mut task) = (mpsc::channel(1), JoinSet::new());
                 let (data, name) = (self.data.clone(), Blob(name.to_vec()));
-                task.spawn(HolderWatch { data, name, watch, sender }.run());
+                task.spawn(task::boxed(HolderWatch { data, name, watch, sender }.run()));
                 self.watch = Some((updates, task));
             }
             Call::Watch { .. } => unreachable!("a candidate watches only its lock"),

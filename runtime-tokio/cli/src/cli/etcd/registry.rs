@@ -9,6 +9,7 @@ use quorate_etcd::client::Target;
 use quorate_etcd::{Driver, TlsFiles};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::cluster::{ClusterError, Error};
+use quorate_runtime_tokio::task;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
@@ -56,7 +57,7 @@ pub(in crate::cli) async fn connect(
 error => Failure::new(Code::Failed, error.to_string()),
     })?;
     let prefix = format!("/{}/", if url.path.is_empty() { DEFAULT_PATH } else { &url.path });
-    Ok(AbortOnDropHandle::new(tokio::spawn(run(
+    Ok(AbortOnDropHandle::new(task::spawn(run(
         Driver::new(transport, target, &prefix),
         file,
         known,

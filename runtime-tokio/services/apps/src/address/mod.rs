@@ -23,6 +23,7 @@ use quorate_core::apps::agent;
 use quorate_core::apps::holding::{Command, Event, Holding, Seen};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::{Cx, Events, Input, Machine, NodeId, Time, WallTime};
+use quorate_runtime_tokio::task;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
@@ -64,7 +65,7 @@ impl VirtualIps {
     ) -> VirtualIps {
         let leave = CancellationToken::new();
         let (addresses, left) = (addresses.to_vec(), leave.clone());
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             let (mut all, (result_tx, mut result_rx)) =
                 (JoinSet::new(), mpsc::channel(addresses.len()));
             let mut wanted = addresses.len();
@@ -76,7 +77,7 @@ impl VirtualIps {
                     interface: None,
                     wire: None,
                 };
-                all.spawn(hold(here, until.clone(), left.clone(), result_tx.clone()));
+                all.spawn(task::boxed(hold(here, until.clone(), left.clone(), result_tx.clone())));
             }
             drop(result_tx);
             while let Some(result) = result_rx.recv().await {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use hyper::{Method, StatusCode};
 use quorate_core::apps::backend::Port;
 use quorate_core::apps::definition::Definition;
+use quorate_runtime_tokio::task;
 use serde_json::{Value as Json, json};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -183,7 +184,7 @@ impl<'a> Container<'a> {
     async fn follow(&mut self) {
         let path = self.path("/logs?follow=true&stdout=true&stderr=true");
         let Ok(mut response) = self.engine.request(Method::GET, &path, None).await else { return };
-        self.output = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+        self.output = Some(AbortOnDropHandle::new(task::spawn(async move {
             let mut left = Vec::new();
             while let Ok(Some(piece)) = response.next_chunk().await {
                 left.extend_from_slice(&piece);

@@ -12,6 +12,7 @@ use hyper::client::conn::http1::handshake;
 use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
+use quorate_runtime_tokio::task;
 use serde_json::Value as Json;
 use tokio::net::UnixStream;
 use tokio_util::task::AbortOnDropHandle;
@@ -70,7 +71,7 @@ impl Engine {
         let broken = |error: &dyn std::fmt::Display| format!("{}: {error}", self.socket.display());
         let (mut sender, connection) =
             handshake::<_, String>(TokioIo::new(stream)).await.map_err(|error| broken(&error))?;
-        let connection = AbortOnDropHandle::new(tokio::spawn(async {
+        let connection = AbortOnDropHandle::new(task::spawn(async {
             // A connection error also reaches the caller that waits for the response.
             let _ = connection.await;
         }));

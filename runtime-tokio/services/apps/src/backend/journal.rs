@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::process::Stdio;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quorate_runtime_tokio::task;
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
@@ -40,7 +41,7 @@ impl Journal {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut start = format!("--since=@{}.{:06}", since.as_secs(), since.subsec_micros());
         let (filter, (stop, stopped)) = (format!("_SYSTEMD_UNIT={unit}"), oneshot::channel());
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             let follow = [&filter[..], "--follow"];
             tokio::select! {
                 _ = forward(&follow, &mut start) => {}

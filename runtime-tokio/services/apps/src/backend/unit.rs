@@ -253,6 +253,7 @@ fn quoted(env: &BTreeMap<String, String>) -> String {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

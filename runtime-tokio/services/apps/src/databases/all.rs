@@ -1,12 +1,12 @@
 //! The set of replicas that are open on this node.
 
-use std::collections::BTreeMap;
-
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::words::Name;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::replication::Registered;
 use quorate_core::replication::local::Status;
 use quorate_core::supervisor::ReplicaContext;
+use quorate_runtime_tokio::task;
 use tokio::sync::{mpsc, watch};
 
 use super::{Database, DatabaseSpec, NodeContext};
@@ -34,15 +34,15 @@ pub(crate) struct Databases {
     /// Receives the name of an application whenever one of its replicas has a new status.
     changes: mpsc::Sender<Name>,
     /// Each replica, with the last status that the supervisor was given.
-    all: BTreeMap<Name, Vec<(Database, Option<Status>)>>,
+    all: SortedMap<Name, Vec<(Database, Option<Status>)>>,
     /// Publishes the replicas to other tasks.
-    published: watch::Sender<BTreeMap<Name, Vec<Database>>>,
+    published: watch::Sender<SortedMap<Name, Vec<Database>>>,
 }
 
 impl Drop for Databases {
     fn drop(&mut self) {
         // Receivers keep the last value, which would keep the replicas open.
-        self.published.send_replace(BTreeMap::new());
+        self.published.send_replace(SortedMap::new());
     }
 }
 
@@ -53,11 +53,11 @@ impl Databases {
         changes: mpsc::Sender<Name>,
     ) -> Databases {
         advertise_features(node_context.node.id(), &keys);
-        let (all, published) = (BTreeMap::new(), watch::Sender::default());
+        let (all, published) = (SortedMap::new(), watch::Sender::default());
         Databases { node_context, keys, changes, all, published }
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<Name, Vec<Database>>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<SortedMap<Name, Vec<Database>>> {
         self.published.subscribe()
     }
 
@@ -92,7 +92,7 @@ impl Databases {
                 Database::open(self.node_context.clone(), spec, Context::default(), keys);
             let (mut status, changes, app) =
                 (database.status.clone(), self.changes.clone(), app.clone());
-            tokio::spawn(async move {
+            task::spawn(async move {
                 while status.changed().await.is_ok() && changes.send(app.clone()).await.is_ok() {}
             });
             (database, None)

@@ -1,11 +1,11 @@
 //! Background tasks of a replica. They pass the in-sync set to the state machine, connect to the
 //! other replicas, and compare pages with them.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 use quorate_core::machine::NodeId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::replication::local::{ReplicaCommand, ReplicaMachine, ReplicaProgress};
 use quorate_core::replication::{Command, InSync, Registered};
 use quorate_platform::sys::Sender;
@@ -134,7 +134,7 @@ impl BackgroundTasks<'_> {
 
     /// Maintains the connections to the other replicas.
     pub(super) async fn maintain_connections(&self) {
-        let (mut context, mut met) = (self.context.clone(), BTreeMap::<NodeId, String>::new());
+        let (mut context, mut met) = (self.context.clone(), SortedMap::<NodeId, String>::new());
         if !self.failed.is_empty() {
             // Connect only once the file has been read. Otherwise commits would wait for a replica
             // that keeps failing.
@@ -143,7 +143,7 @@ impl BackgroundTasks<'_> {
         }
         loop {
             let peers = context.borrow_and_update().others.peers.clone();
-            let mut now = BTreeMap::new();
+            let mut now = SortedMap::new();
             for peer in &peers {
                 if let Some(address) = self.address(*peer).await {
                     now.insert(*peer, address);

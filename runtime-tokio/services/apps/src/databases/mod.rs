@@ -63,6 +63,7 @@ use quorate_runtime_tokio::host::handle::{Handle, Stopped};
 use quorate_runtime_tokio::net::rooms::Rooms;
 use quorate_runtime_tokio::net::streams::Stream;
 use quorate_runtime_tokio::net::tls::Identity;
+use quorate_runtime_tokio::task;
 use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
@@ -267,7 +268,7 @@ impl Database {
         notes: Option<EphemeralKeys>,
     ) -> Database {
         let (database, server) = Database::new(node_context, spec, context);
-        tokio::spawn(ReplicaTask { notes, ..server }.run());
+        task::spawn(ReplicaTask { notes, ..server }.run());
         database
     }
 

@@ -22,6 +22,7 @@ use quorate_database::{Folder, To, copy_backup};
 use quorate_platform::sys::Sender;
 use quorate_runtime_tokio::node::cluster::WriteOptions;
 use quorate_runtime_tokio::node::leadership::{Campaign, Guard};
+use quorate_runtime_tokio::task;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -128,7 +129,7 @@ impl Database {
     pub async fn restore_offline(&self, source: Source, timeout: Duration) -> Result<(), String> {
         let (database, (done, result)) = (self.clone(), oneshot::channel());
         // Run in a task, so that the restore completes even if the caller is cancelled.
-        tokio::spawn(async move {
+        task::spawn(async move {
             let (app, name) = (&database.spec.app, &database.spec.name);
             let campaign =
                 Campaign { priority: u8::MAX, ..Campaign::new(Key::App(app.clone()).text()) };
@@ -213,7 +214,7 @@ impl Database {
         let jobs = jobs.clone();
         // Run in a task: the start may be cancelled here and retried, but the files are swapped
         // anyway and the requester must get the result.
-        let putting = tokio::spawn(async move {
+        let putting = task::spawn(async move {
             let put = run_job(&jobs, |reply| Job::Put(file, reply)).await;
             drop(busy);
             // The requester may have disconnected.

@@ -1,16 +1,17 @@
 //! The subscribing end of event connections. A node with subscribers requests the events published
 //! on every other member or, in a large mesh, on each node that announces one of its subjects.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 use quorate_core::apps::event::{
     FeedItem, FeedMessage, Following, Interest, Pattern, Question, WantedSubjects,
 };
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::node::Contact;
 use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::task;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -76,9 +77,9 @@ impl Links {
     /// Maintains a connection to each node that must be followed, until this node stops.
     async fn follow_each(&self, interest: &mut watch::Receiver<Interest>) {
         let (mut links, mut speakers) =
-            (BTreeMap::<NodeId, Link>::new(), WantedSubjects::default());
+            (SortedMap::<NodeId, Link>::new(), WantedSubjects::default());
         // These positions outlive the connections, so that no event is delivered twice.
-        let mut followed = BTreeMap::<NodeId, watch::Sender<Following>>::new();
+        let mut followed = SortedMap::<NodeId, watch::Sender<Following>>::new();
         let (wanted, mut were_too_many) = (watch::Sender::default(), false);
         loop {
             let (version, subjects, now) = {
@@ -90,7 +91,7 @@ impl Links {
             let Some((all, is_large)) = nodes_to_follow(&self.node, &speakers).await else {
                 return;
             };
-            let addresses: BTreeMap<NodeId, &str> =
+            let addresses: SortedMap<NodeId, &str> =
                 all.iter().map(|it| (it.node, &it.address[..])).collect();
             links.retain(|node, link| addresses.get(node) == Some(&&link.address[..]));
             if !std::mem::replace(&mut were_too_many, all.len() > MAX_NODES) && were_too_many {
@@ -112,7 +113,7 @@ impl Links {
                     (contact.node, self.clone().follow(contact, late, following.clone(), tried_tx));
                 links.insert(
                     node,
-                    Link { address, tried, _task: AbortOnDropHandle::new(tokio::spawn(task)) },
+                    Link { address, tried, _task: AbortOnDropHandle::new(task::spawn(task)) },
                 );
             }
             if *self.live.borrow() < version {

@@ -13,7 +13,7 @@ mod publishing;
 mod traces;
 mod zones;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -23,9 +23,11 @@ use quorate_core::apps::event::{
 };
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::ZoneId;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::providers;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::Streams;
+use quorate_runtime_tokio::task;
 use quorate_runtime_tokio::trace::{self, Span, SpanKind};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -71,7 +73,7 @@ pub struct Events {
     /// that it follows.
     live: watch::Receiver<u64>,
     /// Why no events are being received from these zones.
-    zone_errors: watch::Sender<BTreeMap<ZoneId, String>>,
+    zone_errors: watch::Sender<SortedMap<ZoneId, String>>,
     /// `None` in the task's own handle.
     _task: Option<Arc<AbortOnDropHandle<()>>>,
 }
@@ -201,7 +203,7 @@ impl Events {
             _task: None,
         };
         let zones = zones::run(events.clone(), links.streams.clone());
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             tokio::join!(links.announce(), links.serve_followers(), links.follow_all(), zones);
         });
         Events { _task: Some(Arc::new(AbortOnDropHandle::new(task))), ..events }

@@ -10,6 +10,7 @@ use quorate_core::apps::event::{
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_runtime_tokio::net::streams::Stream;
+use quorate_runtime_tokio::task;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::debug;
@@ -51,7 +52,7 @@ impl Links {
                 continue;
             }
             let (links, here) = (self.clone(), Follower::new(&self.followers));
-            tokio::spawn(async move {
+            task::spawn(async move {
                 if let Err(error) = links.serve_follower(peer, stream, is_late).await {
                     debug!(peer = %peer.short(), %error, "stopped sending events to a node");
                 }

@@ -1,15 +1,15 @@
 //! The trace contexts of the events in this node's buffer.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_core::apps::event::{FeedItem, MAX_RECENT, Recent, Subject};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_runtime_tokio::trace::{self, Span, SpanContext, SpanKind};
 
 /// Maps the sequence number after an event to the span that published it. Clones share the map,
 /// which is absent if tracing is off.
 #[derive(Clone, Debug)]
-pub(super) struct EventTraces(Option<Arc<Mutex<BTreeMap<u64, SpanContext>>>>);
+pub(super) struct EventTraces(Option<Arc<Mutex<SortedMap<u64, SpanContext>>>>);
 
 impl EventTraces {
     pub(super) fn new() -> EventTraces {
@@ -34,7 +34,7 @@ impl EventTraces {
         self.lock()?.get(&next).copied()
     }
 
-    fn lock(&self) -> Option<MutexGuard<'_, BTreeMap<u64, SpanContext>>> {
+    fn lock(&self) -> Option<MutexGuard<'_, SortedMap<u64, SpanContext>>> {
         Some(self.0.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

@@ -1,7 +1,6 @@
 //! Events between [zones](quorate_core::apps::federation). Each member of a cluster subscribes to the
 //! shared subjects on one endpoint of every other zone, and resumes there like any other subscriber.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -11,7 +10,9 @@ use quorate_core::apps::sharing::{EventImport, EventRequest};
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::{Gate, ZoneId};
 use quorate_core::machine::bug;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
+use quorate_runtime_tokio::task;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -69,7 +70,7 @@ pub(super) async fn run(events: Events, streams: Streams) {
 
 impl Bridge {
     async fn import_all(&self) {
-        let (mut view, mut tasks) = (self.view.subscribe(), BTreeMap::new());
+        let (mut view, mut tasks) = (self.view.subscribe(), SortedMap::new());
         loop {
             let wanted = EventImport::all(&view.borrow_and_update());
             tasks.retain(|zone, (request, _)| {
@@ -81,7 +82,7 @@ impl Bridge {
             for (zone, EventImport { request, .. }) in wanted {
                 tasks.entry(zone).or_insert_with(|| {
                     let import = self.clone().import(zone, request.clone());
-                    (request, AbortOnDropHandle::new(tokio::spawn(import)))
+                    (request, AbortOnDropHandle::new(task::spawn(import)))
                 });
             }
             if view.changed().await.is_err() {
@@ -157,7 +158,7 @@ impl Bridge {
         while let Some((peer, mut stream)) = incoming.next().await {
             let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
             let (bridge, stop) = (self.clone(), stop.clone());
-            tokio::spawn(async move {
+            task::spawn(async move {
                 if let Some(Err(error)) = stop.run_until_cancelled(bridge.export(&mut stream)).await
                 {
                     debug!(peer = %peer.short(), %error, "stopped sending events to another zone");

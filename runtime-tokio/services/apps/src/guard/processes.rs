@@ -5,7 +5,6 @@
 //! when all of its processes have. Orphans are reparented to the watchdog. In the portable
 //! variant they are not, so the process group is polled instead.
 
-use std::collections::BTreeSet;
 use std::future::pending;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::sys::wait::WaitStatus;
 use nix::unistd::{Pid, getpgid};
+use quorate_core::machine::sorted::SortedSet;
 use quorate_platform::is_portable;
 use quorate_platform::process::{children, is_group_running};
 use tokio::time::sleep;
@@ -38,7 +38,7 @@ pub(super) struct Processes {
     /// How the main process ended, once it has.
     exit: Option<String>,
     /// Live orphans outside the process group that have been sent the stop signal.
-    terminated: BTreeSet<Pid>,
+    terminated: SortedSet<Pid>,
 }
 
 impl Processes {
@@ -48,7 +48,7 @@ impl Processes {
             stop_signal,
             phase: Phase::Running,
             exit: None,
-            terminated: BTreeSet::new(),
+            terminated: SortedSet::new(),
         }
     }
 
@@ -112,7 +112,7 @@ impl Processes {
             return self.exit.clone();
         }
         let outside = children().into_iter().filter(|id| getpgid(Some(*id)) != Ok(self.main));
-        let outside: BTreeSet<Pid> = outside.collect();
+        let outside: SortedSet<Pid> = outside.collect();
         for id in outside.difference(&self.terminated) {
             // An orphan that leads its own process group may be another script, so signal the
             // group.

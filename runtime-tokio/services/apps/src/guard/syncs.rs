@@ -1,7 +1,6 @@
 //! The watchdog's side of the commit gate: each of the program's commits is blocked until the node
 //! has replicated it.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::process::{Child, Command};
@@ -9,6 +8,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
 use nix::unistd::Pid;
+use quorate_core::machine::sorted::SortedMap;
 #[cfg(target_os = "linux")]
 pub(super) use quorate_gate::try_wait_any;
 use quorate_gate::{Commit, CommitGate, Databases, Restarter, Unusable};
@@ -59,7 +59,7 @@ pub(super) struct Syncs {
     /// The thread that replicates the directories, until it has ended.
     pub(super) files: Option<FileThread>,
     /// The commits that were reported to the node, by number.
-    blocked: BTreeMap<u64, Commit>,
+    blocked: SortedMap<u64, Commit>,
     next: u64,
     restarter: Option<Restarter>,
 }
@@ -99,7 +99,7 @@ impl Syncs {
                 entrance,
                 intercepted,
                 files,
-                blocked: BTreeMap::new(),
+                blocked: SortedMap::new(),
                 next: 0,
                 restarter,
             })

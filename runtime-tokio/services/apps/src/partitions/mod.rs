@@ -16,9 +16,11 @@ use quorate_core::apps::partition_data::{DirectoryId, Location, Progress, Source
 use quorate_core::apps::record::View;
 use quorate_core::apps::ring::{Partition, RingInput};
 use quorate_core::apps::words::Name;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::membership::State;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::Streams;
+use quorate_runtime_tokio::task;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -35,7 +37,7 @@ const MAX_SENDING: usize = 32;
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Each ring's parent directory, and its partitions' locations.
-type Rings = BTreeMap<Name, (Root, BTreeMap<Partition, Location>)>;
+type Rings = SortedMap<Name, (Root, BTreeMap<Partition, Location>)>;
 
 pub(crate) struct Partitions {
     node: Node,
@@ -44,7 +46,7 @@ pub(crate) struct Partitions {
     agent: mpsc::Sender<Command>,
     rings: watch::Sender<Rings>,
     /// Dropping an entry cancels its transfer.
-    transfers: BTreeMap<(Name, Partition), DropGuard>,
+    transfers: SortedMap<(Name, Partition), DropGuard>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -57,7 +59,7 @@ impl Partitions {
     ) -> Partitions {
         let (rings, known) = watch::channel(Rings::new());
         let serve = serve(node.clone(), streams.clone(), known.clone());
-        let task = tokio::spawn(async {
+        let task = task::spawn(async {
             tokio::join!(serve, clean_up(known));
         });
         Partitions {
@@ -66,7 +68,7 @@ impl Partitions {
             folder,
             agent,
             rings,
-            transfers: BTreeMap::new(),
+            transfers: SortedMap::new(),
             _task: AbortOnDropHandle::new(task),
         }
     }
@@ -95,7 +97,7 @@ impl Partitions {
         let (node, streams, agent) = (self.node.clone(), self.streams.clone(), self.agent.clone());
         let cancelled = CancellationToken::new();
         self.transfers.insert((app.clone(), directory.partition), cancelled.clone().drop_guard());
-        tokio::spawn(cancelled.clone().run_until_cancelled_owned(async move {
+        task::spawn(cancelled.clone().run_until_cancelled_owned(async move {
             let report = |progress| Command::Ring {
                 app: app.clone(),
                 news: RingInput::Prepared { run, directory, progress },
@@ -126,7 +128,7 @@ async fn serve(node: Node, streams: Streams, rings: watch::Receiver<Rings>) {
             continue;
         }
         let (permit, rings) = (Arc::clone(&permits).try_acquire_owned(), rings.clone());
-        tokio::spawn(async move {
+        task::spawn(async move {
             let locate = |app: &Name, directory| {
                 permit
                     .as_ref()

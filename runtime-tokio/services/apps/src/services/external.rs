@@ -4,7 +4,6 @@
 //! The registrations are stored in a file in the data directory, so checking resumes after a
 //! restart. Only a client with access to this node can make it connect to a port on its machine.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +14,9 @@ use quorate_core::apps::definition::Check;
 use quorate_core::apps::record::encode;
 use quorate_core::apps::service::{Answers, Registration, State, key};
 use quorate_core::apps::words::Name;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::task;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -37,7 +38,7 @@ pub(super) struct ExternalServices {
     node: Node,
     notes: EphemeralKeys,
     file: PathBuf,
-    all: Mutex<BTreeMap<(Name, Name), CheckedInstance>>,
+    all: Mutex<SortedMap<(Name, Name), CheckedInstance>>,
 }
 
 #[derive(Debug)]
@@ -73,7 +74,7 @@ impl ExternalServices {
         services
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<(Name, Name), CheckedInstance>> {
+    fn all(&self) -> MutexGuard<'_, SortedMap<(Name, Name), CheckedInstance>> {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -131,13 +132,13 @@ impl ExternalServices {
         let key = key(service, id.as_str());
         let asking =
             check_periodically(self.node.clone(), self.notes.clone(), key, registration.clone());
-        CheckedInstance { registration, _check_task: AbortOnDropHandle::new(tokio::spawn(asking)) }
+        CheckedInstance { registration, _check_task: AbortOnDropHandle::new(task::spawn(asking)) }
     }
 }
 
 /// Returns all registrations except the one with the key `instance_key`.
 fn lines(
-    all: &BTreeMap<(Name, Name), CheckedInstance>,
+    all: &SortedMap<(Name, Name), CheckedInstance>,
     instance_key: &(Name, Name),
 ) -> Vec<StoredRegistration> {
     let others = all.iter().filter(|(other, _)| *other != instance_key);

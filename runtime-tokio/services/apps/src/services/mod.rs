@@ -28,6 +28,7 @@ use quorate_runtime_tokio::net::streams::{Stream, Streams};
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, Error, Item, Refusal, WriteOptions,
 };
+use quorate_runtime_tokio::task;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -74,7 +75,7 @@ impl Services {
     pub fn start(node: Node, data: &Path) -> (Services, RunningServices) {
         let (sender, receiver) = watch::channel(None);
         let following =
-            AbortOnDropHandle::new(tokio::spawn(follow(node.cluster(), SERVICES, move |it| {
+            AbortOnDropHandle::new(task::spawn(follow(node.cluster(), SERVICES, move |it| {
                 apply(&sender, it);
             })));
         let presence = Presence::new(&node);

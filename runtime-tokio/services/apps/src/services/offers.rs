@@ -2,7 +2,6 @@
 //! withdrawn before the first shutdown step. They follow the definition while the application runs,
 //! so a new tag needs no restart.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_core::apps::definition::Definition;
@@ -10,6 +9,7 @@ use quorate_core::apps::record::{View, encode};
 use quorate_core::apps::service::{Answers, Instance, State, id_of, key};
 use quorate_core::apps::update::is_withheld;
 use quorate_core::apps::words::{Id, Name};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_runtime_tokio::Node;
 
 use super::address;
@@ -20,7 +20,7 @@ use crate::presence::EphemeralKeys;
 pub(crate) struct Offers {
     node: Node,
     notes: EphemeralKeys,
-    programs: BTreeMap<Name, PublishedProgram>,
+    programs: SortedMap<Name, PublishedProgram>,
 }
 
 #[derive(Debug)]
@@ -35,12 +35,12 @@ struct PublishedProgram {
     /// The cause of the last health check's failure, or empty if it passed.
     why: String,
     /// The registry keys and values under which the program's services are published.
-    keys: BTreeMap<String, Vec<u8>>,
+    keys: SortedMap<String, Vec<u8>>,
 }
 
 impl Offers {
     pub(crate) fn new(node: Node, notes: EphemeralKeys) -> Offers {
-        Offers { node, notes, programs: BTreeMap::new() }
+        Offers { node, notes, programs: SortedMap::new() }
     }
 
     /// Starts tracking a program that is starting with `definition`.
@@ -52,7 +52,7 @@ impl Offers {
             answers: Answers::new(definition.check.failures),
             state: State::Passing,
             why: String::new(),
-            keys: BTreeMap::new(),
+            keys: SortedMap::new(),
         };
         self.programs.insert(app.clone(), program);
     }
@@ -106,7 +106,7 @@ impl Offers {
         let (id, node) = (id_of(app, self.node.id()), Id(self.node.id()));
         // A program with a virtual IP is published at that address.
         let moves = program.definition.address.first().map(|vip| vip.ip.address.to_string());
-        let mut keys = BTreeMap::new();
+        let mut keys = SortedMap::new();
         let is_listed = program.is_up && !program.is_withheld;
         for (name, service) in program.definition.service.iter().filter(|_| is_listed) {
             let instance = Instance {

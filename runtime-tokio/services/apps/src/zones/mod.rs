@@ -12,9 +12,10 @@ mod standby;
 mod ticket;
 mod transport;
 
+pub(crate) use promote::promote;
+
 use std::collections::BTreeMap;
 
-pub(crate) use promote::promote;
 use quorate_core::machine::NodeId;
 pub use quorate_core::supervisor::protocol::{Met, STOPPED_THERE, VOID_TICKET};
 use quorate_runtime_tokio::Node;

@@ -10,6 +10,7 @@ use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::net::streams::Streams;
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use quorate_runtime_tokio::node::port::Calls;
+use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
 
 use super::transport::send;
@@ -38,7 +39,9 @@ pub(crate) async fn promote(
                 (Event::Call(call), _) => calls.perform(call),
                 (Event::Task { ticket, task: Task::Send(gate, request), .. }, Some(streams)) => {
                     let sent = send(streams.clone(), gate, request);
-                    probes.spawn(async move { Command::Done { ticket, result: sent.await } });
+                    probes.spawn(task::boxed(async move {
+                        Command::Done { ticket, result: sent.await }
+                    }));
                 }
                 (other, _) => unreachable!("a promotion does not request {other:?}"),
             }

@@ -1,7 +1,7 @@
 //! The standby replicas on this node. Each application has a task that works on its files, one
 //! request at a time. [`StandbyFile`] decides what happens to each file.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::{fs, io};
 
@@ -10,11 +10,13 @@ use quorate_core::apps::record::encode;
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::standby::Files;
 use quorate_core::apps::zone::{Followed, Gate};
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::replication::Position;
 use quorate_core::replication::local::{StandbyDisk, StandbyFile};
 use quorate_core::supervisor::protocol::{Ownership, RequestKind, ZoneRequest, ZoneResponse};
 use quorate_core::supervisor::{Output, Task};
 use quorate_runtime_tokio::net::streams::Streams;
+use quorate_runtime_tokio::task;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tracing::warn;
@@ -44,12 +46,12 @@ pub(crate) struct Standbys {
     folder: PathBuf,
     streams: Streams,
     /// The queues stay short, because the supervisor waits for a task in each round.
-    workers: BTreeMap<Name, mpsc::UnboundedSender<Request>>,
+    workers: SortedMap<Name, mpsc::UnboundedSender<Request>>,
 }
 
 impl Standbys {
     pub(crate) fn new(folder: PathBuf, streams: Streams) -> Standbys {
-        Standbys { folder, streams, workers: BTreeMap::new() }
+        Standbys { folder, streams, workers: SortedMap::new() }
     }
 
     /// Returns the applications whose databases are marked as standby replicas.
@@ -89,10 +91,10 @@ impl Standbys {
                 apps: self.folder.clone(),
                 app: app.clone(),
                 streams: self.streams.clone(),
-                files: BTreeMap::new(),
+                files: SortedMap::new(),
                 ownership: Ownership::new(),
             };
-            tokio::spawn(worker.run(requests));
+            task::spawn(worker.run(requests));
             sender
         });
         // The worker outlives its sender.
@@ -104,7 +106,7 @@ struct Worker {
     apps: PathBuf,
     app: Name,
     streams: Streams,
-    files: BTreeMap<Name, OpenStandby>,
+    files: SortedMap<Name, OpenStandby>,
     /// The ownership that was last applied to the files.
     ownership: Ownership,
 }
@@ -189,7 +191,7 @@ impl Worker {
     async fn open(&mut self, definition: &Definition) -> Result<(), String> {
         self.files.clear();
         self.ownership.clear();
-        let mut files = BTreeMap::new();
+        let mut files = SortedMap::new();
         for (name, database) in &definition.database {
             let mut disk = self.disk(name, database);
             until_closed(&own_folder(&disk)).await?;

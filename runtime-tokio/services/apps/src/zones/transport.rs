@@ -14,6 +14,7 @@ use quorate_core::supervisor::protocol::{
     REQUEST_TIMEOUT_MS, RequestKind, Trailer, ZoneRequest, ZoneResponse,
 };
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
+use quorate_runtime_tokio::task;
 use tokio::io::{AsyncWriteExt, copy, split};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -70,14 +71,14 @@ pub(crate) fn listen(streams: &Streams) -> (mpsc::Receiver<Received>, AbortOnDro
     let (control, tunnels) = (accept(ROOM, MAX_STREAMS), accept(TUNNEL_ROOM, MAX_TUNNELS));
     (
         requests,
-        AbortOnDropHandle::new(tokio::spawn(async {
+        AbortOnDropHandle::new(task::spawn(async {
             tokio::join!(control, tunnels);
         })),
     )
 }
 
 fn spawn_logged(serve: impl Future<Output = io::Result<()>> + Send + 'static) {
-    tokio::spawn(async move {
+    task::spawn(async move {
         if let Err(error) = serve.await {
             debug!(%error, "cannot answer a node of another zone");
         }

@@ -7,8 +7,7 @@
 //! have more events than the relay returns, and the protocol has no way to reach them. This is
 //! counted, and the scan moves on to the preceding second.
 
-use std::collections::BTreeSet;
-
+use quorate_machine::sorted::SortedSet;
 use quorate_quorum::nostr::EventId;
 
 use crate::rollout::relay::frames::PAGE;
@@ -29,8 +28,8 @@ pub(super) struct Pages {
     taken: usize,
     /// IDs of the events in the oldest second of this page. `edge_before` has those of the previous
     /// page.
-    edge: BTreeSet<EventId>,
-    edge_before: BTreeSet<EventId>,
+    edge: SortedSet<EventId>,
+    edge_before: SortedSet<EventId>,
     pages: u32,
 }
 

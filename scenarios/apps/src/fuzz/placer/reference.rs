@@ -3,11 +3,12 @@
 //! are compared lexicographically, and everything is recomputed each time.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quorate_core::apps::placement::{Allowance, Plan};
 use quorate_core::apps::record::{App, Card, Moved, State, Table, View};
 use quorate_core::apps::words::{Id, Label, Mode, Name};
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, WallTime};
 
 const STANDBYS: usize = 2;
@@ -27,14 +28,14 @@ pub(super) struct Rank {
     is_here: bool,
 }
 
-type Ranks = BTreeMap<NodeId, Rank>;
+type Ranks = SortedMap<NodeId, Rank>;
 
 /// Builds a plan, one application at a time.
 pub(super) struct Planner<'a> {
     view: &'a View,
     /// The wall clock; `None` treats every maintenance window as open.
     wall: Option<WallTime>,
-    at: BTreeMap<&'a Name, Vec<NodeId>>,
+    at: SortedMap<&'a Name, Vec<NodeId>>,
     /// Stopped instances, which use capacity until they have exited.
     ending: Vec<(NodeId, &'a App)>,
     plan: Plan,
@@ -50,7 +51,7 @@ pub(super) fn best(ranks: &Ranks) -> Vec<NodeId> {
 impl<'a> Planner<'a> {
     pub(super) fn new(view: &'a View, left: Allowance, wall: Option<WallTime>) -> Planner<'a> {
         let plan = Plan { tables: BTreeMap::new(), left, postponed: false, opens_ms: None };
-        let mut it = Planner { view, wall, at: BTreeMap::new(), ending: Vec::new(), plan };
+        let mut it = Planner { view, wall, at: SortedMap::new(), ending: Vec::new(), plan };
         for (name, app) in view.apps() {
             let mut table: Vec<NodeId> = view.table(name).iter().map(|id| id.0).collect();
             if app.definition.mode == Mode::Singleton {
@@ -311,9 +312,9 @@ impl<'a> Planner<'a> {
     fn deal(&mut self, app: &App, nodes: &[Id]) -> Vec<u16> {
         let name = &app.definition.name;
         let (table, ring) = (self.view.placed(name), self.view.ring(name));
-        let mut shares = vec![BTreeSet::new(); nodes.len()];
-        let ends = |shares: &[BTreeSet<u16>]| {
-            let loads = || shares.iter().map(BTreeSet::len).zip(0..);
+        let mut shares = vec![SortedSet::new(); nodes.len()];
+        let ends = |shares: &[SortedSet<u16>]| {
+            let loads = || shares.iter().map(SortedSet::len).zip(0..);
             (loads().min().unwrap_or((0, 0)), loads().max().unwrap_or((0, 0_usize)))
         };
         let (all, mut free) = (0..app.definition.partitions() as u16, Vec::new());

@@ -1,7 +1,8 @@
 //! A small page database: a header page, and pages that hold rows.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 
 /// Number of pages in a database, including the header.
 pub(crate) const PAGES: usize = 8;
@@ -11,7 +12,7 @@ const GARBAGE: u32 = u32::MAX;
 /// The header holds the database's origin and its number of commits. Other pages hold row IDs.
 pub(crate) type Page = Arc<[u32]>;
 /// Changed pages, by index.
-pub(crate) type Delta = BTreeMap<usize, Page>;
+pub(crate) type Delta = SortedMap<usize, Page>;
 /// The checksum of each page.
 pub(crate) type Sums = [u64; PAGES];
 
@@ -46,7 +47,7 @@ impl Pages {
         pages
     }
 
-    pub(crate) fn rows(&self) -> BTreeSet<u32> {
+    pub(crate) fn rows(&self) -> SortedSet<u32> {
         let words = self.0[1..].iter().flat_map(|page| page.iter());
         words.copied().filter(|row| *row != GARBAGE).collect()
     }

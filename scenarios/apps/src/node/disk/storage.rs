@@ -1,7 +1,8 @@
 //! The files of one database on one node, and the records that change them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::replication::Record;
 use quorate_core::replication::local::{State, StateFile};
 
@@ -53,10 +54,10 @@ pub(crate) enum Owner {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Directory {
-    pub(super) states: BTreeMap<StateFile, State>,
+    pub(super) states: SortedMap<StateFile, State>,
     /// The number of the last change and the pages, by resulting checksum.
-    pub(super) fetched: BTreeMap<u64, (u64, Delta)>,
-    pub(super) log: Option<BTreeMap<u64, Record>>,
+    pub(super) fetched: SortedMap<u64, (u64, Delta)>,
+    pub(super) log: Option<SortedMap<u64, Record>>,
     pub(super) next_position: u64,
 }
 
@@ -128,7 +129,7 @@ impl Storage {
                 own.states.remove(&StateFile::Reset);
                 own.states.insert(StateFile::Promised, State::Promised(token));
             }
-            DiskRecord::CreateLog => (own.log, own.next_position) = (Some(BTreeMap::new()), 0),
+            DiskRecord::CreateLog => (own.log, own.next_position) = (Some(SortedMap::new()), 0),
             DiskRecord::Append(record) => {
                 own.log.as_mut().expect("the log is open").insert(own.next_position, record);
                 own.next_position += 1;

@@ -1,9 +1,8 @@
 //! What happens to files behind a node's back, and which promises still hold afterwards.
 
-use std::collections::BTreeSet;
-
 use quorate_core::apps::replicas::Replicas;
 use quorate_core::apps::words::Name;
+use quorate_core::machine::sorted::SortedSet;
 use quorate_sim::{HostCx, View};
 use serde::{Deserialize, Serialize};
 
@@ -181,7 +180,7 @@ impl Deployment {
     /// Checks that the first program after a migration has found it among its `rows`.
     pub(super) fn check_migration(
         &mut self,
-        rows: &BTreeSet<u32>,
+        rows: &SortedSet<u32>,
         view: &View<'_, Self>,
     ) -> Result<(), String> {
         let Some(migration) = &mut self.migration else { return Ok(()) };

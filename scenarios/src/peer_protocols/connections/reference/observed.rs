@@ -1,8 +1,7 @@
 //! Checks what peers, the host and the operator observe of a node's connections.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use quorate_core::handshake::{self, Reason, feature};
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, Recorded, WallTime};
 
 use quorate_core::node::{
@@ -31,8 +30,8 @@ impl ConnectionModel {
         &mut self,
         did: &Recorded<Node>,
         before: &[NodeId],
-    ) -> BTreeSet<ConnectionEvent> {
-        let mut seen = BTreeSet::new();
+    ) -> SortedSet<ConnectionEvent> {
+        let mut seen = SortedSet::new();
         for (to, message) in &did.sent {
             let needs = match message {
                 Message::Overlay(_) | Message::Word(_) => feature::OVERLAY,
@@ -86,7 +85,7 @@ impl ConnectionModel {
                 }
                 Message::Contacts(contacts) => {
                     let all = self.expected_contacts.remove(to).unwrap_or_default();
-                    let valid: BTreeSet<&Contact> =
+                    let valid: SortedSet<&Contact> =
                         contacts.iter().filter(|it| all.binary_search(it).is_ok()).collect();
                     let count = all.len().min(MAX_CONTACTS_SENT);
                     assert_eq!(
@@ -106,7 +105,7 @@ impl ConnectionModel {
     }
 
     /// Checks the node's reported status against the model.
-    pub(crate) fn compare(&self, node: &Node, log: &BTreeMap<u64, StoreRecord>) {
+    pub(crate) fn compare(&self, node: &Node, log: &SortedMap<u64, StoreRecord>) {
         let VolatileState {
             open,
             disconnect_counts: disconnects,
