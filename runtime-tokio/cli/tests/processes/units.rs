@@ -55,7 +55,8 @@ fn every_form_is_accepted_everywhere() {
     let limits = node.run(&["reg", "limits", "--timeout", "30"]).ok();
     assert!(limits.contains("1.5 GiB") && limits.contains("1 h 30 min"), "{limits}");
     for (flag, text) in [("--history-age", "0.5ms"), ("--quota", "1.5")] {
-        let stderr = node.run(&["reg", "limits", flag, text]).refused(2);
-        assert!(stderr.contains(&format!("`{text}` is not a valid")), "{stderr}");
+        let refused = node.run(&["reg", "limits", flag, text]);
+        assert_eq!(refused.code, 2, "{refused:?}");
+        assert!(refused.err.contains(&format!("`{text}` is not a valid")), "{refused:?}");
     }
 }

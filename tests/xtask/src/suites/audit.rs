@@ -5,7 +5,7 @@ use xshell::cmd;
 use crate::context::Context;
 use crate::error::Result;
 use crate::results::not_run;
-use crate::suites::rust::PACKAGES;
+use crate::suites::rust::RUNTIME;
 use crate::tools;
 
 const LAST_RELEASE: &str = "75a002dc";
@@ -45,7 +45,7 @@ pub(crate) fn semver(cx: &Context) -> Result {
     Ok(check.arg("--default-features").args(packages).run()?)
 }
 
-/// Reports the lines that `cargo test` and the `packages` suite reach, in `target/coverage`.
+/// Reports the lines that `cargo test` and the `runtime` suite reach, in `target/coverage`.
 pub(crate) fn coverage(cx: &Context) -> Result {
     let sh = &cx.sh;
     // Profiles can be read only by the compiler's own version of LLVM.
@@ -58,7 +58,7 @@ pub(crate) fn coverage(cx: &Context) -> Result {
     let tool = || cmd!(sh, "{bin}/cargo-llvm-cov llvm-cov");
     tool().args(["clean", "--workspace"]).run()?;
     tool().arg("--no-report").run()?;
-    tool().arg("--no-report").args(PACKAGES.split_whitespace()).run()?;
+    tool().arg("--no-report").args(RUNTIME.split_whitespace()).run()?;
     tool().args(["report", "--html", "--output-dir"]).arg(cx.target.join("coverage")).run()?;
     Ok(tool().arg("report").run()?)
 }

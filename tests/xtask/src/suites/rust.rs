@@ -10,19 +10,15 @@ use crate::error::{Result, ensure};
 use crate::results::not_run;
 use crate::tools;
 
-/// The packages that plain `cargo test` leaves out, except those with a suite of their own. They are
-/// tested together and with the binary's features, so that they share its build.
-pub(crate) const PACKAGES: &str = "-p quorate-sim -p quorate-sim-cli -p quorate-scenarios-cli
-    -p quorate-runtime-tokio -p quorate-platform -p quorate-tests
+/// The runtime's packages. They are tested together and with the binary's features, so that they
+/// share its build.
+pub(crate) const RUNTIME: &str = "-p quorate-runtime-tokio -p quorate-platform -p quorate-tests
     -p quorate-control -p quorate-dns -p quorate-etcd -p quorate-http -p quorate-otlp
     -p quorate-app-host -p quorate-backup -p quorate-bulk -p quorate-capsule -p quorate-prover
     -p quorate-rows -p quorate-database -p quorate-files -p quorate-gate
     --features quorate-backup/s3";
 const PROCESSES: &str = "-p quorate -p quorate-database -p quorate-gate
     --test processes --test live --test commits --test signals --test differential";
-
-/// Filters, such as `"kills::"`, for the tests that move from `processes` to `processes-slow`.
-pub(crate) const SLOW_PROCESSES: &[&str] = &[];
 
 fn test(cx: &Context, selection: &str, filters: &[&str]) -> Result {
     let selection = selection.split_whitespace();
@@ -37,10 +33,14 @@ pub(crate) fn xtask(cx: &Context) -> Result {
     test(cx, "-p xtask", &[])
 }
 
-pub(crate) fn packages(cx: &Context) -> Result {
+pub(crate) fn runtime(cx: &Context) -> Result {
     let filters = cx.args_or(&[]);
-    test(cx, PACKAGES, &filters)?;
+    test(cx, RUNTIME, &filters)?;
     test(cx, "-p quorate --lib", &filters)
+}
+
+pub(crate) fn simulator(cx: &Context) -> Result {
+    test(cx, "-p quorate-sim -p quorate-sim-cli -p quorate-scenarios-cli", &cx.args_or(&[]))
 }
 
 pub(crate) fn planted(cx: &Context) -> Result {
@@ -49,14 +49,7 @@ pub(crate) fn planted(cx: &Context) -> Result {
 
 pub(crate) fn processes(cx: &Context) -> Result {
     tools::need(&["python3", "script"])?;
-    let skips: Vec<_> = SLOW_PROCESSES.iter().flat_map(|filter| ["--skip", filter]).collect();
-    test(cx, PROCESSES, &cx.args_or(&skips))
-}
-
-pub(crate) fn slow_processes(cx: &Context) -> Result {
-    tools::need(&["python3", "script"])?;
-    // Without a filter, all tests would run again.
-    if SLOW_PROCESSES.is_empty() { Ok(()) } else { test(cx, PROCESSES, SLOW_PROCESSES) }
+    test(cx, PROCESSES, &cx.args_or(&[]))
 }
 
 pub(crate) fn large_mesh(cx: &Context) -> Result {
