@@ -181,6 +181,6 @@ mod tests {
             [false, true, false, false].map(|it| restarts("web", it)),
             [false, false, false, true]
         );
-        assert_eq!(monitor.statuses.values().last().unwrap().history, "??????-+--");
+        assert_eq!(monitor.statuses.values().next_back().unwrap().history, "??????-+--");
     }
 }

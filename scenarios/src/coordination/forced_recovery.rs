@@ -278,7 +278,8 @@ impl System for ForcedRecovery {
                 "a cluster must have at most one leader: found (cluster, node) {leaders:?}"
             ));
         }
-        let edges = |of: &SortedMap<u64, Bytes>| Some((*of.keys().next()?, *of.keys().next_back()?));
+        let edges =
+            |of: &SortedMap<u64, Bytes>| Some((*of.keys().next()?, *of.keys().next_back()?));
         for (new, written) in &self.written {
             for (old, before) in self.written.iter().filter(|(old, _)| new.succeeds(old)) {
                 if let (Some((first, _)), Some((_, last))) = (edges(written), edges(before))

@@ -49,7 +49,7 @@ fn operation() -> impl Strategy<Value = Operation> {
 fn apply(operation: &Operation, map: &mut SortedMap<u8, u8>, model: &mut BTreeMap<u8, u8>) {
     match *operation {
         Operation::Insert(key, value) => {
-            assert_eq!(map.insert(key, value), model.insert(key, value))
+            assert_eq!(map.insert(key, value), model.insert(key, value));
         }
         Operation::Remove(key) => assert_eq!(map.remove(&key), model.remove(&key)),
         Operation::Increment(key) => {

@@ -11,12 +11,17 @@ pub(crate) fn format(cx: &Context) -> Result {
 }
 
 pub(crate) fn clippy(cx: &Context) -> Result {
-    // These have heavy dependencies, and are left to the suite `platforms`.
-    let excluded = ["quorate-mobile*", "quorate-mount", "quorate-relays"];
-    let excluded = &excluded.map(|name| format!("--exclude={name}"));
-    cmd!(cx.sh, "cargo clippy --workspace {excluded...} --all-targets -- -D warnings").run()?;
+    // The excluded packages have heavy dependencies, and are left to the suite `platforms`.
+    let scope = &[
+        "--keep-going",
+        "--workspace",
+        "--exclude=quorate-mobile*",
+        "--exclude=quorate-mount",
+        "--exclude=quorate-relays",
+    ];
+    cmd!(cx.sh, "cargo clippy {scope...} --all-targets -- -D warnings").run()?;
     // `--all-targets` skips the tests with `test = false`, and overrides `--test`.
-    Ok(cmd!(cx.sh, "cargo clippy --workspace {excluded...} --test '*' -- -D warnings").run()?)
+    Ok(cmd!(cx.sh, "cargo clippy {scope...} --test '*' -- -D warnings").run()?)
 }
 
 /// Python, JavaScript, cycles between Rust modules, and the form of planted bugs.

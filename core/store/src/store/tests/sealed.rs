@@ -86,7 +86,7 @@ fn a_removal_and_a_departure_change_the_key() {
     let remove = |n| Change::Remove { node: identity(n).id() };
     sites[0].write(&[remove(1), put("k", "v")]).unwrap();
     assert_eq!(sites[0].sealing().epochs, 2);
-    let last = sites[0].log.values().last().unwrap().clone();
+    let last = sites[0].log.values().next_back().unwrap().clone();
     gossip(&mut sites);
     assert!(
         sites[1].store.keyring().open(&last).is_none(),
@@ -148,7 +148,7 @@ fn a_guest_is_given_one_key_that_opens_all_before_it() {
     sites[0].write(&[Change::RotateKey]).unwrap();
     sites[0].write(&[Change::RotateKey]).unwrap();
     sites[0].write(&[Change::Invite { node: identity(7).id() }]).unwrap();
-    let invitation = sites[0].log.values().last().unwrap().clone();
+    let invitation = sites[0].log.values().next_back().unwrap().clone();
     assert_eq!(invitation.ops().len(), 2, "{:?}", invitation.ops());
     sites.push(Site::new(7));
     gossip(&mut sites);
@@ -166,7 +166,7 @@ fn nothing_is_added_to_a_counter_before_its_own_additions_are_read() {
     let add = || [Change::Add { key: key("n"), delta: 5 }];
     sites[1].write(&add()).unwrap();
     // Site 1 has lost its disk, and receives its own entry before the key.
-    let own = sites[1].log.values().last().unwrap().clone();
+    let own = sites[1].log.values().next_back().unwrap().clone();
     let mut again = Site::new(1);
     again.ingest(&invitations);
     again.ingest(&[own]);
