@@ -3,7 +3,7 @@
 //! A script that passes full node ids is not prompted, even at a terminal, because full ids are
 //! unlikely to be typos.
 
-use std::io::{BufRead, Write};
+use std::io::Write;
 
 use nix::unistd::{getpgrp, getpid};
 
@@ -102,7 +102,7 @@ fn prompt_yes_no(question: &str) -> bool {
     let mut err = sys::stderr();
     let prompted = write!(err, "{question} [y/N] ").and_then(|()| err.flush());
     let mut answer = String::new();
-    let read = prompted.and_then(|()| sys::stdin().lock().read_line(&mut answer));
+    let read = prompted.and_then(|()| sys::stdin().read_line(&mut answer));
     read.is_ok() && matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")
 }
 

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use quorate_control::hosted::Hosted;
 use quorate_control::protocol::Failure;
+#[cfg(feature = "etcd")]
 use quorate_runtime_tokio::task;
 
 use super::cluster::args::Import;
