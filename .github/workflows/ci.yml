@@ -28,7 +28,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        job: [readme, static, tests, timing]
+        job: [readme, static, tests]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:

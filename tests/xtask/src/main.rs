@@ -26,7 +26,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
 
   list                                       list the suites
   test SUITE... [--binary PATH] [-- ARGS]    run suites
-  ci [static | tests | timing]               run the CI tier, or one of its jobs
+  ci [static | tests]                        run the CI tier, or one of its jobs
   nightly [SUITE...] [--again | --report]    run what has not passed at this commit
   seeds [--hours N] [--minutes N] [--scenario NAME]... [--binary PATH]
                                              simulate seeds that this clone has never run
@@ -81,11 +81,11 @@ fn test(args: &[&str]) -> Result {
 }
 
 fn ci(job: Option<&str>) -> Result {
-    if job.is_some_and(|job| SUITES.iter().all(|suite| suite.job.name() != job)) {
-        return Err(Error::Usage("the jobs are static, tests and timing".into()));
-    }
     let in_job = |suite: &&Suite| job.is_none_or(|job| job == suite.job.name());
     let suites: Vec<_> = SUITES.iter().filter(|s| s.tier == Tier::Ci).filter(in_job).collect();
+    if suites.is_empty() {
+        return Err(Error::Usage("the jobs are static and tests".into()));
+    }
     runner::run_and_report(&suites, &Input::default())
 }
 

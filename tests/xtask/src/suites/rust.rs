@@ -34,9 +34,13 @@ pub(crate) fn xtask(cx: &Context) -> Result {
 }
 
 pub(crate) fn runtime(cx: &Context) -> Result {
-    let filters = cx.args_or(&[]);
-    test(cx, RUNTIME, &filters)?;
-    test(cx, "-p quorate --lib", &filters)
+    test(cx, RUNTIME, &cx.args_or(&[]))
+}
+
+/// The unit tests of the four largest packages, for which each is compiled a second time.
+pub(crate) fn front_ends(cx: &Context) -> Result {
+    let selection = "-p quorate -p quorate-app-host -p quorate-control -p quorate-http --lib";
+    test(cx, selection, &cx.args_or(&[]))
 }
 
 pub(crate) fn simulator(cx: &Context) -> Result {
