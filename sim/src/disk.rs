@@ -16,6 +16,7 @@
 //!
 //! The log is cheap to clone, because its chunks are copy-on-write.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use quorate_machine::sorted::SortedSet;
@@ -299,6 +300,17 @@ impl<R: Clone> Disk<R> {
         self.syncing = None;
         self.undone_covered = 0;
         Loss { written, durable, survived, torn }
+    }
+
+    /// Destroys durable records. The log shrinks if they are its last. The process must be down.
+    pub(crate) fn destroy(&mut self, positions: Range<u64>) {
+        if positions.end >= self.log.len() {
+            self.log.truncate(positions.start);
+            self.durable = self.log.len();
+            self.truly_durable = self.truly_durable.filter(|&really| really < self.durable);
+        } else {
+            Arc::make_mut(&mut self.log.forgotten).extend(positions);
+        }
     }
 
     /// Takes a backup of the durable records.

@@ -7,6 +7,7 @@
 
 use core::fmt::{self, Debug};
 use core::hash::Hash;
+use core::ops::Range;
 
 use quorate_machine::{Machine, NodeId, Time, WallTime};
 use serde::Serialize;
@@ -413,6 +414,20 @@ impl<S: System> HostCx<'_, S> {
         });
         self.world.nodes[self.node].disk.forget(position);
         self.world.start_sync(self.node);
+    }
+
+    /// Destroys the records at `positions` for good, as damage at rest does. If they are the last
+    /// ones, the log becomes shorter.
+    ///
+    /// # Panics
+    /// If the node is running.
+    pub fn destroy(&mut self, positions: Range<u64>) {
+        assert!(!self.world.running(self.node), "only a stopped node's records can be destroyed");
+        let (now, who) = (self.world.now, Participants::node(self.node));
+        self.world
+            .trace
+            .note(now, What::Forget, who, positions.start, || format!("{positions:?} (destroyed)"));
+        self.world.nodes[self.node].disk.destroy(positions);
     }
 
     /// Replaces the record at `position`. The change reaches the disk before any later `forget`,
