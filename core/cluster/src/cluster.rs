@@ -52,7 +52,8 @@
 //! leader; `applying` applies committed entries; `members` handles membership; `suspension` suspends a
 //! node whose journal may have been rolled back; `recovery` recovers a cluster from permanent
 //! quorum loss; `backup` exports the registry and creates a cluster from an export; `upgrade`
-//! manages the cluster-wide feature level; `peers` detects diverged clusters.
+//! manages the cluster-wide feature level; `peers` detects diverged clusters; `repair` replaces
+//! damaged records and files.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -71,11 +72,13 @@ mod former;
 mod guard;
 mod leading;
 mod leak_check;
+mod log_effects;
 mod members;
 mod message;
 mod peers;
 mod proposals;
 mod recovery;
+mod repair;
 mod report;
 mod requests;
 mod status;
@@ -90,15 +93,17 @@ pub use backup::{InvalidState, MAX_REVISION, first_revision_after_restore};
 use dedup::Deduplicator;
 pub use guard::{Guard, Loss};
 use leading::Leading;
+use log_effects::LogEffects;
 pub use message::{
     Answer, Body, ClientRequest, ClusterId, Command, Error, Event, FormerSeat, Forwarded, Halt,
-    Health, InitialState, Message, Reach, Read, Record, Request, Seat, State, WatchEnd,
+    Health, InitialState, Message, Reach, Read, Record, Request, Seal, Seat, State, WatchEnd,
     WatchUpdate,
 };
 pub use peers::ForeignPeer;
 use proposals::PendingProposal;
 pub use recovery::{GENERATION, LOST_AFTER_MS};
-pub use report::{Counters, LocalState, MemberStatus, Role, Status, SuspensionState};
+use repair::Resilience;
+pub use report::{Condition, Counters, LocalState, MemberStatus, Role, Status, SuspensionState};
 use requests::Requests;
 use suspension::Suspension;
 pub use upgrade::Levels;
@@ -209,6 +214,7 @@ pub struct Cluster {
     announces: bool,
     /// Set while this node is suspended because its journal may have been rolled back.
     suspension: Option<Suspension>,
+    resilience: Resilience,
     log: Log,
     registry: Registry,
     /// The committed membership, with the index at which it took effect.
@@ -299,6 +305,7 @@ impl Cluster {
             peer_clusters: SortedMap::new(),
             announces: false,
             suspension: None,
+            resilience: Resilience::default(),
             log: Log::new(config.timing, config.priority),
             registry: Registry::default(),
             members: (0, Members::default()),
@@ -366,6 +373,11 @@ impl Cluster {
 
     fn on_command(&mut self, step: &mut Step<'_>, command: Command) {
         match command {
+            Command::Init { ticket } | Command::Restore { ticket, .. }
+                if self.halted == Some(Halt::Journal) =>
+            {
+                step.emit_now(Event::Answer { ticket, result: Err(Error::Halted) });
+            }
             Command::Init { ticket } => self.init(step, ticket),
             Command::Ask(requests) => {
                 requests.into_iter().for_each(|requests| self.on_client_request(step, requests));
@@ -375,14 +387,18 @@ impl Cluster {
             Command::Unwatch(watch) => self.watches.end(watch),
             Command::Encoded { ticket, data } => self.on_encoded(step, ticket, data),
             Command::StandAside => self.suspend(step),
-            // The node is not suspended, so it already participates.
-            Command::TakePart => {}
+            Command::TakePart => self.take_part(step),
             Command::Expel(members) => self.expelled = members,
             Command::Recover { ticket, without } => self.recover(step, ticket, &without),
             Command::Restore { ticket, state } => self.create_from_backup(step, ticket, state),
             Command::PeerLevel { peer, level } => drop(self.peer_levels.insert(peer, level)),
             Command::FileJobDone(done) => self.on_file_job_done(step, *done),
             Command::Publish => (self.publishes, self.published) = (true, None),
+            Command::BoundTiming(bounds) => {
+                self.resilience.bounds = self.resilience.bounds.and(Some(bounds));
+            }
+            Command::RewriteJournal => self.rewrite_journal(step),
+            Command::RewriteSnapshot(name) => self.on_file_damaged(name),
         }
     }
 
@@ -402,6 +418,7 @@ impl Cluster {
             Body::Log(message) => {
                 let campaigns =
                     matches!(message, log::Message::Ask { .. } | log::Message::Prepare { .. });
+                self.before_log_message(step, from, &message);
                 self.drive_log(step, Input::Message { from, message });
                 if campaigns {
                     self.notify_if_removed(step, from);
@@ -442,10 +459,19 @@ impl Cluster {
         let base = self.log.base().index;
         self.log.set_forgotten(self.forgotten());
         self.log.set_announces_commits(self.level >= Level::V3.number());
-        let (level, peer_levels) = (self.level, &self.peer_levels);
-        let mut within =
-            LogEffects { cluster, level, peer_levels, fx: &mut *step.fx, bus: &mut step.bus };
+        self.resilience.bounds.into_iter().for_each(|bounds| self.log.adapt(bounds));
+        let was_repairing = self.log.repair().is_some();
+        let mut within = LogEffects {
+            cluster,
+            me: step.cx.me,
+            level: self.level,
+            peer_levels: &self.peer_levels,
+            extended: &self.resilience.peers,
+            fx: &mut *step.fx,
+            bus: &mut step.bus,
+        };
         self.log.handle(step.cx, input, &mut within);
+        self.resilience.repairs += u64::from(was_repairing && self.log.repair().is_none());
         if self.log.base().index > base {
             self.write_after_snapshot(step);
         }
@@ -505,47 +531,6 @@ impl Cluster {
     }
 }
 
-/// Effects adapter for the consensus log: tags messages with the cluster id and queues events on
-/// the bus.
-struct LogEffects<'a> {
-    cluster: ClusterId,
-    level: u8,
-    peer_levels: &'a SortedMap<NodeId, u8>,
-    fx: &'a mut dyn Effects<Cluster>,
-    bus: &'a mut VecDeque<log::Event>,
-}
-
-impl LogEffects<'_> {
-    /// A peer below the cluster's feature level could not decode the log, and would close the link at every attempt.
-    fn can_decode(&self, to: &NodeId) -> bool {
-        bug!(downgraded_members_are_sent_the_log => return true);
-        self.level == Level::V1.number()
-            || self.peer_levels.get(to).is_none_or(|level| *level >= self.level)
-    }
-}
-
-impl Effects<Log> for LogEffects<'_> {
-    fn persist(&mut self, record: log::Record) {
-        self.fx.persist(Record::Log(record));
-    }
-    fn send(&mut self, to: NodeId, message: log::Message) {
-        if self.can_decode(&to) {
-            self.fx.send(to, Message { cluster: self.cluster, body: Body::Log(message) });
-        }
-    }
-    fn send_now(&mut self, to: NodeId, message: log::Message) {
-        if self.can_decode(&to) {
-            self.fx.send_now(to, Message { cluster: self.cluster, body: Body::Log(message) });
-        }
-    }
-    fn emit(&mut self, event: log::Event) {
-        self.bus.push_back(event);
-    }
-    fn emit_now(&mut self, event: log::Event) {
-        self.bus.push_back(event);
-    }
-}
-
 impl Cluster {
     /// Asserts the registry's invariants, if the last step changed it. This visits every key.
     pub fn check_registry(&self) {
@@ -583,6 +568,7 @@ impl Machine for Cluster {
         }
         if let Input::Link { peer, up: false } = &input {
             self.peer_levels.remove(peer);
+            self.resilience.peers.remove(peer);
             self.peer_clusters.remove(peer);
         }
         if let Input::Message { from, message } = &input {

@@ -45,6 +45,10 @@
 //! for example when it has only lost the ability to receive. It names a successor on request, or
 //! when its own disk hangs.
 //!
+//! **Timing** can follow the network (modules `timing` and `adapting`). **Flow control** is by bytes
+//! in flight (`window`, `pipeline`). A voter that has **lost entries** abstains until it has fetched
+//! them again (`repairing`).
+//!
 //! **Special cases.**
 //!
 //! - A restarted voter has forgotten which leader it last acknowledged, so it refuses candidates as
@@ -69,27 +73,42 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
 
+mod adapting;
 mod command;
 mod election;
 mod entries;
 mod entry;
+mod follower;
 mod following;
 mod leading;
 mod message;
 mod page;
+mod pipeline;
+mod repairing;
 mod step_down;
 #[cfg(test)]
 mod tests;
+mod timing;
+mod window;
 
 pub use command::{Command, Event, Outcome, Refusal};
-use election::{PreVote, Preparing};
+use election::{PreVote, Preparing, Promise};
 use entries::Entries;
 pub use entries::{MAX_BYTES_PER_MESSAGE, MAX_ENTRIES_PER_MESSAGE};
 pub use entry::{Ballot, Entry, Members, Payload, Position};
+pub use follower::Stranded;
+use following::IncomingSnapshot;
 use leading::LeaderState;
-pub use message::{Checkpoint, Message, Piece, Record, RelativePosition, Snapshot};
+pub use message::{
+    Checkpoint, Extension, LeaderView, Message, Piece, Record, RelativePosition, Snapshot,
+};
 pub use page::Page;
+pub use repairing::Repair;
+use repairing::Repairing;
 use step_down::{LivenessCheck, Transfer};
+use timing::Delays;
+pub use timing::{DRIFT_PERCENT, Timing, TimingBounds};
+pub(crate) use window::{Flight, Window};
 
 /// Maximum number of voters and learners.
 pub const MAX_MEMBERS: usize = 64;
@@ -105,35 +124,6 @@ pub const MAX_SNAPSHOT: u64 = 1 << 32;
 /// seen. Messages beyond it are ignored, because otherwise a single message could exhaust the
 /// ballot space. At one election per second, this many take eight years.
 pub const MAX_BALLOT_JUMP: u64 = 1 << 28;
-/// Maximum difference in rate between two clocks for which leases are safe, in percent.
-pub const DRIFT_PERCENT: u64 = 5;
-
-/// Heartbeat and election timing, in microseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
-pub struct Timing {
-    /// Interval between a leader's heartbeats.
-    pub heartbeat_us: u64,
-    /// Election timeout: a voter that has acknowledged a leader refuses all candidates for this
-    /// long, and campaigns itself somewhat later. Should cover several heartbeats and a round trip.
-    pub election_us: u64,
-}
-
-impl Default for Timing {
-    /// Returns timing for a local network: 40 ms and 240 ms, so that a dead leader is replaced
-    /// within half a second.
-    fn default() -> Timing {
-        Timing { heartbeat_us: 40_000, election_us: 240_000 }
-    }
-}
-
-impl Timing {
-    /// Returns the duration of the leader's lease, counted from the send time of an acknowledged
-    /// append.
-    #[must_use]
-    pub const fn lease_us(self) -> u64 {
-        self.election_us * (100 - 2 * DRIFT_PERCENT) / 100
-    }
-}
 
 /// A node's current role in the election protocol.
 #[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
@@ -147,7 +137,15 @@ enum ElectionRole {
 /// One node's replica of the consensus log. See the [module](self).
 #[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Log {
+    /// The timing that is in effect. It is never shorter than `base_timing`, which all members share.
     timing: Timing,
+    base_timing: Timing,
+    /// Set if the timing follows the network.
+    delays: Option<Delays>,
+    /// For how long this node must refuse candidates after a restart, if longer than the base timeout.
+    reserved_us: u64,
+    /// Set while the log may lack entries that this node has acknowledged.
+    repair: Option<Repairing>,
     /// Election priority. A node with a higher priority campaigns earlier.
     priority: u8,
     /// Election jitter: the extra delay before this node campaigns, in microseconds.
@@ -162,7 +160,7 @@ pub struct Log {
     emitted: u64,
     /// The ballot of the current leader, if known.
     leader: Option<Ballot>,
-    /// The leader whose lease may depend on this node, and since when.
+    /// The leader whose lease may depend on this node, and until when.
     bound: Option<LeaderStickiness>,
     /// When to campaign, or to consider the leader lost, unless a leader makes contact first.
     campaign_at: Option<Time>,
@@ -189,19 +187,7 @@ pub struct Log {
 struct LeaderStickiness {
     /// The acknowledged leader, or `None` if it is unknown after a restart.
     leader: Option<Ballot>,
-    since: Time,
-}
-
-#[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
-struct IncomingSnapshot {
-    /// The sender. Chunks from different senders cannot be mixed, because they may encode the same
-    /// state differently.
-    from: NodeId,
-    at: Position,
-    members: Members,
-    data: Vec<u8>,
-    /// When the next chunk was last requested.
-    requested_at: Time,
+    until: Time,
 }
 
 /// Context for handling one input.
@@ -235,6 +221,10 @@ impl Log {
         );
         Log {
             timing,
+            base_timing: timing,
+            delays: None,
+            reserved_us: 0,
+            repair: None,
             priority,
             jitter_us: 0,
             seen: 0,
@@ -283,6 +273,26 @@ impl Log {
     /// Returns the state machine's part of the latest snapshot.
     pub(crate) fn snapshot_data(&self) -> Bytes {
         self.snapshot.as_ref().map(|snapshot| snapshot.data.clone()).unwrap_or_default()
+    }
+
+    /// Replaces the state machine's part of the latest snapshot with another encoding of it.
+    pub(crate) fn replace_snapshot_data(&mut self, data: Bytes) {
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.data = data;
+        }
+    }
+
+    /// Returns a record with all durable state of the log.
+    pub(crate) fn checkpoint(&self) -> Record {
+        let snapshot = self.snapshot.clone().unwrap_or_else(|| Snapshot {
+            at: Position::ZERO,
+            members: Members::default(),
+            data: Bytes::new(),
+        });
+        let (tail, promised) = (self.entries.pages(), self.promised);
+        bug!(checkpoint_without_tail => let tail = Vec::new());
+        bug!(checkpoint_without_promise => let promised = Ballot::ZERO);
+        Record::Snapshot(Box::new(Checkpoint { snapshot, promised, tail }))
     }
 
     /// Discards a partly received snapshot.
@@ -422,8 +432,12 @@ impl Log {
             transfer,
             incoming,
             gap,
+            repair,
             // The node's configuration and long-lived state.
             timing: _,
+            base_timing: _,
+            delays: _,
+            reserved_us: _,
             priority: _,
             jitter_us: _,
             seen: _,
@@ -441,6 +455,7 @@ impl Log {
             started: _,
         } = self;
         assert!(transfer.is_none() && !gap, "a leadership transfer or a journal gap remains");
+        assert!(repair.is_none(), "the log is still being repaired");
         assert!(incoming.is_none(), "an unneeded snapshot is still being received");
         // Pending reads are also tracked by the parent, which checks for them.
         let hands_over =
@@ -453,7 +468,8 @@ impl Log {
         self.started = true;
         // This node does not remember which leader it acknowledged before the restart, so it waits
         // as if it had just acknowledged one.
-        self.bound = Some(LeaderStickiness { leader: None, since: step.cx.now });
+        let until = step.cx.now.after_us(self.base_timing.election_us.max(self.reserved_us));
+        self.bound = Some(LeaderStickiness { leader: None, until });
         bug!(restart_forgets_its_answers => self.bound = None);
         self.on_alive(step.cx.now);
         self.commit = self.commit.max(self.entries.base().index);
@@ -474,12 +490,8 @@ impl Log {
 
     /// Installs a snapshot and persists it together with all other durable state of the log.
     fn persist_snapshot(&mut self, step: &mut LogStep<'_>, snapshot: Snapshot) {
-        self.install_snapshot(snapshot.clone());
-        let (tail, promised) = (self.entries.pages(), self.promised);
-        bug!(checkpoint_without_tail => let tail = Vec::new());
-        bug!(checkpoint_without_promise => let promised = Ballot::ZERO);
-        let checkpoint = Checkpoint { snapshot, promised, tail };
-        step.fx.persist(Record::Snapshot(Box::new(checkpoint)));
+        self.install_snapshot(snapshot);
+        step.fx.persist(self.checkpoint());
     }
 
     /// Replaces the entries that a snapshot covers with the snapshot, in memory.
@@ -593,7 +605,8 @@ impl Log {
                 self.on_prepare(step, from, ballot, *last, commit, released.as_deref().copied());
             }
             Message::Promise { ballot, last, after, tail } => {
-                self.on_promise(step, from, ballot, *last, after, tail);
+                let promise = Promise { last: *last, after, tail, is_torn: false };
+                self.on_promise(step, from, ballot, promise);
             }
             Message::Refuse { ballot, promised } => self.on_refuse(step, ballot, promised),
             Message::Fetch { ballot, after } => self.on_fetch(step, from, ballot, after),
@@ -606,6 +619,10 @@ impl Log {
                 self.on_append(step, from, append);
             }
             Message::Appended { ballot, matched, sent } => {
+                // A late answer is what shows that the timeout was too short.
+                if ballot.node == step.cx.me {
+                    self.on_reply(from, sent, step.cx.now);
+                }
                 self.on_appended(step, from, ballot, matched, sent);
             }
             Message::Durable { ballot, index } => self.on_durable(step, from, ballot, index),
@@ -613,6 +630,30 @@ impl Log {
             Message::Pull { ballot, at, offset } => self.on_pull(step, from, ballot, *at, offset),
             Message::Released { ballot } => self.on_released(step, from, ballot),
             Message::TakeOver { ballot } => self.on_take_over(step, from, ballot),
+            Message::Extension(extension) => self.on_extension(step, from, *extension),
+        }
+    }
+
+    fn on_extension(&mut self, step: &mut LogStep<'_>, from: NodeId, extension: Extension) {
+        match extension {
+            Extension::Bind { ballot, sent, timeout_us, round_trip_us } => {
+                if ballot.node == from {
+                    self.on_bind(step, (ballot, sent), timeout_us, round_trip_us);
+                }
+            }
+            Extension::Bound { ballot, sent, bound_us, needed_us, is_repairing } => {
+                self.on_bound(step, from, (ballot, sent), (bound_us, needed_us), is_repairing);
+            }
+            Extension::Probe { sent, needed_us } => self.on_probe(step, from, sent, needed_us),
+            Extension::Echo { sent } => self.on_reply(from, sent, step.cx.now),
+            Extension::Survey { nonce } => self.on_survey(step, from, nonce),
+            Extension::Surveyed { nonce, leader, .. } => {
+                leader.into_iter().for_each(|leader| self.on_surveyed(nonce, leader.last));
+            }
+            Extension::Abstain { ballot } => self.on_abstain(step, from, ballot),
+            Extension::TornPromise { ballot, last, after, tail } => {
+                self.on_promise(step, from, ballot, Promise { last, after, tail, is_torn: true });
+            }
         }
     }
 }
@@ -643,7 +684,7 @@ impl Machine for Log {
                 self.promised = self.promised.max(promised);
                 self.entries.reset(snapshot.at, snapshot.members.clone());
                 tail.into_iter().for_each(|page| self.entries.push(page));
-                self.commit = self.commit.max(snapshot.at.index);
+                self.commit = snapshot.at.index;
                 self.snapshot = Some(snapshot);
             }
         }
@@ -651,9 +692,15 @@ impl Machine for Log {
 
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
         let step = &mut LogStep { cx, fx };
+        let due = self.delays.as_ref().and_then(|_| self.deadline());
         // This input may have been delayed, so first check whether the leader's lease is still
         // valid.
         self.expire(step);
+        self.retime(cx.now);
+        if let Some(due) = due.filter(|due| *due < cx.now) {
+            self.on_local_delay(cx.now.since_us(due), cx.now);
+            self.retime(cx.now);
+        }
         if !matches!(input, Input::Command(Command::Alive)) {
             self.check_deadlines(step);
         }
@@ -665,6 +712,7 @@ impl Machine for Log {
             // Link changes are ignored, because every reply has its own timeout.
             Input::Link { .. } => {}
         }
+        self.continue_repair(step);
         self.announce_commit(step);
         self.emit_committed(step);
     }

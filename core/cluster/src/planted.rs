@@ -80,6 +80,14 @@ quorate_machine::bugs! {
     downloaded_files_not_synced in cluster: "a follower acknowledges a snapshot whose files are not durable"
     progress_overtakes_events in cluster: "a watch reports progress before the events up to that revision"
     past_reads_miss_the_next_change in cluster: "a read at a past revision sees the change of the revision after it"
+    damaged_voters_vote_at_once in cluster: "a voter that has lost acknowledged entries votes as if it had never had them"
+    promise_lost_with_the_journal in cluster: "a voter whose journal was damaged forgets the ballot that it has promised"
+    damaged_snapshot_stops_the_node in cluster: "a member whose snapshot file is damaged halts, although its peers have the state"
+    damaged_snapshot_is_served in cluster: "a leader serves a damaged snapshot file again and again, so a follower never catches up"
+    queued_entries_are_sent_again in cluster: "a leader resends entries after two heartbeats, although the first copy is still queued"
+    timeouts_ignore_the_network in cluster: "the election timeout stays at its minimum, however long a round trip takes"
+    long_lease_without_consent in cluster: "a leader extends its lease with its own timeout, although a voter is bound only for the base timeout"
+    restart_forgets_a_long_lease in cluster: "a restarted voter refuses candidates for the base timeout, although it had agreed to a longer one"
 }
 
 quorate_machine::retired_bugs! {

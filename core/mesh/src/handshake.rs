@@ -254,6 +254,11 @@ impl Handshake {
         Self { config, peers, near, next: None, refused, refused_by }
     }
 
+    /// Advertises further [`feature`] bits on the links that come up from now on.
+    pub fn advertise(&mut self, features: u64) {
+        self.config.features |= features;
+    }
+
     /// Returns whether this node and `peer` have accepted each other.
     #[must_use]
     pub fn is_open(&self, peer: NodeId) -> bool {

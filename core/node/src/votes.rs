@@ -22,12 +22,21 @@ impl Node {
         self.children.cluster.attach_snapshot_disk(disk, cluster::files::PIECE_BYTES);
     }
 
+    /// See [`Cluster::restore_seal`](cluster::Cluster::restore_seal).
+    pub fn restore_seal(&mut self, seal: cluster::Seal, is_original: bool) {
+        self.children.cluster.restore_seal(seal, is_original);
+        self.children.handshake.advertise(feature::CLUSTER_EXTENSIONS);
+    }
+
     /// Notifies the cluster of a new link, and of the feature level that the peer advertised in its
     /// handshake.
     pub(super) fn cluster_link_opened(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let highest = LEVEL_BITS.iter().rfind(|(_, bit)| self.children.handshake.knows(peer, *bit));
         let level = highest.map_or(Level::V1, |(level, _)| *level).number();
         self.feed_cluster(step, Input::Command(cluster::Command::PeerLevel { peer, level }));
+        if self.children.handshake.knows(peer, feature::CLUSTER_EXTENSIONS) {
+            self.children.cluster.enable_extensions(peer);
+        }
         self.feed_cluster(step, Input::Link { peer, up: true });
     }
 

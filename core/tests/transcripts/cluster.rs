@@ -80,6 +80,7 @@ impl Formatter {
             Message::Fetch { after, .. } => format!("fetch the entries after {after}"),
             Message::Tail { entries, .. } => self.entries_of(entries),
             Message::Chunk { piece, .. } => format!("the snapshot as of {}", at(piece.at.index)),
+            Message::Extension(extension) => format!("{extension:?}"),
             Message::Pull { .. } => "send the next chunk".to_owned(),
             Message::TakeOver { .. } => "I have stepped down: take over".to_owned(),
             Message::Released { ballot } => {

@@ -61,6 +61,10 @@ marks! {
         // `cluster_ranges` reaches these.
         Command::FileJobDone(_) => "asked: file job done",
         Command::Publish => "asked: publish",
+        // `cluster_damage` reaches these.
+        Command::BoundTiming(_) => "asked: bound timing",
+        Command::RewriteJournal => "asked: rewrite journal",
+        Command::RewriteSnapshot(_) => "asked: rewrite snapshot",
     }
     /// Returns the coverage mark of an event.
     said(Event) in SAID {

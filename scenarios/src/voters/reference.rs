@@ -80,8 +80,9 @@ struct Follower {
     answered: Option<Time>,
     /// Whether the follower has reported its position.
     placed: bool,
-    /// The index of the last entry sent to the follower.
+    /// The index of the last entry sent to the follower, and when it was sent.
     sent: u64,
+    sent_at: Time,
     /// When the follower was last sent a snapshot chunk.
     fed: Option<Time>,
 }

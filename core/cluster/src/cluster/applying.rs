@@ -221,7 +221,9 @@ impl Cluster {
         self.watches.end_all(step);
         step.fx.emit(match reason {
             Halt::Snapshot(error) => Event::Halted(error),
-            Halt::Entry(_) | Halt::Level(_) | Halt::SnapshotFiles => Event::Unsupported(reason),
+            Halt::Entry(_) | Halt::Level(_) | Halt::SnapshotFiles | Halt::Journal => {
+                Event::Unsupported(reason)
+            }
         });
     }
 
@@ -277,6 +279,10 @@ impl Cluster {
     pub(super) fn compact(&mut self, step: &mut Step<'_>, index: u64, bytes: u64, data: Bytes) {
         self.bytes -= bytes;
         self.counters.compactions += 1;
+        if index == self.log.base().index && self.is_snapshot_damaged() {
+            self.log.replace_snapshot_data(data);
+            return self.write_checkpoint(step);
+        }
         self.drive_log(step, Input::Command(log::Command::Compact { index, data }));
     }
 

@@ -16,7 +16,7 @@ use quorate_machine::{Input, Machine, WallTime};
 
 use super::message::{ClusterId, Error, Event, InitialState, Record, State};
 use super::{Cluster, GENERATION, Step};
-use crate::log::{self, Ballot, Checkpoint, Log, Members, Position, Snapshot};
+use crate::log::{self, Ballot, Checkpoint, Log, Members, Position, Repair, Snapshot};
 use crate::registry::{Item, Registry};
 
 /// Revisions stay below this, so that JSON parsers that use doubles read them exactly.
@@ -133,8 +133,11 @@ impl Cluster {
     pub(super) fn check_has_data(&self) -> Result<(), Error> {
         match () {
             () if self.suspension.is_some() => Err(Error::OldCopy),
-            () if self.id.is_none() => Err(Error::NoCluster),
             () if self.halted.is_some() => Err(Error::Halted),
+            () if self.id.is_none() => Err(Error::NoCluster),
+            () if self.log.repair() == Some(Repair::LostRecords) => {
+                Err(Error::Unavailable(self.reach()))
+            }
             () if !self.stores_data() => Err(Error::WrongSeat(self.me)),
             // This node was just added, and its empty registry would be mistaken for the cluster's.
             () if self.log.members().voters.is_empty() => Err(Error::Unavailable(self.reach())),

@@ -26,17 +26,18 @@ use super::{Cluster, Event, Step};
 use crate::registry::Registry;
 use crate::registry::blocks::BlockWriter;
 
+mod checking;
 mod download;
 mod jobs;
 mod writing;
 
 use download::Download;
-pub use jobs::{BlockSink, SnapshotDisk, read_blocks};
+pub use jobs::{BlockSink, SnapshotDisk, read_blocks, verify_blocks};
 
 use super::message::files::{Done, Job, MAX_FILES, Manifest, SnapshotFile};
 pub use super::message::files::{FileJob, FileJobDone, FileMessage, FileName};
 
-/// The usual size of the pieces in which files are transferred, in bytes.
+/// The maximum size of the pieces in which files are transferred, in bytes.
 pub const PIECE_BYTES: u32 = 512 << 10;
 
 /// The state of a node whose host stores snapshots in files.
@@ -52,11 +53,16 @@ pub(super) struct SnapshotFiles {
     download: Option<Download>,
     /// The number of pieces that are being read for peers.
     reads: usize,
+    /// The files that are being verified.
+    verifying: SortedSet<FileName>,
+    /// A file of the snapshot that is damaged.
+    damaged: Option<FileName>,
 }
 
 impl SnapshotFiles {
     pub(super) fn reset(&mut self) {
         (self.loaded, self.download, self.swept_at) = (None, None, None);
+        self.damaged = None;
     }
 
     pub(super) fn check_at_rest(&self) {
@@ -78,7 +84,7 @@ fn run(step: &mut Step<'_>, job: Job) {
 impl Cluster {
     /// Loads the journal's snapshot from `disk`, and deletes the files that it does not list. Call
     /// it after restoring the journal and before the start. If a file is damaged, the node halts
-    /// when it starts.
+    /// when it starts, unless it has a [seal](Cluster::restore_seal) and other voters.
     ///
     /// The host must run [`Event::FileJob`]s from then on. Without this call a node keeps snapshots
     /// in its journal, and cannot catch up from a member that does not.
@@ -102,6 +108,8 @@ impl Cluster {
             loaded,
             download: None,
             reads: 0,
+            verifying: SortedSet::new(),
+            damaged: None,
         });
     }
 
@@ -155,6 +163,9 @@ impl Cluster {
         match done {
             Done::Written { name, bytes } => self.on_file_written(name, bytes),
             Done::Read { peer, name, offset, data } => {
+                if data.is_none() {
+                    self.on_file_damaged(name);
+                }
                 self.send_piece(step, peer, name, offset, data);
             }
             Done::Stored { name, offset, is_ok } => self.on_piece_stored(step, name, offset, is_ok),
@@ -162,6 +173,7 @@ impl Cluster {
                 self.on_download_loaded(step, last, state.map(|it| it.0));
             }
             Done::Deleted => {}
+            Done::Verified { name, is_intact } => self.on_file_verified(name, is_intact),
         }
     }
 
@@ -169,10 +181,12 @@ impl Cluster {
     pub(super) fn delete_unused_files(&mut self, step: &mut Step<'_>) {
         self.drop_overtaken_download();
         let base = Some(self.log.base().index);
-        // A halted node may not understand its snapshot.
-        if self.halted.is_some() || self.files.as_ref().is_none_or(|files| files.swept_at == base) {
+        // A halted node may not understand its snapshot, and a discarded one may yet be needed.
+        let is_kept = self.halted.is_some() || self.resilience.is_discard_pending;
+        if is_kept || self.files.as_ref().is_none_or(|files| files.swept_at == base) {
             return;
         }
+        self.forget_replaced_damage();
         let listed = self.manifest().into_iter().flat_map(|manifest| manifest.files);
         let mut used: SortedSet<FileName> = listed.map(|file| file.name).collect();
         if let Some(Compacting::Files(compaction)) = &self.compacting {

@@ -34,6 +34,7 @@ impl Cluster {
             supported: _,
             level: _,
             suspension: _,
+            resilience: _,
             members: _,
             applied: _,
             hello_at: _,

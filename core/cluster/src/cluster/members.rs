@@ -44,6 +44,9 @@ impl Cluster {
         if self.supports(self.level).is_none() {
             return self.halt(step, Halt::Level(self.level));
         }
+        if let Err(reason) = self.apply_seal(step) {
+            return self.halt(step, reason);
+        }
         if self.id.is_some() {
             if !self.log.is_started() {
                 self.drive_log(step, Input::Start);
@@ -69,6 +72,7 @@ impl Cluster {
     /// Persists this node's membership in `cluster` and starts the log.
     pub(super) fn join(&mut self, step: &mut Step<'_>, cluster: ClusterId, since: u64) {
         step.fx.persist(Record::Joined { cluster, since });
+        (self.resilience.stored, self.resilience.survey) = (None, None);
         self.enter(cluster, since);
         self.hello_at = Some(step.cx.now.after_ms(HELLO_MS));
         self.drive_log(step, Input::Start);
@@ -94,7 +98,7 @@ impl Cluster {
             step.emit_now(Event::Answer { ticket, result: Err(Error::Removed) });
         }
         self.watches.end_all(step);
-        self.write_left(step, cluster, at, self.log.last().ballot);
+        self.write_left(step, cluster, at, self.log.floor().ballot);
         step.fx.emit(Event::Left(cluster));
         step.fx.emit(Event::Covered);
     }
@@ -115,6 +119,7 @@ impl Cluster {
         self.proposals.clear();
         (self.compacting, self.bytes) = (None, 0);
         self.files.iter_mut().for_each(super::files::SnapshotFiles::reset);
+        self.resilience.is_discard_pending = false;
         self.leading = None;
         self.hello_at = None;
     }
@@ -605,6 +610,9 @@ impl Cluster {
         let health = match (self.id, leader) {
             (None, _) => Health::Outside,
             (Some(_), None) => Health::Leaderless,
+            _ if self.log.repair().is_some() || self.stranded().next().is_some() => {
+                Health::Degraded
+            }
             _ if self.log.members().all().all(linked) => Health::Whole,
             _ => Health::Degraded,
         };

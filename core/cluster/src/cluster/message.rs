@@ -10,14 +10,16 @@ use bytes::Bytes;
 use quorate_machine::{Cx, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::log::{self, Ballot};
+use crate::log::{self, Ballot, TimingBounds};
 use crate::registry::{
     self, Change, Executed, Query, Refusal, Registry, Reply, SnapshotError, Target,
 };
 
 pub(super) mod files;
+mod seal;
 
-use files::{FileJob, FileJobDone, FileMessage};
+use files::{FileJob, FileJobDone, FileMessage, FileName};
+pub use seal::Seal;
 
 /// A cluster's identifier. It is generated randomly when the cluster is created, and included in
 /// every message.
@@ -86,7 +88,8 @@ pub enum Command {
     /// the disk was rolled back. Confirmed by [`Event::StandsAside`].
     StandAside,
     /// Resumes participation although the journal may have been rolled back: the operator confirms
-    /// that no newer state exists. Confirmed by [`Event::TakesPart`].
+    /// that no newer state exists. Confirmed by [`Event::TakesPart`]. Also makes a node whose journal
+    /// was damaged continue with the records that are left.
     TakePart,
     /// Lists the nodes that have been removed from the mesh and so can no longer be reached. The
     /// leader removes them from the cluster, so that quorums do not depend on their votes.
@@ -120,6 +123,13 @@ pub enum Command {
     FileJobDone(Box<FileJobDone>),
     /// Requests an [`Event::Applied`] now and after every change.
     Publish,
+    /// Sets the range of the election timeout. It has no effect unless the host stores [`Seal`]s.
+    BoundTiming(TimingBounds),
+    /// The host has found damage in the journal. The node writes its state again, followed by
+    /// [`Event::Covered`].
+    RewriteJournal,
+    /// The host has found damage in this snapshot file. The node writes a new snapshot.
+    RewriteSnapshot(FileName),
 }
 
 /// The validated and encoded registry with which a restored cluster starts.
@@ -346,7 +356,7 @@ impl fmt::Display for Error {
             Error::NotAMember(node) => write!(f, "{node:?} is not a member of the cluster"),
             Error::Unreachable(node) => write!(f, "the leader has no connection to {node:?}"),
             Error::Halted => {
-                f.write_str("this node has halted because it cannot apply its cluster's log: upgrade and restart it")
+                f.write_str("this node has halted because it cannot apply its cluster's log: `quorate doctor` gives the cause and the remedy")
             }
             Error::OtherSeat(node) => {
                 write!(f, "{node:?} is already a member with a different role: remove it first")
@@ -389,6 +399,16 @@ pub enum Halt {
     Level(u8),
     /// One of the snapshot's files is missing or corrupt.
     SnapshotFiles,
+    /// The journal has lost acknowledged records, and no other voter can supply them.
+    Journal,
+}
+
+impl Halt {
+    /// Returns whether the cause is a damaged file, which no other version could read either.
+    #[must_use]
+    pub fn is_damage(self) -> bool {
+        matches!(self, Halt::SnapshotFiles | Halt::Journal)
+    }
 }
 
 impl fmt::Display for Halt {
@@ -396,8 +416,13 @@ impl fmt::Display for Halt {
         match self {
             Halt::Snapshot(error) => write!(f, "the cluster's snapshot cannot be read ({error})"),
             Halt::SnapshotFiles => f.write_str(
-                "a snapshot file in `journal` is missing or corrupt: restore it, or stop the node, \
-                 move `journal` away, and remove the node from its cluster and add it again",
+                "a snapshot file in `journal` is missing or corrupt, and no other voter can supply \
+                 it: put the file back, or restore the latest backup with `quorate backup restore`",
+            ),
+            Halt::Journal => f.write_str(
+                "`journal` has lost acknowledged records, and no other voter can supply them: \
+                 restore the latest backup with `quorate backup restore`, or accept the loss with \
+                 `quorate doctor --trust-disk`",
             ),
             Halt::Entry(index) => write!(f, "this version cannot decode log entry {index}"),
             Halt::Level(level) => {

@@ -38,7 +38,7 @@ use super::applying::apply;
 use super::message::{Body, ClusterId, Error, Event, Message, Record};
 use super::report::LocalState;
 use super::{Cluster, Step};
-use crate::log::{self, Ballot, Checkpoint, Log, Members, Position, Snapshot};
+use crate::log::{self, Ballot, Checkpoint, Log, Members, Position, Repair, Snapshot};
 use crate::registry::Registry;
 
 /// A cluster recovered from quorum loss starts its revisions at the next multiple of this value. At
@@ -97,7 +97,7 @@ impl Cluster {
         if self.id.is_none() {
             return Err(Error::NoCluster);
         }
-        if self.suspension.is_some() {
+        if self.suspension.is_some() || self.log.repair() == Some(Repair::LostRecords) {
             return Err(Error::OldCopy);
         }
         if self.halted.is_some() {

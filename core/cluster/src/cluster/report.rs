@@ -6,7 +6,7 @@ use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::message::{ClusterId, Health, Seat};
-use crate::log::Ballot;
+use crate::log::{Ballot, Repair, Stranded};
 
 /// A node's view of its cluster, for status output and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +60,32 @@ impl Status {
     pub fn has_leader(&self) -> bool {
         self.leader.is_some() || self.health == Health::Whole
     }
+}
+
+/// The state of a node's repairs, and its current timing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Condition {
+    /// Set while this node is fetching entries that it may have had before.
+    pub repair: Option<Repair>,
+    /// The connected members that cannot help to commit. Only the leader knows them.
+    pub stranded: Vec<(NodeId, Stranded)>,
+    /// Whether a snapshot file is damaged, and a new one is being written.
+    pub is_snapshot_damaged: bool,
+    /// Whether this node is suspended, and returns by itself once all other voters have answered.
+    pub returns_unattended: bool,
+    /// The current election timeout, in microseconds.
+    pub election_timeout_us: u64,
+    /// The interval between heartbeats that goes with it, in microseconds.
+    pub heartbeat_us: u64,
+    /// The longest round trip between the leader and a voter, in microseconds.
+    pub round_trip_us: Option<u64>,
+    /// Repairs from peers that have finished since this node started.
+    pub repairs: u64,
+    /// Damaged journals and snapshots that it has written again from memory.
+    pub rewrites: u64,
+    /// Times that it lost its leadership to a delay which a longer timeout would have covered.
+    pub needless_elections: u64,
 }
 
 /// A node's registry with its whole log applied, committed or not.

@@ -23,6 +23,8 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Estimated overhead of an answer or list item beyond its key and value, in bytes. Thousands of
 /// small items also make a large message.
 const ANSWER_BYTES: usize = 64;
+/// A request is not resent while a link of this speed could still be carrying it.
+const SLOW_BYTES_PER_MS: u64 = 100;
 
 /// The unanswered requests of this node's clients.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
@@ -303,7 +305,11 @@ impl Cluster {
             return self.resolve(step, serial, Some(Err(Error::WrongSeat(ballot.node))));
         }
         let Some(waiting) = self.requests.waiting.get_mut(&serial) else { return };
-        let again = now.after_ms(waiting.repeat_ms);
+        let in_transit_ms = self.resilience.bounds.map_or(0, |_| {
+            let bytes = request_bytes(&waiting.request) as u64;
+            2 * self.log.timing().election_us / 1_000 + bytes / SLOW_BYTES_PER_MS
+        });
+        let again = now.after_ms(waiting.repeat_ms.max(in_transit_ms));
         // Every reconnect also doubles the delay, so the request's deadline does not bound it.
         let doubled_ms = waiting.repeat_ms.saturating_mul(2);
         bug!(pause_doubles_beyond_all_numbers => let doubled_ms = waiting.repeat_ms * 2);

@@ -67,7 +67,7 @@ impl Cluster {
             None => members.leads(&self.me) && members.voters.contains(node),
         };
         let silent_us = self.now.since_us(self.led_since.max(*last_heard));
-        !expects_reply || silent_us < SILENT_TIMEOUTS * self.config.timing.election_us
+        !expects_reply || silent_us < SILENT_TIMEOUTS * self.log.timing().election_us
     }
 
     /// Returns the leader and the reachable voters, for the error of a request that timed out.

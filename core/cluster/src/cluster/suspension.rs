@@ -5,7 +5,8 @@
 //! taken. If it voted, it could promise the same thing to two candidates, and a quorum that
 //! includes it could be missing an acknowledged entry. A suspended node therefore neither votes nor
 //! stores entries. It initiates no log messages, runs no log timers and rejects client requests,
-//! until one of two things happens:
+//! until a survey of its peers shows what it can have promised (module `repair`), or one of two
+//! things happens:
 //!
 //! - The operator confirms that no newer state exists ([`Command::TakePart`]).
 //! - The node is removed from the cluster *after its suspension began*, and is then added again.
@@ -114,7 +115,10 @@ impl Cluster {
                 self.requests.start(step.cx);
                 self.hello_at = Some(step.cx.now.after_ms(HELLO_MS));
             }
-            Input::Command(Command::TakePart) => self.end_suspension(step),
+            Input::Command(Command::TakePart) => {
+                self.accept_loss(step);
+                self.end_suspension(step);
+            }
             Input::Command(Command::Init { ticket } | Command::Restore { ticket, .. }) => {
                 step.emit_now(Event::Answer { ticket, result: Err(Error::OldCopy) });
             }
@@ -143,6 +147,9 @@ impl Cluster {
     }
 
     fn on_message_suspended(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
+        if self.survey(step, from, &message) {
+            return;
+        }
         let Message { cluster, body } = message;
         let Some(suspension) = &mut self.suspension else { return };
         match body {
@@ -192,9 +199,10 @@ impl Cluster {
         step.fx.emit(Event::TakesPart);
     }
 
-    /// Ends the suspension after the operator has confirmed that the journal is up to date.
-    fn end_suspension(&mut self, step: &mut Step<'_>) {
+    /// Ends the suspension, and continues with the journal as it is.
+    pub(super) fn end_suspension(&mut self, step: &mut Step<'_>) {
         self.suspension = None;
+        self.resilience.survey = None;
         self.hello_at = None;
         self.begin(step);
         for peer in self.links.clone().into_keys() {

@@ -12,9 +12,14 @@ use rand_core::Rng;
 
 use super::entry::{Ballot, Position};
 use super::leading::LeaderState;
-use super::message::{Message, Record};
+use super::message::{Extension, Message, Record};
 use super::page::Page;
-use super::{ElectionRole, Event, LeaderStickiness, Log, LogStep};
+use super::repairing::Repair;
+use super::{ElectionRole, Event, Log, LogStep};
+
+/// Size of the batches in which a candidate is sent entries, in bytes. On a slow link, a larger
+/// one would outlast the election.
+const TAIL_BYTES: u64 = 128 << 10;
 
 /// State of a node in the pre-vote phase.
 #[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
@@ -29,6 +34,8 @@ pub(super) struct PreVote {
 pub(super) struct Preparing {
     ballot: Ballot,
     promises: SortedMap<NodeId, Promise>,
+    /// The voters that abstain, because they know that they have lost entries.
+    abstaining: BTreeSet<NodeId>,
     /// The voter whose log is being adopted, chosen once a quorum has promised. `merged` is the
     /// index up to which that log has been copied.
     best: Option<NodeId>,
@@ -39,17 +46,19 @@ pub(super) struct Preparing {
 }
 
 #[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
-struct Promise {
-    last: Position,
-    after: u64,
-    tail: Page,
+pub(super) struct Promise {
+    pub(super) last: Position,
+    pub(super) after: u64,
+    pub(super) tail: Page,
+    /// Whether the voter may have had more entries, in a torn tail.
+    pub(super) is_torn: bool,
 }
 
 impl Log {
     /// Picks a random election jitter, which is shorter for higher priorities. The range is just
     /// wide enough that two nodes rarely start campaigning within one round trip of each other.
     fn pick_jitter(&mut self, step: &LogStep<'_>) {
-        let spread = self.timing.election_us / 2;
+        let spread = self.base_timing.election_us / 2;
         let drawn = step.cx.random("election").next_u64() % spread.max(1);
         let handicap = spread / 2 * u64::from(u8::MAX - self.priority) / u64::from(u8::MAX);
         self.jitter_us = drawn / 2 + handicap;
@@ -58,21 +67,22 @@ impl Log {
     /// Resets the election timer to the election timeout plus one heartbeat interval and the
     /// jitter.
     pub(super) fn schedule_campaign(&mut self, step: &LogStep<'_>) {
-        let wait_us = self.timing.election_us + self.timing.heartbeat_us + self.jitter_us;
-        self.campaign_at = Some(step.cx.now.after_us(wait_us));
+        let timeout = step.cx.now.after_us(self.timing.election_us);
+        let free_at = self.bound.map_or(timeout, |bound| bound.until.max(timeout));
+        self.campaign_at = Some(free_at.after_us(self.base_timing.heartbeat_us + self.jitter_us));
     }
 
     /// Returns whether a log that ends at `last` may be missing entries that this node acknowledged
     /// and then discarded. Length alone is not enough, because a deposed leader's log can be
     /// arbitrarily long.
-    fn is_outdated(&self, last: Position) -> bool {
+    pub(super) fn is_outdated(&self, last: Position) -> bool {
         let Position { ballot, index } = self.forgotten;
         self.commit < index && (last.index < index || last.ballot < ballot)
     }
 
     /// Handles the expiry of the election timer.
     fn on_election_timeout(&mut self, step: &mut LogStep<'_>) {
-        let outdated = self.is_outdated(self.entries.last());
+        let outdated = self.is_outdated(self.entries.last()) || self.has_lost_records();
         if !self.entries.members().leads(&step.cx.me) || self.is_blank() || outdated {
             // This node cannot campaign. It has no leader until another node wins an election.
             (self.leader, self.campaign_at) = (None, None);
@@ -86,8 +96,7 @@ impl Log {
     /// Returns whether a leader's lease may still depend on this node, in which case it must refuse
     /// candidates.
     fn bound(&self, now: Time) -> bool {
-        let holds = |bound: LeaderStickiness| now.since_us(bound.since) < self.timing.election_us;
-        !self.started || self.bound.is_some_and(holds)
+        !self.started || self.bound.is_some_and(|bound| now < bound.until)
     }
 
     /// The leader of `ballot` has stepped down, so stop refusing candidates on its behalf. Returns
@@ -135,6 +144,7 @@ impl Log {
         let ballot = self.next_ballot(me);
         let until = step.cx.now.after_us(self.timing.election_us);
         self.role = ElectionRole::Asking(PreVote { ballot, granted: [me].into(), until });
+        self.probe_voters(step);
         let others: Vec<NodeId> = self.other_voters(me);
         for peer in others {
             step.fx.send_now(peer, Message::Ask { ballot });
@@ -193,8 +203,8 @@ impl Log {
     /// the local membership may have been added while this node was offline. It is accepted only if
     /// this node is not the leader and is not in contact with another leader.
     pub(super) fn accepts_as_leader(&self, now: Time, from: NodeId, ballot: Ballot) -> bool {
-        let other = |bound: LeaderStickiness| bound.leader.is_some_and(|leader| leader != ballot);
-        let led = self.bound.is_some_and(other) && self.bound(now);
+        let leader = self.bound.and_then(|bound| bound.leader);
+        let led = leader.is_some_and(|leader| leader != ballot) && self.bound(now);
         let led = led || matches!(self.role, ElectionRole::Leading(_));
         !led || self.entries.members().has(&from)
     }
@@ -219,20 +229,34 @@ impl Log {
         self.role = ElectionRole::Preparing(Preparing {
             ballot,
             promises: SortedMap::new(),
+            abstaining: BTreeSet::new(),
             best: None,
             merged: None,
             released,
             until,
         });
+        self.probe_voters(step);
         let (last, commit) = (self.entries.last(), self.commit);
         for peer in self.other_voters(step.cx.me) {
             let released = released.map(Box::new);
             step.fx.send(peer, Message::Prepare { ballot, last: Box::new(last), commit, released });
         }
         // Like any other promise, this node's own counts only once it is durable.
-        let (after, last) = (last.index, Box::new(last));
-        let promise = Message::Promise { ballot, last, after, tail: Page::EMPTY };
-        step.fx.send(step.cx.me, promise);
+        step.fx.send(step.cx.me, self.promise(last, last.index, Page::EMPTY));
+    }
+
+    /// Returns this node's promise to a candidate whose log ends at `theirs`.
+    fn promise(&self, theirs: Position, after: u64, tail: Page) -> Message {
+        let (ballot, last) = (self.promised, self.entries.last());
+        match self.repair_beyond(theirs.max(last)) {
+            Some(_) => Extension::TornPromise { ballot, last, after, tail }.into(),
+            None => Message::Promise { ballot, last: Box::new(last), after, tail },
+        }
+    }
+
+    /// Returns the next entries for a candidate.
+    fn tail(&self, after: u64) -> Page {
+        self.entries.batch(after, self.entries.last_index(), false, TAIL_BYTES).0
     }
 
     /// Handles a candidate's request for a promise.
@@ -247,8 +271,11 @@ impl Log {
     ) {
         // If this node's own log is recent enough, the candidate will learn the current voters from
         // it.
-        let outdated = self.is_outdated(last.max(self.entries.last()));
-        if outdated || !self.accepts_as_leader(step.cx.now, from, ballot) {
+        let best = last.max(self.entries.last());
+        if self.repair_beyond(best) == Some(Repair::LostRecords) {
+            return step.fx.send(from, Extension::Abstain { ballot }.into());
+        }
+        if self.is_outdated(best) || !self.accepts_as_leader(step.cx.now, from, ballot) {
             return;
         }
         released.map(|leader| self.unbind(leader));
@@ -270,8 +297,8 @@ impl Log {
         // Decide by the local log: the candidate's may be too old to show that this node is, or
         // was, a witness.
         let blank = self.entries.members().witnesses.contains(&step.cx.me) || self.is_blank();
-        let tail = if more && !blank { self.entries.page(after, false) } else { Page::EMPTY };
-        let promise = Message::Promise { ballot, last: Box::new(mine), after, tail };
+        let tail = if more && !blank { self.tail(after) } else { Page::EMPTY };
+        let promise = self.promise(last, after, tail);
         bug!(promised_before_durable => return step.fx.send_now(from, promise));
         step.fx.send(from, promise);
     }
@@ -293,16 +320,22 @@ impl Log {
         step: &mut LogStep<'_>,
         from: NodeId,
         ballot: Ballot,
-        last: Position,
-        after: u64,
-        tail: Page,
+        promise: Promise,
     ) {
         let ElectionRole::Preparing(preparing) = &mut self.role else { return };
         if preparing.ballot != ballot || !self.entries.members().voters.contains(&from) {
             return;
         }
-        preparing.promises.insert(from, Promise { last, after, tail });
+        preparing.promises.insert(from, promise);
         if preparing.best.is_none() {
+            self.choose_log(step);
+        }
+    }
+
+    pub(super) fn on_abstain(&mut self, step: &mut LogStep<'_>, from: NodeId, ballot: Ballot) {
+        let ElectionRole::Preparing(preparing) = &mut self.role else { return };
+        let counts = preparing.ballot == ballot && self.entries.members().voters.contains(&from);
+        if counts && preparing.abstaining.insert(from) && preparing.best.is_none() {
             self.choose_log(step);
         }
     }
@@ -312,8 +345,15 @@ impl Log {
         let members = self.entries.members();
         let ElectionRole::Preparing(preparing) = &mut self.role else { return };
         let promises = &mut preparing.promises;
-        let voters = promises.keys().filter(|node| members.voters.contains(*node)).count();
-        if voters < members.quorum() {
+        let counted = || promises.iter().filter(|(node, _)| members.voters.contains(*node));
+        let (voters, quorum) = (counted().count(), members.quorum());
+        let whole = counted().filter(|(_, promise)| !promise.is_torn).count();
+        // With torn tails, every quorum must share two voters with those that have answered.
+        let abstains =
+            |node: &&NodeId| members.voters.contains(*node) && !promises.contains_key(*node);
+        let answered = voters + preparing.abstaining.iter().filter(abstains).count();
+        let overlapping = (members.voters.len() + 2 - quorum).min(members.voters.len());
+        if voters < quorum || whole < quorum && answered < overlapping {
             return;
         }
         // "the log of the most updated server among the majority": here by its last position.
@@ -380,7 +420,7 @@ impl Log {
         if after < self.entries.base().index {
             return self.serve_snapshot(step, from, ballot, None);
         }
-        let entries = self.entries.page(after, false);
+        let entries = self.tail(after);
         step.fx.send(from, Message::Tail { ballot, after, entries });
     }
 
@@ -481,7 +521,7 @@ impl Log {
     /// Handles a leader's notice that it has stepped down and named this node as its successor.
     pub(super) fn on_take_over(&mut self, step: &mut LogStep<'_>, from: NodeId, ballot: Ballot) {
         let may = self.entries.members().leads(&step.cx.me);
-        let may = may && self.alive(step.cx.now) && !self.is_blank();
+        let may = may && self.alive(step.cx.now) && !self.is_blank() && !self.has_lost_records();
         if !may || self.leader != Some(ballot) || ballot.node != from {
             return;
         }

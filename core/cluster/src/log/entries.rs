@@ -12,6 +12,9 @@ pub const MAX_ENTRIES_PER_MESSAGE: usize = 4_096;
 /// Maximum total payload of one message, in bytes, unless a single entry is larger.
 pub const MAX_BYTES_PER_MESSAGE: usize = 1 << 20;
 
+/// Approximate size of an encoded entry without its payload, in bytes.
+const ENTRY_BYTES: u64 = 40;
+
 /// A page with fewer entries than this is merged with the following pages before it is sent.
 const MIN_PAGE_ENTRIES: usize = 128;
 
@@ -245,9 +248,34 @@ impl Entries {
         (fits && enough).then(|| page.clone().after(skip))
     }
 
-    /// Returns as many entries after `index` as fit in one message. With `blank`, their data
-    /// payloads are omitted.
-    pub(super) fn page(&self, index: u64, blank: bool) -> Page {
+    /// Returns whether the pages with the entries after `index` have at least `bytes` when encoded.
+    pub(super) fn fills(&self, index: u64, bytes: u64) -> bool {
+        let mut size = 0;
+        self.pages.range(self.find(index + 1).unwrap_or(self.pages.len())..).any(|stored| {
+            size += stored.weight as u64 + ENTRY_BYTES * stored.page.len() as u64;
+            size >= bytes
+        })
+    }
+
+    /// Returns the entries from after `index` up to `last`, or the fewest of them that have
+    /// `bytes` when encoded. Also returns their size.
+    pub(super) fn batch(&self, index: u64, last: u64, blank: bool, bytes: u64) -> (Page, u64) {
+        let page = self.page(index, blank, MAX_BYTES_PER_MESSAGE.min(2 * bytes as usize));
+        let mut size = 0;
+        let mut count = 0;
+        for entry in page.iter().take((last - index) as usize) {
+            if size >= bytes {
+                break;
+            }
+            size += ENTRY_BYTES + entry.payload.weight() as u64;
+            count += 1;
+        }
+        (page.slice(0, count), size)
+    }
+
+    /// Returns as many entries after `index` as fit in one message, but copies only up to
+    /// `max_bytes` of payload. With `blank`, their data payloads are omitted.
+    fn page(&self, index: u64, blank: bool, max_bytes: usize) -> Page {
         if let Some(page) = self.whole_page(index).filter(|_| !blank) {
             return page;
         }
@@ -257,7 +285,7 @@ impl Entries {
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
             bytes += entry.payload.weight();
-            bytes <= MAX_BYTES_PER_MESSAGE || bytes == entry.payload.weight()
+            bytes <= max_bytes || bytes == entry.payload.weight()
         };
         let more = self.pages.range(at + 1..).flat_map(|stored| stored.page.iter());
         let entries = page[skip..].iter().chain(more).take(MAX_ENTRIES_PER_MESSAGE);

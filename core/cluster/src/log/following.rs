@@ -1,6 +1,7 @@
 //! The follower's handling of appends and snapshot chunks from its leader.
 
 use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use quorate_machine::{NodeId, Time};
@@ -8,9 +9,58 @@ use quorate_machine::{NodeId, Time};
 use super::entry::{Ballot, Entry, Members, Payload, Position};
 use super::message::{Message, Piece, Snapshot};
 use super::page::Page;
-use super::{
-    ElectionRole, Event, IncomingSnapshot, LeaderStickiness, Log, LogStep, MAX_SNAPSHOT, Record,
-};
+use super::window::{Flight, Window};
+use super::{ElectionRole, Event, Log, LogStep, MAX_CHUNK, MAX_SNAPSHOT, Record};
+
+/// Maximum number of snapshot chunks that are requested at a time.
+const MAX_PULLS: usize = 8;
+
+#[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
+pub(super) struct IncomingSnapshot {
+    /// The sender. Chunks from different senders cannot be mixed, because they may encode the same
+    /// state differently.
+    from: NodeId,
+    at: Position,
+    members: Members,
+    data: Vec<u8>,
+    /// When a chunk last arrived or was requested again.
+    requested_at: Time,
+    /// The size of the snapshot and of the sender's chunks, in bytes.
+    total: u64,
+    chunk_bytes: u64,
+    /// The chunks that have been requested, which follow `data`.
+    flights: VecDeque<Flight>,
+    window: Window,
+}
+
+impl IncomingSnapshot {
+    fn new(from: NodeId, at: Position, members: Members, total: u64) -> IncomingSnapshot {
+        IncomingSnapshot {
+            from,
+            at,
+            members,
+            data: Vec::new(),
+            requested_at: Time::ZERO,
+            total,
+            chunk_bytes: MAX_CHUNK as u64,
+            flights: VecDeque::new(),
+            window: Window::default(),
+        }
+    }
+
+    /// Requests as many further chunks as the window allows.
+    fn pull(&mut self, step: &mut LogStep<'_>, from: NodeId, ballot: Ballot) {
+        self.requested_at = step.cx.now;
+        while self.window.has_room() && self.flights.len() < MAX_PULLS {
+            let offset = self.data.len() as u64 + self.flights.len() as u64 * self.chunk_bytes;
+            if offset >= self.total && !self.flights.is_empty() {
+                return;
+            }
+            self.flights.push_back(self.window.send(self.chunk_bytes, step.cx.now));
+            step.fx.send_now(from, Message::Pull { ballot, at: Box::new(self.at), offset });
+        }
+    }
+}
 
 /// The fields of a [`Message::Append`].
 pub(super) struct Append {
@@ -41,7 +91,7 @@ impl Log {
         if self.leader != Some(ballot) || !matches!(self.role, ElectionRole::Following) {
             self.follow(step, Some(ballot));
         }
-        self.bound = Some(LeaderStickiness { leader: Some(ballot), since: step.cx.now });
+        self.bind(ballot, step.cx.now.after_us(self.base_timing.election_us));
         self.schedule_campaign(step);
         if entries.iter().any(|entry| entry.ballot > ballot) {
             return;
@@ -92,7 +142,8 @@ impl Log {
         }
     }
 
-    /// Requests the next snapshot chunk again if none has arrived for an election timeout.
+    /// Requests the next snapshot chunks again if none has arrived for an election timeout. Call it
+    /// only when a message from the sender arrives: that would have waited behind a slow chunk.
     fn pull_again(&mut self, step: &mut LogStep<'_>, from: NodeId, ballot: Ballot) {
         let (now, patience_us, commit) = (step.cx.now, self.timing.election_us, self.commit);
         // Drop the partial snapshot if its entries have been committed here in the meantime.
@@ -101,9 +152,9 @@ impl Log {
         if let Some(incoming) = &mut self.incoming
             && now.since_us(incoming.requested_at) > patience_us
         {
-            incoming.requested_at = now;
-            let (at, offset) = (Box::new(incoming.at), incoming.data.len() as u64);
-            step.fx.send_now(from, Message::Pull { ballot, at, offset });
+            incoming.flights.clear();
+            incoming.window.clear();
+            incoming.pull(step, from, ballot);
         }
     }
 
@@ -132,10 +183,7 @@ impl Log {
         };
         let incoming = match &mut self.incoming {
             Some(incoming) if is_same(incoming) => incoming,
-            slot => {
-                let (data, requested_at) = (Vec::new(), Time::ZERO);
-                slot.insert(IncomingSnapshot { from, at, members, data, requested_at })
-            }
+            slot => slot.insert(IncomingSnapshot::new(from, at, members, total)),
         };
         if offset != incoming.data.len() as u64 {
             // This chunk is a duplicate. Answering every duplicate would also duplicate all later
@@ -143,10 +191,12 @@ impl Log {
             return self.pull_again(step, from, ballot);
         }
         incoming.data.extend_from_slice(&data);
-        let offset = incoming.data.len() as u64;
-        if offset < total {
-            incoming.requested_at = step.cx.now;
-            return step.fx.send_now(from, Message::Pull { ballot, at: Box::new(at), offset });
+        if let Some(flight) = incoming.flights.pop_front() {
+            incoming.window.on_delivered(flight, step.cx.now);
+        }
+        if (incoming.data.len() as u64) < total {
+            incoming.chunk_bytes = data.len() as u64;
+            return incoming.pull(step, from, ballot);
         }
         let Some(IncomingSnapshot { at, members, data, .. }) = self.incoming.take() else { return };
         let snapshot = Snapshot { at, members, data: data.into() };

@@ -9,6 +9,7 @@ use quorate_machine::{NodeId, Time};
 
 use super::entries::Entries;
 use super::entry::{Ballot, Entry, Members, Payload, Position};
+use super::follower::{Follower, Stranded};
 use super::message::{Message, Piece, RelativePosition, Snapshot};
 use super::page::Page;
 use super::{
@@ -16,9 +17,9 @@ use super::{
     MAX_READS, MAX_UNCOMMITTED, Refusal,
 };
 
-/// Maximum number of non-empty appends in flight to one follower. Entries proposed in the meantime
-/// go into the next append, so batches form naturally under load.
-const MAX_IN_FLIGHT: u32 = 2;
+/// Time after which entries no longer wait for an acknowledgement to be batched with others, in
+/// microseconds. On a long link, that would add half a round trip to each commit.
+const BATCH_US: u64 = 5_000;
 
 /// Lag, in entries, above which replication to witnesses does not wait for a follower that has just
 /// returned.
@@ -68,6 +69,8 @@ pub(super) struct LeaderState {
     pub(super) reads: VecDeque<PendingRead>,
     /// When the last round of heartbeats was sent.
     round: Time,
+    /// When the followers were last asked to stay bound.
+    pub(super) bound_at: Option<Time>,
     pub(super) handing_over: Option<NodeId>,
 }
 
@@ -77,36 +80,6 @@ pub(super) struct PendingRead {
     pub(super) ticket: u64,
     since: Time,
     index: u64,
-}
-
-/// The leader's replication state for one follower.
-#[derive(Clone, Copy, Debug, Hash, serde::Serialize, serde::Deserialize)]
-pub(super) struct Follower {
-    pub(super) id: NodeId,
-    votes: bool,
-    /// Whether the follower is a witness.
-    is_witness: bool,
-    /// The index up to which the follower's durable log matches the leader's.
-    pub(super) matched: u64,
-    /// The index of the next entry to send.
-    next: u64,
-    /// The index from which to resend after a timeout. It is never lower than the follower has
-    /// requested, because otherwise an offline node would be sent the whole log at every heartbeat.
-    resend_from: u64,
-    in_flight: u32,
-    /// Whether the follower lags far behind or did not promise in the election. Replication to
-    /// witnesses does not wait for it.
-    behind: bool,
-    /// Send time of the last acknowledged append.
-    pub(super) answered: Option<Time>,
-    /// When entries were last sent to the follower.
-    sent: Time,
-    /// When a snapshot chunk was last sent to the follower.
-    chunk_sent_at: Option<Time>,
-    /// The highest commit index sent to the follower, excluding heartbeats.
-    commit_sent: u64,
-    /// Until when the follower is notified of commits at once.
-    prompt_until: Time,
 }
 
 impl LeaderState {
@@ -134,6 +107,7 @@ impl LeaderState {
             announced: false,
             reads: VecDeque::new(),
             round: Time::ZERO,
+            bound_at: None,
             handing_over: None,
         }
     }
@@ -243,25 +217,11 @@ impl Log {
         let members = self.entries.members();
         let me = leading.ballot.node;
         let to_follower = |id: NodeId| {
-            let existing = leading.follower(&id).copied();
-            let new = Follower {
-                id,
-                votes: false,
-                is_witness: false,
-                matched: 0,
-                next: last,
-                resend_from: last,
-                in_flight: 0,
-                behind: !leading.promised.contains(&id),
-                answered: None,
-                sent: Time::ZERO,
-                chunk_sent_at: None,
-                commit_sent: 0,
-                prompt_until: Time::ZERO,
-            };
+            let existing = leading.follower(&id).cloned();
+            let new = || Follower::new(id, last, !leading.promised.contains(&id));
             let votes = members.voters.contains(&id);
             let blank = members.witnesses.contains(&id);
-            Follower { votes, is_witness: blank, ..existing.unwrap_or(new) }
+            Follower { votes, is_witness: blank, ..existing.unwrap_or_else(new) }
         };
         let mut followers: Vec<Follower> =
             members.all().filter(|id| *id != me).map(to_follower).collect();
@@ -281,35 +241,55 @@ impl Log {
             true => leading.witness_limit(step.cx.now, last, patience_us),
             false => last,
         };
+        let now = step.cx.now;
         // Followers at the same index share one page.
-        let mut shared: Option<(u64, bool, Page)> = None;
+        let mut shared: Option<(_, Page, u64)> = None;
         for follower in &mut leading.followers {
             let last = if follower.is_witness { witnesses_last } else { last };
-            while follower.in_flight < MAX_IN_FLIGHT
-                && follower.next <= last
-                && follower.next > base
-            {
-                let (after, blank) = (follower.next - 1, follower.is_witness);
-                let page = match &shared {
-                    Some((of, hidden, page)) if (*of, *hidden) == (after, blank) => page.clone(),
-                    _ => match self.entries.whole_page(after) {
-                        Some(page) if !blank => page,
-                        _ => {
-                            let page = self.entries.page(after, blank);
-                            let page = page.slice(0, (last - after) as usize);
-                            shared = Some((after, blank, page.clone()));
-                            page
-                        }
-                    },
+            let pipeline = &mut follower.pipeline;
+            while pipeline.has_room() && follower.next <= last && follower.next > base {
+                let (after, max_bytes) = (follower.next - 1, pipeline.message_bytes());
+                let is_due = self.delays.is_some() && now.since_us(pipeline.sent_at) >= BATCH_US;
+                if !(pipeline.is_eager() || is_due || self.entries.fills(after, max_bytes)) {
+                    break;
+                }
+                let key = (after, follower.is_witness, max_bytes);
+                let (page, bytes) = match &shared {
+                    Some((of, page, bytes)) if *of == key => (page.clone(), *bytes),
+                    _ => {
+                        let batch = self.entries.batch(after, last, follower.is_witness, max_bytes);
+                        shared = Some((key, batch.0.clone(), batch.1));
+                        batch
+                    }
                 };
-                follower.next += page.len() as u64;
-                follower.in_flight += 1;
-                follower.commit_sent = self.commit.min(follower.next - 1);
-                follower.sent = step.cx.now;
+                let end = after + page.len() as u64;
+                pipeline.send(end, bytes, now);
+                follower.next = end + 1;
+                follower.commit_sent = self.commit.min(end);
                 let to = follower.id;
                 send_append(step, leading.ballot, &self.entries, to, after, page, self.commit);
             }
         }
+    }
+
+    /// Returns the members that this node leads but that cannot help it commit, each with the reason.
+    pub(crate) fn stranded(
+        &self,
+        silent_since: Time,
+    ) -> impl Iterator<Item = (NodeId, Stranded)> + '_ {
+        let (since, followers) = match &self.role {
+            ElectionRole::Leading(leading) => (leading.since, &leading.followers[..]),
+            _ => (Time::ZERO, &[][..]),
+        };
+        followers.iter().filter_map(move |follower| {
+            let reason = match () {
+                () if follower.answered.unwrap_or(since) < silent_since => Stranded::Silent,
+                () if follower.next <= self.entries.base().index => Stranded::NeedsSnapshot,
+                () if follower.is_repairing => Stranded::Repairing,
+                () => return None,
+            };
+            Some((follower.id, reason))
+        })
     }
 
     /// Notes that `node` has forwarded a request of its clients.
@@ -329,7 +309,7 @@ impl Log {
             return;
         }
         for follower in
-            leading.followers.iter_mut().filter(|it| it.in_flight == 0 && !it.is_witness)
+            leading.followers.iter_mut().filter(|it| it.pipeline.is_idle() && !it.is_witness)
         {
             let (to, after, commit) = (follower.id, follower.matched, self.commit);
             if commit.min(after) <= follower.commit_sent {
@@ -344,18 +324,21 @@ impl Log {
         }
     }
 
-    /// Sends a heartbeat to every follower, and resends entries that were not acknowledged in time.
+    /// Sends a heartbeat to every follower, and resends entries that were lost.
     pub(super) fn heartbeat(&mut self, step: &mut LogStep<'_>) {
         let now = step.cx.now;
         let patience_us = 2 * self.timing.heartbeat_us;
+        let interval_us = self.heartbeat_interval_us();
         let ElectionRole::Leading(leading) = &mut self.role else { return };
-        leading.heartbeat_at = now.after_us(self.timing.heartbeat_us);
+        leading.heartbeat_at = now.after_us(interval_us);
         for follower in &mut leading.followers {
             let waits = follower.next > follower.matched + 1;
-            let late = now.since_us(follower.sent) > patience_us;
-            if waits && late {
+            let sent_at = follower.pipeline.sent_at;
+            let is_overtaken = follower.answered > Some(sent_at);
+            bug!(queued_entries_are_sent_again => let is_overtaken = true);
+            if waits && is_overtaken && now.since_us(sent_at) > patience_us {
                 follower.next = follower.resend_from.max(follower.matched + 1);
-                follower.in_flight = 0;
+                follower.pipeline.reset(now);
             }
             // Refer to an index that the follower is known to have, so that the heartbeat does not
             // depend on appends in flight.
@@ -364,6 +347,7 @@ impl Log {
             send_append(step, leading.ballot, &self.entries, to, after, Page::EMPTY, self.commit);
         }
         leading.round = now;
+        self.bind_followers(step);
         self.replicate_all(step);
         // A single voter is its own quorum.
         self.renew(step);
@@ -393,12 +377,12 @@ impl Log {
             Ok(matched) if matched <= last => {
                 // The reply to a heartbeat does not acknowledge an append in flight.
                 if matched > follower.matched {
-                    follower.in_flight = follower.in_flight.saturating_sub(1);
+                    follower.pipeline.on_matched(matched, step.cx.now);
                 }
                 follower.matched = follower.matched.max(matched);
                 follower.next = follower.next.max(follower.matched + 1);
                 if follower.next == follower.matched + 1 {
-                    follower.in_flight = 0;
+                    follower.pipeline.reset(step.cx.now);
                 }
             }
             Err(end) if end < last => {
@@ -407,14 +391,17 @@ impl Log {
                 // would cause an endless loop of rejections. Trusting a stale reply only resends
                 // some entries.
                 follower.matched = follower.matched.min(end);
-                (follower.next, follower.resend_from) = (end + 1, end + 1);
-                follower.in_flight = 0;
+                if !follower.pipeline.has_rewound_since(sent) {
+                    (follower.next, follower.resend_from) = (end + 1, end + 1);
+                    follower.pipeline.reset(step.cx.now);
+                }
             }
             _ => return,
         }
         let (behind, more) = (follower.next <= self.entries.base().index, follower.next <= last);
         // Send only the first snapshot chunk. The follower pulls the others.
-        let feed = behind && follower.chunk_sent_at.is_none_or(silent);
+        let is_lost = |at: Time| sent.since_us(at) > self.timing.election_us;
+        let feed = behind && follower.chunk_sent_at.is_none_or(is_lost);
         let has_advanced = follower.matched > before;
         let lacks = last.saturating_sub(follower.matched);
         follower.behind = lacks > MAX_AWAITED_LAG && (follower.behind || back || matched.is_err());
@@ -441,11 +428,13 @@ impl Log {
     ) {
         let ElectionRole::Leading(leading) = &mut self.role else { return };
         if leading.ballot == ballot && from == step.cx.me {
+            let took_us = leading.unsynced.map_or(0, |since| step.cx.now.since_us(since));
             leading.durable = leading.durable.max(index);
             let more = leading.durable < self.entries.last_index();
             leading.unsynced = more.then_some(step.cx.now);
             let waited_for = !leading.announced || !leading.reads.is_empty();
             let witnessed = leading.has_witness;
+            self.on_local_delay(took_us, step.cx.now);
             self.advance_commit(step);
             if waited_for {
                 self.renew(step);
@@ -477,19 +466,27 @@ impl Log {
 
     /// Extends the lease, counting from the send time of the latest append that a quorum has
     /// acknowledged, and completes the reads that this confirms.
-    fn renew(&mut self, step: &mut LogStep<'_>) {
-        let (now, lease_us) = (step.cx.now, self.timing.lease_us());
+    pub(super) fn renew(&mut self, step: &mut LogStep<'_>) {
+        let (now, lease_us) = (step.cx.now, self.base_timing.lease_us());
+        let longest = now.after_us(self.timing.lease_us());
+        bug!(long_lease_without_consent => let lease_us = self.timing.lease_us());
         let ElectionRole::Leading(leading) = &mut self.role else { return };
         let answered = leading.quorum_of(Some(now), |follower| follower.answered);
         let Some(Some(since)) = answered else { return };
         bug!(leads_past_its_lease => let since = now);
+        let supported = |follower: &Follower| {
+            follower.answered.map(|sent| sent.after_us(lease_us)).max(follower.extended_until)
+        };
+        let extended =
+            self.delays.as_ref().and_then(|_| leading.quorum_of(Some(longest), supported)?);
+        let until = since.after_us(lease_us).max(extended.unwrap_or(Time::ZERO));
         if leading.handing_over.is_none() {
-            leading.lease_until = leading.lease_until.max(since.after_us(lease_us));
+            leading.lease_until = leading.lease_until.max(until);
         }
         let certain = self.commit >= leading.first;
-        if certain && !leading.announced && since.after_us(lease_us) >= now {
+        if certain && !leading.announced && until >= now {
             leading.announced = true;
-            leading.lease_until = since.after_us(lease_us);
+            leading.lease_until = until;
             step.emit(Event::Leading(leading.ballot));
         }
         while let Some(read) = leading.reads.front() {

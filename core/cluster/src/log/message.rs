@@ -184,9 +184,109 @@ pub enum Message {
         /// The former leader's ballot.
         ballot: Ballot,
     },
+    /// A message that earlier versions cannot decode.
+    Extension(Box<Extension>),
+}
+
+/// The messages of adaptive timing and of repair. They go only to peers that advertise them.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Extension {
+    /// The leader asks a follower to refuse candidates for its current election timeout.
+    Bind {
+        /// The leader's ballot.
+        ballot: Ballot,
+        /// The send time on the leader's clock, echoed in the reply.
+        sent: Time,
+        /// The leader's election timeout.
+        timeout_us: u64,
+        /// The leader's longest round trip to a voter.
+        round_trip_us: Option<u64>,
+    },
+    /// The reply to `Bind`.
+    Bound {
+        /// The leader's ballot.
+        ballot: Ballot,
+        /// The send time of the request.
+        sent: Time,
+        /// For how long the sender refuses candidates from the request's arrival, even if it restarts.
+        bound_us: u64,
+        /// The timeout that the sender's own measurements call for.
+        needed_us: u64,
+        /// Whether the sender's log may lack entries that it has acknowledged.
+        is_repairing: bool,
+    },
+    /// A candidate measures the round trip.
+    Probe {
+        /// The send time on the candidate's clock, echoed in the reply.
+        sent: Time,
+        /// The timeout that the candidate's measurements call for.
+        needed_us: u64,
+    },
+    /// The reply to `Probe`.
+    Echo {
+        /// The send time of the probe.
+        sent: Time,
+    },
+    /// The sender may have lost records, and asks what they can have been.
+    Survey {
+        /// A random number, which tells the replies from those to an earlier process.
+        nonce: u64,
+    },
+    /// The reply to `Survey`.
+    Surveyed {
+        /// The number from the request.
+        nonce: u64,
+        /// The highest ballot that the sender has promised.
+        promised: Ballot,
+        /// Set if the sender leads under that ballot.
+        leader: Option<LeaderView>,
+    },
+    /// The reply to `Prepare` of a voter that has lost entries which the candidate may lack.
+    Abstain {
+        /// The candidate's ballot.
+        ballot: Ballot,
+    },
+    /// Like [`Message::Promise`], from a voter whose journal has a torn tail.
+    TornPromise {
+        /// The candidate's ballot.
+        ballot: Ballot,
+        /// The last position of the voter's log.
+        last: Position,
+        /// The index that precedes the first entry of `tail`.
+        after: u64,
+        /// Entries that the candidate is missing.
+        tail: Page,
+    },
+}
+
+/// The end of a leader's log.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LeaderView {
+    pub(crate) last: Position,
+    /// The latest membership, and its index.
+    pub(crate) members: Members,
+    pub(crate) since: u64,
+}
+
+impl From<Extension> for Message {
+    fn from(extension: Extension) -> Message {
+        Message::Extension(Box::new(extension))
+    }
 }
 
 impl Message {
+    /// Returns what to send instead to a peer that does not know [`Extension`]s.
+    pub(crate) fn without_extensions(self) -> Option<Message> {
+        let Message::Extension(extension) = self else { return Some(self) };
+        match *extension {
+            Extension::TornPromise { ballot, last, after, tail } => {
+                Some(Message::Promise { ballot, last: Box::new(last), after, tail })
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the highest ballot number in the message, which the receiver's next ballot would
     /// have to exceed.
     #[inline]
@@ -207,6 +307,8 @@ impl Message {
             | Message::Pull { ballot, .. }
             | Message::Released { ballot }
             | Message::TakeOver { ballot } => ballot.number,
+            // An extension never raises the receiver's ballot.
+            Message::Extension(_) => 0,
         }
     }
 }

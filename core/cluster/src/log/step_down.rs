@@ -37,6 +37,7 @@ impl Log {
             self.release(step, ballot);
         });
         if until < step.cx.now {
+            self.on_timed_out(step.cx.now);
             self.resign(step, ballot);
         }
     }
@@ -97,6 +98,7 @@ impl Log {
             bug!(stalled_disk_keeps_the_lead => return);
             // The other voters could still commit, but while its disk hangs this node cannot emit
             // events or answer its clients.
+            self.on_timed_out(now);
             return self.hand_over(step, None);
         }
         let ballot = leading.ballot;

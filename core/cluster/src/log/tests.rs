@@ -258,7 +258,7 @@ fn the_lease_counts_from_the_send_time_of_an_acknowledged_append() {
 }
 
 #[test]
-fn a_leader_sends_heartbeats_and_resends_unacknowledged_entries() {
+fn a_leader_sends_heartbeats_and_resends_only_lost_entries() {
     let mut one = TestNode::leading();
     one.command(Command::Propose { ticket: 1, data: vec![Bytes::from_static(b"a")] });
     let count = |one: &mut TestNode, to| {
@@ -271,10 +271,15 @@ fn a_leader_sends_heartbeats_and_resends_unacknowledged_entries() {
     };
     assert_eq!(count(&mut one, B), [1]);
     one.sent.clear();
-    // B does not reply, so it is sent the entry again after two heartbeat intervals.
-    for (beat, expected) in [(1, vec![0]), (2, vec![0]), (3, vec![0, 1]), (4, vec![0])] {
+    // While B is silent, the entry may be queued. It is lost once B answers a later heartbeat.
+    for beat in 1..=9 {
         one.wait_us(TIMING.heartbeat_us);
+        let expected = if beat == 7 { vec![0, 1] } else { vec![0] };
         assert_eq!(count(&mut one, B), expected, "at heartbeat {beat}");
+        if beat == 6 {
+            let ballot = one.log.promised();
+            one.receive(B, Message::Appended { ballot, matched: Ok(1), sent: one.now });
+        }
         one.acknowledge(C);
         one.sent.clear();
     }
@@ -640,3 +645,5 @@ fn a_candidate_adopts_all_possibly_committed_entries_before_leading() {
     one.acknowledge(B);
     assert_eq!(one.log.commit(), 5);
 }
+
+mod extensions;

@@ -37,6 +37,9 @@ pub mod feature {
     pub const MIRRORED_BLOBS: u64 = 1 << 10;
     /// The node supports cluster feature level 3.
     pub const CLUSTER_LEVEL_3: u64 = 1 << 11;
+    /// The node decodes the consensus messages of adaptive timing and of repair. Only a host that
+    /// stores the journal's seal advertises it, so it is not part of [`ALL`].
+    pub const CLUSTER_EXTENSIONS: u64 = 1 << 12;
     /// All features that the state machines support.
     pub const ALL: u64 = SYNC_SKETCH
         | PUSH

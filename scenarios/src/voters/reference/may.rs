@@ -128,6 +128,9 @@ impl VoterChecker {
                 "a leader must step down before it releases the voters, but still leads",
             ),
             Message::TakeOver { .. } => self.may_name(to),
+            Message::Extension(_) => {
+                Err("an intact voter with fixed timing must send no extension, but did".to_owned())
+            }
             Message::Answer { .. }
             | Message::Prepare { .. }
             | Message::Refuse { .. }
@@ -215,7 +218,8 @@ impl VoterChecker {
         if entries.is_empty() {
             return Ok(());
         }
-        term.followers.entry(*to).or_default().sent = end;
+        let follower = term.followers.entry(*to).or_default();
+        (follower.sent, follower.sent_at) = (end, self.now);
         if !members.witnesses.contains(to) {
             return unless(
                 entries.iter().all(|it| it.payload != Payload::Blank),

@@ -13,6 +13,9 @@ use super::{Follower, Leadership, VoterChecker, events, refusal, unless};
 const MEMBERS_MAX: usize = 64;
 /// Maximum number of uncommitted entries.
 const UNCOMMITTED_MAX: u64 = 65_536;
+/// Bytes in flight below which a leader's window must be open, and the overhead of an entry.
+const OPEN_WINDOW_BYTES: usize = 16 << 10;
+const ENTRY_BYTES: usize = 40;
 
 impl VoterChecker {
     /// Checks a step's required effects. `stays` is whether the voter was and still is the leader,
@@ -33,10 +36,10 @@ impl VoterChecker {
                 "a voter must follow no leader after Retire, but still does",
             ),
             Input::Command(command) if !leaves => self.check_command(command, did, log, term),
-            Input::Message { from, message: Message::Appended { ballot, matched, .. } } => {
+            Input::Message { from, message: Message::Appended { ballot, matched, sent } } => {
                 let term = term.filter(|term| term.ballot == *ballot);
                 term.map_or(Ok(()), |term| {
-                    self.check_replication(term, from, (*matched, advanced), did)
+                    self.check_replication(term, from, (*matched, *sent, advanced), did)
                 })
             }
             Input::Message { from, message } if self.kept.members().1.has(from) => {
@@ -263,18 +266,23 @@ impl VoterChecker {
         &self,
         term: &Leadership,
         from: &NodeId,
-        (matched, advanced): (Result<u64, u64>, bool),
+        (matched, asked_at, advanced): (Result<u64, u64>, Time, bool),
         did: &[Effect<Log>],
     ) -> Result<(), String> {
         let ((since, members), follower) = (self.kept.members(), term.follower(from));
         let end = match matched {
+            // Entries that were sent since the rejected message may still arrive.
+            Err(_) if asked_at < follower.sent_at && follower.sent > follower.matched => {
+                return Ok(());
+            }
             Err(end) => end,
             Ok(_) if follower.matched >= follower.sent.max(self.kept.base.index) => {
                 follower.matched
             }
             // An in-flight append was acknowledged, which frees space for the next.
             Ok(to) if advanced && to >= self.kept.base.index => {
-                let lacks = to.max(follower.sent) < self.kept.last().index;
+                let lacks = to.max(follower.sent) < self.kept.last().index
+                    && self.bytes_between(to, follower.sent) < OPEN_WINDOW_BYTES;
                 let served = !lacks || !members.has(from) || members.witnesses.contains(from);
                 return unless(
                     served || sent(did, from).any(has_entries),
@@ -288,7 +296,7 @@ impl VoterChecker {
         }
         if end < self.kept.base.index {
             let lately =
-                follower.fed.is_some_and(|at| self.now.since_us(at) <= self.timing.election_us);
+                follower.fed.is_some_and(|at| asked_at.since_us(at) <= self.timing.election_us);
             let fed = sent(did, from).any(|message| matches!(message, Message::Chunk { .. }));
             return unless(
                 fed || lately,
@@ -304,6 +312,16 @@ impl VoterChecker {
             false => is_sent(did, from, end),
         };
         unless(served, "a leader must resume replication where a follower's log ends, but did not")
+    }
+
+    /// Returns the approximate size of the entries after `after`, up to `last`.
+    fn bytes_between(&self, after: u64, last: u64) -> usize {
+        let entries = self.kept.entries.iter().skip((after - self.kept.base.index) as usize);
+        let sizes = entries.take(last.saturating_sub(after) as usize).map(|it| match &it.payload {
+            Payload::Data(data) => ENTRY_BYTES + data.len(),
+            _ => ENTRY_BYTES,
+        });
+        sizes.sum()
     }
 
     /// Returns whether an entry is on no disk yet, or is missing on a data voter that has responded

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{FileMessage, FileName, Job, MAX_FILES, Manifest, PIECE_BYTES, SnapshotFile, run};
 use crate::cluster::{Body, Cluster, Message, State, Step};
-use crate::log::{self, Ballot, MAX_MEMBERS, Piece};
+use crate::log::{self, Ballot, Flight, MAX_MEMBERS, Piece, Window};
 use crate::registry::Registry;
 
 /// Maximum number of pieces that are requested or being stored.
@@ -34,13 +34,22 @@ pub(super) struct Download {
     wanted: Vec<(SnapshotFile, FileName)>,
     /// The next piece to request: an index into `wanted`, and an offset.
     next: (usize, u64),
-    /// The pieces in the window, each with whether it has arrived and is being stored.
-    pieces: SortedMap<(usize, u64), bool>,
+    /// The pieces that are requested or being stored.
+    pieces: SortedMap<(usize, u64), Requested>,
+    window: Window,
     progressed_at: Time,
     /// The registry after the first `loaded` of the wanted files.
     state: Option<Registry>,
     loaded: usize,
     is_loading: bool,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Requested {
+    length: u32,
+    /// Set until the piece first arrives.
+    flight: Option<Flight>,
+    is_being_stored: bool,
 }
 
 impl Download {
@@ -65,8 +74,15 @@ impl Download {
         (fits && same.iter().eq(self.wanted.iter().map(|it| &it.0))).then_some(added)
     }
 
-    fn piece_length(&self, (file, offset): (usize, u64), piece_bytes: u32) -> u32 {
-        (self.wanted[file].0.bytes - offset).min(piece_bytes.into()) as u32
+    /// Adds the next piece to the window. Heartbeats wait for it, so on a slow link it is small.
+    fn request_next(&mut self, piece_bytes: u32, now: Time) {
+        let (file, offset) = self.next;
+        let left = self.wanted[file].0.bytes - offset;
+        let length = left.min(piece_bytes.into()).min(self.window.message_bytes());
+        let flight = Some(self.window.send(length, now));
+        let requested = Requested { length: length as u32, flight, is_being_stored: false };
+        self.pieces.insert(self.next, requested);
+        self.next.1 += length;
     }
 }
 
@@ -133,6 +149,7 @@ impl Cluster {
                 wanted,
                 next,
                 pieces,
+                window: Window::default(),
                 progressed_at,
                 state,
                 loaded,
@@ -145,7 +162,7 @@ impl Cluster {
         download.offer = offer;
         let is_stalled = step.cx.now >= download.progressed_at.after_ms(RETRY_MS);
         let missing =
-            download.pieces.iter().filter(|(_, has_arrived)| is_stalled && !**has_arrived);
+            download.pieces.iter().filter(|(_, piece)| is_stalled && !piece.is_being_stored);
         let missing: Vec<(usize, u64)> = missing.map(|(piece, _)| *piece).collect();
         if is_stalled {
             download.progressed_at = step.cx.now;
@@ -163,14 +180,14 @@ impl Cluster {
         let first = theirs.files.iter().position(|file| file.revision > base)?;
         let fits = own.files.len() + theirs.files.len() - first < MAX_FILES / 2;
         let continues = theirs.files[first].after.is_some_and(|after| after <= base);
-        (continues && fits && self.stores_data()).then_some((own.files, first))
+        (continues && fits && self.stores_data() && !self.is_snapshot_damaged())
+            .then_some((own.files, first))
     }
 
     fn fetch_piece(&self, step: &mut Step<'_>, piece: (usize, u64)) {
         let (Some(cluster), Some(files)) = (self.id, &self.files) else { return };
         let Some(download) = &files.download else { return };
-        let (name, length) =
-            (download.wanted[piece.0].0.name, download.piece_length(piece, files.piece_bytes));
+        let (name, length) = (download.wanted[piece.0].0.name, download.pieces[&piece].length);
         let body = Body::Files(FileMessage::Fetch { name, offset: piece.1, length });
         step.fx.send_now(download.peer, Message { cluster, body });
     }
@@ -183,9 +200,8 @@ impl Cluster {
             let (file, offset) = download.next;
             match download.wanted.get(file) {
                 Some((wanted, _)) if offset >= wanted.bytes => download.next = (file + 1, 0),
-                Some(_) if download.pieces.len() < WINDOW => {
-                    download.pieces.insert((file, offset), false);
-                    download.next.1 += u64::from(files.piece_bytes);
+                Some(_) if download.pieces.len() < WINDOW && download.window.has_room() => {
+                    download.request_next(files.piece_bytes, step.cx.now);
                     self.fetch_piece(step, (file, offset));
                 }
                 _ if !download.pieces.is_empty() || download.is_loading => return,
@@ -232,6 +248,9 @@ impl Cluster {
                 if has_room && files.stored.contains(&name) && self.log.members().has(&from) {
                     files.reads += 1;
                     run(step, Job::Read { peer: from, name, offset, length });
+                    if offset == 0 {
+                        self.verify_file(step, name);
+                    }
                 }
             }
             (FileMessage::Piece { name, offset, data }, Some(download)) => {
@@ -239,12 +258,14 @@ impl Cluster {
                 else {
                     return;
                 };
-                let is_awaited = download.pieces.get(&(file, offset)) == Some(&false);
-                if is_awaited
-                    && data.len()
-                        == download.piece_length((file, offset), files.piece_bytes) as usize
+                if let Some(piece) = download.pieces.get_mut(&(file, offset))
+                    && !piece.is_being_stored
+                    && data.len() == piece.length as usize
                 {
-                    download.pieces.insert((file, offset), true);
+                    piece.is_being_stored = true;
+                    if let Some(flight) = piece.flight.take() {
+                        download.window.on_delivered(flight, step.cx.now);
+                    }
                     download.progressed_at = step.cx.now;
                     run(step, Job::Store { name: download.wanted[file].1, offset, data });
                 }
@@ -298,9 +319,9 @@ impl Cluster {
         if is_ok {
             download.pieces.remove(&(file, offset));
             self.continue_download(step);
-        } else {
+        } else if let Some(piece) = download.pieces.get_mut(&(file, offset)) {
             // The disk may be full. The piece is requested again once the download has stalled.
-            download.pieces.insert((file, offset), false);
+            piece.is_being_stored = false;
         }
     }
 

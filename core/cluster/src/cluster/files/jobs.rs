@@ -2,6 +2,7 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -70,6 +71,10 @@ impl FileJob {
             Job::Delete(names) => {
                 names.into_iter().for_each(|name| disk.remove(name));
                 Done::Deleted
+            }
+            Job::Verify { name, bytes } => {
+                let is_intact = verify_blocks(disk, name, 0..bytes, bytes).is_some();
+                Done::Verified { name, is_intact }
             }
         };
         Command::FileJobDone(Box::new(FileJobDone(done)))
@@ -141,12 +146,39 @@ pub fn read_blocks<D: SnapshotDisk + ?Sized>(
 ) -> Option<()> {
     let mut offset = 0;
     while offset < bytes {
-        let length = blocks::length(&disk.read(name, offset, HEADER_BYTES)?).ok()?;
-        let fits = length as u64 <= bytes - offset;
-        load(fits.then(|| disk.read(name, offset, length))??)?;
-        offset += length as u64;
+        let block = read_block(disk, name, offset..bytes)?;
+        offset += block.len() as u64;
+        load(block)?;
     }
     Some(())
+}
+
+/// Reads the block at the start of `range`, which it must not exceed.
+fn read_block<D: SnapshotDisk + ?Sized>(
+    disk: &mut D,
+    name: FileName,
+    range: Range<u64>,
+) -> Option<Vec<u8>> {
+    let length = blocks::length(&disk.read(name, range.start, HEADER_BYTES)?).ok()?;
+    // Zeros would pass as an empty block, which is never written.
+    let is_valid = length > HEADER_BYTES && length as u64 <= range.end - range.start;
+    is_valid.then(|| disk.read(name, range.start, length))?
+}
+
+/// Verifies the blocks that start in the first `max_bytes` of `range`, which goes from a block to
+/// the end of the file. Returns the offset after them, or `None` if one is damaged.
+pub fn verify_blocks(
+    disk: &mut dyn SnapshotDisk,
+    name: FileName,
+    range: Range<u64>,
+    max_bytes: u64,
+) -> Option<u64> {
+    let mut offset = range.start;
+    while offset < range.end && offset - range.start < max_bytes {
+        let block = read_block(disk, name, offset..range.end)?;
+        offset += blocks::is_intact(&block).then_some(block.len() as u64)?;
+    }
+    Some(offset)
 }
 
 /// Applies the blocks of an increment, except for what the registry has already.

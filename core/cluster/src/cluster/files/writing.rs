@@ -67,7 +67,8 @@ impl Cluster {
     pub(in crate::cluster) fn start_file_compaction(&mut self, step: &mut Step<'_>) {
         let (applied, base) = (self.registry.revision(), self.log.base().index);
         let due = self.config.compact_entries.saturating_add(self.config.keep_entries);
-        if applied.saturating_sub(base) < due.max(1) && self.bytes < COMPACT_BYTES {
+        let is_damaged = self.is_snapshot_damaged();
+        if applied.saturating_sub(base) < due.max(1) && self.bytes < COMPACT_BYTES && !is_damaged {
             return;
         }
         let voters = &self.log.members().voters;
@@ -75,10 +76,10 @@ impl Cluster {
         let rank = Rank { position, voters: voters.len() as u64 };
         // A small compaction delays nothing, and an overdue one must not let the log grow.
         let can_wait = (KEEP_BYTES..2 * COMPACT_BYTES).contains(&self.bytes);
-        if can_wait && !rank.has_turn(self.registry.clock_ms()) {
+        if can_wait && !is_damaged && !rank.has_turn(self.registry.clock_ms()) {
             return;
         }
-        match self.manifest().filter(|manifest| self.is_worth_extending(manifest, rank)) {
+        match self.manifest().filter(|it| !is_damaged && self.is_worth_extending(it, rank)) {
             Some(manifest) => self.write_increment(step, manifest.files, self.compactable()),
             None => {
                 let Some(name) = self.new_file_name(step) else { return };
@@ -165,7 +166,8 @@ impl Cluster {
         let Some(&last) = files.last().filter(|_| *status != FileStatus::Writing) else { return };
         let is_short =
             self.registry.revision() < last.revision.saturating_add(self.config.keep_entries);
-        if is_short && self.bytes - replaced_bytes < KEEP_BYTES {
+        let is_urgent = *status == FileStatus::Written && self.is_snapshot_damaged();
+        if is_short && self.bytes - replaced_bytes < KEEP_BYTES && !is_urgent {
             return;
         }
         let (files, status, replaced_bytes) = (files.clone(), *status, *replaced_bytes);
@@ -182,6 +184,7 @@ impl Cluster {
         let manifest =
             Manifest { level: self.registry.level().number(), files, inline: Bytes::new() };
         self.compact(step, last.revision, replaced_bytes, manifest.encode().into());
+        self.files.iter_mut().for_each(|files| files.swept_at = None);
     }
 }
 

@@ -132,6 +132,10 @@ pub(in crate::cluster) enum Job {
         files: Vec<SnapshotFile>,
     },
     Delete(Vec<FileName>),
+    Verify {
+        name: FileName,
+        bytes: u64,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -157,4 +161,8 @@ pub(in crate::cluster) enum Done {
         state: Option<State>,
     },
     Deleted,
+    Verified {
+        name: FileName,
+        is_intact: bool,
+    },
 }

@@ -108,7 +108,7 @@ fn apply_op(turn: LogOp, number: u64, log: &mut Entries, model: &mut Model) {
 /// needlessly small.
 fn check_page(log: &Entries, model: &Model, after: u64) {
     let rest = &model.entries[(after - model.base.index) as usize..];
-    let page = log.page(after, false);
+    let page = log.page(after, false, MAX_BYTES_PER_MESSAGE);
     assert!(rest.starts_with(&page), "after {after}");
     let weight = |entries: &[Entry]| entries.iter().map(|it| it.payload.weight()).sum::<usize>();
     assert!(page.len() <= MAX_ENTRIES_PER_MESSAGE);
@@ -119,10 +119,11 @@ fn check_page(log: &Entries, model: &Model, after: u64) {
         is_all || weight(&rest[..=page.len()]) > MAX_BYTES_PER_MESSAGE,
         "needlessly small page after {after}"
     );
-    let (blank, hides) = (log.page(after, true), |entry: &Entry| match entry.payload {
-        Payload::Data(_) => Payload::Blank,
-        _ => entry.payload.clone(),
-    });
+    let (blank, hides) =
+        (log.page(after, true, MAX_BYTES_PER_MESSAGE), |entry: &Entry| match entry.payload {
+            Payload::Data(_) => Payload::Blank,
+            _ => entry.payload.clone(),
+        });
     assert!(blank.iter().zip(rest).all(|(blank, entry)| blank.payload == hides(entry)));
     assert_eq!(blank.is_empty(), rest.is_empty());
     let to = after + rest.len() as u64 / 2;

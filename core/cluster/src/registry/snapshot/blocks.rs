@@ -72,6 +72,13 @@ pub(crate) fn length(header: &[u8]) -> Result<usize, SnapshotError> {
     (u32::from_le_bytes(*length) as usize).checked_add(HEADER_BYTES).ok_or(SnapshotError::Malformed)
 }
 
+/// Returns whether a block matches its checksum.
+pub(crate) fn is_intact(block: &[u8]) -> bool {
+    block
+        .split_at_checked(HEADER_BYTES)
+        .is_some_and(|(header, body)| header[4..] == crc32fast::hash(body).to_le_bytes())
+}
+
 /// Verifies some whole blocks, and passes their records to `load`.
 pub(crate) fn read<T: DeserializeOwned>(
     mut blocks: &[u8],
