@@ -27,8 +27,9 @@
 //! vote that no other node remembers, so the journal refuses to open. The records themselves
 //! distinguish the two cases. `durable` is the position below which all records were durable when
 //! the record was written. If the record at position `p` is unreadable and any intact later record
-//! has `durable` greater than `p`, then `p` was durable. (Corruption in the very last group looks
-//! like a torn tail, and nothing on this disk could show the difference.)
+//! has `durable` greater than `p`, then `p` was durable. Corruption in the last group looks like a
+//! torn tail, and a missing end like none at all. A cluster member therefore keeps the journal's
+//! length in a second file: see `seal`.
 //!
 //! **I/O errors.** After a failed write or `fdatasync` the contents of the disk are unknown, and a
 //! second, successful `fdatasync` proves nothing: the kernel may have dropped the pages, or may
@@ -40,16 +41,25 @@
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_cluster::cluster::Seal;
 
 use crate::disk::files;
 use crate::disk::storage::{StorageError, io_error};
 
 mod disk;
+mod monitor;
+mod salvage;
+mod seal;
 mod segment;
 
 pub use disk::{Directory, Disk, Memory};
+pub(crate) use monitor::{Monitor, Place};
+pub(crate) use salvage::salvage;
+pub(crate) use seal::{Found, SealFile};
+pub use segment::HEADER_BYTES;
 use segment::{ValidPrefix, encode_record, header};
 
 /// Segment length, in bytes, at which a new segment is started.
@@ -57,9 +67,6 @@ pub const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// Segment files grow in multiples of this number of bytes.
 pub const GROW_BYTES: u64 = 256 << 10;
-
-/// Length of a segment's header, in bytes.
-pub const HEADER_BYTES: usize = 32;
 
 /// Maximum length of a record, in bytes.
 pub const MAX_RECORD_BYTES: usize = u32::MAX as usize;
@@ -83,6 +90,8 @@ pub struct Journal {
     buffer: Vec<u8>,
     /// A file to create before the next append returns.
     marker: Option<PathBuf>,
+    /// Set if the journal has a seal file, and can be scrubbed.
+    monitor: Option<Arc<Monitor>>,
 }
 
 /// A journal tail that was torn by a crash and has been truncated. None of it had been
@@ -141,6 +150,7 @@ impl Journal {
             failed: false,
             buffer: Vec::new(),
             marker: None,
+            monitor: None,
         };
         journal.check()?;
         Ok(journal)
@@ -150,6 +160,55 @@ impl Journal {
     /// later can be told from one that never existed.
     pub(crate) fn mark_next_append(&mut self, marker: PathBuf) {
         self.marker = Some(marker);
+    }
+
+    /// Shares the journal's layout with `monitor`, and writes seals to its file.
+    pub(crate) fn set_monitor(&mut self, monitor: Arc<Monitor>) {
+        self.monitor = Some(monitor);
+        self.share_layout();
+    }
+
+    fn share_layout(&self) {
+        if let Some(monitor) = &self.monitor {
+            let mut layout = monitor.layout();
+            layout.segments.clone_from(&self.segments);
+            layout.next = self.next;
+        }
+    }
+
+    /// Makes an empty journal begin at `position`, so that no old copy of it seems to be longer.
+    pub(crate) fn begin_at(&mut self, position: u64) {
+        assert!(self.segments.is_empty(), "the journal must be empty");
+        self.next = position;
+    }
+
+    /// Returns whether the last write was torn, or the last file has a length that no write leaves.
+    pub(crate) fn has_ragged_end(&self) -> bool {
+        self.cut.is_some() || !self.written.is_multiple_of(GROW_BYTES)
+    }
+
+    /// Like [`append`](Self::append), and records `seal` as the summary of all records.
+    pub(crate) fn append_sealed(
+        &mut self,
+        records: &[(u64, Bytes)],
+        seal: Option<Seal>,
+    ) -> Result<(), StorageError> {
+        let (Some(monitor), Some(seal)) = (self.monitor.clone(), seal) else {
+            return self.append(records);
+        };
+        self.usable()?;
+        if seal.precedes_records() && monitor.seal().must_sync(&seal) {
+            monitor.seal().write(self.next, seal).map_err(io_error)?;
+        }
+        self.append(records)?;
+        let sealed = monitor.seal().write(self.next, seal);
+        self.failed = sealed.is_err();
+        sealed.map_err(io_error)
+    }
+
+    /// Records that the journal was closed with every acknowledged record in its seal.
+    pub(crate) fn close(self) -> io::Result<()> {
+        self.monitor.filter(|_| !self.failed).map_or(Ok(()), |monitor| monitor.seal().close())
     }
 
     /// Returns the position of the next record. Positions are consecutive and are never reused,
@@ -194,6 +253,7 @@ impl Journal {
         self.usable()?;
         let appended = self.append_group(records);
         self.failed = appended.is_err();
+        self.share_layout();
         appended.map_err(io_error)
     }
 
@@ -206,7 +266,9 @@ impl Journal {
     pub fn trim(&mut self, before: u64) -> Result<(), StorageError> {
         self.usable()?;
         let removable = self.segments.iter().skip(1).take_while(|first| **first <= before).count();
-        for first in self.segments.drain(..removable) {
+        let removable: Vec<u64> = self.segments.drain(..removable).collect();
+        self.share_layout();
+        for first in removable {
             // Make each removal durable before the next. If a crash restored an earlier segment but
             // not a later one, the gap would look like lost data.
             let removed = self.disk.remove(first).and_then(|()| self.disk.sync_names());
@@ -231,7 +293,11 @@ impl Journal {
         if records.is_empty() {
             return Ok(());
         }
-        let is_new_segment = self.segments.is_empty() || self.offset >= self.segment_bytes;
+        let is_damaged =
+            self.monitor.as_ref().is_some_and(|it| std::mem::take(&mut it.layout().needs_segment));
+        let is_full = self.segments.is_empty() || self.offset >= self.segment_bytes;
+        // A segment without records would have the name of the new one.
+        let is_new_segment = is_full || is_damaged && self.segments.last() != Some(&self.next);
         if is_new_segment {
             self.disk.create(self.next)?;
             self.segments.push(self.next);

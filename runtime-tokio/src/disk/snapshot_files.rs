@@ -3,15 +3,18 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::panic::resume_unwind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
 use quorate_cluster::cluster::Command;
-use quorate_cluster::cluster::files::{BlockSink, FileJob, FileName, SnapshotDisk, read_blocks};
+use quorate_cluster::cluster::files::{
+    BlockSink, FileJob, FileName, SnapshotDisk, read_blocks, verify_blocks,
+};
 use tracing::warn;
 
 use super::files;
@@ -61,6 +64,36 @@ impl SnapshotFiles {
         compaction.join().unwrap_or_else(|panic| resume_unwind(panic))
     }
 
+    pub(crate) fn path_of(&self, name: FileName) -> Option<PathBuf> {
+        Some(self.dir.as_ref()?.join(format!("{name:?}{SUFFIX}")))
+    }
+
+    /// Runs [`verify_blocks`] on what is on the disk, rather than in the page cache.
+    pub(crate) fn verify(
+        &mut self,
+        name: FileName,
+        range: Range<u64>,
+        max_bytes: u64,
+    ) -> Option<u64> {
+        if range.start == 0 {
+            self.with_path("read", name, |path| files::drop_cached(path))?;
+        }
+        verify_blocks(self, name, range, max_bytes)
+    }
+
+    /// Links the snapshot files of the directory `from` into this one. One that cannot be linked is
+    /// reported, and later counts as lost.
+    pub(crate) fn link_from(&self, from: &Path) {
+        let mut source = SnapshotFiles::new(Some(from.to_owned()));
+        for name in source.list() {
+            let Some(original) = source.path_of(name) else { continue };
+            self.with_path("link", name, |path| {
+                fs::hard_link(&original, path)?;
+                files::sync_parent_dir(path)
+            });
+        }
+    }
+
     /// Runs an operation on a file, and logs its failure.
     fn with_path<T>(
         &self,
@@ -68,8 +101,7 @@ impl SnapshotFiles {
         name: FileName,
         run: impl FnOnce(&PathBuf) -> io::Result<T>,
     ) -> Option<T> {
-        let dir = self.dir.as_ref().filter(|_| !self.is_cancelled.load(Ordering::Relaxed))?;
-        let path = dir.join(format!("{name:?}{SUFFIX}"));
+        let path = self.path_of(name).filter(|_| !self.is_cancelled.load(Ordering::Relaxed))?;
         let report = |error: &io::Error| warn!(file = %path.display(), %error, "cannot {verb} a snapshot file");
         run(&path).inspect_err(report).ok()
     }

@@ -3,6 +3,7 @@
 //! I/O that a state machine cannot perform.
 
 use bytes::Bytes;
+use quorate_cluster::cluster::Seal;
 use quorate_machine::{Machine, NodeId};
 
 use crate::disk::storage::Corrupted;
@@ -105,6 +106,12 @@ pub trait Edge: Send + 'static {
     /// Called once all records are restored into `machine`, before it starts. It may block.
     fn restored(&mut self, machine: &mut Self::Machine) {
         let _ = machine;
+    }
+
+    /// Returns the seal for all journal records that `machine` has persisted, if it has seals.
+    fn seal(&mut self, machine: &Self::Machine) -> Option<Seal> {
+        let _ = machine;
+        None
     }
 
     /// Called when the host stops. It then waits for the edge's [jobs](Actions::work), so long ones

@@ -34,6 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_cluster::cluster::Seal;
 use quorate_machine::Machine;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep_until};
@@ -253,9 +254,9 @@ impl<M: Machine<Command: Send> + 'static> Log<M> {
     }
 
     /// Starts the queued writes in each lane that has no group in flight, and likewise queued reads
-    /// and due maintenance.
-    pub(crate) fn start(&mut self) {
-        self.start_append();
+    /// and due maintenance. `seal` summarizes all journal records, including the queued ones.
+    pub(crate) fn start(&mut self, seal: &mut dyn FnMut() -> Option<Seal>) {
+        self.start_append(seal);
         if self.commit.is_none() && self.has_changes() {
             let batch = self.store.take();
             let (replaced, forgotten) =
@@ -321,17 +322,18 @@ impl<M: Machine<Command: Send> + 'static> Log<M> {
         !(self.store.records.is_empty() && self.replaced.is_empty() && self.forgotten.is_empty())
     }
 
-    fn start_append(&mut self) {
+    fn start_append(&mut self, seal: &mut dyn FnMut() -> Option<Seal>) {
         if self.tail.records.is_empty() && self.trim.is_none() {
             return;
         }
         let Some(mut journal) = self.journal.take() else { return };
         let (batch, trim) = (self.tail.take(), self.trim.take());
+        let seal = if batch.is_empty() { None } else { seal() };
         self.groups += 1;
         self.journaled += batch.len() as u64;
         let append = spawn_blocking(move || {
             let started_at = Instant::now();
-            let appended = journal.append(&batch);
+            let appended = journal.append_sealed(&batch, seal);
             let synced = (!batch.is_empty()).then(|| started_at.elapsed());
             let trimmed = match trim {
                 Some(before) if appended.is_ok() => journal.trim(before),
@@ -418,6 +420,9 @@ impl<M: Machine<Command: Send> + 'static> Log<M> {
             if let Err(error) = self.done().await {
                 debug!(%error, "disk error during shutdown");
             }
+        }
+        if let Some(Err(error)) = self.journal.take().map(Journal::close) {
+            warn!(%error, "cannot record that the journal was closed: the next start treats it as after a crash");
         }
     }
 

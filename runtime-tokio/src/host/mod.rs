@@ -354,7 +354,7 @@ where
         loop {
             self.poll_once();
             self.snapshot_if_due(false);
-            self.outbox.log.start();
+            self.start_writes();
             let busy = !self.outbox.local.is_empty();
             let open = !busy && !self.outbox.is_full();
             let wake = self.next_wakeup();
@@ -373,6 +373,10 @@ where
         }
     }
 
+    fn start_writes(&mut self) {
+        self.outbox.log.start(&mut || self.outbox.edge.seal(&self.machine));
+    }
+
     /// Takes an index snapshot of the state machine if one is due. Another thread writes it to
     /// disk.
     fn snapshot_if_due(&mut self, last: bool) {
@@ -386,7 +390,7 @@ where
     async fn drain(&mut self) -> Result<(), StorageError> {
         loop {
             self.outbox.release();
-            self.outbox.log.start();
+            self.start_writes();
             if self.outbox.log.is_flushed() {
                 return Ok(());
             }

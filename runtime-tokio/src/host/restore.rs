@@ -122,7 +122,7 @@ fn replay_journal<E: Edge, C: Codec<E::Machine>>(
         machine.restore(record);
     }
     if let Some(cut) = journal.cut() {
-        warn!(%cut, "truncated the torn tail of the journal; none of it had been acknowledged");
+        warn!(%cut, "truncated the invalid end of the journal");
     }
     Ok(())
 }

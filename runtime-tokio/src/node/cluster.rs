@@ -37,6 +37,7 @@ use crate::task;
 use crate::trace::{self, Span};
 
 mod backup;
+mod condition;
 pub(super) mod external;
 mod ranges;
 mod survey;
@@ -44,13 +45,15 @@ mod upgrade;
 
 pub use super::requests::ClusterView;
 pub use backup::RestoreError;
+pub use condition::{ScrubCursor, ScrubStep};
 use external::External;
 pub use external::{ExternalStatus, Responder, Transport};
 pub use quorate_cluster::cluster::{
-    ClusterId, Error, ForeignPeer, Halt, Health, InvalidState, Levels, LocalState, MemberStatus,
-    Reach, Read, Request, Role, Seat, State as RegistrySnapshot, Status, SuspensionState, WatchEnd,
-    WatchUpdate, first_revision_after_restore,
+    ClusterId, Condition, Error, ForeignPeer, Halt, Health, InvalidState, Levels, LocalState,
+    MemberStatus, Reach, Read, Request, Role, Seat, State as RegistrySnapshot, Status,
+    SuspensionState, WatchEnd, WatchUpdate, first_revision_after_restore,
 };
+pub use quorate_cluster::log::{Repair, Stranded, TimingBounds};
 pub use quorate_cluster::registry::kv;
 pub use quorate_cluster::registry::{
     Candidate, Change as Happened, Compare, Fence, Holder, Item, LeaseView, NameView, Op, Outcome,

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_cluster::cluster;
+use quorate_cluster::cluster::{self, Seal};
+use quorate_cluster::log::Repair;
 use quorate_content as machine;
 use quorate_machine::NodeId;
 use quorate_machine::sorted::SortedMap;
@@ -24,6 +25,7 @@ use super::codec::NodeCodec;
 use super::data_dir::OldJournal;
 use super::progress::Progress;
 use super::requests::{self, FollowUp, Requests};
+use crate::disk::journal::Monitor;
 use crate::disk::snapshot_files::SnapshotFiles;
 use crate::disk::storage::Corrupted;
 use crate::host::edge::{Actions, Edge, Recall, SnapshotWriter};
@@ -115,6 +117,8 @@ pub struct NodeEdge {
     /// Whether the journal may have been rolled back.
     old_journal: OldJournal,
     snapshot_files: SnapshotFiles,
+    /// The repair of the consensus log that was last logged.
+    repair: Option<Repair>,
     /// Whether the record log was rolled back or is corrupt.
     suspect: Arc<watch::Sender<bool>>,
     /// Whether a peer has returned an entry of this node that was missing from its trusted log.
@@ -263,6 +267,11 @@ impl NodeEdge {
             // Skip the backoff that built up while the peer was blocked.
             actions.redial(peer);
         }
+    }
+
+    /// Returns the journal and the snapshot files, unless the node has no persistent state.
+    pub(super) fn consensus_files(&self) -> Option<(Arc<Monitor>, SnapshotFiles)> {
+        Some((self.old_journal.monitor()?, self.snapshot_files.clone()))
     }
 
     /// Returns the pending cluster requests.
@@ -502,6 +511,19 @@ impl Edge for NodeEdge {
         if self.snapshot_files.is_persistent() {
             machine.attach_snapshot_disk(&mut self.snapshot_files);
         }
+        if let Some(seal) = self.old_journal.seal() {
+            machine.restore_seal(seal, self.old_journal.is_original());
+        }
+    }
+
+    fn seal(&mut self, machine: &Node) -> Option<Seal> {
+        let repair = machine.cluster().repair();
+        match (std::mem::replace(&mut self.repair, repair), repair) {
+            (None, Some(repair)) => warn!("{repair}"),
+            (Some(_), None) => info!("the repair of the consensus log has ended"),
+            _ => {}
+        }
+        Some(machine.cluster().seal())
     }
 
     fn stopping(&mut self) {
@@ -571,7 +593,7 @@ fn log_cluster_event(event: &cluster::Event) {
         Event::Halted(error) => {
             warn!(%error, "the cluster's state was written by an incompatible version: this node is not participating");
         }
-        Event::Unsupported(reason @ cluster::Halt::SnapshotFiles) => warn!("{reason}"),
+        Event::Unsupported(reason) if reason.is_damage() => warn!("{reason}"),
         Event::Unsupported(reason) => {
             warn!(
                 "{reason}: this node will not participate in its cluster until it is upgraded and restarted"
@@ -579,7 +601,8 @@ fn log_cluster_event(event: &cluster::Event) {
         }
         Event::StandsAside => warn!(
             "the data directory has turned out to be an old copy: this node will not participate \
-             in its cluster until it is removed and added again, or the operator trusts the disk"
+             in its cluster until its peers have shown what it has lost, it is removed and added \
+             again, or the operator trusts the disk"
         ),
         Event::TakesPart => info!("this node is participating in its cluster again"),
         Event::Answer { .. }

@@ -10,7 +10,7 @@ use crate::support::{HUNG, hung};
 use quorate_core::cluster::Config;
 use quorate_core::machine::NodeId;
 use quorate_core::store::WriteError;
-use quorate_runtime_tokio::disk::journal::{Directory, HEADER_BYTES, Journal};
+use quorate_runtime_tokio::disk::journal::{Directory, Journal};
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, ClusterWatch, Compare, Error, Happened, List, Op, Read, Refusal,
     Relation, RestoreError, Role, Seat, Subject, SuspensionState, Target, Txn, WatchUpdate,
@@ -24,6 +24,8 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+mod damage;
 
 /// Polling interval when waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -406,34 +408,6 @@ async fn a_restored_voter_does_not_participate_until_it_is_added_again() {
     // The node votes again: it forms a quorum with one other member.
     members[1].stop().await;
     hung(members[2].cluster().put("k", "new", WriteOptions::default())).await.unwrap();
-}
-
-/// One corrupt byte makes the whole journal untrusted, but the stores do not depend on it.
-#[tokio::test]
-async fn a_voter_with_a_corrupt_journal_stops_voting_and_keeps_its_store() {
-    let mut members = cluster(3).await;
-    members[2].stop().await;
-    let journal = members[2].dir.path().join(JOURNAL_DIR);
-    let file = std::fs::read_dir(&journal).unwrap().next().unwrap().unwrap().path();
-    let mut bytes = std::fs::read(&file).unwrap();
-    bytes[HEADER_BYTES + 32] ^= 1;
-    std::fs::write(&file, bytes).unwrap();
-
-    members[2].restart().await;
-    wait_for_participation(&members[2], Some(SuspensionState::Member)).await;
-    hung(members[2].node.writable()).await.unwrap();
-    hung(members[2].node.put(b"k", b"in the store")).await.unwrap();
-    let (one, id) = (members[0].cluster(), members[2].id());
-    hung(one.put("k", "in the cluster", WriteOptions::default())).await.unwrap();
-
-    hung(one.remove(id)).await.unwrap();
-    wait_for_participation(&members[2], Some(SuspensionState::Removed)).await;
-    hung(one.add(id, Seat::Voter)).await.unwrap();
-    wait_for_participation(&members[2], None).await;
-    members[2].stop().await;
-    members[2].restart().await;
-    let (_, item) = hung(members[2].cluster().get("k", Read::Linearizable)).await.unwrap();
-    assert_eq!(item.unwrap().value, "in the cluster");
 }
 
 /// A rollback of a whole disk image is undetectable locally, so the node votes until a peer returns

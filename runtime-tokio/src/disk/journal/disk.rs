@@ -54,7 +54,7 @@ impl Directory {
         Directory { path: path.to_owned(), open: None }
     }
 
-    fn path_of(&self, file: u64) -> PathBuf {
+    pub(super) fn path_of(&self, file: u64) -> PathBuf {
         self.path.join(format!("{file:020}{SUFFIX}"))
     }
 
@@ -111,7 +111,7 @@ impl Disk for Directory {
 
     fn remove(&mut self, file: u64) -> io::Result<()> {
         self.open.take_if(|(open, _)| *open == file);
-        fs::remove_file(self.path_of(file))
+        files::remove(&self.path_of(file))
     }
 
     fn name(&self, file: u64) -> String {

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::HEADER_BYTES;
+/// Length of a segment's header, in bytes.
+pub const HEADER_BYTES: usize = 32;
 
 /// Signature at the start of every segment. The last byte is the format version.
 const MAGIC: [u8; 8] = *b"quorJRN\x01";
@@ -70,6 +71,17 @@ fn decode_record(bytes: &[u8]) -> Option<Record<'_>> {
     let sound = crc32fast::hash(&bytes[4..end]) == sum_and_length as u32;
     let bytes = &bytes[RECORD_HEADER_BYTES..end];
     sound.then_some(Record { position, durable, bytes, length })
+}
+
+/// Returns the length on disk that a record's `header` claims.
+pub(super) fn stored_length(header: &[u8]) -> u64 {
+    let length = u32::from_le_bytes([header[4], header[5], header[6], header[7]]);
+    (RECORD_HEADER_BYTES as u64 + u64::from(length)).next_multiple_of(ALIGN as u64)
+}
+
+/// Returns whether `bytes` start with an intact record that has this position.
+pub(super) fn is_record(bytes: &[u8], position: u64) -> bool {
+    decode_record(bytes).is_some_and(|record| record.position == position)
 }
 
 /// Finds the valid prefix of the segment whose first record has the position `first`.

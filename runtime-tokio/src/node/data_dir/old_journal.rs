@@ -1,19 +1,25 @@
 //! Tracks whether a node's journal is up to date, and handles one that cannot be read.
 //!
-//! A corrupt or missing journal is equivalent to a rolled-back one: the node has lost its votes and
-//! acknowledged entries. The stores do not depend on the journal. It is therefore quarantined and
-//! replaced by an empty one, and the node stops participating in its cluster, as
-//! [`data_dir`](super) describes, while everything else keeps running.
+//! A member's seal shows whether its journal has lost records. A journal that cannot be opened is
+//! quarantined, and replaced by its usable records. The state machine then repairs it from its peers.
+//!
+//! Without a seal, a corrupt or missing journal is equivalent to a rolled-back one: the node does
+//! not know what it has promised. It starts with an empty journal and is suspended, as
+//! [`data_dir`](super) describes. The stores do not depend on the journal, and keep running.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use bytes::Bytes;
+use quorate_cluster::cluster::{Record, Seal};
 use tracing::warn;
 
 use super::{DataDirError, JOURNAL_DIR, OLD_JOURNAL_FILE, exists, io_at, replace};
 use crate::disk::files;
-use crate::disk::journal::Journal;
+use crate::disk::journal::{Directory, Found, Journal, Monitor, SealFile, salvage};
+use crate::disk::snapshot_files::SnapshotFiles;
 use crate::disk::storage::{Storage, StorageError};
 
 /// Metadata value in the record log once a journal exists.
@@ -21,20 +27,24 @@ const BEGUN: &[u8] = b"begun";
 /// Marker file that exists from the journal's first record until the next startup records `BEGUN`.
 /// The thread that writes the journal has no access to the record log.
 const STARTED_FILE: &str = "journal.started";
+const SEAL_FILE: &str = "journal.seal";
 /// Metadata value in the record log after the journal was lost, until a new one is started.
 const LOST: &[u8] = b"lost";
 
-/// Contents of the marker file for a journal that may be a copy. `LOST_NOTE` is for a lost journal.
+/// Contents of the marker file for each [`DistrustReason`].
 const COPY_NOTE: &[u8] = b"the journal may be an old copy; see quorate doctor\n";
+const ROLLBACK_NOTE: &[u8] = b"the disk may have been rolled back; see quorate doctor\n";
 const LOST_NOTE: &[u8] = b"the journal was damaged, or gone; see quorate doctor\n";
 
-/// Why the journal is not trusted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Why the journal is not trusted, from the least to the most serious.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum DistrustReason {
-    /// The whole directory, including the journal, may be an old copy.
-    Copy,
     /// The journal was unreadable or missing. This implies nothing about the rest of the directory.
     Lost,
+    /// The whole directory may be old, but the seal is the original file.
+    Rollback,
+    /// The whole directory may be a copy of one that is still in use.
+    Copy,
 }
 
 /// Whether the journal may be missing votes or entries that the node acknowledged. The flag is
@@ -45,6 +55,8 @@ pub struct OldJournal {
     /// Path of the marker file, or `None` for a node without persistent state.
     file: Option<PathBuf>,
     note: Option<DistrustReason>,
+    /// Set once the journal is open.
+    sealed: Option<(Found, Arc<Monitor>)>,
 }
 
 impl OldJournal {
@@ -52,11 +64,12 @@ impl OldJournal {
         let file = path.join(OLD_JOURNAL_FILE);
         let note = match fs::read(&file) {
             Ok(contents) if contents == LOST_NOTE => Some(DistrustReason::Lost),
+            Ok(contents) if contents == ROLLBACK_NOTE => Some(DistrustReason::Rollback),
             Ok(_) => Some(DistrustReason::Copy),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(io_at(&file, error)),
         };
-        Ok(OldJournal { file: Some(file), note })
+        Ok(OldJournal { file: Some(file), note, sealed: None })
     }
 
     /// Returns the journal's directory, or `None` for a node without persistent state.
@@ -73,19 +86,45 @@ impl OldJournal {
     /// Returns whether the journal is untrusted because the whole directory may be an old copy.
     #[must_use]
     pub fn is_copy(&self) -> bool {
-        self.note == Some(DistrustReason::Copy)
+        self.note >= Some(DistrustReason::Rollback)
+    }
+
+    /// Returns the journal's seal at startup, with what was found out about the journal.
+    pub(crate) fn seal(&self) -> Option<Seal> {
+        self.sealed.as_ref().map(|(found, _)| found.seal)
+    }
+
+    pub(crate) fn monitor(&self) -> Option<Arc<Monitor>> {
+        self.sealed.as_ref().map(|(_, monitor)| Arc::clone(monitor))
+    }
+
+    /// Returns whether the directory is known not to be a copy of another.
+    pub(crate) fn is_original(&self) -> bool {
+        match self.note {
+            Some(reason) => reason != DistrustReason::Copy,
+            None => self.has_original_seal(),
+        }
+    }
+
+    fn has_original_seal(&self) -> bool {
+        self.sealed.as_ref().is_some_and(|(found, _)| found.is_original)
     }
 
     /// Records that the journal may be an old copy.
     pub(crate) fn note(&mut self) -> Result<(), DataDirError> {
-        self.note_as(DistrustReason::Copy)
+        let is_original = self.has_original_seal();
+        self.note_as(if is_original { DistrustReason::Rollback } else { DistrustReason::Copy })
     }
 
     fn note_as(&mut self, note: DistrustReason) -> Result<(), DataDirError> {
-        if self.is_copy() || self.note == Some(note) {
+        if self.note >= Some(note) {
             return Ok(());
         }
-        let contents = if note == DistrustReason::Copy { COPY_NOTE } else { LOST_NOTE };
+        let contents = match note {
+            DistrustReason::Lost => LOST_NOTE,
+            DistrustReason::Rollback => ROLLBACK_NOTE,
+            DistrustReason::Copy => COPY_NOTE,
+        };
         self.file.as_ref().map_or(Ok(()), |file| replace(file, contents))?;
         self.note = Some(note);
         Ok(())
@@ -105,7 +144,16 @@ impl OldJournal {
     pub(crate) fn open(&mut self, path: &Path, log: &Storage) -> Result<Journal, DataDirError> {
         let dir = path.join(JOURNAL_DIR);
         let marker = path.join(STARTED_FILE);
+        let seal_path = path.join(SEAL_FILE);
+        let (mut seal_file, mut found) = SealFile::open(seal_path.clone());
+        let mut store =
+            |next, seal| seal_file.write(next, seal).map_err(|error| io_at(&seal_path, error));
         let mut journal = match Journal::open(&dir) {
+            Ok(journal) => check_end(journal, &mut found, &mut store)?,
+            Err(error) if is_repairable(&error, &found.seal) => {
+                warn!(journal = %dir.display(), cause = %cause(&error), "the journal is damaged");
+                replace_damaged(&dir, &mut found, &mut store)?
+            }
             Err(StorageError::Journal { file, offset, position }) => {
                 // Record the loss first: whatever happens next, this node has lost its consensus
                 // state.
@@ -118,12 +166,12 @@ impl OldJournal {
                 log.set_meta(JOURNAL_DIR, LOST)?;
                 Journal::open(&dir)?
             }
-            journal => journal?,
+            Err(error) => return Err(error.into()),
         };
         let is_noted = log.meta(JOURNAL_DIR)?.is_some_and(|value| value == BEGUN);
         let is_marked = exists(&marker)?;
         match journal.segments() > 0 {
-            false if is_noted || is_marked => {
+            false if (is_noted || is_marked) && !found.seal.is_member() => {
                 self.note_as(DistrustReason::Lost)?;
                 warn!(
                     journal = %dir.display(),
@@ -142,8 +190,85 @@ impl OldJournal {
         if journal.segments() == 0 {
             journal.mark_next_append(marker);
         }
+        let monitor = Arc::new(Monitor::new(dir, seal_file));
+        journal.set_monitor(Arc::clone(&monitor));
+        self.sealed = Some((found, monitor));
         Ok(journal)
     }
+}
+
+/// Makes a seal durable, with the journal's length.
+type StoreSeal<'a> = &'a mut dyn FnMut(u64, Seal) -> Result<(), DataDirError>;
+
+/// Compares the end of a readable journal with its seal, and notes the result in the seal.
+fn check_end(
+    mut journal: Journal,
+    found: &mut Found,
+    store: StoreSeal<'_>,
+) -> Result<Journal, DataDirError> {
+    let before = found.seal;
+    if before.is_member() && journal.next_position() < found.next {
+        let (records, acknowledged) = (journal.next_position(), found.next);
+        warn!(records, acknowledged, "the journal has lost its end");
+        found.seal = before.after_damage();
+    } else if journal.has_ragged_end() {
+        found.seal = before.after_torn_tail();
+    }
+    if journal.segments() == 0 && before.is_member() {
+        journal.begin_at(found.next.max(journal.next_position()));
+    }
+    if found.seal != before {
+        store(journal.next_position(), found.seal)?;
+    }
+    Ok(journal)
+}
+
+/// Returns whether `error` means that the journal is damaged, and a replacement is better than none.
+fn is_repairable(error: &StorageError, seal: &Seal) -> bool {
+    use io::ErrorKind::{IsADirectory, NotADirectory, NotFound, PermissionDenied};
+    use nix::errno::Errno;
+    match error {
+        StorageError::Journal { .. } => seal.is_member(),
+        // The only copy stays where it is, in case it becomes readable again.
+        StorageError::Io(error) if seal.has_other_copies() => {
+            let errno = error.raw_os_error().map(Errno::from_raw);
+            matches!(error.kind(), IsADirectory | NotADirectory | NotFound | PermissionDenied)
+                || matches!(errno, Some(Errno::EIO | Errno::EBADMSG))
+        }
+        _ => false,
+    }
+}
+
+/// Describes damage without the error's own advice, which is for a journal without a seal.
+fn cause(error: &StorageError) -> String {
+    match error {
+        StorageError::Journal { file, offset, .. } => format!("{file} at offset {offset}"),
+        other => other.to_string(),
+    }
+}
+
+/// Quarantines the journal in `dir`, and starts a new one with its usable records.
+fn replace_damaged(
+    dir: &Path,
+    found: &mut Found,
+    store: StoreSeal<'_>,
+) -> Result<Journal, DataDirError> {
+    let begins = |record: &Bytes| postcard::from_bytes(record).is_ok_and(|it: Record| it.begins());
+    let salvaged = salvage(&Directory::new(dir), found.next, begins);
+    let seal = if salvaged.is_beyond_seal { found.seal.after_power_loss() } else { found.seal };
+    found.seal = seal.after_damage();
+    // Record the loss first, since the new journal does not show it.
+    store(found.next, found.seal)?;
+    let quarantine_path = quarantine(dir).map_err(|error| io_at(dir, error))?;
+    let mut journal = Journal::open(dir)?;
+    journal.begin_at(found.next);
+    let records: Vec<(u64, Bytes)> = (found.next..).zip(salvaged.records).collect();
+    journal.append(&records)?;
+    if !records.is_empty() {
+        SnapshotFiles::new(Some(dir.to_owned())).link_from(&quarantine_path);
+    }
+    warn!(aside = %quarantine_path.display(), usable_records = records.len(), "quarantined the damaged journal");
+    Ok(journal)
 }
 
 /// Quarantines the journal in `dir` by renaming it, and returns the new path. Picks an unused name,

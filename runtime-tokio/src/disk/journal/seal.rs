@@ -1,0 +1,187 @@
+//! The file beside a journal that holds its length and its [`Seal`].
+//!
+//! ```text
+//! signature 8 bytes | CRC-32 u32 | postcard, zero-padded to one sector
+//! ```
+//!
+//! The file is overwritten after each group, usually without an fsync. It is therefore up to date
+//! after a clean stop, and after a kill as long as the kernel has not restarted. After a power loss
+//! it may be behind, but it is never ahead of the journal.
+//!
+//! Each process creates the file anew, at its first write and when it stops, and records the new
+//! file's identity in it. That tells the original from a copy, even one written over it.
+
+use std::fs::{self, File, Metadata, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use quorate_cluster::cluster::Seal;
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+use crate::disk::files;
+
+/// The last byte is the format version.
+const MAGIC: [u8; 8] = *b"quorSEL\x01";
+const FILE_BYTES: usize = 512;
+
+/// A write syncs the file if that has not happened for so long.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Contents {
+    /// The position after the journal's last durable record.
+    next: u64,
+    seal: Seal,
+    /// The run of the kernel that wrote the file, if the platform tells.
+    boot: Option<u32>,
+    is_closed: bool,
+    /// The file's own inode number and birth time.
+    identity: (u64, u64),
+}
+
+impl Contents {
+    fn encode(&self) -> Vec<u8> {
+        let start = [&MAGIC[..], &[0; 4]].concat();
+        let mut bytes = postcard::to_extend(self, start).expect("a Vec can grow");
+        assert!(bytes.len() <= FILE_BYTES, "a seal must fit in one sector");
+        bytes.resize(FILE_BYTES, 0);
+        let sum = crc32fast::hash(&bytes[12..]);
+        bytes[8..12].copy_from_slice(&sum.to_le_bytes());
+        bytes
+    }
+
+    fn read(path: &Path) -> io::Result<Contents> {
+        let bytes = fs::read(path)?;
+        let parts = bytes.strip_prefix(&MAGIC).and_then(<[u8]>::split_first_chunk::<4>);
+        let intact = parts.filter(|(sum, rest)| **sum == crc32fast::hash(rest).to_le_bytes());
+        let contents = intact.and_then(|(_, rest)| postcard::from_bytes(rest).ok());
+        contents.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "wrong checksum"))
+    }
+}
+
+/// What a seal file says when it is opened.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Found {
+    pub(crate) seal: Seal,
+    /// A position that the journal must reach.
+    pub(crate) next: u64,
+    /// Whether this is the file that the node last wrote, and not a copy.
+    pub(crate) is_original: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct SealFile {
+    path: PathBuf,
+    boot: Option<u32>,
+    /// The open file and its contents, once this process has written it.
+    written: Option<(File, Contents)>,
+    synced_at: Instant,
+}
+
+impl SealFile {
+    /// Reads the file at `path`. One that is missing or damaged is replaced by the next write.
+    pub(crate) fn open(path: PathBuf) -> (SealFile, Found) {
+        let boot = fs::read("/proc/sys/kernel/random/boot_id").ok().map(|id| crc32fast::hash(&id));
+        let without = |seal| Found { seal, next: 0, is_original: false };
+        let found = match Contents::read(&path) {
+            Ok(contents) => {
+                let is_current = contents.is_closed || boot.is_some() && contents.boot == boot;
+                Found {
+                    seal: if is_current { contents.seal } else { contents.seal.after_power_loss() },
+                    next: contents.next,
+                    is_original: fs::metadata(&path)
+                        .is_ok_and(|it| identity(&it) == contents.identity),
+                }
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => without(Seal::EMPTY),
+            Err(error) => {
+                warn!(file = %path.display(), %error, "the journal's seal is damaged, and will be rebuilt");
+                without(Seal::unreadable())
+            }
+        };
+        (SealFile { path, boot, written: None, synced_at: Instant::now() }, found)
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns whether `seal` must be durable when it is written.
+    pub(super) fn must_sync(&self, seal: &Seal) -> bool {
+        self.written.as_ref().is_none_or(|(_, before)| seal.must_sync_after(&before.seal))
+    }
+
+    /// Records that the journal is durable up to the position `next`, and what it then holds.
+    pub(crate) fn write(&mut self, next: u64, seal: Seal) -> io::Result<()> {
+        let syncs = self.must_sync(&seal) || self.synced_at.elapsed() >= SYNC_INTERVAL;
+        let Some((file, contents)) = &mut self.written else {
+            let boot = self.boot;
+            return self.recreate(Contents {
+                next,
+                seal,
+                boot,
+                is_closed: false,
+                identity: (0, 0),
+            });
+        };
+        (contents.next, contents.seal) = (next, seal);
+        file.write_all_at(&contents.encode(), 0)?;
+        if syncs {
+            file.sync_data()?;
+            self.synced_at = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Records that no write follows, so that the seal stays up to date across a reboot.
+    pub(super) fn close(&mut self) -> io::Result<()> {
+        let Some((_, contents)) = self.written.take() else { return Ok(()) };
+        let closed = self.recreate(Contents { is_closed: true, ..contents });
+        self.written = None;
+        closed
+    }
+
+    /// Returns whether the file was intact. If not, it has been written again.
+    pub(super) fn verify(&mut self) -> io::Result<bool> {
+        let Some((file, contents)) = &self.written else { return Ok(true) };
+        let (open, contents) = (file.metadata()?, *contents);
+        let is_same = fs::metadata(&self.path).is_ok_and(|it| files::is_same_file(&it, &open));
+        if is_same && Contents::read(&self.path).is_ok_and(|found| found == contents) {
+            return Ok(true);
+        }
+        self.recreate(contents).map(|()| false)
+    }
+
+    fn recreate(&mut self, mut contents: Contents) -> io::Result<()> {
+        if self.path.is_dir() {
+            fs::remove_dir(&self.path)?;
+        }
+        let replaced = files::replace(&self.path, |file| {
+            contents.identity = identity(&file.metadata()?);
+            Ok(contents.encode())
+        });
+        let open = || OpenOptions::new().write(true).open(&self.path);
+        let file = match replaced {
+            // The journal's space is allocated ahead, so it may still accept records.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                let file = open().map_err(|_| error)?;
+                contents.identity = identity(&file.metadata()?);
+                file.write_all_at(&contents.encode(), 0)?;
+                file.sync_data()?;
+                file
+            }
+            replaced => replaced.and_then(|()| open())?,
+        };
+        self.written = Some((file, contents));
+        self.synced_at = Instant::now();
+        Ok(())
+    }
+}
+
+fn identity(file: &Metadata) -> (u64, u64) {
+    let born = file.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+    (file.ino(), born.map_or(0, |born| born.as_nanos() as u64))
+}
