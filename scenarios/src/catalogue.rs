@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// The scenario tables. Each is defined in its system's own file.
-static SYSTEMS: [&[Named]; 25] = [
+static SYSTEMS: [&[Named]; 26] = [
     &meshes::SCENARIOS,
     &consensus_faults::SCENARIOS,
     &overload::SCENARIOS,
@@ -25,6 +25,7 @@ static SYSTEMS: [&[Named]; 25] = [
     &coordination::restore::SCENARIOS,
     &coordination::upgrade::SCENARIOS,
     &coordination::ranges::SCENARIOS,
+    &coordination::hazards::SCENARIOS,
     &registry::SCENARIOS,
     &mirrors::EVERYTHING,
     &mirrors::SCENARIOS,

@@ -30,6 +30,7 @@ mod dispatch;
 mod external_store;
 mod final_state;
 pub(crate) mod forced_recovery;
+pub(crate) mod hazards;
 mod history;
 pub(crate) mod holders;
 mod hosts;

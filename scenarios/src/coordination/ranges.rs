@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::scenario::{Named, scenarios};
 
 mod model;
-mod process;
+pub(super) mod process;
 
 use model::{Model, Write};
 use process::{Disk, HostCommand, PIECE_BYTES, Process};

@@ -237,6 +237,7 @@ scenarios! {
     sealed sealed_parted sealed_newcomer sealed_text_moved sealed_mirror sealed_suspect sealed_anything mirror_first
     prune prune_then_join prune_then_restart prune_then_rot prune_parted prune_moved prune_absent prune_large prune_old prune_removed prune_forked false_snapshot
     prune_sealed prune_sealed_mirror cluster_lost cluster_several cluster_restore cluster_upgrade
+    cluster_damage cluster_distances cluster_timeouts
     cluster_ranges cluster_files_recovery registry_entries lifecycle
     mirror_away slow_logs long_snapshots relayed brims garbled mesh_cluster_large mesh_cluster_forked
 

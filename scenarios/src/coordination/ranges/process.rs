@@ -7,14 +7,14 @@ use quorate_core::cluster::{Cluster, Command, Event, Message, Record};
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Effects, Input, Machine, Through, Time};
 use quorate_core::registry::Level;
-use quorate_sim::Rng;
+use quorate_sim::{Damage, Rng};
 
 /// Small, so that a transfer has many pieces.
-pub(super) const PIECE_BYTES: u32 = 700;
+pub(crate) const PIECE_BYTES: u32 = 700;
 
 /// Snapshot files, each with whether it is durable.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Disk {
+pub(crate) struct Disk {
     files: SortedMap<FileName, (Vec<u8>, bool)>,
     pub(super) is_full: bool,
     pub(super) has_failed_a_read: bool,
@@ -22,13 +22,23 @@ pub(super) struct Disk {
 
 impl Disk {
     /// Loses or truncates the files that were not synced.
-    pub(super) fn crash(&mut self, rng: &mut Rng) {
+    pub(crate) fn crash(&mut self, rng: &mut Rng) {
         self.files.retain(|_, (bytes, is_durable)| {
             if !*is_durable {
                 bytes.truncate(rng.below(bytes.len() as u64 + 1) as usize);
             }
             *is_durable || rng.below(2) == 0
         });
+    }
+
+    pub(crate) fn damage(&mut self, damage: Damage) {
+        let chosen = damage.choose(self.files.len()).and_then(|n| self.files.keys().nth(n));
+        let Some((name, (bytes, is_durable))) =
+            chosen.copied().and_then(|name| self.files.remove_entry(&name))
+        else {
+            return;
+        };
+        self.files.extend(damage.apply(&bytes, None).map(|bytes| (name, (bytes, is_durable))));
     }
 
     pub(super) fn file_count(&self) -> usize {
